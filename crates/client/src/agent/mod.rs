@@ -28,11 +28,13 @@ mod carrying;
 mod note;
 mod notebook;
 mod rules;
+mod steps;
 
 pub use carrying::{Route, Sending, Sent};
 pub use note::{Heard, Intent, Note, Seen, Slot, SlotError, Standing};
 pub use notebook::{Notebook, NotebookError};
 pub use rules::{Outcome, RULES, Rule};
+pub use steps::StepWrite;
 
 use crate::{answer::Answer, client::Client, error::Error, operations::OperationFilter};
 use notebook::Entry;

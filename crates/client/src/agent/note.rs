@@ -183,6 +183,9 @@ pub struct Note {
     pub sendings: u32,
     /// Whether one of those may have arrived without an answer.
     pub in_doubt: bool,
+    /// What came of those that were answered, in order: of an operation with steps there are several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub written: Vec<CompleteOperation>,
     /// What came of it at the target, from when that was known: the cluster may not have heard of it yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ending: Option<CompleteOperation>,

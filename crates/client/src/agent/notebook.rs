@@ -159,6 +159,7 @@ impl Notebook {
             attempts: 0,
             sendings: 0,
             in_doubt: false,
+            written: Vec::new(),
             ending: None,
             standing: None,
         };

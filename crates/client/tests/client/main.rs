@@ -24,6 +24,8 @@ mod progress;
 #[cfg(test)]
 mod sockets;
 #[cfg(test)]
+mod steps;
+#[cfg(test)]
 mod support;
 #[cfg(test)]
 mod waiting;

@@ -55,7 +55,7 @@ impl Operations {
         let operation = serde_json::json!({
             "id": id, "outcome": null, "state": "queued", "fingerprint": format!("sha256:{}", "ab".repeat(32)),
             "approval": null, "key": key, "tenant": "default", "resource": wish.resource, "action": wish.action,
-            "command": wish.command, "expected_version": wish.expected_version, "business_key": null, "steps": [],
+            "command": wish.command, "expected_version": wish.expected_version, "business_key": null, "steps": wish.steps,
             "step_keys": [], "undoes": null, "created_by": "orchestrator:planner", "run": null, "lease": null,
             "executor": null, "result": null, "detail": null, "evidence": null, "resolved_by": null,
             "created_at": "2026-01-01T00:00:00.000Z", "started_at": null, "ended_at": null});
