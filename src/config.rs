@@ -8,6 +8,7 @@ mod tls;
 pub use limits::LimitsConfig;
 pub use tls::{ApiTlsFiles, PeerTlsFiles, TlsConfig};
 
+use crate::audit::Keep;
 use figment::{
     Figment,
     providers::{Env, Format, Toml},
@@ -125,8 +126,27 @@ pub struct AuditConfig {
     /// The key that it is sealed with, the same on all nodes for the whole life of the cluster, as
     /// `ringfence audit keygen` writes it. Absent: everybody who has the journal's files can read them.
     pub key_file: Option<PathBuf>,
-    /// For how many days records are kept on this node; older ones go by whole segments. Absent: for ever.
+    /// For how many days records are kept on this node at least; older ones go by whole segments, once no retention class of a tenant's
+    /// policies keeps them. Absent: for ever.
     pub keep_days: Option<u32>,
+    /// After how many days they go whatever their class: no less than `keep_days`. Absent: when their class says.
+    pub max_keep_days: Option<u32>,
+}
+
+impl AuditConfig {
+    /// The same for the journal; `None`: for ever.
+    ///
+    /// # Errors
+    /// [`ConfigError::Invalid`] where the two contradict each other.
+    pub fn keep(&self) -> Result<Option<Keep>, ConfigError> {
+        if let Some(most) = self.max_keep_days.filter(|most| self.keep_days.is_none_or(|least| least > *most))
+        {
+            let text = format!("audit.max_keep_days is {most}: set audit.keep_days, to no more than that");
+            return Err(ConfigError::Invalid(text));
+        }
+        let days = |days: u32| std::time::Duration::from_hours(u64::from(days) * 24);
+        Ok(self.keep_days.map(|least| Keep { at_least: days(least), at_most: self.max_keep_days.map(days) }))
+    }
 }
 
 /// `[operations]`: what becomes of operations that are over.
@@ -278,6 +298,7 @@ impl Config {
         self.tls.validate(&self.cluster.name, self.node.id)?;
         self.limits.validate()?;
         self.operations.retention()?;
+        self.audit.keep()?;
         self.validate_listeners()?;
         if self.api.listen == self.peer.listen && self.api.listen.port() != 0 {
             return invalid(format!("api.listen and peer.listen are both {}", self.api.listen));
@@ -402,6 +423,14 @@ mod tests {
             ("URL", false),
         ] {
             assert_eq!(is_key_of_ours(variable), is_ours, "{variable}");
+        }
+    }
+
+    #[test]
+    fn the_most_that_records_are_kept_needs_a_least_that_is_no_more() {
+        for (keep_days, is_good) in [(None, false), (Some(31), false), (Some(30), true)] {
+            let audit = AuditConfig { key_file: None, keep_days, max_keep_days: Some(30) };
+            assert_eq!(audit.keep().is_ok(), is_good, "{keep_days:?}");
         }
     }
 

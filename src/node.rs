@@ -243,7 +243,7 @@ fn consensus_config(
         retention: config.operations.retention()?,
         audit: JournalConfig {
             key: read_audit_key(config.audit.key_file.as_deref())?,
-            keep: config.audit.keep_days.map(|days| Duration::from_secs(u64::from(days) * 24 * 3600)),
+            keep: config.audit.keep()?,
         },
     })
 }

@@ -11,6 +11,11 @@ registered:
   - group/**
   - file/**
 
+# For how many days audit records are kept at least, by class.
+retention_days:
+  default: 90
+  financial: 3660
+
 # Of a resource and an action the first rule that matches decides.
 rules:
   - scope: release/**
@@ -28,6 +33,7 @@ rules:
     exact: [/amount]
     reversible: false
     show: [/payee, /amount, /currency, /invoice]
+    retention: financial
   - scope: tickets/**
     actions: [create]
     business_key: required

@@ -4,8 +4,6 @@ use ringfence_protocol::claims::AuditHeadClaims;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A head is signed when so many records have none. Half of the thousand that there may be, as more come until it is written.
-const RECORDS: u64 = 500;
 /// After this time a head is signed for however few there are.
 const LONGEST: Duration = Duration::from_secs(10);
 /// How long to wait before a node that does not lead looks again, and for a head to be written.
@@ -15,30 +13,35 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(crate) async fn sign_heads(consensus: Consensus, sign: impl Fn(&AuditHeadClaims) -> Option<String>) {
     let mut progress = consensus.journal().progress();
     loop {
-        let Ok(some) = progress.wait_for(|progress| progress.uncovered > 0).await.map(|some| *some) else {
+        if progress.wait_for(|progress| progress.uncovered > 0).await.is_err() {
             return std::future::pending().await;
-        };
-        if !consensus.signs_heads() {
-            tokio::time::sleep(PAUSE).await;
-            continue;
         }
-        if some.uncovered < RECORDS {
-            let many = progress.wait_for(|progress| progress.uncovered >= RECORDS);
-            // Whichever comes first.
-            timeout(LONGEST.saturating_sub(since_last(&consensus)), many).await.ok();
-        }
-        let claims = consensus.journal().view().map(|view| view.head(clock::wall()));
-        let Some(signed) = claims.as_ref().and_then(&sign) else {
+        // Whichever comes first.
+        let milestone = progress.wait_for(|progress| progress.is_head_due);
+        timeout(LONGEST.saturating_sub(since_last(&consensus)), milestone).await.ok();
+        let Some(covered) = propose_due(&consensus, &sign).await else {
             tokio::time::sleep(PAUSE).await;
             continue;
         };
-        let covered = claims.map_or(0, |claims| claims.size);
-        if let Err(error) = consensus.propose_head(signed).await {
-            tracing::debug!(%error, "a signed head was not taken; the next one will be");
-        }
-        let written = progress.wait_for(|progress| progress.size - progress.uncovered >= covered);
+        let written = progress.wait_for(|progress| progress.covered >= covered);
         timeout(PAUSE, written).await.ok();
     }
+}
+
+/// Puts the heads that are due into the log, and gives back how many records they cover. One after the other, and none behind one that
+/// failed: a milestone that a later head covers would never get its own.
+async fn propose_due(
+    consensus: &Consensus,
+    sign: impl Fn(&AuditHeadClaims) -> Option<String>,
+) -> Option<u64> {
+    let due = consensus.journal().view().filter(|_| consensus.signs_heads())?.heads_due(clock::wall());
+    for claims in &due {
+        if let Err(error) = consensus.propose_head(sign(claims)?).await {
+            tracing::debug!(%error, "a signed head was not taken: it is signed again");
+            return None;
+        }
+    }
+    due.last().map(|claims| claims.size)
 }
 
 /// How long ago the last head was signed, by whichever node; for ever where there is none.

@@ -37,7 +37,16 @@ pub struct JournalConfig {
     /// What it is sealed with, the same on all nodes.
     pub key: AuditKey,
     /// For how long records are kept; `None`: for ever.
-    pub keep: Option<Duration>,
+    pub keep: Option<Keep>,
+}
+
+/// For how long a node keeps records. Between the two the retention classes of the tenants' policies decide.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Keep {
+    /// All of them.
+    pub at_least: Duration,
+    /// None, whatever its class; `None`: as long as that says.
+    pub at_most: Option<Duration>,
 }
 
 impl Default for JournalConfig {
@@ -80,8 +89,12 @@ pub(crate) struct Progress {
     pub(crate) log_index: u64,
     /// How many records there are.
     pub(crate) size: u64,
-    /// How many of them no signed head covers.
+    /// How many of them a signed head covers.
+    pub(crate) covered: u64,
+    /// How many no signed head covers, heads themselves not counted.
     pub(crate) uncovered: u64,
+    /// Whether there is a milestone among those.
+    pub(crate) is_head_due: bool,
     /// The position up to which it has to be fetched from another node.
     pub(crate) lacks_through: Option<u64>,
 }

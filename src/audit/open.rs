@@ -1,33 +1,31 @@
 //! A journal that has begun: its chain, its files, and what finds its records.
 mod archived;
 mod leaving;
+mod retention;
+mod trail;
 
 use super::{
-    journal::{JournalConfig, Shared},
+    journal::{JournalConfig, Keep, Shared},
     point::Point,
     record::{self, Applied},
-    search::{Repairs, keys_of},
+    search::{Repairs, keys_of, lookup_of},
     view::{SegmentStart, View},
 };
 use crate::{
-    clock,
     storage::{
         durable,
-        journal::{Appender, Folder, JournalError, Lookup, Place},
+        journal::{Appender, Folder, JournalError, Lookup, Place, Segment},
     },
     telemetry::Recorded,
 };
 use leaving::Leaving;
-use ringfence_audit::{Body, Chain, Hash, Link, Origin, Sealer, chain::claims, hex, record::encode};
+use ringfence_audit::{Body, Chain, Link, Origin, Sealer, chain::claims, record::encode};
 use ringfence_core::{Command, Request};
 use std::{
     collections::VecDeque,
     sync::{Arc, atomic::Ordering},
-    time::Duration,
 };
-
-/// How many of the last hashes are remembered, to compare signed heads with.
-const REMEMBERED: usize = 8192;
+use trail::Trail;
 
 pub(super) struct Open {
     folder: Folder,
@@ -46,13 +44,14 @@ pub(super) struct Open {
     lookup: Arc<Lookup>,
     /// What was added since the lookup was last brought up to date.
     added: Vec<(u64, Vec<u64>)>,
-    /// The hashes of the last records.
-    hashes: VecDeque<Hash>,
+    trail: Trail,
     /// The segments that were written to at the last two snapshots of the state. A node that is given one of these needs what precedes
     /// it: to know where in the journal it is, it needs a record of that state at least.
     marked: [u64; 2],
     /// For how long records are kept.
-    keep: Option<Duration>,
+    keep: Option<Keep>,
+    /// The oldest segment, once it was looked through, and until when a retention class keeps it, in Unix milliseconds.
+    held: Option<(u64, u64)>,
     /// How many operations of an archive are forgotten.
     forgotten: u64,
     repairs: Arc<Repairs>,
@@ -93,9 +92,10 @@ impl Open {
             files,
             lookup: Arc::default(),
             added: Vec::new(),
-            hashes: VecDeque::new(),
+            trail: Trail::default(),
             marked: [0; 2],
             keep: config.keep,
+            held: None,
             forgotten: 0,
             repairs: Arc::default(),
             recorded: Recorded::default(),
@@ -108,20 +108,32 @@ impl Open {
 
     /// Reads the segment that is gone on with.
     fn replay(&mut self, place: Place) -> Result<(), JournalError> {
-        let segment = self.files.reader().read_to(place)?;
+        let reader = self.files.reader();
+        let last = reader.read_to(place)?;
+        self.retrace(place.segment, &last)?;
+        // Where heads were behind, milestones in the segments before it still wait for theirs.
+        let behind = self.segments.windows(2).filter(|pair| pair[1].before > self.chain.covered());
+        let behind: Vec<_> = behind.map(|pair| pair[0].number).collect();
+        if self.chain.signed().is_some() && !behind.is_empty() {
+            self.trail = Trail::default();
+            behind.into_iter().try_for_each(|number| self.retrace(number, &reader.read(number)?))?;
+            self.retrace(place.segment, &last)?;
+        }
+        self.lookup = Arc::new(lookup_of(&last, &self.sealer));
+        Ok(())
+    }
+
+    /// Has the chain go through a segment once more.
+    fn retrace(&mut self, number: u64, segment: &Segment) -> Result<(), JournalError> {
         let unreadable = || {
-            let what = "records that don't follow each other";
-            JournalError::contradiction(self.folder.path(), place.segment, what)
+            JournalError::contradiction(self.folder.path(), number, "records that don't follow each other")
         };
         self.chain = Chain::from_bytes(&segment.beginning).ok_or_else(unreadable)?;
-        let mut lookup = Lookup::default();
-        for written in segment.records {
+        for written in &segment.records {
             let link = self.chain.read_next(&written.payload).map_err(|_| unreadable())?;
             self.chain.add(&link, &written.payload);
-            remember(&mut self.hashes, *self.chain.last());
-            lookup.add(written.offset, keys_of(&written.payload, &self.sealer));
+            self.trail.follow(&self.settled.origin, &self.chain, &link);
         }
-        self.lookup = Arc::new(lookup);
         Ok(())
     }
 
@@ -137,6 +149,16 @@ impl Open {
     /// How many of them no signed head covers.
     pub(super) const fn uncovered(&self) -> u64 {
         self.chain.uncovered()
+    }
+
+    /// How many a signed head covers.
+    pub(super) const fn covered(&self) -> u64 {
+        self.chain.covered()
+    }
+
+    /// Whether there is a milestone without a head.
+    pub(super) fn is_head_due(&self) -> bool {
+        !self.trail.milestones.is_empty()
     }
 
     /// Whether segments have become full that a restart would write again.
@@ -163,7 +185,8 @@ impl Open {
         for record in record::records(command, applied, &self.sealer) {
             self.recorded.count(&record);
             let plain = encode(&record);
-            let link = self.chain.next(|seq, prev| Body::Sealed(self.sealer.seal(seq, prev, &plain)));
+            let body = if record::changes_configuration(&record) { Body::Setting } else { Body::Sealed };
+            let link = self.chain.next(|seq, prev| body(self.sealer.seal(seq, prev, &plain)));
             let keys = record::lookup_keys(&record, &self.sealer);
             self.add(shared, log_index, &link, &link.encode(), keys)?;
         }
@@ -214,8 +237,8 @@ impl Open {
         self.entry = log_index;
         let place = self.files.add(log_index, link.seq, encoded);
         self.chain.add(link, encoded);
+        self.trail.follow(&self.settled.origin, &self.chain, link);
         self.added.push((place.offset, keys));
-        remember(&mut self.hashes, *self.chain.last());
         Ok(())
     }
 
@@ -236,7 +259,7 @@ impl Open {
         self.chain = chain;
         (self.segments, self.added) = (Arc::default(), Vec::new());
         self.leaving.clear();
-        self.hashes.clear();
+        (self.trail, self.held) = (Trail::default(), None);
         self.note_segment();
         self.note_whole();
         Ok(true)
@@ -305,29 +328,15 @@ impl Open {
         Ok(())
     }
 
-    /// Lets go of segments whose records are all older than they are kept, and covered by a signed head, which stays.
-    fn forget_old(&mut self) {
-        let (Some(keep), Some(root)) = (self.keep, self.chain.signed().map(str::to_owned)) else { return };
-        let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
-        // A clock that runs ahead must not make old what is not: the last head has the time of another node.
-        let newest = claims(&root).map_or(0, |claims| claims.at.saturating_add(1));
-        let kept_from = clock::wall().unix_ms().min(newest).saturating_sub(keep_ms);
-        while let [oldest, next, ..] = self.segments.as_slice()
-            && self.is_done_with(oldest.number)
-            && next.before <= self.chain.covered()
-            && signed_after(&self.segments, newest).is_some_and(|at| at < kept_from)
-        {
-            self.leave_oldest(Some(root.clone()));
-        }
-    }
-
     /// Whether the records that it goes on from open with the key that it has.
     pub(super) fn has_its_key(&self) -> bool {
         let sealed = (0..self.lookup.records()).rev().filter_map(|record| {
             let (segment, offset) = (self.segments.last()?.number, self.lookup.offset(record)?);
             let written = self.files.reader().record_at(Place { segment, offset }).ok()?;
             let Link { seq, prev, body } = Link::decode(&written.payload)?;
-            let (Body::Sealed(sealed) | Body::Operation(sealed)) = body else { return None };
+            let (Body::Sealed(sealed) | Body::Setting(sealed) | Body::Operation(sealed)) = body else {
+                return None;
+            };
             Some(self.sealer.open(seq, &prev, &sealed).is_some())
         });
         sealed.take(1).all(|opens| opens)
@@ -336,13 +345,13 @@ impl Open {
     /// Holds a head that the leader has signed against this node's own records.
     fn compare(&self, shared: &Shared, signed: &str) {
         let Some(claims) = claims(signed) else { return };
-        let ago = usize::try_from(self.chain.size().saturating_sub(claims.size)).unwrap_or(usize::MAX);
-        let own = self.hashes.len().checked_sub(ago.saturating_add(1)).and_then(|at| self.hashes.get(at));
-        let differs = own.is_some_and(|own| hex(own) != claims.hash);
+        let Some(differs) = self.trail.agrees_with(&self.chain, &claims).map(|agrees| !agrees) else {
+            return;
+        };
         if differs {
             tracing::error!(
                 size = claims.size,
-                "this node's audit journal is not the leader's: is audit.key_file the same on all nodes?"
+                "this node's audit journal is not the leader's: it is shown to nobody. Stop the node, move its folder `audit` aside, and start it: it fetches the journal from the others"
             );
         }
         shared.differs.store(differs, Ordering::Relaxed);
@@ -362,20 +371,8 @@ impl Open {
             end: self.files.place(),
             log_index,
             chain: self.chain.clone(),
+            milestones: Arc::clone(&self.trail.milestones),
             repairs: Arc::clone(&self.repairs),
         }
-    }
-}
-
-/// When the first head was signed that is surely younger than all records of the oldest segment. Clocks may have run ahead, and the first records of
-/// a cluster come before its first head.
-fn signed_after(segments: &[SegmentStart], newest: u64) -> Option<u64> {
-    segments.iter().skip(1).map(|segment| segment.signed_at).find(|at| (1..=newest).contains(at))
-}
-
-fn remember(hashes: &mut VecDeque<Hash>, hash: Hash) {
-    hashes.push_back(hash);
-    if hashes.len() > REMEMBERED {
-        hashes.pop_front();
     }
 }

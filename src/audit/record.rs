@@ -5,7 +5,7 @@
 use ringfence_audit::{Sealer, hex};
 use ringfence_core::{
     Actor, Command, Denial, Done, Event, Granted, Identity, Intent, IntentReply, Operation, Refusal, Reply,
-    Request, RequestKey, WaitEnd,
+    Request, RequestKey, WaitEnd, intents::Classes,
 };
 use ringfence_protocol::{
     Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Problem, Reason, ResourceId,
@@ -27,6 +27,8 @@ pub(crate) struct Applied {
     pub(crate) came: Came,
     /// What it caused.
     pub(crate) events: Arc<[Event]>,
+    /// The retention classes that held when it was applied. So a change of policy is kept as long as what it replaced asked for.
+    pub(crate) classes: Classes,
 }
 
 impl Applied {
@@ -137,7 +139,7 @@ impl Made {
 
 /// The records of one entry, in order. Number and hashes are yet to come.
 pub(super) fn records(command: Command, applied: Applied, sealer: &Sealer) -> Vec<AuditRecord> {
-    let Applied { who, came, events, .. } = applied;
+    let Applied { who, came, events, classes, .. } = applied;
     let at = command.wall;
     let mut records = Vec::new();
     match command.request {
@@ -178,7 +180,29 @@ pub(super) fn records(command: Command, applied: Applied, sealer: &Sealer) -> Ve
             None => records.push(caused),
         }
     }
+    records.iter_mut().for_each(|record| classify(record, &classes));
     records
+}
+
+/// Says for how long policy wants a record kept.
+fn classify(record: &mut AuditRecord, classes: &Classes) {
+    let Some(tenant) = &record.tenant else { return };
+    // Steps have actions of their own, which the record of their operation does not name.
+    let action = record.action.as_ref().filter(|_| record.operation.is_none() || record.event == RECEIPT);
+    if let Some(class) = classes.of(tenant, scopes_of(record), action) {
+        (record.retention, record.keep_until) = (Some(class.name.clone()), Some(class.until(record.at)));
+    }
+}
+
+/// All that a record is about.
+fn scopes_of(record: &AuditRecord) -> &[Scope] {
+    if record.resources.is_empty() { record.resource.as_slice() } else { &record.resources }
+}
+
+/// Whether it tells of a change to who may do what, or to the cluster itself.
+pub(super) fn changes_configuration(record: &AuditRecord) -> bool {
+    let kinds = ["cluster.", "policies.", "token."];
+    record.stage == Stage::Accepted && kinds.iter().any(|kind| record.event.starts_with(kind))
 }
 
 /// Whether the record of a request says what an event would say again.
@@ -256,6 +280,8 @@ fn blank(at: Timestamp, stage: Stage, event: &str) -> AuditRecord {
         token: None,
         undoes: None,
         reason: None,
+        retention: None,
+        keep_until: None,
     }
 }
 
@@ -576,8 +602,7 @@ pub(super) fn lookup_keys(record: &AuditRecord, sealer: &Sealer) -> Vec<u64> {
     let Some(tenant) = &record.tenant else { return Vec::new() };
     let mut keys = vec![by_tenant(sealer, tenant)];
     keys.extend(record.run.map(|run| by_run(sealer, tenant, run)));
-    let scopes = if record.resources.is_empty() { record.resource.as_slice() } else { &record.resources };
-    keys.extend(scopes.iter().map(|scope| by_scope(sealer, tenant, scope.as_str())));
+    keys.extend(scopes_of(record).iter().map(|scope| by_scope(sealer, tenant, scope.as_str())));
     keys.extend(record.operation.map(|operation| by_operation(sealer, tenant, operation)));
     let written = record.resource.as_ref().filter(|_| tells_of_a_write(record));
     keys.extend(written.map(|scope| by_write(sealer, tenant, scope.as_str())));

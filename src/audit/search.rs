@@ -7,7 +7,7 @@ use super::{
     record::{self, by_operation, by_run, by_scope, by_tenant, by_write},
     view::SegmentStart,
 };
-use crate::storage::journal::{JournalError, Lookup, Place};
+use crate::storage::journal::{Hit, JournalError, Lookup, Place, Segment};
 use ringfence_audit::{Sealer, record::open};
 use ringfence_protocol::{
     OperationId, ResourceId, RunId, Scope, Tenant,
@@ -17,7 +17,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, PoisonError,
+        Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -134,13 +134,11 @@ impl Search {
             if self.view.segments.get(at + 1).is_some_and(|next| next.before <= question.after) {
                 continue;
             }
-            let lookup = self.lookup(at)?;
-            for position in lookup.find(&keys) {
+            for Hit { record, offset } in self.hits(at, &keys)? {
                 if found.len() == question.limit {
                     return Ok(found);
                 }
-                let Some(offset) = lookup.offset(position) else { continue };
-                if segment.before + position as u64 + 1 > question.after {
+                if segment.before + record + 1 > question.after {
                     let written = self.view.reader.record_at(Place { segment: segment.number, offset })?;
                     found.extend(
                         open(&written.payload, &self.view.sealer).filter(|record| matches(question, record)),
@@ -163,16 +161,17 @@ impl Search {
         let key = |resource: &ResourceId| by_write(&self.view.sealer, tenant, resource.as_str());
         let mut open: Vec<_> = resources.iter().map(|resource| (resource, key(resource))).collect();
         let mut found = BTreeMap::new();
-        // What finds records is read once for all of them: a journal has many segments.
         for (at, segment) in self.view.segments.iter().enumerate().rev().take(LOOK_BACK) {
             if open.is_empty() {
                 break;
             }
-            let lookup = self.lookup(at)?;
+            // Once for all of them first: a journal has many segments, and most have none of it.
+            if self.hits(at, &open.iter().map(|(_, key)| *key).collect::<Vec<_>>())?.is_empty() {
+                continue;
+            }
             let mut still_open = Vec::with_capacity(open.len());
             for (resource, key) in open {
-                let all = lookup.find(&[key]);
-                let newest = all.iter().rev().filter_map(|position| lookup.offset(*position));
+                let newest = self.hits(at, &[key])?.into_iter().rev().map(|hit| hit.offset);
                 let place = |offset| Place { segment: segment.number, offset };
                 match self.first_write(newest.map(place), tenant, resource)? {
                     Some(write) => drop(found.insert(resource.clone(), write)),
@@ -205,8 +204,9 @@ impl Search {
         let behind = self.view.segments.partition_point(|segment| segment.before < seq);
         let Some(at) = behind.checked_sub(1) else { return Ok(None) };
         let &SegmentStart { number, before, .. } = &self.view.segments[at];
-        let position = usize::try_from(seq - before - 1).unwrap_or(usize::MAX);
-        let Some(offset) = self.lookup(at)?.offset(position) else { return Ok(None) };
+        let record = seq - before - 1;
+        let hit = self.hits(at, &[record])?.into_iter().find(|hit| hit.record == record);
+        let Some(Hit { offset, .. }) = hit else { return Ok(None) };
         let written = self.view.reader.record_at(Place { segment: number, offset })?;
         Ok(Some(written.payload))
     }
@@ -226,23 +226,20 @@ impl Search {
         }
     }
 
-    /// What finds the records of a segment.
-    fn lookup(&self, at: usize) -> Result<Arc<Lookup>, FindError> {
+    /// The records of a segment that any of the keys finds.
+    fn hits(&self, at: usize, keys: &[u64]) -> Result<Vec<Hit>, FindError> {
         let View { segments, active, reader, .. } = &self.view;
         if at + 1 == segments.len() {
-            return Ok(Arc::clone(active));
+            return Ok(active.find(keys));
         }
         let number = segments[at].number;
-        let saved = || Lookup::load(reader.folder(), number);
-        self.saved_or_made(saved, || self.make_lookup(number)).map(Arc::new)
+        let saved = || Lookup::find_saved(reader.folder(), number, keys);
+        self.saved_or_made(saved, || Ok(self.make_lookup(number)?.find(keys)))
     }
 
     fn make_lookup(&self, segment: u64) -> Result<Lookup, JournalError> {
         let View { reader, sealer, .. } = &self.view;
-        let mut lookup = Lookup::default();
-        for written in reader.read(segment)?.records {
-            lookup.add(written.offset, keys_of(&written.payload, sealer));
-        }
+        let lookup = lookup_of(&reader.read(segment)?, sealer);
         if let Err(error) = lookup.save(reader.folder(), segment) {
             tracing::warn!(%error, segment, "what finds the journal's records can't be kept");
         }
@@ -272,6 +269,15 @@ fn matches(question: &Question, record: &AuditRecord) -> bool {
         && run.is_none_or(|run| record.run == Some(run))
         && operation.is_none_or(|operation| record.operation == Some(operation))
         && scope.as_ref().is_none_or(|scope| record::concerns(record, scope))
+}
+
+/// What finds the records of a segment.
+pub(super) fn lookup_of(segment: &Segment, sealer: &Sealer) -> Lookup {
+    let mut lookup = Lookup::default();
+    for written in &segment.records {
+        lookup.add(written.offset, keys_of(&written.payload, sealer));
+    }
+    lookup
 }
 
 /// What a stored record can be found by.

@@ -1,6 +1,7 @@
 //! The journal without a cluster: the same bytes on every node, whatever became of it; and what an export shows of tampering.
 use super::{
-    Applied, Came, Export, Journal, JournalConfig, Part, Point, Start, View, journal::Progress, record::Made,
+    Applied, Came, Export, Journal, JournalConfig, Keep, Part, Point, Start, View, journal::Progress,
+    record::Made,
 };
 use crate::clock;
 use futures_util::FutureExt;
@@ -11,18 +12,23 @@ use ringfence_audit::{
 };
 use ringfence_core::{
     Actor, ClientRequest, Command, Genesis, Operation, Request, RequestKey, Retention, Terms,
+    intents::Classes,
 };
 use ringfence_protocol::{
     LeaseId, Mode, RunId, Timestamp,
     body::{Actions, WriteSetEntry},
-    claims::AUDIT_HEAD_TYPE,
+    claims::{AUDIT_HEAD_TYPE, AuditHeadClaims},
     id::{ClusterId, Incarnation},
     jws::{Jwks, Signer25519},
 };
 use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
 
+#[path = "head_tests.rs"]
+mod head_tests;
 #[path = "mutation_tests.rs"]
 mod mutation_tests;
+#[path = "retention_tests.rs"]
+mod retention_tests;
 #[path = "search_tests.rs"]
 mod search_tests;
 #[path = "volume_tests.rs"]
@@ -42,10 +48,21 @@ fn config(key: AuditKey) -> JournalConfig {
     JournalConfig { key, keep: None }
 }
 
+fn keeping(at_least: Duration) -> JournalConfig {
+    JournalConfig { key: key(), keep: Some(Keep { at_least, at_most: None }) }
+}
+
 fn applied(log_index: u64, request: Request) -> Applied {
     let command = Command { log_ms: log_index, wall: Timestamp::from_unix_ms(log_index * 1000), request };
     let came = Came::Done { replayed: false, made: Made::default() };
-    Applied { log_index, command: Some(command.to_bytes().into()), who: None, came, events: Arc::default() }
+    Applied {
+        log_index,
+        command: Some(command.to_bytes().into()),
+        who: None,
+        came,
+        events: Arc::default(),
+        classes: Classes::default(),
+    }
 }
 
 /// What the entry at an index of the log says: the same for all nodes.
@@ -282,8 +299,11 @@ fn sign_head(journal: &Journal, log_index: u64) {
 }
 
 fn sign_head_with(journal: &Journal, log_index: u64, key: u8) {
-    let claims = view(journal).head(Timestamp::from_unix_ms(log_index));
-    let signed = signer(key).sign(AUDIT_HEAD_TYPE, &claims).unwrap();
+    put_head(journal, log_index, key, &view(journal).head(Timestamp::from_unix_ms(log_index)));
+}
+
+fn put_head(journal: &Journal, log_index: u64, key: u8, claims: &AuditHeadClaims) {
+    let signed = signer(key).sign(AUDIT_HEAD_TYPE, claims).unwrap();
     journal.record(applied(log_index, Request::JournalHead(signed)));
     wait(journal, |progress| progress.log_index == log_index);
 }
@@ -483,7 +503,7 @@ fn an_export_is_opened_with_the_key_and_with_no_other() {
 
 /// A journal of 3,300 records that keeps none for long: its first segment goes with the next snapshots.
 fn of_short_memory(folder: &Path) -> Journal {
-    let short = JournalConfig { key: key(), keep: Some(Duration::ZERO) };
+    let short = keeping(Duration::ZERO);
     let journal = Journal::open(folder, short, None).unwrap();
     record(&journal, 1..=10);
     sign_head(&journal, 11);
@@ -558,7 +578,7 @@ fn young_segments_stay_though_a_signed_head_covers_them() {
     let folder = tempfile::tempdir().unwrap();
     // The head below is signed a second and a half after 1970 began: half a second too late to be old.
     let since = Duration::from_millis(clock::wall().unix_ms() - 1000);
-    let long = JournalConfig { key: key(), keep: Some(since) };
+    let long = keeping(since);
     let journal = Journal::open(folder.path(), long, None).unwrap();
     record(&journal, 1..=1500);
     sign_head(&journal, 1501);
@@ -570,7 +590,7 @@ fn young_segments_stay_though_a_signed_head_covers_them() {
 #[test]
 fn old_segments_go_once_a_signed_head_covers_them_which_stays() {
     let folder = tempfile::tempdir().unwrap();
-    let short = JournalConfig { key: key(), keep: Some(Duration::ZERO) };
+    let short = keeping(Duration::ZERO);
     let journal = Journal::open(folder.path(), short, None).unwrap();
     record(&journal, 1..=10);
     sign_head(&journal, 11);

@@ -3,7 +3,7 @@ use super::{journal::Part, search::Repairs};
 use crate::storage::journal::{JournalError, Lookup, Place, Reader, Segment};
 use ringfence_audit::{Chain, Origin, Sealer, chain::claims};
 use ringfence_protocol::{Timestamp, body::AuditHead, claims::AuditHeadClaims};
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
 
 /// A segment, and how many records there are before it.
 #[derive(Debug, Clone)]
@@ -46,6 +46,8 @@ pub(crate) struct View {
     pub(super) log_index: u64,
     /// Where it stands.
     pub(super) chain: Chain,
+    /// The heads that are due and not signed yet, the oldest first.
+    pub(super) milestones: Arc<VecDeque<AuditHeadClaims>>,
     /// Shared by all who read this journal.
     pub(super) repairs: Arc<Repairs>,
 }
@@ -61,9 +63,9 @@ impl SignedHead {
     /// As it is told.
     pub(crate) fn into_body(self) -> AuditHead {
         let Self { claims, signed } = self;
-        let AuditHeadClaims { iss, inc, size, hash, root, at } = claims;
+        let AuditHeadClaims { iss, inc, size, hash, root, generation, at } = claims;
         let at = Timestamp::from_unix_ms(at);
-        AuditHead { cluster: iss, incarnation: inc, size, hash, root, at, signed }
+        AuditHead { cluster: iss, incarnation: inc, size, hash, root, generation, at, signed }
     }
 }
 
@@ -83,6 +85,14 @@ impl View {
     /// What a head says that covers all there is.
     pub(crate) fn head(&self, at: Timestamp) -> AuditHeadClaims {
         self.chain.head(&self.origin, at.unix_ms())
+    }
+
+    /// What is to be signed now, in this order: the milestones that no head covers, or else all there is.
+    pub(crate) fn heads_due(&self, at: Timestamp) -> Vec<AuditHeadClaims> {
+        if self.milestones.is_empty() {
+            return vec![self.head(at)];
+        }
+        self.milestones.iter().map(|head| AuditHeadClaims { at: at.unix_ms(), ..head.clone() }).collect()
     }
 
     /// The segments that there are, by what they begin with.

@@ -305,6 +305,7 @@ impl Writer {
             Progress { log_index: self.log_index, lacks_through: self.lacks_through, ..Progress::default() };
         if let Some(open) = &mut self.open {
             (progress.size, progress.uncovered) = (open.size(), open.uncovered());
+            (progress.covered, progress.is_head_due) = (open.covered(), open.is_head_due());
             let mut view = self.shared.view.write().unwrap_or_else(PoisonError::into_inner);
             // Given up first: what nobody else holds can be added to without a copy.
             *view = None;

@@ -194,10 +194,11 @@ fn check(file: &Path, keys: &[PathBuf], head: Option<&Path>, how: Output) -> Res
     say(how, &verified, || {
         let Verified { first, last, heads, head, keys, .. } = &verified;
         format!(
-            "records {first} to {last} hold, {heads} signed heads among them\ncluster {}, incarnation {}\nroot {}\nsigned by one of: {}",
+            "records {first} to {last} hold, {heads} signed heads among them\ncluster {}, incarnation {}\nroot {}\ngeneration of the configuration {}\nsigned by one of: {}",
             head.iss,
             head.inc,
             head.root,
+            head.generation,
             keys.join(", ")
         )
     })?;
@@ -270,10 +271,10 @@ impl Rows for Page<AuditRecord> {
 
 impl Rows for AuditHead {
     fn header() -> &'static [&'static str] {
-        &["SIZE", "AT", "ROOT"]
+        &["SIZE", "GENERATION", "AT", "ROOT"]
     }
 
     fn rows(&self) -> Vec<Vec<String>> {
-        vec![vec![self.size.to_string(), self.at.to_string(), self.root.clone()]]
+        vec![vec![self.size.to_string(), self.generation.to_string(), self.at.to_string(), self.root.clone()]]
     }
 }

@@ -220,6 +220,7 @@ fn row((at, rule): (usize, &PolicyRule)) -> Vec<String> {
     }
     asks.extend(rule.approve_within_ms.map(|within| format!("approved within {within} ms")));
     asks.extend(rule.reversible.map(reversible));
+    asks.extend(rule.retention.as_ref().map(|class| format!("records of class {class}")));
     let asks = if asks.is_empty() { "-".to_owned() } else { asks.join(", ") };
     let approval = optional(rule.approval.as_ref().map(word).as_ref());
     vec![at.to_string(), rule.scope.to_string(), actions, approval, word(&rule.lease), asks]
@@ -235,8 +236,12 @@ impl Rows for Policies {
     }
 
     fn below(&self) -> Option<String> {
-        let scopes = self.registered.as_ref()?;
-        let scopes: Vec<_> = scopes.iter().map(ToString::to_string).collect();
-        Some(format!("registered: {}", scopes.join(" ")))
+        let registered = self.registered.as_ref().map(|scopes| {
+            let scopes: Vec<_> = scopes.iter().map(ToString::to_string).collect();
+            format!("registered: {}", scopes.join(" "))
+        });
+        let class = |(class, days)| format!("records of class {class} are kept for {days} days at least");
+        let lines: Vec<_> = registered.into_iter().chain(self.retention_days.iter().map(class)).collect();
+        (!lines.is_empty()).then(|| lines.join("\n"))
     }
 }

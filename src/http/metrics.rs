@@ -172,6 +172,10 @@ fn describe_journal() {
         "ringfence_audit_complete",
         "0 while this node fetches a part of the journal that it lacks."
     );
+    describe_gauge!(
+        "ringfence_audit_held",
+        "1 while a retention class keeps records beyond audit.keep_days."
+    );
     describe_gauge!("ringfence_audit_differs", "1 where this node's journal is not the leader's.");
     describe_gauge!("ringfence_audit_bytes", "What the audit journal takes on the disk.");
     describe_gauge!("ringfence_archived_operations", "Operations that have left memory, from the first on.");

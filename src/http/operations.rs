@@ -141,7 +141,7 @@ pub(super) async fn start(
     }
 }
 
-/// Say what came of an operation. Only its executor does, or whoever created the executor's run, and may do so late.
+/// Say what came of an operation. Whoever began it does, and may do so late; the creator of that run only while it is `running`.
 #[utoipa::path(post, path = "/v1/operations/{operation}/complete", operation_id = "complete_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Which.")),
     request_body = CompleteOperation,

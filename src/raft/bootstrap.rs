@@ -4,7 +4,7 @@ use super::{
     consensus::Consensus,
     peer::{
         connection::{Connection, PeerError},
-        hello::{Hello, Life, Local, PEER_VERSION, Purpose, Welcome},
+        hello::{Hello, Life, Local, Purpose, Welcome},
         transport::PeerTransport,
     },
     service::save_identity,
@@ -149,15 +149,6 @@ pub(super) async fn probe_once(
     node: u64,
     address: &str,
 ) -> Result<Welcome, PeerError> {
-    let hello = Hello {
-        version: PEER_VERSION,
-        name: local.name.clone(),
-        life: None,
-        from: local.node,
-        from_storage: local.storage.clone(),
-        to: node,
-        to_storage: None,
-        purpose: Purpose::Probe,
-    };
+    let hello = Hello { life: None, ..local.hello(node, None, Purpose::Probe) };
     Connection::open(transport, address, &hello, PROBE_LIMIT).await.map(|(_, welcome)| welcome)
 }

@@ -3,7 +3,7 @@ use super::{history::History, journal::Journals, waits::Waits};
 use crate::audit::{Applied, Came, Ended};
 use bytes::Bytes;
 use ringfence_audit::Origin;
-use ringfence_core::{Event, Identity};
+use ringfence_core::{Event, Identity, intents::Classes};
 use ringfence_protocol::{Timestamp, body::Operation};
 use std::sync::{Arc, OnceLock};
 
@@ -29,6 +29,8 @@ pub(crate) struct Caused {
     pub(crate) who: Option<Identity>,
     /// What came of it.
     pub(crate) came: Came,
+    /// For how long policy wants its records kept.
+    pub(crate) classes: Classes,
     /// Operations that have left memory.
     pub(crate) archived: Vec<Arc<Operation>>,
     /// How many that had are forgotten.
@@ -40,11 +42,11 @@ pub(crate) struct Caused {
 impl Feed {
     /// What the entry at `index` caused; `log_ms` is the log time after it.
     pub(crate) fn publish(&self, index: u64, log_ms: u64, caused: Caused) {
-        let Caused { at, events, command, who, came, archived, forgotten, began } = caused;
+        let Caused { at, events, command, who, came, classes, archived, forgotten, began } = caused;
         self.waits.settle(log_ms, &events);
         if let Some(Journals { audit, archive }) = self.journals.get() {
             let events = Arc::clone(&events);
-            audit.record(Applied { log_index: index, command, who, came, events });
+            audit.record(Applied { log_index: index, command, who, came, events, classes });
             if let Some(origin) = began {
                 // It begins empty: there is nothing to wait for.
                 drop(archive.journal().replaced(origin, 0));

@@ -3,7 +3,7 @@ use super::{
     commits,
     peer::{
         connection::{Connection, PeerError},
-        hello::{Hello, HelloRefusal, Local, PEER_VERSION, Purpose},
+        hello::{Hello, HelloRefusal, Local, Purpose},
         message::{RaftAnswer, RaftCall},
         transport::PeerTransport,
     },
@@ -103,17 +103,7 @@ impl Myself {
 
     /// What this node says to a member.
     pub(crate) fn hello(&self, to: u64, member: &Member, purpose: Purpose) -> Hello {
-        let local = self.get();
-        Hello {
-            version: PEER_VERSION,
-            name: local.name,
-            life: local.life,
-            from: local.node,
-            from_storage: local.storage,
-            to,
-            to_storage: Some(member.storage.clone()),
-            purpose,
-        }
+        self.get().hello(to, Some(member.storage.clone()), purpose)
     }
 }
 
@@ -349,8 +339,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_has_to_go_is_not_sent_to_a_follower_that_still_needs_it() {
-        let [name, storage, api] = ["test", "s1", ""].map(str::to_owned);
-        let local = Local { name, node: 1, storage, api, life: None };
+        let local = Local::numbered(1);
         let myself = Arc::new(Myself::new(local, PeerTransport::Plain));
         // Nobody listens there: whatever is sent comes back as unreachable.
         let member = Member { peer: "127.0.0.1:1".to_owned(), ..Member::default() };
@@ -388,7 +377,7 @@ mod tests {
     async fn a_connection_that_takes_longer_than_there_is_time_for_a_question_is_gone_on_with() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
-        let local = Local { name: "a".into(), node: 1, storage: "s1".into(), api: String::new(), life: None };
+        let local = Local::numbered(1);
         let member = Member { api: String::new(), peer, storage: "s2".into() };
         let myself = Arc::new(Myself::new(local.clone(), PeerTransport::Plain));
         let mut peer = Network { myself }.new_heartbeat_client(2, &member).await;

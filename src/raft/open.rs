@@ -195,5 +195,6 @@ fn local(config: &ConsensusConfig, identity: &Identity) -> Result<Local, StartEr
         storage: identity.storage_id.clone(),
         api: config.api.clone(),
         life,
+        audit_key: config.audit.key.name(),
     })
 }

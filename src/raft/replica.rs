@@ -178,13 +178,14 @@ fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<Gave> {
         | Request::Retain(_) => None,
     };
     let begins = matches!(command.request, Request::Genesis(_));
+    let classes = state.classes();
     let Outcome { reply, events, archived } = state.apply(command);
     expect_known_level(state)?;
     let compares = compares && reply.is_ok();
     let (events, command, came) = (events.into(), Some(bytes), Came::of(&reply));
     let began = origin_of(state).filter(|_| begins && reply.is_ok());
     let forgotten = state.forgotten_operations();
-    let caused = Caused { at, events, command, who, came, archived, forgotten, began };
+    let caused = Caused { at, events, command, who, came, classes, archived, forgotten, began };
     Ok(Gave { reply, caused, compares })
 }
 

@@ -20,7 +20,7 @@ use super::lock::LOCK_FILE;
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "node.json";
 
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 /// What an empty file system may hold by itself.
 const MOUNT_POINT_FOLDER: &str = "lost+found";
 
@@ -284,9 +284,9 @@ mod tests {
     fn unknown_formats_and_members_are_refused() {
         let (folder, file) = saved();
         let good = fs::read_to_string(&file).unwrap();
-        fs::write(&file, good.replace("\"format\": 1", "\"format\": 2, \"more\": true")).unwrap();
+        fs::write(&file, good.replace("\"format\": 2", "\"format\": 3, \"more\": true")).unwrap();
         let error = Identity::load(folder.path()).unwrap_err();
-        assert!(matches!(error, IdentityError::UnknownFormat { found: 2, known: 1, .. }));
+        assert!(matches!(error, IdentityError::UnknownFormat { found: 3, known: 2, .. }));
         fs::write(&file, good.replace("\"node_id\"", "\"more\": 1, \"node_id\"")).unwrap();
         assert!(matches!(Identity::load(folder.path()), Err(IdentityError::Damaged { .. })));
     }

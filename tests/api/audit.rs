@@ -4,7 +4,12 @@ use crate::{
     world::{TestRun, World, path_of},
 };
 use futures_util::future::join_all;
-use ringfence_protocol::ErrorCode;
+use ringfence_audit::{
+    Body, Link,
+    chain::claims,
+    export::{Header, parse_line},
+};
+use ringfence_protocol::{ErrorCode, Timestamp};
 use serde_json::{Value, json};
 
 async fn auditor(world: &World) -> String {
@@ -208,7 +213,7 @@ async fn a_signed_head_covers_what_was_recorded_and_an_export_goes_up_to_it() {
     let trust = ringfence_audit::Trust { keys: None, kept: head["signed"].as_str().map(str::to_owned) };
     let verified = ringfence_audit::verify(export.text.as_bytes(), &trust).unwrap();
     assert_eq!(verified.first, 1);
-    assert!(verified.last > size + 2900 && verified.heads > verified.last / 1000, "{verified:?}");
+    assert!(verified.last > size + 2900 && verified.heads >= verified.last / 1000, "{verified:?}");
 
     // This journal has no key: whoever has it reads it.
     let admin = world.token(OPERATOR, "other", "admin", "root").await;
@@ -288,4 +293,46 @@ async fn who_asks_for_what_a_credential_of_its_kind_may_not_do_is_recorded_and_w
     ] {
         assert_eq!(records[1][field], value, "{field}");
     }
+}
+
+#[tokio::test]
+async fn a_record_has_the_retention_class_that_policy_gave_it_when_it_was_written() {
+    let world = World::start().await;
+    let run = world.run().await;
+    world.lease(&run, "payments/before").await;
+    let rules = json!([{"scope": "payments/**", "retention": "financial"}]);
+    world.put_policies(&json!({"rules": rules, "retention_days": {"default": 1, "financial": 400}})).await;
+    world.lease(&run, "payments/after").await;
+    world.lease(&run, "svc/other").await;
+    let records = journal_of(&world, &run, &run.token).await;
+    let classes: Vec<_> = records[1..].iter().map(|record| record["retention"].as_str()).collect();
+    assert_eq!(classes, [None, Some("financial"), Some("default")]);
+    let time = |field| serde_json::from_value::<Timestamp>(Value::clone(&records[2][field])).unwrap();
+    assert_eq!(time("keep_until"), time("at").plus_ms(400 * 86_400_000));
+}
+
+#[tokio::test]
+async fn no_two_heads_are_more_than_a_thousand_records_apart_though_one_entry_makes_more() {
+    let world = World::start().await;
+    let (run, auditor) = (world.run().await, auditor(&world).await);
+    for round in 0..32 {
+        let scopes: Vec<_> = (0..50).map(|at| format!("svc/{round}-{at}")).collect();
+        let long = |scope| json!({"write_set": [{"scope": scope, "mode": "exclusive"}], "ttl_ms": 600_000});
+        join_all(scopes.iter().map(|scope| world.post("/v1/leases", &long(scope)).by(&run.token).send()))
+            .await;
+    }
+    let end = world.post(&format!("/v1/runs/{}/end", run.id), &json!({"reason": "done"}));
+    end.by(&world.orchestrator).send().await.done(200);
+    let (export, size) = eventually("the ends are covered", async || {
+        let export = world.get("/v1/audit/export").by(&auditor).send().await.text;
+        let size = claims(&Header::parse(export.lines().next()?)?.head)?.size;
+        (size > 3200).then_some((export, size))
+    })
+    .await;
+    let covered_by = |line| {
+        let Body::Head(signed) = Link::decode(&parse_line(line)?.1)?.body else { return None };
+        Some(claims(&signed)?.size)
+    };
+    let sizes: Vec<_> = [0].into_iter().chain(export.lines().filter_map(covered_by)).chain([size]).collect();
+    assert!(sizes.windows(2).all(|pair| pair[1] <= pair[0] + 1000), "{sizes:?}");
 }

@@ -42,7 +42,7 @@ async fn an_operation_is_claimed_begun_once_and_completed_and_its_key_tells_what
     say(&world, &run, &operation, "start", json!({})).await.refused(ErrorCode::InvalidField);
     let under = json!({"lease": lease["id"]});
     let running = say(&world, &run, &operation, "start", under.clone()).await.done(200);
-    assert_eq!(running["executor"], json!({"run": run.id, "lease": lease["id"]}));
+    assert_eq!(running["executor"], json!({"run": run.id, "lease": lease["id"], "by_creator": false}));
     let second = say(&world, &run, &operation, "start", under).await.refused(ErrorCode::OperationInProgress);
     assert_eq!((&second["operation"], &second["retryable"]), (&operation["id"], &json!(true)));
     // Another payload under the key is refused even while the first one runs.

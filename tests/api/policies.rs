@@ -17,7 +17,7 @@ async fn policies_are_changed_by_who_names_the_version_that_is_there() {
     let world = World::start().await;
     let none = world.get("/v1/policies").by(&world.target).send().await;
     assert_eq!(none.header("etag"), Some("\"0\""));
-    assert_eq!(none.done(200), json!({"rules": [], "registered": null}));
+    assert_eq!(none.done(200), json!({"rules": [], "registered": null, "retention_days": {}}));
     let body = json!({"rules": [{"scope": "release/**", "max_ttl_ms": 5000}]});
     let put = |if_match: Option<&str>| {
         let ask = world

@@ -105,17 +105,10 @@ impl Cluster {
         cluster.begin().await
     }
 
-    /// The same with journals that one key seals; a node may have been given another one by mistake.
-    pub(crate) async fn start_sealed(mistaken: Option<u64>) -> Self {
-        let cluster = Self::prepare(3, "audit.key_file = \"audit-{id}.key\"\n");
-        let key = |id: u64| cluster.root().join(format!("audit-{id}.key"));
-        for id in 1..=3 {
-            if id == 1 || mistaken == Some(id) {
-                make(&["audit", "keygen"], &key(id), &[]);
-            } else {
-                fs::copy(key(1), key(id)).unwrap();
-            }
-        }
+    /// The same with journals that one key seals.
+    pub(crate) async fn start_sealed() -> Self {
+        let cluster = Self::prepare(3, "audit.key_file = \"audit.key\"\n");
+        make(&["audit", "keygen"], &cluster.root().join("audit.key"), &[]);
         cluster.begin().await
     }
 

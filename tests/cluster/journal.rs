@@ -82,20 +82,23 @@ async fn a_newcomer_and_a_node_that_lost_its_journal_fetch_it_before_they_are_re
 }
 
 #[tokio::test]
-async fn a_node_that_seals_with_another_key_than_the_leader_says_so() {
-    let mut cluster = Cluster::start_sealed(Some(3)).await;
-    let leader = cluster.leader().await;
-    // Whom the leader's signed heads don't fit, who has the other key: the third node, or all but it.
-    let (differs, same) = if leader == 3 { (vec![1, 2], 3) } else { (vec![3], leader) };
-    let says_so = async |id| {
-        let metrics = cluster.metrics(id).await?;
-        Some(metrics.lines().any(|line| line == "ringfence_audit_differs 1"))
-    };
-    for id in &differs {
-        until(async || says_so(*id).await.filter(|says_so| *says_so)).await;
-    }
-    assert_eq!(says_so(same).await, Some(false));
-    for id in differs {
-        assert!(cluster.log(id).contains("is audit.key_file the same on all nodes?"));
-    }
+async fn a_node_without_the_audit_key_of_the_others_is_not_taken_in_until_it_has_it() {
+    let mut cluster = Cluster::start_sealed().await;
+    let newcomer = cluster.spawn_newcomer();
+    let operator = cluster.client(&cluster.operator);
+    let wish = AddMember { id: newcomer, peer: cluster.peer(newcomer), learner: false };
+    until(async || {
+        let refused = operator.add_member(&wish).await.unwrap_err().to_string();
+        (refused.contains("audit.key_file") && refused.contains("node 4 seals its journals with no key"))
+            .then_some(())
+    })
+    .await;
+    assert_eq!(operator.cluster().await.unwrap().body.nodes.len(), 3);
+
+    cluster.kill(newcomer);
+    let config = fs::read_to_string(cluster.config(newcomer)).unwrap();
+    fs::write(cluster.config(newcomer), config + "audit.key_file = \"audit.key\"\n").unwrap();
+    cluster.spawn(newcomer, false);
+    until(async || operator.add_member(&wish).await.ok()).await;
+    all_the_same(&cluster, &[1, newcomer]).await;
 }

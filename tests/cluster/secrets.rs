@@ -21,7 +21,7 @@ fn deploy(password: &str) -> CreateOperation {
 
 #[tokio::test]
 async fn secrets_in_commands_headers_and_configuration_are_in_no_log_metric_journal_or_error() {
-    let mut cluster = Cluster::start_sealed(None).await;
+    let mut cluster = Cluster::start_sealed().await;
     for id in 1..=3 {
         cluster.terminate(id);
         cluster.spawn_talkative(id);
@@ -72,7 +72,7 @@ async fn secrets_in_commands_headers_and_configuration_are_in_no_log_metric_jour
         assert!(said.contains(there), "journal, metrics and logs have to be looked at: {there}");
     }
     let signing = fs::read_to_string(cluster.root().join("signing.pem")).unwrap();
-    let audit_key = fs::read_to_string(cluster.root().join("audit-1.key")).unwrap();
+    let audit_key = fs::read_to_string(cluster.root().join("audit.key")).unwrap();
     let secrets = [
         PASSWORD,
         KEY,

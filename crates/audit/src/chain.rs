@@ -12,6 +12,9 @@ use ringfence_protocol::{
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+/// After every so many records there is a *milestone*: a head is signed for each, however fast records come.
+pub const HEAD_EVERY: u64 = 1000;
+
 /// Whose journal it is: one life of one cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
@@ -48,6 +51,8 @@ pub struct Broken(
 pub struct Chain {
     tree: Tree,
     last: Hash,
+    /// How many of the records are changes to the configuration.
+    generation: u64,
     /// How many records a signed head covers.
     covered: u64,
     /// The numbers of the heads behind those.
@@ -60,7 +65,14 @@ impl Chain {
     /// Before the first record.
     #[must_use]
     pub fn new(origin: &Origin) -> Self {
-        Self { tree: Tree::default(), last: origin.hash(), covered: 0, heads: Vec::new(), signed: None }
+        Self {
+            tree: Tree::default(),
+            last: origin.hash(),
+            generation: 0,
+            covered: 0,
+            heads: Vec::new(),
+            signed: None,
+        }
     }
 
     /// How many records there are, which is the number of the last one.
@@ -73,6 +85,18 @@ impl Chain {
     #[must_use]
     pub const fn tree(&self) -> &Tree {
         &self.tree
+    }
+
+    /// How many of the records are changes to the configuration.
+    #[must_use]
+    pub const fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Whether a head is to be signed for exactly these records: see [`HEAD_EVERY`].
+    #[must_use]
+    pub const fn is_at_milestone(&self) -> bool {
+        self.size().is_multiple_of(HEAD_EVERY)
     }
 
     /// The hash of the last record.
@@ -102,6 +126,7 @@ impl Chain {
             size: self.size(),
             hash: hex(&self.last),
             root: hex(&self.tree.root()),
+            generation: self.generation,
             at,
         }
     }
@@ -133,6 +158,7 @@ impl Chain {
     pub fn add(&mut self, link: &Link, encoded: &[u8]) {
         self.last = link::hash(encoded);
         self.tree.push(self.last);
+        self.generation = self.generation.saturating_add(matches!(link.body, Body::Setting(_)).into());
         if let Body::Head(signed) = &link.body {
             self.heads.push(link.seq);
             // One that was signed before the last one, by a leader that was deposed, may come behind it.

@@ -16,5 +16,5 @@ pub mod verify;
 pub use chain::{Broken, Chain, Origin};
 pub use link::{Body, Link};
 pub use merkle::Hash;
-pub use seal::{AuditKey, KeyError, Sealer, hex};
+pub use seal::{AuditKey, KeyError, KeyName, Sealer, hex};
 pub use verify::{Fault, Trust, Verified, decrypt, verify};

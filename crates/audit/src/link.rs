@@ -9,6 +9,7 @@ const FORMAT: u8 = 1;
 const SEALED: u8 = 1;
 const HEAD: u8 = 2;
 const OPERATION: u8 = 3;
+const SETTING: u8 = 4;
 const FIXED: usize = 42;
 
 /// What a link holds.
@@ -16,6 +17,8 @@ const FIXED: usize = 42;
 pub enum Body {
     /// A record, sealed.
     Sealed(Vec<u8>),
+    /// The same of a change to the cluster's configuration. That it is one everybody can see, and so count them.
+    Setting(Vec<u8>),
     /// A signed head, for everybody to read.
     Head(String),
     /// An operation that is over, sealed: in the archive, which is a journal of its own.
@@ -39,6 +42,7 @@ impl Link {
     pub fn encode(&self) -> Vec<u8> {
         let (kind, body) = match &self.body {
             Body::Sealed(bytes) => (SEALED, bytes.as_slice()),
+            Body::Setting(bytes) => (SETTING, bytes.as_slice()),
             Body::Head(signed) => (HEAD, signed.as_bytes()),
             Body::Operation(bytes) => (OPERATION, bytes.as_slice()),
         };
@@ -56,6 +60,7 @@ impl Link {
         let (fixed, body) = bytes.split_at_checked(FIXED)?;
         let body = match fixed[..2] {
             [FORMAT, SEALED] => Body::Sealed(body.to_vec()),
+            [FORMAT, SETTING] => Body::Setting(body.to_vec()),
             [FORMAT, HEAD] => Body::Head(String::from_utf8(body.to_vec()).ok()?),
             [FORMAT, OPERATION] => Body::Operation(body.to_vec()),
             _ => return None,
@@ -78,12 +83,14 @@ mod tests {
     #[test]
     fn a_link_is_read_back_and_what_is_none_is_not() {
         let operation = Body::Operation(vec![4, 5]);
-        for body in [Body::Sealed(vec![1, 2, 3]), Body::Head("a.b.c".to_owned()), operation] {
+        for body in
+            [Body::Sealed(vec![1, 2, 3]), Body::Head("a.b.c".to_owned()), Body::Setting(vec![6]), operation]
+        {
             let link = Link { seq: 1 << 40, prev: [8; 32], body };
             let bytes = link.encode();
             assert_eq!(Link::decode(&bytes), Some(link));
             for bad in
-                [&bytes[..FIXED - 1], &[&[9], &bytes[1..]].concat(), &[&[FORMAT, 4], &bytes[2..]].concat()]
+                [&bytes[..FIXED - 1], &[&[9], &bytes[1..]].concat(), &[&[FORMAT, 5], &bytes[2..]].concat()]
             {
                 assert_eq!(Link::decode(bad), None);
             }

@@ -33,7 +33,10 @@ pub fn decode(bytes: &[u8]) -> Option<AuditRecord> {
 /// The record in a link; `None` for a signed head, and with another key.
 #[must_use]
 pub fn open(encoded: &[u8], sealer: &Sealer) -> Option<AuditRecord> {
-    let Link { seq, prev, body: Body::Sealed(sealed) } = Link::decode(encoded)? else { return None };
+    let Link { seq, prev, body: Body::Sealed(sealed) | Body::Setting(sealed) } = Link::decode(encoded)?
+    else {
+        return None;
+    };
     let mut record = decode(&sealer.open(seq, &prev, &sealed)?)?;
     record.seq = seq;
     record.prev = hex(&prev);

@@ -14,6 +14,7 @@ use chacha20poly1305::{
 use hkdf::Hkdf;
 use hmac::{Hmac, Mac};
 use ringfence_protocol::Tenant;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::fmt;
 
@@ -26,6 +27,24 @@ const SALT: &[u8] = b"ringfence/audit/1";
 /// The key that a cluster's journal is sealed with, the same on all nodes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AuditKey([u8; 32]);
+
+/// Tells keys apart, and gives nothing of them away: for nodes to compare, and for logs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyName(Option<[u8; 8]>);
+
+impl KeyName {
+    /// That of [`AuditKey::OPEN`].
+    pub const NONE: Self = Self(None);
+}
+
+impl fmt::Display for KeyName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Some(name) => write!(f, "the key {}", hex(name)),
+            None => f.write_str("no key"),
+        }
+    }
+}
 
 /// A text is no key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +59,21 @@ impl AuditKey {
     #[must_use]
     pub const fn new(bytes: [u8; 32]) -> Self {
         Self(bytes)
+    }
+
+    /// What it is called.
+    #[must_use]
+    pub fn name(&self) -> KeyName {
+        KeyName((*self != Self::OPEN).then(|| self.derive("name")))
+    }
+
+    /// Bytes for one purpose, which say nothing of those for another (HKDF, RFC 5869).
+    fn derive<const N: usize>(&self, purpose: &str) -> [u8; N] {
+        let mut derived = [0; N];
+        Hkdf::<Sha256>::new(Some(SALT), &self.0)
+            .expand(purpose.as_bytes(), &mut derived)
+            .expect("nobody asks for more than 32 bytes");
+        derived
     }
 
     /// The text that is kept in a file.
@@ -83,14 +117,8 @@ impl Sealer {
     /// The keys of one life, derived from the cluster's.
     #[must_use]
     pub fn new(key: &AuditKey, origin: &Origin) -> Self {
-        let derive = |what: &str| {
-            let mut derived = [0; 32];
-            let info = format!("{what}\n{}\n{}", origin.cluster, origin.incarnation);
-            Hkdf::<Sha256>::new(Some(SALT), &key.0)
-                .expand(info.as_bytes(), &mut derived)
-                .expect("32 bytes are not too many");
-            derived
-        };
+        let derive =
+            |what: &str| key.derive::<32>(&format!("{what}\n{}\n{}", origin.cluster, origin.incarnation));
         let mac = |what| {
             <Hmac<Sha256> as KeyInit>::new_from_slice(&derive(what)).expect("a key may have any length")
         };

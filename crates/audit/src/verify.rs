@@ -18,11 +18,11 @@ use ringfence_protocol::{
 };
 use serde::Serialize;
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     io::{self, BufRead},
 };
 
-/// How many records a head within an export may lie behind what it covers to be checked too.
+/// How many records a head within an export may lie behind what it covers to be checked too. That of a milestone may come at any time.
 const HEAD_DELAY: usize = 16_384;
 
 /// What an export is held against.
@@ -128,10 +128,15 @@ pub fn verify(export: impl BufRead, trust: &Trust) -> Result<Verified, Fault> {
     }
     let jwks = trust.keys.as_ref().unwrap_or(&header.keys);
     let start = header.start().ok_or(Fault::Header)?;
+    // What precedes the first record of all is known.
+    if start.size() == 0 && start != Chain::new(&header.origin()) {
+        return Err(Fault::Header);
+    }
     let mut check = Check {
         keys: KeySet::new(jwks),
         first: start.size() + 1,
-        trees: VecDeque::from([start.tree().clone()]),
+        recent: VecDeque::from([Reached::of(&start)]),
+        milestones: BTreeMap::new(),
         chain: start,
         heads: 0,
         strangers: Vec::new(),
@@ -197,12 +202,30 @@ impl<R: BufRead> Lines<R> {
     }
 }
 
+/// What a head has to say of the records up to somewhere.
+struct Reached {
+    tree: Tree,
+    generation: u64,
+}
+
+impl Reached {
+    fn of(chain: &Chain) -> Self {
+        Self { tree: chain.tree().clone(), generation: chain.generation() }
+    }
+
+    fn is_told_by(&self, claims: &AuditHeadClaims) -> bool {
+        hex(&self.tree.root()) == claims.root && self.generation == claims.generation
+    }
+}
+
 struct Check {
     keys: KeySet,
     first: u64,
     chain: Chain,
-    /// The tree after each of the last records, the newest at the end.
-    trees: VecDeque<Tree>,
+    /// After each of the last records, the newest at the end.
+    recent: VecDeque<Reached>,
+    /// At the milestones whose heads are yet to come, by their sizes.
+    milestones: BTreeMap<u64, Reached>,
     heads: u64,
     /// The heads among the records that were signed with a key that is not at hand.
     strangers: Vec<u64>,
@@ -252,14 +275,18 @@ impl Check {
             return Err(self.blame(seq, encoded, next, head));
         }
         self.chain.add(&link, encoded);
-        self.trees.push_back(self.chain.tree().clone());
-        if self.trees.len() > HEAD_DELAY {
-            self.trees.pop_front();
+        self.recent.push_back(Reached::of(&self.chain));
+        if self.recent.len() > HEAD_DELAY {
+            self.recent.pop_front();
+        }
+        if self.chain.is_at_milestone() {
+            self.milestones.insert(seq, Reached::of(&self.chain));
         }
         if let Body::Head(signed) = &link.body {
             self.heads += 1;
             let claims = self.among_records(signed, seq)?;
             self.compare(&claims, Some(seq))?;
+            self.milestones.remove(&claims.size);
         }
         Ok(())
     }
@@ -283,8 +310,9 @@ impl Check {
     /// Holds the records against a head, if those that it covers are known.
     fn compare(&self, claims: &AuditHeadClaims, seq: Option<u64>) -> Result<(), Fault> {
         let ago = usize::try_from(self.chain.size().saturating_sub(claims.size)).unwrap_or(usize::MAX);
-        let tree = self.trees.len().checked_sub(ago.saturating_add(1)).and_then(|at| self.trees.get(at));
-        if claims.size > self.chain.size() || tree.is_some_and(|tree| hex(&tree.root()) != claims.root) {
+        let recent = self.recent.iter().nth_back(ago);
+        let reached = recent.or_else(|| self.milestones.get(&claims.size));
+        if claims.size > self.chain.size() || reached.is_some_and(|reached| !reached.is_told_by(claims)) {
             return Err(Fault::OtherRecords { size: claims.size, seq });
         }
         Ok(())

@@ -5,8 +5,8 @@ use core::fmt;
 use ringfence_protocol::planted::{self, Bug};
 use serde::{Serialize, de::DeserializeOwned};
 
-const COMMAND_VERSION: u8 = 9;
-const STATE_VERSION: u8 = 14;
+const COMMAND_VERSION: u8 = 10;
+const STATE_VERSION: u8 = 15;
 
 /// Why bytes are no command or state.
 #[derive(Debug, Clone, PartialEq, Eq)]

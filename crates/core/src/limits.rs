@@ -71,6 +71,10 @@ pub const ARCHIVED_OPERATIONS: usize = 2_000_000;
 /// For how many days operations may be kept once they are over. One that is not over is never forgotten. Not less than a day, for
 /// which approvals that were called off are remembered: they would outlive what they are about.
 pub const RETENTION_DAYS: core::ops::RangeInclusive<u16> = 1..=365;
+/// For how many days a retention class may keep audit records: ten years.
+pub const CLASS_DAYS: core::ops::RangeInclusive<u64> = 1..=3660;
+/// The most retention classes of a tenant.
+pub const MAX_CLASSES: usize = 32;
 /// How long the keys of forgotten operations are remembered, so that nothing runs again under them: 90 days.
 pub const REMEMBER_RETIRED_MS: u64 = 90 * REMEMBER_MS;
 /// The most such keys; of more, the oldest are forgotten early.

@@ -54,6 +54,8 @@ pub struct AuditHeadClaims {
     pub hash: String,
     /// The Merkle root over all of them, in hexadecimal.
     pub root: String,
+    /// The generation of the configuration: how many of them changed policies, tokens, members or what the cluster goes by.
+    pub generation: u64,
     /// When it was signed, in Unix milliseconds.
     pub at: u64,
 }

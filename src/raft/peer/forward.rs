@@ -185,6 +185,7 @@ mod tests {
     fn hello() -> Hello {
         Hello {
             version: PEER_VERSION,
+            audit_key: ringfence_audit::KeyName::NONE,
             name: "test".to_owned(),
             life: None,
             from: 2,

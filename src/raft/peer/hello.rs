@@ -1,14 +1,16 @@
 //! The handshake: which cluster, which life of it, which node, and which data folder.
 //!
 //! A node of another cluster, or of an earlier life of this one, is refused; so is a node whose folder was wiped, as
-//! it may have forgotten votes and entries that it had acknowledged.
+//! it may have forgotten votes and entries that it had acknowledged. So is one with another audit key: it would write another
+//! journal, and once it led it would sign heads that fit nobody else's.
+use ringfence_audit::KeyName;
 use ringfence_core::level;
 use ringfence_protocol::id::{ClusterId, Incarnation};
 use serde::{Deserialize, Serialize};
 
 /// The version of what nodes say to each other: also of the states that they send, and compare by their hashes, and of what they write into
 /// their journals. Two formats of one state would pass for two states, and the smaller part of the cluster would stop for good.
-pub(crate) const PEER_VERSION: u16 = 8;
+pub(crate) const PEER_VERSION: u16 = 9;
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +44,8 @@ pub(crate) struct Hello {
     /// Whom the membership expects there; `None` with [`Purpose::Probe`] only.
     pub(crate) to_storage: Option<String>,
     pub(crate) purpose: Purpose,
+    /// What its journals are sealed with.
+    pub(crate) audit_key: KeyName,
 }
 
 /// The answer to it.
@@ -109,6 +113,11 @@ pub(crate) enum HelloRefusal {
     Certificate { claimed: String, presented: String },
     #[error("node {node} was removed from the cluster")]
     Removed { node: u64 },
+    #[error(
+        "node {ours} seals its journals with {our_key}, node {theirs} with {their_key}: `audit.key_file` must have the same \
+             content on all nodes. Copy it from one that has been a member longer, and start the other one again"
+    )]
+    AuditKey { ours: u64, our_key: KeyName, theirs: u64, their_key: KeyName },
 }
 
 /// Who this node is, as far as the handshake goes.
@@ -119,6 +128,31 @@ pub(crate) struct Local {
     pub(crate) storage: String,
     pub(crate) api: String,
     pub(crate) life: Option<Life>,
+    pub(crate) audit_key: KeyName,
+}
+
+impl Local {
+    /// What it says to a node. `to_storage` is the data folder that the membership knows that one by.
+    pub(crate) fn hello(&self, to: u64, to_storage: Option<String>, purpose: Purpose) -> Hello {
+        Hello {
+            version: PEER_VERSION,
+            name: self.name.clone(),
+            life: self.life,
+            from: self.node,
+            from_storage: self.storage.clone(),
+            to,
+            to_storage,
+            purpose,
+            audit_key: self.audit_key,
+        }
+    }
+
+    /// A node of no cluster yet.
+    #[cfg(test)]
+    pub(crate) fn numbered(node: u64) -> Self {
+        let (name, storage) = ("a".to_owned(), format!("s{node}"));
+        Self { name, node, storage, api: String::new(), life: None, audit_key: KeyName::NONE }
+    }
 }
 
 /// What is known here of the node that knocks.
@@ -168,12 +202,16 @@ fn check(local: &Local, hello: &Hello, standing: &Standing) -> Result<Option<Lif
     if hello.to != local.node {
         return Err(HelloRefusal::Node { ours: local.node, asked: hello.to });
     }
-    if hello.purpose == Purpose::Probe {
-        return Ok(None);
-    }
-    // First: folders differ between two lives, and neither was wiped.
+    // First: folders and keys differ between two lives, and neither is at fault.
     if local.life.zip(hello.life).is_some_and(|(ours, theirs)| ours != theirs) {
         return Err(HelloRefusal::OtherLife);
+    }
+    if hello.audit_key != local.audit_key {
+        let (our_key, their_key) = (local.audit_key, hello.audit_key);
+        return Err(HelloRefusal::AuditKey { ours: local.node, our_key, theirs: hello.from, their_key });
+    }
+    if hello.purpose == Purpose::Probe {
+        return Ok(None);
     }
     if hello.to_storage.as_ref() != Some(&local.storage) {
         return Err(HelloRefusal::WipedThere { node: local.node });
@@ -199,20 +237,11 @@ mod tests {
     const LIFE: Life = Life { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
 
     fn local() -> Local {
-        Local { name: "a".into(), node: 2, storage: "s2".into(), api: "http://h:1".into(), life: Some(LIFE) }
+        Local { life: Some(LIFE), ..Local::numbered(2) }
     }
 
     fn hello() -> Hello {
-        Hello {
-            version: PEER_VERSION,
-            name: "a".into(),
-            life: Some(LIFE),
-            from: 1,
-            from_storage: "s1".into(),
-            to: 2,
-            to_storage: Some("s2".into()),
-            purpose: Purpose::Raft,
-        }
+        Local { life: Some(LIFE), ..Local::numbered(1) }.hello(2, Some("s2".into()), Purpose::Raft)
     }
 
     fn refusal(local: &Local, hello: &Hello) -> Option<HelloRefusal> {
@@ -254,6 +283,19 @@ mod tests {
         assert!(refusal(&local(), &Hello { name: "b".into(), ..hello() }).is_some());
         assert!(refusal(&local(), &Hello { to: 3, ..hello() }).is_some());
         assert!(refusal(&local(), &Hello { version: PEER_VERSION + 1, ..hello() }).is_some());
+    }
+
+    #[test]
+    fn another_audit_key_is_refused_before_and_after_the_cluster_has_begun() {
+        let key = |byte| ringfence_audit::AuditKey::new([byte; 32]).name();
+        let local = Local { audit_key: key(1), ..local() };
+        for purpose in [Purpose::Probe, Purpose::Raft, Purpose::Forward] {
+            let with = |audit_key| refusal(&local, &Hello { audit_key, purpose, ..hello() });
+            assert_eq!(with(key(1)), None);
+            for other in [key(2), KeyName::NONE] {
+                assert!(matches!(with(other), Some(HelloRefusal::AuditKey { ours: 2, theirs: 1, .. })));
+            }
+        }
     }
 
     #[test]

@@ -51,6 +51,7 @@ fn greetings() {
     let life = Life { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
     let hello = Hello {
         version: PEER_VERSION,
+        audit_key: ringfence_audit::KeyName::NONE,
         name: "prod".to_owned(),
         life: Some(life),
         from: 1,

@@ -102,6 +102,7 @@ fn transport(folder: &Path, id: u64, tasks: &Tasks) -> PeerTransport {
 fn hello(from: u64, to: u64) -> Hello {
     Hello {
         version: PEER_VERSION,
+        audit_key: ringfence_audit::KeyName::NONE,
         name: "test".into(),
         life: Some(Life { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) }),
         from,

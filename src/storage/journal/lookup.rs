@@ -3,21 +3,39 @@
 //! It only says where to look. It may be lost, and is made again from the segment then; one that is damaged, or is of
 //! another segment, is taken for lost.
 //!
+//! The file is a hash table, so that a search reads a few KiB of it. Each part that is read has a checksum of its own.
+//!
 //! ```text
-//! magic 8 · segment u64 · records u32 · postings u32 · CRC of the rest u32
-//! · offset of each record u32 … · key u64, record u32 … (sorted)                     (all little-endian)
+//! magic 8 · segment u64 · for each bucket: where it begins u32, its bytes u32, their CRC u32 · CRC of all this u32
+//! · the buckets: key u64, record u32, offset u32 …                                  (all little-endian)
 //! ```
+//!
+//! Keys are hashes. A record is also found under its own number: a hash that happens to be as small finds one record too many.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use crate::storage::durable;
 use crate::storage::fields::{u32_at, u64_at};
 
-const MAGIC: [u8; 8] = *b"RINGIDX2";
-const HEADER: usize = 28;
-const POSTING: usize = 12;
+const MAGIC: [u8; 8] = *b"RINGIDX3";
+const BUCKETS: usize = 256;
+/// Where the table of buckets begins, and the bytes of each row.
+const TABLE: usize = 16;
+const ROW: usize = 12;
+const HEADER: usize = TABLE + BUCKETS * ROW + 4;
+const POSTING: usize = 16;
+
+/// A record that was found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Hit {
+    /// Which of its segment, counted from 0.
+    pub record: u64,
+    /// Where it begins.
+    pub offset: u64,
+}
 
 /// Where the records of one segment begin, and which of them have to do with which keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,17 +62,12 @@ impl Lookup {
         self.offsets.get(record).copied().map(u64::from)
     }
 
-    /// The records that have to do with any of the keys, in order.
-    pub fn find(&self, keys: &[u64]) -> Vec<usize> {
-        let mut found: Vec<_> = self
-            .postings
-            .iter()
-            .filter(|(key, _)| keys.contains(key))
-            .map(|(_, record)| *record as usize)
-            .collect();
-        found.sort_unstable();
-        found.dedup();
-        found
+    /// The records that have to do with any of the keys, or whose number is one, in order.
+    pub fn find(&self, keys: &[u64]) -> Vec<Hit> {
+        let keyed = self.postings.iter().filter(|(key, _)| keys.contains(key));
+        let records = keyed.map(|(_, record)| u64::from(*record)).chain(keys.iter().copied());
+        let hit = |record| Some(Hit { record, offset: self.offset(usize::try_from(record).ok()?)? });
+        in_order(records.filter_map(hit).collect())
     }
 
     /// Writes it beside its segment.
@@ -65,48 +78,61 @@ impl Lookup {
         durable::replace_file(folder, &file_name(segment), &self.encode(segment))
     }
 
-    /// What was saved beside a segment; `None` where there is nothing that can be trusted.
-    pub fn load(folder: &Path, segment: u64) -> Option<Self> {
-        Self::decode(&fs::read(folder.join(file_name(segment))).ok()?, segment)
+    /// As [`Self::find`], in what was saved beside a segment; `None` where there is nothing that can be trusted.
+    pub fn find_saved(folder: &Path, segment: u64, keys: &[u64]) -> Option<Vec<Hit>> {
+        let file = File::open(folder.join(file_name(segment))).ok()?;
+        let header = read_at(&file, 0, HEADER)?;
+        let is_whole = u32_at(&header, HEADER - 4) == crc32c::crc32c(&header[..HEADER - 4]);
+        if !is_whole || header[..8] != MAGIC || u64_at(&header, 8) != segment {
+            return None;
+        }
+        let mut found = Vec::new();
+        for key in keys {
+            let row = &header[TABLE + bucket_of(*key) * ROW..];
+            let bucket = read_at(&file, u32_at(row, 0), u32_at(row, 4) as usize)
+                .filter(|bucket| crc32c::crc32c(bucket) == u32_at(row, 8))?;
+            let postings = bucket.chunks_exact(POSTING).filter(|posting| u64_at(posting, 0) == *key);
+            found.extend(
+                postings.map(|at| Hit { record: u32_at(at, 8).into(), offset: u32_at(at, 12).into() }),
+            );
+        }
+        Some(in_order(found))
     }
 
     fn encode(&self, segment: u64) -> Vec<u8> {
-        let mut out = Vec::with_capacity(HEADER + 4 * self.offsets.len() + POSTING * self.postings.len());
-        out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&segment.to_le_bytes());
-        out.extend_from_slice(&number(self.offsets.len()).to_le_bytes());
-        out.extend_from_slice(&number(self.postings.len()).to_le_bytes());
-        out.extend_from_slice(&[0; 4]);
-        for offset in &self.offsets {
-            out.extend_from_slice(&offset.to_le_bytes());
+        let mut buckets = vec![Vec::new(); BUCKETS];
+        let numbers = (0..number(self.records())).map(|record| (u64::from(record), record));
+        for (key, record) in numbers.chain(self.postings.iter().copied()) {
+            let bucket = &mut buckets[bucket_of(key)];
+            bucket.extend_from_slice(&key.to_le_bytes());
+            bucket.extend_from_slice(&record.to_le_bytes());
+            bucket.extend_from_slice(&self.offsets[record as usize].to_le_bytes());
         }
-        for (key, record) in &self.postings {
-            out.extend_from_slice(&key.to_le_bytes());
-            out.extend_from_slice(&record.to_le_bytes());
+        let (mut out, mut start) = ([MAGIC, segment.to_le_bytes()].concat(), HEADER);
+        for bucket in &buckets {
+            let row = [number(start), number(bucket.len()), crc32c::crc32c(bucket)];
+            out.extend(row.into_iter().flat_map(u32::to_le_bytes));
+            start += bucket.len();
         }
-        let crc = checksum(&out);
-        out[HEADER - 4..HEADER].copy_from_slice(&crc.to_le_bytes());
+        out.extend_from_slice(&crc32c::crc32c(&out).to_le_bytes());
+        out.extend(buckets.concat());
         out
     }
+}
 
-    fn decode(bytes: &[u8], segment: u64) -> Option<Self> {
-        let header = bytes.get(..HEADER)?;
-        if header[..8] != MAGIC || u64_at(header, 8) != segment || u32_at(header, 24) != checksum(bytes) {
-            return None;
-        }
-        let (records, postings) = (u32_at(header, 16) as usize, u32_at(header, 20) as usize);
-        let (offsets, rest) = bytes[HEADER..].split_at_checked(records.checked_mul(4)?)?;
-        if rest.len() != postings.checked_mul(POSTING)? {
-            return None;
-        }
-        Some(Self {
-            offsets: offsets.chunks_exact(4).map(|offset| u32_at(offset, 0)).collect(),
-            postings: rest
-                .chunks_exact(POSTING)
-                .map(|posting| (u64_at(posting, 0), u32_at(posting, 8)))
-                .collect(),
-        })
-    }
+fn bucket_of(key: u64) -> usize {
+    key.to_le_bytes()[0].into()
+}
+
+fn read_at(file: &File, start: u32, length: usize) -> Option<Vec<u8>> {
+    let mut bytes = vec![0; length];
+    file.read_exact_at(&mut bytes, start.into()).ok().map(|()| bytes)
+}
+
+fn in_order(mut hits: Vec<Hit>) -> Vec<Hit> {
+    hits.sort_unstable();
+    hits.dedup();
+    hits
 }
 
 /// Removes what was saved beside a segment, if anything was.
@@ -125,10 +151,6 @@ fn number(count: usize) -> u32 {
     u32::try_from(count).expect("a segment has less than 4 GiB")
 }
 
-fn checksum(bytes: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&bytes[..HEADER - 4]), &bytes[HEADER..])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -136,29 +158,41 @@ mod tests {
     fn lookup() -> Lookup {
         let mut lookup = Lookup::default();
         lookup.add(560, [7, 9]);
-        lookup.add(700, []);
-        lookup.add(900, [9, 1]);
+        lookup.add(700, [9 + 256]);
+        lookup.add(900, [9, 5]);
         lookup
     }
 
     #[test]
-    fn records_are_found_by_any_of_their_keys_in_order_and_once() {
-        assert_eq!(lookup().find(&[9]), [0, 2]);
-        assert_eq!(lookup().find(&[1, 7, 9]), [0, 2]);
-        assert_eq!(lookup().find(&[8]), [0_usize; 0]);
-        assert_eq!(lookup().offset(2), Some(900));
+    fn records_are_found_by_their_numbers_and_any_of_their_keys_in_order_and_once() {
+        let folder = tempfile::tempdir().unwrap();
+        lookup().save(folder.path(), 3).unwrap();
+        let [first, second, third] =
+            [(0, 560), (1, 700), (2, 900)].map(|(record, offset)| Hit { record, offset });
+        for (keys, wanted) in
+            [(&[9][..], &[first, third][..]), (&[5, 7, 9], &[first, third]), (&[8], &[]), (&[1], &[second])]
+        {
+            assert_eq!(lookup().find(keys), wanted);
+            assert_eq!(Lookup::find_saved(folder.path(), 3, keys).unwrap(), wanted);
+        }
     }
 
     #[test]
-    fn what_was_saved_is_read_back_and_every_changed_byte_is_as_good_as_a_loss() {
+    fn every_changed_byte_of_what_was_saved_is_as_good_as_a_loss() {
+        let folder = tempfile::tempdir().unwrap();
+        let find_in = |bytes: &[u8]| {
+            remove(folder.path(), 3).unwrap();
+            fs::write(folder.path().join(file_name(3)), bytes).unwrap();
+            Lookup::find_saved(folder.path(), 3, &[0, 1, 2, 5, 7, 9])
+        };
         let bytes = lookup().encode(3);
-        assert_eq!(Lookup::decode(&bytes, 3), Some(lookup()));
-        assert_eq!(Lookup::decode(&bytes, 4), None);
+        assert!(find_in(&bytes).is_some());
+        assert_eq!(find_in(&lookup().encode(4)), None);
         for at in 0..bytes.len() {
             let mut bad = bytes.clone();
             bad[at] ^= 1;
-            assert_eq!(Lookup::decode(&bad, 3), None, "byte {at}");
-            assert_eq!(Lookup::decode(&bytes[..at], 3), None, "cut at {at}");
+            assert_eq!(find_in(&bad), None, "byte {at}");
+            assert_eq!(find_in(&bytes[..at]), None, "cut at {at}");
         }
     }
 }

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use error::JournalError;
-pub use lookup::Lookup;
+pub use lookup::{Hit, Lookup};
 pub use reader::{Reader, Segment, Written};
 
 use super::durable;

@@ -61,7 +61,24 @@ fn check_evidence(evidence: &Json) -> Result<(), Refusal> {
 fn check_policies(policies: &Policies) -> Result<(), Refusal> {
     count("rules", policies.rules.len(), 0..=MAX_RULES)?;
     count("registered", policies.registered.as_ref().map_or(0, |scopes| scopes.len()), 0..=MAX_REGISTERED)?;
+    check_classes(policies)?;
     policies.rules.iter().enumerate().try_for_each(|(at, rule)| check_rule(rule, &format!("rules[{at}]")))
+}
+
+fn check_classes(policies: &Policies) -> Result<(), Refusal> {
+    let classes = &policies.retention_days;
+    count("retention_days", classes.len(), 0..=limits::MAX_CLASSES)?;
+    for (name, days) in classes {
+        within(&format!("retention_days.{name}"), u64::from(*days), &limits::CLASS_DAYS)?;
+    }
+    for (at, rule) in policies.rules.iter().enumerate() {
+        if let Some(name) = rule.retention.as_ref().filter(|name| !classes.contains_key(name)) {
+            let detail =
+                format!("there is no class `{name}`: say in `retention_days` for how long it keeps records");
+            return Err(invalid(&format!("rules[{at}].retention"), detail));
+        }
+    }
+    Ok(())
 }
 
 fn check_rule(rule: &PolicyRule, path: &str) -> Result<(), Refusal> {

@@ -172,7 +172,7 @@ impl State {
         }
         self.end_approval_of(&operation, ApprovalState::Consumed, None, turn);
         operation.state = OperationState::Running;
-        operation.executor = Some(Executor { run, lease });
+        operation.executor = Some(Executor { run, lease, by_creator: ask.subject.run.is_none() });
         operation.started_at = Some(turn.wall);
         self.settle_operation(operation, turn);
         Ok(id)
@@ -191,6 +191,13 @@ impl State {
         if operation.state.is_terminal() {
             let is_same = operation.state == state.state() && operation.result == result;
             return if is_same { Ok(id) } else { Err(over(&operation)) };
+        }
+        let was_at_it =
+            ask.subject.run.is_some() || operation.executor.is_some_and(|executor| executor.by_creator);
+        if operation.state == OperationState::Unknown && !was_at_it {
+            return Err(Refusal::Forbidden(format!(
+                "{id} is unknown, and a run began it: find out at the target what came of it, and resolve it with that evidence"
+            )));
         }
         self.end_operation(operation, state.state(), result, turn);
         Ok(id)

@@ -6,12 +6,13 @@
 //!
 //! In reading order: `claim` (a key becomes an operation), `course` (from there to its end), `approvals` (who said yes to
 //! what), `allowances` (a yes beforehand), `overtaken` (what makes one void), `policies` and `values` (what is asked for, and whether a command has it),
-//! `archive` (what stays of what is over), `retention` (and for how long), `tables`, `read`, `refusal`, `check`, `invariants`.
+//! `archive` (what stays of what is over), `retention` (and for how long), `classes` (the same of audit records), `tables`, `read`, `refusal`, `check`, `invariants`.
 mod allowances;
 mod approvals;
 mod archive;
 mod check;
 mod claim;
+mod classes;
 mod course;
 mod invariants;
 mod overtaken;
@@ -24,6 +25,7 @@ mod tables;
 mod values;
 
 pub use archive::Archived;
+pub use classes::{Class, Classes};
 pub use policies::{Demand, Question};
 pub use read::{Kept, Listed, OperationFilter, tell_operation};
 pub use refusal::{ApprovalRefusal, IntentRefusal, Seen, etag};

@@ -9,7 +9,7 @@ use super::{
     values::{self, Shown},
 };
 use crate::{
-    ask::{Ask, done},
+    ask::Ask,
     check::{check_terms, check_write_set, invalid, narrow},
     command::Terms,
     leases::LeaseWish,
@@ -245,7 +245,7 @@ impl State {
         let version = expected.saturating_add(1);
         let reply = IntentReply::Policies(version, policies.clone());
         self.intents.policies.insert(tenant, PolicyRecord { version, policies, put_by });
-        Ok(done(Reply::Intent(Box::new(reply))))
+        Ok(Done { reply: Reply::Intent(Box::new(reply)), replayed: is_again })
     }
 }
 
@@ -394,7 +394,7 @@ fn check_entry(policies: &Policies, entry: &WriteSetEntry, terms: &Terms) -> Res
 }
 
 /// The rules that decide about something within an entry, each with the actions that it decides about.
-fn met<'a>(
+pub(super) fn met<'a>(
     policies: &'a Policies,
     entry: &'a WriteSetEntry,
 ) -> impl Iterator<Item = (&'a PolicyRule, Actions)> + 'a {

@@ -6,7 +6,7 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-const DAY_MS: u64 = 86_400_000;
+pub(super) const DAY_MS: u64 = 86_400_000;
 const DEFAULT_DAYS: u16 = 7;
 
 /// How long operations are kept once they are over, in whole days: within [`limits::RETENTION_DAYS`], and 7 unless something else is

@@ -115,6 +115,10 @@ pub struct AuditRecord {
     /// Why, in the words of who asked: to take back a lease or a run, to take a scope in an emergency, to say no. Of an operation that
     /// was resolved, the evidence, as JSON, up to 1,024 bytes of it; of what a run was allowed beforehand, how much that is.
     pub reason: Option<String>,
+    /// The retention class that policy gave it when it was written; of several, the longest.
+    pub retention: Option<crate::Name>,
+    /// Until when that class keeps it, whatever becomes of the policies.
+    pub keep_until: Option<Timestamp>,
 }
 
 /// The most `changed_fields` of a receipt.
@@ -199,6 +203,8 @@ pub struct AuditHead {
     pub hash: String,
     /// The Merkle root over all of them (RFC 6962 §2.1).
     pub root: String,
+    /// The generation of the configuration: how many of them changed policies, tokens, members or what the cluster goes by.
+    pub generation: u64,
     /// When it was signed.
     pub at: Timestamp,
     /// All of this as a JWT (`typ: ringfence-audit-head+jwt`): what to keep elsewhere.

@@ -207,6 +207,10 @@ pub struct Executor {
     pub run: RunId,
     /// The lease: when it ends, however it ends, a running operation becomes `unknown`.
     pub lease: LeaseId,
+    /// Whether the run's creator began it, with its own token. Only then may that one say without evidence what came of it, once it is
+    /// `unknown`.
+    #[serde(default)]
+    pub by_creator: bool,
 }
 
 /// An operation, as it is.

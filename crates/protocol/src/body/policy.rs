@@ -1,7 +1,7 @@
 //! Policies: what a tenant asks of leases and operations, by scope and action.
 use super::Actions;
-use crate::Scope;
-use alloc::{string::String, vec::Vec};
+use crate::{Name, Scope};
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// The most rules of a tenant.
@@ -22,6 +22,11 @@ pub struct Policies {
     /// The scopes that exist: others are refused with `scope_unknown`; absent: any exists.
     #[serde(default)]
     pub registered: Option<Vec<Scope>>,
+    /// For how many days (1 to 3,660) audit records of each class are kept at least; at most 32 classes. Rules name them. The one
+    /// called `default` is that of all records for which no rule names one.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, u16>))]
+    pub retention_days: BTreeMap<Name, u16>,
 }
 
 /// One rule. What it does not name, it does not ask for.
@@ -70,6 +75,9 @@ pub struct PolicyRule {
     /// JSON pointers into the command that have to be there for an approver to see.
     #[serde(default)]
     pub show: Vec<String>,
+    /// The class of the audit records about this: one of `retention_days`.
+    #[serde(default)]
+    pub retention: Option<Name>,
 }
 
 /// Who has to say yes before an operation begins.

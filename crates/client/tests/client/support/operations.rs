@@ -73,7 +73,7 @@ impl Operations {
         }
         if !is_repeated {
             let lease = start.lease.unwrap_or(LeaseId::from_bits(1));
-            operation.executor = Some(Executor { run: RunId::from_bits(1), lease });
+            operation.executor = Some(Executor { run: RunId::from_bits(1), lease, by_creator: false });
             operation.state = OperationState::Running;
         }
         let (id, answer) = (operation.id, json(operation));

@@ -118,10 +118,10 @@ fn one_executor_begins_and_its_lease_keeps_the_operation_from_being_forgotten_in
     assert_eq!(stage.operation(claimed.id).state, OperationState::Unknown);
     assert!(released.events.iter().any(|event| matches!(event, ringfence_core::Event::Operation { .. })));
     assert_eq!(intent_refusal(stage.start(run, claimed.id)), IntentRefusal::OutcomeUnknown(claimed.id));
-    // The executor itself may still say what came of it, and so may whoever created its run.
-    let done = stage.complete(planner, claimed.id, Ending::Succeeded).unwrap();
+    // The executor itself may still say what came of it. To say the same again changes nothing.
+    let done = stage.complete(run, claimed.id, Ending::Succeeded).unwrap();
     assert_eq!(done.state, OperationState::Succeeded);
-    stage.complete(run, claimed.id, Ending::Succeeded).unwrap();
+    stage.complete(planner, claimed.id, Ending::Succeeded).unwrap();
     assert!(stage.complete(run, claimed.id, Ending::Failed).is_err());
 }
 
@@ -145,6 +145,19 @@ fn out_of_doubt_leads_only_evidence_of_somebody_who_may_give_it() {
     let resolved = stage.ask(stage.approver, None, resolve(id, &evidence)).map(operation).unwrap();
     assert_eq!(resolved.resolved_by.unwrap().as_str(), "approver:alice");
     assert_eq!(resolved.result.unwrap().reference.unwrap().as_str(), "dep-9");
+}
+
+#[test]
+fn the_creator_of_a_run_needs_evidence_for_what_is_in_doubt_unless_it_began_that_itself() {
+    let mut stage = Stage::new();
+    let own = stage.claim(stage.planner, "own", deploy("b")).unwrap().id;
+    stage.start(stage.planner, own).unwrap();
+    let of_the_run = stage.leave_in_doubt();
+    let guessed = stage.complete(stage.planner, of_the_run, Ending::Failed);
+    assert!(matches!(guessed, Err(Refusal::Forbidden(_))), "{guessed:?}");
+    assert_eq!([own, of_the_run].map(|id| stage.operation(id).state), [OperationState::Unknown; 2]);
+    stage.ask(stage.planner, None, resolve(of_the_run, &json!("no such deployment"))).unwrap();
+    stage.complete(stage.planner, own, Ending::Failed).unwrap();
 }
 
 #[test]

@@ -30,8 +30,8 @@ fn another_version_than_was_read_changes_nothing_and_a_repetition_is_a_success()
         intent_refusal(stage.put(1, &first)),
         IntentRefusal::StalePolicies { expected: 1, current: 0 }
     );
-    stage.put(0, &first).unwrap();
-    stage.put(0, &first).unwrap();
+    assert!(!stage.put(0, &first).unwrap().replayed);
+    assert!(stage.put(0, &first).unwrap().replayed);
     assert_eq!(
         intent_refusal(stage.put(0, &second)),
         IntentRefusal::StalePolicies { expected: 0, current: 1 }
@@ -237,4 +237,53 @@ fn an_emergency_is_no_time_for_policies() {
         break_glass: Some(EmergencyUse { reason: "fire".parse().unwrap(), new_run }),
     };
     stage.world.ask(stage.admin, None, operation).reply.unwrap();
+}
+
+#[test]
+fn a_record_has_the_longest_retention_class_of_anything_that_it_is_about() {
+    let mut stage = Stage::new();
+    let rules = json!([
+        {"scope": "pay/eu/test", "retention": "short"},
+        {"scope": "pay/**", "actions": ["pay"], "retention": "long"},
+        {"scope": "tmp/a/b", "retention": "short"},
+    ]);
+    stage
+        .put(0, &json!({"rules": rules, "retention_days": {"short": 1, "default": 30, "long": 900}}))
+        .unwrap();
+    let classes = stage.world.state.classes();
+    let days = |tenant: &str, scopes: &[&str], action: Option<&str>| {
+        let scopes: Vec<_> = scopes.iter().map(|scope| scope.parse().unwrap()).collect();
+        let action = action.map(|action| action.parse().unwrap());
+        classes.of(&tenant.parse().unwrap(), &scopes, action.as_ref()).map(|class| class.days)
+    };
+    for (scopes, action, wanted) in [
+        (&["pay/eu/test"][..], Some("pay"), 1),
+        (&["pay/eu/1"], Some("pay"), 900),
+        (&["pay/eu/1"], Some("look"), 30),
+        (&["pay/eu/**"], None, 900),
+        (&["tmp/a/b", "pay/eu/1"], None, 900),
+        (&["tmp/a/**"], None, 30),
+        (&[], None, 30),
+    ] {
+        assert_eq!(days("default", scopes, action), Some(wanted), "{scopes:?} {action:?}");
+        assert_eq!(days("another", scopes, action), None);
+    }
+}
+
+#[test]
+fn a_retention_class_that_is_not_there_or_out_of_bounds_is_refused() {
+    for (policies, wanted) in [
+        (
+            json!({"rules": [{"scope": "a/b", "retention": "lnog"}], "retention_days": {"long": 9}}),
+            "rules[0].retention",
+        ),
+        (json!({"retention_days": {"none": 0}}), "retention_days.none"),
+        (json!({"retention_days": {"ever": 3661}}), "retention_days.ever"),
+    ] {
+        let refused = Stage::new().put(0, &policies);
+        assert!(
+            matches!(&refused, Err(Refusal::InvalidField { field, .. }) if field == wanted),
+            "{refused:?}"
+        );
+    }
 }

@@ -11,6 +11,7 @@ pub(crate) struct Work {
     meaning: (&'static str, u8),
     /// The run and the lease.
     pub(crate) executor: Option<(u128, u128)>,
+    begun_by_token: bool,
     pub(crate) state: OperationState,
 }
 
@@ -48,7 +49,16 @@ impl Model {
         }
         let Claim { id, key, meaning, .. } = claim;
         let state = OperationState::Queued;
-        self.works.push(Work { id, tenant, owner, key, meaning, executor: None, state });
+        self.works.push(Work {
+            id,
+            tenant,
+            owner,
+            key,
+            meaning,
+            executor: None,
+            begun_by_token: false,
+            state,
+        });
         self.told.push(super::Told::Work(id, state));
         Ok((id, state))
     }
@@ -82,6 +92,7 @@ impl Model {
         }
         let run = self.works_under(who, lease, self.works[place].meaning.0)?;
         self.works[place].executor = Some((run, lease));
+        self.works[place].begun_by_token = matches!(who, Who::Token(_));
         Ok(self.becomes(place, OperationState::Running))
     }
 
@@ -100,6 +111,10 @@ impl Model {
         let work = &self.works[place];
         let (run, _) = work.executor.ok_or(No::Transition)?;
         if matches!(who, Who::Run(other) if other != run) {
+            return Err(No::Forbidden);
+        }
+        let guesses = matches!(who, Who::Token(_)) && !work.begun_by_token;
+        if guesses && work.state == OperationState::Unknown && state.is_terminal() {
             return Err(No::Forbidden);
         }
         if work.state.is_terminal() && work.state != state {
