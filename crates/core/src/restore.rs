@@ -157,13 +157,25 @@ impl State {
 
 /// Beyond all that was handed out. Two restores of one backup that are a second apart differ too, whatever decides.
 ///
-/// Never far ahead of the clock: a later restore of an older backup goes by that alone, and has to be ahead of this one.
+/// Never far ahead of the clock, unless `fence_above` is: a later restore of an older backup goes by that alone, and has to be ahead of this one.
 fn first_fence(last: u64, taken: Timestamp, restore: &Restore) -> u64 {
     let seconds = |at: Timestamp| at.unix_ms() / 1000;
     let now = seconds(restore.wall);
     let elapsed = now.saturating_sub(seconds(taken));
     let jump = if now >= PLAUSIBLE { FENCES_PER_SECOND } else { FENCE_JUMP };
-    let known = last.saturating_add(jump).max(restore.fence_above);
-    let by_what_is_known = known.saturating_add(elapsed.saturating_mul(FENCES_PER_SECOND));
-    by_what_is_known.max(now.saturating_mul(FENCES_PER_SECOND))
+    let since = elapsed.saturating_mul(FENCES_PER_SECOND);
+    let by_itself = last.saturating_add(jump).saturating_add(since).max(fence_of(restore.wall));
+    // A fence that was seen a moment ago has the age of the backup in it already: added once more, that would be days ahead.
+    if restore.fence_above <= by_itself { by_itself } else { restore.fence_above.saturating_add(since) }
+}
+
+/// Where a restore at this time begins at least.
+const fn fence_of(wall: Timestamp) -> u64 {
+    (wall.unix_ms() / 1000).saturating_mul(FENCES_PER_SECOND)
+}
+
+/// From when on a restore begins above this fence by the clock alone, whichever backup it is of.
+#[must_use]
+pub const fn overtaken_at(fence: u64) -> Timestamp {
+    Timestamp::from_unix_ms((fence / FENCES_PER_SECOND + 1) * 1000)
 }

@@ -76,6 +76,9 @@ struct OneNode {
     data_dir: Option<PathBuf>,
 }
 
+/// Fences that the clock overtakes within this time are worth no word: nobody restores again so soon.
+const FAR_AHEAD_MS: u64 = 10_000;
+
 pub(super) fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
     let life = NewLife { fence_above: args.fence_above, keep_tokens: args.keep_tokens };
     if let Some(dir) = &args.to.dir {
@@ -132,4 +135,11 @@ fn say(restored: raft::Restored, next: &str) {
         "restored cluster {} as incarnation {}; fences go on above {}\nnext:  {next}",
         restored.cluster, restored.incarnation, restored.last_fence
     ));
+    let overtaken = ringfence_core::restore::overtaken_at(restored.last_fence);
+    if overtaken > crate::clock::wall().plus_ms(FAR_AHEAD_MS) {
+        output::note(&format!(
+            "note: these fences are ahead of the clock until {overtaken}. Take a backup now, and restore an older one only with \
+             --fence-above and the highest fence that any target has seen by then"
+        ));
+    }
 }

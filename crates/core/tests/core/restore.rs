@@ -78,6 +78,22 @@ fn a_later_restore_of_an_older_backup_goes_beyond_all_lives_in_between() {
 }
 
 #[test]
+fn to_name_a_fence_that_was_seen_does_not_put_a_life_ahead_of_the_next_restore() {
+    const NOW: u64 = 1_800_000_000;
+    let (world, ..) = world();
+    let monday = |at, fence_above| {
+        restored(&world, &Restore { fence_above, ..restore(NOW - 100_000, at) }).stats().last_fence
+    };
+    let seen = monday(NOW, 0) + 5000;
+    let careful = monday(NOW + 600, seen);
+    assert!(seen < careful && careful < monday(NOW + 1200, 0));
+    // One that is ahead of the clock does, and it is known for how long.
+    let ahead = monday(NOW, seen * 2);
+    let until = ringfence_core::restore::overtaken_at(ahead).unix_ms() / 1000;
+    assert!(monday(until - 2, 0) < ahead && ahead < monday(until, 0));
+}
+
+#[test]
 fn two_restores_of_one_backup_are_apart_by_what_a_second_can_hand_out_whatever_decides() {
     let (world, ..) = world();
     let now = later(&world);
