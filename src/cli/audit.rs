@@ -6,7 +6,7 @@ mod records;
 use super::{
     failure::Failure,
     keys::Paging,
-    local::{expect_file, write_private},
+    local::{Unfinished, expect_file, write_private},
     output,
     show::{Output, Rows, optional, say, show, word},
     target::Target,
@@ -14,7 +14,7 @@ use super::{
 use crate::ids;
 use clap::Subcommand;
 use ringfence_audit::{AuditKey, Trust, Verified, decrypt, verify};
-use ringfence_client::AuditFilter;
+use ringfence_client::{AuditExport, AuditFilter};
 use ringfence_protocol::{
     OperationId, Role, RunId, Scope,
     body::{AuditHead, AuditRecord, Page},
@@ -22,7 +22,7 @@ use ringfence_protocol::{
 };
 use std::{
     fs::{self, File},
-    io::{self, BufReader},
+    io::{self, BufReader, Write},
     path::{Path, PathBuf},
     process::ExitCode,
 };
@@ -144,8 +144,7 @@ pub(crate) async fn run(command: AuditCommand, target: &Target, how: Output) -> 
         AuditCommand::Head => show(how, &client()?.audit_head().await?),
         AuditCommand::Export { file } => {
             refuse_taken(&file)?;
-            let export = client()?.export_audit().await?.body;
-            write_private(&file, &export).map_err(|error| unusable(&file, error))?;
+            save(client()?.export_audit().await?, &file).await?;
             output::note(&format!("wrote {}: check it with `ringfence audit verify`", file.display()));
             Ok(ExitCode::SUCCESS)
         }
@@ -158,6 +157,15 @@ pub(crate) async fn run(command: AuditCommand, target: &Target, how: Output) -> 
             Ok(ExitCode::SUCCESS)
         }
     }
+}
+
+async fn save(mut export: AuditExport, file: &Path) -> Result<(), Failure> {
+    let failed = |error| unusable(file, error);
+    let mut new = Unfinished::begin(file).map_err(failed)?;
+    while let Some(piece) = export.next_piece().await? {
+        new.file.write_all(&piece).map_err(failed)?;
+    }
+    new.file.sync_all().and_then(|()| new.put_in_place()).map_err(failed)
 }
 
 /// A new key, as its file has it.

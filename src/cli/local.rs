@@ -109,14 +109,38 @@ fn replace_private(
     content: &[u8],
     sync: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let unfinished = unfinished_name(file);
-    // One that was left behind may have other permissions.
-    match fs::remove_file(&unfinished) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
+    let mut new = Unfinished::begin(file)?;
+    new.file.write_all(content)?;
+    sync(&new.file)?;
+    new.put_in_place()
+}
+
+/// A file that only its owner can read, and that has its name only once it is whole. Dropped before, nothing is left of it.
+pub(crate) struct Unfinished<'a> {
+    pub(crate) file: File,
+    name: &'a Path,
+}
+
+impl<'a> Unfinished<'a> {
+    pub(crate) fn begin(name: &'a Path) -> io::Result<Self> {
+        let unfinished = unfinished_name(name);
+        // One that was left behind may have other permissions.
+        match fs::remove_file(&unfinished) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished)?;
+        Ok(Self { file, name })
     }
-    let mut new: File = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished)?;
-    new.write_all(content)?;
-    sync(&new)?;
-    fs::rename(&unfinished, file)
+
+    pub(crate) fn put_in_place(self) -> io::Result<()> {
+        fs::rename(unfinished_name(self.name), self.name)
+    }
+}
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        // It is not there any more where it was put in place.
+        fs::remove_file(unfinished_name(self.name)).ok();
+    }
 }

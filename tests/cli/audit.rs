@@ -1,7 +1,13 @@
 //! `ringfence audit …` with a local cluster.
 use crate::local::{Local, stderr, stdout, until};
-use serde_json::Value;
-use std::fs;
+use serde_json::{Value, json};
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    net::TcpListener,
+    process::Command,
+    thread,
+};
 
 #[test]
 fn a_journal_is_exported_checked_offline_and_opened_with_its_key_and_holds_no_secret() {
@@ -64,4 +70,31 @@ fn a_journal_is_exported_checked_offline_and_opened_with_its_key_and_holds_no_se
     let found = does(&verify);
     assert_eq!(found.status.code(), Some(1));
     assert!(stderr(&found).contains("record"), "{}", stderr(&found));
+}
+
+#[test]
+fn an_export_goes_to_the_disk_as_it_comes_and_one_that_breaks_off_leaves_no_file() {
+    let (listener, folder) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let unfinished = folder.path().join("journal.tmp");
+    let node = thread::spawn(move || {
+        let answer = |framing: &str, body: &str| {
+            let (mut stream, _) = listener.accept().unwrap();
+            BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
+            write!(stream, "HTTP/1.1 200 OK\r\nconnection: close\r\n{framing}\r\n\r\n{body}").unwrap();
+            stream
+        };
+        let id = "0".repeat(26);
+        let head = json!({"cluster": format!("cls_{id}"), "incarnation": format!("inc_{id}"), "size": 1, "hash": "",
+            "root": "", "generation": 1, "at": "2026-01-01T00:00:00.000Z", "signed": ""});
+        answer("content-type: application/json", &head.to_string());
+        let _open = answer("transfer-encoding: chunked", "5\r\nfirst\r\n");
+        until("the first piece is written", || fs::read(&unfinished).is_ok_and(|bytes| bytes == b"first"));
+    });
+    let mut export = Command::new(env!("CARGO_BIN_EXE_ringfence"));
+    export.args(["--url", &url, "--token", "any", "audit", "export", "journal"]).current_dir(folder.path());
+    let ended = export.output().unwrap();
+    assert!(ended.status.code() == Some(5) && stderr(&ended).contains("broke off"), "{}", stderr(&ended));
+    node.join().unwrap();
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
 }

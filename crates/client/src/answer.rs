@@ -1,9 +1,15 @@
 //! Answers: the body with what the headers say, and the reading of problems.
-use crate::{clock::BootInstant, error::Error};
+use crate::{clock::BootInstant, error::Error, transport::Chunks};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
+use http_body_util::{BodyExt, Limited};
 use ringfence_protocol::{ErrorCode, KEY_WARNING_HEADER, Problem, REPLAYED_HEADER, REVISION_HEADER};
 use serde::de::DeserializeOwned;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The most bytes of a refusal.
+const MAX_REFUSAL: usize = 1 << 20;
 
 /// What a node answered, with what its headers say.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,6 +92,13 @@ pub(crate) fn read(response: http::Response<Bytes>) -> Reading {
         }
         None => Reading::Foreign { status: head.status.as_u16(), detail: excerpt(&body) },
     }
+}
+
+/// Reads what came in the place of a stream; `None` where it does not arrive whole in time.
+pub(crate) async fn read_refusal(response: http::Response<Chunks>, within: Duration) -> Option<Reading> {
+    let (head, body) = response.into_parts();
+    let body = timeout(within, Limited::new(body, MAX_REFUSAL).collect()).await.ok()?.ok()?;
+    Some(read(http::Response::from_parts(head, body.to_bytes())))
 }
 
 /// Reads a body as `T`.

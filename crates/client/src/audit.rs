@@ -1,21 +1,43 @@
 //! The calls of the audit journal, typed.
 use crate::{
-    answer::Answer,
+    answer::{Answer, Reading, read_refusal},
     call::Call,
     client::Client,
     error::Error,
     query::{PageOf, Query},
+    transport::Chunks,
 };
+use bytes::Bytes;
+use http_body_util::BodyExt;
 use ringfence_protocol::{
     OperationId, RunId, Scope,
     body::{AuditHead, AuditReceipt, AuditRecord, Page},
 };
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
+use tokio::time::timeout;
 
-/// How long an export may take: it is as large as the journal.
-const EXPORT_DEADLINE: Duration = Duration::from_secs(600);
-/// The most bytes of an export that are taken.
-const MAX_EXPORT_BYTES: usize = 16 << 30;
+/// How long a node may send nothing of an export.
+const SILENCE: Duration = Duration::from_secs(60);
+
+/// The audit journal on its way from a node: as large as the journal, so it comes piece by piece.
+#[derive(Debug)]
+pub struct AuditExport(Chunks);
+
+impl AuditExport {
+    /// The next bytes, which need not end with a line; `None` once it is whole.
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`] where it breaks off, or nothing comes for a minute: what has come is of no use then.
+    pub async fn next_piece(&mut self) -> Result<Option<Bytes>, Error> {
+        let frame =
+            timeout(SILENCE, self.0.frame()).await.map_err(broke_off)?.transpose().map_err(broke_off)?;
+        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+    }
+}
+
+fn broke_off(why: impl Display) -> Error {
+    Error::Unreachable { tries: 1, last: format!("the export broke off: {why}") }
+}
 
 /// Which records of the audit journal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -76,13 +98,24 @@ impl Client {
         self.ask(Call::get("/v1/audit/head")).await
     }
 
-    /// The whole audit journal as JSON lines, its records sealed. It is held in memory as a whole.
+    /// The whole audit journal as JSON lines, its records sealed.
     ///
     /// # Errors
     /// As [`Client::send`].
-    pub async fn export_audit(&self) -> Result<Answer<bytes::Bytes>, Error> {
-        // A node that sends for minutes is no slow node: it is not asked a second time meanwhile.
-        let call = Call::get("/v1/audit/export").waiting(EXPORT_DEADLINE).answer_bytes(MAX_EXPORT_BYTES);
-        self.send(call).await
+    pub async fn export_audit(&self) -> Result<AuditExport, Error> {
+        // This finds a node that answers and has its journal: what is sent for minutes is asked for once.
+        self.audit_head().await?;
+        let node = self.link.ring.url(self.link.ring.preferred());
+        let exchange = self.link.transport.stream(self.outgoing(Call::get("/v1/audit/export"))?.at(node));
+        let response = timeout(SILENCE, exchange).await.map_err(broke_off)?.map_err(broke_off)?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(AuditExport(response.into_body()));
+        }
+        Err(match read_refusal(response, SILENCE).await {
+            Some(Reading::Problem(problem)) => Error::Refused { problem, unanswered: None },
+            Some(Reading::Foreign { status, detail }) => Error::Unreadable { status, detail },
+            Some(Reading::Success(_)) | None => broke_off(status),
+        })
     }
 }

@@ -81,7 +81,7 @@ mod tls;
 mod transport;
 
 pub use answer::Answer;
-pub use audit::AuditFilter;
+pub use audit::{AuditExport, AuditFilter};
 pub use call::{Call, fresh_key};
 pub use client::{BuildError, Client, ClientBuilder, DEFAULT_DEADLINE, LEAST_DEADLINE};
 pub use clock::{BootInstant, Clock, SystemClock};

@@ -7,7 +7,7 @@ mod connection;
 mod count;
 
 use crate::{
-    answer::{Reading, read},
+    answer::{Reading, read_refusal},
     backoff::Backoff,
     call::Call,
     client::Client,
@@ -18,7 +18,6 @@ use crate::{
 use connection::Connection;
 use count::Counted;
 use http::{HeaderValue, Response, StatusCode, header};
-use http_body_util::{BodyExt, Limited};
 use ringfence_protocol::{
     ErrorCode, Problem, Scope,
     body::{FenceEvent, WatchEvent},
@@ -28,13 +27,11 @@ use serde::de::DeserializeOwned;
 use std::{marker::PhantomData, time::Duration};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{Instant, sleep_until, timeout_at},
 };
 
 /// How long a node may take to answer a request for a stream: as long as for any request.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(6);
-/// The most bytes of a refusal.
-const MAX_REFUSAL: usize = 1 << 20;
 
 /// What a stream told at one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -210,12 +207,11 @@ impl<T: DeserializeOwned> Follow<T> {
     }
 
     async fn refused(&mut self, response: Response<Chunks>) -> Result<Result<(), String>, Error> {
-        let (head, body) = response.into_parts();
-        let collected = timeout(ANSWER_PATIENCE, Limited::new(body, MAX_REFUSAL).collect()).await;
-        let Ok(Ok(body)) = collected else {
-            return Ok(Err(format!("status {} and no answer", head.status)));
+        let status = response.status();
+        let Some(refusal) = read_refusal(response, ANSWER_PATIENCE).await else {
+            return Ok(Err(format!("status {status} and no answer")));
         };
-        match read(Response::from_parts(head, body.to_bytes())) {
+        match refusal {
             Reading::Problem(problem) => self.judge(problem),
             Reading::Foreign { status, detail } if status >= 500 => {
                 Ok(Err(format!("status {status}: {detail}")))
