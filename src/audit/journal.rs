@@ -252,10 +252,8 @@ impl Journal {
     /// Where nothing can be written any more: the node must not go on.
     pub(crate) async fn room(&self) -> io::Result<()> {
         loop {
+            // Before it is looked: `notify_waiters` reaches it from here on, so what is freed in between is not missed.
             let freed = self.shared.room.notified();
-            tokio::pin!(freed);
-            // Before it is looked: what is freed in between is not missed.
-            freed.as_mut().enable();
             if self.shared.failed.load(Ordering::Relaxed) {
                 return Err(io::Error::other("the audit journal can't be written"));
             }

@@ -309,7 +309,7 @@ impl Consensus {
         if leader == shared.myself.get().node {
             return self.inner.proposals.propose(request).await;
         }
-        match self.forward(leader, ForwardCall::Propose(Box::new(request))).await? {
+        match Box::pin(self.forward(leader, ForwardCall::Propose(Box::new(request)))).await? {
             ForwardAnswer::Proposed(result) => match *result {
                 // It is the other node that stops.
                 Err(Unavailable::ShuttingDown) => Err(Unavailable::NoLeader),
@@ -323,6 +323,8 @@ impl Consensus {
     }
 
     /// Asks the leader, as long as it is the leader: one that was stopped or cut off never answers.
+    ///
+    /// Its future is large. Who calls this for every request boxes it, or the leader would carry and copy it too.
     pub(super) async fn forward(&self, leader: u64, call: ForwardCall) -> Result<ForwardAnswer, Unavailable> {
         let shared = &self.inner.shared;
         let member = shared.member(leader).ok_or(Unavailable::NoLeader)?;
@@ -370,7 +372,8 @@ impl Consensus {
         if leader == shared.myself.get().node {
             return self.inner.reads.confirm().await;
         }
-        let ForwardAnswer::ReadPoint(point) = self.forward(leader, ForwardCall::ReadPoint).await? else {
+        let ForwardAnswer::ReadPoint(point) = Box::pin(self.forward(leader, ForwardCall::ReadPoint)).await?
+        else {
             return Err(Unavailable::Uncertain);
         };
         let point = point?;
@@ -396,6 +399,9 @@ impl Consensus {
     /// its members have told each other what they know.
     pub async fn reaches_level(&self, level: u32) -> bool {
         let reached = || self.read(|state, _| state.level() >= level);
+        if level == 0 || reached() {
+            return true;
+        }
         let mut position = self.inner.shared.position.clone();
         // Dropped before the state is read again: a watch must not be held across that.
         let reach = async {
@@ -406,7 +412,7 @@ impl Consensus {
             }
             true
         };
-        level == 0 || timeout(LEADER_PATIENCE, reach).await.unwrap_or(false)
+        timeout(LEADER_PATIENCE, reach).await.unwrap_or(false)
     }
 
     /// Reads this node's state, together with the index it stands at. Short work only.

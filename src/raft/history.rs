@@ -102,7 +102,11 @@ impl History {
         ring.push(Happened { index, at, events });
         ring.trim(self.bounds);
         drop(ring);
-        self.newest.send_replace(index);
+        // To wake nobody takes its time too. Whoever subscribes from here on finds the new index.
+        self.newest.send_if_modified(|newest| {
+            *newest = index;
+            !self.newest.is_closed()
+        });
     }
 
     /// Begins anew behind an index: what led to it is not known.

@@ -1,7 +1,8 @@
 //! The bounded queue in front of the log, and the one task that empties it.
 //!
 //! Commands that wait are put into one proposal; what arrives while an fsync runs shares the next one. There is no
-//! linger timer: the fsync under way is the window.
+//! linger timer: the fsync under way is the window. Only a wish that would wait in line anyway is held back, for the release that is
+//! likely to follow: in a proposal of its own it would keep that release waiting, and so everybody in the line.
 use super::{
     Unavailable,
     shared::Shared,
@@ -17,10 +18,14 @@ use futures_util::StreamExt;
 use openraft::errors::ClientWriteError;
 use ringfence_core::{Command, Operation, command::Request};
 use std::{
+    convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
 
 /// How many requests wait before the next one is told that the node is overloaded.
 const QUEUE: usize = 8192;
@@ -28,6 +33,16 @@ const QUEUE: usize = 8192;
 const BATCH: usize = 1024;
 /// How long requests are held while this node leads but has not applied its own term yet.
 const SETTLE_LIMIT: Duration = Duration::from_secs(2);
+
+/// How long a wish that would wait in line waits here for something to share a proposal with.
+const COMPANY_LIMIT: Duration = Duration::from_millis(2);
+
+/// How long requests wait here for the proposal before them. Followers are sent nothing more before they have that one: to propose
+/// earlier makes nothing sooner, and costs an fsync. The limit is for a log that does not get on: then requests are to be refused.
+const TURN_LIMIT: Duration = Duration::from_millis(3);
+/// How many are told their outcomes at once. All at once, those who share a connection would get their answers together, ask again
+/// together, and leave this thread nothing to do while the log takes that.
+const PORTION: usize = 8;
 
 /// A request and who waits for its outcome.
 pub(super) struct Proposal {
@@ -67,7 +82,16 @@ impl Proposals {
 /// Empties the queue until the node stops.
 pub(super) async fn run(shared: Arc<Shared>, mut waiting: mpsc::Receiver<Proposal>, tasks: Tasks) {
     let mut batch = Vec::new();
+    let mut last = None;
     while waiting.recv_many(&mut batch, BATCH).await > 0 {
+        if let Some(decided) = last.take().filter(|_| batch.len() < BATCH) {
+            timeout(TURN_LIMIT, decided).await.ok();
+        }
+        if shared.replica.read(|state, _| batch.iter().all(|proposal| state.would_line_up(&proposal.request)))
+        {
+            // Cancel safe: nothing is taken out of the queue unless it is given back.
+            batch.extend(timeout(COMPANY_LIMIT, waiting.recv()).await.ok().flatten());
+        }
         // One turn for those who are about to ask: they share the proposal.
         tokio::task::yield_now().await;
         while batch.len() < BATCH
@@ -76,11 +100,16 @@ pub(super) async fn run(shared: Arc<Shared>, mut waiting: mpsc::Receiver<Proposa
             batch.push(next);
         }
         // Whoever has stopped waiting has been told that it did not happen only if it never does.
-        submit(&shared, &mut batch, &tasks).await;
+        let (under_way, decided) = oneshot::channel();
+        last = Some(decided);
+        submit(&shared, &mut batch, &tasks, under_way).await;
     }
 }
 
-async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks) {
+/// Dropped when a proposal has its first outcome, or is not made.
+type UnderWay = oneshot::Sender<Infallible>;
+
+async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, under_way: UnderWay) {
     let Some(term) = shared.settled_term(SETTLE_LIMIT).await else {
         refuse(batch, Unavailable::NoLeader);
         return;
@@ -108,7 +137,9 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks) 
     metrics::counter!("ringfence_appends_total").increment(1);
     let proposed = clock::monotonic();
     match shared.raft.client_write_many(payloads).await {
-        Ok(outcomes) => tasks.spawn("outcomes", AtEnd::Fine, hand_out(outcomes, proposed, waiting)),
+        Ok(outcomes) => {
+            tasks.spawn("outcomes", AtEnd::Fine, hand_out(outcomes, proposed, waiting, under_way));
+        }
         Err(error) => {
             tracing::error!(%error, "the log takes nothing any more");
             for answer in waiting {
@@ -149,10 +180,15 @@ async fn hand_out(
     outcomes: Outcomes,
     proposed: Instant,
     waiting: Vec<oneshot::Sender<Result<Applied, Unavailable>>>,
+    under_way: UnderWay,
 ) {
     // It ends early where Raft does, and is asked once more for each who waits.
     let mut outcomes = outcomes.fuse();
-    for answer in waiting {
+    let mut under_way = Some(under_way);
+    for (told, answer) in waiting.into_iter().enumerate() {
+        if told > 0 && told.is_multiple_of(PORTION) {
+            tokio::task::yield_now().await;
+        }
         let outcome = match outcomes.next().await {
             Some(Ok(Ok(written))) => Ok(written.response),
             // Not taken into the log.
@@ -166,6 +202,7 @@ async fn hand_out(
             | Some(Err(_))
             | None => Err(Unavailable::Uncertain),
         };
+        drop(under_way.take());
         Stage::Log.took(proposed);
         // Whoever asked may have run out of time.
         answer.send(outcome).ok();
@@ -178,13 +215,26 @@ mod tests {
     use openraft::errors::Fatal;
 
     #[tokio::test]
+    async fn the_next_proposal_may_be_made_before_all_of_the_last_one_are_told() {
+        let (waiting, mut answers): (Vec<_>, Vec<_>) = (0..=PORTION).map(|_| oneshot::channel()).unzip();
+        let (under_way, decided) = oneshot::channel();
+        let next = async {
+            decided.await.unwrap_err();
+            answers.iter_mut().filter_map(|answer| answer.try_recv().ok()).count()
+        };
+        let outcomes = futures_util::stream::empty().boxed();
+        let ((), told) = tokio::join!(hand_out(outcomes, clock::monotonic(), waiting, under_way), next);
+        assert_eq!(told, PORTION);
+    }
+
+    #[tokio::test]
     async fn all_who_wait_are_told_where_raft_stops_in_the_middle() {
         // As openraft's own: after the failure there is nothing more, and it must not be asked again then.
         let stopped = futures_util::stream::unfold(Some(()), |state| async move {
             state.map(|()| (Err(Fatal::Stopped), None))
         });
         let (waiting, answers): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
-        hand_out(stopped.boxed(), clock::monotonic(), waiting).await;
+        hand_out(stopped.boxed(), clock::monotonic(), waiting, oneshot::channel().0).await;
         for answer in answers {
             assert!(matches!(answer.await, Ok(Err(Unavailable::Uncertain))));
         }

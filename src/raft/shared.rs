@@ -134,14 +134,13 @@ impl Shared {
 
     /// Returns when it becomes known that somebody else leads than `leader`.
     pub(super) async fn another_leads(&self, leader: u64) {
-        // Only changes from here on count: what is known at this moment may be a turn behind `leadership`.
-        let mut leadership = self.leadership.subscribe();
-        while leadership.changed().await.is_ok() {
-            if leadership.borrow_and_update().leader.is_some_and(|other| other != leader) {
-                return;
+        // The watch only wakes: what it has may be a turn behind `leadership`.
+        let mut changes = self.leadership.subscribe();
+        while self.leadership().leader.is_none_or(|other| other == leader) {
+            if changes.changed().await.is_err() {
+                std::future::pending::<()>().await;
             }
         }
-        std::future::pending::<()>().await;
     }
 
     /// Returns when this node knows that it was removed from its cluster.

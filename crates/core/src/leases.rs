@@ -9,7 +9,7 @@ use crate::{
     obstacles::Wish,
     outcome::{Done, Event, Granted, Refusal, Reply, Thing, WaitEnd},
     read::Now,
-    records::{Due, LeaseRecord, Made, Owner, Rare, Stall},
+    records::{Due, LeaseRecord, Made, Owner, Rare, RunRecord, Stall},
     state::{State, Turn},
 };
 use alloc::{boxed::Box, format, string::ToString, sync::Arc, vec::Vec};
@@ -233,10 +233,10 @@ impl State {
     }
 
     /// Refuses who does not hold leases for this one's run.
-    pub(crate) fn acts_for(&self, ask: &Ask, lease: LeaseId, run: RunId) -> Result<(), Refusal> {
+    pub(crate) fn acts_for(&self, ask: &Ask, lease: LeaseId, run: RunId) -> Result<&RunRecord, Refusal> {
         match self.run_held_by(&ask.subject, run) {
             // A run that ended long ago is forgotten before its last lease only where nobody can act for it.
-            Ok(_) => Ok(()),
+            Ok(record) => Ok(record),
             Err(Refusal::Forbidden(_)) => Err(Refusal::Forbidden(format!("{lease} belongs to another run"))),
             Err(other) => Err(other),
         }

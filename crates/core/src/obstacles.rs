@@ -1,5 +1,6 @@
 //! What is in the way of a wish: who holds part of its write set, who came first, and what a lock delay keeps back.
 use crate::{
+    command::{Operation, Request},
     line::Seq,
     outcome::{MAX_CONFLICTS, Refusal},
     records::TenantRecord,
@@ -51,6 +52,21 @@ impl State {
         let ahead = tenant.into_iter().flat_map(move |tenant| ahead(tenant, wish));
         let ahead = ahead.filter(move |obstacle| !self.is_passed_over(wish, obstacle));
         holds.chain(delays).chain(ahead)
+    }
+
+    /// Whether a request is a wish that would wait behind others who wait: it loses nothing by coming into the log a moment later.
+    #[must_use]
+    pub fn would_line_up(&self, request: &Request) -> bool {
+        let Request::Client(client) = request else { return false };
+        let Operation::Acquire { run, write_set, terms, break_glass: None, .. } = &client.operation else {
+            return false;
+        };
+        let has_somebody_ahead = || {
+            let who = self.identify(&client.actor)?;
+            let wish = Wish { tenant: &who.tenant, run: run.or(who.run)?, write_set, place: None };
+            ahead(self.tenants.get(&who.tenant)?, wish).next().map(drop)
+        };
+        terms.wait_ms > 0 && has_somebody_ahead().is_some()
     }
 
     /// Whether a wish that arrives passes over one who waits: the rightful holder comes back at once to what it had and

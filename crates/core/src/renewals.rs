@@ -1,7 +1,9 @@
 //! Renewals: one, many, or all of a run. They prolong and never create.
 use crate::{
     ask::{Ask, done},
+    leases::ceiling_ms,
     limits,
+    ordered::OrdSet,
     outcome::{Beats, Done, Refusal, Renewed, Reply, Thing},
     records::{Due, LeaseRecord},
     state::State,
@@ -29,27 +31,18 @@ impl State {
 
     fn renew_one(&mut self, ask: &Ask, lease: LeaseId, progress: Option<u64>) -> Result<Renewed, Refusal> {
         let run = self.run_of_lease(ask, lease)?;
-        self.acts_for(ask, lease, run)?;
-        if self.waiters.contains_key(&lease) {
-            return Err(Refusal::InvalidTransition(format!("{lease} waits: there is nothing to renew yet")));
-        }
-        if let Some(wait) = self.ended_waits.get(&lease) {
-            return Err(Refusal::LeaseEnded { lease, reason: wait.why.as_reason() });
-        }
-        let record = self.leases.get(&lease).ok_or(Refusal::NotFound(Thing::Lease))?;
-        if let Some(end) = record.end() {
+        let run_ends_ms = self.acts_for(ask, lease, run)?.deadline_ms;
+        let Some(mut live) = self.live(lease, run_ends_ms) else {
+            return Err(match self.ended_waits.get(&lease) {
+                Some(wait) => Refusal::LeaseEnded { lease, reason: wait.why.as_reason() },
+                None => Refusal::InvalidTransition(format!("{lease} waits: there is nothing to renew yet")),
+            });
+        };
+        if let Some(end) = live.record.end() {
             return Err(Refusal::LeaseEnded { lease, reason: end.reason });
         }
-        let ttl_ms = record.ttl_ms;
-        self.note_progress(lease, progress);
-        self.prolong(lease, ttl_ms.into());
-        self.renewed(lease).ok_or(Refusal::NotFound(Thing::Lease))
-    }
-
-    fn renewed(&self, lease: LeaseId) -> Option<Renewed> {
-        let record = self.leases.get(&lease)?;
-        let expires_in_ms = record.deadline_ms.saturating_sub(self.log_ms);
-        Some(Renewed { fence: record.fence, expires_in_ms })
+        live.note_progress(progress);
+        Ok(live.renew())
     }
 
     /// Prolongs all leases of a run, in the order of their ids.
@@ -65,13 +58,12 @@ impl State {
         }
         let leases: Vec<LeaseId> = record.leases.iter().copied().collect();
         let mut beats = Beats { ended: self.lost_of(run, progress), ..Beats::default() };
+        let run_ends_ms = record.deadline_ms;
         for lease in leases {
-            let moves = self.note_progress(lease, progress.get(&lease).copied());
-            if let Some(ttl_ms) = self.leases.get(&lease).map(|record| record.ttl_ms) {
-                self.prolong(lease, ttl_ms.into());
-            }
+            let Some(mut live) = self.live(lease, run_ends_ms) else { continue };
+            let moves = live.note_progress(progress.get(&lease).copied());
             let list = if moves { &mut beats.renewed } else { &mut beats.stalling };
-            list.extend(self.renewed(lease).map(|renewed| (lease, renewed)));
+            list.push((lease, live.renew()));
         }
         Ok(done(Reply::Beats(Box::new(beats))))
     }
@@ -98,21 +90,6 @@ impl State {
         lost
     }
 
-    /// Notes how far the work under a lease is. Says whether it has moved, as far as the lease needs that.
-    fn note_progress(&mut self, lease: LeaseId, progress: Option<u64>) -> bool {
-        let now_ms = self.log_ms;
-        let record = self.leases.get_mut(&lease);
-        let Some(stall) = record.and_then(|record| record.rare.as_mut()?.stall.as_mut()) else {
-            return true;
-        };
-        let moves = progress.is_some() && progress > stall.progress;
-        if moves {
-            stall.progress = progress;
-            stall.until_ms = stall.until_ms.max(now_ms.saturating_add(stall.stall_ms));
-        }
-        moves
-    }
-
     /// Leaves a lease that needs progress at least as long to report it.
     pub(crate) fn spare_stall(&mut self, lease: LeaseId, grace_ms: u64) {
         let now_ms = self.log_ms;
@@ -124,25 +101,15 @@ impl State {
 
     /// Sets a live lease's deadline to `ms` from now, but not before where it is, and not beyond what bounds it.
     pub(crate) fn prolong(&mut self, lease: LeaseId, ms: u64) {
-        let Some(ceiling_ms) = self.leases.get(&lease).and_then(|record| self.ceiling_of(record)) else {
-            return;
-        };
-        let now_ms = self.log_ms;
-        let Some(record) = self.leases.get_mut(&lease) else {
-            return;
-        };
-        let old_ms = record.deadline_ms;
-        record.deadline_ms = now_ms.saturating_add(ms).min(ceiling_ms).max(old_ms);
-        let new_ms = record.deadline_ms;
-        if new_ms != old_ms {
-            self.deadlines.remove(&(old_ms, Due::EndLease(lease)));
-            self.deadlines.insert((new_ms, Due::EndLease(lease)));
+        let run = self.leases.get(&lease).and_then(|record| self.runs.get(&record.run));
+        if let Some(mut live) = run.map(|run| run.deadline_ms).and_then(|ends_ms| self.live(lease, ends_ms)) {
+            live.prolong(ms);
         }
     }
 
-    fn ceiling_of(&self, record: &LeaseRecord) -> Option<u64> {
-        let run = self.runs.get(&record.run)?;
-        Some(run.deadline_ms.min(crate::leases::ceiling_ms(record.rare.as_deref())))
+    fn live(&mut self, lease: LeaseId, run_ends_ms: u64) -> Option<Live<'_>> {
+        let record = self.leases.get_mut(&lease)?;
+        Some(Live { lease, record, run_ends_ms, now_ms: self.log_ms, deadlines: &mut self.deadlines })
     }
 
     /// Why a lease ends whose deadline has come.
@@ -159,6 +126,48 @@ impl State {
             EndReason::Stalled
         } else {
             EndReason::Expired
+        }
+    }
+}
+
+/// A live lease, and all that a renewal of it touches: found once, as every node does this for every lease all the time.
+struct Live<'a> {
+    lease: LeaseId,
+    record: &'a mut LeaseRecord,
+    run_ends_ms: u64,
+    now_ms: u64,
+    deadlines: &'a mut OrdSet<(u64, Due)>,
+}
+
+impl Live<'_> {
+    /// Notes how far the work under it is. Says whether that has moved, as far as the lease needs it to.
+    fn note_progress(&mut self, progress: Option<u64>) -> bool {
+        let Some(stall) = self.record.rare.as_mut().and_then(|rare| rare.stall.as_mut()) else {
+            return true;
+        };
+        let moves = progress.is_some() && progress > stall.progress;
+        if moves {
+            stall.progress = progress;
+            stall.until_ms = stall.until_ms.max(self.now_ms.saturating_add(stall.stall_ms));
+        }
+        moves
+    }
+
+    fn renew(&mut self) -> Renewed {
+        self.prolong(self.record.ttl_ms.into());
+        Renewed {
+            fence: self.record.fence,
+            expires_in_ms: self.record.deadline_ms.saturating_sub(self.now_ms),
+        }
+    }
+
+    fn prolong(&mut self, ms: u64) {
+        let most_ms = self.run_ends_ms.min(ceiling_ms(self.record.rare.as_deref()));
+        let new_ms = self.now_ms.saturating_add(ms).min(most_ms);
+        if new_ms > self.record.deadline_ms {
+            self.deadlines.remove(&(self.record.deadline_ms, Due::EndLease(self.lease)));
+            self.deadlines.insert((new_ms, Due::EndLease(self.lease)));
+            self.record.deadline_ms = new_ms;
         }
     }
 }

@@ -1,5 +1,6 @@
 //! In which order those who wait get what they wait for.
 use super::*;
+use ringfence_core::ClientRequest;
 use std::collections::BTreeMap;
 
 #[test]
@@ -245,4 +246,22 @@ fn a_run_that_ends_frees_all_that_it_had_before_anybody_moves_up() {
         "ends take their fences before the grants that they make possible: {events:?}"
     );
     assert_eq!(stage.state(one), LeaseState::Waiting);
+}
+
+#[test]
+fn only_a_wish_that_may_wait_and_has_a_waiter_before_it_would_line_up() {
+    let mut stage = stage(3);
+    let would = |stage: &Stage, scope, wait_ms| {
+        let (id, write_set, terms) = (LeaseId::from_bits(99), exclusive(&[scope]), terms(5000, wait_ms));
+        let operation =
+            Operation::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
+        let request =
+            ClientRequest { actor: Actor::Run(stage.runs[2]), key: None, operation, request_id: None };
+        stage.world.state.would_line_up(&Request::Client(request))
+    };
+    stage.holds(0, &["svc/a"], Terms::ttl(HOUR));
+    assert!(!would(&stage, "svc/a", 1000), "the release may be in the log already");
+    stage.waits(1, &["svc/a"], 20_000);
+    assert!(would(&stage, "svc/a", 1000));
+    assert!(!would(&stage, "svc/a", 0) && !would(&stage, "svc/b", 1000));
 }
