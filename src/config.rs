@@ -79,6 +79,9 @@ pub struct ApiConfig {
     /// Where clients find it, `host:port`, for `GET /v1/cluster`; absent: `api.listen`.
     #[serde(default)]
     pub advertise: Option<String>,
+    /// How many threads read requests, sign and write answers, beside the one of Raft; 0: that one does it all.
+    #[serde(default)]
+    pub threads: u8,
 }
 
 /// `[peer]`: the listener for the other nodes.

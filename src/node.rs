@@ -7,7 +7,7 @@ use crate::{
     config::{Config, ConfigError},
     http::{self, App, Limits, SecretHash, Settings, SettingsError},
     raft::{BootstrapError, Consensus, ConsensusConfig, PeerTransport, StartError},
-    tasks::{AtEnd, Tasks},
+    tasks::{AtEnd, Tasks, Threads},
     tls::{ApiSource, Live, PeerName, PeerSource},
 };
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
@@ -101,7 +101,7 @@ async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, Nod
 
 /// Runs one node as this process: until SIGTERM or SIGINT, or until it can't go on.
 ///
-/// Raft, peers and the API share one thread; the log has its own, and snapshots are written on another.
+/// Raft, peers and the API share one thread, unless the API has `api.threads`; the log has its own, and snapshots are written on another.
 ///
 /// # Errors
 /// [`NodeError`], in words for whoever started it.
@@ -167,13 +167,17 @@ pub async fn run(
     let heads = audit::sign_heads(heads, move |claims| signer.sign_audit_head(claims));
     tasks.spawn("audit heads", AtEnd::StopsNode, heads);
     let served = CancellationToken::new();
-    tasks.spawn_draining({
-        let (tasks, served) = (tasks.clone(), served.clone().drop_guard());
-        async move {
-            http::serve(listeners.api, tls, app, &tasks).await;
+    let threads = Threads::start("api", config.api.threads.into())?;
+    threads.enter(|| {
+        // A socket is watched by the runtime in which it is made.
+        let listener = TcpListener::from_std(listeners.api.into_std()?)?;
+        let (own_tasks, served) = (tasks.clone(), served.clone().drop_guard());
+        tasks.spawn_draining(async move {
+            http::serve(listener, tls, app, &own_tasks).await;
             drop(served);
-        }
-    });
+        });
+        io::Result::Ok(())
+    })?;
     tracing::info!(node = config.node.id, %api, peer = config.advertised_peer(), "the node is up");
     let result = until_stopped(&config, bootstrap, &consensus, &stop, &tasks).await;
     tasks.expect_ends();

@@ -1,11 +1,13 @@
 //! The registry of tasks: every one has a name and a rule for what its end means.
 use std::{
     future::Future,
+    io,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
+use tokio::runtime::{Builder, Runtime};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// What it means when a task ends by itself.
@@ -84,6 +86,31 @@ impl Tasks {
     pub async fn join(&self) {
         self.tracker.close();
         self.tracker.wait().await;
+    }
+}
+
+/// Threads for some of the tasks, or none: then these run where all others do. They end when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Threads(Option<Runtime>);
+
+impl Threads {
+    pub(crate) fn start(name: &str, count: usize) -> io::Result<Self> {
+        let start =
+            || Builder::new_multi_thread().worker_threads(count).thread_name(name).enable_all().build();
+        (count > 0).then(start).transpose().map(Self)
+    }
+
+    /// What `spawn` spawns runs on them, and so does all that this spawns in turn.
+    pub(crate) fn enter<T>(&self, spawn: impl FnOnce() -> T) -> T {
+        let _entered = self.0.as_ref().map(Runtime::enter);
+        spawn()
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        // Whoever drops it is a task, and must not block.
+        self.0.take().into_iter().for_each(Runtime::shutdown_background);
     }
 }
 

@@ -8,6 +8,7 @@ use crate::{
     results::{Figure, Load, Results},
     systems::{ON_ONE_CONNECTION, RINGFENCE, Work},
 };
+use std::time::Duration;
 
 const NOT_MEASURED: &str = "not measured";
 
@@ -54,13 +55,16 @@ fn aims() -> Vec<Aim> {
     let hand_offs = load(Work::HandOff, 32);
     let owners = load(Work::Owner, 64);
     let renewals = load(Work::Renew { live: 1_000 }, 64);
-    let together = load(Work::RenewTogether { live: 1_000 }, 64);
     let per_second: Figure = Sample::per_second;
     let p50: Figure = |sample| sample.p50.as_secs_f64();
     let p99: Figure = |sample| sample.p99.as_secs_f64();
     let on_one = |what, at, than, bound| {
         let by = ON_ONE_CONNECTION;
         Aim { by, ..aim(what, at, per_second, than, bound) }
+    };
+    let together = |what, live| Aim {
+        theirs: load(Work::Renew { live }, 64),
+        ..aim(what, load(Work::RenewTogether { live }, 64), per_second, "etcd", AtLeast(40.0))
     };
     vec![
         aim("lease cycles a second, 64 clients", some, per_second, "etcd", AtLeast(4.0)),
@@ -74,15 +78,8 @@ fn aims() -> Vec<Aim> {
         aim("99 of 100 cycles at 64 clients take at most", some, p99, "etcd", AtMost(0.2)),
         aim("renewals a second, one by one", renewals, per_second, "etcd", AtLeast(5.0)),
         aim("renewals a second, one by one", renewals, per_second, "ZooKeeper", AtLeast(1.5)),
-        Aim {
-            what: "renewals a second, all of a client together, beside one by one",
-            by: RINGFENCE,
-            ours: together,
-            theirs: renewals,
-            figure: per_second,
-            than: "etcd",
-            bound: AtLeast(40.0),
-        },
+        together("renewals a second, 1,000 leases in batches of 16, beside one by one", 1_000),
+        together("renewals a second, 10,000 leases in batches of 156, beside one by one", 10_000),
         aim("hand-offs a second", hand_offs, per_second, "etcd", AtLeast(6.0)),
         aim("hand-offs a second", hand_offs, per_second, "ZooKeeper", AtLeast(4.0)),
         aim("hand-offs a second", hand_offs, per_second, "PostgreSQL", AtLeast(2.0)),
@@ -130,11 +127,12 @@ impl Bound {
     }
 }
 
-/// Every aim, reached or not.
-pub(crate) fn judge(results: &Results) -> Vec<Verdict> {
+/// Every aim, reached or not. `sync` is what one fdatasync takes on the idle disk.
+pub(crate) fn judge(results: &Results, sync: Duration) -> Vec<Verdict> {
     aims()
         .iter()
         .map(|aim| aim.judge(results))
+        .chain([beyond_the_disk(results, sync)])
         .chain(outages(results))
         .chain(hoards(results))
         .chain(endurance(results))
@@ -149,6 +147,19 @@ fn verdict(what: &str, asked: &str, seen: Option<f64>, unit: &str, bound: Bound)
         seen: seen.map_or_else(|| NOT_MEASURED.to_owned(), |seen| format!("{seen:.2}{unit}")),
         reached: bound.word(seen),
     }
+}
+
+/// What a change of one client takes beside an fdatasync. A cycle is two changes.
+fn beyond_the_disk(results: &Results, sync: Duration) -> Verdict {
+    let cycle = results.spread(load(Work::Cycle, 1), RINGFENCE, |sample| sample.p50.as_secs_f64());
+    let beyond_ms = cycle.map(|cycle| (cycle.median / 2.0 - sync.as_secs_f64()) * 1_000.0);
+    verdict(
+        "a change of one client takes one fdatasync and",
+        "≤ 0.45 ms",
+        beyond_ms,
+        " ms",
+        Bound::AtMost(0.45),
+    )
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a few elections")]
@@ -216,7 +227,7 @@ mod tests {
         let mut results = Results::default();
         results.add(CYCLES, RINGFENCE, Ok(sample(ours)));
         results.add(CYCLES, "etcd", Ok(sample(theirs)));
-        judge(&results)
+        judge(&results, Duration::ZERO)
     }
 
     #[test]

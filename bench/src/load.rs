@@ -26,6 +26,11 @@ pub(crate) trait Client: Send {
 
     /// After a failure: what was asked for may have been done, so that the next step has to take another resource.
     fn avoid(&mut self) {}
+
+    /// After the last step: ends what would keep its system busy later, while another one is measured.
+    fn tidy(&mut self) -> Pending<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
 }
 
 const RUNNING_UP: u8 = 0;
@@ -133,6 +138,7 @@ async fn work(mut client: Box<dyn Client>, phase: Arc<AtomicU8>) -> Result<Done>
             done.operations += u64::from(operations);
         }
     }
+    client.tidy().await?;
     Ok(done)
 }
 

@@ -32,6 +32,10 @@ use std::{io::Write, path::PathBuf, process::ExitCode, time::Duration};
 use systems::Peer;
 use tokio::signal::unix::{SignalKind, signal};
 
+/// For the clients of all systems alike: what the load takes of the machine, the servers lack.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Does the same work on ringfence and its peers, and reports what each took.
 #[derive(Debug, Parser)]
 struct Options {

@@ -41,6 +41,7 @@ impl Plan {
             Load { work: Work::HandOff, clients: 32 },
             Load { work: Work::Owner, clients: 64 },
             Load { work: Work::Renew { live: 1_000 }, clients: 64 },
+            Load { work: Work::Renew { live: 10_000 }, clients: 64 },
             Load { work: Work::RenewTogether { live: 1_000 }, clients: 64 },
             Load { work: Work::RenewTogether { live: 10_000 }, clients: 64 },
         ];

@@ -67,7 +67,7 @@ fn markdown(terms: &Terms, results: &Results) -> Result<String, fmt::Error> {
     for contestant in &results.contestants {
         writeln!(out, "- **{}**: {}", contestant.name, contestant.about)?;
     }
-    aims_table(&mut out, results)?;
+    aims_table(&mut out, results, machine.sync)?;
     writeln!(out, "\n![throughput]({day}-throughput.svg)\n![latency]({day}-latency.svg)")?;
     writeln!(
         out,
@@ -89,10 +89,10 @@ fn markdown(terms: &Terms, results: &Results) -> Result<String, fmt::Error> {
     Ok(out)
 }
 
-fn aims_table(out: &mut String, results: &Results) -> fmt::Result {
+fn aims_table(out: &mut String, results: &Results, sync: Duration) -> fmt::Result {
     writeln!(out, "\n## What is to be reached\n\nMedians of the ratios within each round.\n")?;
     writeln!(out, "| what | asked | seen | reached |\n| --- | --- | --- | --- |")?;
-    for aims::Verdict { what, asked, seen, reached } in aims::judge(results) {
+    for aims::Verdict { what, asked, seen, reached } in aims::judge(results, sync) {
         writeln!(out, "| {what} | {asked} | {seen} | {reached} |")?;
     }
     Ok(())

@@ -21,6 +21,10 @@ use ringfence_protocol::{
 };
 use serde::Serialize;
 
+/// Room for the headers and the body of a lease with its grant: made at once, not by growing.
+const USUAL_HEADERS: usize = 8;
+const USUAL_BYTES: usize = 1280;
+
 /// The log index that an answer was given at, on its way to `Ringfence-Revision`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct AnsweredAt(pub(super) u64);
@@ -75,7 +79,7 @@ impl<T: Serialize> IntoResponse for Answer<T> {
             (Some(_), false) => StatusCode::CREATED,
             (None, false) => StatusCode::OK,
         };
-        let mut response = match Stage::Encode.timed(|| serde_json::to_vec(&self.body)) {
+        let mut response = match Stage::Encode.timed(|| json_of(&self.body)) {
             Ok(json) => with_body(status, "application/json", json),
             Err(error) => Failure::internal("an answer can't be written as JSON", error).into_response(),
         };
@@ -113,7 +117,17 @@ impl IntoResponse for Done {
 
 /// A response with a body of a type.
 pub(super) fn with_body(status: StatusCode, content_type: &'static str, body: impl Into<Body>) -> Response {
-    (status, [(CONTENT_TYPE, HeaderValue::from_static(content_type))], body.into()).into_response()
+    let mut response = Response::new(body.into());
+    *response.status_mut() = status;
+    response.headers_mut().reserve(USUAL_HEADERS);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+/// A body as JSON.
+pub(super) fn json_of(body: &impl Serialize) -> serde_json::Result<Vec<u8>> {
+    let mut json = Vec::with_capacity(USUAL_BYTES);
+    serde_json::to_writer(&mut json, body).map(|()| json)
 }
 
 /// What is answered where a request was not done, or nobody knows.

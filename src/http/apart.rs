@@ -1,6 +1,6 @@
 //! Answers that may be large: their JSON is written on a thread apart, as the one thread of a node's runtime has heartbeats to send.
 use super::{
-    answer::{AnsweredAt, Failure, with_body},
+    answer::{AnsweredAt, Failure, json_of, with_body},
     query::PageOf,
 };
 use crate::stages::Stage;
@@ -14,6 +14,9 @@ use tokio::task::spawn_blocking;
 
 /// A page ends behind the item with which it has this many bytes, however many more were asked for.
 const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
+
+/// So many short items are written in less time than it takes to wake another thread twice.
+const FEW: usize = 256;
 
 /// An answer whose JSON was written already.
 #[derive(Debug)]
@@ -40,6 +43,18 @@ impl LongAnswer {
         apart(move || serde_json::to_vec(&body)).await.map(|json| Self { json, index })
     }
 
+    /// The same of a body with so many items of a line each; `None`: they may be of any length.
+    pub(super) async fn of_items(
+        body: impl Serialize + Send + 'static,
+        items: Option<usize>,
+        index: u64,
+    ) -> Result<Self, Failure> {
+        if items.is_none_or(|items| items > FEW) {
+            return Self::apart(body, index).await;
+        }
+        Stage::Encode.timed(|| json_of(&body)).map(|json| Self { json, index }).map_err(unwritten)
+    }
+
     /// Writes the page of what was found, which is one more than it has at most.
     pub(super) async fn page<Id: Display + Send + 'static, T: Serialize + Send + 'static>(
         page: PageOf<Id>,
@@ -54,9 +69,11 @@ impl LongAnswer {
 async fn apart(
     write: impl FnOnce() -> serde_json::Result<Vec<u8>> + Send + 'static,
 ) -> Result<Vec<u8>, Failure> {
-    let failed = |error: &dyn Display| Failure::internal("an answer can't be written as JSON", error);
-    let written = spawn_blocking(|| Stage::Encode.timed(write)).await.map_err(|error| failed(&error))?;
-    written.map_err(|error| failed(&error))
+    spawn_blocking(|| Stage::Encode.timed(write)).await.map_err(unwritten)?.map_err(unwritten)
+}
+
+fn unwritten(error: impl Display) -> Failure {
+    Failure::internal("an answer can't be written as JSON", error)
 }
 
 /// Writes a `Page`, item by item, as how many it has depends on how long they are.

@@ -3,11 +3,12 @@
 //! There are three credentials: the operator's token (of the node, not replicated), role tokens (`rft_…`, only their
 //! hash is in the state), and the credentials of runs (signed). The tenant, the principal and the run come from them
 //! alone. Whether a run or a token may still act is judged on the replicated state: by log time, never by `exp`.
+//!
+//! What is rarely waited for here is boxed: every request would carry and copy the room for it.
 use super::{
     answer::Failure,
     app::{App, Life},
     credentials::Checked,
-    edge::RequestId,
     routes::{Access, Route},
 };
 use crate::clock;
@@ -78,7 +79,7 @@ pub(super) struct Session {
 /// What of a request is looked at before it is let in.
 #[derive(Clone, Copy)]
 pub(super) struct Asked<'a> {
-    pub(super) id: &'a RequestId,
+    pub(super) id: &'a str,
     pub(super) headers: &'a HeaderMap,
     pub(super) route: &'a Route,
 }
@@ -118,9 +119,9 @@ async fn judge(app: &App, bearer: &str, right: Right, asked: Asked<'_>) -> Resul
     }
     if asked.route.method != "GET" && !matches!(right, Right::Verify | Right::Plan) {
         let (method, route) = (asked.route.method.to_owned(), asked.route.path.to_owned());
-        let denial = Denial { actor, method, route, request_id: asked.id.0.to_string() };
+        let denial = Denial { actor, method, route, request_id: asked.id.to_owned() };
         // They are refused all the same, and soon, where the log takes nothing.
-        timeout(NOTING_LIMIT, app.consensus.note_denial(denial)).await.ok();
+        Box::pin(timeout(NOTING_LIMIT, app.consensus.note_denial(denial))).await.ok();
     }
     let detail = format!("a credential of kind `{}` may not do this", caller.as_str());
     Err(Failure::new(ErrorCode::Forbidden, detail))
@@ -145,7 +146,7 @@ async fn life(app: &App) -> Result<Life, Failure> {
     if let Some(life) = app.life() {
         return Ok(life);
     }
-    app.confirm().await?;
+    Box::pin(app.confirm()).await?;
     app.life().ok_or_else(|| Failure::refused(Refusal::NotReady))
 }
 
@@ -169,7 +170,7 @@ async fn token(app: &App, bearer: &str, hash: &SecretHash) -> Result<TokenId, Fa
     if let Some(token) = find() {
         return Ok(token);
     }
-    app.confirm().await?;
+    Box::pin(app.confirm()).await?;
     find().ok_or_else(unknown)
 }
 
@@ -202,7 +203,7 @@ async fn caller(app: &App, actor: &Actor) -> Result<(Caller, Option<Tenant>), Fa
     let judge = || app.consensus.read(known);
     match judge() {
         Err(Refusal::Unauthenticated) => {
-            app.confirm().await?;
+            Box::pin(app.confirm()).await?;
             judge().map_err(Failure::refused)
         }
         other => other.map_err(Failure::refused),

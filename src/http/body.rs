@@ -1,17 +1,18 @@
 //! Bodies: one JSON object each, read strictly, of a bounded size.
-use super::answer::Failure;
+use super::{answer::Failure, app::App};
 use crate::stages::Stage;
 use axum::{
     body::Body,
-    extract::{FromRequest, Request},
+    extract::{FromRef, FromRequest, Request},
     http::{HeaderMap, header::CONTENT_TYPE},
 };
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use ringfence_protocol::{ErrorCode, json};
 use serde::de::DeserializeOwned;
+use std::sync::Arc;
 
-/// The most bytes of a body, but for those of plans and of renewals of many, as the edge tells it to whoever reads one.
+/// The most bytes of a body, but for those of plans and of renewals of many.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BodyLimit(pub(super) usize);
 /// How much more of a body that is too large is read and thrown away, so that the caller reads the refusal rather than a
@@ -21,7 +22,7 @@ const MAX_DISCARDED_BYTES: usize = 4 * 1024 * 1024;
 /// So many bytes at least are taken of a body that may name ten thousand leases.
 pub(super) const MAX_RENEWALS_BYTES: usize = 1024 * 1024;
 
-/// A body that must be there, of as many bytes as the edge says, and `LEAST` in any case.
+/// A body that must be there, of as many bytes as the node takes, and `LEAST` in any case.
 #[derive(Debug)]
 pub(super) struct Json<T, const LEAST: usize = 0>(pub(super) T);
 
@@ -29,32 +30,37 @@ pub(super) struct Json<T, const LEAST: usize = 0>(pub(super) T);
 #[derive(Debug)]
 pub(super) struct JsonOrNothing<T, const LEAST: usize = 0>(pub(super) T);
 
-impl<S: Send + Sync, T: DeserializeOwned, const LEAST: usize> FromRequest<S> for Json<T, LEAST> {
+impl<S: Send + Sync, T: DeserializeOwned, const LEAST: usize> FromRequest<S> for Json<T, LEAST>
+where
+    BodyLimit: FromRef<S>,
+{
     type Rejection = Failure;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, Failure> {
-        let most = most_of(&request)?.max(LEAST);
+    async fn from_request(request: Request, state: &S) -> Result<Self, Failure> {
+        let most = BodyLimit::from_ref(state).0.max(LEAST);
         let bytes = read(request, most).await?;
         Stage::Decode.timed(|| json::from_slice(&bytes)).map(Self).map_err(Failure::from)
     }
 }
 
-impl<S: Send + Sync, T: DeserializeOwned, const LEAST: usize> FromRequest<S> for JsonOrNothing<T, LEAST> {
+impl<S: Send + Sync, T: DeserializeOwned, const LEAST: usize> FromRequest<S> for JsonOrNothing<T, LEAST>
+where
+    BodyLimit: FromRef<S>,
+{
     type Rejection = Failure;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, Failure> {
-        let most = most_of(&request)?.max(LEAST);
+    async fn from_request(request: Request, state: &S) -> Result<Self, Failure> {
+        let most = BodyLimit::from_ref(state).0.max(LEAST);
         let bytes = read(request, most).await?;
         let bytes: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
         Stage::Decode.timed(|| json::from_slice(bytes)).map(Self).map_err(Failure::from)
     }
 }
 
-fn most_of(request: &Request) -> Result<usize, Failure> {
-    let limit = request.extensions().get::<BodyLimit>().copied();
-    let limit = limit
-        .ok_or_else(|| Failure::internal("the edge did not leave its mark on a request", "body limit"))?;
-    Ok(limit.0)
+impl FromRef<Arc<App>> for BodyLimit {
+    fn from_ref(app: &Arc<App>) -> Self {
+        Self(app.limits.body_bytes)
+    }
 }
 
 /// Reads a body that is JSON, or nothing, and of at most so many bytes.
@@ -115,12 +121,12 @@ mod tests {
     const MOST: usize = 10_000;
 
     async fn read_as(content_type: Option<&str>, body: Vec<u8>) -> Result<RenewLease, ErrorCode> {
-        let mut request = Request::builder().extension(BodyLimit(MOST));
+        let mut request = Request::builder();
         if let Some(content_type) = content_type {
             request = request.header(CONTENT_TYPE, content_type);
         }
         let request = request.body(Body::from(body)).unwrap();
-        let read = JsonOrNothing::<RenewLease>::from_request(request, &()).await;
+        let read = JsonOrNothing::<RenewLease>::from_request(request, &BodyLimit(MOST)).await;
         read.map(|JsonOrNothing(body)| body).map_err(|failure| failure.code())
     }
 

@@ -7,9 +7,10 @@ use super::{
     answer::Failure,
     app::{App, Life},
     auth::Session,
-    edge::{Entry, RequestId},
+    edge::Entry,
     metrics,
     query::Parameters,
+    routes::Route,
 };
 use crate::{
     clock,
@@ -43,8 +44,8 @@ pub(super) enum Consistency {
 pub(super) struct Call {
     pub(super) app: Arc<App>,
     session: Session,
-    entry: Entry,
-    id: RequestId,
+    entry: Arc<Entry>,
+    route: &'static Route,
     method: Method,
     path: String,
     query: Option<String>,
@@ -66,16 +67,17 @@ impl FromRequestParts<Arc<App>> for Call {
     type Rejection = Failure;
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Failure> {
-        let missing = |what| Failure::internal("the edge did not leave its mark on a request", what);
-        let session = *parts.extensions.get::<Session>().ok_or_else(|| missing("session"))?;
-        let entry = parts.extensions.get::<Entry>().ok_or_else(|| missing("entry"))?.clone();
-        let id = parts.extensions.get::<RequestId>().ok_or_else(|| missing("id"))?.clone();
-        let key = if entry.route.keyed { key(parts)? } else { None };
+        let entry = Arc::clone(Entry::of(parts)?);
+        let unjudged = || {
+            Failure::internal("a handler wants a credential where its route asks for none", parts.uri.path())
+        };
+        let (route, session) = *entry.admitted.get().ok_or_else(unjudged)?;
+        let key = if route.keyed { key(parts)? } else { None };
         Ok(Self {
             app: Arc::clone(app),
             session,
             entry,
-            id,
+            route,
             method: parts.method.clone(),
             path: parts.uri.path().to_owned(),
             query: parts.uri.query().map(str::to_owned),
@@ -106,7 +108,7 @@ fn key(parts: &Parts) -> Result<Option<IdempotencyKey>, Failure> {
 
 impl Call {
     /// When it arrived, by the wall clock.
-    pub(super) const fn received(&self) -> Timestamp {
+    pub(super) fn received(&self) -> Timestamp {
         self.entry.received
     }
 
@@ -184,13 +186,13 @@ impl Call {
             fingerprint: self.fingerprint(&operation),
         });
         let is_keyed = key.is_some();
-        let request_id = (!only_keeps_up(&operation)).then(|| self.id.0.to_string());
+        let request_id = (!only_keeps_up(&operation)).then(|| self.entry.id.clone());
         let request = ClientRequest { actor: self.session.actor, key, operation, request_id };
         self.entry.progress.proposed();
         let (reply, index) = self.app.consensus.propose(request).await?;
         let done = reply.map_err(|refusal| Failure::refused(refusal).at(index))?;
         if done.replayed {
-            metrics::replay(self.entry.route.path);
+            metrics::replay(self.route.path);
         }
         Ok(Written { reply: done.reply, index, replayed: is_keyed.then_some(done.replayed) })
     }

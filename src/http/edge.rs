@@ -2,21 +2,23 @@
 use super::{
     answer::{AnsweredAt, Failure},
     app::App,
-    auth::{self, Admitted, Asked},
-    body::BodyLimit,
+    auth::{self, Admitted, Asked, Session},
     metrics,
     places::Place,
     query,
-    routes::{self, Access, Route},
+    router::Router,
+    routes::{Access, Route},
+    serve::Link,
 };
 use crate::{clock, ids};
 use axum::{
-    extract::{Request, State},
+    body::{Body, HttpBody},
+    extract::Request,
     http::{
-        HeaderMap, HeaderName, HeaderValue,
-        header::{CACHE_CONTROL, CONNECTION},
+        HeaderMap, HeaderName, HeaderValue, Method,
+        header::{CACHE_CONTROL, CONNECTION, CONTENT_LENGTH},
+        request::Parts,
     },
-    middleware::Next,
     response::{IntoResponse, Response},
 };
 use futures_util::FutureExt;
@@ -25,8 +27,9 @@ use ringfence_protocol::{ErrorCode, Problem, REVISION_HEADER, Timestamp, problem
 use std::{
     any::Any,
     panic::AssertUnwindSafe,
+    pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -38,6 +41,8 @@ use tokio::{
 
 /// The header with the id of a request.
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-request-id");
+/// The header with the trace that a request is part of (W3C Trace Context §3.2).
+const TRACE_HEADER: HeaderName = HeaderName::from_static("traceparent");
 /// The longest request id that is taken from the caller.
 const MAX_REQUEST_ID: usize = 128;
 /// The most bytes of a path with its query. It is part of the head of a request, as headers are: both are `431`.
@@ -48,11 +53,8 @@ pub(super) const REMOVED: &str = "this node was removed from its cluster: ask an
 const ANSWER_LIMIT: Duration = Duration::from_millis(4800);
 
 /// How far a request has come, and how long it may take.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Progress(Arc<Stages>);
-
 #[derive(Debug, Default)]
-struct Stages {
+pub(super) struct Progress {
     proposed: AtomicBool,
     waits_ms: AtomicU64,
     slot: Mutex<Option<Slot>>,
@@ -68,107 +70,113 @@ struct Slot {
 impl Progress {
     /// From here on it may take effect.
     pub(super) fn proposed(&self) {
-        self.0.proposed.store(true, Ordering::Relaxed);
+        self.proposed.store(true, Ordering::Relaxed);
     }
 
     fn is_proposed(&self) -> bool {
-        self.0.proposed.load(Ordering::Relaxed)
+        self.proposed.load(Ordering::Relaxed)
     }
 
     /// From here on it waits for somebody else, at most so long: that is not work, so its slot goes to others.
     pub(super) fn waits(&self, limit: Duration) {
         let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
-        self.0.waits_ms.fetch_max(limit_ms, Ordering::Relaxed);
+        self.waits_ms.fetch_max(limit_ms, Ordering::Relaxed);
         drop(self.slot().take());
     }
 
     fn may_wait(&self) -> Duration {
-        Duration::from_millis(self.0.waits_ms.load(Ordering::Relaxed))
+        Duration::from_millis(self.waits_ms.load(Ordering::Relaxed))
     }
 
     fn slot(&self) -> MutexGuard<'_, Option<Slot>> {
-        self.0.slot.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// What the edge hands to a handler beside the request.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct Entry {
+    /// The id of the request, for the journal.
+    pub(super) id: String,
     /// The wall time at which the request arrived: no grant that is given for it may outlive what counts from here.
     pub(super) received: Timestamp,
-    pub(super) route: &'static Route,
+    /// What varies in its path, as it was sent.
+    pub(super) parameter: Option<String>,
     pub(super) progress: Progress,
+    /// The connection that it came on.
+    pub(super) link: Arc<Link>,
+    /// Its route and whose credential it came with, once that was let in.
+    pub(super) admitted: OnceLock<(&'static Route, Session)>,
 }
 
-/// The id of a request, on its way to the journal.
-#[derive(Debug, Clone)]
-pub(super) struct RequestId(pub(super) Arc<str>);
+impl Entry {
+    /// That of a request.
+    pub(super) fn of(parts: &Parts) -> Result<&Arc<Self>, Failure> {
+        parts
+            .extensions
+            .get()
+            .ok_or_else(|| Failure::internal("a request went past the edge", parts.uri.path()))
+    }
+}
 
-/// The middleware around all routes.
-pub(super) async fn edge(State(app): State<Arc<App>>, mut request: Request, next: Next) -> Response {
-    let started = clock::monotonic();
-    let id: Arc<str> = request_id(request.headers()).into();
-    request.extensions_mut().insert(RequestId(Arc::clone(&id)));
-    let route = routes::of(&request);
-    let (path, method) = (routes::path_of(&request), request.method().clone());
+/// Answers a request, whatever it is.
+pub(super) async fn answer(router: &Router, link: &Arc<Link>, mut request: Request) -> Response {
+    let (app, started) = (&*router.app, clock::monotonic());
+    let (endpoint, parameter) = router.find(request.uri().path());
+    let entry = Arc::new(Entry {
+        id: request_id(request.headers()),
+        received: clock::wall(),
+        parameter: parameter.map(str::to_owned),
+        progress: Progress::default(),
+        link: Arc::clone(link),
+        admitted: OnceLock::new(),
+    });
+    let (path, method, trace) = (endpoint.template(), request.method().clone(), trace(request.headers()));
     let is_of_the_api = request.uri().path().starts_with("/v1/");
-    let progress = Progress::default();
-    let work = pass(&app, RequestId(Arc::clone(&id)), route, progress.clone(), request, next);
-    let response = in_time(work, &progress).await;
-    let response = dress(&app, is_of_the_api, &id, response);
-    let took = started.elapsed();
-    metrics::request(path, &method, response.status(), took);
-    tracing::debug!(request_id = &*id, %method, path, status = response.status().as_u16(), ?took, "answered");
-    response
-}
-
-/// Admits the request and has it answered.
-async fn pass(
-    app: &App,
-    id: RequestId,
-    route: Option<&'static Route>,
-    progress: Progress,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    let admitted = admit(app, &id, route, progress.clone(), &mut request).await;
-    let response = match admitted {
-        Ok(()) => next.run(request).await,
-        Err(failure) => failure.into_response(),
-    };
-    drop(progress.slot().take());
+    let work = pin!(async {
+        if let Err(failure) = admit(app, &entry, endpoint.route(&method), &mut request).await {
+            return failure.into_response();
+        }
+        request.extensions_mut().insert(Arc::clone(&entry));
+        let Ok(response) = endpoint.call(request).await;
+        response
+    });
+    let mut response = in_time(work, &entry.progress).await;
+    drop(entry.progress.slot().take());
+    tell_failure(&entry.id, &method, &mut response);
+    dress(app, is_of_the_api, &entry.id, &mut response);
+    let (status, took) = (response.status(), started.elapsed());
+    metrics::request(path, &method, status, took);
+    let traceparent = trace.as_ref().and_then(|trace| trace.to_str().ok());
+    tracing::debug!(request_id = entry.id, traceparent, %method, path, status = status.as_u16(), ?took, "answered");
+    response.headers_mut().extend(trace.map(|trace| (TRACE_HEADER, trace)));
     response
 }
 
 /// Judges what can be judged before a body is read, cheapest first.
 async fn admit(
     app: &App,
-    id: &RequestId,
+    entry: &Entry,
     route: Option<&'static Route>,
-    progress: Progress,
     request: &mut Request,
 ) -> Result<(), Failure> {
     check_head(request, app.limits.header_bytes)?;
-    request.extensions_mut().insert(BodyLimit(app.limits.body_bytes));
     let Some(route) = route else { return Ok(()) };
-    let received = clock::wall();
     // Whoever is on call has to see how the cluster is, most of all while everybody else waits.
     let is_observer = matches!(route.access, Access::Right(Right::ReadCluster));
     if route.is_of_the_api() {
         check_node(app)?;
-        *progress.slot() = Some(slot(app, if is_observer { &app.observers } else { &app.slots })?);
+        *entry.progress.slot() = Some(slot(app, if is_observer { &app.observers } else { &app.slots })?);
     }
-    let asked = Asked { id, headers: request.headers(), route };
+    let asked = Asked { id: &entry.id, headers: request.headers(), route };
     if let Some(Admitted { session, tenant }) = auth::enter(app, asked).await? {
         // Before its body is read, which may never come.
-        if let (Some(slot), Some(tenant)) = (&mut *progress.slot(), tenant.filter(|_| !is_observer)) {
+        if let (Some(slot), Some(tenant)) = (&mut *entry.progress.slot(), tenant.filter(|_| !is_observer)) {
             slot.of_tenant = Some(app.working.take(&tenant).ok_or_else(|| too_many(app))?);
         }
-        request.extensions_mut().insert(session);
+        entry.admitted.get_or_init(|| (route, session));
     }
-    query::check(route.query, request.uri().query())?;
-    request.extensions_mut().insert(Entry { received, route, progress });
-    Ok(())
+    query::check(route.query, request.uri().query())
 }
 
 /// Refuses what this node has no answer to any more.
@@ -210,7 +218,7 @@ fn check_head(request: &Request, most: usize) -> Result<(), Failure> {
 
 /// Has a request answered in time and whatever happens in its handler.
 async fn in_time(work: impl Future<Output = Response>, progress: &Progress) -> Response {
-    let mut work = std::pin::pin!(AssertUnwindSafe(work).catch_unwind());
+    let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
     let mut answered = timeout(ANSWER_LIMIT, &mut work).await;
     if answered.is_err() && !progress.may_wait().is_zero() {
         answered = timeout(progress.may_wait(), &mut work).await;
@@ -251,17 +259,32 @@ fn request_id(headers: &HeaderMap) -> String {
     theirs.filter(usable).map_or_else(|| format!("req_{:032x}", ids::ulid_bits()), str::to_owned)
 }
 
-/// Writes a failure's body and what every answer carries.
-fn dress(app: &App, is_of_the_api: bool, id: &str, mut response: Response) -> Response {
-    if let Some(failure) = response.extensions_mut().remove::<Failure>() {
-        let kept = std::mem::take(response.headers_mut());
-        if failure.code() == ErrorCode::Internal {
-            tracing::error!(request_id = id, "answered with an internal error");
-        }
-        response = failure.render(id);
-        // Such as `Allow`, which the router has set.
-        response.headers_mut().extend(kept);
+/// The caller's `traceparent`, where it is one: it goes into the log and back with the answer, and decides nothing.
+fn trace(headers: &HeaderMap) -> Option<HeaderValue> {
+    let value = headers.get(TRACE_HEADER)?;
+    let fields = value.as_bytes().split(|byte| *byte == b'-');
+    let is_hex = fields.clone().flatten().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    (is_hex && fields.map(<[u8]>::len).eq([2, 32, 16, 2])).then(|| value.clone())
+}
+
+/// Writes the body of a failure, if it is one.
+fn tell_failure(id: &str, method: &Method, response: &mut Response) {
+    let Some(failure) = response.extensions_mut().remove::<Failure>() else { return };
+    if failure.code() == ErrorCode::Internal {
+        tracing::error!(request_id = id, "answered with an internal error");
     }
+    // Such as `Allow`, which the router has set.
+    let mut kept = std::mem::take(response.headers_mut());
+    *response = failure.render(id);
+    kept.insert(CONTENT_LENGTH, response.body().size_hint().lower().into());
+    response.headers_mut().extend(kept);
+    if method == Method::HEAD {
+        *response.body_mut() = Body::empty();
+    }
+}
+
+/// Adds what every answer carries.
+fn dress(app: &App, is_of_the_api: bool, id: &str, response: &mut Response) {
     let index = response.extensions().get::<AnsweredAt>().map(|at| at.0);
     let index = index.unwrap_or_else(|| app.consensus.read(|_, index| index));
     let draining = app.draining.is_cancelled();
@@ -278,13 +301,11 @@ fn dress(app: &App, is_of_the_api: bool, id: &str, mut response: Response) -> Re
     if draining {
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    response
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use axum::body::Body;
 
     fn code(response: &Response) -> ErrorCode {
         response.extensions().get::<Failure>().unwrap().code()

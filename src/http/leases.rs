@@ -63,7 +63,7 @@ pub(super) async fn acquire(call: Call, Json(body): Json<AcquireLease>) -> Resul
             Ok(Answer::ok(waiting.lease, index).pending_at(location).replayed(replayed))
         }
         Err(Reply::Waiting(waiting)) => {
-            Ok(waiting::for_grant(&call, *waiting, index, wait_ms).await?.created(replayed))
+            Ok(Box::pin(waiting::for_grant(&call, *waiting, index, wait_ms)).await?.created(replayed))
         }
         Err(other) => Err(Failure::unexpected(&other)),
     }

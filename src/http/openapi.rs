@@ -19,6 +19,7 @@ use utoipa::{
         security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme},
     },
 };
+use utoipa_axum::router::OpenApiRouter;
 
 const SCHEME: &str = "bearer";
 const PROBLEM_TYPE: &str = "application/problem+json";
@@ -32,7 +33,10 @@ pub(super) async fn show(State(app): State<Arc<App>>) -> Response {
 
 /// Writes the document.
 pub(super) fn document() -> Result<String, serde_json::Error> {
-    let mut api = super::resources_of_the_api().into_openapi();
+    let mut api = super::resources_of_the_api()
+        .into_iter()
+        .fold(OpenApiRouter::new(), OpenApiRouter::routes)
+        .into_openapi();
     api.info = InfoBuilder::new()
         .title("ringfence")
         .version(env!("CARGO_PKG_VERSION"))

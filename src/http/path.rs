@@ -1,11 +1,9 @@
 //! What varies in a path.
-use super::answer::Failure;
-use axum::{
-    extract::{FromRequestParts, RawPathParams},
-    http::request::Parts,
-};
+use super::{answer::Failure, edge::Entry};
+use axum::{extract::FromRequestParts, http::request::Parts};
+use percent_encoding::percent_decode_str;
 use ringfence_protocol::{ErrorCode, Problem, ResourceId};
-use std::str::FromStr;
+use std::{borrow::Cow, str::FromStr};
 
 /// The one id in a path. What is no id of this kind is nothing that is here: `not_found`.
 #[derive(Debug)]
@@ -14,8 +12,8 @@ pub(super) struct Id<T>(pub(super) T);
 impl<S: Send + Sync, T: FromStr> FromRequestParts<S> for Id<T> {
     type Rejection = Failure;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
-        let parsed = segment(parts, state).await.and_then(|text| text.parse().ok());
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Failure> {
+        let parsed = segment(parts).and_then(|text| text.parse().ok());
         parsed.map(Self).ok_or_else(|| Failure::new(ErrorCode::NotFound, "there is no such id"))
     }
 }
@@ -27,19 +25,18 @@ pub(super) struct ResourcePath(pub(super) ResourceId);
 impl<S: Send + Sync> FromRequestParts<S> for ResourcePath {
     type Rejection = Failure;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Failure> {
         let malformed = |detail: String| Failure::from(Problem::new(ErrorCode::InvalidResource, detail));
         // Proxies differ on whether `%2F` is a `/`: two readers would see two resources.
         if parts.uri.path().to_ascii_lowercase().contains("%2f") {
             return Err(malformed("write the `/` between segments as it is, not as `%2F`".to_owned()));
         }
-        let text = segment(parts, state).await.unwrap_or_default();
+        let text = segment(parts).unwrap_or_default();
         text.parse().map(Self).map_err(|error: <ResourceId as FromStr>::Err| malformed(error.to_string()))
     }
 }
 
 /// The decoded text of the one parameter in the path.
-async fn segment<S: Send + Sync>(parts: &mut Parts, state: &S) -> Option<String> {
-    let parameters = RawPathParams::from_request_parts(parts, state).await.ok()?;
-    parameters.iter().next().map(|(_, text)| text.to_owned())
+fn segment(parts: &Parts) -> Option<Cow<'_, str>> {
+    percent_decode_str(Entry::of(parts).ok()?.parameter.as_ref()?).decode_utf8().ok()
 }

@@ -48,6 +48,7 @@ pub(super) async fn renew_many(
     let Reply::Renewals(renewals) = written.reply else { return Err(Failure::unexpected(&written.reply)) };
     let renewed = renewals.iter().filter(|(_, result)| result.is_ok()).map(|(lease, _)| *lease);
     let mut grants = grants(&call, body.grants, renewed.collect(), written.index).await?;
+    let items = (!body.grants).then_some(renewals.len());
     let results = renewals.into_iter().map(|(lease, result)| match result {
         Ok(Renewed { fence, expires_in_ms }) => RenewalResult {
             lease,
@@ -63,7 +64,7 @@ pub(super) async fn renew_many(
             RenewalResult { lease, fence: None, expires_in_ms: None, grant: None, error, reason }
         }
     });
-    LongAnswer::apart(RenewedLeases { results: results.collect() }, written.index).await
+    LongAnswer::of_items(RenewedLeases { results: results.collect() }, items, written.index).await
 }
 
 /// Renew all leases of a run at once.
@@ -93,7 +94,8 @@ pub(super) async fn heartbeat(
         stalling: list(beats.stalling),
         ended: beats.ended.into_iter().map(|(lease, reason)| EndedLease { lease, reason }).collect(),
     };
-    LongAnswer::apart(answer, written.index).await
+    let items = (!body.grants).then_some(answer.renewed.len() + answer.stalling.len() + answer.ended.len());
+    LongAnswer::of_items(answer, items, written.index).await
 }
 
 /// How many leases are looked up in one turn: the state is not held up for longer.

@@ -1,5 +1,4 @@
 //! The one table of routes: who may ask what. The check before each request and the OpenAPI document both read it.
-use axum::{extract::MatchedPath, http::Method, http::Request};
 use ringfence_core::{Caller, Right};
 use ringfence_protocol::ErrorCode;
 
@@ -295,19 +294,6 @@ pub(super) const WRITTEN: &[ErrorCode] = &[ErrorCode::OutcomeUncertain, ErrorCod
 
 /// What a request with a key may be refused with.
 pub(super) const WITH_KEY: &[ErrorCode] = &[IdempotencyKeyInvalid];
-
-/// The route that the router found for a request; `HEAD` is what `GET` is.
-pub(super) fn of<B>(request: &Request<B>) -> Option<&'static Route> {
-    let matched = request.extensions().get::<MatchedPath>()?.as_str();
-    let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
-    ROUTES.iter().find(|route| route.method == method && route.path == matched)
-}
-
-/// Whether the path is a route's, whatever the method: then a wrong method is worth counting as that route.
-pub(super) fn path_of<B>(request: &Request<B>) -> &'static str {
-    let matched = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
-    ROUTES.iter().find(|route| Some(route.path) == matched).map_or("none", |route| route.path)
-}
 
 #[cfg(test)]
 mod tests {

@@ -1,15 +1,16 @@
 //! The listener: accepts connections, serves HTTP/1.1, HTTP/2 or frames on them, and drains them when the node stops.
 use super::{
     app::App,
-    frames,
+    edge, frames,
     lines::{Awaited, Line, Lines, Watch},
+    router::Router,
     wire::{Arriving, Leaving, Wire},
 };
 use crate::{
     tasks::{AtEnd, Tasks},
     tls::{ApiSource, Live, Stream},
 };
-use axum::{Router, body::Body};
+use axum::body::Body;
 use hyper::{Version, body::Incoming, header::CONNECTION, rt::Executor, service::service_fn};
 use hyper_util::{rt::TokioIo, server::conn::auto};
 use ringfence_protocol::frames::PREFACE;
@@ -21,7 +22,6 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use tower::ServiceExt;
 
 /// How long requests under way may take once the node stops: as long as any request is promised to take.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
@@ -67,13 +67,13 @@ impl Link {
 /// is kept from one to the next. More than 100 headers, or a head of more than 64 KiB, never reach a route: hyper answers them with a bare
 /// `431`. A TLS handshake is part of its connection: it holds nobody else up.
 pub async fn serve(listener: TcpListener, tls: Option<Arc<Live<ApiSource>>>, app: Arc<App>, tasks: &Tasks) {
-    let router = super::router(&app);
+    let router = Arc::new(Router::new(&app));
     let lines = Arc::new(Lines::new(app.limits));
     let most_requests = u32::try_from(app.limits.requests).unwrap_or(u32::MAX).min(MOST_STREAMS);
     while let Some((stream, place)) = next(&listener, &lines, &app.draining).await {
         let line = Arc::new(Line::new());
         let watch = lines.watch(Arc::clone(&line));
-        let link = Link { tasks: tasks.clone(), cut: CancellationToken::new() };
+        let link = Arc::new(Link { tasks: tasks.clone(), cut: CancellationToken::new() });
         let (router, draining) = (router.clone(), app.draining.clone());
         let silence = app.limits.stall_timeout;
         let talk = Talk { tls: tls.clone(), router, line, link, draining, most_requests, silence };
@@ -154,9 +154,9 @@ fn prepare(stream: &TcpStream, silence: Duration) -> io::Result<()> {
 /// What one connection is served with.
 struct Talk {
     tls: Option<Arc<Live<ApiSource>>>,
-    router: Router,
+    router: Arc<Router>,
     line: Arc<Line>,
-    link: Link,
+    link: Arc<Link>,
     draining: CancellationToken,
     /// How many may come at once: as many as the node works on.
     most_requests: u32,
@@ -186,7 +186,9 @@ impl Talk {
             () = draining.cancelled() => return Ok(()),
         };
         if speaks_frames {
-            let answer = |request| answer_frame(request, router.clone(), Arc::clone(&line), link.clone());
+            // Boxed, as it is handed on several times before it is a task.
+            let answer =
+                |request| Box::pin(answer_frame(request, router.clone(), Arc::clone(&line), link.clone()));
             return tokio::select! {
                 ended = frames::serve(wire, draining.clone(), answer) => Ok(ended?),
                 () = drained(&draining) => Ok(()),
@@ -195,8 +197,7 @@ impl Talk {
         let io = TokioIo::new(wire);
         let streams = Streams(link.tasks.clone());
         let service = service_fn(move |request: hyper::Request<Incoming>| {
-            let (router, line, link) = (router.clone(), Arc::clone(&line), link.clone());
-            async move { Ok::<_, Infallible>(answer(request, router, &line, link).await) }
+            answer(request, router.clone(), Arc::clone(&line), link.clone())
         });
         let mut builder = auto::Builder::new(streams);
         // How long a head may take is watched from outside, with everything else that can be slow.
@@ -216,35 +217,31 @@ impl Talk {
 
 async fn answer(
     request: hyper::Request<Incoming>,
-    router: Router,
-    line: &Arc<Line>,
-    link: Link,
-) -> hyper::Response<Leaving> {
+    router: Arc<Router>,
+    line: Arc<Line>,
+    link: Arc<Link>,
+) -> Result<hyper::Response<Leaving>, Infallible> {
     let is_shared = request.version() == Version::HTTP_2;
     let work = line.begin(is_shared);
-    let mut request = request.map(|body| {
-        if is_shared { Body::new(body) } else { Body::new(Arriving::new(body, Arc::clone(line))) }
-    });
-    request.extensions_mut().insert(link);
-    let Ok(mut response) = router.oneshot(request).await;
+    let request =
+        request.map(|body| if is_shared { Body::new(body) } else { Body::new(Arriving::new(body, line)) });
+    let mut response = edge::answer(&router, &link, request).await;
     if is_shared {
         // Has no meaning there (RFC 9113 §8.2.2): the connection says by itself that it ends.
         response.headers_mut().remove(CONNECTION);
     }
-    response.map(|body| Leaving::new(body, work))
+    Ok(response.map(|body| Leaving::new(body, work)))
 }
 
 /// As [`answer`], of a request that is there whole.
 async fn answer_frame(
-    mut request: hyper::Request<Body>,
-    router: Router,
+    request: hyper::Request<Body>,
+    router: Arc<Router>,
     line: Arc<Line>,
-    link: Link,
+    link: Arc<Link>,
 ) -> hyper::Response<Body> {
     let _work = line.begin(true);
-    request.extensions_mut().insert(link);
-    let Ok(response) = router.oneshot(request).await;
-    response
+    edge::answer(&router, &link, request).await
 }
 
 /// Ready when requests under way have had their time after the node began to stop.

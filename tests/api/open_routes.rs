@@ -68,3 +68,19 @@ async fn metrics_count_routes_by_their_templates_and_show_what_there_is() {
         assert!(!metrics.text.contains(secret), "{secret}");
     }
 }
+
+#[tokio::test]
+async fn a_trace_comes_back_with_answers_and_refusals_and_what_is_none_does_not() {
+    let world = World::start().await;
+    let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    for path in ["/healthz", "/v1/leases", "/no/such/path"] {
+        assert_eq!(
+            world.get(path).header("traceparent", trace).send().await.header("traceparent"),
+            Some(trace)
+        );
+    }
+    for bad in [&trace[1..], &trace.replace('c', "x")] {
+        let reply = world.get("/healthz").header("traceparent", bad).send().await;
+        assert_eq!((reply.status, reply.header("traceparent")), (200, None));
+    }
+}

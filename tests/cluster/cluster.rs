@@ -266,6 +266,16 @@ impl Cluster {
         line.trim().trim_end_matches(" kB").parse().unwrap()
     }
 
+    /// The processor time that a running node's threads of one name have taken, in ticks (`utime`, proc_pid_stat(5)).
+    pub(crate) fn ticks_of_threads(&self, id: u64, name: &str) -> u64 {
+        let child = self.nodes[usize::try_from(id).unwrap() - 1].child.as_ref().unwrap();
+        let ticks = |thread: fs::DirEntry| {
+            let stat = fs::read_to_string(thread.path().join("stat")).ok()?;
+            stat.split_once(&format!("({name}) "))?.1.split(' ').nth(11)?.parse::<u64>().ok()
+        };
+        fs::read_dir(format!("/proc/{}/task", child.id())).unwrap().flatten().filter_map(ticks).sum()
+    }
+
     /// The metrics of a node; `None` where it does not answer.
     pub(crate) async fn metrics(&self, id: u64) -> Option<String> {
         let client = self.client_of(id, &self.orchestrator);

@@ -26,7 +26,21 @@ async fn queue(client: &Client) -> Option<Vec<RunId>> {
 
 #[tokio::test]
 async fn thirty_two_who_wait_are_granted_in_order_of_arrival_over_a_change_of_leader() {
-    let mut cluster = Cluster::start().await;
+    hand_on_over_a_change_of_leader(&mut Cluster::start().await).await;
+}
+
+#[tokio::test]
+async fn nodes_whose_api_has_threads_of_its_own_keep_the_order_too_and_stop_cleanly() {
+    let mut cluster = Cluster::start_with("api.threads = 2\n").await;
+    hand_on_over_a_change_of_leader(&mut cluster).await;
+    let leader = cluster.leader().await;
+    // It is they that work for whoever asks.
+    until(async || cluster.metrics(leader).await.filter(|_| cluster.ticks_of_threads(leader, "api") > 2))
+        .await;
+    cluster.terminate(leader);
+}
+
+async fn hand_on_over_a_change_of_leader(cluster: &mut Cluster) {
     let (_, holder) = cluster.run().await;
     let mut held = acquire(&holder, SCOPE, 60_000).await;
     let mut holder = holder;

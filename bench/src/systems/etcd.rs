@@ -233,6 +233,17 @@ async fn create(api: &mut Api, key: &[u8], lease: i64) -> Result<()> {
 }
 
 impl Client for Session {
+    fn tidy(&mut self) -> Pending<'_, ()> {
+        Box::pin(async {
+            if let Job::Renew { leases, .. } = &self.job {
+                for lease in leases.iter().map(|(keeper, _)| keeper.id()).collect::<Vec<_>>() {
+                    self.api.lease_revoke(lease).await?;
+                }
+            }
+            Ok(())
+        })
+    }
+
     fn step(&mut self) -> Pending<'_, u32> {
         Box::pin(self.work())
     }

@@ -52,8 +52,10 @@ impl Node {
         };
         let config = root.join(format!("node-{id}.toml"));
         let Addresses { api, peer, found_at } = addresses;
+        // Both ways of running a node meet every fault.
+        let threads = if id.is_multiple_of(2) { 2 } else { 0 };
         let text = format!(
-            "{SETTINGS}node = {{ id = {id}, data_dir = \"{}\" }}\napi.listen = \"{api}\"\n\
+            "{SETTINGS}node = {{ id = {id}, data_dir = \"{}\" }}\napi.listen = \"{api}\"\napi.threads = {threads}\n\
              peer = {{ listen = \"{peer}\", advertise = \"{found_at}\" }}\ncluster.initial = [{initial}]\n\
              auth.operator_token_file = \"operator.token\"\nsigning.key_files = [\"signing.pem\"]\n",
             data_dir.display()

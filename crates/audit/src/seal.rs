@@ -102,6 +102,9 @@ impl fmt::Debug for AuditKey {
 /// Seals and opens the records of one life of a cluster.
 pub struct Sealer {
     cipher: XChaCha20Poly1305,
+    /// The same cipher for sealing, where the processor has the instructions: every node seals every change.
+    #[cfg(target_arch = "x86_64")]
+    in_assembly: Option<graviola::aead::XChaCha20Poly1305>,
     nonces: Hmac<Sha256>,
     keys: Hmac<Sha256>,
     lookups: Sha256,
@@ -124,6 +127,9 @@ impl Sealer {
         };
         Self {
             cipher: XChaCha20Poly1305::new(&derive("seal").into()),
+            #[cfg(target_arch = "x86_64")]
+            in_assembly: graviola::util::is_cpu_supported()
+                .then(|| graviola::aead::XChaCha20Poly1305::new(derive("seal"))),
             nonces: mac("nonce"),
             keys: mac("idempotency key"),
             lookups: Sha256::new().chain_update(derive("lookup")),
@@ -141,10 +147,20 @@ impl Sealer {
         let mut out = Vec::with_capacity(NONCE + plaintext.len() + TAG);
         out.extend_from_slice(&nonce);
         out.extend_from_slice(plaintext);
-        let text = out[NONCE..].as_mut().into();
-        let tag = self.cipher.encrypt_inout_detached(&XNonce::from(nonce), &place, text);
-        out.extend_from_slice(&tag.expect("a record is far shorter than 256 GiB"));
+        let tag = self.encrypt(&nonce, &place, &mut out[NONCE..]);
+        out.extend_from_slice(&tag);
         out
+    }
+
+    fn encrypt(&self, nonce: &[u8; NONCE], place: &[u8], text: &mut [u8]) -> [u8; TAG] {
+        #[cfg(target_arch = "x86_64")]
+        if let Some(cipher) = &self.in_assembly {
+            let mut tag = [0; TAG];
+            cipher.encrypt(nonce, place, text, &mut tag);
+            return tag;
+        }
+        let tag = self.cipher.encrypt_inout_detached(&XNonce::from(*nonce), place, text.into());
+        tag.expect("a record is far shorter than 256 GiB").into()
     }
 
     /// Opens what [`Self::seal`] has given; `None` with another key, in another place, or where it was changed.
@@ -213,6 +229,16 @@ mod tests {
             let mut bad = sealed.clone();
             bad[at] ^= 1;
             assert_eq!(sealer(1, 1).open(7, &[3; 32], &bad), None, "byte {at}");
+        }
+    }
+
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn nodes_on_different_processors_seal_the_same_bytes() {
+        let (this, other) = (sealer(1, 1), Sealer { in_assembly: None, ..sealer(1, 1) });
+        for length in (0..2100).chain([65_535, 1 << 20]) {
+            let text: Vec<u8> = (0..=250).cycle().take(length).collect();
+            assert!(this.seal(7, &[3; 32], &text) == other.seal(7, &[3; 32], &text), "{length}");
         }
     }
 

@@ -2,9 +2,8 @@
 //!
 //! Inside they are 128 bits, so that a hundred thousand of them stay cheap; as two halves, as a `u128` would have
 //! everything around it aligned to 16 bytes. They are made outside of the replicated state and come in with a command.
-use alloc::borrow::Cow;
 use core::{fmt, str::FromStr};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Why a text is no id of the kind asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,7 +81,7 @@ macro_rules! id {
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 if deserializer.is_human_readable() {
-                    Cow::<str>::deserialize(deserializer)?.parse().map_err(de::Error::custom)
+                    crate::text::parsed(deserializer, str::parse)
                 } else {
                     u128::deserialize(deserializer).map(Self::from_bits)
                 }

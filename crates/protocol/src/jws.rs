@@ -75,6 +75,9 @@ impl KeyId {
 /// A key that signs.
 pub struct Signer25519 {
     key: SigningKey,
+    /// The same key, which makes the same signatures (RFC 8032 §5.1.6 leaves no choice) in half the time.
+    #[cfg(all(feature = "assembly", target_arch = "x86_64"))]
+    in_assembly: Option<graviola::signing::eddsa::Ed25519SigningKey>,
     id: KeyId,
 }
 
@@ -96,7 +99,22 @@ impl Signer25519 {
 
     fn from_key(key: SigningKey) -> Self {
         let id = KeyId::of(&key.verifying_key());
-        Self { key, id }
+        Self {
+            #[cfg(all(feature = "assembly", target_arch = "x86_64"))]
+            in_assembly: graviola::util::is_cpu_supported()
+                .then(|| graviola::signing::eddsa::Ed25519SigningKey::from_bytes(key.as_bytes()))
+                .and_then(Result::ok),
+            key,
+            id,
+        }
+    }
+
+    fn signature(&self, message: &[u8]) -> [u8; 64] {
+        #[cfg(all(feature = "assembly", target_arch = "x86_64"))]
+        if let Some(key) = &self.in_assembly {
+            return key.sign(message);
+        }
+        self.key.sign(message).to_bytes()
     }
 
     /// The name of the key.
@@ -117,12 +135,16 @@ impl Signer25519 {
     /// [`JwsError::BadClaims`] where they can't be written as JSON.
     pub fn sign<T: Serialize>(&self, typ: &str, claims: &T) -> Result<String, JwsError> {
         let claims = serde_json::to_vec(claims).map_err(|_| JwsError::BadClaims)?;
-        let mut token = URL_SAFE_NO_PAD.encode(header(typ, &self.id));
+        let header = header(typ, &self.id);
+        // Three parts of base64, each rounded up, and two dots.
+        let mut token =
+            String::with_capacity((header.len() + claims.len() + Signature::BYTE_SIZE) * 4 / 3 + 5);
+        URL_SAFE_NO_PAD.encode_string(header, &mut token);
         token.push('.');
         URL_SAFE_NO_PAD.encode_string(claims, &mut token);
-        let signature = self.key.sign(token.as_bytes());
+        let signature = self.signature(token.as_bytes());
         token.push('.');
-        URL_SAFE_NO_PAD.encode_string(signature.to_bytes(), &mut token);
+        URL_SAFE_NO_PAD.encode_string(signature, &mut token);
         Ok(token)
     }
 }
@@ -134,7 +156,7 @@ impl fmt::Debug for Signer25519 {
 }
 
 fn header(typ: &str, id: &KeyId) -> String {
-    format!(r#"{{"alg":"EdDSA","kid":"{}","typ":"{typ}"}}"#, id.0)
+    [r#"{"alg":"EdDSA","kid":""#, &id.0, r#"","typ":""#, typ, r#""}"#].concat()
 }
 
 /// A public key as JSON (RFC 8037 §2).
@@ -276,6 +298,16 @@ mod tests {
 
     fn set(signers: &[&Signer25519]) -> KeySet {
         KeySet::new(&Jwks { keys: signers.iter().map(|signer| signer.verifier()).collect(), cluster: None })
+    }
+
+    #[test]
+    fn a_signature_is_the_same_whichever_library_makes_it() {
+        for length in 0..1100_usize {
+            let seed: [u8; 32] = Sha256::digest(length.to_le_bytes()).into();
+            let message: Vec<u8> = seed.iter().copied().cycle().take(length).collect();
+            let signer = Signer25519::from_seed(&seed);
+            assert_eq!(signer.signature(&message), signer.key.sign(&message).to_bytes(), "{length}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //! signed claims in [`claims`], the messages of streams in [`sse`], the [`frames`] of a shared connection, and the errors in
 //! [`problem`].
 //!
-//! Features: `json` (strict reading of bodies), `jws` (signing and verifying; `pem`: keys from files),
+//! Features: `json` (strict reading of bodies), `jws` (signing and verifying; `pem`: keys from files; `assembly`: faster signing),
 //! `fingerprint` (of commands), `frames`, `headers` (reading `Idempotency-Key`), `openapi` (schemas), `planted` (bugs on purpose:
 //! [`planted`]). Without any the crate needs serde, chrono and ulid only.
 // utoipa's derives expect the prelude of std; everything else here does with alloc.

@@ -1,4 +1,28 @@
 //! What all types that wrap a checked text have in common.
+use core::fmt;
+use serde::{Deserializer, de};
+
+/// Reads a text and makes something of it where it lies, without a copy.
+pub(crate) fn parsed<'de, D: Deserializer<'de>, T, E: fmt::Display>(
+    deserializer: D,
+    parse: impl FnOnce(&str) -> Result<T, E>,
+) -> Result<T, D::Error> {
+    struct Parser<F>(F);
+
+    impl<T, E: fmt::Display, F: FnOnce(&str) -> Result<T, E>> de::Visitor<'_> for Parser<F> {
+        type Value = T;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a string")
+        }
+
+        fn visit_str<R: de::Error>(self, text: &str) -> Result<T, R> {
+            self.0(text).map_err(R::custom)
+        }
+    }
+
+    deserializer.deserialize_str(Parser(parse))
+}
 
 /// Gives a `struct Name(ArcStr)` with [`FromStr`](core::str::FromStr) its text, serde by that text, and its schema.
 macro_rules! checked_text {
@@ -31,9 +55,7 @@ macro_rules! checked_text {
 
         impl<'de> serde::Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                <alloc::borrow::Cow<'_, str> as serde::Deserialize>::deserialize(deserializer)?
-                    .parse()
-                    .map_err(serde::de::Error::custom)
+                crate::text::parsed(deserializer, str::parse)
             }
         }
 

@@ -1,5 +1,5 @@
 //! Instants for people and logs. Nothing is decided by them.
-use alloc::{borrow::Cow, string::String};
+use alloc::string::String;
 use chrono::{DateTime, SecondsFormat};
 use core::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -62,8 +62,7 @@ impl<'de> Deserialize<'de> for Timestamp {
         if !deserializer.is_human_readable() {
             return u64::deserialize(deserializer).map(Self::from_unix_ms);
         }
-        let text = Cow::<str>::deserialize(deserializer)?;
-        let at = DateTime::parse_from_rfc3339(&text).map_err(de::Error::custom)?;
+        let at = crate::text::parsed(deserializer, DateTime::parse_from_rfc3339)?;
         u64::try_from(at.timestamp_millis()).map(Self::from_unix_ms).map_err(de::Error::custom)
     }
 }

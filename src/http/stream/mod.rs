@@ -15,6 +15,7 @@ use super::{
     answer::{AnsweredAt, Failure},
     app::App,
     call::Call,
+    edge::Entry,
     serve::Link,
 };
 use crate::raft::Compacted;
@@ -83,9 +84,8 @@ impl FromRequestParts<Arc<App>> for Opening {
     type Rejection = Failure;
 
     async fn from_request_parts(parts: &mut Parts, _: &Arc<App>) -> Result<Self, Failure> {
-        let link = parts.extensions.get::<Link>().cloned();
-        let missing = || Failure::internal("the listener did not leave its mark on a request", "link");
-        Ok(Self { last_event_id: parts.headers.get(LAST_EVENT_ID).cloned(), link: link.ok_or_else(missing)? })
+        let link = Link::clone(&Entry::of(parts)?.link);
+        Ok(Self { last_event_id: parts.headers.get(LAST_EVENT_ID).cloned(), link })
     }
 }
 
