@@ -228,7 +228,9 @@ fn the_lease_is_not_given_back_where_what_runs_under_it_can_not_be_stopped() {
         return;
     }
     let local = Local::start();
-    let script = "setpriv --reuid 65534 --regid 65534 --clear-groups sleep 60 >/dev/null 2>&1 & echo $!";
+    // Until it is `sleep` it may still be root's, and can be stopped.
+    let script = "setpriv --reuid 65534 --regid 65534 --clear-groups sleep 60 >/dev/null 2>&1 & echo $!
+        while grep -qvx sleep /proc/$!/comm; do sleep 0.01; done";
     let exec = exec(&local, &["--ttl-ms", "60000"], script);
     let mut powerless = Command::new("setpriv");
     powerless.args(["--bounding-set", "-kill"]).arg(exec.get_program()).args(exec.get_args());
