@@ -3,10 +3,14 @@ use crate::{
     node::{OPERATOR, eventually},
     world::{Reply, World, path_of},
 };
+use futures_util::future::select_all;
 use hyper::Method;
 use ringfence_protocol::ErrorCode;
 use serde_json::{Value, json};
-use tokio::{io::AsyncWriteExt, net::TcpStream};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
 
 async fn ask(world: &World, body: &Value) -> Reply {
     world.post("/v1/plan", body).by(&world.orchestrator).send().await
@@ -221,18 +225,16 @@ async fn plans_beyond_what_memory_is_kept_for_are_refused_at_once_and_places_com
         world.orchestrator
     );
     let mut stalled = Vec::new();
-    // Three quarters of the 32 that there are: the others have the rest.
-    for _ in 0..24 {
+    // Three quarters of the 32 that there are, as the others have the rest, and one more.
+    for _ in 0..25 {
         let mut stream = TcpStream::connect(world.address(0)).await.unwrap();
         stream.write_all(head.as_bytes()).await.unwrap();
         stalled.push(stream);
     }
     let plan = json!({"jobs": []});
-    eventually("its share is taken", async || {
-        let reply = ask(&world, &plan).await;
-        (reply.status == 503).then(|| reply.refused(ErrorCode::Overloaded))
-    })
-    .await;
+    // Whoever asked before one of them is refused could have the last place just when that one wants it.
+    select_all(stalled.iter_mut().map(|stream| Box::pin(stream.read_u8()))).await.0.unwrap();
+    ask(&world, &plan).await.refused(ErrorCode::Overloaded);
     drop(stalled);
     eventually("places are free again", async || (ask(&world, &plan).await.status == 200).then_some(()))
         .await;
