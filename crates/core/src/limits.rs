@@ -45,7 +45,9 @@ pub const RUNS_PER_TENANT: u64 = 100_000;
 /// The most tokens of a tenant.
 pub const TOKENS_PER_TENANT: usize = 1000;
 /// The most request records; at the bound new keys are refused until old ones are forgotten.
-pub const REQUEST_RECORDS: usize = 2_000_000;
+///
+/// That of a lease stays for ten minutes after its end, and one tenant may have three quarters: so this is 7,500 leases a second for good.
+pub const REQUEST_RECORDS: usize = 6_000_000;
 /// How long ended leases, and the keys that they were asked for with, are remembered.
 pub const REMEMBER_LEASE_MS: u64 = 600_000;
 /// For how long a grant may be taken beyond its end, by clocks that differ.
