@@ -1,0 +1,27 @@
+"""Black-box test harness: real ringfence processes on loopback. The fixtures are in `conftest.py`."""
+
+from .api import Api
+from .binaries import REPOSITORY, Binaries
+from .cluster import Cluster
+from .node import Node
+from .ports import reserve_port
+from .postgres import Postgres
+from .process import Process
+from .proxy import Proxy
+from .service import Service
+from .wait import holds_for, wait_until
+
+__all__ = [
+    "REPOSITORY",
+    "Api",
+    "Binaries",
+    "Cluster",
+    "Node",
+    "Postgres",
+    "Process",
+    "Proxy",
+    "Service",
+    "holds_for",
+    "reserve_port",
+    "wait_until",
+]

@@ -1,0 +1,66 @@
+"""A minimal HTTP client for the cluster API."""
+
+import uuid
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import httpx
+
+from .wait import wait_until
+
+# Without keep-alive, no request is sent on a connection to a process that has since restarted.
+HTTP = httpx.Client(timeout=30, trust_env=False, limits=httpx.Limits(max_keepalive_connections=0))
+
+
+@dataclass(frozen=True)
+class Api:
+    """One credential and the nodes to use it with."""
+
+    urls: Sequence[str]
+    token: str
+
+    @property
+    def headers(self) -> dict[str, str]:
+        return {"Authorization": f"Bearer {self.token}"}
+
+    def at(self, *urls: str) -> "Api":
+        """Return the same credential for other nodes."""
+        return Api(urls, self.token)
+
+    def request(self, method: str, path: str, body: Any = None, key: str | None = None) -> httpx.Response:
+        """Send one request to the first node. A `bytes` body is sent as is; any other is encoded as JSON."""
+        headers, url = self.headers, self.urls[0] + path
+        if method != "GET":
+            headers["Idempotency-Key"] = f'"{key or uuid.uuid4()}"'
+        if isinstance(body, bytes):
+            headers["Content-Type"] = "application/json"
+            return HTTP.request(method, url, headers=headers, content=body)
+        return HTTP.request(method, url, headers=headers, json=body)
+
+    def send(self, method: str, path: str, body: Any = None, key: str | None = None) -> httpx.Response:
+        """Retry across the nodes with one idempotency key until a response is not a 503."""
+        key = key or str(uuid.uuid4())
+
+        def attempt() -> httpx.Response | None:
+            for url in self.urls:
+                try:
+                    response = self.at(url).request(method, path, body, key)
+                except httpx.TransportError:
+                    continue
+                if response.status_code != httpx.codes.SERVICE_UNAVAILABLE:
+                    return response
+            return None
+
+        return wait_until(f"a node serves {method} {path}", attempt)
+
+    def call(self, method: str, path: str, body: Any = None, key: str | None = None) -> Any:
+        """Like `send`, but assert success and return the JSON body."""
+        response = self.send(method, path, body, key)
+        assert response.is_success, f"{method} {path}: {response.status_code} {response.text}"
+        return response.json() if response.content else None
+
+    def acquire(self, scope: str, mode: str = "exclusive", key: str | None = None, **fields: Any) -> Any:
+        """Acquire a lease on one scope. Requires a run credential."""
+        body = {"write_set": [{"scope": scope, "mode": mode}], "ttl_ms": 300_000, **fields}
+        return self.call("POST", "/v1/leases", body, key)

@@ -1,0 +1,16 @@
+"""Loopback ports that stay reserved while their server restarts."""
+
+import atexit
+import socket
+
+
+def reserve_port() -> int:
+    """Return a port that the system assigns to no other socket until the tests end.
+
+    The reserving socket never listens, so a server that sets SO_REUSEADDR can still bind the port.
+    """
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    atexit.register(reservation.close)
+    return int(reservation.getsockname()[1])

@@ -1,0 +1,67 @@
+"""Background processes with their output in files."""
+
+import os
+import signal
+import subprocess
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+
+def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
+    """Return the environment without the developer's own ringfence settings."""
+    inherited = {k: v for k, v in os.environ.items() if not k.startswith(("RINGFENCE_", "RUST_LOG"))}
+    return {**inherited, "NO_COLOR": "1", **(extra or {})}
+
+
+class Process:
+    """A process group that appends to `OUTPUT.out` and `OUTPUT.log`. Options go to `Popen`."""
+
+    def __init__(
+        self, command: Sequence[object], output: Path, env: Mapping[str, str] | None = None, **options: Any
+    ) -> None:
+        self._stdout, self._stderr = Path(f"{output}.out"), Path(f"{output}.log")
+        with self._stdout.open("ab") as stdout, self._stderr.open("ab") as stderr:
+            self._offsets = {self._stdout: stdout.tell(), self._stderr: stderr.tell()}
+            self._child = subprocess.Popen(
+                [str(part) for part in command],
+                stdin=subprocess.DEVNULL,
+                stdout=stdout,
+                stderr=stderr,
+                env=environment(env),
+                start_new_session=True,
+                **options,
+            )
+        self.pid = self._child.pid
+
+    @property
+    def running(self) -> bool:
+        return self._child.poll() is None
+
+    @property
+    def stdout(self) -> str:
+        return self._read(self._stdout)
+
+    @property
+    def stderr(self) -> str:
+        return self._read(self._stderr)
+
+    def _read(self, file: Path) -> str:
+        return file.read_bytes()[self._offsets[file] :].decode(errors="replace")
+
+    def wait(self, timeout_s: float = 60) -> int:
+        """Wait for the process to exit and return its exit code."""
+        return self._child.wait(timeout_s)
+
+    def stop(self, signal_number: int = signal.SIGTERM) -> int:
+        """Shut down gracefully and return the exit code."""
+        self._child.send_signal(signal_number)
+        try:
+            return self.wait()
+        finally:
+            self.kill()
+
+    def kill(self) -> None:
+        if self.running:
+            os.killpg(self.pid, signal.SIGKILL)
+            self.wait()
