@@ -1,0 +1,25 @@
+# shellcheck shell=bash
+# Environment shared by the scripts. Source it from the repository root.
+
+tools=$PWD/target/tools
+# Debian installs servers into sbin, which is not on an ordinary user's PATH.
+export PATH=$tools/bin:$PATH:/usr/sbin:/sbin
+
+# Cargo reuses a build only if the packages and features match, so every test command selects the same ones.
+# shellcheck disable=SC2034
+workspace=(--workspace --exclude ringfence-bench --all-features --locked)
+
+have() { command -v "$1" >/dev/null; }
+
+die() {
+  echo "$0: $*" >&2
+  exit 1
+}
+
+step() { printf '\n== %s (%d s)\n' "$*" "$SECONDS"; }
+
+# Prints the comment at the top of the running script and exits with the given status.
+usage() {
+  sed -n '2,/^[^#]/s/^# \?//p' "scripts/${0##*/}" >&$(($1 ? 2 : 1))
+  exit "$1"
+}
