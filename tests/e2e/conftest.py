@@ -1,39 +1,46 @@
 """Fixtures for the end-to-end tests. Process logs stay in each test's `tmp_path`."""
 
 import itertools
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
 
 import pytest
+
 from harness import Binaries, Cluster, Postgres, Process, Service
 
 
-def pytest_configure(config):
-    config.addinivalue_line("markers", "long: takes more than about 20 s; deselect with -m 'not long'")
-
-
 @pytest.fixture(scope="session")
-def binaries():
+def binaries() -> Binaries:
     return Binaries.from_environment()
 
 
 @pytest.fixture(scope="session")
-def postgres():
+def postgres() -> Iterator[Postgres]:
     with closing(Postgres()) as server:
         yield server
 
 
 @pytest.fixture
-def cleanup():
+def cleanup() -> Iterator[ExitStack]:
     with ExitStack() as stack:
         yield stack
 
 
 @pytest.fixture
-def make_cluster(tmp_path, binaries, cleanup):
+def make_cluster(tmp_path: Path, binaries: Binaries, cleanup: ExitStack) -> Callable[..., Cluster]:
     """Create a `Cluster`. Pass `start=False` to configure individual nodes first."""
     numbers = itertools.count(1)
 
-    def make(size=3, *, binaries=binaries, config=None, proxied=False, start=True):
+    def make(
+        size: int = 3,
+        *,
+        binaries: Binaries = binaries,
+        config: dict[str, Any] | None = None,
+        proxied: bool = False,
+        start: bool = True,
+    ) -> Cluster:
         cluster = Cluster(tmp_path / f"cluster-{next(numbers)}", binaries, size, config, proxied)
         cleanup.callback(cluster.close)
         return cluster.start() if start else cluster
@@ -42,10 +49,12 @@ def make_cluster(tmp_path, binaries, cleanup):
 
 
 @pytest.fixture
-def make_service(tmp_path, binaries, cleanup):
+def make_service(tmp_path: Path, binaries: Binaries, cleanup: ExitStack) -> Callable[..., Service]:
     """Start an example `Service` that trusts a cluster."""
 
-    def make(name, cluster, *args, db=None, binaries=binaries):
+    def make(
+        name: str, cluster: Cluster, *args: str, db: str | Path | None = None, binaries: Binaries = binaries
+    ) -> Service:
         service = Service(name, tmp_path, binaries, cluster.urls, db)
         cleanup.callback(service.kill)
         return service.start(*args)
@@ -54,11 +63,11 @@ def make_service(tmp_path, binaries, cleanup):
 
 
 @pytest.fixture
-def spawn(tmp_path, cleanup):
+def spawn(tmp_path: Path, cleanup: ExitStack) -> Callable[..., Process]:
     """Start a background `Process` that is stopped after the test."""
     numbers = itertools.count(1)
 
-    def start(*command, **options):
+    def start(*command: object, **options: Any) -> Process:
         process = Process(command, tmp_path / f"process-{next(numbers)}", **options)
         cleanup.callback(process.stop)
         return process

@@ -68,6 +68,13 @@ class Node:
         self._process = Process(command, self.data_dir, self.env)
         return self
 
+    def try_start(self) -> bool:
+        """Start the node and return whether it became ready instead of exiting."""
+        self.start()
+        readiness = f"{self.url}/readyz"
+        wait_until(f"{self} is ready or exits", lambda: not self.running or HTTP.get(readiness).is_success)
+        return self.running
+
     def stop(self) -> int:
         return self.process.stop()
 

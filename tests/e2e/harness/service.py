@@ -15,7 +15,7 @@ from .wait import wait_until
 
 
 class Service:
-    """`examples/NAME` on a SQLite file or PostgreSQL DSN. A change to `binaries` applies at the next start."""
+    """`examples/NAME` on a SQLite file or PostgreSQL DSN. `binaries` may change between starts."""
 
     process: Process
 
