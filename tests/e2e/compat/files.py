@@ -1,0 +1,50 @@
+"""Reads and writes fixture files."""
+
+import json
+import lzma
+import tarfile
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+from harness import REPOSITORY
+
+FIXTURES = REPOSITORY / "tests/fixtures/0.1.0"
+SECRETS = ("signing.pem", "audit.key", "operator.token")
+
+
+def read_bytes(name: str) -> bytes:
+    data = (FIXTURES / name).read_bytes()
+    return lzma.decompress(data) if name.endswith(".xz") else data
+
+
+def read_json(name: str) -> Any:
+    return json.loads(read_bytes(name))
+
+
+def write_bytes(file: Path, data: bytes) -> None:
+    file.write_bytes(lzma.compress(data) if file.suffix == ".xz" else data)
+
+
+def write_json(file: Path, value: Any) -> None:
+    write_bytes(file, json.dumps(value, indent=1).encode() + b"\n")
+
+
+def pack(file: Path, paths: Iterable[Path]) -> None:
+    """Archive files and directories without owners, times and process logs."""
+
+    def anonymise(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        member.uid = member.gid = member.mtime = 0
+        member.uname = member.gname = ""
+        return None if member.name.endswith(".log") else member
+
+    with tarfile.open(file, "w:xz") as archive:
+        for path in sorted(paths):
+            archive.add(path, path.name, filter=anonymise)
+
+
+def unpack(name: str, directory: Path) -> Path:
+    with tarfile.open(FIXTURES / name) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Absent before Python 3.11.4.
+        archive.extractall(directory)
+    return directory

@@ -1,0 +1,115 @@
+"""Writes a single node's data directory and all fixtures that refer to its state."""
+
+import json
+from contextlib import closing
+from pathlib import Path
+
+from harness import Api, Binaries, Cluster, Node, wait_until
+
+from .. import client_frames
+from ..files import SECRETS, pack, write_json
+from ..framing import frame, varint
+from ..mcp import Mcp
+from ..replication import CONFIG, snapshots
+from ..state import replay, visible_state
+from ..targets import approve_release
+from ..workload import Workload
+from . import guards
+
+# A finished operation moves to the archive once this many others have finished after it.
+RECENT_OPERATIONS = 1000
+
+
+def write(binaries: Binaries, scratch: Path, output: Path) -> None:
+    with closing(Cluster(scratch, binaries, 1, CONFIG)) as cluster:
+        node = cluster.start().nodes[0]
+        # The workload runs three times, so that its results are in the archive, the snapshot and the log.
+        archived = Workload(cluster.operator, "archived").run()
+        _write_audit_export(cluster, archived.api("auditor"), output)
+        filler = cluster.role("orchestrator", tenant="filler")
+        _finish_operations(filler, RECENT_OPERATIONS - 100)
+        in_snapshot = Workload(cluster.operator, "snapshot").run()
+        _finish_operations(filler, 100)
+        node.stop()
+        before = snapshots(node)
+        node.config |= {"raft.snapshot_every": 200_000, "operations.retention_days": 30}
+        node.start().wait_ready()
+        member = cluster.add_member()
+        cluster.cli("cluster", "remove", member.id)
+        member.kill()
+        in_log = Workload(cluster.operator, "default").run()
+        _write_client_files(cluster, in_log, output)
+        guards.write(cluster, in_log, output)
+
+        workloads = {"archived": archived, "snapshot": in_snapshot, "default": in_log}
+        _write_expected_state(cluster, workloads, output)
+        node.kill()
+        assert before and snapshots(node) == before, "the last workload must be in the log only"
+        pack(output / "node.tar.xz", [node.data_dir, *(scratch / name for name in SECRETS)])
+
+        node.start().wait_ready()
+        requests = [r | {"retry": replay(cluster.urls, r)} for each in workloads.values() for r in each.keyed]
+        write_json(output / "keyed-requests.json.xz", requests)
+        _write_client_frames(node, in_log, output)
+        in_log.enqueue("app/eu/waiting")
+        cluster.cli("cluster", "backup", output / "cluster.backup")
+
+
+def _finish_operations(api: Api, count: int) -> None:
+    for _ in range(count):
+        operation = api.call("POST", "/v1/operations", {"resource": "a/b", "action": "c", "command": {}})
+        api.call("POST", f"/v1/operations/{operation['id']}/cancel", {})
+
+
+def _wait_signed(node: Node) -> None:
+    wait_until("all audit records are signed", lambda: node.metric("ringfence_audit_unsigned_records") == 0)
+
+
+def _write_audit_export(cluster: Cluster, auditor: Api, output: Path) -> None:
+    _wait_signed(cluster.nodes[0])
+    names = ("export.jsonl", "audit.key", "head.json", "jwks.json", "decrypted.jsonl")
+    export, key, head, jwks, decrypted = files = [cluster.directory / name for name in names]
+    head.write_text(cluster.cli("audit", "head", "--output", "json", token=auditor.token).stdout)
+    cluster.cli("audit", "export", export, token=auditor.token)
+    jwks.write_text(cluster.nodes[0].get("/.well-known/jwks.json").text)
+    decrypted.write_text(cluster.cli("audit", "decrypt", export, "--key-file", key).stdout)
+    pack(output / "audit-export.tar.xz", files)
+
+
+def _write_client_files(cluster: Cluster, workload: Workload, output: Path) -> None:
+    run, notebook = workload.api("holder"), cluster.directory / "notebook"
+    responses = cluster.directory / "responses.json"
+    with closing(Mcp(cluster.binaries, run, notebook)) as mcp:
+        write_json(responses, mcp.run_task())
+    pack(output / "notebook.tar.xz", [notebook, responses])
+    signed = {"credential": run.token, **approve_release(run, workload.api("approver"))}
+    write_json(output / "signed-tokens.json", signed)
+
+
+def _write_expected_state(cluster: Cluster, workloads: dict[str, Workload], output: Path) -> None:
+    node = cluster.nodes[0]
+    _wait_signed(node)
+    gauges = ("fence", "leases", "runs", "tokens", "request_records", "archived_operations")
+    metrics = {f"ringfence_{name}": node.metric(f"ringfence_{name}") for name in gauges}
+    assert all(metrics.values()), metrics
+    expected = {
+        "cluster": cluster.operator.call("GET", "/v1/cluster")["cluster"],
+        "audit_head": workloads["default"].api("auditor").call("GET", "/v1/audit/head"),
+        "metrics": metrics,
+        "tokens": {tenant: each.tokens for tenant, each in workloads.items()},
+        "state": {tenant: visible_state(cluster.urls, each.tokens) for tenant, each in workloads.items()},
+    }
+    write_json(output / "node-state.json.xz", expected)
+
+
+def _write_client_frames(node: Node, workload: Workload, output: Path) -> None:
+    retry = next(request for request in workload.keyed if request["path"] == "/v1/leases")
+    auth = {"authorization": f"Bearer {retry['token']}"}
+    headers = auth | {"content-type": "application/json", "idempotency-key": f'"{retry["key"]}"'}
+    sent = [
+        client_frames.PREFACE + client_frames.encode_request(1, "GET", "/v1/policies", auth),
+        client_frames.encode_request(300, "POST", retry["path"], headers, json.dumps(retry["body"]).encode()),
+        frame(client_frames.CANCEL + varint(300)) + frame(client_frames.PING),
+    ]
+    pairs = zip(sent, client_frames.exchange(node.url, sent), strict=True)
+    write_json(output / "client-frames.json", [{"sent": a.hex(), "response": b.hex()} for a, b in pairs])

@@ -1,0 +1,57 @@
+"""Reads and compares the state that the API shows."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from harness import Api
+
+from .workload import Json
+
+# These fields are computed from the clock for each response.
+VOLATILE = {"expires_in_ms", "expires_at", "waited_ms", "grant", "statement"}
+
+
+def stable(value: Any) -> Any:
+    """Return a JSON value without the fields that differ between two reads of one state."""
+    if isinstance(value, dict):
+        return {
+            name: stable(item)
+            for name, item in value.items()
+            if name not in VOLATILE and not (name == "token" and "." in str(item))
+        }
+    return [stable(item) for item in value] if isinstance(value, list) else value
+
+
+def visible_state(urls: Sequence[str], tokens: Mapping[str, str]) -> Json:
+    """Return everything that a tenant can list, its audit records included."""
+    state = {"policies": Api(urls, tokens["admin"]).call("GET", "/v1/policies")}
+    leases = [f"leases?state={name}&" for name in ("held", "ended")]
+    for query in ("runs?", *leases, "operations?", "approvals?", "tokens?", "audit?"):
+        api = Api(urls, tokens["auditor" if query == "audit?" else "admin"])
+        items = api.call("GET", f"/v1/{query}limit=1000")["items"]
+        assert 0 < len(items) < 1000, f"{query} has {len(items)} items"
+        state[query[:-1]] = stable(items)
+    return state
+
+
+def assert_preserved(old: Any, new: Any, at: str = "") -> None:
+    """Assert that two JSON values are equal, except that objects may have gained fields."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        for name, item in old.items():
+            assert name in new, f"{at}/{name} is missing in {new}"
+            assert_preserved(item, new[name], f"{at}/{name}")
+    elif isinstance(old, list) and isinstance(new, list):
+        assert len(old) == len(new), f"{at} had {len(old)} items and has {len(new)}; the last: {new[-1:]}"
+        for index, (before, after) in enumerate(zip(old, new, strict=True)):
+            assert_preserved(before, after, f"{at}/{index}")
+    else:
+        assert old == new, f"{at} was {old!r} and is {new!r}"
+
+
+def replay(urls: Sequence[str], request: Json) -> Json:
+    """Retry a request from `Workload.keyed`, assert that it is a replay, and return the response."""
+    response = Api(urls, request["token"]).send("POST", request["path"], request["body"], request["key"])
+    context = f"{request['path']} {request['body']}: {response.status_code} {response.text}"
+    assert response.is_success and response.headers.get("idempotency-replayed") == "true", context
+    assert response.json()["id"] == request["response"]["id"], context
+    return {"status": response.status_code, "body": stable(response.json())}

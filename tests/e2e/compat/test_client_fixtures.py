@@ -1,0 +1,93 @@
+"""The current build reads the guard databases, intent stores, signed tokens and client frames of 0.1.0."""
+
+import json
+import sqlite3
+import time
+from contextlib import closing
+
+import jwt
+import pytest
+
+from harness import Api, wait_until
+
+from . import client_frames
+from .files import read_bytes, read_json, unpack
+from .mcp import Mcp
+from .state import assert_preserved, stable
+from .targets import APPROVED, TARGETS, assert_statement_admits_write
+
+
+@pytest.fixture
+def cluster(stored):
+    return stored.start()
+
+
+def unexpired(cluster, token):
+    """Sign the same claims with current times: a guard checks them against its own clock."""
+    claims, now = jwt.decode(token, options={"verify_signature": False}), int(time.time())
+    claims |= {name: value for name, value in {"iat": now, "exp": now + 600}.items() if name in claims}
+    key = (cluster.directory / "signing.pem").read_text()
+    return jwt.encode(claims, key, "EdDSA", jwt.get_unverified_header(token))
+
+
+@pytest.mark.parametrize("store", TARGETS)
+def test_a_guard_keeps_its_fences_and_keys(store, cluster, expected, make_service, postgres, tmp_path):
+    # A guard replays a response only within its retention period.
+    make_recent = f"SET ended_unix_ms = {int(time.time() * 1000)}"
+    if store == "sqlite":
+        db = tmp_path / "guard.sqlite"
+        db.write_bytes(read_bytes("guard.sqlite.xz"))
+        with closing(sqlite3.connect(db)) as connection:
+            connection.executescript(f"UPDATE ringfence_operations {make_recent}")
+    else:
+        db = postgres.create_database()
+        postgres.sql(db, read_bytes("guard.sql.xz").decode())
+        postgres.sql(db, f"UPDATE ringfence.operations {make_recent}")
+    target, writes = TARGETS[store], read_json("guard-writes.json")[store]
+    stale, current = (unexpired(cluster, writes[name]["lease"]["grant"]) for name in ("stale", "current"))
+    service = make_service(target.example, cluster, db=db)
+
+    target.assert_stale(service, stale)
+    target.assert_replayed(service, current, writes["current"])
+    assert target.write(service, current).is_success
+    run = Api(cluster.urls, expected["tokens"]["default"]["holder"])
+    target.write_under_new_lease(service, run, writes["current"])
+    target.assert_stale(service, current)
+
+
+def test_receipts_in_an_old_outbox_are_delivered(cluster, make_service, postgres):
+    target, db, auditor = TARGETS["postgres"], postgres.create_database(), cluster.role("auditor")
+    postgres.sql(db, read_bytes("guard.sql.xz").decode())
+    make_service(target.example, cluster, "--token", cluster.role("target").token, db=db)
+    written = {write["etag"] for write in read_json("guard-writes.json")["postgres"].values()}
+
+    def delivered():
+        records = auditor.call("GET", f"/v1/audit?resource={target.resource}")["items"]
+        return written <= {record.get("resulting_etag") for record in records}
+
+    wait_until("the audit journal has the receipts", delivered)
+
+
+def test_credentials_grants_and_statements_are_accepted(cluster, make_service, postgres):
+    signed = read_json("signed-tokens.json")
+    Api(cluster.urls, signed["credential"]).acquire("app/new")
+    question = {"grant": signed["grant"], "resource": APPROVED.resource, "action": "deploy"}
+    assert cluster.role("target").call("POST", "/v1/verify", question)["allowed"]
+    service = make_service(APPROVED.example, cluster, db=postgres.create_database())
+    grant, statement = (unexpired(cluster, signed[name]) for name in ("grant", "statement"))
+    assert_statement_admits_write(service, signed["key"], grant, statement)
+
+
+def test_mcp_resumes_from_its_intent_store(cluster, expected, binaries, tmp_path):
+    responses = json.loads((unpack("notebook.tar.xz", tmp_path) / "responses.json").read_text())
+    run = Api(cluster.urls, expected["tokens"]["default"]["holder"])
+    with closing(Mcp(binaries, run, tmp_path / "notebook")) as mcp:
+        mcp.assert_resumes(responses)
+
+
+def test_client_frames_get_the_same_responses(cluster):
+    exchanges = read_json("client-frames.json")
+    new = client_frames.exchange(cluster.urls[0], [bytes.fromhex(each["sent"]) for each in exchanges])
+    old = [bytes.fromhex(each["response"]) for each in exchanges]
+    decode = client_frames.decode_response
+    assert_preserved([stable(decode(payload)) for payload in old], [decode(payload) for payload in new])

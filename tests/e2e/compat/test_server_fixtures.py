@@ -1,0 +1,113 @@
+"""The current server and CLI read the files that 0.1.0 wrote."""
+
+import json
+import shutil
+
+import pytest
+
+from harness import Api, wait_until
+
+from .files import FIXTURES, read_json, unpack
+from .levels import HOLD, OLD_LEVEL, levels, wait_level_raised
+from .replication import append_entries, snapshots
+from .state import assert_preserved, replay, visible_state
+
+
+def assert_same_state(cluster, expected):
+    for tenant, tokens in expected["tokens"].items():
+        assert_preserved(expected["state"][tenant], visible_state(cluster.urls, tokens), tenant)
+
+
+def assert_retries_replay(cluster):
+    for request in read_json("keyed-requests.json.xz"):
+        if request["body"].get("resource") == "deploy/eu/superseded":
+            del request["retry"]["body"]["approval"]  # This retry requests a new approval, with a random ID.
+        assert_preserved(request["retry"], replay(cluster.urls, request), request["path"])
+
+
+def test_the_log_replays_to_the_same_state_at_the_old_level(stored, expected):
+    stored.nodes[0].config[HOLD] = OLD_LEVEL
+    stored.start()
+    assert_same_state(stored, expected)
+    assert_preserved(expected["metrics"], stored.nodes[0].metrics())
+    assert_retries_replay(stored)
+    assert levels(stored) == {OLD_LEVEL}
+
+
+def test_the_state_survives_a_snapshot_at_the_new_level(stored, expected):
+    node = stored.start().nodes[0]
+    wait_level_raised(stored)
+    node.stop()
+    before = snapshots(node)
+    node.config["raft.snapshot_every"] = 100
+    node.start().wait_ready()
+    run = stored.role("orchestrator", tenant="new").call("POST", "/v1/runs", {"name": "filler"})
+    append_entries(stored, Api(stored.urls, run["token"]), 100)
+    wait_until("a snapshot is written", lambda: snapshots(node) - before)
+    node.kill()
+    node.start().wait_ready()
+    assert_same_state(stored, expected)
+    assert_retries_replay(stored)
+
+
+def test_the_keyed_requests_cover_every_route_that_takes_a_key():
+    def route(path):
+        return tuple(part for part in path.split("/") if part.isalnum())
+
+    keyed = {
+        route(path)
+        for path, item in read_json("openapi.json")["paths"].items()
+        if any(p.get("name") == "Idempotency-Key" for p in item.get("post", {}).get("parameters", []))
+    }
+    assert {route(request["path"]) for request in read_json("keyed-requests.json.xz")} == keyed
+
+
+def test_the_audit_journal_continues_the_old_chain(stored, expected, tmp_path):
+    stored.start()
+    export, head = tmp_path / "export.jsonl", tmp_path / "head.json"
+    head.write_text(json.dumps(expected["audit_head"]))
+    auditor, old_size = stored.role("auditor"), expected["audit_head"]["size"]
+    wait_until("a new head is signed", lambda: auditor.call("GET", "/v1/audit/head")["size"] > old_size)
+    stored.cli("audit", "export", export, token=auditor.token)
+    stored.cli("audit", "verify", export, "--head", head)
+
+
+def test_an_audit_export_verifies_and_decrypts(binaries, tmp_path):
+    export = unpack("audit-export.tar.xz", tmp_path) / "export.jsonl"
+    binaries.cli(
+        "audit", "verify", export, "--keys", tmp_path / "jwks.json", "--head", tmp_path / "head.json"
+    )
+    new = binaries.cli("audit", "decrypt", export, "--key-file", tmp_path / "audit.key").stdout.splitlines()
+    old = (tmp_path / "decrypted.jsonl").read_text().splitlines()
+    assert old
+    assert_preserved([json.loads(line) for line in old], [json.loads(line) for line in new])
+
+
+@pytest.mark.parametrize("source", ["backup", "data-directory"])
+def test_a_cluster_is_restored_from(source, stored, expected, tmp_path):
+    node = stored.nodes[0]
+    survivor = shutil.move(node.data_dir, tmp_path / "survivor")
+    args = [FIXTURES / "cluster.backup"] if source == "backup" else ["--from-data-dir", survivor]
+    stored.binaries.cli("cluster", "restore", *args, "--config", node.write_config(), "--keep-tokens")
+    node.start().wait_ready()
+
+    assert stored.operator.call("GET", "/v1/cluster")["cluster"] == expected["cluster"]
+    admin, state = Api(stored.urls, expected["tokens"]["default"]["admin"]), expected["state"]["default"]
+    assert_preserved(state["policies"], admin.call("GET", "/v1/policies"))
+    assert_preserved(state["tokens"], admin.call("GET", "/v1/tokens")["items"])
+    operations = [{k: op[k] for k in ("id", "key", "fingerprint", "result")} for op in state["operations"]]
+    assert_preserved(operations, admin.call("GET", "/v1/operations")["items"])
+    assert stored.run().acquire("app/new")["fence"] > expected["metrics"]["ringfence_fence"]
+
+
+def test_up_resumes_its_cluster(binaries, spawn, tmp_path):
+    # The stored membership fixes the two ports. They are below the range that the system assigns.
+    directory = unpack("up.tar.xz", tmp_path / "up")
+    before = json.loads((directory / "cluster.json").read_text())
+
+    up = spawn(binaries.ringfence, "up", "--dir", directory)
+    wait_until("up is ready or exits", lambda: "ready" in up.stdout or not up.running)
+    assert up.running, up.stderr
+    after = json.loads((directory / "cluster.json").read_text())
+    assert_preserved({name: before[name] for name in ("cluster", "tokens")}, after)
+    assert "before-upgrade" in binaries.cli("run", "list", "--cluster-dir", directory).stdout
