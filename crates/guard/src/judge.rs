@@ -10,7 +10,7 @@ use crate::{
     decide::{Expiry, Permit, decide},
     marks::{Marks, Realm, see},
     record::{Kept, Record, RecordId, Records},
-    refusal::Reason,
+    refusal::{Newer, Reason},
 };
 use ringfence_protocol::{
     OperationState,
@@ -77,6 +77,7 @@ where
 {
     let attempt = admission.attempt;
     let seen = see(rows, attempt.grant.claims())?;
+    let holds_fence = rows.bind_fence(attempt.grant.claims())?;
     let now_unix_ms = admission.clock.unix_ms();
     let found = rows.find(&RecordId::of(attempt))?;
     if let Some(verdict) = found.as_ref().and_then(|record| earlier(record, admission, now_unix_ms)) {
@@ -87,6 +88,10 @@ where
         Ok(permit) => permit,
         Err(refusal) => return Ok(Verdict::Refused(refusal.reason)),
     };
+    if !holds_fence {
+        let fence = claims.fence;
+        return Ok(Verdict::Refused(Reason::StaleFence { fence, newer: Newer::Duplicate { fence } }));
+    }
     if let Some(verdict) = in_the_way(rows, attempt, now_unix_ms)? {
         return Ok(verdict);
     }

@@ -136,6 +136,9 @@ pub(crate) trait Marks {
     /// The store's own.
     fn set_life(&mut self, cluster: ClusterId, life: &Life) -> Result<(), Self::Error>;
 
+    /// Binds the grant's fence to its lease. Returns `false` if the fence is bound to another lease.
+    fn bind_fence(&mut self, grant: &GrantClaims) -> Result<bool, Self::Error>;
+
     /// Remembers that a lease is over, at least until then.
     ///
     /// # Errors

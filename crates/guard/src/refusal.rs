@@ -204,14 +204,25 @@ pub enum Newer {
         /// A fence of the present life.
         fence: Fence,
     },
+    /// Another lease presented the same fence first. The cluster has lost acknowledged log entries.
+    #[error(
+        "another lease already used fence {fence}; acquire a new lease, and check the cluster for a rolled-back node"
+    )]
+    Duplicate {
+        /// The fence that both leases carry.
+        fence: Fence,
+    },
 }
 
 impl Newer {
-    /// Its fence: greater than the one that was sent.
+    /// Its fence: greater than the one that was sent, or equal for [`Self::Duplicate`].
     #[must_use]
     pub const fn fence(&self) -> Fence {
         match self {
-            Self::Grant { fence, .. } | Self::End { fence } | Self::Life { fence } => *fence,
+            Self::Grant { fence, .. }
+            | Self::End { fence }
+            | Self::Life { fence }
+            | Self::Duplicate { fence } => *fence,
         }
     }
 }

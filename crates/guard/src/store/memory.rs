@@ -39,6 +39,7 @@ pub struct MemoryTransaction<'s, D> {
 struct Rows {
     realms: BTreeMap<Realm, BTreeMap<Box<str>, ModeMarks>>,
     lives: BTreeMap<ClusterId, Life>,
+    fence_holders: BTreeMap<(Realm, Fence), LeaseId>,
     ends: BTreeMap<(ClusterId, LeaseId), End>,
     records: BTreeMap<RecordId, Record>,
     outbox: BTreeMap<u64, (Realm, Letter)>,
@@ -101,6 +102,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
     }
 
     async fn observe(&mut self, grant: &GrantClaims) -> Result<(), GuardError<Infallible>> {
+        let Ok(_) = self.working.rows.bind_fence(grant);
         see(&mut self.working.rows, grant).map(drop).map_err(GuardError::Store)
     }
 
@@ -215,6 +217,11 @@ impl Marks for Rows {
     fn set_life(&mut self, cluster: ClusterId, life: &Life) -> Result<(), Infallible> {
         self.lives.insert(cluster, *life);
         Ok(())
+    }
+
+    fn bind_fence(&mut self, grant: &GrantClaims) -> Result<bool, Infallible> {
+        let realm = Realm { cluster: grant.iss, tenant: grant.tenant.clone() };
+        Ok(*self.fence_holders.entry((realm, grant.fence)).or_insert(grant.lease) == grant.lease)
     }
 
     fn remember_end(&mut self, cluster: ClusterId, lease: LeaseId, end: &End) -> Result<(), Infallible> {

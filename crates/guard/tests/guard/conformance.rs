@@ -272,6 +272,7 @@ macro_rules! on_every_store {
 pub(crate) use on_every_store;
 
 on_every_store!(
+    a_second_lease_with_the_same_fence_is_rejected,
     a_write_passes_again_and_again_under_one_grant,
     an_older_grant_is_refused_once_a_newer_one_was_seen_anywhere_in_the_tree,
     compatible_modes_do_not_refuse_each_other,
@@ -575,4 +576,19 @@ fn a_failure_of_the_store_shows_nothing_of_the_inside() {
     let problem = GuardError::from(secret).into_problem();
     assert_eq!((problem.status, problem.error), (500, ErrorCode::Internal));
     assert!(!serde_json::to_string(&problem).unwrap().contains("secret"));
+}
+
+fn a_second_lease_with_the_same_fence_is_rejected<S: Bench>() {
+    for scope in ["a/b", "a/**"] {
+        let mut stage = Stage::<S>::new();
+        let first = stage.grant(5, &[("a/b", Mode::Exclusive)]);
+        let mut claims = stage.cluster.claims(5, &[(scope, Mode::Exclusive)]);
+        claims.lease = ringfence_guard::protocol::LeaseId::from_bits(99);
+        let second = stage.guard.authenticate_cached(&stage.cluster.sign(&claims)).unwrap();
+        for value in [1, 2] {
+            assert_eq!(stage.write(&first, "a/b", value), Ok(()));
+            assert_eq!(stage.write(&second, "a/b", 9), Err(ErrorCode::StaleFence));
+            assert_eq!(stage.store.value(), value);
+        }
+    }
 }

@@ -58,15 +58,14 @@ pub(super) fn pass(admission: &Admission<'_>) -> Option<Statement> {
 fn about(admission: &Admission<'_>, glance: Option<Glance>) -> [Value; 16] {
     let attempt = admission.attempt;
     let claims = attempt.grant().claims();
-    // The end of a lease with an exclusive scope is in the marks.
-    let is_exclusive = claims.scopes.iter().any(|entry| entry.m == Mode::Exclusive);
+
     let (is_plain, glance) = (glance.is_some(), glance.unwrap_or_default());
     let texts = |texts| Value::Texts(Some(texts));
     [
         Value::text(&claims.iss),
         Value::text(&claims.tenant),
         Value::text(&claims.inc),
-        Value::Text((!is_exclusive).then(|| claims.lease.to_string())),
+        Value::text(&claims.lease),
         Value::number(claims.fence.get()),
         Value::text(&claims.principal),
         Value::text(attempt.key.as_str()),

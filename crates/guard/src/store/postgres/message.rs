@@ -203,6 +203,8 @@ enum TheNewer {
     },
     End {
         fence: Fence,
+        #[serde(default)]
+        duplicate: bool,
     },
     Life {
         fence: Fence,
@@ -268,7 +270,8 @@ impl From<TheNewer> for Newer {
     fn from(newer: TheNewer) -> Self {
         match newer {
             TheNewer::Grant { scope, mode, fence } => Self::Grant { scope, mode, fence },
-            TheNewer::End { fence } => Self::End { fence },
+            TheNewer::End { fence, duplicate: true } => Self::Duplicate { fence },
+            TheNewer::End { fence, duplicate: false } => Self::End { fence },
             TheNewer::Life { fence } => Self::Life { fence },
         }
     }

@@ -3,6 +3,7 @@ use super::rows::{Rows, damaged, fence, number, time};
 use crate::marks::{End, Life, Marks, ModeMarks, Realm};
 use ringfence_protocol::{
     Fence, LeaseId, Mode, Scope,
+    claims::GrantClaims,
     id::{ClusterId, Incarnation},
 };
 use rusqlite::{OptionalExtension, Row};
@@ -37,6 +38,10 @@ const REMEMBER_END: &str = "
     ON CONFLICT (cluster, lease) DO UPDATE SET
         fence = excluded.fence, until_unix_ms = max(until_unix_ms, excluded.until_unix_ms)";
 
+const HOLDER: &str =
+    "SELECT lease = ?4 FROM ringfence_fence_holders WHERE cluster = ?1 AND tenant = ?2 AND fence = ?3";
+const BIND: &str =
+    "INSERT INTO ringfence_fence_holders (cluster, tenant, fence, lease) VALUES (?1, ?2, ?3, ?4)";
 const END_OF: &str = "SELECT fence FROM ringfence_ends WHERE cluster = ?1 AND lease = ?2";
 
 const FORGET_ENDS: &str = "DELETE FROM ringfence_ends WHERE until_unix_ms <= ?1";
@@ -80,6 +85,15 @@ impl Marks for Rows<'_> {
         let row = (cluster.to_string(), life.incarnation.to_string(), number(life.witness));
         self.0.prepare_cached(SET_LIFE)?.execute(row)?;
         Ok(())
+    }
+
+    fn bind_fence(&mut self, grant: &GrantClaims) -> rusqlite::Result<bool> {
+        let row =
+            (&grant.iss.to_string(), grant.tenant.as_str(), number(grant.fence), &grant.lease.to_string());
+        match self.0.prepare_cached(HOLDER)?.query_row(row, |found| found.get(0)).optional()? {
+            Some(is_holder) => Ok(is_holder),
+            None => self.0.prepare_cached(BIND)?.execute(row).map(|_| true),
+        }
     }
 
     fn remember_end(&mut self, cluster: ClusterId, lease: LeaseId, end: &End) -> rusqlite::Result<()> {

@@ -5,13 +5,15 @@ use std::{path::Path, time::Duration};
 
 /// The steps: number n takes a database from n − 1 to n. They can as well be run by hand, in order. A step that was released is
 /// never changed.
-pub const STEPS: [&str; KNOWN as usize] = [
+pub const STEPS: [&str; 5] = [
     include_str!("0001_marks.sql"),
     include_str!("0002_ends.sql"),
     include_str!("0003_operations.sql"),
     include_str!("0004_outbox.sql"),
+    include_str!("0005_fence_holders.sql"),
 ];
-/// The version that the last step leads to.
+/// The newest supported schema version. A step raises the version only if older guards cannot use its result;
+/// compatible steps record themselves in the migrations table instead.
 const KNOWN: u32 = 4;
 
 /// How long a connection of [`open`] waits for others' locks.
@@ -54,7 +56,7 @@ pub fn open(path: impl AsRef<Path>) -> Result<Connection, MigrateError> {
 /// # Errors
 /// [`MigrateError`]; the database is as it was.
 pub fn migrate(connection: &mut Connection) -> Result<(), MigrateError> {
-    if version(connection)? == KNOWN {
+    if version(connection)? == KNOWN && last_step(connection)? as usize >= STEPS.len() {
         return Ok(());
     }
     let transaction = super::begin(connection)?;
@@ -64,6 +66,7 @@ pub fn migrate(connection: &mut Connection) -> Result<(), MigrateError> {
     if found > KNOWN {
         return Err(MigrateError::TooNew { found, known: KNOWN });
     }
+    let found = last_step(database)?;
     for (number, step) in (1..).zip(STEPS) {
         if number > found {
             database.execute_batch(step)?;
@@ -79,5 +82,13 @@ fn version(connection: &Connection) -> rusqlite::Result<u32> {
         connection.query_row("SELECT version FROM ringfence_schema", [], |row| row.get(0))
     } else {
         Ok(0)
+    }
+}
+
+fn last_step(connection: &Connection) -> rusqlite::Result<u32> {
+    if connection.table_exists(None, "ringfence_migrations")? {
+        connection.query_row("SELECT max(step) FROM ringfence_migrations", [], |row| row.get(0))
+    } else {
+        version(connection)
     }
 }

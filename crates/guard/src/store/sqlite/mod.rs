@@ -184,6 +184,7 @@ impl super::Transaction for Transaction<'_> {
     }
 
     async fn observe(&mut self, grant: &GrantClaims) -> Result<(), GuardError<rusqlite::Error>> {
+        self.rows().bind_fence(grant)?;
         Ok(see(&mut self.rows(), grant).map(drop)?)
     }
 
