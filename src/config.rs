@@ -13,7 +13,7 @@ use figment::{
     Figment,
     providers::{Env, Format, Toml},
 };
-use ringfence_core::{Retention, limits::RETENTION_DAYS};
+use ringfence_core::{Retention, level, limits::RETENTION_DAYS};
 use serde::Deserialize;
 use std::{
     collections::BTreeMap,
@@ -104,6 +104,10 @@ pub struct ClusterConfig {
     pub name: String,
     /// The first members, each `id=host:port` of its peer listener.
     pub initial: Vec<String>,
+    /// Holds the cluster at this feature level, so that an upgrade can be rolled back. Release 0.1.0 is level 3.
+    /// Default: the highest level that all members support.
+    #[serde(default)]
+    pub max_feature_level: Option<u32>,
 }
 
 /// `[auth]`: who may do everything.
@@ -272,7 +276,15 @@ impl Config {
                 if is_insecure(key.as_str()) { key.into() } else { key.as_str().replacen('_', ".", 1).into() }
             })
             .lowercase(true);
-        let figment = Figment::new().merge(Toml::file_exact(file)).merge(environment);
+        Self::extract(file, &Figment::from(Toml::file_exact(file)).merge(environment))
+    }
+
+    /// Reads the file and ignores the environment.
+    pub(crate) fn load_file(file: &Path) -> Result<Self, ConfigError> {
+        Self::extract(file, &Figment::from(Toml::file_exact(file)))
+    }
+
+    fn extract(file: &Path, figment: &Figment) -> Result<Self, ConfigError> {
         let mut config: Self = figment.extract().map_err(|error| ConfigError::Unreadable(Box::new(error)))?;
         if let Some(folder) = file.parent() {
             config.resolve_paths(folder);
@@ -300,6 +312,9 @@ impl Config {
         }
         self.tls.validate(&self.cluster.name, self.node.id)?;
         self.limits.validate()?;
+        if let Some(held) = self.cluster.max_feature_level.filter(|held| *held < level::JOURNAL) {
+            return invalid(format!("cluster.max_feature_level is {held}; use 3 (release 0.1.0) or higher"));
+        }
         self.operations.retention()?;
         self.audit.keep()?;
         self.validate_listeners()?;

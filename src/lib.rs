@@ -1,5 +1,8 @@
 //! A ringfence node, its command line, and the local cluster.
 //!
+//! These modules are internal to the server and may change in any release. Applications use `ringfence-client`
+//! and `ringfence-guard`.
+//!
 //! In reading order: [`config`], [`node`] (one node, assembled), [`http`] (the API), [`raft`] (consensus),
 //! [`storage`] (what is on the disk), [`audit`] (the journal), [`cli`]. [`clock`] and [`ids`] are the only readers of time and randomness;
 //! [`tasks`] knows every task; `telemetry` counts and logs, `stages` says where time goes.

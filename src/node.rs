@@ -166,6 +166,7 @@ pub async fn run(
     let (signer, heads) = (Arc::clone(&app), consensus.clone());
     let heads = audit::sign_heads(heads, move |claims| signer.sign_audit_head(claims));
     tasks.spawn("audit heads", AtEnd::StopsNode, heads);
+    tasks.spawn("quorum check", AtEnd::StopsNode, Arc::clone(&app).check_quorum());
     let served = CancellationToken::new();
     let threads = Threads::start("api", config.api.threads.into())?;
     threads.enter(|| {
@@ -244,6 +245,7 @@ fn consensus_config(
         compare_every_ms: config.raft.compare_every_ms,
         kids: settings.signers.iter().map(|signer| signer.key_id().as_str().to_owned()).collect(),
         grace_ms: GRACE_MS,
+        max_feature_level: config.cluster.max_feature_level,
         retention: config.operations.retention()?,
         audit: JournalConfig {
             key: read_audit_key(config.audit.key_file.as_deref())?,

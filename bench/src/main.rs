@@ -122,7 +122,7 @@ fn find(named: Option<PathBuf>) -> Result<PathBuf> {
     };
     ensure!(
         program.is_file(),
-        "there is no {}: build it with `cargo build --release`, or name one with --program",
+        "there is no {}: build it with `cargo build --profile dist`, or name one with --program",
         program.display()
     );
     Ok(program.canonicalize()?)

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 pub enum OpenError {
     /// What was durable is not there as it was.
     #[error(
-        "{error}; remove the folder {} and start this node again: where the cluster has another node, it fetches the journal from there",
+        "{error}; keep {}, as it may be the only copy. If another node has the journal, move the directory aside and \
+         restart this node to fetch it; otherwise run `ringfence cluster restore --from-data-dir`",
         folder.display()
     )]
     Damaged {

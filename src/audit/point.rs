@@ -39,7 +39,7 @@ impl Point {
     ///
     /// # Errors
     /// Where it can't be read, or is damaged.
-    pub(super) fn load(folder: &Path) -> Result<Option<Self>, JournalError> {
+    pub(crate) fn load(folder: &Path) -> Result<Option<Self>, JournalError> {
         let path = folder.join(FILE);
         let bytes = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

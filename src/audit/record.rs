@@ -159,6 +159,7 @@ pub(super) fn records(command: Command, applied: Applied, sealer: &Sealer) -> Ve
         Request::Genesis(_) => records.push(of_the_cluster(at, "cluster.begin", &came, None)),
         Request::AdmitNode(node) => records.push(of_a_node(at, "cluster.admit_node", &came, node)),
         Request::RetireNode(node) => records.push(of_a_node(at, "cluster.retire_node", &came, node)),
+        Request::SkipFences => records.push(of_the_cluster(at, "cluster.skip_fences", &came, None)),
         Request::RaiseLevel(level) => {
             records.push(of_the_cluster(at, "cluster.raise_level", &came, Some(format!("level {level}"))));
         }

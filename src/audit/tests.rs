@@ -261,7 +261,7 @@ fn a_journal_sealed_with_another_key_is_refused_and_a_lost_one_is_to_be_fetched(
     bytes[1500] ^= 1;
     fs::write(&file, bytes).unwrap();
     let damaged = Journal::open(&audit, config(key()), start(10)).unwrap_err();
-    assert!(damaged.to_string().contains("remove the folder"), "{damaged}");
+    assert!(damaged.to_string().contains("move the directory aside"), "{damaged}");
     fs::remove_dir_all(&audit).unwrap();
     for _ in 0..2 {
         let lost = open(&audit, start(10));
@@ -283,7 +283,7 @@ fn a_journal_that_lacks_a_part_is_named_and_left_as_it_is() {
         fs::rename(audit.join(part), &aside).unwrap();
         let before = files(&audit);
         let refused = Journal::open(&audit, config(key()), start(2 * MANY)).unwrap_err();
-        assert!(refused.to_string().contains("remove the folder"), "{refused}");
+        assert!(refused.to_string().contains("move the directory aside"), "{refused}");
         assert!(files(&audit) == before, "{part}");
         fs::rename(&aside, audit.join(part)).unwrap();
     }

@@ -1,6 +1,6 @@
 //! `cluster.json`: what is known of a local cluster, for whoever wants to talk to it.
 use super::failure::Failure;
-use ringfence_protocol::{Role, id::ClusterId};
+use ringfence_protocol::{Role, format::V1, id::ClusterId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -27,6 +27,8 @@ pub(crate) struct LocalNode {
 /// A local cluster: its nodes and a token for each role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterFile {
+    #[serde(default, skip_serializing)]
+    pub(crate) format: V1,
     pub(crate) cluster: ClusterId,
     pub(crate) nodes: Vec<LocalNode>,
     pub(crate) tokens: BTreeMap<Role, String>,

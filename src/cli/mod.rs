@@ -130,8 +130,9 @@ pub fn main() -> ExitCode {
 
 /// Logs go to standard error. `RINGFENCE_LOG` takes the directives of tracing's filter.
 fn init_log() {
+    // openraft warns about every failed RPC; the transport logs peer outages instead.
     let filter = tracing_subscriber::EnvFilter::try_from_env("RINGFENCE_LOG")
-        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info,openraft=warn,ringfence_client=warn"));
+        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info,openraft=error,ringfence_client=warn"));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
 }
 

@@ -6,6 +6,7 @@ use super::{
     places::Places,
     plan::Plans,
     rate::RateLimit,
+    stream::QuorumCheck,
 };
 use crate::raft::{Consensus, ReadPoint, Unavailable};
 use bytes::Bytes;
@@ -128,6 +129,7 @@ pub struct App {
     pub(super) waiting: Arc<Places>,
     pub(super) plans: Plans,
     pub(super) streams: Arc<Places>,
+    pub(super) quorum: QuorumCheck,
     pub(super) limits: Limits,
     pub(super) rate: Option<RateLimit>,
     /// Cancelled when the node begins to stop.
@@ -168,6 +170,7 @@ impl App {
             observers: Arc::new(Semaphore::new(OBSERVERS)),
             waiting: Places::new(settings.limits.waiting),
             plans: Plans::default(),
+            quorum: QuorumCheck::default(),
             streams: Places::new(settings.limits.streams),
             limits: settings.limits,
             rate: settings.limits.rate.map(|(per_second, burst)| RateLimit::new(per_second, burst)),
@@ -177,6 +180,11 @@ impl App {
             public,
             life: OnceLock::new(),
         }))
+    }
+
+    /// Ends open streams whenever the node loses its quorum. Never returns.
+    pub(crate) async fn check_quorum(self: Arc<Self>) {
+        self.quorum.run(&self.consensus).await;
     }
 
     /// The key that signs: one that all nodes publish, so that none of them refuses what another one has signed.

@@ -157,7 +157,13 @@ async fn actor(app: &App, bearer: &str, life: Life) -> Result<Actor, Failure> {
     } else if bearer.starts_with(TOKEN_PREFIX) {
         token(app, bearer, &hash).await.map(Actor::Token)
     } else {
-        run(app, bearer, &hash, life)
+        let actor = run(app, bearer, &hash, life);
+        // A node left over from before a restore knows neither the new incarnation nor new keys. It has no quorum,
+        // so it returns 503 here and the client tries another node.
+        if actor.is_err() && bearer.split('.').count() == 3 {
+            Box::pin(app.confirm()).await?;
+        }
+        actor
     }
 }
 

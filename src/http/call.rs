@@ -24,10 +24,10 @@ use ringfence_core::{
     Actor, ClientRequest, IntentRefusal, Now, Operation, Refusal, Reply, RequestKey, State, Subject,
 };
 use ringfence_protocol::{
-    ErrorCode, LeaseId, RunId, Tenant, Timestamp, TokenId,
+    ErrorCode, RunId, Tenant, Timestamp,
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
-use sha2::{Digest, Sha256};
+
 use std::{sync::Arc, time::Duration};
 
 /// How new the state has to be that a read is answered from.
@@ -171,7 +171,10 @@ impl Call {
         if self.app.consensus.reaches_level(operation.level()).await {
             return Ok(());
         }
-        let detail = "not all members of this cluster know this yet: upgrade the others first";
+        let detail = format!(
+            "this request needs feature level {}; upgrade all members and remove `cluster.max_feature_level` from their configuration",
+            operation.level()
+        );
         Err(Failure::new(ErrorCode::InvalidTransition, detail))
     }
 
@@ -183,7 +186,7 @@ impl Call {
         self.wait_for_level(&operation).await?;
         let key = self.key.as_ref().map(|key| RequestKey {
             key: key.as_str().to_owned(),
-            fingerprint: self.fingerprint(&operation),
+            fingerprint: operation.fingerprint(self.method.as_str(), &self.path, self.effective_run(None)),
         });
         let is_keyed = key.is_some();
         let request_id = (!only_keeps_up(&operation)).then(|| self.entry.id.clone());
@@ -195,21 +198,6 @@ impl Call {
             metrics::replay(self.route.path);
         }
         Ok(Written { reply: done.reply, index, replayed: is_keyed.then_some(done.replayed) })
-    }
-
-    /// What a key is bound to: method, path, and the checked command with the run that it is for. What differs from
-    /// one attempt to the next without the caller's doing, a drawn id or secret, is left out.
-    fn fingerprint(&self, operation: &Operation) -> [u8; 32] {
-        let meant = without_what_was_drawn(operation.clone(), |run| self.effective_run(run));
-        let command = postcard::to_allocvec(&meant)
-            .expect("an operation has no map with keys that postcard can't write");
-        let mut hash = Sha256::new();
-        for part in [b"ringfence/request/1", self.method.as_str().as_bytes(), self.path.as_bytes()] {
-            hash.update(part);
-            hash.update(b"\n");
-        }
-        hash.update(command);
-        hash.finalize().into()
     }
 
     /// Reads the state with the caller's credential; gives back the index of the state too.
@@ -236,35 +224,4 @@ impl Call {
 /// There are so many of these that what each takes in the log counts.
 const fn only_keeps_up(operation: &Operation) -> bool {
     matches!(operation, Operation::Renew { .. } | Operation::RenewMany { .. } | Operation::Heartbeat { .. })
-}
-
-fn without_what_was_drawn(
-    mut operation: Operation,
-    effective: impl Fn(Option<RunId>) -> Option<RunId>,
-) -> Operation {
-    match &mut operation {
-        Operation::CreateRun { id, .. } => *id = RunId::from_bits(0),
-        Operation::Acquire { id, run, break_glass, .. } => {
-            *id = LeaseId::from_bits(0);
-            *run = effective(*run);
-            if let Some(emergency) = break_glass {
-                emergency.new_run = RunId::from_bits(0);
-            }
-        }
-        Operation::CreateToken { id, secret_hash, .. } => {
-            *id = TokenId::from_bits(0);
-            *secret_hash = [0; 32];
-        }
-        Operation::Intent(intent) => intent.forget_drawn(),
-        Operation::EndRun { .. }
-        | Operation::Renew { .. }
-        | Operation::RenewMany { .. }
-        | Operation::Heartbeat { .. }
-        | Operation::Release { .. }
-        | Operation::Cancel { .. }
-        | Operation::RevokeLease { .. }
-        | Operation::RevokeToken { .. }
-        | Operation::Receipt(_) => {}
-    }
-    operation
 }

@@ -47,8 +47,7 @@ const TRACE_HEADER: HeaderName = HeaderName::from_static("traceparent");
 const MAX_REQUEST_ID: usize = 128;
 /// The most bytes of a path with its query. It is part of the head of a request, as headers are: both are `431`.
 pub(super) const MAX_TARGET_BYTES: usize = 8 * 1024;
-/// What a node says once its cluster has removed it.
-pub(super) const REMOVED: &str = "this node was removed from its cluster: ask another one";
+
 /// Within this long every request is answered: a little less than the five seconds that are promised.
 const ANSWER_LIMIT: Duration = Duration::from_millis(4800);
 
@@ -184,8 +183,8 @@ fn check_node(app: &App) -> Result<(), Failure> {
     if app.draining.is_cancelled() {
         return Err(Failure::new(ErrorCode::ShuttingDown, "this node is stopping: ask another one"));
     }
-    if app.consensus.is_removed() {
-        return Err(Failure::new(ErrorCode::NoLeader, REMOVED));
+    if let Some(reason) = app.consensus.exclusion() {
+        return Err(Failure::new(ErrorCode::NoLeader, reason));
     }
     Ok(())
 }

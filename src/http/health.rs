@@ -4,7 +4,6 @@
 use super::{
     answer::{Failure, with_body},
     app::App,
-    edge::REMOVED,
 };
 use axum::{
     extract::State,
@@ -33,8 +32,8 @@ pub(super) async fn ready(State(app): State<Arc<App>>) -> Response {
     if app.draining.is_cancelled() {
         return Failure::new(ErrorCode::ShuttingDown, "this node is stopping").into_response();
     }
-    if app.consensus.is_removed() {
-        return Failure::new(ErrorCode::NoLeader, REMOVED).into_response();
+    if let Some(reason) = app.consensus.exclusion() {
+        return Failure::new(ErrorCode::NoLeader, reason).into_response();
     }
     if !app.consensus.has_its_journals() {
         let detail = "this node fetches the part of the audit journal or of the archive that it lacks";

@@ -86,6 +86,9 @@ fn refresh(app: &App) {
     set("ringfence_audit_unsigned_records", journal.uncovered);
     set("ringfence_audit_complete", u64::from(journal.lacks_through.is_none()));
     set("ringfence_archived_operations", app.consensus.archive().journal().progress().borrow().size);
+    set("ringfence_fence_skips", stats.fence_skips);
+    set("ringfence_raft_rolled_back", app.consensus.is_rolled_back().into());
+    set("ringfence_raft_rolled_back_peers", app.consensus.rolled_back_peers() as u64);
     let status = app.consensus.status();
     set("ringfence_raft_term", status.term);
     set("ringfence_raft_applied_index", status.applied);
@@ -190,6 +193,18 @@ fn describe_node() {
         "Whether a signing key of this node is published by all that vote."
     );
     describe_counter!("ringfence_state_diverged_total", "States of this node that were not the cluster's.");
+    describe_gauge!(
+        "ringfence_fence_skips",
+        "Jumps of the fence counter after a sole voter truncated its log."
+    );
+    describe_gauge!(
+        "ringfence_raft_rolled_back",
+        "1 if this node runs on an older copy of its data directory."
+    );
+    describe_gauge!(
+        "ringfence_raft_rolled_back_peers",
+        "Members that lost entries they acknowledged to this node."
+    );
     describe_gauge!("ringfence_raft_term", "The term of Raft.");
     describe_gauge!("ringfence_raft_applied_index", "The last log entry that this node has applied.");
     describe_gauge!("ringfence_raft_apply_lag", "Entries in this node's log that it has not applied yet.");

@@ -102,6 +102,7 @@ async fn probe_all(
 ) -> Result<BTreeMap<u64, Member>, BootstrapError> {
     let local = shared.myself.get();
     let mut members = BTreeMap::new();
+    let mut level = local.max_level;
     for (&node, address) in initial {
         let welcome = if node == local.node {
             Welcome::of(&local)
@@ -111,8 +112,10 @@ async fn probe_all(
         if welcome.life.is_some_and(|theirs| theirs != life) {
             return Err(BootstrapError::Taken { node });
         }
+        level = level.min(welcome.level);
         members.insert(node, Member { peer: address.clone(), api: welcome.api, storage: welcome.storage });
     }
+    shared.survey.founding_level.get_or_init(|| level);
     Ok(members)
 }
 

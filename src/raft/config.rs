@@ -33,6 +33,8 @@ pub struct ConsensusConfig {
     /// The most that one change of leader adds to a lease, in milliseconds. Of the cluster, not of the node: the
     /// first leader's goes into the state.
     pub grace_ms: u64,
+    /// `cluster.max_feature_level`.
+    pub max_feature_level: Option<u32>,
     /// How long operations are kept once they are over. The longest that any member is told holds for all.
     pub retention: Retention,
     /// The audit journal.
@@ -44,6 +46,11 @@ impl ConsensusConfig {
     #[must_use]
     pub const fn election_max_ms(&self) -> u64 {
         self.election_ms + self.election_ms * 2 / 5
+    }
+
+    /// The highest feature level that this node agrees to.
+    pub(super) fn max_level(&self) -> u32 {
+        ringfence_core::level::supported().min(self.max_feature_level.unwrap_or(u32::MAX))
     }
 
     /// Neighbours write their states at different times, so that a majority always has its disk for the log.
@@ -84,6 +91,7 @@ mod tests {
     #[test]
     fn neighbours_write_their_states_at_different_entries_and_none_later_than_it_is_told() {
         let config = |node| ConsensusConfig {
+            max_feature_level: None,
             node,
             data_dir: PathBuf::new(),
             name: String::new(),

@@ -138,10 +138,13 @@ impl Consensus {
             let config = config.clone();
             blocking(move || Opened::open(&config)).await??
         };
-        let Opened { lock, local, log, machine, disk, journals } = opened;
+        let Opened { lock, local, log, machine, disk, journals, truncated } = opened;
         let log_view = log.view();
         let replica = machine.replica();
         let myself = Arc::new(Myself::new(local, config.transport.clone()));
+        if super::rollback::is_marked(&config.data_dir)? {
+            myself.rollbacks.quarantine();
+        }
         let network = Network { myself: Arc::clone(&myself) };
         let raft = Raft::new(config.node, raft_config, network, log, machine)
             .await
@@ -153,7 +156,8 @@ impl Consensus {
             clock: LogClock::default(),
             grace_ms: config.grace_ms,
             leading_since: Mutex::default(),
-            survey: Survey::new(config.kids.clone(), config.retention),
+            truncated: Mutex::new(truncated),
+            survey: Survey::new(config.kids.clone(), config.retention, config.max_level()),
             leader_heard: Mutex::default(),
             silence_limit: Duration::from_millis(config.election_max_ms()) * SILENT_ELECTIONS,
             disk,

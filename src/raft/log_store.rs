@@ -3,6 +3,7 @@
 //! All entries that aren't purged yet are also kept in memory, so that what was appended can be read at once and
 //! replication never reads files on the raft thread; snapshots bound how many they are.
 use super::disk::LogBytes;
+use super::format::{decode, encode};
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use crate::storage::log::{Durability, Record, Wal, WalError};
 use openraft::{
@@ -10,7 +11,7 @@ use openraft::{
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
 use ringfence_protocol::planted::{self, Bug};
-use serde::{Serialize, de::DeserializeOwned};
+
 use std::{
     collections::VecDeque,
     fmt::Debug,
@@ -34,6 +35,9 @@ struct Mirror {
 
 /// What a record takes on the disk beside a command: its header, and its part of a commit point.
 pub(super) const RECORD_BYTES: u64 = 128;
+
+/// Size limit of one append request. A single larger entry is sent alone.
+const MAX_APPEND_BYTES: u64 = 512 << 10;
 
 /// About what an entry takes on the disk. Never less for commands; what Raft itself writes is rare.
 fn weight(entry: &Entry) -> u64 {
@@ -128,19 +132,6 @@ impl LogBytes for LogView {
     }
 }
 
-/// What is in a record of the log doesn't read as what it should be, though its checksum holds.
-fn undecodable(what: &str, error: &postcard::Error) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{what} in the log can't be decoded: {error}"))
-}
-
-fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> io::Result<T> {
-    postcard::from_bytes(bytes).map_err(|error| undecodable(what, &error))
-}
-
-fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-    postcard::to_allocvec(value).map_err(|error| io::Error::other(format!("can't be encoded: {error}")))
-}
-
 impl LogStore {
     /// Takes over an opened log with what was recovered from it.
     ///
@@ -199,6 +190,20 @@ impl RaftLogReader<TypeConfig> for LogStore {
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
         Ok(self.mirror().range(&range))
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+        let mut entries = self.mirror().range(&(start..end));
+        let mut bytes = 0;
+        let fitting = entries
+            .iter()
+            .take_while(|entry| {
+                bytes += weight(entry);
+                bytes <= MAX_APPEND_BYTES
+            })
+            .count();
+        entries.truncate(fitting.max(1));
+        Ok(entries)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

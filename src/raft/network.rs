@@ -3,11 +3,14 @@ use super::{
     commits,
     peer::{
         connection::{Connection, PeerError},
-        hello::{Hello, HelloRefusal, Local, Purpose},
+        health::PeerHealth,
+        hello::{self, Hello, HelloRefusal, Local, MIN_PEER_VERSION, Purpose},
         message::{RaftAnswer, RaftCall},
+        rpc::AppendResponse,
         transport::PeerTransport,
     },
-    types::{Member, TypeConfig, Vote},
+    rollback::{ROLLED_BACK, Rollbacks},
+    types::{LogId, Member, TypeConfig, Vote},
     watch,
 };
 use bytes::Bytes;
@@ -28,7 +31,7 @@ use std::{
     io,
     sync::{
         Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -56,6 +59,10 @@ pub(crate) struct Myself {
     removed: watch::Sender<bool>,
     /// No follower is sent entries up to this one any more; 0: all are there for everybody.
     given_up: AtomicU64,
+    /// The feature level of the cluster, which selects the protocol version to offer.
+    level: AtomicU32,
+    health: PeerHealth,
+    pub(crate) rollbacks: Rollbacks,
 }
 
 impl Myself {
@@ -65,6 +72,9 @@ impl Myself {
             transport,
             removed: watch::Sender::new(false),
             given_up: AtomicU64::new(0),
+            level: AtomicU32::new(0),
+            health: PeerHealth::default(),
+            rollbacks: Rollbacks::default(),
         }
     }
 
@@ -103,7 +113,12 @@ impl Myself {
 
     /// What this node says to a member.
     pub(crate) fn hello(&self, to: u64, member: &Member, purpose: Purpose) -> Hello {
-        self.get().hello(to, Some(member.storage.clone()), purpose)
+        let version = hello::version_at(self.level.load(Ordering::Relaxed));
+        Hello { version, ..self.get().hello(to, Some(member.storage.clone()), purpose) }
+    }
+
+    pub(crate) fn set_level(&self, level: u32) {
+        self.level.store(level, Ordering::Relaxed);
     }
 }
 
@@ -149,15 +164,9 @@ type Connecting = BoxFuture<'static, Result<Connection, PeerError>>;
 async fn open(myself: Arc<Myself>, target: u64, member: Member) -> Result<Connection, PeerError> {
     let hello = myself.hello(target, &member, Purpose::Raft);
     let opened = Connection::open(&myself.transport, &member.peer, &hello, CONNECT_LIMIT).await;
-    match &opened {
-        Err(PeerError::Refused { address, refusal }) => {
-            tracing::error!(node = target, %address, %refusal, "a peer refuses this node");
-            if *refusal == (HelloRefusal::Removed { node: hello.from }) {
-                myself.set_removed();
-            }
-        }
-        Err(error @ PeerError::Unproven { .. }) => tracing::error!(%error, "a peer can't be talked to"),
-        Err(PeerError::Unreachable { .. } | PeerError::Broken { .. }) | Ok(_) => {}
+    if matches!(&opened, Err(PeerError::Refused { refusal: HelloRefusal::Removed { node }, .. }) if *node == hello.from)
+    {
+        myself.set_removed();
     }
     opened.map(|(connection, _)| connection)
 }
@@ -171,8 +180,14 @@ fn rpc_error(error: &PeerError) -> RPCError<TypeConfig> {
     }
 }
 
+/// `Unreachable` makes openraft back off.
+fn rolled_back() -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&io::Error::other(ROLLED_BACK)))
+}
+
 fn unexpected(answer: &RaftAnswer) -> RPCError<TypeConfig> {
     let text = match answer {
+        RaftAnswer::Failed(text) if text == ROLLED_BACK => return rolled_back(),
         RaftAnswer::Failed(text) => text.clone(),
         RaftAnswer::Append(_)
         | RaftAnswer::Vote(_)
@@ -186,14 +201,45 @@ fn unexpected(answer: &RaftAnswer) -> RPCError<TypeConfig> {
 
 impl Peer {
     async fn ask(&mut self, call: &RaftCall, limit: Duration) -> Result<RaftAnswer, RPCError<TypeConfig>> {
+        if self.myself.rollbacks.is_quarantined() {
+            return Err(rolled_back());
+        }
+        let response = self.exchange(call, limit).await;
+        match &response {
+            Ok(RaftAnswer::Failed(reason)) => {
+                let (address, source) = (self.member.peer.clone(), io::Error::other(reason.clone()));
+                self.myself.health.failed(self.target, &PeerError::Unreachable { address, source });
+            }
+            Ok(_) => self.myself.health.succeeded(self.target),
+            Err(error) => self.myself.health.failed(self.target, error),
+        }
+        response.map_err(|error| rpc_error(&error))
+    }
+
+    async fn exchange(&mut self, call: &RaftCall, limit: Duration) -> Result<RaftAnswer, PeerError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => self.connect(limit).await.map_err(|error| rpc_error(&error))?,
+            None => self.connect(limit).await?,
         };
-        let answer = connection.ask(call, limit).await.map_err(|error| rpc_error(&error))?;
-        // Kept only after a whole exchange: an abandoned one would leave its answer to the next question.
+        let response = connection.ask(call, limit).await?;
+        // Kept only after a complete exchange: a cancelled one would leave its response for the next request.
         self.connection = Some(connection);
-        Ok(answer)
+        Ok(response)
+    }
+
+    fn record_acknowledgement(&self, vote: Vote, matched: Option<LogId>) {
+        if let Some(matched) = matched {
+            self.myself.rollbacks.record_acknowledgement(self.target, vote.leader_id.term, matched.index);
+        }
+    }
+
+    /// Notifies the follower that it lost acknowledged entries. If that fails, the next conflict retries.
+    async fn report_rollback(&mut self, acknowledged: u64) {
+        self.myself.rollbacks.report_follower(self.target);
+        // The connection is dropped, so that the next one offers the current protocol version.
+        if let Some(mut connection) = self.connection.take().filter(|open| open.version > MIN_PEER_VERSION) {
+            connection.ask::<_, RaftAnswer>(&RaftCall::RolledBack { acknowledged }, APPEND_LIMIT).await.ok();
+        }
     }
 
     /// Makes a connection, and goes on with that where it takes longer than there is time for the question: a heartbeat has less than it
@@ -233,7 +279,11 @@ impl Peer {
             membership: snapshot.meta.last_membership,
         };
         let answer = self.ask(&end, limit).await?;
-        if let RaftAnswer::Snapshot(response) = answer { Ok(response) } else { Err(unexpected(&answer)) }
+        let RaftAnswer::Snapshot(theirs) = answer else { return Err(unexpected(&answer)) };
+        if theirs == vote {
+            self.record_acknowledgement(vote, snapshot.meta.last_log_id);
+        }
+        Ok(SnapshotResponse { vote: theirs })
     }
 }
 
@@ -254,8 +304,31 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             )));
         }
         let limit = self.append_limit.unwrap_or_else(|| option.soft_ttl());
-        let answer = self.ask(&RaftCall::Append(rpc), limit).await?;
-        if let RaftAnswer::Append(response) = answer { Ok(response) } else { Err(unexpected(&answer)) }
+        let (vote, previous) = (rpc.vote, rpc.prev_log_id);
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
+        // Read before sending: an acknowledgement on another connection may overtake this request's conflict.
+        let acknowledged = self.myself.rollbacks.acknowledged(self.target, vote.leader_id.term);
+        let answer = self.ask(&RaftCall::Append(rpc.into()), limit).await?;
+        let RaftAnswer::Append(response) = &answer else { return Err(unexpected(&answer)) };
+        match *response {
+            AppendResponse::Success => {
+                self.record_acknowledgement(vote, last);
+                Ok(AppendEntriesResponse::Success)
+            }
+            AppendResponse::PartialSuccess(matched) => {
+                self.record_acknowledgement(vote, matched);
+                Ok(AppendEntriesResponse::PartialSuccess(matched))
+            }
+            AppendResponse::HigherVote(vote) => Ok(AppendEntriesResponse::HigherVote(vote)),
+            AppendResponse::Conflict => {
+                let conflict = previous.ok_or_else(|| unexpected(&answer))?;
+                if let Some(acknowledged) = acknowledged.filter(|index| conflict.index <= *index) {
+                    self.report_rollback(acknowledged).await;
+                    return Err(rolled_back());
+                }
+                Ok(AppendEntriesResponse::Conflict)
+            }
+        }
     }
 
     fn stream_append<'s, S>(
@@ -274,8 +347,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = self.ask(&RaftCall::Vote(rpc), option.soft_ttl()).await?;
-        if let RaftAnswer::Vote(response) = answer { Ok(response) } else { Err(unexpected(&answer)) }
+        let answer = self.ask(&RaftCall::Vote(rpc.into()), option.soft_ttl()).await?;
+        if let RaftAnswer::Vote(response) = answer { Ok(response.into()) } else { Err(unexpected(&answer)) }
     }
 
     async fn pre_vote(
@@ -283,8 +356,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = self.ask(&RaftCall::PreVote(rpc), option.soft_ttl()).await?;
-        if let RaftAnswer::Vote(response) = answer { Ok(response) } else { Err(unexpected(&answer)) }
+        let answer = self.ask(&RaftCall::PreVote(rpc.into()), option.soft_ttl()).await?;
+        if let RaftAnswer::Vote(response) = answer { Ok(response.into()) } else { Err(unexpected(&answer)) }
     }
 
     async fn full_snapshot(
@@ -312,9 +385,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = self.ask(&RaftCall::TransferLeader(req), option.soft_ttl()).await?;
+        let answer = self.ask(&RaftCall::TransferLeader(req.into()), option.soft_ttl()).await?;
         if let RaftAnswer::TransferLeader(response) = answer {
-            Ok(response)
+            Ok(response.map_err(Into::into))
         } else {
             Err(unexpected(&answer))
         }

@@ -2,24 +2,27 @@
 use super::{
     config::ConsensusConfig,
     disk::{DiskHealth, SlowSyncs},
+    format,
     journal::{ARCHIVE, AUDIT, Journals},
     log_store::LogStore,
     peer::hello::{Life, Local},
     replica::StateMachine,
-    types::{Entry, StoredMembership},
+    types::{Entry, Member, StoredMembership},
 };
+use crate::storage::RECOVERY_ADVICE;
 use crate::{
-    audit::OpenError,
+    audit::{OpenError, Point},
     ids,
     storage::{
         diverged::{Diverged, DivergedError},
         identity::{Identity, IdentityError},
         lock::{FolderLock, LockError},
-        log::{Recovered, Wal, WalError, WalOptions},
+        log::{Recovered, Truncated, Wal, WalError, WalOptions, Watermark},
         snapshot::{SnapshotError, SnapshotStore},
     },
 };
-use openraft::EntryPayload;
+use openraft::{EntryPayload, Membership};
+use ringfence_core::level;
 use std::{io, path::PathBuf, sync::Arc};
 
 /// Why a node's consensus can't start.
@@ -59,7 +62,7 @@ pub enum StartError {
     /// The log was cut up to an entry that no snapshot has.
     #[error(
         "the log in {} begins behind entry {purged}, but the newest snapshot ends at {snapshot}: a snapshot is missing; \
-         wipe this node's data folder and rejoin the cluster under a new node id",
+         {RECOVERY_ADVICE}",
         folder.display()
     )]
     SnapshotMissing {
@@ -70,6 +73,20 @@ pub enum StartError {
         /// Where the snapshot ends.
         snapshot: u64,
     },
+    /// The audit journal proves that the log was longer.
+    #[error("acknowledged entries are missing in {}: the log ends at {last}, but {applied} was applied; {RECOVERY_ADVICE}", folder.display())]
+    EntriesLost {
+        /// The data directory.
+        folder: PathBuf,
+        /// The last index in the log.
+        last: u64,
+        /// The last index in the audit journal.
+        applied: u64,
+    },
+    /// Fences have to be skipped, which the held feature level does not allow.
+    #[error("the log in {} had an incomplete tail and no peer has a copy, so fencing tokens must jump ahead; remove \
+         `cluster.max_feature_level` and restart, or run `ringfence cluster restore --from-data-dir`", .0.display())]
+    TruncatedWhileHeld(PathBuf),
     /// Records of a journal are gone, and no other node has them.
     #[error(
         "records are missing in {folder}/{AUDIT} or {folder}/{ARCHIVE}, and this cluster has no other node to fetch them from: put \
@@ -96,6 +113,7 @@ pub(super) struct Opened {
     pub(super) machine: StateMachine,
     pub(super) disk: Arc<DiskHealth>,
     pub(super) journals: Journals,
+    pub(super) truncated: Option<Truncated>,
 }
 
 impl Opened {
@@ -112,6 +130,9 @@ impl Opened {
             let (folder, found) = (folder.clone(), identity.node_id);
             return Err(StartError::OtherNode { folder, found, configured: config.node });
         }
+        if !identity.log_started {
+            identity.save(folder)?;
+        }
         let slow_syncs = Arc::new(SlowSyncs::new(config.slow_sync()));
         let judged = Arc::clone(&slow_syncs);
         let options = WalOptions {
@@ -120,13 +141,13 @@ impl Opened {
                 metrics::histogram!("ringfence_log_fsync_seconds").record(duration.as_secs_f64());
                 metrics::counter!("ringfence_log_records_total").increment(records as u64);
             })),
+            watermark: Some(Watermark::open(folder, identity.log_id())?),
             ..WalOptions::new(identity.log_id())
         };
         let log_folder = folder.join("log");
         let (wal, recovered) = if identity.log_started {
             Wal::open(&log_folder, options)?
         } else {
-            identity.save(folder)?;
             let wal = Wal::create(&log_folder, options)?;
             identity.log_started = true;
             identity.save(folder)?;
@@ -140,8 +161,16 @@ impl Opened {
         {
             return Err(StartError::SnapshotMissing { folder: folder.clone(), purged, snapshot });
         }
+        let membership = latest_membership(&machine.replica().membership(), &recovered)?;
+        let mut truncated = Truncated::find(folder)?;
+        if membership.voter_ids().eq([config.node]) {
+            let last = recovered.entries.last().map_or(0, |(index, _)| *index).max(snapshot);
+            check_only_copy(config, last, truncated.is_some())?;
+        } else if let Some(truncated) = truncated.take() {
+            truncated.clear()?;
+        }
         let journals = Journals::open(folder, &config.audit, machine.journal_start())?;
-        if !journals.are_whole() && !has_others(&machine.replica().membership(), &recovered)? {
+        if !journals.are_whole() && membership.nodes().count() < 2 {
             return Err(StartError::JournalLost(folder.clone()));
         }
         machine.record_in(journals.clone());
@@ -149,20 +178,35 @@ impl Opened {
         let disk = Arc::new(disk.with_journals(journals.clone()));
         let log = LogStore::new(wal, &recovered)?;
         let local = local(config, &identity)?;
-        Ok(Self { lock, local, log, machine, disk, journals })
+        Ok(Self { lock, local, log, machine, disk, journals, truncated })
     }
 }
 
-/// Whether the cluster has another node than this one, as far as this one knows: the last that the log says of it counts.
-fn has_others(snapshot: &StoredMembership, recovered: &Recovered) -> io::Result<bool> {
+/// Checks the log of a sole voter, which no peer can repair. `last` is its last index.
+fn check_only_copy(config: &ConsensusConfig, last: u64, is_truncated: bool) -> Result<(), StartError> {
+    let folder = config.data_dir.clone();
+    // A sole voter applies an entry only once it is durable. An unreadable checkpoint is reported by the journal.
+    if let Ok(Some(point)) = Point::load(&folder.join(AUDIT))
+        && point.log_index > last
+    {
+        return Err(StartError::EntriesLost { folder, last, applied: point.log_index });
+    }
+    if is_truncated && config.max_level() < level::RECOVERY {
+        return Err(StartError::TruncatedWhileHeld(folder));
+    }
+    Ok(())
+}
+
+fn latest_membership(
+    snapshot: &StoredMembership,
+    recovered: &Recovered,
+) -> io::Result<Membership<u64, Member>> {
     for (_, bytes) in recovered.entries.iter().rev() {
-        let entry: Entry =
-            postcard::from_bytes(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        if let EntryPayload::Membership(membership) = &entry.payload {
-            return Ok(membership.nodes().count() > 1);
+        if let EntryPayload::Membership(membership) = format::decode::<Entry>("a log entry", bytes)?.payload {
+            return Ok(membership);
         }
     }
-    Ok(snapshot.nodes().count() > 1)
+    Ok(snapshot.membership().clone())
 }
 
 fn new_identity(config: &ConsensusConfig) -> Identity {
@@ -196,5 +240,6 @@ fn local(config: &ConsensusConfig, identity: &Identity) -> Result<Local, StartEr
         api: config.api.clone(),
         life,
         audit_key: config.audit.key.name(),
+        max_level: config.max_level(),
     })
 }

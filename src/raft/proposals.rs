@@ -19,7 +19,8 @@ use openraft::errors::ClientWriteError;
 use ringfence_core::{Command, Operation, command::Request};
 use std::{
     convert::Infallible,
-    sync::Arc,
+    io,
+    sync::{Arc, PoisonError},
     time::{Duration, Instant},
 };
 use tokio::{
@@ -114,6 +115,11 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
         refuse(batch, Unavailable::NoLeader);
         return;
     };
+    if let Err(error) = skip_lost_fences(shared).await {
+        tracing::error!(%error, "failed to advance the fence counter past the truncated log tail");
+        refuse(batch, Unavailable::NoLeader);
+        return;
+    }
     if shared.disk.is_stalled() {
         refuse_clients(batch, |_| true);
     } else if shared.disk.refuses_work() {
@@ -147,6 +153,21 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
             }
         }
     }
+}
+
+/// Commits [`Request::SkipFences`] before any other command, if the log was truncated and no peer has a copy.
+async fn skip_lost_fences(shared: &Shared) -> io::Result<()> {
+    let pending = || shared.truncated.lock().unwrap_or_else(PoisonError::into_inner);
+    let Some(truncated) = pending().clone() else { return Ok(()) };
+    let (has_begun, log_ms) = shared.replica.read(|state, _| (state.identity().is_some(), state.log_ms()));
+    if has_begun {
+        let command = Command { log_ms, wall: clock::wall(), request: Request::SkipFences };
+        shared.raft.client_write(Payload(command.to_bytes().into())).await.map_err(io::Error::other)?;
+        tracing::warn!("the log had an incomplete tail and no peer has a copy; fencing tokens jump ahead");
+    }
+    super::background::blocking(move || truncated.clear()).await??;
+    *pending() = None;
+    Ok(())
 }
 
 fn refuse(batch: &mut Vec<Proposal>, why: Unavailable) {

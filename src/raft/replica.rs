@@ -4,6 +4,7 @@ use super::{
     compared::Compared,
     disk::once_there_is_space,
     feed::{Caused, Feed},
+    format,
     journal::{Durable, Journals},
     types::{Applied, Entry, LogId, StoredMembership, TypeConfig},
     watch,
@@ -24,7 +25,7 @@ use openraft::{
 };
 use ringfence_audit::Origin;
 use ringfence_core::{Command, Done, Outcome, Refusal, Request, State, level};
-use serde::{Deserialize, Serialize};
+
 use std::{
     io, mem,
     sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
@@ -175,6 +176,7 @@ fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<Gave> {
         | Request::RaiseLevel(_)
         | Request::JournalHead(_)
         | Request::AdmitNode(_)
+        | Request::SkipFences
         | Request::Retain(_) => None,
     };
     let begins = matches!(command.request, Request::Genesis(_));
@@ -205,12 +207,7 @@ fn position_of(content: &Content) -> Position {
     Position { index: content.last_applied.map_or(0, |log_id| log_id.index), term: content.state.term() }
 }
 
-/// What a snapshot says beside the state.
-#[derive(Debug, Serialize, Deserialize)]
-struct Meta {
-    last_log_id: Option<LogId>,
-    membership: StoredMembership,
-}
+type Meta = SnapshotMetaOf<TypeConfig>;
 
 fn invalid(what: &str, error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{what}: {error}"))
@@ -277,17 +274,15 @@ pub(super) fn origin_of(state: &State) -> Option<Origin> {
 }
 
 fn decode(meta: &[u8], data: &[u8]) -> io::Result<Content> {
-    let meta: Meta =
-        postcard::from_bytes(meta).map_err(|error| invalid("a snapshot's head can't be read", error))?;
+    let meta: Meta = format::decode("the snapshot header", meta)?;
     let state =
         State::from_bytes(data).map_err(|error| invalid("a snapshot's state can't be read", error))?;
-    Ok(Content { state, last_applied: meta.last_log_id, membership: meta.membership })
+    Ok(Content { state, last_applied: meta.last_log_id, membership: meta.last_membership })
 }
 
 /// The head of a snapshot.
 pub(super) fn encode_head(last_log_id: Option<LogId>, membership: StoredMembership) -> io::Result<Vec<u8>> {
-    let meta = Meta { last_log_id, membership };
-    postcard::to_allocvec(&meta).map_err(|error| invalid("a snapshot's head can't be written", error))
+    format::encode(&Meta { last_log_id, last_membership: membership })
 }
 
 /// Makes a snapshot of the state as it was when it was asked for. Changes, reads and heartbeats go on meanwhile.
@@ -424,10 +419,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let Some((meta, data)) = latest else {
             return Ok(None);
         };
-        let meta: Meta =
-            postcard::from_bytes(&meta).map_err(|error| invalid("a snapshot's head can't be read", error))?;
-        let meta =
-            SnapshotMetaOf::<TypeConfig> { last_log_id: meta.last_log_id, last_membership: meta.membership };
+        let meta = format::decode("the snapshot header", &meta)?;
         Ok(Some(SnapshotOf::<TypeConfig, Bytes> { meta, snapshot: Bytes::from(data) }))
     }
 }

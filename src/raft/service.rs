@@ -11,6 +11,7 @@ use super::{
     },
     proposals::Proposals,
     reads::Reads,
+    rollback::{self, ROLLED_BACK},
     shared::Shared,
     survey::Description,
     types::TypeConfig,
@@ -38,6 +39,16 @@ fn answer<T, E: Display>(result: Result<T, E>, wrap: impl FnOnce(T) -> RaftAnswe
 }
 
 impl Service {
+    async fn quarantine(&self, acknowledged: u64) -> RaftAnswer {
+        if self.shared.myself.rollbacks.quarantine() {
+            let data_dir = self.data_dir.clone();
+            if let Err(error) = blocking(move || rollback::mark(&data_dir, acknowledged)).await.flatten() {
+                tracing::error!(%error, "failed to mark the data directory as rolled back; do not restart this node");
+            }
+        }
+        RaftAnswer::Failed(ROLLED_BACK.to_owned())
+    }
+
     fn standing(&self, node: u64) -> Standing {
         match self.shared.storage_of(node) {
             Some(storage) => Standing::Member(storage),
@@ -50,7 +61,7 @@ impl Service {
     /// would pile up meanwhile.
     fn waits_for_disk(&self, call: &RaftCall) -> Option<&'static str> {
         let of_snapshots = matches!(call, RaftCall::SnapshotPart(_) | RaftCall::SnapshotEnd { .. });
-        if matches!(call, RaftCall::MayLead) {
+        if matches!(call, RaftCall::MayLead | RaftCall::RolledBack { .. }) {
             None
         } else if self.shared.disk.is_stalled() {
             Some("the node's disk is full: its log waits for space")
@@ -82,6 +93,9 @@ impl PeerService for Service {
     }
 
     async fn raft(&self, call: RaftCall, parts: &mut Vec<u8>) -> RaftAnswer {
+        if self.shared.myself.rollbacks.is_quarantined() {
+            return RaftAnswer::Failed(ROLLED_BACK.to_owned());
+        }
         if let RaftCall::Append(rpc) = &call
             && rpc.vote.leader_id.term >= self.shared.leadership().term
         {
@@ -92,14 +106,21 @@ impl PeerService for Service {
             return RaftAnswer::Failed(why.to_owned());
         }
         let raft = &self.shared.raft;
+
         match call {
             RaftCall::MayLead => RaftAnswer::MayLead(self.shared.disk.is_fit()),
-            RaftCall::Append(rpc) => answer(raft.append_entries(rpc).await, RaftAnswer::Append),
-            RaftCall::Vote(rpc) => answer(raft.vote(rpc).await, RaftAnswer::Vote),
-            RaftCall::PreVote(rpc) => answer(raft.pre_vote(rpc).await, RaftAnswer::Vote),
-            RaftCall::TransferLeader(rpc) => {
-                answer(raft.handle_transfer_leader(rpc).await, RaftAnswer::TransferLeader)
+            RaftCall::Append(rpc) => {
+                answer(raft.append_entries(rpc.into()).await.map(Into::into), RaftAnswer::Append)
             }
+            RaftCall::Vote(rpc) => answer(raft.vote(rpc.into()).await.map(Into::into), RaftAnswer::Vote),
+            RaftCall::PreVote(rpc) => {
+                answer(raft.pre_vote(rpc.into()).await.map(Into::into), RaftAnswer::Vote)
+            }
+            RaftCall::TransferLeader(rpc) => answer(
+                raft.handle_transfer_leader(rpc.into()).await.map(|result| result.map_err(Into::into)),
+                RaftAnswer::TransferLeader,
+            ),
+            RaftCall::RolledBack { acknowledged } => self.quarantine(acknowledged).await,
             RaftCall::SnapshotPart(part) => {
                 parts.extend_from_slice(&part);
                 RaftAnswer::PartTaken
@@ -109,7 +130,9 @@ impl PeerService for Service {
                     meta: SnapshotMetaOf::<TypeConfig> { last_log_id, last_membership: membership },
                     snapshot: Bytes::from(std::mem::take(parts)),
                 };
-                answer(raft.install_full_snapshot(vote, snapshot).await, RaftAnswer::Snapshot)
+                answer(raft.install_full_snapshot(vote, snapshot).await, |response| {
+                    RaftAnswer::Snapshot(response.vote)
+                })
             }
         }
     }

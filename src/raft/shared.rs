@@ -8,7 +8,7 @@ use super::{
     types::{Member, TypeConfig},
     watch,
 };
-use crate::{clock, telemetry};
+use crate::{clock, storage::log::Truncated, telemetry};
 use openraft::{
     Instant as _, Raft, ServerState, async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics,
     type_config::alias::WatchReceiverOf,
@@ -35,6 +35,8 @@ pub(super) struct Shared {
     pub(super) clock: LogClock,
     pub(super) myself: Arc<Myself>,
     pub(super) grace_ms: u64,
+    /// Set while this node, as sole voter, still has to skip the fences of a truncated log tail.
+    pub(super) truncated: Mutex<Option<Truncated>>,
     /// What the members know and have.
     pub(super) survey: Survey,
     /// Since when this node leads.

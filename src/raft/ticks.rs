@@ -1,7 +1,8 @@
 //! What makes time pass while nobody asks for anything: with live deadlines the leader writes at least twice a
 //! second, and near the next deadline sooner.
-use super::{proposals::Proposals, shared::Shared};
+use super::{Unavailable, proposals::Proposals, shared::Shared, survey};
 use crate::clock;
+use futures_util::future::try_join_all;
 use ringfence_core::command::{Genesis, Request};
 use std::{sync::Arc, time::Duration};
 
@@ -53,11 +54,20 @@ fn due(shared: &Shared) -> Option<Duration> {
 
 async fn tick(shared: &Shared, proposals: &Proposals) {
     let begun = shared.replica.read(|state, _| state.identity().is_some());
-    let request = if begun { Request::Tick } else { Request::Genesis(genesis(shared)) };
-    if let Err(error) = proposals.propose(request).await {
+    let proposed =
+        if begun { proposals.propose(Request::Tick).await.map(drop) } else { found(shared, proposals).await };
+    if let Err(error) = proposed {
         // Nothing was taken off any list: the next tick ends what this one did not.
         tracing::debug!(%error, "a tick was not taken; the next one will be");
     }
+}
+
+/// Proposes the genesis and the founding feature level together, so that a member that fails right afterwards
+/// cannot hold the cluster at level 0.
+async fn found(shared: &Shared, proposals: &Proposals) -> Result<(), Unavailable> {
+    let level = survey::founding_level(shared).await.map(Request::RaiseLevel);
+    let requests = [Request::Genesis(genesis(shared))].into_iter().chain(level);
+    try_join_all(requests.map(|request| proposals.propose(request))).await.map(drop)
 }
 
 /// The first command of a cluster's life, from what the nodes were told when they joined.

@@ -38,8 +38,7 @@ pub enum DivergedError {
         "the state in {} is not the cluster's ({}): {}",
         folder.display(),
         says.as_deref().unwrap_or("see diverged.json there"),
-        "remove this node from the cluster, wipe its data folder, and add it under a new id; where all nodes say \
-         this, restore the cluster from a backup"
+        super::RECOVERY_ADVICE
     )]
     Marked {
         /// The folder.
@@ -101,7 +100,7 @@ mod tests {
         found.mark(folder.path()).unwrap();
         let refused = Diverged::expect_none(folder.path()).unwrap_err().to_string();
         assert!(
-            refused.contains("entry 7") && refused.contains("bb") && refused.contains("new id"),
+            refused.contains("entry 7") && refused.contains("bb") && refused.contains("only copy"),
             "{refused}"
         );
         fs::write(folder.path().join(FILE), "?").unwrap();

@@ -36,9 +36,10 @@ pub(crate) fn create_folder(folder: &Path) -> io::Result<()> {
 pub(crate) fn replace_file(folder: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
     let unfinished = folder.join(format!("{name}{UNFINISHED_SUFFIX}"));
     let mut file = File::create(&unfinished)?;
-    file.write_all(contents)?;
-    file.sync_all()?;
-    fs::rename(&unfinished, folder.join(name))?;
+    let written = file.write_all(contents).and_then(|()| file.sync_all());
+    written.and_then(|()| fs::rename(&unfinished, folder.join(name))).inspect_err(|_| {
+        fs::remove_file(&unfinished).ok();
+    })?;
     sync_folder(folder)
 }
 

@@ -16,6 +16,7 @@ use thiserror::Error;
 
 use super::durable::{self, UNFINISHED_SUFFIX};
 use super::lock::LOCK_FILE;
+use crate::storage::RECOVERY_ADVICE;
 
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "node.json";
@@ -45,7 +46,7 @@ pub enum IdentityError {
     /// Other files are there, the identity is not.
     #[error(
         "{} is partly missing: it holds {found:?} but no {IDENTITY_FILE}; restore the folder if it was moved or not \
-         mounted, else wipe it and rejoin the cluster under a new node id",
+         mounted, else {RECOVERY_ADVICE}",
         folder.display()
     )]
     PartlyMissing {
@@ -56,7 +57,7 @@ pub enum IdentityError {
     },
     /// The file was changed by something else than this program.
     #[error(
-        "{} is damaged: {reason}; wipe this node's data folder and rejoin the cluster under a new node id",
+        "{} is damaged: {reason}; {RECOVERY_ADVICE}",
         file.display()
     )]
     Damaged {

@@ -29,6 +29,7 @@ impl Api {
         let tasks = Tasks::new(CancellationToken::new());
         let peers = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = ConsensusConfig {
+            max_feature_level: None,
             node: 1,
             data_dir: folder.path().join("node"),
             name: "test".to_owned(),

@@ -1,6 +1,6 @@
 //! `ringfence lease exec`
 use crate::local::{Local, lives, stderr, stdout, until};
-use rustix::process::{Pid, Signal, geteuid, kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
     fs,
@@ -222,11 +222,8 @@ fn what_the_command_leaves_running_does_not_outlive_the_lease() {
 
 /// As with `sudo`, seen from the other side: one who may not signal others starts a command as somebody else.
 #[test]
-fn the_lease_is_not_given_back_where_what_runs_under_it_can_not_be_stopped() {
-    if !geteuid().is_root() {
-        println!("only root can start a command as somebody else");
-        return;
-    }
+#[ignore = "needs root"]
+fn the_lease_is_kept_while_a_child_cannot_be_stopped_as_root() {
     let local = Local::start();
     // Until it is `sleep` it may still be root's, and can be stopped.
     let script = "setpriv --reuid 65534 --regid 65534 --clear-groups sleep 60 >/dev/null 2>&1 & echo $!

@@ -123,7 +123,8 @@ async fn catches_up(cluster: &Cluster, id: u64, lease: LeaseId) {
 }
 
 #[tokio::test]
-async fn a_full_follower_holds_up_nobody_loses_nothing_and_votes_again_once_there_is_space() {
+#[ignore = "needs root"]
+async fn a_full_follower_holds_up_nobody_loses_nothing_and_votes_again_once_there_is_space_as_root() {
     let full = 2;
     let size = |id| if id == full { TINY } else { AMPLE };
     let mut cluster = Cluster::start_on(|id, folder| Some(Mount::memory(folder, size(id)))).await;
@@ -148,7 +149,8 @@ async fn a_full_follower_holds_up_nobody_loses_nothing_and_votes_again_once_ther
 }
 
 #[tokio::test]
-async fn a_full_leader_hands_over_and_counts_again_once_there_is_space() {
+#[ignore = "needs root"]
+async fn a_full_leader_hands_over_and_counts_again_once_there_is_space_as_root() {
     let mut cluster = start().await;
     let (_, client) = cluster.run().await;
     let mut granted = vec![acquire(&client, "svc/before", 3_600_000).await];
@@ -175,7 +177,8 @@ async fn a_full_leader_hands_over_and_counts_again_once_there_is_space() {
 }
 
 #[tokio::test]
-async fn with_all_disks_full_nothing_new_is_taken_and_what_is_held_can_be_kept_and_given_back() {
+#[ignore = "needs root"]
+async fn with_all_disks_full_nothing_new_is_taken_and_what_is_held_can_be_kept_and_given_back_as_root() {
     let mut cluster = start().await;
     let (_, client) = cluster.run().await;
     let kept = acquire(&client, "svc/kept", 3_600_000).await;
@@ -208,7 +211,8 @@ async fn with_all_disks_full_nothing_new_is_taken_and_what_is_held_can_be_kept_a
 }
 
 #[tokio::test]
-async fn a_leader_whose_disk_hangs_holds_up_nobody_and_hands_over() {
+#[ignore = "needs root"]
+async fn a_leader_whose_disk_hangs_holds_up_nobody_and_hands_over_as_root() {
     let mut cluster = Cluster::start_on(|_, folder| Some(Mount::image(folder))).await;
     let (_, client) = cluster.run().await;
     let mut granted = vec![acquire(&client, "svc/before", 3_600_000).await];
@@ -232,7 +236,8 @@ async fn a_leader_whose_disk_hangs_holds_up_nobody_and_hands_over() {
 }
 
 #[tokio::test]
-async fn a_disk_that_has_become_read_only_stops_its_node_with_the_file_and_the_way_out() {
+#[ignore = "needs root"]
+async fn a_disk_that_has_become_read_only_stops_its_node_with_the_file_and_the_way_out_as_root() {
     let mut cluster = Cluster::start_on(|id, folder| (id == 3).then(|| Mount::image(folder))).await;
     let (_, client) = cluster.run().await;
     acquire(&client, "svc/before", 60_000).await;

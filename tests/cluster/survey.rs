@@ -39,7 +39,7 @@ async fn a_node_whose_state_differs_stops_itself_and_starts_no_more_while_the_ot
 
     cluster.spawn(victim, false);
     assert!(!cluster.ended(victim).await.success());
-    assert!(cluster.log(victim).contains("wipe its data folder, and add it under a new id"));
+    assert!(cluster.log(victim).contains("only copy"));
     acquire(&client, "svc/after", 1000).await;
     let others: Vec<_> = (1..=3).filter(|id| *id != victim).collect();
     for id in others {

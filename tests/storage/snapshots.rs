@@ -30,10 +30,7 @@ fn assert_damaged(file: &SnapshotFile, what: &str) {
     let text = error.to_string();
     assert!(matches!(error, SnapshotError::Damaged { .. }), "{what}: {text}");
     assert!(text.contains(file.path.to_str().unwrap()), "{text}");
-    assert!(
-        text.contains("wipe this node's data folder and rejoin the cluster under a new node id"),
-        "{text}"
-    );
+    assert!(text.contains("keep this data directory, as it may be the only copy"), "{text}");
 }
 
 #[test]

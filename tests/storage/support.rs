@@ -93,8 +93,5 @@ pub(crate) fn assert_names_the_way_out(error: &WalError) {
     let text = error.to_string();
     assert!(matches!(error, WalError::Damaged { .. }), "{text}");
     assert!(text.contains(".wal"), "{text}");
-    assert!(
-        text.contains("wipe this node's data folder and rejoin the cluster under a new node id"),
-        "{text}"
-    );
+    assert!(text.contains("keep this data directory, as it may be the only copy"), "{text}");
 }

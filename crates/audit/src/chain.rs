@@ -180,6 +180,7 @@ impl Chain {
     /// Reads what [`Self::to_bytes`] gives; `None` for what can't be gone on with.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        ringfence_protocol::format::expect_v1(bytes).ok()?;
         postcard::from_bytes(bytes).ok().filter(|chain: &Self| chain.tree.is_sound())
     }
 }

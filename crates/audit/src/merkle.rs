@@ -177,10 +177,8 @@ mod tests {
 
     /// Holds each vector of a folder against what it wants.
     fn judge_all(folder: &str, is_good: fn(&Value) -> Option<bool>) {
-        let Some(vectors) = std::env::var_os("RINGFENCE_VECTORS") else {
-            println!("RINGFENCE_VECTORS is not set: nothing to check");
-            return;
-        };
+        let vectors = std::env::var_os("RINGFENCE_VECTORS")
+            .expect("RINGFENCE_VECTORS names the directory of test vectors");
         let mut seen = [0, 0];
         let mut left = vec![Path::new(&vectors).join("merkle-proofs/testdata").join(folder)];
         while let Some(path) = left.pop() {
@@ -197,7 +195,8 @@ mod tests {
     }
 
     #[test]
-    fn proofs_that_others_made_hold_and_those_that_must_not_do_not() {
+    #[ignore = "needs RINGFENCE_VECTORS"]
+    fn proofs_match_the_vectors() {
         judge_all("inclusion", is_good_inclusion);
         judge_all("consistency", is_good_consistency);
     }

@@ -266,11 +266,10 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs RINGFENCE_VECTORS"]
     fn the_cipher_does_what_the_wycheproof_vectors_say() {
-        let Some(vectors) = std::env::var_os("RINGFENCE_VECTORS") else {
-            println!("RINGFENCE_VECTORS is not set: nothing to check");
-            return;
-        };
+        let vectors = std::env::var_os("RINGFENCE_VECTORS")
+            .expect("RINGFENCE_VECTORS names the directory of test vectors");
         let file =
             std::path::Path::new(&vectors).join("wycheproof/testvectors_v1/xchacha20_poly1305_test.json");
         let file: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();

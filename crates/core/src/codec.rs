@@ -1,12 +1,27 @@
-//! Commands and states as bytes: a version, then postcard. An unknown version is refused.
-use crate::{command::Command, level, state::State};
+//! Encoding of commands and states: a version byte, then postcard.
+//!
+//! postcard records neither field names nor field counts, so the layout of every released struct and enum variant
+//! is frozen. The fixtures in `tests/fixtures` fail when one changes.
+//!
+//! # Adding to a command
+//! 1. Add a [feature level](crate::level), unless the newest one is unreleased.
+//! 2. Append a variant to the end of its enum. To add a field, append a successor variant that has it, and keep
+//!    using the old variant for requests that leave the field unset.
+//! 3. Return the new level from `level()` for that variant. It is not proposed below that level.
+//!
+//! # Adding to the state
+//! Add a field with an unused tag to `extensions!` in `extensions.rs`, and change it only at or above the new
+//! level. To add a field to a record, add a map keyed by the record's ID.
+use crate::{command::Command, extensions::Extensions, level, state::State};
 use alloc::vec::Vec;
 use core::fmt;
 use ringfence_protocol::planted::{self, Bug};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 const COMMAND_VERSION: u8 = 10;
 const STATE_VERSION: u8 = 15;
+/// Version 15 followed by the extension fields. Written only if one of them is set.
+const EXTENDED_STATE_VERSION: u8 = 16;
 
 /// Why bytes are no command or state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +46,8 @@ pub enum DecodeError {
     },
     /// Readable, with more behind it.
     Trailing(usize),
+    /// The state has an extension field with this tag, which this build does not know.
+    UnknownField(u32),
 }
 
 impl fmt::Display for DecodeError {
@@ -44,6 +61,9 @@ impl fmt::Display for DecodeError {
                 write!(f, "it has feature level {found}, this build knows {known}: run a newer build")
             }
             Self::Malformed(error) => write!(f, "it can't be read: {error}"),
+            Self::UnknownField(tag) => {
+                write!(f, "state field {tag} is unknown to this build; upgrade ringfence")
+            }
             Self::Trailing(bytes) => write!(f, "{bytes} bytes are left over"),
         }
     }
@@ -59,7 +79,7 @@ fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
         .expect("postcard writes maps, sets and numbers into memory")
 }
 
-fn decode<T: DeserializeOwned>(known: u8, bytes: &[u8]) -> Result<T, DecodeError> {
+fn decode<'a, T: Deserialize<'a>>(known: u8, bytes: &'a [u8]) -> Result<T, DecodeError> {
     let (&found, body) = bytes.split_first().ok_or(DecodeError::Empty)?;
     if found != known {
         return Err(DecodeError::UnknownVersion { found, known });
@@ -94,7 +114,12 @@ impl State {
     /// As a snapshot: equal states give equal bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        encode(STATE_VERSION, self)
+        let fields = self.extensions.encode();
+        if fields.is_empty() {
+            encode(STATE_VERSION, self)
+        } else {
+            encode(EXTENDED_STATE_VERSION, &(self, fields))
+        }
     }
 
     /// From a snapshot.
@@ -102,11 +127,19 @@ impl State {
     /// # Errors
     /// [`DecodeError`].
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut state: Self = decode(STATE_VERSION, bytes)?;
+        let (mut state, fields): (Self, Vec<(u32, &[u8])>) = if bytes.first() == Some(&STATE_VERSION) {
+            (decode(STATE_VERSION, bytes)?, Vec::new())
+        } else {
+            decode(EXTENDED_STATE_VERSION, bytes)?
+        };
         if planted::has(Bug::SnapshotForgetsCounter) {
             state.last_fence = state.greatest_held_fence();
         }
         let (found, known) = (state.level(), level::supported());
-        if found > known { Err(DecodeError::UnknownLevel { found, known }) } else { Ok(state) }
+        if found > known {
+            return Err(DecodeError::UnknownLevel { found, known });
+        }
+        state.extensions = Extensions::decode(&fields)?;
+        Ok(state)
     }
 }

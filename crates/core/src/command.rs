@@ -48,6 +48,9 @@ pub enum Request {
     Retain(Retention),
     /// Nothing, but the journal says that somebody asked for what a credential of this kind may not do.
     Denied(Box<Denial>),
+    /// Moves the fence counter past every fence that a truncated log tail can have issued. Only a sole voter
+    /// proposes it. It has to be that node's first command, so it raises the feature level itself.
+    SkipFences,
 }
 
 /// A change that was refused before it was read.

@@ -1,4 +1,7 @@
 //! Hashes in place of texts that are only compared.
+//!
+//! Digest form 1 is the first 16 bytes of SHA-256 over the postcard encoding. State formats 15 and 16 imply it. It is
+//! frozen, because a stored digest cannot be migrated without its input.
 use crate::records::Owner;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};

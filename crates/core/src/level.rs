@@ -12,7 +12,7 @@ use alloc::format;
 use ringfence_protocol::planted;
 
 /// The highest level whose rules this build knows.
-const KNOWN: u32 = JOURNAL;
+const KNOWN: u32 = RECOVERY;
 
 /// The highest level whose rules this build knows, or claims to know: see [`planted::levels_ahead`].
 #[must_use]
@@ -24,8 +24,11 @@ pub fn supported() -> u32 {
 pub const COMPARE: u32 = 1;
 /// From here on there are operations, approvals and policies.
 pub const INTENTS: u32 = 2;
-/// From here on the heads of the journal are signed, and targets add to it.
+/// Signed audit tree heads and receipts. The level of release 0.1.0.
 pub const JOURNAL: u32 = 3;
+
+/// Peer protocol 10, state extension fields and [`Request::SkipFences`].
+pub const RECOVERY: u32 = 4;
 
 impl Request {
     /// The level from which on it is taken.
@@ -33,6 +36,7 @@ impl Request {
     pub const fn level(&self) -> u32 {
         match self {
             Self::Compare => COMPARE,
+            Self::SkipFences => RECOVERY,
             Self::Retain(_) => INTENTS,
             Self::JournalHead(_) => JOURNAL,
             Self::Client(client) => client.operation.level(),

@@ -3,6 +3,9 @@
 //! It never reads a clock, draws a random number, logs or waits: ids, log time and wall time come in with the
 //! [`Command`]. The same commands in the same order give the same bytes on every node.
 //!
+//! This crate is internal to the server. Its command and state types may grow in any release; only their
+//! encodings are stable.
+//!
 //! In reading order: [`command`] (what can change the state), [`outcome`] (what that gives), `state` (apply), `time` (what is due
 //! ends), `ask` (who asks, and whether it was asked before), `identity` (who that is, for the records), [`permission`], `check`,
 //! `runs`, `leases`, `obstacles` (what is in the way of a wish), `queue` and `deadlock` (who waits for whom), `renewals`,
@@ -33,6 +36,8 @@ mod delays;
 mod digest;
 mod emergency;
 mod ended;
+mod extensions;
+mod fingerprint;
 mod holders;
 mod identity;
 mod index;

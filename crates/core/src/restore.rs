@@ -109,6 +109,18 @@ impl State {
         Ok(self)
     }
 
+    /// Applies [`Request::SkipFences`](crate::Request::SkipFences).
+    pub(crate) fn skip_fences(&mut self, wall: Timestamp) {
+        /// More than one log segment can issue.
+        const MIN_SKIP: u64 = 4 * FENCES_PER_SECOND;
+        self.raise_level(crate::level::RECOVERY);
+        // The clock covers the case in which the lost tail itself held a skip.
+        let by_clock = wall.unix_ms().saturating_mul(FENCES_PER_SECOND) / 1000;
+        let next = self.last_fence.saturating_add(MIN_SKIP).max(by_clock);
+        self.last_fence = self.last_fence.max(next.min(Fence::MAX - limits::RESERVED_FENCES));
+        self.extensions.fence_skips += 1;
+    }
+
     /// The latest wall time that is written down anywhere.
     fn latest_wall(&self) -> Timestamp {
         let runs = self.runs.values().map(|run| run.created_at);

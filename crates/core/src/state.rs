@@ -3,6 +3,7 @@ use crate::{
     command::{ClientRequest, Command, Genesis, Operation, Request},
     digest::KeyId,
     ended::EndedLeases,
+    extensions::Extensions,
     index::ScopeIndex,
     intents::Intents,
     line::Seq,
@@ -57,6 +58,9 @@ pub struct State {
     pub(crate) level: u32,
     /// From feature level [`INTENTS`](crate::level::INTENTS) on.
     pub(crate) intents: Intents,
+    /// Fields added after 0.1.0, encoded separately.
+    #[serde(skip)]
+    pub(crate) extensions: Extensions,
 }
 
 /// How much there is of everything.
@@ -76,6 +80,8 @@ pub struct Stats {
     pub request_records: usize,
     /// The last fence that was taken.
     pub last_fence: u64,
+    /// Number of fence counter jumps after a truncated log.
+    pub fence_skips: u64,
 }
 
 /// One command on its way through the state: what it has caused so far.
@@ -110,10 +116,15 @@ impl State {
         if let Request::Attend(leases) = &command.request {
             self.attend(leases, self.log_ms.max(command.log_ms));
         }
+        // Before time advances, because an expiry takes a fence.
+        if command.request == Request::SkipFences {
+            self.skip_fences(command.wall);
+        }
         self.advance(command.log_ms, &mut turn);
         let reply = match command.request {
             request if request.level() > self.level => self.expect_level(&request).map(|()| nothing()),
             Request::Tick
+            | Request::SkipFences
             | Request::Compare
             | Request::JournalHead(_)
             | Request::AdmitNode(_)
@@ -241,6 +252,7 @@ impl State {
             tokens: self.tokens.len(),
             request_records: self.keys.len(),
             last_fence: self.last_fence,
+            fence_skips: self.extensions.fence_skips,
         }
     }
 }

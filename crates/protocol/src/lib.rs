@@ -18,6 +18,7 @@ pub mod body;
 pub mod claims;
 pub mod fence;
 pub mod fingerprint;
+pub mod format;
 #[cfg(feature = "frames")]
 pub mod frames;
 pub mod id;

@@ -2,7 +2,7 @@
 use crate::{
     cli::{
         failure::Failure,
-        local::{expect_file, unfinished_name},
+        local::{Unfinished, expect_file, unfinished_name},
         output,
     },
     storage::backup,
@@ -10,9 +10,8 @@ use crate::{
 use ringfence_client::Client;
 use ringfence_protocol::Timestamp;
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::File,
     io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
     path::Path,
     process::ExitCode,
 };
@@ -22,13 +21,11 @@ pub(super) async fn run(file: &Path, client: &Client) -> Result<ExitCode, Failur
     expect_file(file)?;
     let content = client.backup().await?.body;
     let unwritable = |error| Failure::local(&format!("{} can't be written", file.display()), error);
-    let unfinished = unfinished_name(file);
-    write(&unfinished, &content).map_err(unwritable)?;
-    let (head, state) = backup::read(&unfinished).map_err(|error| {
-        fs::remove_file(&unfinished).ok();
-        Failure::local("what came is no whole backup; try again", error)
-    })?;
-    fs::rename(&unfinished, file).and_then(|()| sync_folder(file)).map_err(unwritable)?;
+    let mut unfinished = Unfinished::begin(file).map_err(unwritable)?;
+    unfinished.file.write_all(&content).and_then(|()| unfinished.file.sync_all()).map_err(unwritable)?;
+    let (head, state) = backup::read(&unfinished_name(file))
+        .map_err(|error| Failure::local("the downloaded backup is incomplete; retry", error))?;
+    unfinished.put_in_place().and_then(|()| sync_folder(file)).map_err(unwritable)?;
     output::note(&format!(
         "wrote {}: cluster {} (incarnation {}) at entry {}, taken at {}, {} bytes of state, verified",
         file.display(),
@@ -39,13 +36,6 @@ pub(super) async fn run(file: &Path, client: &Client) -> Result<ExitCode, Failur
         state.len()
     ));
     Ok(ExitCode::SUCCESS)
-}
-
-/// For its owner's eyes only: it says who holds what, and has the hashes of tokens.
-fn write(file: &Path, content: &[u8]) -> io::Result<()> {
-    let mut new: File = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file)?;
-    new.write_all(content)?;
-    new.sync_all()
 }
 
 fn sync_folder(file: &Path) -> io::Result<()> {

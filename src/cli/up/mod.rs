@@ -1,5 +1,6 @@
 //! `ringfence up`: a local cluster, one real process a node, until interrupted.
 mod layout;
+mod members;
 mod nodes;
 mod restore;
 
@@ -29,6 +30,8 @@ use std::{
 
 /// How long the cluster may take to find a leader.
 const READY_LIMIT: Duration = Duration::from_secs(60);
+/// How long the remaining nodes may take to elect a leader before an exited node is reported.
+const EXIT_GRACE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
 
 /// Run a local cluster, one process a node, until interrupted.
@@ -52,6 +55,10 @@ pub(crate) struct UpArgs {
     /// absent, a new folder has 7101, one that was used before keeps its ports.
     #[arg(long)]
     port: Option<u16>,
+    /// Hold the cluster at this feature level, so that an older release can still open it (0.1.0 is level 3).
+    /// Default: the newest level.
+    #[arg(long, env = "RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL", value_name = "LEVEL", value_parser = clap::value_parser!(u32).range(3..))]
+    max_feature_level: Option<u32>,
 }
 
 /// Runs until interrupted.
@@ -69,7 +76,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<ExitCode, Failure> {
     let mut signals = Signals::listen()?;
     let known =
         if dir.join(super::local::CLUSTER_FILE).exists() { Some(ClusterFile::read(&dir)?) } else { None };
-    let mut nodes = Nodes::start(configs, known.is_none())?;
+    let mut nodes = Nodes::start(members::to_start(&dir, configs)?, known.is_none(), args.max_feature_level)?;
     let outcome = tokio::select! {
         // Whatever it was doing: the nodes are stopped below, and the next start goes on from what is on the disk.
         _ = signals.next() => Ok(()),
@@ -105,13 +112,19 @@ fn open_folder(dir: &Path) -> Result<PathBuf, Failure> {
 async fn serve(dir: &Path, nodes: &mut Nodes, known: Option<ClusterFile>) -> Result<(), Failure> {
     let operator = layout::operator_token(dir)?;
     let urls: Vec<String> = nodes.list().into_iter().map(|node| node.api).collect();
-    let client = Client::new(urls.clone(), &operator).map_err(|error| Failure::local("no client", error))?;
-    let status = until_led(&client, nodes).await?;
+    let client = Client::new(urls, &operator).map_err(|error| Failure::local("no client", error))?;
+    let status = members::until_complete(dir, &client, nodes).await?;
+    let urls: Vec<&str> = status.nodes.iter().map(|node| node.api.as_str()).collect();
     let tokens = match known {
         Some(known) if are_good(&client, &known).await => known.tokens,
         Some(_) | None => make_tokens(&client, &operator).await?,
     };
-    let file = ClusterFile { cluster: status.cluster, nodes: nodes.list(), tokens };
+    let file = ClusterFile {
+        format: ringfence_protocol::format::V1,
+        cluster: status.cluster,
+        nodes: nodes.list(),
+        tokens,
+    };
     file.write(dir).map_err(|error| Failure::local("cluster.json can't be written", error))?;
     output::line(&format!("ready {}", urls.join(",")))
         .map_err(|error| Failure::local("can't say ready", error))?;
@@ -123,7 +136,10 @@ async fn serve(dir: &Path, nodes: &mut Nodes, known: Option<ClusterFile>) -> Res
 async fn until_led(client: &Client, nodes: &mut Nodes) -> Result<ClusterStatus, Failure> {
     let started = clock::monotonic();
     loop {
-        nodes.all_running()?;
+        // A node that exited may have been removed, which only a leader can confirm.
+        if started.elapsed() > EXIT_GRACE {
+            nodes.all_running()?;
+        }
         match client.cluster().await {
             Ok(answer) if answer.body.leader.is_some() => return Ok(answer.body),
             Err(error) if started.elapsed() > READY_LIMIT => return Err(error.into()),

@@ -5,7 +5,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::{
     ffi::OsStr,
     fs::{self, File},
-    net::{SocketAddr, TcpStream},
+    net::{TcpStream, ToSocketAddrs},
     process::{ExitStatus, Stdio},
     time::Duration,
 };
@@ -30,11 +30,15 @@ impl Nodes {
     ///
     /// # Errors
     /// Where something listens on a node's port already, or a process can't be started.
-    pub(super) fn start(nodes: Vec<LocalNode>, bootstrap: bool) -> Result<Self, Failure> {
+    pub(super) fn start(
+        nodes: Vec<LocalNode>,
+        bootstrap: bool,
+        max_level: Option<u32>,
+    ) -> Result<Self, Failure> {
         nodes.iter().try_for_each(refuse_taken_ports)?;
         let mut running = Vec::new();
         for mut node in nodes {
-            let child = spawn(&node, bootstrap && node.id == 1)
+            let child = spawn(&node, bootstrap && node.id == 1, max_level)
                 .map_err(|error| Failure::local(&format!("node {} can't be started", node.id), error))?;
             node.pid = child.id().unwrap_or(0);
             running.push((node, child));
@@ -87,9 +91,15 @@ impl Nodes {
         (at, status.map_or_else(|error| error.to_string(), |status: ExitStatus| status.to_string()))
     }
 
+    /// Stops the nodes that are not members.
+    pub(super) async fn retain(&mut self, is_member: impl Fn(u64) -> bool) {
+        Self { running: self.running.extract_if(.., |(node, _)| !is_member(node.id)).collect() }.stop().await;
+    }
+
     /// Asks all nodes to stop, and kills those that don't in time.
     pub(super) async fn stop(&mut self) {
-        for (node, _) in &self.running {
+        // The PID of a process that was already reaped may have been reused.
+        for (node, _) in self.running.iter().filter(|(_, child)| child.id().is_some()) {
             signal(node, Signal::TERM);
         }
         for (node, child) in &mut self.running {
@@ -109,7 +119,8 @@ fn signal(node: &LocalNode, signal: Signal) {
     }
 }
 
-fn spawn(node: &LocalNode, bootstrap: bool) -> std::io::Result<Child> {
+fn spawn(node: &LocalNode, bootstrap: bool, max_level: Option<u32>) -> std::io::Result<Child> {
+    log_file(node).parent().map_or(Ok(()), fs::create_dir_all)?;
     let log = File::options().create(true).append(true).open(log_file(node))?;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("serve").arg("--config").arg(&node.config);
@@ -120,6 +131,7 @@ fn spawn(node: &LocalNode, bootstrap: bool) -> std::io::Result<Child> {
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(name)) {
         command.env_remove(name);
     }
+    command.envs(max_level.map(|level| ("RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL", level.to_string())));
     // A group of its own: Ctrl-C in the terminal reaches `up`, which stops the nodes in order.
     command.process_group(0).kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
@@ -131,12 +143,17 @@ fn is_setting(name: &OsStr) -> bool {
     name.starts_with("RINGFENCE_") && name != "RINGFENCE_LOG"
 }
 
+pub(super) fn is_listening(address: &str) -> bool {
+    address
+        .to_socket_addrs()
+        .into_iter()
+        .flatten()
+        .any(|address| TcpStream::connect_timeout(&address, CONNECT_LIMIT).is_ok())
+}
+
 fn refuse_taken_ports(node: &LocalNode) -> Result<(), Failure> {
     for address in [node.api.trim_start_matches("http://"), &node.peer] {
-        let taken = address
-            .parse::<SocketAddr>()
-            .is_ok_and(|address| TcpStream::connect_timeout(&address, CONNECT_LIMIT).is_ok());
-        if taken {
+        if is_listening(address) {
             return Err(Failure::Local(format!(
                 "something listens on {address} already, which node {} needs. If nodes of an earlier `up` are still \
                  running (cluster.json has their pids), stop them; else choose another --port, or --port 0, with \

@@ -46,6 +46,8 @@ impl Folder {
     /// # Errors
     /// Where a folder can't be written. Then it can be repeated.
     pub(in crate::cli) fn restore(&self, source: Source, life: NewLife) -> Result<Restored, Failure> {
+        let added = super::members::added(&self.dir, &self.nodes)?;
+        added.iter().try_for_each(expect_stopped)?;
         let prepared: Vec<RestoredNode> = self.nodes.iter().map(prepared).collect();
         for node in &prepared {
             remove(&node.folder).map_err(unwritable)?;
@@ -54,6 +56,11 @@ impl Folder {
         for (node, prepared) in self.nodes.iter().zip(&prepared) {
             set_aside(&node.data_dir).map_err(unwritable)?;
             fs::rename(&prepared.folder, &node.data_dir).map_err(unwritable)?;
+        }
+        // The restored cluster consists of the founding nodes.
+        for node in added {
+            fs::rename(&node.config, node.config.with_extension("toml.before-restore"))
+                .map_err(unwritable)?;
         }
         self.forget_tokens(restored, life).map_err(unwritable)?;
         Ok(restored)

@@ -4,12 +4,15 @@
 //! one stream), `outlet` (the way to the reader, and its limits).
 //!
 //! A stream gives every event behind the revision that it was asked to go on from, or ends: it never skips. A node that
-//! is cut off from the others goes on telling what it has; its streams are late then, not wrong. A stream holds no slot
+//! cannot reach a quorum ends its streams and opens no new ones, so that clients fail over. A stream holds no slot
 //! of the requests and no buffer that grows: who doesn't keep up is cut off.
 mod outlet;
+mod quorum;
 mod reader;
 mod revision;
 mod view;
+
+pub(super) use quorum::QuorumCheck;
 
 use super::{
     answer::{AnsweredAt, Failure},
@@ -68,7 +71,10 @@ pub(super) async fn watch(call: Call, opening: Opening) -> Result<Response, Fail
     let scope = call.parameters()?.scope("scope")?;
     let begin = match opening.after(&call)? {
         Some(after) => at(&call.app, after).await?,
-        None => Begin::Now(call.app.consensus.read(|_, index| index)),
+        None => {
+            call.app.confirm().await?;
+            Begin::Now(call.app.consensus.read(|_, index| index))
+        }
     };
     start(&call, &opening, Right::ReadTenant, View::Watch { scope }, begin)
 }
@@ -103,6 +109,7 @@ impl Opening {
 
 /// Waits until this node has what the reader has seen, and makes sure that it still knows all that came after.
 async fn at(app: &App, after: Revision) -> Result<Begin, Failure> {
+    app.confirm().await?;
     let history = app.consensus.history();
     let this_life = app.life().is_some_and(|life| life.incarnation == after.incarnation);
     if !this_life {

@@ -50,6 +50,8 @@ enum Ended {
     Left,
     /// The node is stopping.
     Stopping,
+    /// The node cannot reach a quorum.
+    NoQuorum,
     /// The reader did not take a message in time.
     Slow,
     /// What comes next for this reader isn't known any more.
@@ -63,6 +65,7 @@ impl Ended {
     const fn reason(self) -> Option<&'static str> {
         match self {
             Self::Left | Self::Stopping => None,
+            Self::NoQuorum => Some("no_quorum"),
             Self::Slow => Some("slow"),
             Self::Compacted => Some("compacted"),
             Self::Credential => Some("credential"),
@@ -131,10 +134,11 @@ impl Reader {
 
     /// Tells what happens until the reader leaves, has to go, or the node stops.
     pub(super) async fn run(mut self) {
-        let draining = self.app.draining.clone();
+        let app = Arc::clone(&self.app);
         let ended = tokio::select! {
             // Nothing is told after this: where the other arm is dropped doesn't matter.
-            () = draining.cancelled() => Ended::Stopping,
+            () = app.draining.cancelled() => Ended::Stopping,
+            () = app.quorum.lost() => Ended::NoQuorum,
             ended = self.follow() => match ended { Err(ended) => ended },
         };
         if let Some(reason) = ended.reason() {
@@ -143,7 +147,7 @@ impl Reader {
         tracing::debug!(?ended, reached = self.reached, "a stream has ended");
         match ended {
             Ended::Slow => self.outlet.cut(),
-            Ended::Left | Ended::Stopping | Ended::Compacted | Ended::Credential => {
+            Ended::Left | Ended::Stopping | Ended::NoQuorum | Ended::Compacted | Ended::Credential => {
                 self.outlet.close().await;
             }
         }
@@ -199,10 +203,6 @@ impl Reader {
 
     /// An empty message, and a look at the credential.
     async fn beat(&mut self) -> Result<(), Ended> {
-        if self.app.consensus.is_removed() {
-            // It hears of nothing any more: the reader is to ask another one.
-            return Err(Ended::Stopping);
-        }
         self.judge()?;
         self.send(Some(self.reached), "[]").await
     }

@@ -103,7 +103,9 @@ impl Watch {
             self.disk().refuse_work(false);
         }
         let unfit = low || slow || self.disk().lacks_records();
-        let may_stand = self.may_stand(unfit, leads).await && !self.shared.myself.is_removed();
+        let may_stand = self.may_stand(unfit, leads).await
+            && !self.shared.myself.is_removed()
+            && !self.shared.myself.rollbacks.is_quarantined();
         self.shared.raft.runtime_config().elect(may_stand);
         if unfit && leads && clock::monotonic() >= self.next_handover {
             self.hand_over(low).await;

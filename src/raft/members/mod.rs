@@ -186,9 +186,24 @@ impl Consensus {
         }
     }
 
-    /// Whether this node was removed from its cluster: then it has nothing to say any more.
+    /// Returns why this node no longer takes part in the cluster, if it does not.
     #[must_use]
-    pub fn is_removed(&self) -> bool {
-        self.shared().myself.is_removed()
+    pub fn exclusion(&self) -> Option<&'static str> {
+        if self.shared().myself.is_removed() {
+            Some("this node was removed from its cluster; use another node")
+        } else {
+            self.is_rolled_back().then_some(super::rollback::ROLLED_BACK)
+        }
+    }
+
+    /// Whether this node was started from an older copy of its data directory.
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        self.shared().myself.rollbacks.is_quarantined()
+    }
+
+    /// Counts the members that this node, as leader, found to be rolled back.
+    pub(crate) fn rolled_back_peers(&self) -> usize {
+        let peers = super::survey::others(self.shared()).into_keys();
+        peers.filter(|node| self.shared().myself.rollbacks.includes_follower(*node)).count()
     }
 }

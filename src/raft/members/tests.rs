@@ -14,6 +14,7 @@ async fn one_node(folder: &std::path::Path, tasks: &Tasks) -> Consensus {
     let peers = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let initial = BTreeMap::from([(1, peers.local_addr().unwrap().to_string())]);
     let config = ConsensusConfig {
+        max_feature_level: None,
         node: 1,
         data_dir: folder.join("node"),
         name: "test".to_owned(),

@@ -25,7 +25,7 @@ pub(in crate::raft) async fn notice_removal(shared: Arc<Shared>) {
     shared.raft.runtime_config().elect(false);
     tracing::error!(
         "this node was removed from its cluster: it answers nothing any more. Stop it; to run it in the cluster again, \
-         empty its data folder and add it under an id that no node had before"
+         give it a new data directory and add it under an id that no node had before"
     );
     // The node goes on to answer 503 until somebody stops it.
     std::future::pending::<()>().await;

@@ -1,7 +1,7 @@
 //! A connection that asks and waits for the answer, one question at a time.
 use super::{
     frame,
-    hello::{Greeting, Hello, HelloRefusal, Welcome},
+    hello::{Greeting, Hello, HelloRefusal, MIN_PEER_VERSION, Welcome},
     transport::PeerTransport,
 };
 use crate::tls::Stream;
@@ -32,6 +32,8 @@ pub(crate) enum PeerError {
 /// An open connection, the handshake done.
 pub(crate) struct Connection {
     pub(crate) address: String,
+    /// The negotiated protocol version.
+    pub(crate) version: u16,
     pub(crate) reader: BufReader<ReadHalf<Stream>>,
     pub(crate) writer: WriteHalf<Stream>,
     pub(crate) buffer: Vec<u8>,
@@ -46,7 +48,7 @@ impl Connection {
         limit: Duration,
     ) -> Result<(Self, Welcome), PeerError> {
         let unreachable = |source| PeerError::Unreachable { address: address.to_owned(), source };
-        match timeout(limit, Self::shake_hands(transport, address, hello)).await {
+        match timeout(limit, Self::negotiate(transport, address, hello, limit)).await {
             Err(_) => Err(unreachable(io::ErrorKind::TimedOut.into())),
             Ok(Err(source)) if is_tls(&source) => {
                 Err(PeerError::Unproven { node: hello.to, address: address.to_owned(), source })
@@ -59,25 +61,53 @@ impl Connection {
         }
     }
 
+    async fn negotiate(
+        transport: &PeerTransport,
+        address: &str,
+        hello: &Hello,
+        limit: Duration,
+    ) -> io::Result<(Self, Greeting)> {
+        match Self::shake_hands(transport, address, hello, limit).await? {
+            (_, Greeting::Refused(HelloRefusal::Version { ours: version, .. }))
+                if (MIN_PEER_VERSION..hello.version).contains(&version) =>
+            {
+                Self::shake_hands(transport, address, &Hello { version, ..hello.clone() }, limit).await
+            }
+            outcome => Ok(outcome),
+        }
+    }
+
     async fn shake_hands(
         transport: &PeerTransport,
         address: &str,
         hello: &Hello,
+        limit: Duration,
     ) -> io::Result<(Self, Greeting)> {
         let (reader, writer) = split(transport.connect(address, hello).await?);
         let reader = BufReader::with_capacity(64 << 10, reader);
-        let mut connection = Self { address: address.to_owned(), reader, writer, buffer: Vec::new() };
-        let greeting = connection.exchange(hello).await?;
+        let mut connection =
+            Self { address: address.to_owned(), version: hello.version, reader, writer, buffer: Vec::new() };
+        let greeting = connection.exchange(hello, limit).await?;
         Ok((connection, greeting))
     }
 
-    async fn exchange<Q: Serialize, A: DeserializeOwned>(&mut self, question: &Q) -> io::Result<A> {
+    async fn exchange<Q: Serialize, A: DeserializeOwned>(
+        &mut self,
+        question: &Q,
+        limit: Duration,
+    ) -> io::Result<A> {
         self.buffer.clear();
         frame::push(&mut self.buffer, question)?;
-        self.writer.write_all(&self.buffer).await?;
-        self.writer.flush().await?;
-        let answer = frame::read(&mut self.reader, &mut self.buffer).await?;
-        answer.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        let request = async {
+            self.writer.write_all(&self.buffer).await?;
+            self.writer.flush().await?;
+            frame::read_length(&mut self.reader).await
+        };
+        let length = timeout(limit + transfer_time(self.buffer.len()), request)
+            .await??
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
+        timeout(limit + transfer_time(length), frame::read_body(&mut self.reader, length, &mut self.buffer))
+            .await?
     }
 
     /// Asks and waits for the answer. After an error the connection is of no more use: an answer may still be on
@@ -87,10 +117,7 @@ impl Connection {
         question: &Q,
         limit: Duration,
     ) -> Result<A, PeerError> {
-        let answer = match timeout(limit, self.exchange(question)).await {
-            Ok(answer) => answer,
-            Err(_) => Err(io::ErrorKind::TimedOut.into()),
-        };
+        let answer = self.exchange(question, limit).await;
         answer.map_err(|source| PeerError::Broken { address: self.address.clone(), source })
     }
 }
@@ -98,4 +125,11 @@ impl Connection {
 /// Whether it is TLS that failed, and not the network.
 fn is_tls(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|source| source.is::<rustls::Error>())
+}
+
+/// Extra time allowed for a frame of this size. With a fixed timeout, a frame that a slow link cannot carry in time
+/// would be resent forever. A dead link is detected sooner by the TCP user timeout.
+const fn transfer_time(bytes: usize) -> Duration {
+    const MIN_BYTES_PER_SECOND: usize = 16 << 10;
+    Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64)
 }

@@ -31,6 +31,14 @@ pub(super) async fn read<T: DeserializeOwned>(
     reader: &mut (impl AsyncRead + Unpin),
     buffer: &mut Vec<u8>,
 ) -> io::Result<Option<T>> {
+    match read_length(reader).await? {
+        Some(length) => read_body(reader, length, buffer).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// Reads a frame's length prefix. Returns `None` if the connection was closed.
+pub(super) async fn read_length(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<usize>> {
     let mut prefix = [0; LENGTH_BYTES];
     if let Err(error) = reader.read_exact(&mut prefix).await {
         return if error.kind() == io::ErrorKind::UnexpectedEof { Ok(None) } else { Err(error) };
@@ -39,6 +47,15 @@ pub(super) async fn read<T: DeserializeOwned>(
     if length > MAX_FRAME_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidData, too_large(length)));
     }
+    Ok(Some(length))
+}
+
+/// Reads and decodes the rest of a frame.
+pub(super) async fn read_body<T: DeserializeOwned>(
+    reader: &mut (impl AsyncRead + Unpin),
+    length: usize,
+    buffer: &mut Vec<u8>,
+) -> io::Result<T> {
     buffer.clear();
     // The length is only a claim until the bytes are there: memory grows with what has really come.
     let read = reader.take(u64::try_from(length).unwrap_or(u64::MAX)).read_to_end(buffer).await?;
@@ -51,7 +68,7 @@ pub(super) async fn read<T: DeserializeOwned>(
             format!("a frame of {length} bytes can't be decoded: {error}"),
         )
     })?;
-    Ok(Some(value))
+    Ok(value)
 }
 
 fn too_large(length: usize) -> String {

@@ -8,9 +8,16 @@ use ringfence_core::level;
 use ringfence_protocol::id::{ClusterId, Incarnation};
 use serde::{Deserialize, Serialize};
 
-/// The version of what nodes say to each other: also of the states that they send, and compare by their hashes, and of what they write into
-/// their journals. Two formats of one state would pass for two states, and the smaller part of the cluster would stop for good.
-pub(crate) const PEER_VERSION: u16 = 9;
+/// The newest peer protocol version. Version 10 adds the rollback notice.
+pub(crate) const PEER_VERSION: u16 = 10;
+/// The oldest supported version: that of release 0.1.0.
+pub(crate) const MIN_PEER_VERSION: u16 = 9;
+
+/// Returns the version to offer at a feature level. A peer that supports less names its newest version in its
+/// rejection, and the dialer retries with that.
+pub(crate) const fn version_at(feature_level: u32) -> u16 {
+    if feature_level >= level::RECOVERY { PEER_VERSION } else { MIN_PEER_VERSION }
+}
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,7 +84,7 @@ impl Welcome {
             api: local.api.clone(),
             life: local.life,
             build: env!("CARGO_PKG_VERSION").to_owned(),
-            level: level::supported(),
+            level: local.max_level,
         }
     }
 }
@@ -85,7 +92,7 @@ impl Welcome {
 /// Why a connection is refused, in words for whoever reads the log of the node that asked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum HelloRefusal {
-    #[error("the peer speaks version {theirs} of the peer protocol, this node {ours}: upgrade one of them")]
+    #[error("the peer speaks version {ours} of the peer protocol, this node {theirs}: upgrade one of them")]
     Version { ours: u16, theirs: u16 },
     #[error("`cluster.name` is `{ours}` there and `{theirs}` here: one of the two configurations is wrong")]
     Name { ours: String, theirs: String },
@@ -129,13 +136,15 @@ pub(crate) struct Local {
     pub(crate) api: String,
     pub(crate) life: Option<Life>,
     pub(crate) audit_key: KeyName,
+    /// The highest feature level that this node agrees to.
+    pub(crate) max_level: u32,
 }
 
 impl Local {
     /// What it says to a node. `to_storage` is the data folder that the membership knows that one by.
     pub(crate) fn hello(&self, to: u64, to_storage: Option<String>, purpose: Purpose) -> Hello {
         Hello {
-            version: PEER_VERSION,
+            version: MIN_PEER_VERSION,
             name: self.name.clone(),
             life: self.life,
             from: self.node,
@@ -151,7 +160,15 @@ impl Local {
     #[cfg(test)]
     pub(crate) fn numbered(node: u64) -> Self {
         let (name, storage) = ("a".to_owned(), format!("s{node}"));
-        Self { name, node, storage, api: String::new(), life: None, audit_key: KeyName::NONE }
+        Self {
+            name,
+            node,
+            storage,
+            api: String::new(),
+            life: None,
+            audit_key: KeyName::NONE,
+            max_level: level::supported(),
+        }
     }
 }
 
@@ -193,7 +210,7 @@ pub(crate) fn admit(local: &Local, hello: &Hello, standing: &Standing) -> Admiss
 
 /// `Ok(Some(_))`: this node joins that cluster.
 fn check(local: &Local, hello: &Hello, standing: &Standing) -> Result<Option<Life>, HelloRefusal> {
-    if hello.version != PEER_VERSION {
+    if !(MIN_PEER_VERSION..=PEER_VERSION).contains(&hello.version) {
         return Err(HelloRefusal::Version { ours: PEER_VERSION, theirs: hello.version });
     }
     if hello.name != local.name {

@@ -1,14 +1,11 @@
 //! What nodes say to each other.
+use super::rpc::{AppendRequest, AppendResponse, TransferError, TransferRequest, VoteRequest, VoteResponse};
 use crate::audit::Part;
 use crate::raft::{
-    Changed, MemberChange, MembersError, ReadPoint, Unavailable,
+    Changed, MemberChange, MembersError, ReadPoint, Unavailable, format,
     journal::Which,
     survey::Description,
-    types::{Applied, LogId, StoredMembership, TypeConfig, Vote},
-};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    types::{Applied, LogId, StoredMembership, Vote},
 };
 use ringfence_core::Request;
 use serde::{Deserialize, Serialize};
@@ -16,30 +13,37 @@ use serde::{Deserialize, Serialize};
 /// What Raft asks.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum RaftCall {
-    Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<TypeConfig>),
-    PreVote(VoteRequest<TypeConfig>),
-    TransferLeader(TransferLeaderRequest<TypeConfig>),
+    Append(AppendRequest),
+    Vote(VoteRequest),
+    PreVote(VoteRequest),
+    TransferLeader(TransferRequest),
     /// A part of a snapshot, in order.
     SnapshotPart(Vec<u8>),
     /// The snapshot is complete: put it in place.
     SnapshotEnd {
+        #[serde(with = "format")]
         vote: Vote,
+        #[serde(with = "format")]
         last_log_id: Option<LogId>,
+        #[serde(with = "format")]
         membership: StoredMembership,
     },
     /// Is your disk fit for a leader?
     MayLead,
+    /// The receiver has lost log entries that it acknowledged. Since protocol version 10.
+    RolledBack {
+        acknowledged: u64,
+    },
 }
 
 /// What Raft answers; `Failed` where this node's Raft has stopped, or its disk is full.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum RaftAnswer {
-    Append(AppendEntriesResponse<TypeConfig>),
-    Vote(VoteResponse<TypeConfig>),
-    TransferLeader(TransferLeaderResponse<TypeConfig>),
+    Append(AppendResponse),
+    Vote(VoteResponse),
+    TransferLeader(Result<(), TransferError>),
     PartTaken,
-    Snapshot(SnapshotResponse<TypeConfig>),
+    Snapshot(#[serde(with = "format")] Vote),
     Failed(String),
     MayLead(bool),
 }

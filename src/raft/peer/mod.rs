@@ -6,13 +6,17 @@
 //!
 //! Replication, heartbeats and snapshots each have a connection of their own, so that a large one doesn't hold up a
 //! small one; what followers forward to the leader shares one, answers in any order.
+#[cfg(test)]
+mod compat_tests;
 pub(super) mod connection;
 pub(super) mod forward;
 pub(super) mod frame;
+pub(super) mod health;
 pub(crate) mod hello;
 pub(super) mod message;
 #[cfg(test)]
 mod mutation_tests;
+pub(super) mod rpc;
 pub(super) mod server;
 #[cfg(test)]
 mod tls_tests;

@@ -73,13 +73,11 @@ fn what_raft_asks_and_answers() {
     ];
     let vote = Vote::new_committed(3, 1);
     frames(&[
-        RaftCall::Append(AppendEntriesRequest {
-            vote,
-            prev_log_id: Some(id(7)),
-            entries,
-            leader_commit: Some(id(6)),
-        }),
-        RaftCall::Vote(VoteRequest { vote, last_log_id: Some(id(9)), leadership_transfer: false }),
+        RaftCall::Append(
+            AppendEntriesRequest { vote, prev_log_id: Some(id(7)), entries, leader_commit: Some(id(6)) }
+                .into(),
+        ),
+        RaftCall::Vote(VoteRequest { vote, last_log_id: Some(id(9)), leadership_transfer: false }.into()),
         RaftCall::SnapshotPart(vec![7; 100]),
         RaftCall::SnapshotEnd { vote, last_log_id: Some(id(9)), membership: StoredMembership::default() },
         RaftCall::MayLead,

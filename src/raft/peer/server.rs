@@ -78,7 +78,7 @@ pub(crate) async fn converse<S: PeerService>(
     let greeting = match admission {
         Admission::Enter(welcome) | Admission::Join(_, welcome) => Greeting::Welcome(welcome),
         Admission::Refuse(refusal) => {
-            tracing::warn!(from = hello.from, %refusal, "refused a peer");
+            super::health::log_rejection(hello.from, &refusal);
             Greeting::Refused(refusal)
         }
     };

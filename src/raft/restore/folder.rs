@@ -3,6 +3,7 @@ use super::{RestoreError, Restored, RestoredNode};
 use crate::{
     audit::Point,
     raft::{
+        format::encode,
         journal,
         open::new_storage_id,
         replica,
@@ -18,7 +19,7 @@ use crate::{
 };
 use openraft::Membership;
 use ringfence_core::State;
-use serde::Serialize;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
@@ -112,8 +113,4 @@ impl Beginning {
         durable.recv().map_err(|_| io::Error::other("the log was closed"))??;
         Ok(())
     }
-}
-
-fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-    postcard::to_allocvec(value).map_err(|error| io::Error::other(format!("can't be encoded: {error}")))
 }

@@ -2,6 +2,7 @@
 use super::RestoreError;
 use crate::{
     raft::{
+        format,
         replica::{Position, StateMachine},
         types::Entry,
     },
@@ -97,7 +98,6 @@ fn copy(folder: &Path, scratch: &Path) -> io::Result<()> {
 
 /// Applies the whole log to the newest snapshot.
 fn replay(folder: &Path, identity: &Identity) -> Result<Source, RestoreError> {
-    let unreadable = |error: postcard::Error| RestoreError::Unreadable(error.to_string());
     let (wal, recovered) = Wal::open(&folder.join(LOG), WalOptions::new(identity.log_id()))?;
     wal.close()?;
     let snapshots = Arc::new(SnapshotStore::open(&folder.join(SNAPSHOTS))?);
@@ -106,7 +106,7 @@ fn replay(folder: &Path, identity: &Identity) -> Result<Source, RestoreError> {
     expect_joined(&recovered, snapshot)?;
     let mut taken = Timestamp::from_unix_ms(0);
     for (index, bytes) in recovered.entries {
-        let entry: Entry = postcard::from_bytes(&bytes).map_err(unreadable)?;
+        let entry: Entry = format::decode("a log entry", &bytes)?;
         taken = taken.max(wall_of(&entry)?);
         if index > snapshot {
             replica.apply(entry)?;

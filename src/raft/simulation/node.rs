@@ -42,6 +42,7 @@ impl Node {
         let (tasks, sync_ms) = (Tasks::new(CancellationToken::new()), Arc::new(AtomicU64::new(3)));
         tasks.spawn("disk", AtEnd::Fine, write(Arc::clone(&log), Arc::clone(&sync_ms)));
         let config = ConsensusConfig {
+            max_feature_level: None,
             node,
             data_dir: folder.to_owned(),
             name: "simulated".to_owned(),

@@ -36,6 +36,7 @@ pub(in crate::raft) async fn run(shared: Arc<Shared>, data_dir: PathBuf) {
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
+        shared.myself.set_level(shared.replica.read(|state, _| state.level()));
         ask_all(&shared, &mut connections).await;
         choose_key(&shared);
         if let Some(found) = differs(&shared) {
@@ -68,6 +69,16 @@ async fn ask_all(shared: &Shared, connections: &mut BTreeMap<u64, Connection>) {
             Err(error) => tracing::debug!(node, %error, "a member does not tell of itself"),
         }
     }
+}
+
+/// Returns the feature level that all members of a new cluster support, if it can be determined.
+pub(in crate::raft) async fn founding_level(shared: &Shared) -> Option<u32> {
+    if let Some(level) = shared.survey.founding_level.get() {
+        return Some(*level);
+    }
+    ask_all(shared, &mut BTreeMap::new()).await;
+    let members: Vec<u64> = others(shared).into_keys().collect();
+    judge::level(shared.survey.max_level, &members, &shared.survey.known())
 }
 
 /// Whether a node says at this moment that its journals are whole.
@@ -153,8 +164,8 @@ async fn stop(found: &Diverged, data_dir: PathBuf) {
         index = found.index,
         digest = found.digest,
         majority = found.majority,
-        "this node's state is not the cluster's: stopping. Remove it, wipe its data folder, and add it under a new id; \
-         where no majority agrees, restore the cluster from a backup"
+        "this node's state is not the cluster's: stopping; {}",
+        crate::storage::RECOVERY_ADVICE
     );
     let marker = found.clone();
     let marked = blocking(move || marker.mark(&data_dir)).await;

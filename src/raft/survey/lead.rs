@@ -24,7 +24,7 @@ pub(in crate::raft) async fn run(shared: Arc<Shared>, proposals: Proposals, comp
         }
         let (has, kept) = shared.replica.read(|state, _| (state.level(), state.retention()));
         let (members, present) = (others(&shared).into_keys().collect::<Vec<_>>(), shared.survey.present());
-        let known = judge::level(level::supported(), &members, &present);
+        let known = judge::level(shared.survey.max_level, &members, &present);
         if let Some(known) = known.filter(|known| *known > has) {
             tracing::info!(from = has, to = known, "raising the feature level");
             propose(&proposals, Request::RaiseLevel(known)).await;

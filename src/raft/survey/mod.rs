@@ -11,12 +11,12 @@ mod digest;
 mod judge;
 mod lead;
 
-pub(super) use ask::{has_journals, others, run};
+pub(super) use ask::{founding_level, has_journals, others, run};
 pub(super) use digest::follow as follow_digests;
 pub(super) use lead::run as lead;
 
 use crate::clock;
-use ringfence_core::{Retention, level};
+use ringfence_core::Retention;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -72,6 +72,9 @@ pub(super) struct Survey {
     /// Its own keys, in the order of its configuration.
     kids: Vec<String>,
     retention: Retention,
+    max_level: u32,
+    /// The level that all founding members support, if this node bootstrapped the cluster.
+    pub(super) founding_level: std::sync::OnceLock<u32>,
     reports: Mutex<BTreeMap<u64, Report>>,
     digests: Mutex<VecDeque<(u64, Digest)>>,
     /// Which of `kids` to sign with.
@@ -83,16 +86,24 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Survey {
-    pub(super) fn new(kids: Vec<String>, retention: Retention) -> Self {
+    pub(super) fn new(kids: Vec<String>, retention: Retention, max_level: u32) -> Self {
         // Until the others have been heard: the key that has been published for longest, as new ones come first.
         let signing = AtomicUsize::new(kids.len().saturating_sub(1));
-        Self { kids, retention, reports: Mutex::default(), digests: Mutex::default(), signing }
+        Self {
+            kids,
+            retention,
+            max_level,
+            founding_level: std::sync::OnceLock::new(),
+            reports: Mutex::default(),
+            digests: Mutex::default(),
+            signing,
+        }
     }
 
     pub(super) fn describe(&self) -> Description {
         Description {
             build: env!("CARGO_PKG_VERSION").to_owned(),
-            level: level::supported(),
+            level: self.max_level,
             kids: self.kids.clone(),
             retention: self.retention,
             has_journals: false,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
+use crate::storage::RECOVERY_ADVICE;
 use crate::storage::durable;
 use crate::storage::lock::LockError;
 
@@ -15,7 +16,7 @@ pub enum WalError {
     /// Acknowledged records are damaged or gone. The node must not start: it could vote twice or forget what it
     /// promised to keep.
     #[error(
-        "{} is damaged at byte {offset}: {reason}; wipe this node's data folder and rejoin the cluster under a new node id",
+        "{} is damaged at byte {offset}: {reason}; {RECOVERY_ADVICE}",
         file.display()
     )]
     Damaged {
@@ -29,7 +30,7 @@ pub enum WalError {
     /// No log where one must be.
     #[error(
         "{} holds no log although this node has started one; restore the folder if it was moved or not mounted, \
-         else wipe this node's data folder and rejoin the cluster under a new node id",
+         else {RECOVERY_ADVICE}",
         folder.display()
     )]
     Missing {
@@ -39,7 +40,7 @@ pub enum WalError {
     /// A log was to be created where there is one with records.
     #[error(
         "{} already holds a log with records although this node is new; if the folder is another node's, give this \
-         node its own, else wipe this node's data folder and rejoin the cluster under a new node id",
+         node its own, else {RECOVERY_ADVICE}",
         folder.display()
     )]
     AlreadyStarted {
@@ -149,6 +150,16 @@ pub enum DamageReason {
     /// The last group is bad although each of its sectors was written.
     #[error("the last group of records was written whole and does not match its checksums")]
     BadLastGroup,
+    /// The log ends before its watermark.
+    #[error(
+        "acknowledged records are missing: the log ends at group {found}, but group {expected} was durable"
+    )]
+    TailLost {
+        /// The last group that was durable.
+        expected: u64,
+        /// The last group in the log.
+        found: u64,
+    },
     /// Group numbers are not contiguous.
     #[error("group {found} follows where group {expected} should be")]
     GroupGap {

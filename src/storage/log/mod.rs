@@ -40,6 +40,7 @@ mod submission;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod watermark;
 mod writer;
 
 use std::fs::{self, File};
@@ -53,6 +54,7 @@ pub use error::{DamageReason, WalError};
 pub use record::Record;
 pub use stats::WalStats;
 pub use submission::{Done, Durability};
+pub use watermark::{Truncated, Watermark};
 
 use disk::{Disk, SystemDisk};
 use inbox::Inbox;
@@ -86,6 +88,8 @@ pub struct WalOptions {
     pub segment_bytes: usize,
     /// Told about each fsync.
     pub on_sync: Option<SyncObserver>,
+    /// Detects the loss of acknowledged records at the end of the log.
+    pub watermark: Option<Watermark>,
     /// Written by a simulated run instead of a thread.
     #[cfg(test)]
     pub(crate) by_hand: Option<Arc<by_hand::ByHand>>,
@@ -100,6 +104,7 @@ impl WalOptions {
                 log_id,
                 segment_bytes: by_hand::SEGMENT_BYTES,
                 on_sync: None,
+                watermark: None,
                 by_hand: Some(by_hand),
             };
         }
@@ -107,6 +112,7 @@ impl WalOptions {
             log_id,
             segment_bytes: DEFAULT_SEGMENT_BYTES,
             on_sync: None,
+            watermark: None,
             #[cfg(test)]
             by_hand: None,
         }
@@ -239,7 +245,7 @@ impl Wal {
         lock: FolderLock,
     ) -> Result<(Self, Recovered), WalError> {
         durable::remove_unfinished(folder).map_err(|error| WalError::io("tidy", folder, error))?;
-        let recovery = recovery::recover(&*disk, folder, options.log_id)?;
+        let recovery = recovery::recover(&*disk, folder, options.log_id, options.watermark.as_ref())?;
         let stats = Arc::new(WalStats::default());
         let (queue, received) = mpsc::channel();
         let inbox = Inbox::new(received);
@@ -309,6 +315,7 @@ fn continue_from(
         inbox,
         disk,
         observer: options.on_sync,
+        watermark: options.watermark,
         stats: Arc::clone(stats),
         preparer: Preparer::start(maker, Arc::clone(stats), ready)?,
         active,

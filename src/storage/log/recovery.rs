@@ -23,6 +23,7 @@ use super::replay::Replay;
 use super::scan::{Group, Image, Step};
 use super::segment::{self, FIRST_SEGMENT, SEGMENT_HEADER};
 use super::tail::Tail;
+use super::watermark::Watermark;
 use crate::storage::durable;
 
 /// A log that can be trusted and continued.
@@ -46,7 +47,12 @@ pub(super) struct UsedSegment {
 }
 
 /// Reads the log in `folder`, verifies it, and makes durable what it reports.
-pub(super) fn recover(disk: &dyn Disk, folder: &Path, log_id: u64) -> Result<Recovery, WalError> {
+pub(super) fn recover(
+    disk: &dyn Disk,
+    folder: &Path,
+    log_id: u64,
+    watermark: Option<&Watermark>,
+) -> Result<Recovery, WalError> {
     let numbers = segment::list(folder)?;
     let Some(oldest) = numbers.first() else {
         return Err(WalError::Missing { folder: folder.to_owned() });
@@ -61,7 +67,7 @@ pub(super) fn recover(disk: &dyn Disk, folder: &Path, log_id: u64) -> Result<Rec
         let bytes = segment::read(folder, *number, log_id)?;
         reader.read_segment(*number, &bytes)?;
     }
-    reader.finish(disk, *oldest)
+    reader.finish(disk, *oldest, watermark)
 }
 
 fn missing_segment(folder: &Path, number: u64) -> WalError {
@@ -178,7 +184,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn finish(self, disk: &dyn Disk, oldest: u64) -> Result<Recovery, WalError> {
+    fn finish(
+        self,
+        disk: &dyn Disk,
+        oldest: u64,
+        watermark: Option<&Watermark>,
+    ) -> Result<Recovery, WalError> {
         let last = oldest + self.used.len() as u64 - 1;
         if self.sealed {
             return Err(missing_segment(self.folder, last + 1));
@@ -189,6 +200,21 @@ impl<'a> Reader<'a> {
         if let Some((first, last)) = self.replay.missing_entries() {
             let reason = DamageReason::EntriesMissing { first, last };
             return Err(WalError::damaged(&self.path(oldest), 0, reason));
+        }
+        if let Some(watermark) = watermark {
+            let found = self.replay.group.unwrap_or(0);
+            if let Some(expected) = watermark.get().filter(|expected| *expected > found) {
+                return Err(WalError::damaged(
+                    &self.path(last),
+                    self.offset,
+                    DamageReason::TailLost { expected, found },
+                ));
+            }
+            if self.written_end > self.offset {
+                watermark
+                    .record_truncation()
+                    .map_err(|error| WalError::io("record the truncation of", self.folder, error))?;
+            }
         }
         self.settle(disk, last)?;
         Ok(Recovery { replay: self.replay, used: self.used, offset: self.offset, prepared: self.prepared })

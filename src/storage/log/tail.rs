@@ -19,6 +19,8 @@
 //! - It is damaged, and the group behind it was torn such that none of *its* record headers was written.
 //! - The file is put back to an older state (a restored disk image): nothing inside a log shows that.
 //!
+//! The [watermark](super::watermark) detects these unless it was lost or rolled back too.
+//!
 //! In any earlier group, all of these are found. The other way round, a disk that tears sectors can make a torn
 //! group look damaged: the node then refuses to start although nothing was lost.
 

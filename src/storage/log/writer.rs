@@ -25,7 +25,7 @@ use super::segment::{self, SECTOR, SEGMENT_HEADER};
 use super::state::{LogState, Misfit, Span};
 use super::stats::WalStats;
 use super::submission::{self, Durability, Submission};
-use super::{MAX_META_BYTES, MAX_SUBMISSION_BYTES, SyncObserver};
+use super::{MAX_META_BYTES, MAX_SUBMISSION_BYTES, SyncObserver, Watermark};
 use crate::storage::lock::FolderLock;
 
 /// A group takes no further submission beyond this, or beyond a quarter of a segment, so that a segment is used well
@@ -44,6 +44,7 @@ pub(super) struct Writer {
     pub(super) inbox: Inbox,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) observer: Option<SyncObserver>,
+    pub(super) watermark: Option<Watermark>,
     pub(super) stats: Arc<WalStats>,
     pub(super) preparer: Preparer,
     pub(super) active: Active,
@@ -247,6 +248,9 @@ impl Writer {
         self.stats.set_running(None);
         durable?;
         self.group += 1;
+        if let Some(watermark) = &self.watermark {
+            watermark.set(self.group);
+        }
         self.active.offset += self.buffer.len();
         let entries = frames.iter().filter(|frame| frame.kind == Kind::Entry).map(|frame| frame.index);
         self.active.segment.max_index = self.active.segment.max_index.max(entries.max());

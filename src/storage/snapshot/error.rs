@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
+use crate::storage::RECOVERY_ADVICE;
 use crate::storage::durable;
 
 /// Why a snapshot could not be written or read.
@@ -13,8 +14,7 @@ use crate::storage::durable;
 pub enum SnapshotError {
     /// The file is not what was written.
     #[error(
-        "snapshot {} is damaged at byte {offset}: {reason}; wipe this node's data folder and rejoin the cluster under \
-         a new node id",
+        "snapshot {} is damaged at byte {offset}: {reason}; {RECOVERY_ADVICE}",
         file.display()
     )]
     Damaged {

@@ -204,9 +204,17 @@ impl Notebook {
     }
 }
 
+/// The format version of a record. Version 1 omits it.
+#[derive(serde::Deserialize)]
+struct Header {
+    #[serde(default, rename = "format")]
+    _format: ringfence_protocol::format::V1,
+}
+
 fn read(file: &Path) -> Result<Note, NotebookError> {
     let bytes = fs::read(file).map_err(|source| NotebookError::Io { file: file.to_owned(), source })?;
-    serde_json::from_slice(&bytes)
+    serde_json::from_slice::<Header>(&bytes)
+        .and_then(|_| serde_json::from_slice(&bytes))
         .map_err(|source| NotebookError::Unreadable { file: file.to_owned(), source })
 }
 
@@ -214,8 +222,9 @@ fn read(file: &Path) -> Result<Note, NotebookError> {
 fn replace(folder: &Path, file: &Path, content: &[u8]) -> io::Result<()> {
     let unfinished = file.with_extension("tmp");
     let mut new = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-    new.write_all(content)?;
-    new.sync_all()?;
-    fs::rename(&unfinished, file)?;
+    let written = new.write_all(content).and_then(|()| new.sync_all());
+    written.and_then(|()| fs::rename(&unfinished, file)).inspect_err(|_| {
+        fs::remove_file(&unfinished).ok();
+    })?;
     File::open(folder)?.sync_all()
 }

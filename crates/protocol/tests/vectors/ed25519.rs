@@ -13,10 +13,9 @@ fn key(bytes: Vec<u8>) -> [u8; 32] {
 }
 
 #[test]
+#[ignore = "needs RINGFENCE_VECTORS"]
 fn signatures_that_are_valid_hold_and_all_others_do_not() {
-    let Some(folder) = vectors("wycheproof") else {
-        return;
-    };
+    let folder = vectors("wycheproof");
     let document = read_json(&folder.join("testvectors_v1/ed25519_test.json"));
     let (mut valid, mut invalid) = (0, 0);
     for group in document["testGroups"].as_array().unwrap() {
@@ -32,10 +31,9 @@ fn signatures_that_are_valid_hold_and_all_others_do_not() {
 }
 
 #[test]
+#[ignore = "needs RINGFENCE_VECTORS"]
 fn edge_cases_on_which_verifiers_differ_are_decided_strictly() {
-    let Some(folder) = vectors("cctv-ed25519") else {
-        return;
-    };
+    let folder = vectors("cctv-ed25519");
     let document = read_json(&folder.join("ed25519/ed25519vectors.json"));
     let mut accepted = 0;
     for case in document.as_array().unwrap() {
@@ -55,10 +53,9 @@ fn edge_cases_on_which_verifiers_differ_are_decided_strictly() {
 }
 
 #[test]
+#[ignore = "needs RINGFENCE_VECTORS"]
 fn the_signature_of_the_rfc_8037_example_holds() {
-    let Some(folder) = vectors("jose-cookbook") else {
-        return;
-    };
+    let folder = vectors("jose-cookbook");
     let document = read_json(&folder.join("curve25519/jws.json"));
     let public = key(URL_SAFE_NO_PAD.decode(text(&document["input"]["key"], "x")).unwrap());
     let signature = URL_SAFE_NO_PAD.decode(text(&document["signing"], "sig")).unwrap();

@@ -3,10 +3,9 @@ use crate::vectors;
 use std::fs;
 
 #[test]
+#[ignore = "needs RINGFENCE_VECTORS"]
 fn json_has_the_canonical_form_that_the_standard_gives() {
-    let Some(folder) = vectors("jcs") else {
-        return;
-    };
+    let folder = vectors("jcs");
     let mut seen = 0;
     for file in fs::read_dir(folder.join("testdata/input")).unwrap() {
         let file = file.unwrap();

@@ -14,10 +14,9 @@ fn files(folder: &Path) -> impl Iterator<Item = (String, Vec<u8>)> {
 }
 
 #[test]
+#[ignore = "needs RINGFENCE_VECTORS"]
 fn json_is_read_as_the_standard_says() {
-    let Some(folder) = vectors("JSONTestSuite") else {
-        return;
-    };
+    let folder = vectors("JSONTestSuite");
     let mut seen = (0, 0);
     for (name, bytes) in files(&folder.join("test_parsing")) {
         let taken = is_strict_json(&bytes);
@@ -38,10 +37,9 @@ fn json_is_read_as_the_standard_says() {
 }
 
 #[test]
+#[ignore = "needs RINGFENCE_VECTORS"]
 fn equal_members_are_refused_and_members_that_only_look_alike_are_not() {
-    let Some(folder) = vectors("JSONTestSuite") else {
-        return;
-    };
+    let folder = vectors("JSONTestSuite");
     for (name, bytes) in files(&folder.join("test_transform")) {
         if name.starts_with("object_same_key") {
             assert!(!is_strict_json(&bytes), "{name}");

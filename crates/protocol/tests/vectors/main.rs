@@ -1,12 +1,8 @@
 //! Test data that nobody here wrote, read from the folder that `RINGFENCE_VECTORS` names.
 //!
-//! Without the variable these tests have nothing to read and say so; with it, a missing file fails them.
+//! The tests are ignored by default; `scripts/test` runs them when the variable is set.
 #![cfg(all(feature = "fingerprint", feature = "jws", feature = "headers"))]
-#![expect(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a test that can't go on has failed, and says why"
-)]
+#![expect(clippy::unwrap_used, reason = "a test that can't go on has failed, and says why")]
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -17,15 +13,13 @@ mod jcs;
 mod json;
 mod structured_fields;
 
-/// The folder of a set of vectors; `None` where no vectors were named at all.
-fn vectors(set: &str) -> Option<PathBuf> {
-    let Some(root) = std::env::var_os("RINGFENCE_VECTORS") else {
-        println!("RINGFENCE_VECTORS is not set: nothing to check");
-        return None;
-    };
+/// The folder of a set of vectors.
+fn vectors(set: &str) -> PathBuf {
+    let root =
+        std::env::var_os("RINGFENCE_VECTORS").expect("RINGFENCE_VECTORS names the directory of test vectors");
     let folder = Path::new(&root).join(set);
     assert!(folder.is_dir(), "{} is missing", folder.display());
-    Some(folder)
+    folder
 }
 
 fn read_json(file: &Path) -> serde_json::Value {

@@ -3,10 +3,9 @@ use crate::{read_json, vectors};
 use ringfence_protocol::idempotency::IdempotencyKey;
 
 #[test]
+#[ignore = "needs RINGFENCE_VECTORS"]
 fn a_key_that_is_a_structured_field_string_is_read_as_the_standard_says() {
-    let Some(folder) = vectors("structured-fields") else {
-        return;
-    };
+    let folder = vectors("structured-fields");
     let mut seen = 0;
     for file in ["string.json", "string-generated.json"] {
         for case in read_json(&folder.join(file)).as_array().unwrap() {

@@ -1,0 +1,87 @@
+//! Detection of a node that was restarted from an older copy of its data directory.
+//!
+//! Within one term a follower never discards entries that it acknowledged to the leader. If it reports a conflict
+//! at such an entry, it has lost data, possibly including votes. The leader notifies it, and it stays out of Raft
+//! from then on. A leader elected after the rollback has no acknowledgement to compare, and cannot detect it.
+use crate::storage::durable;
+use std::{
+    collections::BTreeMap,
+    io,
+    path::Path,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+const MARKER: &str = "rolled-back.json";
+
+/// The error that a rolled-back node returns to peers and clients.
+pub(super) const ROLLED_BACK: &str = "the node was started from an older copy of its data directory and must not vote; \
+    replace it with `ringfence cluster remove ID`, then `ringfence cluster add` with a new ID and an empty directory";
+
+#[derive(Debug, Default)]
+pub(crate) struct Rollbacks {
+    local: AtomicBool,
+    followers: Mutex<BTreeMap<u64, Progress>>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    term: u64,
+    index: u64,
+    rolled_back: bool,
+}
+
+impl Rollbacks {
+    fn followers(&self) -> MutexGuard<'_, BTreeMap<u64, Progress>> {
+        self.followers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the highest index that a follower acknowledged in this term.
+    pub(super) fn acknowledged(&self, node: u64, term: u64) -> Option<u64> {
+        self.followers().get(&node).filter(|known| known.term == term).map(|known| known.index)
+    }
+
+    pub(super) fn record_acknowledgement(&self, node: u64, term: u64, index: u64) {
+        let mut followers = self.followers();
+        let known = followers.entry(node).or_default();
+        if (term, index) >= (known.term, known.index) {
+            *known = Progress { term, index, rolled_back: false };
+        }
+    }
+
+    pub(super) fn report_follower(&self, node: u64) {
+        if let Some(known) = self.followers().get_mut(&node).filter(|known| !known.rolled_back) {
+            known.rolled_back = true;
+            tracing::error!(node, acknowledged = known.index, "a follower lost log entries: {ROLLED_BACK}");
+        }
+    }
+
+    pub(super) fn includes_follower(&self, node: u64) -> bool {
+        self.followers().get(&node).is_some_and(|known| known.rolled_back)
+    }
+
+    pub(super) fn is_quarantined(&self) -> bool {
+        self.local.load(Ordering::Relaxed)
+    }
+
+    /// Takes this node out of Raft. Returns `false` if it already was.
+    pub(super) fn quarantine(&self) -> bool {
+        let is_new = !self.local.swap(true, Ordering::Relaxed);
+        if is_new {
+            tracing::error!("{ROLLED_BACK}");
+        }
+        is_new
+    }
+}
+
+/// Makes the quarantine survive a restart.
+pub(super) fn mark(data_dir: &Path, acknowledged: u64) -> io::Result<()> {
+    let marker = serde_json::json!({"format": 1, "acknowledged_index": acknowledged});
+    durable::replace_file(data_dir, MARKER, marker.to_string().as_bytes())
+}
+
+pub(super) fn is_marked(data_dir: &Path) -> io::Result<bool> {
+    data_dir.join(MARKER).try_exists()
+}
