@@ -144,6 +144,15 @@ impl Access {
         self.safe_wire.exchange(request).await
     }
 
+    /// Reads an unlabelled metric of one node.
+    pub(crate) async fn metric(&self, node: u64, name: &str) -> Option<u64> {
+        let response = tokio::time::timeout(DEADLINE, self.ask(node, "/metrics", None)).await.ok()?.ok()?;
+        str::from_utf8(response.body())
+            .ok()?
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    }
+
     /// How a node sees the cluster, without asking others.
     pub(crate) async fn seen_by(&self, node: u64) -> Option<ClusterStatus> {
         let asked = self.ask(node, "/v1/cluster", None);

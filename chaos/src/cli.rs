@@ -69,6 +69,15 @@ enum Command {
         #[arg(long, default_value_t = 0)]
         dying: u32,
     },
+    /// Upgrades a cluster node by node under load, then injects faults.
+    Upgrade {
+        /// The `ringfence` binary of the older release.
+        #[arg(long)]
+        from: PathBuf,
+        /// Random seed.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
     /// Judges a recorded history again.
     Check {
         /// JSON lines, as a run has written them.
@@ -119,6 +128,17 @@ async fn perform(place: &Place, command: Command) -> Result<bool> {
             let seed = seed.unwrap_or_else(rand::random);
             let play = Play { nodes, dying, ..Play::new(faults, Duration::from_secs(seconds), seed) };
             Ok(place.play("play", &play).await?.holds())
+        }
+        Command::Upgrade { from, seed } => {
+            let play = Play::new(
+                &[Fault::HandOver, Fault::KillAll, Fault::PauseLeader],
+                Duration::from_secs(25),
+                seed,
+            );
+            Ok(place
+                .play("upgrade", &Play { upgrade_from: Some(program::find(Some(from))?), ..play })
+                .await?
+                .holds())
         }
         Command::Check { .. } => bail!("a history is judged without a cluster"),
     }

@@ -45,15 +45,20 @@ pub(crate) struct Play {
     pub(crate) nodes: u64,
     /// Of a thousand leases, how many have a holder that dies instead of giving them back, beside those that do anyway.
     pub(crate) dying: u32,
+    /// An older binary that the cluster starts on. Each node is upgraded when it next restarts.
+    pub(crate) upgrade_from: Option<PathBuf>,
 }
 
 impl Play {
     pub(crate) fn new(faults: &[Fault], time: Duration, seed: u64) -> Self {
-        Self { seed, faults: faults.to_vec(), time, nodes: 3, dying: 0 }
+        Self { seed, faults: faults.to_vec(), time, nodes: 3, dying: 0, upgrade_from: None }
     }
 
     /// What plays it again.
     pub(crate) fn command(&self) -> String {
+        if let Some(old) = &self.upgrade_from {
+            return format!("ringfence-chaos upgrade --from {} --seed {}", old.display(), self.seed);
+        }
         let names: Vec<_> = self.faults.iter().map(|fault| fault.name()).collect();
         let (names, seconds, seed) = (names.join(" "), self.time.as_secs(), self.seed);
         let mut command = format!("ringfence-chaos play {names} --seconds {seconds} --seed {seed}");
@@ -74,7 +79,13 @@ pub(crate) async fn run(play: &Play, program: &Path, out: &Path) -> Result<Vec<E
     let folder = tempfile::Builder::new().prefix("ringfence-chaos-").tempdir()?;
     let plan = play.faults.iter().map(|fault| fault.bed()).reduce(Plan::and).unwrap_or_default();
     let plan = Plan { nodes: play.nodes, ..plan };
-    let bed = Bed::start(&plan, program, folder.path(), Arc::clone(&recorder))?;
+    let mut bed = Bed::start(
+        &plan,
+        play.upgrade_from.as_deref().unwrap_or(program),
+        folder.path(),
+        Arc::clone(&recorder),
+    )?;
+    bed.set_program(program);
     recorder.note(Event::Began(Header {
         seed: play.seed,
         command: play.command(),
@@ -126,11 +137,27 @@ async fn perform(play: &Play, nodes: u64, bed: Bed, folder: &Path, recorder: &Ar
     }
     let agents = workload::begin(&stage, &bed.ids());
     let mut scene = Scene::new(bed, Arc::clone(&stage), members);
-    let played = faults(play, &mut scene).await;
+    let played = match play.upgrade_from {
+        Some(_) => upgrade(play, &mut scene).await,
+        None => faults(play, &mut scene).await,
+    };
     over.cancel();
     go_home(agents).await?;
     played?;
     end(&scene, &heard).await
+}
+
+/// Upgrades the nodes one by one, runs the faults, and checks that the feature level rose.
+async fn upgrade(play: &Play, scene: &mut Scene) -> Result<()> {
+    /// Long enough for the old release to write snapshots and reach its own feature level.
+    const WARM_UP: Duration = Duration::from_secs(8);
+    tokio::time::sleep(WARM_UP).await;
+    let before = scene.feature_level().await;
+    anyhow::ensure!(scene.play(Fault::RollingRestart).await?, "the rolling upgrade did not complete");
+    faults(play, scene).await?;
+    let after = scene.feature_level().await;
+    anyhow::ensure!(before > 0 && after > before, "the feature level went from {before} to {after}");
+    Ok(())
 }
 
 /// One fault after the other, until the time is up or something is so wrong that it has to be looked at.

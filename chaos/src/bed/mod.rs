@@ -151,6 +151,11 @@ impl Bed {
         Ok(())
     }
 
+    /// Selects the binary for the nodes that start from now on.
+    pub(crate) fn set_program(&mut self, program: &Path) {
+        program.clone_into(&mut self.program);
+    }
+
     /// Starts a node that isn't running.
     pub(crate) fn start_node(&mut self, id: u64) -> Result<()> {
         self.spawn(id, false)

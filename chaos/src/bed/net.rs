@@ -21,6 +21,8 @@ pub(crate) struct Weather {
     pub(crate) loss_per_mille: u16,
     /// By how much everything is late, in milliseconds.
     pub(crate) delay_ms: u64,
+    /// Bandwidth of each direction of a relayed connection, in bytes per second. Default: unlimited.
+    pub(crate) bytes_per_second: Option<u32>,
 }
 
 /// Where a node is.

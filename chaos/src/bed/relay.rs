@@ -152,6 +152,10 @@ async fn pass(
     let write = async move {
         while let Some((due, piece)) = pieces.recv().await {
             sleep_until(due).await;
+            let rate = link.weather.borrow().bytes_per_second;
+            if let Some(rate) = rate {
+                tokio::time::sleep(Duration::from_secs(piece.len() as u64) / rate).await;
+            }
             link.open().await;
             if to.write_all(&piece).await.is_err() {
                 return;

@@ -108,6 +108,9 @@ pub(super) async fn torn_tail(scene: &mut Scene) -> Struck {
     // While it stands still nothing is written. Whatever it does afterwards nobody hears of.
     scene.bed.pause(victim, true)?;
     let heard = written_behind(&segment, known)?.unwrap_or(known);
+    // A write that is torn was never synced, so the watermark cannot have passed it.
+    let watermark = data.join("log-watermark");
+    let before = fs::read(&watermark).unwrap_or_default();
     let others = scene.members.iter().filter(|node| **node != victim);
     let cut = others.map(|node| (victim, *node)).collect();
     scene.set_weather(&Weather { cut, ..Weather::default() })?;
@@ -127,6 +130,7 @@ pub(super) async fn torn_tail(scene: &mut Scene) -> Struck {
     let from = scene.random.random_range(heard + 1..=last);
     let zeros = vec![0; usize::try_from(last + 1 - from).context("a few bytes")?];
     fs::File::options().write(true).open(segment)?.write_all_at(&zeros, from)?;
+    fs::write(watermark, before)?;
     scene.installed(&format!("node {victim} has {} of the last {} bytes", from - heard, last - heard));
     Ok(())
 }

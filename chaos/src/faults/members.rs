@@ -83,6 +83,8 @@ pub(super) async fn rolling_restart(scene: &mut Scene) -> Struck {
         scene.bed.start_node(node)?;
         scene.answering(&[node]).await?;
         scene.leader().await?;
+        // During an upgrade, this is the time that each mix of versions runs under load.
+        scene.hold(1000, 3000).await;
     }
     Ok(())
 }

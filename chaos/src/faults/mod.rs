@@ -8,6 +8,7 @@ mod disks;
 mod members;
 mod network;
 mod processes;
+mod replication;
 
 use crate::{
     bed::{Bed, Plan, Weather, can_fake_time, can_mount},
@@ -85,6 +86,9 @@ faults! {
     HandOver = "hand-over", "leadership is handed over again and again";
     RollingRestart = "rolling-restart", "every node is stopped and started, one after the other";
     Restore = "restore", "a backup under load, the loss of all nodes, and a restore";
+    LargeEntries = "large-entries", "a follower misses megabytes of large log entries and has to catch up";
+    LimitedBandwidth = "limited-bandwidth", "the same over links of 8 Mbit/s";
+    DirectoryRollback = "directory-rollback", "a follower restarts from an older copy of its data directory";
     LostAnswers = "lost-answers", "clients lose answers to what was done; requests arrive twice";
 }
 
@@ -106,11 +110,11 @@ impl Fault {
     pub(crate) fn bed(self) -> Plan {
         let plan = Plan::default();
         match self {
-            Self::Delay => Plan { relayed: true, ..plan },
+            Self::LimitedBandwidth | Self::Delay => Plan { relayed: true, ..plan },
             // Where it can't be had, the fault says so.
             Self::ClockJump | Self::ClockDrift => Plan { clocks: can_fake_time(), ..plan },
             Self::FullDisk | Self::SlowDisk | Self::FailingDisk => Plan { disks: can_mount(), ..plan },
-            Self::FlippedBit | Self::ExchangeNodes => Plan { spares: 10, ..plan },
+            Self::FlippedBit | Self::DirectoryRollback | Self::ExchangeNodes => Plan { spares: 10, ..plan },
             Self::Restore => Plan { spares: 15, ..plan },
             Self::KillOne
             | Self::KillMajority
@@ -124,6 +128,7 @@ impl Fault {
             | Self::Flapping
             | Self::Loss
             | Self::TornTail
+            | Self::LargeEntries
             | Self::HandOver
             | Self::RollingRestart
             | Self::LostAnswers => plan,
@@ -154,6 +159,9 @@ impl Fault {
             Self::ExchangeNodes => members::exchange(scene).await,
             Self::HandOver => members::hand_over(scene).await,
             Self::RollingRestart => members::rolling_restart(scene).await,
+            Self::LargeEntries => replication::large_entries(scene).await,
+            Self::LimitedBandwidth => replication::limited_bandwidth(scene).await,
+            Self::DirectoryRollback => replication::directory_rollback(scene).await,
             Self::Restore => members::restore(scene).await,
             Self::LostAnswers => {
                 let mishaps = &scene.stage.access.mishaps;
@@ -271,6 +279,16 @@ impl Scene {
             self.note(FaultPhase::Undone, "");
         }
         Ok(struck.is_ok())
+    }
+
+    /// Returns the lowest feature level among the members.
+    pub(crate) async fn feature_level(&self) -> u64 {
+        let mut lowest = u64::MAX;
+        for node in &self.members {
+            lowest =
+                lowest.min(self.stage.access.metric(*node, "ringfence_feature_level").await.unwrap_or(0));
+        }
+        lowest
     }
 
     /// Whether all processes are as they were left here. Says what those wrote last that are not.

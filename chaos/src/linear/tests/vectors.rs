@@ -71,6 +71,7 @@ fn register_history(text: &str) -> Vec<RegisterOperation> {
 }
 
 #[test]
+#[ignore = "needs RINGFENCE_VECTORS"]
 fn all_recorded_registers_are_judged_right() {
     let verdicts = verdicts("jepsen/");
     assert_eq!(verdicts.len(), 102);
@@ -132,6 +133,7 @@ fn text_history(text: &str) -> Vec<Operation<(String, TextCall), String>> {
 
 /// One of them, with 50 clients at once, takes most of a minute without optimisation: no verdict is right too.
 #[test]
+#[ignore = "needs RINGFENCE_VECTORS"]
 fn stores_of_many_keys_are_judged_key_by_key_and_never_wrong_for_want_of_time() {
     let verdicts = verdicts("kv/");
     assert_eq!(verdicts.len(), 6);

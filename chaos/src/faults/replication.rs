@@ -1,0 +1,102 @@
+//! Faults that make it hard for a follower to catch up.
+use super::{Scene, Struck, Trouble, members};
+use crate::bed::Weather;
+use anyhow::Context;
+use ringfence_protocol::body::CreateOperation;
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
+use tokio::{process::Command, time::sleep};
+
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const APPLIED: &str = "ringfence_raft_applied_index";
+const LARGE_ENTRIES: usize = 15;
+const ENTRY_BYTES: usize = 200_000;
+
+/// Waits until a follower has applied what the leader has now, or reports a rollback. Returns `true` for a rollback.
+async fn recover(scene: &Scene, leader: u64, follower: u64) -> anyhow::Result<bool> {
+    let access = &scene.stage.access;
+    let target = access.metric(leader, APPLIED).await.context("the leader reports no applied index")?;
+    let started = Instant::now();
+    while access.metric(follower, APPLIED).await < Some(target) {
+        if access.metric(follower, "ringfence_raft_rolled_back").await == Some(1) {
+            return Ok(true);
+        }
+        if started.elapsed() > CATCH_UP_TIMEOUT {
+            scene.unexpected(&format!(
+                "node {follower} neither reached index {target} nor reported a rollback"
+            ));
+            break;
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    Ok(false)
+}
+
+pub(super) async fn large_entries(scene: &mut Scene) -> Struck {
+    let (leader, follower) = (scene.leader().await?, scene.follower().await?);
+    scene.bed.kill(follower)?;
+    scene.installed(&format!("node {follower} misses {LARGE_ENTRIES} entries of {ENTRY_BYTES} bytes"));
+    // The lease does not exist, so each request is replicated and then rejected: the log grows, the state does not.
+    let request = serde_json::json!({
+        "resource": "large/entry", "action": "write", "command": {"data": "x".repeat(ENTRY_BYTES)},
+        "lease": ringfence_protocol::LeaseId::from_bits(1),
+    });
+    let request: CreateOperation = serde_json::from_value(request).context("invalid request")?;
+    let client = scene.stage.access.orchestrator()?;
+    let mut replicated = 0;
+    for _ in 0..LARGE_ENTRIES {
+        let response = client.create_operation(&request, ringfence_client::fresh_key()).await;
+        replicated += usize::from(
+            response.err().and_then(|error| error.code()) == Some(ringfence_protocol::ErrorCode::NotFound),
+        );
+    }
+    if replicated == 0 {
+        return Err(anyhow::anyhow!("no large entry reached the log").into());
+    }
+    scene.bed.start_node(follower)?;
+    if recover(scene, leader, follower).await? {
+        scene.unexpected(&format!("node {follower} reports a rollback that did not happen"));
+    }
+    Ok(())
+}
+
+pub(super) async fn limited_bandwidth(scene: &mut Scene) -> Struck {
+    if scene.bed.can_lose_packets() {
+        return Err(Trouble::Skipped("limiting bandwidth needs a testbed with relays".to_owned()));
+    }
+    scene.set_weather(&Weather { bytes_per_second: Some(1_000_000), ..Weather::default() })?;
+    large_entries(scene).await
+}
+
+/// The follower must report the rollback, or catch up if the leader changed in between.
+pub(super) async fn directory_rollback(scene: &mut Scene) -> Struck {
+    scene.need_spare()?;
+    let (leader, follower) = (scene.leader().await?, scene.follower().await?);
+    let data = scene.bed.node(follower)?.data_dir().to_owned();
+    let copy = scene.bed.folder().join("older-copy");
+    scene.bed.kill(follower)?;
+    scene.installed(&format!("node {follower}"));
+    transfer(Command::new("cp").arg("-a").arg(&data).arg(&copy)).await?;
+    scene.bed.start_node(follower)?;
+    scene.hold(500, 1500).await;
+    recover(scene, leader, follower).await?;
+    scene.bed.kill(follower)?;
+    // Both other nodes must have what the follower acknowledged: Raft cannot survive the loss of a second copy.
+    for node in scene.members.iter().filter(|node| **node != follower) {
+        recover(scene, leader, *node).await?;
+    }
+    fs::remove_dir_all(&data)?;
+    transfer(Command::new("mv").arg(&copy).arg(&data)).await?;
+    scene.bed.start_node(follower)?;
+    if recover(scene, leader, follower).await? {
+        members::replace(scene, follower).await?;
+    }
+    Ok(())
+}
+
+async fn transfer(command: &mut Command) -> anyhow::Result<()> {
+    anyhow::ensure!(command.status().await?.success(), "{command:?} failed");
+    Ok(())
+}
