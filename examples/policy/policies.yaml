@@ -1,45 +1,64 @@
-# The scopes that exist: whatever is written elsewhere is refused, so that a vague `backend` never becomes a claim.
+# Policies for the example services and plans. docs/guides/walkthrough.md uses this file.
+# `ringfence collide` cannot obtain approvals: test `payments` and `releases` in a tenant without these rules.
+
+# Leases and operations outside these scopes are rejected, which catches typos and vague names such as `backend`.
 registered:
-  - release/**        # release/<environment>: the environment and its deployment record
-  - tenant/**         # tenant/<customer>/<what of it>
-  - pull/**           # pull/<repository>/<branch>
-  - incident/**       # incident/<id>/<change set>
-  - window/**         # window/<maintenance window>/<target>
-  - payments/**
-  - tickets/**
+  - release/**              # release/<environment>
+  - payment/**              # payment/<order>
+  - ticket-queue/**         # ticket-queue/<queue>
   - notification-policy/**
   - group/**
   - file/**
+  - tenant/**               # tenant/<customer>/<area>
+  - pull/**                 # pull/<repository>/<branch>
+  - incident/**             # incident/<id>/<change set>
+  - window/**               # window/<maintenance window>/<target>
+  - config/**
+  - defaults/**
+  - docs/**
+  - secret/**
 
-# For how many days audit records are kept at least, by class.
+# Minimum retention of audit records, by class.
 retention_days:
   default: 90
   financial: 3660
 
-# Of a resource and an action the first rule that matches decides.
+# The first rule that matches a resource and an action applies.
+# `statement: at_start` withholds the signed approval until the operation starts. An operation that is canceled
+# before then leaves no statement that an offline target would accept.
 rules:
   - scope: release/**
     actions: [deploy, rollback]
     approval: per_operation
+    statement: at_start
     one_at_a_time: true
     immutable: [/artifact]
     reversible: true
-    show: [/environment, /artifact, /service]
+    show: [/artifact]
     max_ttl_ms: 60000
     require: [max_hold_ms]
-  - scope: payments/**
+  - scope: payment/**
+    actions: [capture]  # A capture has no body: it takes the amount of the payment intent.
     approval: per_operation
+    statement: at_start
     business_key: required
-    exact: [/amount]
     reversible: false
-    show: [/payee, /amount, /currency, /invoice]
     retention: financial
-  - scope: tickets/**
+  - scope: payment/**
+    approval: per_operation
+    statement: at_start
+    business_key: required
+    exact: [/amount_minor]
+    reversible: false
+    show: [/amount_minor]
+    retention: financial
+  - scope: ticket-queue/**
     actions: [create]
     business_key: required
-    show: [/project, /title]
+    show: [/source, /title]
   - scope: window/**
     approval: per_run
+    statement: at_start
     min_segments: 3
   - scope: tenant/**
     min_segments: 3
@@ -48,5 +67,5 @@ rules:
     require: [stall_ms]
   - scope: incident/**
     min_segments: 3
-  - scope: notification-policy/**
-    lease: forbidden  # versions protect it: only `optimistic` leases, which keep nobody away
+  - scope: docs/**
+    lease: forbidden  # Version checks protect these, so only `optimistic` leases are granted.

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.api import HTTP
 from openapi_compat import breaking_changes
 
 BASELINE = Path(__file__).parents[1] / "fixtures/0.1.0/openapi.json"
@@ -14,7 +15,11 @@ BASELINE = Path(__file__).parents[1] / "fixtures/0.1.0/openapi.json"
 EXTENSIBLE = {"WatchEvent", "ErrorCode"}
 
 # Reported changes that cannot reach an old client, as {glob pattern: reason}.
-ACCEPTED = {}
+ACCEPTED = {
+    "PUT /v1/policies 200 application/json .rules items .statement: added to a closed object": (
+        "The response repeats the request's rules, and omits the field unless the request set it."
+    ),
+}
 
 
 def baseline():
@@ -26,6 +31,15 @@ def test_a_running_node_is_compatible_with_the_release(make_cluster):
     changes = breaking_changes(baseline(), current, EXTENSIBLE)
     unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in ACCEPTED)]
     assert not unexpected, "\n".join(unexpected)
+
+
+def test_policies_that_use_no_new_option_have_no_new_field(make_cluster):
+    admin = make_cluster(1).role("admin")
+    body = {"rules": [{"scope": "release/**", "approval": "per_operation"}]}
+    put = HTTP.put(f"{admin.urls[0]}/v1/policies", headers=admin.headers | {"If-Match": '"0"'}, json=body)
+    known = baseline()["components"]["schemas"]["PolicyRule"]["properties"]
+    for policies in (put.raise_for_status().json(), admin.call("GET", "/v1/policies")):
+        assert policies["rules"][0].keys() <= known.keys()
 
 
 REMOVE = "<remove>"

@@ -1,0 +1,89 @@
+"""A statement is signed only while its approval is usable, and only its own run can use it."""
+
+import pytest
+
+from .tenant import GATED, RELEASE, Run, outcome, read_statement, step
+
+
+def test_no_statement_is_signed_after_the_approver_is_deleted(tenant):
+    run = Run(tenant).acquire()
+    operation = run.claim()
+    assert tenant.approve(operation)["statement"]
+    tenant.delete_approver()
+    assert read_statement(run.api, operation) is None
+    assert run.post(operation, "start").status_code == 409
+
+
+@pytest.mark.parametrize("state", ["failed", "succeeded"])
+def test_no_statement_is_signed_after_the_operation_ends(tenant, state):
+    run = Run(tenant).acquire()
+    operation = run.claim()
+    tenant.approve(operation)
+    assert run.start(operation)
+    run.complete(operation, state)
+    assert read_statement(run.api, operation) is None
+
+
+def test_a_replayed_approve_returns_no_statement_after_a_cancel(tenant):
+    operation = Run(tenant).acquire().claim()
+    path, body = f"/v1/approvals/{operation['approval']}/approve", {"fingerprint": operation["fingerprint"]}
+    assert tenant.approver.call("POST", path, body, "decision")["statement"]
+    tenant.cancel(operation)
+    assert tenant.approver.call("POST", path, body, "decision").get("statement") is None
+
+
+def test_a_sibling_cannot_use_the_allowance_of_a_revoked_run(tenant, make_target):
+    releases = make_target("releases")
+    tenant.set_rules()
+    assert outcome(Run(tenant).acquire().deploy(releases, {"key": "first-release"}, None)) == 200
+    tenant.set_rules(GATED | {"approval": "per_run"})
+    run = Run(tenant).acquire()
+    allowance = {"run": run.id, "scopes": [RELEASE], "actions": ["*"], "count": 1}
+    tenant.approver.call("POST", "/v1/approvals", allowance)
+    operation = run.claim(expected_version="1")
+    statement = read_statement(run.api, operation)
+    tenant.admin.call("POST", f"/v1/runs/{run.id}/revoke", {"reason": "test"})
+
+    sibling = Run(tenant).acquire()
+    assert outcome(sibling.deploy(releases, operation, statement, version=1)) == (409, "approval_mismatch")
+    assert read_statement(sibling.api, operation) is None
+    assert read_statement(tenant.orchestrator, operation) is None
+
+
+def test_a_statement_is_bound_to_its_run(tenant, make_target):
+    releases = make_target("releases")
+    run, sibling = Run(tenant).acquire(), Run(tenant).acquire()
+    operation = run.claim()
+    statement = tenant.approve(operation)["statement"]
+    assert outcome(sibling.deploy(releases, operation, statement)) == (409, "approval_mismatch")
+    assert read_statement(sibling.api, operation) is None
+    assert outcome(run.deploy(releases, operation, statement)) == 200
+
+
+def test_a_successor_that_starts_the_operation_gets_its_own_statement(tenant, make_target):
+    run, successor = Run(tenant).acquire(), Run(tenant).acquire()
+    operation = run.claim()
+    tenant.approve(operation)
+    run.api.call("DELETE", f"/v1/leases/{run.lease['id']}")
+    assert outcome(successor.post(operation, "start", lease=successor.lease["id"])) == 200
+    statement = read_statement(successor.api, operation)
+    assert outcome(successor.deploy(make_target("releases"), operation, statement)) == 200
+
+
+def test_at_start_withholds_the_statement_until_the_operation_starts(tenant, make_target):
+    tenant.set_rules(GATED | {"statement": "at_start"})
+    assert tenant.admin.call("GET", "/v1/policies")["rules"][0]["statement"] == "at_start"
+    run = Run(tenant).acquire()
+    operation = run.claim()
+    assert tenant.approve(operation).get("statement") is None
+    assert read_statement(run.api, operation) is None
+    assert outcome(run.deploy(make_target("releases"), operation, run.start(operation))) == 200
+
+
+def test_at_start_withholds_step_statements(tenant):
+    tenant.set_rules({"scope": RELEASE, "approval": "per_operation", "statement": "at_start"})
+    run = Run(tenant).acquire()
+    operation = run.claim(steps=[step(RELEASE)])
+    assert not tenant.approve(operation).get("step_statements")
+    run.start(operation)
+    assert len(run.api.call("GET", f"/v1/approvals/{operation['approval']}")["step_statements"]) == 2

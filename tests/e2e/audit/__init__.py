@@ -1,0 +1,1 @@
+"""Audit queries and exports."""
