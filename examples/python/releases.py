@@ -1,170 +1,171 @@
-"""A target service in Python: which artifact a release points to. The guard is in its PostgreSQL database.
+"""A target service in Python that stores which artifact each release points to.
 
-What refuses are the functions in the schema `ringfence` (crates/guard/sql/); what is here is the service itself, and the
-check of signatures.
+The guard runs in the service's PostgreSQL database. The service only verifies signatures and parses requests.
 
-    cat crates/guard/sql/*.sql | psql -1 -v ON_ERROR_STOP=1 -d releases -f -    # once; later only new ones
+    cat crates/guard/sql/*.sql | psql -1 -v ON_ERROR_STOP=1 -d releases -f -    # to upgrade: only new files
     pip install -r examples/python/requirements.txt
     curl -o jwks.json http://127.0.0.1:7101/.well-known/jwks.json
-    python examples/python/releases.py --database 'dbname=releases' --jwks jwks.json [--tenant default]
+    python examples/python/releases.py --database 'dbname=releases' --jwks jwks.json
+
+Add `--cluster URL --token TOKEN` to reject revoked leases and withdrawn approvals before they expire.
 """
+
 import argparse
-import hashlib
 import json
+import logging
 import re
+import threading
+from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from urllib.parse import unquote
 
-import jwt
+import fences
 import psycopg
-import rfc8785
-from psycopg.types.json import Jsonb
+import store
+from attempts import Verifier, build_attempt, expected_etag
+from problems import Json, Problem, guard_errors
+from store import Response
 
-TABLE = "CREATE TABLE IF NOT EXISTS releases (id text PRIMARY KEY, version bigint NOT NULL, artifact text NOT NULL)"
-POINT = "UPDATE releases SET version = version + 1, artifact = %s WHERE id = %s AND version = ANY (%s) RETURNING version"
-CREATE = "INSERT INTO releases VALUES (%s, 1, %s) ON CONFLICT DO NOTHING RETURNING version"
-READ = "SELECT version, artifact FROM releases WHERE id = %s"
-KEY = re.compile(r'"([ !#-\[\]-~]{1,255})"|([A-Za-z0-9._:-]{1,255})')
-OPTIONS = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-OPTIONS.add_argument("--database", required=True)
-OPTIONS.add_argument("--jwks", required=True, help="the cluster's /.well-known/jwks.json, as a file")
-OPTIONS.add_argument("--tenant", default="default")
-ARGUMENTS = OPTIONS.parse_args()
-
-with open(ARGUMENTS.jwks, encoding="utf-8") as file:
-    JWKS = json.load(file)
-KEYS = {key["kid"]: jwt.PyJWK(key) for key in JWKS["keys"]}
+MAX_BODY_BYTES = 64 * 1024
+RELEASE_ID = re.compile(r"(?!\.\.?$)[A-Za-z0-9._~:@+-]{1,128}")
+# A digest, a full commit ID or an exact version.
+IMMUTABLE = re.compile(r"sha256:[0-9a-fA-F]{64}|[0-9a-fA-F]{40}|[0-9]+\.[0-9]+\.[0-9]+")
 
 
-class Refused(Exception):
-    """An answer that takes back what was written before it: a problem as the cluster's own (RFC 9457)."""
-
-    def __init__(self, status, error, **more):
-        super().__init__(error)
-        again = error in ("busy", "operation_in_progress")
-        resolver = "wait" if again else "human" if status in (409, 412) else "caller"
-        self.status = status
-        self.body = {"type": f"/problems/{error}", "title": error.replace("_", " "), "status": status, "error": error,
-                     "retryable": again, "resolver": resolver, **more}
+def unique_members(pairs: list[tuple[str, object]]) -> Json:
+    members = dict(pairs)
+    if len(members) < len(pairs):
+        raise Problem(400, "duplicate_field")
+    return members
 
 
-def claims_of(token, typ):
-    """The claims, if the cluster signed them as this for this tenant. Whether they have run out is for the guard."""
+def parse_command(body: bytes) -> Json:
     try:
-        head = jwt.get_unverified_header(token)
-        if head.get("typ") != typ:
-            raise jwt.InvalidTokenError
-        claims = jwt.decode(token, KEYS[head["kid"]], algorithms=["EdDSA"], issuer=JWKS["cluster"],
-                            options={"verify_exp": False, "verify_iat": False})
-    except (jwt.InvalidTokenError, KeyError) as error:
-        raise Refused(401, "unauthenticated") from error
-    if claims["tenant"] != ARGUMENTS.tenant:
-        raise Refused(401, "unauthenticated")
-    return claims
-
-
-def command_of(body):
-    """The validated command: an artifact by its digest, and nothing else."""
-    try:
-        command = json.loads(body)
-    except ValueError as error:
-        raise Refused(400, "malformed_json") from error
-    if not isinstance(command, dict) or list(command) != ["artifact"]:
-        raise Refused(400, "unknown_field")
-    if not re.fullmatch(r"sha256:[0-9a-f]{64}", str(command["artifact"])):
-        raise Refused(422, "mutable_reference", field="artifact")
+        command = json.loads(body, object_pairs_hook=unique_members)
+    except (ValueError, RecursionError) as error:
+        raise Problem(400, "malformed_json") from error
+    if not isinstance(command, dict) or not isinstance(command.get("artifact"), str):
+        raise Problem(400, "invalid_field", field="artifact", detail="`artifact` must be a string")
+    if unknown := command.keys() - {"artifact"}:
+        raise Problem(400, "unknown_field", field=min(unknown))
+    if "\0" in command["artifact"]:
+        raise Problem(400, "invalid_field", field="artifact", detail="`artifact` cannot contain NUL")
+    if not IMMUTABLE.fullmatch(command["artifact"]):
+        raise Problem(422, "mutable_reference", field="artifact")
     return command
 
 
-def attempt_of(headers, release, command):
-    """What the guard is asked, as crates/guard/sql/0003_operations.sql describes it."""
-    grant, approval = headers.get("Ringfence-Grant"), headers.get("Ringfence-Approval")
-    if not grant:
-        raise Refused(428, "precondition_required")
-    claims = claims_of(grant, "ringfence-grant+jwt")
-    key = KEY.fullmatch(headers.get("Idempotency-Key") or "")
-    if not key:
-        missing = headers.get("Idempotency-Key") is None
-        raise Refused(400, "idempotency_key_missing" if missing else "idempotency_key_invalid")
-    versions = re.findall(r'(?<!W/)"(\d+)"', headers.get("If-Match") or "")
-    if not versions and headers.get("If-None-Match") != "*":
-        raise Refused(428, "precondition_required")
-    resource, action = f"release/{release}", "deploy"
-    meaning = {"tenant": claims["tenant"], "resource": resource, "action": action, "command": command}
-    digest = hashlib.sha256(b"ringfence/fingerprint/1\n" + rfc8785.dumps(meaning)).hexdigest()
-    return {"grant": claims, "key": key[1] or key[2], "fingerprint": f"sha256:{digest}", "resource": resource,
-            "action": action, "expected_versions": versions,
-            "approval": claims_of(approval, "ringfence-approval+jwt") if approval else None}
+class Server(ThreadingHTTPServer):
+    request_queue_size = 128
+
+    def __init__(self, port: int, dsn: str, verifier: Verifier) -> None:
+        super().__init__(("127.0.0.1", port), Handler)
+        self.dsn = dsn
+        self.verifier = verifier
+
+    def connect(self) -> psycopg.Connection:
+        # Prepared statements fail behind a transaction-mode pooler that does not track them.
+        return psycopg.connect(self.dsn, autocommit=True, prepare_threshold=None)
 
 
-def point(database, release, attempt, artifact):
-    """One transaction: the guard's judgement, the write with the version in its predicate, and the answer."""
-    with database.transaction():
-        verdict = database.execute("SELECT ringfence.admit(%s)", [Jsonb(attempt)]).fetchone()[0]
-        if verdict["verdict"] == "done":
-            kept = database.execute("SELECT decode(%s, 'base64')", [verdict["body"]]).fetchone()[0]
-            return verdict["status"], dict(verdict["headers"]), bytes(kept), "true"
-        versions = [int(version) for version in attempt["expected_versions"]]
-        if versions:
-            changed = database.execute(POINT, [artifact, release, versions]).fetchone()
-        else:
-            changed = database.execute(CREATE, [release, artifact]).fetchone()
-        if not changed:
-            seen = max(versions, default=0)
-            place = [attempt["grant"]["iss"], attempt["grant"]["tenant"], attempt["resource"], seen]
-            written = database.execute("SELECT ringfence.changed_since(%s, %s, %s, %s)", place).fetchone()[0]
-            raise Refused(412, "stale_version", changed_fields=written)
-        headers = {"etag": f'"{changed[0]}"', "content-type": "application/json"}
-        body = json.dumps({"artifact": artifact}).encode()
-        database.execute("SELECT ringfence.finish(%s, 200, %s, %s, made => %s, fields => %s)",
-                         [Jsonb(attempt), Jsonb(list(headers.items())), body, changed[0], Jsonb(["artifact"])])
-        return 200, headers, body, "false"
+class Handler(BaseHTTPRequestHandler):
+    """GET and PUT /v1/releases/{id}, with the body {"artifact": "sha256:..."}."""
 
+    server: Server
 
-class Releases(BaseHTTPRequestHandler):
-    """GET and PUT /v1/releases/{id} {"artifact": "sha256:…"}, with `If-None-Match: *` for one that is not there yet"""
+    def do_GET(self) -> None:
+        self._respond(self._get)
 
-    def do_GET(self):
-        with psycopg.connect(ARGUMENTS.database, autocommit=True) as database:
-            row = database.execute(READ, [self.path.rpartition("/")[2]]).fetchone()
-        if not row:
-            return self.refuse(Refused(404, "not_found"))
-        headers = {"etag": f'"{row[0]}"', "content-type": "application/json"}
-        self.answer(200, headers, json.dumps({"artifact": row[1]}).encode(), "false")
+    def do_PUT(self) -> None:
+        self._respond(self._put)
 
-    def do_PUT(self):
-        release = self.path.rpartition("/")[2]
-        body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
-        with psycopg.connect(ARGUMENTS.database, autocommit=True) as database:
-            attempt = None
-            try:
-                command = command_of(body)
-                attempt = attempt_of(self.headers, release, command)
-                self.answer(*point(database, release, attempt, command["artifact"]))
-            except (Refused, psycopg.DatabaseError) as error:
-                if attempt:  # What was refused has been seen all the same: the transaction has taken its marks along.
-                    database.execute("SELECT ringfence.observe(%s)", [Jsonb(attempt["grant"])])
-                self.refuse(error)
+    def _get(self) -> Response:
+        with self.server.connect() as database:
+            return store.read(database, self._release())
 
-    def refuse(self, error):
-        if isinstance(error, psycopg.DatabaseError):
-            if error.sqlstate in ("55P03", "40P01"):  # Somebody has held a lock for too long.
-                error = Refused(503, "busy")
-            elif (error.sqlstate or "").startswith("RF"):
-                error = Refused(int(error.sqlstate[2:]), **json.loads(error.diag.message_detail))
-            else:
-                raise error
-        self.answer(error.status, {"content-type": "application/problem+json"}, json.dumps(error.body).encode(), "false")
+    def _put(self) -> Response:
+        command, release = parse_command(self._body()), self._release()
+        attempt = build_attempt(self.server.verifier, self.headers, f"release/{release}", "deploy", command)
+        with self.server.connect() as database:
+            return store.Deploy(database, release, command, attempt, expected_etag(self.headers)).run()
 
-    def answer(self, status, headers, body, replayed):
-        self.send_response(status)
-        for name, value in {**headers, "idempotency-replayed": replayed, "content-length": len(body)}.items():
-            self.send_header(name, str(value))
+    def _release(self) -> str:
+        parent, _, name = self.path.partition("?")[0].rpartition("/")
+        if parent != "/v1/releases":
+            raise Problem(404, "not_found")
+        if not RELEASE_ID.fullmatch(release := unquote(name)):
+            detail = "a release ID has 1 to 128 characters from `A-Z a-z 0-9 . _ ~ : @ + -`"
+            raise Problem(400, "invalid_resource", detail=detail)
+        return release
+
+    def _body(self) -> bytes:
+        length = self.headers.get("Content-Length", "")
+        if not re.fullmatch(r"[0-9]{1,18}", length):
+            raise Problem(400, "malformed_json", detail="send a body with `Content-Length`")
+        if int(length) > MAX_BODY_BYTES:
+            raise Problem(413, "body_too_large", detail=f"the limit is {MAX_BODY_BYTES} bytes")
+        return self.rfile.read(int(length))
+
+    def _respond(self, handle: Callable[[], Response]) -> None:
+        try:
+            with guard_errors():
+                response = handle()
+        except Problem as problem:
+            response = problem_response(problem)
+        except psycopg.Error:
+            logging.exception("the database failed")
+            # The connection may have been lost during the commit.
+            detail = "the database failed; retry with the same idempotency key"
+            response = problem_response(Problem(503, "outcome_uncertain", detail=detail))
+        self.send_response(response.status)
+        for name, value in response.headers.items():
+            self.send_header(name, value)
+        if response.outcome:
+            self.send_header("ringfence-outcome", response.outcome)
+            self.send_header("idempotency-replayed", json.dumps(response.outcome == "replayed"))
+        self.send_header("content-length", str(len(response.body)))
         self.end_headers()
-        self.wfile.write(body)
+        self.wfile.write(response.body)
 
 
-with psycopg.connect(ARGUMENTS.database, autocommit=True) as first:
-    first.execute(TABLE)
-server = ThreadingHTTPServer(("127.0.0.1", 0), Releases)
-print(f"listening http://127.0.0.1:{server.server_port}", flush=True)
-server.serve_forever()
+def problem_response(problem: Problem) -> Response:
+    body = problem.body
+    if body["error"] in ("stale_version", "stale_fence"):
+        # A person, not an agent, decides between two conflicting deployments.
+        body = body | {"resolver": "human"}
+    headers = {"content-type": "application/problem+json", "cache-control": "no-store"}
+    return Response(problem.status, headers, json.dumps(body).encode())
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--database", required=True, help="PostgreSQL connection string.")
+    parser.add_argument("--jwks", required=True, type=Path, help="File with the cluster's public keys.")
+    parser.add_argument("--tenant", default="default", help="Tenant of the grants. Default: default.")
+    parser.add_argument("--port", type=int, default=0, help="Loopback port. Default: any free port.")
+    parser.add_argument("--cluster", help="Comma-separated node URLs. Requires --token.")
+    parser.add_argument("--token", help="Token of the tenant with the `target` role. Requires --cluster.")
+    arguments = parser.parse_args()
+    if bool(arguments.cluster) != bool(arguments.token):
+        parser.error("--cluster and --token must be used together")
+    return arguments
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    verifier = Verifier(json.loads(arguments.jwks.read_bytes()), arguments.tenant)
+    server = Server(arguments.port, arguments.database, verifier)
+    with server.connect() as database:
+        database.execute(store.TABLE)
+    print(f"listening http://127.0.0.1:{server.server_port}", flush=True)
+    if arguments.token:
+        # The follower runs on the main thread, so that the service stops if the follower does.
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        fences.follow(arguments.cluster.split(","), arguments.token, arguments.database, verifier)
+    else:
+        server.serve_forever()
+
+
+if __name__ == "__main__":
+    main()
