@@ -1,0 +1,79 @@
+"""Both `releases` examples enforce approval claims and follow the fences stream."""
+
+from contextlib import closing
+from urllib.parse import urlsplit
+
+import pytest
+
+from harness import Api, Proxy, wait_until
+
+from .support import COMMAND, CREATE, PREVIEW, error_of, set_rules
+
+
+@pytest.fixture
+def cluster(make_cluster):
+    """A node for each test, because their policies and leases overlap."""
+    return make_cluster(1)
+
+
+def create_operation(run, name, **fields):
+    body = {"resource": f"release/{name}", "action": "deploy", "command": COMMAND, **fields}
+    return run.call("POST", "/v1/operations", body, name)
+
+
+def statement_headers(run, operation, name):
+    statement = run.call("GET", f"/v1/approvals/{operation['approval']}")["statement"]
+    return {"Idempotency-Key": name, "Ringfence-Approval": statement}
+
+
+def approve(cluster, run, name):
+    """Return the path of an approved operation, and the grant and headers for its write."""
+    set_rules(cluster, {"scope": f"release/{name}", "approval": "per_operation"})
+    operation = create_operation(run, name)
+    decision = {"fingerprint": operation["fingerprint"]}
+    cluster.role("approver").call("POST", f"/v1/approvals/{operation['approval']}/approve", decision)
+    grant = run.acquire(f"release/{name}")["grant"]
+    return f"/v1/operations/{operation['id']}", grant, CREATE | statement_headers(run, operation, name)
+
+
+def test_withdrawn_approval_is_rejected(cluster, start_releases, language, dsn, run, name):
+    releases = start_releases(language, dsn, follow=cluster.urls[0])
+    operation, grant, headers = approve(cluster, run, name)
+    assert releases.put(name, grant, headers | PREVIEW).json()["refused"] is None
+    cluster.role("admin").call("POST", f"{operation}/cancel", {})
+    assert releases.eventual_error(name, grant, headers) == (409, "approval_expired")
+
+
+def test_python_example_catches_up_after_a_lost_connection(cluster, start_releases, dsn, run, name, cleanup):
+    proxy = cleanup.enter_context(closing(Proxy(urlsplit(cluster.urls[0]).port)))
+    releases = start_releases("python", dsn, follow=f"http://{proxy.address}")
+    operation, grant, headers = approve(cluster, run, name)
+    wait_until("the stream is open", lambda: proxy.to_client.total_bytes)
+    proxy.cut()
+    cluster.role("admin").call("POST", f"{operation}/cancel", {})
+    assert releases.put(name, grant, headers | PREVIEW).json()["refused"] is None
+    proxy.heal()
+    assert releases.eventual_error(name, grant, headers) == (409, "approval_expired")
+
+
+def test_statement_of_a_sibling_run_is_rejected(cluster, releases, name):
+    resource, orchestrator = f"release/{name}", cluster.role("orchestrator")
+    releases.put(name, cluster.run().acquire(resource, "optimistic")["grant"], CREATE).raise_for_status()
+    set_rules(cluster, {"scope": resource, "approval": "per_run"})
+    runs = [orchestrator.call("POST", "/v1/runs", {"name": "deploy"}) for _ in range(2)]
+    owner, sibling = (Api(cluster.urls, each["token"]) for each in runs)
+    allowance = {"run": runs[0]["id"], "scopes": [resource], "actions": ["deploy"], "count": 1}
+    cluster.role("approver").call("POST", "/v1/approvals", allowance | {"valid_for_ms": 600_000})
+    headers = statement_headers(owner, create_operation(owner, name, expected_version="1"), name)
+    headers["If-Match"] = '"1"'
+    for holder, expected in ((sibling, (409, "approval_mismatch")), (owner, (200, None))):
+        grant = holder.acquire(resource, "optimistic")["grant"]
+        assert error_of(releases.put(name, grant, headers)) == expected
+
+
+def test_wide_lease_needs_approval_only_for_the_gated_resource(cluster, releases, run):
+    gated = ("release/eu", "release/us/canary/**")
+    set_rules(cluster, *({"scope": scope, "approval": "per_operation"} for scope in gated))
+    for name, expected in (("eu", (409, "approval_required")), ("us", (200, None))):
+        grant = run.acquire(f"release/{name}/**")["grant"]
+        assert error_of(releases.put(name, grant, CREATE)) == expected
