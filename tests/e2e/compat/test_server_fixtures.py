@@ -1,11 +1,12 @@
 """The current server and CLI read the files that 0.1.0 wrote."""
 
 import json
+import re
 import shutil
 
 import pytest
 
-from harness import Api, wait_until
+from harness import Api, reserve_port, wait_until
 
 from .files import FIXTURES, read_json, unpack
 from .levels import HOLD, OLD_LEVEL, levels, wait_level_raised
@@ -101,8 +102,13 @@ def test_a_cluster_is_restored_from(source, stored, expected, tmp_path):
 
 
 def test_up_resumes_its_cluster(binaries, spawn, tmp_path):
-    # The stored membership fixes the two ports. They are below the range that the system assigns.
     directory = unpack("up.tar.xz", tmp_path / "up")
+    # The fixture's ports may be in use on this machine.
+    [node] = json.loads((directory / "up.json").read_text())["nodes"]
+    ports = {str(node[name]): str(reserve_port()) for name in ("api", "peer")}
+    for name in ("up.json", "cluster.json", "node-1.toml"):
+        file = directory / name
+        file.write_text(re.sub(rf"\b({'|'.join(ports)})\b", lambda port: ports[port[0]], file.read_text()))
     before = json.loads((directory / "cluster.json").read_text())
 
     up = spawn(binaries.ringfence, "up", "--dir", directory)

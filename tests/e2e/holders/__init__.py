@@ -1,0 +1,1 @@
+"""Lease holders: `lease exec` and the MCP server."""

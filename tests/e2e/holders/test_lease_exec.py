@@ -1,0 +1,134 @@
+"""The command of `lease exec` outlives neither its lease nor its wrapper."""
+
+import os
+import signal
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from harness import wait_until
+from harness.process import environment
+
+from .tenant import Tenant
+
+SCOPE = "job/nightly"
+EXIT_LEASE_LOST = 3
+# No renewal is due during a test, so a renewal cannot be what stops the command.
+TTL_MS = 3_600_000
+# Each script prints the IDs of its processes once they run.
+WITH_CHILD = "sleep 600 & echo $$ $!; wait"
+SCRIPTS = {
+    "child": WITH_CHILD,
+    "ignores-sigterm": f"trap '' TERM; {WITH_CHILD}",
+    "child-in-own-session": """setsid sh -c 'echo $PPID $$; exec sleep 600' & wait""",
+}
+
+
+def is_running(pid):
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
+def wait_stopped(pids):
+    wait_until("the command and its children have stopped", lambda: not any(map(is_running, pids)))
+
+
+def kill_survivors(pids):
+    for pid in filter(is_running, pids):
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+
+
+@pytest.fixture
+def execute(binaries, spawn, cleanup, tmp_path):
+    def start(env, script=WITH_CHILD):
+        args = ["lease", "exec", "--scope", SCOPE, "--ttl-ms", TTL_MS, "--", "sh", "-c", script]
+        wrapper = spawn(binaries.ringfence, *args, env=env | {"TMPDIR": str(tmp_path)})
+        wait_until("the command runs", lambda: "\n" in wrapper.stdout or not wrapper.running)
+        assert wrapper.running, wrapper.stderr
+        pids = [int(pid) for pid in wrapper.stdout.split()]
+        cleanup.callback(kill_survivors, pids)
+        return wrapper, pids
+
+    return start
+
+
+@pytest.mark.parametrize("script", SCRIPTS)
+@pytest.mark.parametrize("kill", [os.kill, os.killpg])
+def test_killing_the_wrapper_stops_the_command(kill, script, tenant, execute):
+    wrapper, pids = execute(tenant.env, SCRIPTS[script])
+    kill(wrapper.pid, signal.SIGKILL)
+    wait_stopped(pids)
+
+
+@pytest.mark.parametrize("script", SCRIPTS)
+def test_revoking_the_lease_stops_the_command(script, tenant, execute):
+    wrapper, pids = execute(tenant.env, SCRIPTS[script])
+    tenant.revoke(*tenant.leases())
+    wait_stopped(pids)
+    assert wrapper.wait() == EXIT_LEASE_LOST
+
+
+@pytest.mark.parametrize("credential", ["run", "orchestrator"])
+@pytest.mark.parametrize("verb", ["revoke", "end"])
+def test_ending_the_run_stops_the_command(verb, credential, cluster, tenant, execute):
+    wrapper, pids = execute(cluster.cli_env(getattr(tenant, credential).token))
+    [lease] = tenant.leases()
+    tenant.admin.call("POST", f"/v1/runs/{lease['run']}/{verb}", {"reason": "test"})
+    wait_stopped(pids)
+    assert wrapper.wait() == EXIT_LEASE_LOST
+
+
+def test_break_glass_stops_the_command(tenant, execute):
+    wrapper, pids = execute(tenant.env)
+    run = tenant.orchestrator.call("POST", "/v1/runs", {"name": "incident"})
+    tenant.admin.acquire(SCOPE, run=run["id"], break_glass={"reason": "outage"})
+    wait_stopped(pids)
+    assert wrapper.wait() == EXIT_LEASE_LOST
+
+
+def test_a_revoke_during_a_disconnect_stops_the_command(make_cluster, execute):
+    tenant = Tenant(make_cluster(1))
+    wrapper, pids = execute(tenant.env)
+    [node] = tenant.cluster.nodes
+    os.kill(wrapper.pid, signal.SIGSTOP)
+    try:
+        node.kill()
+        node.start().wait_ready()
+        tenant.revoke(*tenant.leases())
+    finally:
+        os.kill(wrapper.pid, signal.SIGCONT)
+    wait_stopped(pids)
+    assert wrapper.wait() == EXIT_LEASE_LOST
+
+
+@pytest.mark.parametrize("name", ["HUP", "INT", "QUIT", "TERM", "USR1", "USR2", "ALRM"])
+def test_a_signal_is_forwarded(name, tenant, execute):
+    wrapper, pids = execute(tenant.env, f"ulimit -c 0; trap 'exit 42' {name}; {WITH_CHILD}")
+    os.kill(wrapper.pid, signal.Signals[f"SIG{name}"])
+    assert wrapper.wait() == 42
+    wait_stopped(pids)
+    assert tenant.leases() == []
+
+
+def test_the_command_keeps_its_arguments_streams_and_exit_code(binaries, tenant):
+    args = ["--ttl", "30s", "~/file", "", " padded ", "--"]
+    script = 'cat; printf "%s\\n" "$@" >&2; exit 7'
+    result = subprocess.run(
+        [binaries.ringfence, "lease", "exec", "--scope", SCOPE, "--", "sh", "-c", script, "sh", *args],
+        input="input",
+        capture_output=True,
+        text=True,
+        env=environment(tenant.env),
+    )
+    assert (result.returncode, result.stdout, result.stderr.splitlines()) == (7, "input", args)
+
+
+def test_the_command_keeps_its_environment(tenant):
+    env = {"EMPTY": "", "PADDED": " ~/file "}
+    result = tenant.cli("lease", "exec", "--scope", SCOPE, "--", "printenv", *env, **env)
+    assert result.stdout.splitlines() == list(env.values())

@@ -1,0 +1,65 @@
+"""YAML scalars and text encodings."""
+
+import json
+import re
+
+import pytest
+
+CREATE = ("op", "create", "--key", "5f0c1d9e-charge-invoice", "--file")
+DOCUMENTS = {
+    "plan": (("plan",), {"jobs": [{"name": "caf\u00e9", "write_set": [{"scope": "a/b", "mode": "shared"}]}]}),
+    "policy": (("policy", "check"), {"rules": [{"scope": "a/**", "approval": "per_operation"}]}),
+    "operation": (CREATE, {"resource": "a/b", "action": "charge", "command": {"for": "caf\u00e9"}}),
+}
+
+
+@pytest.fixture
+def operation_file(tmp_path):
+    def write(scalar):
+        file = tmp_path / "operation.yaml"
+        file.write_text(f"resource: invoice/a\naction: charge\ncommand:\n  value: {scalar}\n")
+        return file
+
+    return write
+
+
+@pytest.mark.parametrize(
+    ("scalar", "value"),
+    [
+        *((text, text) for text in ("NO", "yes", "on", "Off", "y", "2030-01-31", "12:30", "1.2.3")),
+        *((text, json.loads(text)) for text in ("true", "false", "null", "0", "-12", "1.5", '"0042"')),
+    ],
+)
+def test_a_yaml_scalar_keeps_its_value(scalar, value, tenant, operation_file):
+    stored = tenant.cli_json(*CREATE, operation_file(scalar))["command"]["value"]
+    assert (stored, type(stored)) == (value, type(value))
+
+
+@pytest.mark.parametrize("scalar", ["0089", "0755", "2.10", "12e3", "0x1F", "+4712345678", "1" * 25])
+def test_a_number_that_would_change_is_rejected_with_its_line(scalar, tenant, operation_file):
+    result = tenant.cli(*CREATE, operation_file(scalar))
+    assert tenant.operations() == []
+    assert result.returncode in (1, 2)
+    assert scalar in result.stderr
+    assert re.search(r"line 4\b|:4:", result.stderr)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("suffix", ["json", "yaml"])
+@pytest.mark.parametrize("kind", DOCUMENTS)
+def test_a_file_with_a_byte_order_mark_is_decoded(kind, suffix, encoding, tenant, tmp_path):
+    command, document = DOCUMENTS[kind]
+    file, text = tmp_path / f"document.{suffix}", json.dumps(document, indent=2, ensure_ascii=False)
+    file.write_text(text, "utf-8")
+    plain = tenant.cli_json(*command, file)
+    file.write_text(f"\ufeff{text}\n", encoding, newline="\r\n")
+    marked = tenant.cli_json(*command, file)
+    volatile = {"outcome": None, "revision": None}
+    assert marked | volatile == plain | volatile
+
+
+def test_an_unknown_encoding_is_rejected(tenant, operation_file):
+    file = operation_file("cafe")
+    file.write_bytes(file.read_bytes().replace(b"cafe", b"caf\xe9"))
+    assert "UTF-8" in tenant.cli(*CREATE, file).stderr
+    assert tenant.operations() == []
