@@ -36,6 +36,9 @@ struct Options {
     /// The SQLite file with the policies and the guard's marks.
     #[arg(long)]
     db: PathBuf,
+    /// A token with the `target` role. With it the service follows revoked leases and withdrawn approvals.
+    #[arg(long)]
+    token: Option<String>,
     /// Serve the same without the guard, to see what it is for.
     #[arg(long)]
     unguarded: bool,
@@ -48,8 +51,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     if options.unguarded {
         return cluster::serve(options.listen, unguarded::router(db)?).await;
     }
-    let guard = cluster::guard(options.cluster, options.tenant).await?;
-    cluster::serve(options.listen, router(guard, db)?).await
+    let guard = cluster::guard(options.cluster.clone(), options.tenant).await?;
+    let follower = std::cell::RefCell::new(sqlite::open(&options.db)?);
+    let record =
+        async |events: Vec<_>| guard.apply_events(sqlite::begin(&mut follower.borrow_mut())?, &events);
+    let following = cluster::follow(&options.cluster, options.token.as_deref(), record);
+    tokio::try_join!(cluster::serve(options.listen, router(guard.clone(), db)?), following).map(drop)
 }
 
 /// One policy; its id is in the path.

@@ -34,9 +34,6 @@ const MOVE: &str = "UPDATE releases SET version = version + 1, artifact = $2 WHE
 struct Arguments {
     #[command(flatten)]
     options: Options,
-    /// A token of the role `target`: with it the cluster's journal gets a receipt of each decision.
-    #[arg(long)]
-    token: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -54,7 +51,9 @@ struct Service {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let Arguments { options, token } = Arguments::parse();
+    let Arguments { options } = Arguments::parse();
+    // With a token, the service also sends a receipt of each decision to the audit journal.
+    let token = options.token.clone();
     let mut guard = options.guard().await?;
     if token.is_some() {
         // Good for as long as this process runs. A service keeps its key, and publishes the half that others check it with.
@@ -68,7 +67,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         client.batch_execute(TABLE).await?;
         let service = Service { guard: guard.clone(), db: Arc::new(Mutex::new(client)) };
         let routes = Router::new().route("/v1/releases/{id}", get(read).put(put)).with_state(service.clone());
-        let served = options.serve(guard, routes);
+        let record = async |events: Vec<_>| {
+            service.guard.apply_events_in(postgres::begin(&mut *service.db.lock().await), &events).await
+        };
+        let served = options.serve(guard, routes, record);
         match &cluster {
             None => served.await,
             Some(cluster) => {
@@ -82,7 +84,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 async fn read(service: State<Service>, Path(id): Path<String>) -> Result<Response, Rejection> {
-    let row = service.db.lock().await.query_opt(READ, &[&id]).await.map_err(GuardError::from)?;
+    ringfence_guard::Request::parse(&format!("release/{id}"), "read")?;
+    // Unlike `query_opt`, this prepares no named statement, so it works behind a transaction-mode pooler.
+    let row = service
+        .db
+        .lock()
+        .await
+        .query_typed_opt(READ, &[(&id, tokio_postgres::types::Type::TEXT)])
+        .await
+        .map_err(GuardError::from)?;
     let row = row.ok_or_else(|| Problem::new(ErrorCode::NotFound, "nothing was released there yet"))?;
     Ok(Versioned(row.get(0), Json(json!({"artifact": row.get::<_, String>(1)}))).into_response())
 }

@@ -3,23 +3,17 @@
 //!
 //! Unknown keys are refused, and so are values that contradict each other; the message names both.
 mod limits;
+mod sources;
 mod tls;
 
 pub use limits::LimitsConfig;
 pub use tls::{ApiTlsFiles, PeerTlsFiles, TlsConfig};
 
 use crate::audit::Keep;
-use figment::{
-    Figment,
-    providers::{Env, Format, Toml},
-};
 use ringfence_core::{Retention, level, limits::RETENTION_DAYS};
 use serde::Deserialize;
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    path::{Path, PathBuf},
-};
+use sources::INSECURE_PLAINTEXT;
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 /// The configuration of one node.
 #[derive(Debug, Clone, Deserialize)]
@@ -239,68 +233,7 @@ pub enum ConfigError {
     },
 }
 
-const SECTIONS: [&str; 12] = [
-    "node",
-    "api",
-    "peer",
-    "cluster",
-    "auth",
-    "signing",
-    "audit",
-    "operations",
-    "raft",
-    "metrics",
-    "tls",
-    "limits",
-];
-/// The one key that is in no section.
-const INSECURE_PLAINTEXT: &str = "insecure_plaintext";
-
-/// Kubernetes tells of each service by variables of its name: `RINGFENCE_API_SERVICE_HOST`, `RINGFENCE_NODE_1_PORT_7101_TCP`. No key of ours
-/// has one of these words.
-fn is_key_of_ours(variable: &str) -> bool {
-    let (section, key) = variable.split_once('_').unwrap_or((variable, ""));
-    let is_anothers = |word: &str| ["SERVICE", "PORT"].iter().any(|other| word.eq_ignore_ascii_case(other));
-    is_section(section) && !key.split('_').any(is_anothers)
-}
-
 impl Config {
-    /// Reads the file, then the environment, and checks both together. Relative paths are relative to the file.
-    ///
-    /// # Errors
-    /// [`ConfigError`], naming what to correct.
-    pub fn load(file: &Path) -> Result<Self, ConfigError> {
-        let environment = Env::prefixed("RINGFENCE_")
-            .filter(|key| is_insecure(key.as_str()) || is_key_of_ours(key.as_str()))
-            .map(|key| {
-                if is_insecure(key.as_str()) { key.into() } else { key.as_str().replacen('_', ".", 1).into() }
-            })
-            .lowercase(true);
-        Self::extract(file, &Figment::from(Toml::file_exact(file)).merge(environment))
-    }
-
-    /// Reads the file and ignores the environment.
-    pub(crate) fn load_file(file: &Path) -> Result<Self, ConfigError> {
-        Self::extract(file, &Figment::from(Toml::file_exact(file)))
-    }
-
-    fn extract(file: &Path, figment: &Figment) -> Result<Self, ConfigError> {
-        let mut config: Self = figment.extract().map_err(|error| ConfigError::Unreadable(Box::new(error)))?;
-        if let Some(folder) = file.parent() {
-            config.resolve_paths(folder);
-        }
-        config.validate()?;
-        Ok(config)
-    }
-
-    fn resolve_paths(&mut self, folder: &Path) {
-        let paths = [&mut self.node.data_dir, &mut self.auth.operator_token_file];
-        let keys = self.signing.key_files.iter_mut().chain(&mut self.audit.key_file);
-        for path in paths.into_iter().chain(keys).chain(self.tls.files_mut()) {
-            *path = folder.join(&*path);
-        }
-    }
-
     /// Checks relations between values.
     ///
     /// # Errors
@@ -348,7 +281,8 @@ impl Config {
         let listed = initial.get(&self.node.id);
         if listed.is_some_and(|address| *address != self.advertised_peer()) {
             return invalid(format!(
-                "cluster.initial says that node {} is at {}, but it is at {} (peer.advertise or peer.listen)",
+                "cluster.initial says that node {} is at {}, but it is at {} (peer.advertise or peer.listen); make them equal, and if \
+                 the node has moved, run `ringfence cluster add` with its ID and new address",
                 self.node.id,
                 listed.map_or("", String::as_str),
                 self.advertised_peer()
@@ -371,6 +305,19 @@ impl Config {
                 )));
             }
         }
+        for (key, address) in
+            [("api.advertise", &self.api.advertise), ("peer.advertise", &self.peer.advertise)]
+        {
+            // Clients can use a default port, but peers cannot.
+            let is_valid = |address: &str| {
+                if key == "api.advertise" { !address.contains("://") } else { is_host_and_port(address) }
+            };
+            if let Some(address) = address.as_deref().filter(|address| !is_valid(address)) {
+                return Err(ConfigError::Invalid(format!(
+                    "{key} is `{address}`; write `host:port`, without a scheme"
+                )));
+            }
+        }
         if self.api.listen.ip().is_unspecified() && self.api.advertise.is_none() {
             return Err(ConfigError::Invalid(format!(
                 "api.listen is {}, where nobody can find it, and api.advertise is not set: give it as `host:port`",
@@ -387,9 +334,11 @@ impl Config {
     pub fn initial_members(&self) -> Result<BTreeMap<u64, String>, ConfigError> {
         let mut members = BTreeMap::new();
         for text in &self.cluster.initial {
-            let parsed =
-                text.split_once('=').and_then(|(id, address)| Some((id.parse::<u64>().ok()?, address)));
-            let Some((id, address)) = parsed.filter(|(id, address)| *id > 0 && address.contains(':')) else {
+            let parsed = text
+                .split_once('=')
+                .and_then(|(id, address)| Some((id.trim().parse::<u64>().ok()?, address.trim())));
+            let Some((id, address)) = parsed.filter(|(id, address)| *id > 0 && is_host_and_port(address))
+            else {
                 return Err(ConfigError::Invalid(format!(
                     "cluster.initial has `{text}`, which is not `id=host:port`"
                 )));
@@ -412,17 +361,15 @@ impl Config {
     }
 }
 
+fn is_host_and_port(address: &str) -> bool {
+    address.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && !host.contains(['/', ' ', ',', '=']) && port.parse::<u16>().is_ok()
+    })
+}
+
 const MAX_ELECTION_MS: u64 = 10_000;
 const MIN_SNAPSHOT_EVERY: u64 = 100;
 const MIN_COMPARE_EVERY_MS: u64 = 250;
-
-fn is_insecure(key: &str) -> bool {
-    key.eq_ignore_ascii_case(INSECURE_PLAINTEXT)
-}
-
-fn is_section(text: &str) -> bool {
-    SECTIONS.iter().any(|section| section.eq_ignore_ascii_case(text))
-}
 
 #[cfg(test)]
 mod tests {
@@ -440,7 +387,7 @@ mod tests {
             ("API_PORT_7101_TCP_ADDR", false),
             ("URL", false),
         ] {
-            assert_eq!(is_key_of_ours(variable), is_ours, "{variable}");
+            assert_eq!(sources::is_key_of_ours(variable), is_ours, "{variable}");
         }
     }
 

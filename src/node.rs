@@ -15,7 +15,7 @@ use ringfence_audit::AuditKey;
 use ringfence_protocol::jws::Signer25519;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
-    fs, io,
+    io,
     net::SocketAddr,
     path::Path,
     sync::{Arc, Mutex, OnceLock, PoisonError},
@@ -202,14 +202,33 @@ async fn until_stopped(
         if bootstrap {
             consensus.bootstrap(&config.initial_members()?).await?;
         }
-        // Begun, or waiting to be taken in: nothing more to do here.
-        std::future::pending::<Result<(), NodeError>>().await
+        report_changed_address(config, consensus).await;
+        Ok(())
     };
     tokio::select! {
         // A bootstrap that is interrupted can be repeated.
         () = stop.cancelled() => Ok(()),
         () = tasks.stop().cancelled() => Err(NodeError::Stopped),
         result = begin => result,
+    }
+}
+
+/// Logs periodically while the membership has another address for this node than its configuration. Never returns.
+async fn report_changed_address(config: &Config, consensus: &Consensus) {
+    let (id, configured) = (config.node.id, config.advertised_peer());
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    loop {
+        let status = consensus.status();
+        if let Some(member) =
+            status.members.iter().find(|member| member.id == id && member.peer != configured)
+        {
+            tracing::warn!(
+                "the cluster knows node {id} at {}, but it advertises {configured}; run `ringfence cluster add {id} {configured}` \
+                 to change the address, or correct `peer.advertise`",
+                member.peer
+            );
+        }
+        tokio::time::sleep(Duration::from_secs(60)).await;
     }
 }
 
@@ -292,8 +311,8 @@ fn unusable(key: &'static str, file: &Path, reason: &impl ToString) -> ConfigErr
 
 fn read_key(file: &Path) -> Result<Signer25519, ConfigError> {
     let key = "signing.key_files";
-    let pem = fs::read_to_string(file).map_err(|error| unusable(key, file, &error))?;
-    let hint = "it is no Ed25519 key as PKCS#8 PEM; make one with `ringfence cluster keygen FILE`";
+    let pem = ringfence_input::file::read_config(file).map_err(|error| unusable(key, file, &error))?;
+    let hint = "expected an Ed25519 key in PKCS#8 PEM; copy the key from another node, or, for a new cluster, run `ringfence cluster keygen FILE`";
     Signer25519::from_pem(&pem).map_err(|_| unusable(key, file, &hint))
 }
 
@@ -302,13 +321,14 @@ fn read_audit_key(file: Option<&Path>) -> Result<AuditKey, ConfigError> {
         tracing::warn!("audit.key_file is not set: who has the files of the audit journal can read them");
         return Ok(AuditKey::OPEN);
     };
-    let text = fs::read_to_string(file).map_err(|error| unusable("audit.key_file", file, &error))?;
+    let text =
+        ringfence_input::file::read_config(file).map_err(|error| unusable("audit.key_file", file, &error))?;
     AuditKey::from_text(&text).map_err(|error| unusable("audit.key_file", file, &error))
 }
 
 fn read_token(file: &Path) -> Result<SecretHash, ConfigError> {
     let key = "auth.operator_token_file";
-    let text = fs::read_to_string(file).map_err(|error| unusable(key, file, &error))?;
+    let text = ringfence_input::file::read_config(file).map_err(|error| unusable(key, file, &error))?;
     let token = text.trim();
     if token.len() < MIN_TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         let rule =
@@ -351,7 +371,7 @@ mod tests {
 
     /// Bytes of this process in memory: pages of 4 KiB, `proc(5)`.
     fn resident() -> usize {
-        let pages = fs::read_to_string("/proc/self/statm").unwrap();
+        let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
         pages.split(' ').nth(1).unwrap().parse::<usize>().unwrap() << 12
     }
 

@@ -54,6 +54,7 @@ fn count(event: &Event) {
         Event::Operation { to, .. } => {
             metrics::counter!("ringfence_operation_states_total", "state" => to.as_str()).increment(1);
         }
+        Event::Withdrawn { .. } => {}
         Event::Approval { state, .. } => {
             metrics::counter!("ringfence_approval_states_total", "state" => state.as_str()).increment(1);
         }
@@ -104,6 +105,7 @@ fn log(term: u64, event: &Event) {
                 tracing::debug!(%tenant, %operation, run, %action, state = %to, term, "operation");
             }
         }
+        Event::Withdrawn { .. } => {}
         Event::Approval { tenant, approval, operation, state, .. } => {
             let operation = operation.map(|operation| operation.to_string());
             tracing::info!(%tenant, %approval, operation, %state, term, "approval");

@@ -3,6 +3,7 @@ resource: release/{id}
 read: { path: '/v1/releases/{id}' }
 writes:
   - name: deploy
+    action: deploy
     method: PUT
     path: /v1/releases/{id}
     body: { artifact: '1.0.{number}' }

@@ -2,6 +2,7 @@
 use axum::Router;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use ringfence_guard::protocol::body::TargetEvent;
 use ringfence_guard::protocol::{Tenant, json, jws::Jwks};
 use ringfence_guard::{Guard, Keys, Verifier, keys::FetchError};
 use std::{error::Error, io::Write, net::SocketAddr, sync::Arc, time::Duration};
@@ -25,7 +26,7 @@ pub(crate) async fn serve(listen: SocketAddr, service: Router) -> Result<(), Box
 async fn fetch_keys(nodes: Vec<String>) -> Result<Jwks, FetchError> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Empty<&[u8]>>();
     let fetch = async |node: &str| {
-        let uri = format!("{node}/.well-known/jwks.json").parse()?;
+        let uri = format!("{}/.well-known/jwks.json", node.trim_end_matches('/')).parse()?;
         let answer = client.get(uri).await?;
         let body = Limited::new(answer, 1 << 20).collect().await?.to_bytes();
         Ok::<Jwks, Box<dyn Error + Send + Sync>>(json::from_slice(&body)?)
@@ -39,4 +40,24 @@ async fn fetch_keys(nodes: Vec<String>) -> Result<Jwks, FetchError> {
         }
     }
     Err(FetchError::new(format!("no node gave its keys ({})", why.join("; "))))
+}
+
+/// Passes each message of the fences stream to `record`, so that revoked leases and withdrawn approvals are rejected
+/// before they expire. Returns only if the cluster rejects the token. Does nothing without a token.
+pub(crate) async fn follow<E: std::fmt::Debug>(
+    nodes: &[String],
+    token: Option<&str>,
+    record: impl AsyncFn(Vec<TargetEvent>) -> Result<(), E>,
+) -> Result<(), Box<dyn Error>> {
+    let Some(token) = token else { return std::future::pending().await };
+    let mut stream = ringfence_client::Client::new(nodes, token)?.target_events(None);
+    loop {
+        let events = stream.next().await?.events;
+        while !events.is_empty()
+            && let Err(error) = record(events.clone()).await
+        {
+            writeln!(std::io::stderr(), "failed to record fence events, retrying: {error:?}")?;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
 }

@@ -3,6 +3,7 @@ mod cluster;
 
 use axum::Router;
 use clap::Parser;
+use ringfence_guard::protocol::body::TargetEvent;
 use ringfence_guard::{Guard, http::GuardLayer, protocol::Tenant};
 use std::{error::Error, net::SocketAddr};
 
@@ -21,6 +22,9 @@ pub(crate) struct Options {
     /// how to connect to PostgreSQL.
     #[arg(long)]
     pub(crate) db: String,
+    /// A token with the `target` role. With it the service follows revoked leases and withdrawn approvals.
+    #[arg(long)]
+    pub(crate) token: Option<String>,
 }
 
 impl Options {
@@ -30,7 +34,13 @@ impl Options {
     }
 
     /// Serves routes behind the guard until it is stopped.
-    pub(crate) async fn serve(self, guard: Guard, routes: Router) -> Result<(), Box<dyn Error>> {
-        cluster::serve(self.listen, routes.route_layer(GuardLayer::new(guard).with_previews())).await
+    pub(crate) async fn serve<E: std::fmt::Debug>(
+        self,
+        guard: Guard,
+        routes: Router,
+        record: impl AsyncFn(Vec<TargetEvent>) -> Result<(), E>,
+    ) -> Result<(), Box<dyn Error>> {
+        let serving = cluster::serve(self.listen, routes.route_layer(GuardLayer::new(guard).with_previews()));
+        tokio::try_join!(serving, cluster::follow(&self.cluster, self.token.as_deref(), record)).map(drop)
     }
 }

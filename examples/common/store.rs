@@ -27,7 +27,11 @@ impl Store {
         let db = sqlite::open(&options.db)?;
         db.execute_batch(tables)?;
         let store = Self { guard: guard.clone(), db: Arc::new(Mutex::new(db)) };
-        options.serve(guard, routes.with_state(store)).await
+        let record = async |events: Vec<_>| {
+            let store = store.clone();
+            run_to_end(move || store.guard.apply_events(sqlite::begin(&mut store.db())?, &events)).await
+        };
+        options.serve(guard, routes.with_state(store.clone()), record).await
     }
 
     pub(crate) fn db(&self) -> MutexGuard<'_, Connection> {

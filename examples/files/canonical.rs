@@ -3,7 +3,7 @@
 //! Two agents that mean one file must meet at one lease. So ids are taken from where a path leads, not from how it is
 //! spelled; and spellings that are one file on some systems (`A.ts` and `a.ts`, two Unicode forms of `é`) are one file
 //! here. Taking two for one costs a wait; taking one for two costs a file.
-use ringfence_guard::protocol::{ErrorCode, Problem};
+use ringfence_guard::protocol::{ErrorCode, Problem, ResourceId};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -52,8 +52,10 @@ impl Root {
         });
         let path = path.filter(|path| *path != self.real).ok_or_else(outside)?;
         let inside = path.strip_prefix(&self.real).map_err(|_| outside())?;
-        let ids = inside.iter().map(|segment| encoded(&folded(&segment.to_string_lossy())));
-        Ok(File { resource: format!("file/{}", ids.collect::<Vec<_>>().join("/")), path })
+        let name = format!("file/{}", folded(&inside.to_string_lossy()));
+        let id = ResourceId::from_name(&name)
+            .map_err(|error| Problem::new(ErrorCode::InvalidResource, error.to_string()))?;
+        Ok(File { resource: id.to_string(), path })
     }
 
     /// Where a name in a folder leads: to what is there under any spelling, and through links. Nothing out of the root.
@@ -76,13 +78,4 @@ impl Root {
 
 fn folded(name: &str) -> String {
     name.nfc().collect::<String>().to_lowercase().nfc().collect()
-}
-
-/// What a resource id has no place for is written as `~` and its byte.
-fn encoded(name: &str) -> String {
-    let byte = |byte: u8| match byte {
-        b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b':' | b'@' | b'+' | b'-' => char::from(byte).to_string(),
-        other => format!("~{other:02x}"),
-    };
-    name.bytes().map(byte).collect()
 }

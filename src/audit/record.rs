@@ -48,7 +48,8 @@ pub(crate) enum Came {
     /// It was done.
     Done { replayed: bool, made: Made },
     /// It was refused.
-    Refused(Box<Refusal>),
+    /// With the operation, if the request named only its approval.
+    Refused(Box<Refusal>, Option<OperationId>),
 }
 
 /// What a request that was done is about, as its answer says.
@@ -66,13 +67,21 @@ pub(crate) struct Made {
 }
 
 impl Came {
+    /// Attributes a decision on an approval to that approval's operation.
+    pub(crate) fn about(mut self, operation: Option<OperationId>) -> Self {
+        if let Self::Refused(_, known) | Self::Done { made: Made { operation: known, .. }, .. } = &mut self {
+            *known = known.or(operation);
+        }
+        self
+    }
+
     /// Takes from an outcome what is recorded of it: little, as the one who applies does this.
     pub(crate) fn of(reply: &Result<Done, Refusal>) -> Self {
         match reply {
             Ok(Done { reply, replayed }) => {
                 Self::Done { replayed: *replayed || is_reused(reply), made: Made::of(reply) }
             }
-            Err(refusal) => Self::Refused(Box::new(refusal.clone())),
+            Err(refusal) => Self::Refused(Box::new(refusal.clone()), None),
         }
     }
 }
@@ -156,6 +165,10 @@ pub(super) fn records(command: Command, applied: Applied, sealer: &Sealer) -> Ve
             records.push(record);
         }
         Request::Denied(denial) => records.push(of_denial(at, *denial, who)),
+        Request::DeniedApproval(denial, approval) => {
+            let operation = if let Came::Done { made, .. } = came { made.operation } else { None };
+            records.push(AuditRecord { approval: Some(approval), operation, ..of_denial(at, *denial, who) });
+        }
         Request::Genesis(_) => records.push(of_the_cluster(at, "cluster.begin", &came, None)),
         Request::AdmitNode(node) => records.push(of_a_node(at, "cluster.admit_node", &came, node)),
         Request::RetireNode(node) => records.push(of_a_node(at, "cluster.retire_node", &came, node)),
@@ -173,7 +186,8 @@ pub(super) fn records(command: Command, applied: Applied, sealer: &Sealer) -> Ve
         | Request::Compare
         | Request::JournalHead(_) => {}
     }
-    for event in &*events {
+    // A withdrawal accompanies a change of its approval or operation, which has its own record.
+    for event in events.iter().filter(|event| !matches!(event, Event::Withdrawn { .. })) {
         let own = records.first_mut().filter(|record| tells(record, event));
         let caused = of_event(at, event);
         match own {
@@ -223,6 +237,7 @@ fn tells(own: &AuditRecord, event: &Event) -> bool {
         Event::Operation { operation, .. } => {
             own.event.starts_with("operation.") && own.operation == Some(*operation)
         }
+        Event::Withdrawn { .. } => false,
         Event::Approval { approval, .. } => {
             own.event.starts_with("approval.") && own.approval == Some(*approval)
         }
@@ -287,7 +302,7 @@ fn blank(at: Timestamp, stage: Stage, event: &str) -> AuditRecord {
 }
 
 fn of_the_cluster(at: Timestamp, event: &str, came: &Came, to_state: Option<String>) -> AuditRecord {
-    let stage = if matches!(came, Came::Refused(_)) { Stage::Rejected } else { Stage::Accepted };
+    let stage = if matches!(came, Came::Refused(..)) { Stage::Rejected } else { Stage::Accepted };
     AuditRecord { to_state, ..blank(at, stage, event) }
 }
 
@@ -345,7 +360,8 @@ fn say_what_came(record: &mut AuditRecord, came: Came) {
             record.to_state = made.state.map(str::to_owned);
             record.resulting_etag = record.resulting_etag.take().or(made.version.and_then(tag));
         }
-        Came::Refused(refusal) => {
+        Came::Refused(refusal, operation) => {
+            record.operation = record.operation.or(operation);
             let problem = Problem::from(*refusal);
             record.stage = Stage::Rejected;
             // Whoever looks an operation up finds the attempts too that its key kept from becoming another one.
@@ -415,7 +431,7 @@ fn of_intent(at: Timestamp, intent: Intent) -> AuditRecord {
             let record = with_result(about("operation.resolve", route, operation), resolution.result);
             AuditRecord { reason: Some(beginning(resolution.evidence.as_str())), ..record }
         }
-        Intent::PutPolicies { expected, .. } => AuditRecord {
+        Intent::PutPolicies { expected, .. } | Intent::PutPoliciesV2 { expected, .. } => AuditRecord {
             precondition: tag(expected),
             ..asked_for(at, "policies.put", "PUT", "/v1/policies")
         },
@@ -572,6 +588,7 @@ fn of_event(at: Timestamp, event: &Event) -> AuditRecord {
             set_scopes(&mut record, resources.iter().map(ResourceId::scope).collect());
             record
         }
+        Event::Withdrawn { .. } => unreachable!("withdrawals are not recorded"),
         Event::Approval { approval, operation, run, resources, state, .. } => {
             let record = between(blank(at, Stage::Completed, "approval.changed"), ("", state.as_str()));
             let (approval, operation, run) = (Some(*approval), *operation, *run);

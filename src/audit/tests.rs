@@ -313,9 +313,9 @@ fn jwks(seed: u8) -> Jwks {
 }
 
 fn export(journal: &Journal) -> String {
-    let mut export = Export::new(view(journal), jwks(1)).unwrap();
+    let mut export = Export::new(view(journal), jwks(1), None, clock::wall());
     let mut text = Vec::new();
-    while let Some(part) = export.next_part().unwrap() {
+    while let Some(part) = export.next_part(&signer(1)).unwrap() {
         text.extend_from_slice(&part);
     }
     String::from_utf8(text).unwrap()
@@ -557,13 +557,13 @@ fn a_node_that_starts_applies_all_of_its_log_before_anybody_fetches_what_its_jou
 fn an_export_that_has_begun_ends_though_the_journal_forgets_what_is_in_it() {
     let folder = tempfile::tempdir().unwrap();
     let journal = of_short_memory(folder.path());
-    let mut slow = Export::new(view(&journal), jwks(1)).unwrap();
+    let mut slow = Export::new(view(&journal), jwks(1), None, clock::wall());
     snapshots(&journal);
     let first = || files(folder.path()).contains_key("0000000000000001.wal");
     assert!(first(), "somebody reads it");
-    let later = Export::new(view(&journal), jwks(1)).unwrap();
+    let later = Export::new(view(&journal), jwks(1), None, clock::wall());
     let mut text = Vec::new();
-    while let Some(part) = slow.next_part().unwrap() {
+    while let Some(part) = slow.next_part(&signer(1)).unwrap() {
         text.extend(part);
     }
     assert_eq!(check(&text[..]).unwrap().first, 1);

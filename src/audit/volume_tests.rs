@@ -31,8 +31,8 @@ fn however_many_records_there_are_their_export_verifies() {
 
     let path = folder.path().join("journal.jsonl");
     let (begun, mut file) = (Instant::now(), File::create(&path).unwrap());
-    let mut export = Export::new(view(&journal), jwks(1)).unwrap();
-    while let Some(part) = export.next_part().unwrap() {
+    let mut export = Export::new(view(&journal), jwks(1), None, crate::clock::wall());
+    while let Some(part) = export.next_part(&super::signer(1)).unwrap() {
         file.write_all(&part).unwrap();
     }
     println!("{} bytes exported after {:?}", fs::metadata(&path).unwrap().len(), begun.elapsed());

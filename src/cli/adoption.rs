@@ -1,7 +1,7 @@
 //! `ringfence adoption`: which writes of a service are not guarded yet.
 use super::{
     failure::Failure,
-    plan::read,
+    input::document::read_openapi,
     show::{Output, columns, optional, say, word},
 };
 use clap::Args;
@@ -31,8 +31,8 @@ pub(crate) struct AdoptionArgs {
 }
 
 pub(crate) fn run(args: &AdoptionArgs, how: Output) -> Result<ExitCode, Failure> {
-    let openapi: Value = read(&args.openapi)?;
-    let discovery: Option<Value> = args.discovery.as_deref().map(read).transpose()?;
+    let openapi: Value = read_openapi(&args.openapi)?;
+    let discovery: Option<Value> = args.discovery.as_deref().map(read_openapi).transpose()?;
     let failed = |error| Failure::local(&args.openapi.display().to_string(), error);
     let mut adoption = Adoption::of(&openapi, discovery.as_ref()).map_err(failed)?;
     for write in &args.except {

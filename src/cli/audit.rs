@@ -21,7 +21,7 @@ use ringfence_protocol::{
     jws::Jwks,
 };
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, BufReader, Write},
     path::{Path, PathBuf},
     process::ExitCode,
@@ -89,6 +89,9 @@ pub(crate) enum AuditCommand {
     Head,
     /// Write the whole journal to a file, its records sealed.
     Export {
+        /// Include the records of all tenants. Requires the operator token.
+        #[arg(long)]
+        all_tenants: bool,
         /// The file, which must not be there yet.
         file: PathBuf,
     },
@@ -137,14 +140,19 @@ pub(crate) async fn run(command: AuditCommand, target: &Target, how: Output) -> 
             reconcile::reconcile(&client()?, resource.as_ref(), after, strict, how).await
         }
         AuditCommand::Receipt { file } => {
-            target.client(Role::Target)?.add_receipt(&super::plan::read(&file)?).await?;
+            target.client(Role::Target)?.add_receipt(&super::input::document::read(&file)?).await?;
             output::note("the journal has it");
             Ok(ExitCode::SUCCESS)
         }
         AuditCommand::Head => show(how, &client()?.audit_head().await?),
-        AuditCommand::Export { file } => {
+        AuditCommand::Export { file, all_tenants } => {
             refuse_taken(&file)?;
-            save(client()?.export_audit().await?, &file).await?;
+            let export = if all_tenants {
+                target.client(Role::Operator)?.export_cluster_audit().await?
+            } else {
+                client()?.export_audit().await?
+            };
+            save(export, &file).await?;
             output::note(&format!("wrote {}: check it with `ringfence audit verify`", file.display()));
             Ok(ExitCode::SUCCESS)
         }
@@ -186,8 +194,8 @@ fn refuse_taken(file: &Path) -> Result<(), Failure> {
 }
 
 fn read<T: serde::de::DeserializeOwned>(file: &Path) -> Result<T, Failure> {
-    let text = fs::read(file).map_err(|error| unusable(file, error))?;
-    serde_json::from_slice(&text).map_err(|error| unusable(file, error))
+    let text = ringfence_input::file::read_config(file).map_err(|error| unusable(file, error))?;
+    serde_json::from_str(&text).map_err(|error| unusable(file, error))
 }
 
 fn check(file: &Path, keys: &[PathBuf], head: Option<&Path>, how: Output) -> Result<ExitCode, Failure> {
@@ -230,11 +238,18 @@ fn open(file: &Path, key_file: Option<&Path>) -> Result<ExitCode, Failure> {
     let key = match key_file {
         None => AuditKey::OPEN,
         Some(key_file) => {
-            let text = fs::read_to_string(key_file).map_err(|error| unusable(key_file, error))?;
+            let text =
+                ringfence_input::file::read_config(key_file).map_err(|error| unusable(key_file, error))?;
             AuditKey::from_text(&text).map_err(|error| unusable(key_file, error))?
         }
     };
     let export = File::open(file).map_err(|error| unusable(file, error))?;
+    // Print nothing from a file that does not verify. A pipe can be read only once, and is verified as it is decrypted.
+    if file.is_file() {
+        verify(BufReader::new(&export), &Trust { keys: None, kept: None })
+            .map_err(|fault| Failure::local(&format!("{} failed verification", file.display()), fault))?;
+        io::Seek::rewind(&mut &export).map_err(|error| unusable(file, error))?;
+    }
     let opened = decrypt(BufReader::new(export), &key, |record| {
         output::line(&serde_json::to_string(record).map_err(io::Error::other)?)
     });

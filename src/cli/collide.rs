@@ -18,9 +18,12 @@ use std::{fs, path::PathBuf, process::ExitCode};
 docs/collide.md says what is in the file and what each scene means.
 Exit codes: 0 all that could be played is safe; 1 something is not, or nobody can tell.")]
 pub(crate) struct CollideArgs {
-    /// The service's address, `http://host:port`.
+    /// The service's address, `http(s)://host:port`.
     #[arg(long, value_name = "URL")]
     target: Target,
+    /// CA certificates (PEM) of an `https://` service. Default: those of the system.
+    #[arg(long, value_name = "FILE")]
+    target_ca_file: Option<PathBuf>,
     /// The description of the service's routes, YAML.
     routes: PathBuf,
     /// Play the first test alone, and say whether the service is fit for a wider scope.
@@ -50,9 +53,12 @@ fn header(text: &str) -> Result<(HeaderName, HeaderValue), String> {
 
 pub(crate) async fn run(args: CollideArgs, cluster: &Cluster, how: Output) -> Result<ExitCode, Failure> {
     let failed = |error: &dyn std::fmt::Display| Failure::local(&args.routes.display().to_string(), error);
-    let text = fs::read_to_string(&args.routes).map_err(|error| failed(&error))?;
+    let text = super::input::document::read_text(&args.routes, ringfence_input::file::MAX_DOCUMENT_BYTES)?;
     let routes: Routes = text.parse().map_err(|error| failed(&error))?;
-    let target = args.target.with_headers(args.header.into_iter().collect::<HeaderMap>());
+    let mut target = args.target.with_headers(args.header.into_iter().collect::<HeaderMap>());
+    if let Some(file) = &args.target_ca_file {
+        target = target.with_ca_certificate(super::target::read(file)?);
+    }
     let scenes = match (args.gate, &*args.scene) {
         (true, _) => Scene::GATE,
         (false, []) => Scene::ALL,
@@ -60,7 +66,7 @@ pub(crate) async fn run(args: CollideArgs, cluster: &Cluster, how: Output) -> Re
     };
     let mut kit = Kit::new(cluster.client(Role::Orchestrator)?, target, routes);
     if let Some(file) = &args.approval {
-        let statement = fs::read_to_string(file);
+        let statement = ringfence_input::file::read_config(file);
         let statement = statement.map_err(|error| Failure::local(&file.display().to_string(), error))?;
         kit = kit.with_foreign_approval(statement.trim().to_owned());
     }

@@ -2,7 +2,8 @@
 use super::{
     exec::{self, ExecArgs},
     failure::Failure,
-    keys::{Key, Paging, entry, fence},
+    input::scope::entry,
+    keys::{Key, Paging, fence},
     show::{Output, show},
     signals::{Signals, ended_by},
     target::Target,
@@ -144,7 +145,11 @@ async fn acquire(
     let mut signals = Signals::listen()?;
     let signal = tokio::select! {
         signal = signals.next() => signal,
-        answer = client.acquire(body, Some(key.clone())) => return show(how, &answer?),
+        answer = client.acquire(body, Some(key.clone())) => {
+            let answer = answer?;
+            note_grant_size(answer.body.grant.as_deref().unwrap_or_default());
+            return show(how, &answer);
+        }
     };
     tokio::select! {
         _ = signals.next() => {}
@@ -162,5 +167,16 @@ fn of_revoking(error: Error, lease: LeaseId) -> Failure {
             Failure::OtherFence { lease, fence: problem.current_fence }
         }
         Some(_) | None => error.into(),
+    }
+}
+
+/// Warns about a grant that common proxies would reject.
+pub(super) fn note_grant_size(grant: &str) {
+    if grant.len() > ringfence_protocol::MAX_PORTABLE_GRANT_BYTES {
+        super::output::note(&format!(
+            "note: the grant has {} bytes, over the 8 KiB header limit of common proxies; use --compact-grants, \
+             lease fewer scopes, or raise the limit (nginx: large_client_header_buffers)",
+            grant.len()
+        ));
     }
 }

@@ -42,8 +42,8 @@ impl ClusterFile {
     pub(crate) fn read(dir: &Path) -> Result<Self, Failure> {
         let file = dir.join(CLUSTER_FILE);
         let hint = format!("{} can't be read; is it the folder of a `ringfence up`?", file.display());
-        let text = fs::read(&file).map_err(|error| Failure::local(&hint, error))?;
-        serde_json::from_slice(&text).map_err(|error| Failure::local(&hint, error))
+        let text = ringfence_input::file::read_config(&file).map_err(|error| Failure::local(&hint, error))?;
+        serde_json::from_str(&text).map_err(|error| Failure::local(&hint, error))
     }
 
     /// Writes the file, for its owner's eyes only, all of it or nothing.

@@ -12,6 +12,7 @@ mod collide;
 mod demo;
 mod exec;
 mod failure;
+mod input;
 mod keys;
 mod lease;
 mod local;
@@ -58,6 +59,7 @@ const HELP: &str = "Examples:
   ringfence lease exec --scope release/prod-eu -- ./deploy.sh
   ringfence demo                                 what a collision, a stale holder and a lost leader come to
 
+Each --NAME-ms option has a twin --NAME that takes a duration: 500ms, 30s, 5m, 1h.
 Exit codes: 0 done, 1 failed, 2 usage, 3 conflict or stale, 4 not allowed, 5 no leader or unreachable.
 RINGFENCE_LOG takes the directives of a tracing filter, such as `debug`.";
 
@@ -68,6 +70,8 @@ enum Command {
     Demo(demo::DemoArgs),
     #[command(hide = true)]
     DemoAgent(demo::AgentArgs),
+    #[command(hide = true)]
+    Supervise(exec::supervisor::SuperviseArgs),
     #[command(subcommand)]
     Run(run::RunCommand),
     #[command(subcommand)]
@@ -112,6 +116,11 @@ impl Command {
 
 #[derive(Debug, Subcommand)]
 enum ResourceCommand {
+    /// Print the resource ID for any name, such as a path with spaces.
+    Id {
+        /// Name, with `/` between its segments.
+        name: String,
+    },
     /// Show who holds a resource.
     Show {
         /// Which.
@@ -123,7 +132,10 @@ enum ResourceCommand {
 #[must_use]
 pub fn main() -> ExitCode {
     init_log();
-    let cli = Cli::parse();
+    let cli = match input::flags::parse::<Cli>() {
+        Ok(cli) => cli,
+        Err(code) => return code,
+    };
     let repeat = cli.command.repeat();
     execute(cli).unwrap_or_else(|failure| failure.report(repeat))
 }
@@ -131,9 +143,16 @@ pub fn main() -> ExitCode {
 /// Logs go to standard error. `RINGFENCE_LOG` takes the directives of tracing's filter.
 fn init_log() {
     // openraft warns about every failed RPC; the transport logs peer outages instead.
-    let filter = tracing_subscriber::EnvFilter::try_from_env("RINGFENCE_LOG")
-        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info,openraft=error,ringfence_client=warn"));
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
+    let filter = std::env::var("RINGFENCE_LOG")
+        .ok()
+        .filter(|filter| !filter.trim().is_empty())
+        .and_then(|filter| {
+            tracing_subscriber::EnvFilter::try_new(filter.trim())
+                .inspect_err(|error| output::note(&format!("note: ignoring RINGFENCE_LOG: {error}")))
+                .ok()
+        })
+        .unwrap_or_else(|| tracing_subscriber::EnvFilter::new("info,openraft=error,ringfence_client=warn"));
+    tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| output::Log).with_ansi(false).init();
 }
 
 fn execute(cli: Cli) -> Result<ExitCode, Failure> {
@@ -143,6 +162,7 @@ fn execute(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Up(args) => block_on(up::run(args)),
         Command::Demo(args) => block_on(demo::run(args)),
         Command::DemoAgent(args) => block_on(demo::agent(args, &target)),
+        Command::Supervise(args) => block_on(exec::supervisor::run(args)),
         Command::Run(command) => block_on(run::run(command, &target, output)),
         Command::Lease(command) => block_on(lease::run(command, &target, output)),
         Command::Plan(args) => block_on(plan::run(args, &target, output)),
@@ -157,6 +177,12 @@ fn execute(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Token(command) => block_on(token::run(command, &target, output)),
         Command::Resource(ResourceCommand::Show { resource }) => {
             block_on(async { show(output, &target.client(Role::Orchestrator)?.resource(&resource).await?) })
+        }
+        Command::Resource(ResourceCommand::Id { name }) => {
+            let id = ringfence_protocol::Scope::from_name(&name)
+                .map_err(|error| Failure::Usage(error.to_string()))?;
+            show::say(output, &serde_json::json!({"resource": id}), || id.to_string())
+                .map(|()| ExitCode::SUCCESS)
         }
         Command::Audit(command) => block_on(audit::run(command, &target, output)),
         Command::Cluster(command) => block_on(cluster::run(command, &target, output)),

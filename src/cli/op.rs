@@ -1,8 +1,8 @@
 //! `ringfence op …`
 use super::{
     failure::Failure,
+    input::document::read_operation,
     keys::{Key, Paging},
-    plan::read,
     show::{Output, Rows, optional, show, step_and_back, word},
     target::Target,
 };
@@ -175,13 +175,13 @@ fn key(text: &str) -> Result<IdempotencyKey, String> {
 
 fn state(text: &str) -> Result<OperationState, String> {
     let words = || OperationState::ALL.map(OperationState::as_str).join(", ");
-    text.parse().map_err(|()| format!("one of {}", words()))
+    super::input::flags::keyword(text).parse().map_err(|()| format!("one of {}", words()))
 }
 
 pub(crate) fn value(text: &str) -> Result<Json, String> {
-    serde_json::from_str::<serde_json::Value>(text)
+    ringfence_protocol::json::value_from_slice(text.as_bytes())
         .map(|value| Json::from(&value))
-        .map_err(|error| format!("not valid JSON: {error}"))
+        .map_err(|problem| problem.detail.clone())
 }
 
 impl CreateArgs {
@@ -189,7 +189,7 @@ impl CreateArgs {
         let Self { resource, action, key, command, expected_version, business_key, lease, undoes, file } =
             self;
         if let Some(file) = file {
-            return Ok((read(&file)?, key));
+            return Ok((read_operation(&file)?, key));
         }
         let (Some(resource), Some(action)) = (resource, action) else {
             return Err(Failure::Usage("name a resource and an action, or a --file".to_owned()));

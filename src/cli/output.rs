@@ -1,5 +1,6 @@
 //! The only writer to standard output and standard error.
 use std::io::{self, Write};
+use unicode_properties::{GeneralCategory, UnicodeGeneralCategory};
 
 /// Writes a line to standard output and flushes it, so that whoever waits for it in a pipe gets it now.
 ///
@@ -7,11 +8,44 @@ use std::io::{self, Write};
 /// Where nobody reads any more.
 pub(crate) fn line(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    writeln!(out, "{text}")?;
+    writeln!(out, "{}", escape_lines(text))?;
     out.flush()
 }
 
 /// Writes a line to standard error. There is nobody to tell where that fails.
 pub(crate) fn note(text: &str) {
-    writeln!(io::stderr().lock(), "{text}").ok();
+    writeln!(io::stderr().lock(), "{}", escape_lines(text)).ok();
+}
+
+/// Writes control, bidirectional and other invisible characters as `\uXXXX`. JSON stays equivalent.
+pub(crate) fn escape(text: &str) -> String {
+    use GeneralCategory::{Control, Format, LineSeparator, ParagraphSeparator};
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if !character.is_ascii_graphic()
+            && matches!(character.general_category(), Control | Format | LineSeparator | ParagraphSeparator)
+        {
+            escaped.extend(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
+fn escape_lines(text: &str) -> String {
+    text.split('\n').map(escape).collect::<Vec<_>>().join("\n")
+}
+
+/// Standard error for the log, with the same escaping. `tracing` writes each event in one call.
+pub(crate) struct Log;
+
+impl Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(escape_lines(&String::from_utf8_lossy(bytes)).as_bytes()).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
+    }
 }

@@ -1,22 +1,16 @@
 //! `ringfence plan`: which jobs of a file get in each other's way.
 use super::{
     failure::Failure,
+    input::{document::read, scope::note_parents},
     show::{Output, Rows, columns, show},
     target::Target,
 };
 use clap::Args;
 use ringfence_protocol::{
-    Problem, Role,
+    Role,
     body::{BlockedJob, JobConflict, Plan, Planned},
-    json,
 };
-use serde::de::DeserializeOwned;
-use std::{
-    fs,
-    io::{self, Read},
-    path::{Path, PathBuf},
-    process::ExitCode,
-};
+use std::{path::PathBuf, process::ExitCode};
 
 /// The exit code where something is in some job's way.
 const CONFLICT: u8 = 3;
@@ -48,6 +42,9 @@ pub(crate) struct PlanArgs {
 
 pub(crate) async fn run(args: PlanArgs, target: &Target, how: Output) -> Result<ExitCode, Failure> {
     let mut plan: Plan = read(&args.file)?;
+    note_parents(
+        plan.jobs.iter().flat_map(|job| &job.write_set).map(ringfence_protocol::body::JobEntry::scope),
+    );
     plan.against_live &= !args.no_live;
     let answer = target.client(Role::Orchestrator)?.plan(&plan).await?;
     let done = show(how, &answer)?;
@@ -58,38 +55,6 @@ pub(crate) async fn run(args: PlanArgs, target: &Target, how: Output) -> Result<
 fn is_free(planned: &Planned) -> bool {
     // Conflicts that aren't listed show in the waves all the same.
     planned.blocked.is_empty() && planned.waves.len() < 2
-}
-
-/// Reads a body from a file, as strictly as a node does.
-pub(crate) fn read<T: DeserializeOwned>(file: &Path) -> Result<T, Failure> {
-    let failed = |error: &dyn std::fmt::Display| Failure::local(&file.display().to_string(), error);
-    let bytes = if file == Path::new("-") { from_stdin() } else { fs::read(file) };
-    let bytes = bytes.map_err(|error| failed(&error))?;
-    let json = if file.extension().is_some_and(|extension| extension == "json") {
-        bytes
-    } else {
-        to_json(&bytes).map_err(|error| failed(&error))?
-    };
-    json::from_slice(&json).map_err(|problem| failed(&said(&problem)))
-}
-
-fn from_stdin() -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    io::stdin().lock().read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
-/// YAML as JSON, so that both are read by the same strict rules. A key that occurs twice is refused here.
-fn to_json(yaml: &[u8]) -> Result<Vec<u8>, String> {
-    let value: serde_json::Value = serde_saphyr::from_slice(yaml).map_err(|error| error.to_string())?;
-    serde_json::to_vec(&value).map_err(|error| error.to_string())
-}
-
-fn said(problem: &Problem) -> String {
-    match &problem.field {
-        Some(field) => format!("{field}: {}", problem.detail),
-        None => problem.detail.clone(),
-    }
 }
 
 impl Rows for Planned {
@@ -141,37 +106,4 @@ fn blocked_rows(blocked: &BlockedJob) -> impl Iterator<Item = Vec<String>> {
             by.expires_in_ms.to_string(),
         ]
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parsed(yaml: &str) -> Result<Plan, String> {
-        let json = to_json(yaml.as_bytes())?;
-        json::from_slice(&json).map_err(|problem| said(&problem))
-    }
-
-    #[test]
-    fn yaml_and_the_json_in_it_are_read_alike() {
-        let yaml = "jobs:\n- name: a\n  write_set:\n  - {scope: a/b/**, mode: shared, actions: [read]}\n";
-        let json =
-            r#"{"jobs":[{"name":"a","write_set":[{"scope":"a/b/**","mode":"shared","actions":["read"]}]}]}"#;
-        assert_eq!(parsed(yaml).unwrap(), parsed(json).unwrap());
-        assert!(parsed(yaml).unwrap().against_live);
-    }
-
-    #[test]
-    fn a_key_that_occurs_twice_or_that_nobody_knows_is_refused() {
-        for (yaml, part) in [
-            ("jobs: []\njobs: []\n", "duplicate"),
-            ("jobs: []\nagainst_life: true\n", "against_life: there is no such field"),
-            ("jobs: []\nagainst_live: yes please\n", "against_live: "),
-            ("jobs:\n- name: 118\n  write_set: []\n", "jobs[0].name: "),
-            ("jobs: [", "line 1"),
-        ] {
-            let refused = parsed(yaml).unwrap_err();
-            assert!(refused.contains(part), "{yaml}: {refused}");
-        }
-    }
 }

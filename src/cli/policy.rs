@@ -1,10 +1,13 @@
 //! `ringfence policy …`
 use super::{
     failure::Failure,
-    keys::entry,
+    input::{
+        document::{read, read_operation},
+        flags::explained,
+        scope::{entry, note_parents},
+    },
     op::value,
     output,
-    plan::read,
     show::{Output, Rows, columns, optional, say, show, word},
     target::Target,
 };
@@ -16,7 +19,10 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     Action, OperationId, ResourceId, Role,
-    body::{ApprovalRule, BusinessKeyRule, CreateOperation, Json, Policies, PolicyRule, WriteSetEntry},
+    body::{
+        ApprovalRule, BusinessKeyRule, CreateOperation, Json, Policies, PoliciesV2, PolicyRuleV2,
+        StatementRule, WriteSetEntry,
+    },
     name::BusinessKey,
 };
 use std::{path::PathBuf, process::ExitCode};
@@ -81,15 +87,16 @@ pub(crate) struct CheckArgs {
 pub(crate) async fn run(command: PolicyCommand, target: &Target, how: Output) -> Result<ExitCode, Failure> {
     match command {
         PolicyCommand::Show => {
-            let answer = target.client(Role::Admin)?.policies().await?;
+            let answer = target.client(Role::Admin)?.policies_v2().await?;
             let version = answer.etag.clone().unwrap_or_default();
             let done = show(how, &answer)?;
             output::note(&format!("version: {version}"));
             Ok(done)
         }
         PolicyCommand::Put { file, if_match } => {
-            let policies: Policies = read(&file)?;
-            show(how, &target.client(Role::Admin)?.put_policies(&policies, &quoted(&if_match)).await?)
+            let policies: PoliciesV2 = read(&file)?;
+            note_parents(policies.rules.iter().map(|rule| &rule.scope));
+            show(how, &target.client(Role::Admin)?.put_policies_v2(&policies, &quoted(&if_match)).await?)
         }
         PolicyCommand::Check(args) => check(&args, how),
     }
@@ -105,18 +112,29 @@ fn refused(refusal: Refusal) -> Failure {
 }
 
 fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
-    let policies: Policies = read(&args.file)?;
-    let put = Intent::PutPolicies { expected: 0, policies: Box::new(policies.clone()) };
+    let document: PoliciesV2 = read(&args.file)?;
+    let (policies, _) = document.clone().into_parts();
+    let put = Intent::put_policies(0, document.clone());
     Operation::Intent(Box::new(put)).check().map_err(refused)?;
     let question = Question(&policies);
     for (rule, elder) in question.unreachable() {
         output::note(&format!("rules[{rule}] never decides: rules[{elder}] comes first and has all of it"));
     }
-    if let Some(wish) = args.wish()? {
+    let wish = args.wish()?;
+    let resource = wish.as_ref().map(|wish| wish.resource.scope());
+    note_parents(
+        policies
+            .rules
+            .iter()
+            .map(|rule| &rule.scope)
+            .chain(args.entries.iter().map(|entry| &entry.scope))
+            .chain(&resource),
+    );
+    if let Some(wish) = wish {
         let demand = question.operation(&wish).map_err(refused)?;
         say(how, &demand, || told(&policies, &demand))?;
     } else if args.entries.is_empty() {
-        say(how, &policies, || columns(Policies::header(), policies.rows()))?;
+        say(how, &document, || columns(PoliciesV2::header(), document.rows()))?;
     } else {
         let terms =
             Terms { stall_ms: args.stall_ms, max_hold_ms: args.max_hold_ms, ..Terms::ttl(args.ttl_ms) };
@@ -130,11 +148,11 @@ fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
 impl CheckArgs {
     fn wish(&self) -> Result<Option<CreateOperation>, Failure> {
         if let Some(file) = &self.request {
-            return read(file).map(Some);
+            return read_operation(file).map(Some);
         }
         let Some([resource, action]) = self.operation.as_deref() else { return Ok(None) };
         let usage = |error: &dyn std::fmt::Display| Failure::Usage(format!("--operation: {error}"));
-        let resource: ResourceId = resource.parse().map_err(|error| usage(&error))?;
+        let resource: ResourceId = explained(resource).map_err(|error| usage(&error))?;
         let action: Action = action.parse().map_err(|error| usage(&error))?;
         Ok(Some(CreateOperation {
             resource,
@@ -200,12 +218,15 @@ fn reversible(can_be_taken_back: bool) -> String {
     if can_be_taken_back { "can be taken back" } else { "can't be taken back" }.to_owned()
 }
 
-fn row((at, rule): (usize, &PolicyRule)) -> Vec<String> {
+fn row((at, rule): (usize, &PolicyRuleV2)) -> Vec<String> {
     let actions = rule.actions.list().map_or_else(
         || "any".to_owned(),
         |actions| actions.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
     );
     let mut asks = Vec::new();
+    if rule.statement == StatementRule::AtStart {
+        asks.push("statement at start".to_owned());
+    }
     if rule.one_at_a_time {
         asks.push("one at a time".to_owned());
     }
@@ -226,7 +247,7 @@ fn row((at, rule): (usize, &PolicyRule)) -> Vec<String> {
     vec![at.to_string(), rule.scope.to_string(), actions, approval, word(&rule.lease), asks]
 }
 
-impl Rows for Policies {
+impl Rows for PoliciesV2 {
     fn header() -> &'static [&'static str] {
         &["RULE", "SCOPE", "ACTIONS", "APPROVAL", "LEASE", "ASKS"]
     }

@@ -99,6 +99,16 @@ pub(crate) async fn run(command: RunCommand, target: &Target, how: Output) -> Re
     let client = target.client(Role::Orchestrator)?;
     match command {
         RunCommand::Create { name, allow, labels, lifetime_ms, propose, key } => {
+            for (index, (key, value)) in labels.iter().enumerate() {
+                if labels[..index].iter().any(|other| other.0 == *key && other.1 != *value) {
+                    return Err(Failure::Usage(format!("--label {key} has two values; give it once")));
+                }
+                if value.as_str().split_once(',').is_some_and(|(_, rest)| rest.contains('=')) {
+                    super::output::note(&format!(
+                        "note: label {key} has the value `{value}`; repeat --label for several labels"
+                    ));
+                }
+            }
             let body = CreateRun {
                 name,
                 labels: labels.into_iter().collect(),

@@ -2,6 +2,7 @@
 use super::failure::Failure;
 use crate::{config::Config, node};
 use clap::Args;
+use serde_json::json;
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
 
 /// Run one node, until SIGTERM or SIGINT.
@@ -42,21 +43,25 @@ pub(super) struct ServeArgs {
 impl ServeArgs {
     fn configuration(self) -> Result<(Config, bool), Failure> {
         let unusable = |error: crate::config::ConfigError| Failure::Usage(error.to_string());
-        let mut config = Config::load(&self.config).map_err(unusable)?;
-        set(&mut config.node.id, self.node_id);
-        set(&mut config.node.data_dir, self.data_dir);
-        set(&mut config.api.listen, self.api_listen);
-        set(&mut config.peer.listen, self.peer_listen);
-        set(&mut config.peer.advertise, self.peer_advertise.map(Some));
-        set(&mut config.cluster.initial, self.cluster_initial);
-        config.validate().map_err(unusable)?;
+        if std::env::var_os("RINGFENCE_DATA_DIR").is_some() {
+            tracing::warn!(
+                "RINGFENCE_DATA_DIR is ignored; the variable for node.data_dir is RINGFENCE_NODE_DATA_DIR"
+            );
+        }
+        let flags = vec![
+            ("node.id", json!(self.node_id)),
+            ("node.data_dir", json!(self.data_dir.as_ref().map(|path| path.to_string_lossy()))),
+            ("api.listen", json!(self.api_listen)),
+            ("peer.listen", json!(self.peer_listen)),
+            ("peer.advertise", json!(self.peer_advertise)),
+            ("cluster.initial", json!(self.cluster_initial)),
+        ];
+        let mut config = Config::load_with(&self.config, flags).map_err(unusable)?;
+        // A path on the command line is relative to the working directory, not to the file.
+        if let Some(path) = self.data_dir {
+            config.node.data_dir = path;
+        }
         Ok((config, self.bootstrap))
-    }
-}
-
-fn set<T>(key: &mut T, given: Option<T>) {
-    if let Some(value) = given {
-        *key = value;
     }
 }
 

@@ -29,10 +29,32 @@ impl Signals {
     /// # Errors
     /// Where no handler can be had.
     pub(crate) fn listen() -> Result<Self, Failure> {
+        Self::listen_for(&[])
+    }
+
+    /// Also listens for the other signals that terminate a process by default.
+    pub(crate) fn listen_all() -> Result<Self, Failure> {
+        Self::listen_for(&[
+            Signal::USR1,
+            Signal::USR2,
+            Signal::ALARM,
+            Signal::VTALARM,
+            Signal::PROF,
+            Signal::XCPU,
+            Signal::XFSZ,
+            Signal::IO,
+            Signal::POWER,
+            Signal::ABORT,
+        ])
+    }
+
+    fn listen_for(others: &[Signal]) -> Result<Self, Failure> {
         let failed = |error| Failure::local("signals can't be handled", error);
         let ignored = ignored();
-        let asked =
-            [SIGINT, SIGTERM, SIGHUP, SIGQUIT].into_iter().filter(|signal| ignored >> (signal - 1) & 1 == 0);
+        let asked = [SIGINT, SIGTERM, SIGHUP, SIGQUIT]
+            .into_iter()
+            .chain(others.iter().map(|signal| signal.as_raw()))
+            .filter(|signal| ignored >> (signal - 1) & 1 == 0);
         let mut signals = SignalsInfo::<WithOrigin>::new(asked).map_err(failed)?;
         let listener = signals.handle();
         let (tell, heard) = mpsc::unbounded_channel();

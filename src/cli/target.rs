@@ -3,10 +3,7 @@ use super::{failure::Failure, local::ClusterFile};
 use clap::Args;
 use ringfence_client::{BuildError, Client};
 use ringfence_protocol::Role;
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 const HEADING: &str = "Which cluster, and as whom";
 
@@ -74,6 +71,9 @@ pub(crate) struct Target {
     /// Which of the local cluster's tokens to use, where none is given.
     #[arg(id = "target-role", long = "role", value_name = "ROLE", global = true, help_heading = HEADING)]
     pub(crate) role: Option<Role>,
+    /// Request grants that group their scopes, so that large write sets fit an 8 KiB header. 0.1.0 guards reject them.
+    #[arg(long, global = true, help_heading = HEADING, env = "RINGFENCE_COMPACT_GRANTS", value_parser = clap::builder::BoolishValueParser::new())]
+    pub(crate) compact_grants: bool,
 }
 
 impl Target {
@@ -89,7 +89,9 @@ impl Target {
     pub(crate) fn urls(&self) -> Result<Vec<String>, Failure> {
         match &self.dir {
             Some(dir) if self.url.is_empty() => Ok(ClusterFile::read(dir)?.urls()),
-            Some(_) | None => Ok(self.url.clone()),
+            Some(_) | None => {
+                Ok(self.url.iter().flat_map(|url| url.split_whitespace()).map(str::to_owned).collect())
+            }
         }
     }
 
@@ -106,7 +108,15 @@ impl Target {
         }
         let token = match (&self.token, &self.dir) {
             (Some(token), _) => Some(token.clone()),
-            (None, Some(dir)) => ClusterFile::read(dir)?.token(self.role.unwrap_or(role)),
+            (None, Some(dir)) => {
+                let role = self.role.unwrap_or(role);
+                if std::env::var_os("RINGFENCE_TOKEN").is_some() {
+                    super::output::note(&format!(
+                        "note: RINGFENCE_TOKEN is empty; using the local cluster's {role} token"
+                    ));
+                }
+                ClusterFile::read(dir)?.token(role)
+            }
             (None, None) => None,
         };
         let token = token.ok_or_else(|| {
@@ -114,7 +124,10 @@ impl Target {
                 "say as whom: --token, RINGFENCE_TOKEN, or RINGFENCE_DIR of a local cluster".to_owned(),
             )
         })?;
-        let mut builder = Client::builder().nodes(urls).token(&token);
+        let mut builder = Client::builder().nodes(urls).token(super::input::flags::token(&token));
+        if self.compact_grants {
+            builder = builder.compact_grants();
+        }
         if let Some(file) = &self.ca_file {
             builder = builder.ca_certificate(read(file)?);
         }
@@ -125,8 +138,9 @@ impl Target {
     }
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, Failure> {
-    fs::read(file).map_err(|error| Failure::Usage(format!("{} can't be read: {error}", file.display())))
+pub(super) fn read(file: &Path) -> Result<Vec<u8>, Failure> {
+    ringfence_input::file::read_pem(file)
+        .map_err(|error| Failure::Usage(format!("{} can't be read: {error}", file.display())))
 }
 
 fn unusable(error: &BuildError) -> String {

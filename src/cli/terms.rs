@@ -37,6 +37,7 @@ impl Terms {
         write_set: Vec<WriteSetEntry>,
         break_glass: Option<Reason>,
     ) -> AcquireLease {
+        super::input::scope::note_parents(write_set.iter().map(|entry| &entry.scope));
         AcquireLease {
             run,
             write_set,

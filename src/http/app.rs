@@ -130,6 +130,8 @@ pub struct App {
     pub(super) plans: Plans,
     pub(super) streams: Arc<Places>,
     pub(super) quorum: QuorumCheck,
+    /// Permits for `/v1/revocations`.
+    pub(super) holders: Arc<Places>,
     pub(super) limits: Limits,
     pub(super) rate: Option<RateLimit>,
     /// Cancelled when the node begins to stop.
@@ -171,6 +173,7 @@ impl App {
             waiting: Places::new(settings.limits.waiting),
             plans: Plans::default(),
             quorum: QuorumCheck::default(),
+            holders: Places::new(settings.limits.connections.div_ceil(4)),
             streams: Places::new(settings.limits.streams),
             limits: settings.limits,
             rate: settings.limits.rate.map(|(per_second, burst)| RateLimit::new(per_second, burst)),

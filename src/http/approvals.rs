@@ -5,7 +5,7 @@ use super::{
     app::App,
     archive,
     body::Json,
-    call::{Call, Written},
+    call::{Call, Consistency, Written},
     grant, path,
 };
 use crate::{
@@ -75,7 +75,12 @@ pub(super) async fn show(
     let (mut approval, index) = read.await?;
     archive::complete_approval(&call, &mut approval).await?;
     tell_last_writes(&call, slice::from_mut(&mut approval), index).await?;
-    Ok(Answer::ok(grant::with_statement(&call, approval)?, index))
+    let approval = match grant::with_statement(&call, approval.clone()).await {
+        // A node without a quorum serves stale reads, but cannot know whether it may still sign.
+        Err(_) if consistency == Consistency::Stale => approval,
+        signed => signed?,
+    };
+    Ok(Answer::ok(approval, index))
 }
 
 /// Approve an operation, for the fingerprint that was shown. Nobody approves what they asked for.
@@ -172,5 +177,10 @@ async fn write(call: &Call, intent: Intent) -> Result<Answer<Approval>, Failure>
         return Err(Failure::unexpected(&Reply::Intent(reply)));
     };
     archive::complete_approval(call, &mut approval).await?;
-    Ok(Answer::ok(grant::with_statement(call, approval)?, index).replayed(replayed))
+    let signed = grant::with_statement(call, approval).await;
+    Ok(Answer::ok(
+        signed.map_err(|failure| failure.applied(ringfence_protocol::problem::Applied::Unknown))?,
+        index,
+    )
+    .replayed(replayed))
 }

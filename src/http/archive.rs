@@ -20,10 +20,21 @@ pub(super) async fn read(call: &Call, place: Archived) -> Result<Operation, Fail
 
 /// An operation, wherever it is.
 pub(super) async fn whole(call: &Call, kept: Kept) -> Result<Operation, Failure> {
-    match kept {
-        Kept::Here(operation) => Ok(*operation),
-        Kept::Archived(place) => read(call, place).await,
-    }
+    let operation = match kept {
+        Kept::Here(operation) => *operation,
+        Kept::Archived(place) => read(call, place).await?,
+    };
+    check_allowed(call, &operation).await?;
+    Ok(operation)
+}
+
+/// Rejects an operation outside the caller's `allow` list. The state machine cannot check archived ones.
+pub(super) async fn check_allowed(call: &Call, operation: &Operation) -> Result<(), Failure> {
+    call.read(Consistency::Stale, |state, subject, _| {
+        state.check_allowed(subject, &operation.resource, &operation.steps)
+    })
+    .await
+    .map(drop)
 }
 
 /// Adds to an approval what it says of its operation, where that has left memory.

@@ -6,7 +6,7 @@ use super::{
     call::{Call, Consistency},
     path,
 };
-use crate::audit::{About, Export, Question};
+use crate::audit::{About, Export, Question, View};
 use axum::{body::Body, http::StatusCode, response::Response};
 use ringfence_core::{Operation, Refusal, State, Subject};
 use ringfence_protocol::{
@@ -70,7 +70,7 @@ pub(super) async fn head(call: Call) -> Result<Answer<AuditHead>, Failure> {
     Ok(Answer::ok(head.into_body(), index))
 }
 
-/// Export the journal of the whole cluster: all that is kept, up to the last signed head.
+/// Export the audit journal up to the last acknowledged request. Other tenants' records are replaced by their hashes.
 ///
 /// JSON lines. The records are sealed; `ringfence audit verify` checks them without the key, `ringfence audit decrypt`
 /// opens them with it. Without `audit.key_file` anybody can open them: then it is refused where there are other tenants.
@@ -83,17 +83,31 @@ pub(super) async fn export(call: Call) -> Result<Response, Failure> {
     let view = call.app.consensus.journal_at(index).await?;
     let is_open = call.app.consensus.journal().is_open();
     // Judged by a state that is at least as far as what is given out.
-    call.read(Consistency::Stale, |state, subject, _| state.export_audit(subject, is_open)).await?;
-    let export = Export::new(view, call.app.jwks()).ok_or_else(nothing_signed)?;
+    let (tenant, _) =
+        call.read(Consistency::Stale, |state, subject, _| state.export_audit(subject, is_open)).await?;
+    Ok(stream_export(&call, view, tenant, index))
+}
+
+/// Export the audit journal with the records of all tenants.
+#[utoipa::path(get, path = "/v1/cluster/audit/export", operation_id = "export_cluster_audit", tag = "audit",
+    responses((status = 200, body = String, content_type = "application/jsonl", description = "A header line, then one record per line.")))]
+pub(super) async fn export_all(call: Call) -> Result<Response, Failure> {
+    let index = call.app.confirm().await?.index;
+    Ok(stream_export(&call, call.app.consensus.journal_at(index).await?, None, index))
+}
+
+fn stream_export(call: &Call, view: View, tenant: Option<Tenant>, index: u64) -> Response {
+    let export = Export::new(view, call.app.jwks(), tenant, crate::clock::wall());
     // Each part is read when the connection can take it.
-    let parts = futures_util::stream::try_unfold(export, |mut export| async move {
-        let read = tokio::task::spawn_blocking(move || export.next_part().map(|part| (part, export))).await;
-        let (part, export) = read.map_err(io::Error::other)?.map_err(io::Error::other)?;
-        io::Result::Ok(part.map(|part| (part, export)))
-    });
+    let parts =
+        futures_util::stream::try_unfold((export, call.app.clone()), |(mut export, app)| async move {
+            let read =
+                move || io::Result::Ok(export.next_part(app.signer())?.map(|part| (part, (export, app))));
+            tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
+        });
     let mut response = with_body(StatusCode::OK, "application/jsonl", Body::from_stream(parts));
     response.extensions_mut().insert(AnsweredAt(index));
-    Ok(response)
+    response
 }
 
 fn nothing_signed() -> Failure {

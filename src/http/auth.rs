@@ -80,6 +80,7 @@ pub(super) struct Session {
 #[derive(Clone, Copy)]
 pub(super) struct Asked<'a> {
     pub(super) id: &'a str,
+    pub(super) parameter: Option<&'a str>,
     pub(super) headers: &'a HeaderMap,
     pub(super) route: &'a Route,
 }
@@ -121,7 +122,12 @@ async fn judge(app: &App, bearer: &str, right: Right, asked: Asked<'_>) -> Resul
         let (method, route) = (asked.route.method.to_owned(), asked.route.path.to_owned());
         let denial = Denial { actor, method, route, request_id: asked.id.to_owned() };
         // They are refused all the same, and soon, where the log takes nothing.
-        Box::pin(timeout(NOTING_LIMIT, app.consensus.note_denial(denial))).await.ok();
+        Box::pin(timeout(
+            NOTING_LIMIT,
+            app.consensus.note_denial(denial, asked.parameter.and_then(|id| id.parse().ok())),
+        ))
+        .await
+        .ok();
     }
     let detail = format!("a credential of kind `{}` may not do this", caller.as_str());
     Err(Failure::new(ErrorCode::Forbidden, detail))

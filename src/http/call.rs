@@ -8,6 +8,7 @@ use super::{
     app::{App, Life},
     auth::Session,
     edge::Entry,
+    grant::Issuer,
     metrics,
     query::Parameters,
     routes::Route,
@@ -51,6 +52,7 @@ pub(super) struct Call {
     query: Option<String>,
     key: Option<IdempotencyKey>,
     prefers_async: bool,
+    prefers_compact: bool,
 }
 
 /// What came of a write.
@@ -82,15 +84,16 @@ impl FromRequestParts<Arc<App>> for Call {
             path: parts.uri.path().to_owned(),
             query: parts.uri.query().map(str::to_owned),
             key,
-            prefers_async: prefers_async(parts),
+            prefers_async: prefers(parts, "respond-async"),
+            prefers_compact: prefers(parts, "compact-grant"),
         })
     }
 }
 
-fn prefers_async(parts: &Parts) -> bool {
+fn prefers(parts: &Parts, name: &str) -> bool {
     let values = parts.headers.get_all("prefer").iter().filter_map(|value| value.to_str().ok());
     let mut preferences = values.flat_map(|value| value.split([',', ';']));
-    preferences.any(|preference| preference.trim().eq_ignore_ascii_case("respond-async"))
+    preferences.any(|preference| preference.trim().eq_ignore_ascii_case(name))
 }
 
 /// The `Idempotency-Key`, if there is one. Two of them are refused: nobody can say which one is meant.
@@ -110,6 +113,16 @@ impl Call {
     /// When it arrived, by the wall clock.
     pub(super) fn received(&self) -> Timestamp {
         self.entry.received
+    }
+
+    /// Returns the signer for the grants in the response.
+    pub(super) fn issuer(&self) -> Issuer {
+        Issuer {
+            app: Arc::clone(&self.app),
+            life: self.life(),
+            entry: Arc::clone(&self.entry),
+            compact: self.prefers_compact,
+        }
     }
 
     /// Whose credential it came with.
@@ -194,6 +207,11 @@ impl Call {
         self.entry.progress.proposed();
         let (reply, index) = self.app.consensus.propose(request).await?;
         let done = reply.map_err(|refusal| Failure::refused(refusal).at(index))?;
+        if matches!(&done.reply, Reply::Intent(reply) if matches!(**reply, ringfence_core::IntentReply::Lease(..)))
+        {
+            // The grant's approval rules are read from the local state, which must not be older than the lease.
+            self.app.consensus.wait_applied(index).await.map_err(|_| crate::raft::Unavailable::Uncertain)?;
+        }
         if done.replayed {
             metrics::replay(self.route.path);
         }

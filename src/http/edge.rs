@@ -106,6 +106,8 @@ pub(super) struct Entry {
     pub(super) link: Arc<Link>,
     /// Its route and whose credential it came with, once that was let in.
     pub(super) admitted: OnceLock<(&'static Route, Session)>,
+    /// Set if the response carries a grant that common proxies reject.
+    pub(super) grant_warning: OnceLock<HeaderValue>,
 }
 
 impl Entry {
@@ -129,6 +131,7 @@ pub(super) async fn answer(router: &Router, link: &Arc<Link>, mut request: Reque
         progress: Progress::default(),
         link: Arc::clone(link),
         admitted: OnceLock::new(),
+        grant_warning: OnceLock::new(),
     });
     let (path, method, trace) = (endpoint.template(), request.method().clone(), trace(request.headers()));
     let is_of_the_api = request.uri().path().starts_with("/v1/");
@@ -144,6 +147,9 @@ pub(super) async fn answer(router: &Router, link: &Arc<Link>, mut request: Reque
     drop(entry.progress.slot().take());
     tell_failure(&entry.id, &method, &mut response);
     dress(app, is_of_the_api, &entry.id, &mut response);
+    if let Some(warning) = entry.grant_warning.get() {
+        response.headers_mut().insert(ringfence_protocol::GRANT_WARNING_HEADER, warning.clone());
+    }
     let (status, took) = (response.status(), started.elapsed());
     metrics::request(path, &method, status, took);
     let traceparent = trace.as_ref().and_then(|trace| trace.to_str().ok());
@@ -167,7 +173,8 @@ async fn admit(
         check_node(app)?;
         *entry.progress.slot() = Some(slot(app, if is_observer { &app.observers } else { &app.slots })?);
     }
-    let asked = Asked { id: &entry.id, headers: request.headers(), route };
+    let asked =
+        Asked { id: &entry.id, parameter: entry.parameter.as_deref(), headers: request.headers(), route };
     if let Some(Admitted { session, tenant }) = auth::enter(app, asked).await? {
         // Before its body is read, which may never come.
         if let (Some(slot), Some(tenant)) = (&mut *entry.progress.slot(), tenant.filter(|_| !is_observer)) {

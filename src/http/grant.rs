@@ -6,17 +6,22 @@
 use super::{
     answer::Failure,
     app::{App, Life},
-    call::Call,
+    call::{Call, Consistency},
+    edge::Entry,
 };
 use crate::{ids, stages::Stage};
 use ringfence_core::{Now, State, outcome::Granted};
 use ringfence_protocol::{
-    Action, Fingerprint, LeaseId, ResourceId, Timestamp,
+    Action, Fingerprint, LeaseId, MAX_PORTABLE_GRANT_BYTES, ResourceId, Timestamp,
     body::{Approval, ApprovalState, Lease, Run, Step, StepKeys, StepStatement},
-    claims::{APPROVAL_TYPE, ApprovalClaims, GRANT_TYPE, GrantClaims, GrantScope, RUN_TYPE, RunClaims},
+    claims::{
+        APPROVAL_TYPE, ApprovalClaims, ApprovalClaimsV2, GRANT_TYPE, GrantClaims, GrantClaimsV2, GrantScope,
+        RUN_TYPE, RunClaims,
+    },
     name::Version,
 };
 use serde::Serialize;
+use std::sync::Arc;
 
 /// A lease, and for which actions policy wants an approval, entry by entry; nothing at all where it wants none.
 #[derive(Debug)]
@@ -33,19 +38,30 @@ impl Grantable {
     }
 }
 
+const GRANT_WARNING: &str = "the grant exceeds the 8 KiB header limit of common proxies; send `Prefer: compact-grant`, \
+    lease fewer scopes, or raise the limit (nginx: large_client_header_buffers)";
+
+/// The request context for signing grants.
+pub(super) struct Issuer {
+    pub(super) app: Arc<App>,
+    pub(super) life: Life,
+    pub(super) entry: Arc<Entry>,
+    /// Whether an oversized grant may use the compact form, which 0.1.0 guards reject.
+    pub(super) compact: bool,
+}
+
 /// The lease with its signed grant.
 pub(super) fn with_grant(call: &Call, grantable: Grantable) -> Result<Lease, Failure> {
-    let token = token_of(&call.app, call.life(), call.received(), &grantable)?;
+    let token = token_of(&call.issuer(), &grantable)?;
     Ok(Lease { grant: Some(token), ..grantable.granted.lease })
 }
 
 /// The signed grant of a lease.
 pub(super) fn token_of(
-    app: &App,
-    life: Life,
-    received: Timestamp,
+    Issuer { app, life, entry, compact }: &Issuer,
     Grantable { granted, wanted }: &Grantable,
 ) -> Result<String, Failure> {
+    let received = entry.received;
     let Granted { lease, tenant, principal, authority } = granted;
     let fence = lease.fence.ok_or_else(|| Failure::internal("signing", "a lease that waits has no grant"))?;
     let scopes = lease.write_set.iter().enumerate().map(|(at, entry)| GrantScope {
@@ -68,11 +84,23 @@ pub(super) fn token_of(
         exp: seconds(received.plus_ms(lease.waited_ms.saturating_add(lease.expires_in_ms))),
         jti: jti(),
     };
-    sign(app, GRANT_TYPE, &claims)
+    let mut claims = GrantClaimsV2::from(claims);
+    if !wanted.is_empty() {
+        claims.rules = app.consensus.read(|state, _| state.grant_rules(tenant, &lease.write_set));
+    }
+    let mut token = sign(app, GRANT_TYPE, &claims)?;
+    if token.len() > MAX_PORTABLE_GRANT_BYTES && *compact {
+        claims.compact();
+        token = std::cmp::min_by_key(token, sign(app, GRANT_TYPE, &claims)?, String::len);
+    }
+    if token.len() > MAX_PORTABLE_GRANT_BYTES {
+        entry.grant_warning.get_or_init(|| http::HeaderValue::from_static(GRANT_WARNING));
+    }
+    Ok(token)
 }
 
-/// The approval, once it is given, with what the target checks it by.
-pub(super) fn with_statement(call: &Call, mut approval: Approval) -> Result<Approval, Failure> {
+/// Adds the signed statements, if the approval can still be used by the caller.
+pub(super) async fn with_statement(call: &Call, mut approval: Approval) -> Result<Approval, Failure> {
     let given = matches!(approval.state, ApprovalState::Approved | ApprovalState::Consumed);
     let (Some(operation), Some(requested_by), Some(approved_by), Some(key)) =
         (approval.operation_id, &approval.requested_by, &approval.approved_by, &approval.idempotency_token)
@@ -82,6 +110,10 @@ pub(super) fn with_statement(call: &Call, mut approval: Approval) -> Result<Appr
     if !given {
         return Ok(approval);
     }
+    let read = call.read(Consistency::Linearizable, |state, subject, now| {
+        Ok(state.signable(approval.id, subject.run, now.log_ms))
+    });
+    let (Some(signable), _) = read.await? else { return Ok(approval) };
     let claims =
         |key: &str, resource: &ResourceId, action: &Action, version: Option<&Version>, fingerprint| {
             let claims = ApprovalClaims {
@@ -97,6 +129,8 @@ pub(super) fn with_statement(call: &Call, mut approval: Approval) -> Result<Appr
                 approved_by: approved_by.clone(),
                 exp: seconds(approval.expires_at),
             };
+            let mut claims = ApprovalClaimsV2::from(claims);
+            (claims.approval, claims.run) = (Some(approval.id), signable.run);
             sign(&call.app, APPROVAL_TYPE, &claims)
         };
     let mut steps = Vec::with_capacity(2 * approval.steps.len());

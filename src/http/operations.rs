@@ -31,8 +31,10 @@ use std::str::FromStr;
     (status = 200, body = body::Operation, description = "It was there: `outcome` is `replayed` or `reused`.")))]
 pub(super) async fn create(
     call: Call,
-    Json(wish): Json<CreateOperation>,
+    request: axum::extract::Request,
 ) -> Result<Answer<body::Operation>, Failure> {
+    let wish = CreateOperation::from_json(&super::body::read(request, call.app.limits.body_bytes).await?)?;
+    let (business_key, undoes) = (wish.business_key.clone(), wish.undoes);
     let key_warning = call.need_key()?.warning();
     let fingerprint = fingerprint(&call.tenant().await?, &wish)?;
     let intent = Intent::Claim {
@@ -42,6 +44,15 @@ pub(super) async fn create(
         wish: Box::new(wish),
     };
     let answer = Answer { key_warning, ..write(&call, intent).await? };
+    // The state machine keeps neither field for an archived operation.
+    let known = &answer.body;
+    if known.outcome == Some(ClaimOutcome::Replayed)
+        && (known.business_key != business_key || known.undoes != undoes)
+    {
+        return Err(Failure::refused(
+            ringfence_core::IntentRefusal::OtherMeaning { operation: known.id, state: known.state }.into(),
+        ));
+    }
     if answer.body.outcome == Some(ClaimOutcome::Created) {
         let location = format!("/v1/operations/{}", answer.body.id);
         return Ok(answer.created_at(location));
@@ -93,7 +104,8 @@ impl FromStr for State {
     responses((status = 200, body = Page<body::Operation>, description = "One page.")))]
 pub(super) async fn list(call: Call) -> Result<LongAnswer, Failure> {
     let parameters = call.parameters()?;
-    let filter = OperationFilter {
+    let mut filter = OperationFilter {
+        within: None,
         key: parameters.get("key")?,
         business_key: parameters.get("business_key")?,
         state: parameters.get::<State>("state")?.map(|State(state)| state),
@@ -102,6 +114,7 @@ pub(super) async fn list(call: Call) -> Result<LongAnswer, Failure> {
     };
     let page = parameters.page::<OperationId>()?;
     let read = call.read(parameters.consistency()?, |state, subject, _| {
+        filter.within = state.allow_list(subject).map(<[_]>::to_vec);
         state.read_operations(subject, &filter, page.after, page.with_one_more())
     });
     let (found, index) = read.await?;
@@ -196,6 +209,7 @@ pub(super) async fn resolve(
 async fn write(call: &Call, intent: Intent) -> Result<Answer<body::Operation>, Failure> {
     let Written { reply, index, replayed } = call.write(Operation::Intent(Box::new(intent))).await?;
     let Reply::Intent(reply) = reply else { return Err(Failure::unexpected(&reply)) };
+    let is_archived = matches!(*reply, IntentReply::Archived(_));
     let operation = match *reply {
         IntentReply::Operation(operation) => operation,
         // Whatever this node can't find just now: it is done.
@@ -206,5 +220,8 @@ async fn write(call: &Call, intent: Intent) -> Result<Answer<body::Operation>, F
             return Err(Failure::unexpected(&Reply::Intent(Box::new(other))));
         }
     };
+    if replayed == Some(true) || operation.outcome == Some(ClaimOutcome::Reused) || is_archived {
+        archive::check_allowed(call, &operation).await?;
+    }
     Ok(Answer::ok(operation, index).replayed(replayed))
 }

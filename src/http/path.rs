@@ -32,7 +32,7 @@ impl<S: Send + Sync> FromRequestParts<S> for ResourcePath {
             return Err(malformed("write the `/` between segments as it is, not as `%2F`".to_owned()));
         }
         let text = segment(parts).unwrap_or_default();
-        text.parse().map(Self).map_err(|error: <ResourceId as FromStr>::Err| malformed(error.to_string()))
+        text.parse().map(Self).map_err(|error: <ResourceId as FromStr>::Err| malformed(error.explain(&text)))
     }
 }
 

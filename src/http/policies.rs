@@ -15,13 +15,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use ringfence_core::{Intent, IntentReply, Operation, Reply, intents::etag};
-use ringfence_protocol::{ErrorCode, body::Policies};
+use ringfence_protocol::{ErrorCode, body::PoliciesV2};
 use std::sync::Arc;
 
 /// Read the policies and their `ETag`.
 #[utoipa::path(get, path = "/v1/policies", operation_id = "get_policies", tag = "policies", params(
     ("consistency" = Option<String>, Query, description = "`stale`: from this node's own state, at once.")),
-    responses((status = 200, body = Policies, description = "The policies; none where nobody has put any.",
+    responses((status = 200, body = PoliciesV2, description = "The policies; none where nobody has put any.",
         headers(("ETag" = String, description = "Their version: name it to change them.")))))]
 pub(super) async fn show(call: Call) -> Result<Response, Failure> {
     let consistency = call.parameters()?.consistency()?;
@@ -32,24 +32,24 @@ pub(super) async fn show(call: Call) -> Result<Response, Failure> {
 
 /// Put other policies in place, if they are still those that were read.
 #[utoipa::path(put, path = "/v1/policies", operation_id = "put_policies", tag = "policies", params(
-    ("If-Match" = String, Header, description = "The `ETag` that was read.")), request_body = Policies,
-    responses((status = 200, body = Policies, description = "They hold from here on.",
+    ("If-Match" = String, Header, description = "The `ETag` that was read.")), request_body = PoliciesV2,
+    responses((status = 200, body = PoliciesV2, description = "They hold from here on.",
         headers(("ETag" = String, description = "Their version.")))))]
 pub(super) async fn replace(
     call: Call,
     IfMatch(expected): IfMatch,
-    Json(policies): Json<Policies>,
+    Json(policies): Json<PoliciesV2>,
 ) -> Result<Response, Failure> {
-    let intent = Intent::PutPolicies { expected, policies: Box::new(policies) };
+    let intent = Intent::put_policies(expected, policies.clone());
     let Written { reply, index, .. } = call.write(Operation::Intent(Box::new(intent))).await?;
     let Reply::Intent(reply) = reply else { return Err(Failure::unexpected(&reply)) };
-    let IntentReply::Policies(version, policies) = &*reply else {
+    let IntentReply::Policies(version, _) = &*reply else {
         return Err(Failure::unexpected(&Reply::Intent(reply)));
     };
-    Ok(answer(policies, *version, index))
+    Ok(answer(&policies, *version, index))
 }
 
-fn answer(policies: &Policies, version: u64, index: u64) -> Response {
+fn answer(policies: &PoliciesV2, version: u64, index: u64) -> Response {
     let mut response = Answer::ok(policies, index).into_response();
     if let Ok(value) = HeaderValue::try_from(etag(version)) {
         response.headers_mut().insert(ETAG, value);

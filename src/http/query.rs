@@ -78,7 +78,8 @@ impl Parameters {
     pub(super) fn scope(&self, name: &str) -> Result<Option<Scope>, Failure> {
         let parsed = self.text(name).map(str::parse).transpose();
         parsed.map_err(|error: <Scope as FromStr>::Err| {
-            let mut problem = Problem::new(ErrorCode::InvalidResource, error.to_string());
+            let mut problem =
+                Problem::new(ErrorCode::InvalidResource, error.explain(self.text(name).unwrap_or_default()));
             problem.field = Some(name.to_owned());
             problem.into()
         })

@@ -17,7 +17,7 @@ use ringfence_protocol::{
         RenewedLeases,
     },
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 /// Renew a lease: it lives for its ttl again, and has a new grant. It never creates one.
 #[utoipa::path(post, path = "/v1/leases/{lease}/renew", operation_id = "renew_lease", tag = "leases",
@@ -123,11 +123,11 @@ async fn grants(
         });
         tokio::task::yield_now().await;
     }
-    let (app, life, received) = (Arc::clone(&call.app), call.life(), call.received());
+    let issuer = call.issuer();
     let sign = move || {
         let sign = |grantable: &Grantable| {
             let lease = grantable.granted.lease.id;
-            grant::token_of(&app, life, received, grantable).map(|token| (lease, token))
+            grant::token_of(&issuer, grantable).map(|token| (lease, token))
         };
         granted.iter().map(sign).collect()
     };

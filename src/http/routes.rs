@@ -82,7 +82,8 @@ impl Route {
 }
 
 /// What can be refused of something that is over, or decided.
-const ENDS: &[ErrorCode] = &[FingerprintConflict, IndexRebuilding, InvalidTransition, NotFound];
+const ENDS: &[ErrorCode] =
+    &[OutsideAllowance, FingerprintConflict, IndexRebuilding, InvalidTransition, NotFound];
 const STALE: &[&str] = &["consistency"];
 const PAGE: &[&str] = &["state", "limit", "cursor", "consistency"];
 
@@ -145,6 +146,7 @@ pub(super) static ROUTES: &[Route] = &[
     read("/v1/resources/{*resource}", Right::ReadTenant).query(STALE).refuses(&[InvalidResource]),
     write("POST", "/v1/plan", Right::Plan).refuses(&[InvalidResource, ScopeTooBroad]),
     write("POST", "/v1/operations", Right::Operate).keyed().refuses(&[
+        OutsideAllowance,
         ActionNotPermitted,
         ErrorCode::IdempotencyKeyMissing,
         ErrorCode::InexactNumber,
@@ -164,8 +166,13 @@ pub(super) static ROUTES: &[Route] = &[
     read("/v1/operations", Right::ReadTenant)
         .query(&["key", "business_key", "state", "run", "resource", "limit", "cursor", "consistency"])
         .refuses(&[IndexRebuilding, InvalidResource]),
-    read("/v1/operations/{operation}", Right::ReadTenant).query(STALE).refuses(&[IndexRebuilding, NotFound]),
+    read("/v1/operations/{operation}", Right::ReadTenant).query(STALE).refuses(&[
+        IndexRebuilding,
+        NotFound,
+        OutsideAllowance,
+    ]),
     write("POST", "/v1/operations/{operation}/start", Right::Operate).keyed().refuses(&[
+        OutsideAllowance,
         ActionNotPermitted,
         ErrorCode::ApprovalConsumed,
         ErrorCode::ApprovalDenied,
@@ -197,7 +204,11 @@ pub(super) static ROUTES: &[Route] = &[
         ScopeTooBroad,
     ]),
     read("/v1/approvals", Right::ReadTenant).query(PAGE).refuses(&[IndexRebuilding]),
-    read("/v1/approvals/{approval}", Right::ReadTenant).query(STALE).refuses(&[IndexRebuilding, NotFound]),
+    read("/v1/approvals/{approval}", Right::ReadTenant).query(STALE).refuses(&[
+        IndexRebuilding,
+        NotFound,
+        OutsideAllowance,
+    ]),
     write("POST", "/v1/approvals/{approval}/approve", Right::Approve).keyed().refuses(&[
         ErrorCode::ApprovalExpired,
         ErrorCode::ApprovalMismatch,
@@ -219,7 +230,8 @@ pub(super) static ROUTES: &[Route] = &[
     write("POST", "/v1/tokens", Right::ManageTokens).keyed().refuses(&[FingerprintConflict, LimitExceeded]),
     read("/v1/tokens", Right::ManageTokens).query(&["tenant", "limit", "cursor", "consistency"]),
     write("DELETE", "/v1/tokens/{token}", Right::ManageTokens).refuses(&[NotFound]),
-    read("/v1/fences", Right::FollowFences).query(&["after"]).refuses(&[RevisionCompacted]),
+    read("/v1/fences", Right::FollowFences).query(&["after", "withdrawals"]).refuses(&[RevisionCompacted]),
+    read("/v1/revocations", Right::ReadTenant),
     read("/v1/watch", Right::ReadTenant)
         .query(&["scope", "after"])
         .refuses(&[InvalidResource, RevisionCompacted]),
@@ -228,6 +240,7 @@ pub(super) static ROUTES: &[Route] = &[
         .refuses(&[IndexRebuilding, InvalidResource]),
     write("POST", "/v1/audit", Right::AddReceipt).refuses(&[InvalidResource, InvalidTransition]),
     read("/v1/audit/head", Right::ReadAudit).refuses(&[NotFound]),
+    read("/v1/cluster/audit/export", Right::ManageCluster).refuses(&[IndexRebuilding]),
     read("/v1/audit/export", Right::ReadAudit).refuses(&[NotFound]),
     read("/v1/runs/{run}/journal", Right::ReadRunJournal)
         .query(&["after", "limit", "cursor"])
@@ -248,6 +261,9 @@ pub(super) static ROUTES: &[Route] = &[
         OperationInProgress,
     ]),
     write("POST", "/v1/verify", Right::Verify).refuses(&[
+        ErrorCode::ApprovalExpired,
+        ErrorCode::ApprovalMismatch,
+        ErrorCode::ApprovalRequired,
         ActionNotPermitted,
         InvalidResource,
         LeaseEnded,

@@ -280,8 +280,14 @@ impl Consensus {
     }
 
     /// Has the journal say that somebody asked for what they may not do. Not where there is no leader: they are refused all the same.
-    pub(crate) async fn note_denial(&self, denial: Denial) {
-        if let Err(error) = self.propose_once(Request::Denied(Box::new(denial))).await {
+    pub(crate) async fn note_denial(&self, denial: Denial, approval: Option<ringfence_protocol::ApprovalId>) {
+        let request = match approval
+            .filter(|_| self.read(|state, _| state.level() >= ringfence_core::level::AUTHORITY))
+        {
+            Some(approval) => Request::DeniedApproval(Box::new(denial), approval),
+            None => Request::Denied(Box::new(denial)),
+        };
+        if let Err(error) = self.propose_once(request).await {
             tracing::warn!(%error, "the journal may not have a change that was refused");
         }
     }
@@ -422,6 +428,11 @@ impl Consensus {
     /// Reads this node's state, together with the index it stands at. Short work only.
     pub fn read<T>(&self, read: impl FnOnce(&State, u64) -> T) -> T {
         self.inner.shared.replica.read(read)
+    }
+
+    /// The leases that were recently revoked.
+    pub(crate) fn revocations(&self) -> &super::revocations::Revocations {
+        &self.inner.shared.replica.feed().revocations
     }
 
     /// What the log caused on this node, as far back as it is known.

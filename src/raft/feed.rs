@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 pub(crate) struct Feed {
     pub(crate) waits: Arc<Waits>,
     pub(crate) history: Arc<History>,
+    pub(crate) revocations: super::revocations::Revocations,
     /// Not there while a state is only being read, to restore it.
     pub(crate) journals: OnceLock<Journals>,
 }
@@ -44,6 +45,7 @@ impl Feed {
     pub(crate) fn publish(&self, index: u64, log_ms: u64, caused: Caused) {
         let Caused { at, events, command, who, came, classes, archived, forgotten, began } = caused;
         self.waits.settle(log_ms, &events);
+        self.revocations.publish(&events);
         if let Some(Journals { audit, archive }) = self.journals.get() {
             let events = Arc::clone(&events);
             audit.record(Applied { log_index: index, command, who, came, events, classes });

@@ -35,6 +35,7 @@ mod proposals;
 mod reads;
 mod replica;
 mod restore;
+mod revocations;
 mod rollback;
 mod runtime;
 mod service;

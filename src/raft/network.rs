@@ -27,6 +27,7 @@ use openraft::{
     type_config::alias::SnapshotOf,
 };
 use std::{
+    collections::BTreeMap,
     future::Future,
     io,
     sync::{
@@ -61,6 +62,8 @@ pub(crate) struct Myself {
     given_up: AtomicU64,
     /// The feature level of the cluster, which selects the protocol version to offer.
     level: AtomicU32,
+    /// The current peer address of each member. openraft keeps its clients when an address changes.
+    addresses: RwLock<BTreeMap<u64, String>>,
     health: PeerHealth,
     pub(crate) rollbacks: Rollbacks,
 }
@@ -74,6 +77,7 @@ impl Myself {
             given_up: AtomicU64::new(0),
             level: AtomicU32::new(0),
             health: PeerHealth::default(),
+            addresses: RwLock::default(),
             rollbacks: Rollbacks::default(),
         }
     }
@@ -115,6 +119,10 @@ impl Myself {
     pub(crate) fn hello(&self, to: u64, member: &Member, purpose: Purpose) -> Hello {
         let version = hello::version_at(self.level.load(Ordering::Relaxed));
         Hello { version, ..self.get().hello(to, Some(member.storage.clone()), purpose) }
+    }
+
+    pub(crate) fn set_addresses(&self, addresses: BTreeMap<u64, String>) {
+        *self.addresses.write().unwrap_or_else(PoisonError::into_inner) = addresses;
     }
 
     pub(crate) fn set_level(&self, level: u32) {
@@ -206,6 +214,9 @@ impl Peer {
         }
         let response = self.exchange(call, limit).await;
         match &response {
+            Ok(RaftAnswer::Failed(reason)) if reason == ROLLED_BACK => {
+                self.myself.rollbacks.report_follower(self.target);
+            }
             Ok(RaftAnswer::Failed(reason)) => {
                 let (address, source) = (self.member.peer.clone(), io::Error::other(reason.clone()));
                 self.myself.health.failed(self.target, &PeerError::Unreachable { address, source });
@@ -245,6 +256,11 @@ impl Peer {
     /// Makes a connection, and goes on with that where it takes longer than there is time for the question: a heartbeat has less than it
     /// takes to shake hands over a long line, and would begin anew each time.
     async fn connect(&mut self, limit: Duration) -> Result<Connection, PeerError> {
+        if let Some(current) =
+            self.myself.addresses.read().unwrap_or_else(PoisonError::into_inner).get(&self.target)
+        {
+            self.member.peer.clone_from(current);
+        }
         let address = self.member.peer.clone();
         let pending = self.connecting.get_mut().unwrap_or_else(PoisonError::into_inner);
         let connecting = pending.get_or_insert_with(|| {

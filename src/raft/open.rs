@@ -74,7 +74,7 @@ pub enum StartError {
         snapshot: u64,
     },
     /// The audit journal proves that the log was longer.
-    #[error("acknowledged entries are missing in {}: the log ends at {last}, but {applied} was applied; {RECOVERY_ADVICE}", folder.display())]
+    #[error("acknowledged entries are missing in {}: the log ends at {last}, but {applied} was applied; {RECOVERY_ADVICE} (or of this one, which loses those entries)", folder.display())]
     EntriesLost {
         /// The data directory.
         folder: PathBuf,
@@ -89,8 +89,8 @@ pub enum StartError {
     TruncatedWhileHeld(PathBuf),
     /// Records of a journal are gone, and no other node has them.
     #[error(
-        "records are missing in {folder}/{AUDIT} or {folder}/{ARCHIVE}, and this cluster has no other node to fetch them from: put \
-         them back as they were, or begin a new life of the cluster with `ringfence cluster restore --from-data-dir {folder}`",
+        "records are missing in {folder}/{AUDIT} or {folder}/{ARCHIVE}, and this cluster has no other node to fetch them from; \
+         keep this data directory, as it may be the only copy, and put the files back or run `ringfence cluster restore --from-data-dir {folder}`",
         folder = .0.display()
     )]
     JournalLost(PathBuf),

@@ -182,7 +182,7 @@ fn refuse_clients(batch: &mut Vec<Proposal>, refused: impl Fn(&Operation) -> boo
     // What was refused anyway need not be recorded.
     let refused = |request: &Request| {
         matches!(request, Request::Client(client) if refused(&client.operation))
-            || matches!(request, Request::Denied(_))
+            || matches!(request, Request::Denied(_) | Request::DeniedApproval(..))
     };
     for proposal in batch.extract_if(.., |proposal| refused(&proposal.request)) {
         proposal.answer.send(Err(Unavailable::StorageFull)).ok();

@@ -24,7 +24,9 @@ use openraft::{
     type_config::alias::{SnapshotMetaOf, SnapshotOf},
 };
 use ringfence_audit::Origin;
-use ringfence_core::{Command, Done, Outcome, Refusal, Request, State, level};
+use ringfence_core::{
+    Actor, ClientRequest, Command, Done, Intent, Operation, Outcome, Refusal, Request, State, level,
+};
 
 use std::{
     io, mem,
@@ -166,7 +168,7 @@ fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<Gave> {
     let at = command.wall;
     let who = match &command.request {
         Request::Client(client) => state.identify(&client.actor),
-        Request::Denied(denial) => state.identify(&denial.actor),
+        Request::Denied(denial) | Request::DeniedApproval(denial, _) => state.identify(&denial.actor),
         Request::Tick
         | Request::Genesis(_)
         | Request::Attend(_)
@@ -181,14 +183,27 @@ fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<Gave> {
     };
     let begins = matches!(command.request, Request::Genesis(_));
     let classes = state.classes();
+    let decided =
+        decided_approval(&command.request).and_then(|(actor, id)| state.operation_under_decision(actor, id));
     let Outcome { reply, events, archived } = state.apply(command);
     expect_known_level(state)?;
     let compares = compares && reply.is_ok();
-    let (events, command, came) = (events.into(), Some(bytes), Came::of(&reply));
+    let (events, command, came) = (events.into(), Some(bytes), Came::of(&reply).about(decided));
     let began = origin_of(state).filter(|_| begins && reply.is_ok());
     let forgotten = state.forgotten_operations();
     let caused = Caused { at, events, command, who, came, classes, archived, forgotten, began };
     Ok(Gave { reply, caused, compares })
+}
+
+fn decided_approval(request: &Request) -> Option<(&Actor, ringfence_protocol::ApprovalId)> {
+    if let Request::DeniedApproval(denial, approval) = request {
+        return Some((&denial.actor, *approval));
+    }
+    let Request::Client(ClientRequest { actor, operation: Operation::Intent(intent), .. }) = request else {
+        return None;
+    };
+    let (Intent::Approve { approval, .. } | Intent::Deny { approval, .. }) = **intent else { return None };
+    Some((actor, approval))
 }
 
 /// By rules that this build does not know it would split the state: the node stops instead.

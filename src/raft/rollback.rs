@@ -52,9 +52,8 @@ impl Rollbacks {
     }
 
     pub(super) fn report_follower(&self, node: u64) {
-        if let Some(known) = self.followers().get_mut(&node).filter(|known| !known.rolled_back) {
-            known.rolled_back = true;
-            tracing::error!(node, acknowledged = known.index, "a follower lost log entries: {ROLLED_BACK}");
+        if !std::mem::replace(&mut self.followers().entry(node).or_default().rolled_back, true) {
+            tracing::error!(node, "a follower lost log entries: {ROLLED_BACK}");
         }
     }
 

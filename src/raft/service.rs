@@ -143,7 +143,11 @@ impl PeerService for Service {
             ForwardCall::Propose(request)
                 if !matches!(
                     *request,
-                    Request::Client(_) | Request::Attend(_) | Request::Absent(_) | Request::Denied(_)
+                    Request::Client(_)
+                        | Request::Attend(_)
+                        | Request::Absent(_)
+                        | Request::Denied(_)
+                        | Request::DeniedApproval(..)
                 ) =>
             {
                 ForwardAnswer::Proposed(Box::new(Err(Unavailable::NoLeader)))

@@ -185,6 +185,9 @@ impl Shared {
 pub(super) async fn follow_leadership(shared: Arc<Shared>) {
     let mut server = shared.server.clone();
     loop {
+        shared.myself.set_addresses(
+            super::survey::others(&shared).into_iter().map(|(id, member)| (id, member.peer)).collect(),
+        );
         let known = *shared.leadership.borrow();
         let now = shared.leadership();
         telemetry::set_leading(now.mine);

@@ -86,7 +86,8 @@ impl Waits {
                 | Event::Ended { .. }
                 | Event::RunOver { .. }
                 | Event::Operation { .. }
-                | Event::Approval { .. } => {}
+                | Event::Approval { .. }
+                | Event::Withdrawn { .. } => {}
             }
         }
     }

@@ -14,16 +14,25 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::durable::{self, UNFINISHED_SUFFIX};
-use super::lock::LOCK_FILE;
+use super::durable;
+
 use crate::storage::RECOVERY_ADVICE;
 
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "node.json";
 
 const FORMAT: u32 = 2;
-/// What an empty file system may hold by itself.
-const MOUNT_POINT_FOLDER: &str = "lost+found";
+/// The entries that a node creates after its identity file.
+const NODE_ENTRIES: [&str; 8] = [
+    "log",
+    "snapshots",
+    "audit",
+    "archive",
+    "diverged.json",
+    "rolled-back.json",
+    "log-watermark",
+    "log-truncated",
+];
 
 /// Who a node is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -189,9 +198,7 @@ fn expect_empty(folder: &Path) -> Result<(), IdentityError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(failed("list", folder, error)),
     };
-    let unfinished = format!("{IDENTITY_FILE}{UNFINISHED_SUFFIX}");
-    let harmless = [LOCK_FILE, MOUNT_POINT_FOLDER, unfinished.as_str()];
-    match names.into_iter().find(|name| !harmless.contains(&name.as_str())) {
+    match names.into_iter().find(|name| NODE_ENTRIES.contains(&name.as_str())) {
         Some(found) => Err(IdentityError::PartlyMissing { folder: folder.to_owned(), found }),
         None => Ok(()),
     }
@@ -206,6 +213,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
+    use crate::storage::lock::LOCK_FILE;
 
     fn identity() -> Identity {
         Identity {
@@ -238,7 +246,7 @@ mod tests {
     fn an_empty_or_absent_folder_is_a_new_node() {
         let folder = TempDir::new().unwrap();
         assert_eq!(Identity::load(&folder.path().join("absent")).unwrap(), None);
-        for harmless in [LOCK_FILE, MOUNT_POINT_FOLDER, "node.json.tmp"] {
+        for harmless in [LOCK_FILE, "lost+found", "node.json.tmp"] {
             fs::write(folder.path().join(harmless), "x").unwrap();
             assert_eq!(Identity::load(folder.path()).unwrap(), None);
         }

@@ -45,4 +45,4 @@ pub mod snapshot;
 /// The next step after corruption. A node that fails to start cannot know whether its peers still have the data.
 pub(crate) const RECOVERY_ADVICE: &str = "keep this data directory, as it may be the only copy. If the other nodes \
     have a quorum, move it aside and rejoin the cluster under a new node id; otherwise run `ringfence cluster \
-    restore` with a backup or with `--from-data-dir`";
+    restore` with a backup, or with `--from-data-dir` and the directory of another node";

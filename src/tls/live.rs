@@ -6,7 +6,6 @@ use crate::{
 };
 use sha2::{Digest, Sha256};
 use std::{
-    fs,
     path::Path,
     sync::{Arc, PoisonError, RwLock},
     time::Duration,
@@ -114,7 +113,7 @@ impl<S: Source> Live<S> {
 fn fingerprint(source: &impl Source) -> Fingerprint {
     let mut hash = Sha256::new();
     for file in source.files() {
-        match fs::read(file) {
+        match ringfence_input::file::read_pem(file) {
             Ok(content) => hash.update(Sha256::digest(&content)),
             Err(error) => hash.update(error.to_string()),
         }
@@ -125,6 +124,7 @@ fn fingerprint(source: &impl Source) -> Fingerprint {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
     use std::path::PathBuf;
     use tokio_util::sync::CancellationToken;
 

@@ -23,7 +23,8 @@ pub(super) fn certificates(
     key: &'static str,
     file: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
-    let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let pem = ringfence_input::file::read_pem(file).map_err(|error| unusable(key, file, &error))?;
+    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let certificates = read.map_err(|error| unusable(key, file, &error))?;
     if certificates.is_empty() {
         return Err(unusable(key, file, &"it has no certificate as PEM"));
@@ -33,7 +34,8 @@ pub(super) fn certificates(
 
 /// The private key of a file: PKCS#8, PKCS#1 or SEC1.
 pub(super) fn private_key(key: &'static str, file: &Path) -> Result<PrivateKeyDer<'static>, ConfigError> {
-    PrivateKeyDer::from_pem_file(file).map_err(|error| unusable(key, file, &error))
+    let pem = ringfence_input::file::read_pem(file).map_err(|error| unusable(key, file, &error))?;
+    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| unusable(key, file, &error))
 }
 
 /// The certificates of a file as those that may sign others.

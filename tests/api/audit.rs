@@ -324,6 +324,9 @@ async fn no_two_heads_are_more_than_a_thousand_records_apart_though_one_entry_ma
     let end = world.post(&format!("/v1/runs/{}/end", run.id), &json!({"reason": "done"}));
     end.by(&world.orchestrator).send().await.done(200);
     let (export, size) = eventually("the ends are covered", async || {
+        if world.get("/v1/audit/head").by(&auditor).send().await.done(200)["size"].as_u64()? <= 3200 {
+            return None;
+        }
         let export = world.get("/v1/audit/export").by(&auditor).send().await.text;
         let size = claims(&Header::parse(export.lines().next()?)?.head)?.size;
         (size > 3200).then_some((export, size))

@@ -164,7 +164,7 @@ async fn a_claim_is_read_strictly_and_needs_a_key() {
     let deep = json!({"lines": [{"amount": 9_007_199_254_740_993_u64}]});
     for (body, code, field) in [
         (with("comand", json!(1)), ErrorCode::UnknownField, "comand"),
-        (with("command", Value::Null), ErrorCode::InvalidField, "command"),
+        (json!({"resource": "a/b", "action": "deploy"}), ErrorCode::InvalidField, "command"),
         (with("command", deep), ErrorCode::InexactNumber, "command.lines[0].amount"),
         (with("steps", json!([step])), ErrorCode::InvalidField, "steps[0].compensation"),
         (with("resource", json!("a//b")), ErrorCode::InvalidResource, "resource"),

@@ -55,6 +55,8 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("POST /v1/cluster/leader", "operator"),
         ("POST /v1/verify", "target"),
         ("GET /v1/fences", "target"),
+        ("GET /v1/revocations", TENANT),
+        ("GET /v1/cluster/audit/export", "operator"),
         ("GET /v1/watch", TENANT),
     ];
     table.into_iter().map(|(route, callers)| (route.to_owned(), callers)).collect()
@@ -84,7 +86,9 @@ async fn every_caller_gets_what_the_table_says_on_every_route_and_nobody_gets_an
     assert_eq!(described, expected);
 
     // Streams have no end where they are given: their own tests ask for them.
-    let rights = rights.iter().filter(|(_, path, _)| !["/v1/fences", "/v1/watch"].contains(&path.as_str()));
+    let rights = rights
+        .iter()
+        .filter(|(_, path, _)| !["/v1/fences", "/v1/revocations", "/v1/watch"].contains(&path.as_str()));
     for (method, template, roles) in rights {
         // Ids of the right form that nobody has: a right lets the request in, and then there is nothing.
         let path = template

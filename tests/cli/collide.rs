@@ -146,7 +146,7 @@ paths:
 fn the_documentation_does_as_it_says() {
     let local = Local::start();
     let service = Service::start("notification-policy", &local, "");
-    let text = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/collide.md")).unwrap();
+    let text = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides/collide.md")).unwrap();
     let blocks = |kind: &str| -> Vec<String> {
         let begin = format!("```{kind}\n");
         text.split(&begin).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned()).collect()

@@ -204,8 +204,15 @@ async fn each_step_of_an_approved_move_passes_with_its_own_statement_and_has_its
     local.json(&["op", "complete", id, "succeeded", "--status", "200"]);
     let is_told = |what: &str| reconciled(&local, "release/**").1.contains(what);
     until("the step that nobody did is named", || is_told("no target has sent a receipt of its step 2"));
-    assert_eq!(deploy(1, 2).said(), "200");
-    until("both sides tell the same", || is_told("1 operations agree, 0 differ"));
+    // A stale version keeps the write from passing before the withdrawal has arrived.
+    let late = [
+        ("if-match", "\"9\""),
+        ("ringfence-approval", approved["step_statements"][2]["statement"].as_str().unwrap()),
+    ];
+    until("the unused statement is withdrawn", || {
+        moving.put(PLACES[1], moving.key(1, "key"), &late, "1").said() == "409 approval_expired"
+    });
+    assert_eq!(deploy(0, 0).said(), "200", "a retry still replays");
 }
 
 #[tokio::test]

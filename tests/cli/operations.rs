@@ -35,9 +35,9 @@ fn policy_check_says_what_a_request_would_meet_without_a_cluster() {
             "mutable_reference",
         ),
         (&["--lease", "release/prod-eu"], 1, "max_hold_ms"),
-        (&["--lease", "notification-policy/alerts"], 1, "lease_forbidden"),
+        (&["--lease", "docs/runbook"], 1, "lease_forbidden"),
         (&["--lease", "backend/work"], 1, "scope_unknown"),
-        (&["--lease", "notification-policy/alerts:optimistic"], 0, ""),
+        (&["--lease", "docs/runbook:optimistic"], 0, ""),
     ] {
         let done = check(arguments);
         assert_eq!(done.status.code(), Some(code), "{arguments:?}: {}", stderr(&done));
@@ -47,27 +47,30 @@ fn policy_check_says_what_a_request_would_meet_without_a_cluster() {
 
 #[test]
 fn the_policies_that_are_shipped_ask_what_each_kind_of_work_needs() {
-    let payment = r#"{"payee": "Acme", "amount": "1250", "currency": "EUR", "invoice": "2026-114"}"#;
+    let payment = r#"{"order": "acme", "amount_minor": "1250"}"#;
     let (number, float) = (payment.replace("\"1250\"", "1250"), payment.replace("\"1250\"", "12.5"));
-    let ticket = r#"{"project": "OPS", "title": "rotate the certificate"}"#;
+    let ticket = r#"{"source": "alerts", "title": "rotate the certificate"}"#;
     let operation = |resource, action, command| vec!["--operation", resource, action, "--command", command];
     let with = |mut arguments: Vec<&'static str>, more: &[&'static str]| {
         arguments.extend(more);
         arguments
     };
     let leak = |text: &str| -> &'static str { text.to_owned().leak() };
-    let paid = |command: &str| operation("payments/acme", "pay", leak(command));
+    let paid = |command: &str| operation("payment/acme", "intend", leak(command));
     let billed = ["--business-key", "invoice-2026-114"];
     for (arguments, word) in [
         (with(paid(payment), &billed), "approval: per_operation"),
-        (with(paid(payment), &billed), "payee: \"Acme\", amount: \"1250\", currency: \"EUR\""),
+        (with(paid(payment), &billed), "amount_minor: \"1250\""),
         (with(paid(&number), &billed), "approval: per_operation"),
         (with(paid(payment), &billed), "can't be taken back"),
         (with(paid(&float), &billed), "inexact_number"),
-        (with(paid(&payment.replace("invoice", "memo")), &billed), "command.invoice"),
+        (with(paid(&payment.replace("amount_minor", "memo")), &billed), "command.amount_minor"),
         (paid(payment), "business_key"),
-        (with(operation("tickets/ops", "create", ticket), &["--business-key", "alert-7"]), "approval: none"),
-        (operation("tickets/ops", "create", ticket), "business_key"),
+        (
+            with(operation("ticket-queue/ops", "create", ticket), &["--business-key", "alert-7"]),
+            "approval: none",
+        ),
+        (operation("ticket-queue/ops", "create", ticket), "business_key"),
         (operation("window/2026-12-20/db-3", "patch", "{}"), "approval: per_run"),
         (operation("window/2026-12-20", "patch", "{}"), "scope_too_broad"),
         (vec!["--lease", "tenant/acme/billing"], "pass"),
@@ -149,7 +152,7 @@ fn an_operation_goes_from_a_claim_through_a_yes_to_its_end() {
     let pending = local.json(&["approval", "list"]);
     let approval = pending["items"][0]["id"].as_str().unwrap();
     let shown = stdout(&local.command(&["approval", "show", approval]).output().unwrap());
-    assert!(shown.contains("deploy release/prod-eu (environment: \"prod-eu\""), "{shown}");
+    assert!(shown.contains("deploy release/prod-eu (artifact: \"sha256:"), "{shown}");
     let fingerprint = pending["items"][0]["fingerprint"].as_str().unwrap();
     let approved = local.json(&["approval", "approve", approval, "--fingerprint", fingerprint]);
     assert_eq!(approved["approved_by"], "approver:local-approver");

@@ -3,7 +3,7 @@ use crate::cluster::{Cluster, acquire, until};
 use ringfence_core::level;
 use ringfence_protocol::body::{LeaseState, RenewLease};
 
-const BEFORE: u64 = level::RECOVERY as u64;
+const BEFORE: u64 = level::AUTHORITY as u64;
 const AFTER: u64 = BEFORE + 1;
 
 /// The feature level of one node's state; `None` where it does not answer.

@@ -16,6 +16,9 @@ EXTENSIBLE = {"WatchEvent", "ErrorCode"}
 
 # Reported changes that cannot reach an old client, as {glob pattern: reason}.
 ACCEPTED = {
+    "GET /v1/policies 200 application/json .rules items .statement: added to a closed object": (
+        "Sent only to a tenant that set the option. Hiding it would let an old client silently remove it."
+    ),
     "PUT /v1/policies 200 application/json .rules items .statement: added to a closed object": (
         "The response repeats the request's rules, and omits the field unless the request set it."
     ),

@@ -156,9 +156,7 @@ impl Chain {
 
     /// Adds the next record: as it is, and as it is stored.
     pub fn add(&mut self, link: &Link, encoded: &[u8]) {
-        self.last = link::hash(encoded);
-        self.tree.push(self.last);
-        self.generation = self.generation.saturating_add(matches!(link.body, Body::Setting(_)).into());
+        self.add_hash(link::hash(encoded), matches!(link.body, Body::Setting(_)));
         if let Body::Head(signed) = &link.body {
             self.heads.push(link.seq);
             // One that was signed before the last one, by a leader that was deposed, may come behind it.
@@ -169,6 +167,13 @@ impl Chain {
                 self.heads.retain(|head| *head > size);
             }
         }
+    }
+
+    /// Adds an encrypted record of which only the hash is known.
+    pub(crate) fn add_hash(&mut self, hash: Hash, is_setting: bool) {
+        self.last = hash;
+        self.tree.push(hash);
+        self.generation = self.generation.saturating_add(is_setting.into());
     }
 
     /// What a segment begins with.

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt::Write as _;
 
 const FORMAT: u32 = 1;
+const REDACTED_FORMAT: u32 = 2;
 
 /// The first line.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -33,6 +34,16 @@ pub struct Header {
 }
 
 impl Header {
+    /// Marks the export as [redacted](crate::redaction).
+    #[must_use]
+    pub fn redacted(self) -> Self {
+        Self { format: REDACTED_FORMAT, ..self }
+    }
+
+    pub(crate) const fn is_redacted(&self) -> bool {
+        self.format == REDACTED_FORMAT
+    }
+
     /// What the records of a journal follow and come to. `start` is what their first segment began with.
     #[must_use]
     pub fn new(origin: &Origin, start: &[u8], head: String, keys: Jwks) -> Self {
@@ -44,7 +55,7 @@ impl Header {
     #[must_use]
     pub fn parse(line: &str) -> Option<Self> {
         let header: Self = serde_json::from_str(line).ok()?;
-        (header.format == FORMAT && header.to_line() == line).then_some(header)
+        (matches!(header.format, FORMAT | REDACTED_FORMAT) && header.to_line() == line).then_some(header)
     }
 
     /// The one spelling of it.

@@ -10,6 +10,7 @@ pub mod export;
 pub mod link;
 pub mod merkle;
 pub mod record;
+pub mod redaction;
 pub mod seal;
 pub mod verify;
 

@@ -10,6 +10,7 @@ use crate::{
     export::{Header, parse_line},
     link::{self, Body, Link},
     merkle::Tree,
+    redaction::{REDACTIONS_TYPE, Redactions, parse_trailer},
     seal::{AuditKey, hex},
 };
 use ringfence_protocol::{
@@ -24,6 +25,7 @@ use std::{
 
 /// How many records a head within an export may lie behind what it covers to be checked too. That of a milestone may come at any time.
 const HEAD_DELAY: usize = 16_384;
+const MAX_LINE_BYTES: usize = 16 << 20;
 
 /// What an export is held against.
 #[derive(Debug, Clone, Default)]
@@ -121,7 +123,15 @@ fn place(seq: Option<u64>) -> String {
 /// # Errors
 /// The first [`Fault`] that there is.
 pub fn verify(export: impl BufRead, trust: &Trust) -> Result<Verified, Fault> {
-    let mut lines = Lines { lines: export.lines(), at: 0 };
+    verify_each(export, trust, |_, _| Ok(()))
+}
+
+fn verify_each(
+    export: impl BufRead,
+    trust: &Trust,
+    mut each: impl FnMut(&Header, &[u8]) -> io::Result<()>,
+) -> Result<Verified, Fault> {
+    let mut lines = Lines { reader: export, at: 0, trailer: None };
     let header = lines.next()?.and_then(|line| Header::parse(&line)).ok_or(Fault::Header)?;
     if !header.keys_are_whole() {
         return Err(Fault::Header);
@@ -140,6 +150,7 @@ pub fn verify(export: impl BufRead, trust: &Trust) -> Result<Verified, Fault> {
         chain: start,
         heads: 0,
         strangers: Vec::new(),
+        redactions: header.is_redacted().then(Redactions::default),
     };
     let head = check.signed(&header.head).map_err(|_| Fault::Forged(None))?;
     let kept = trust.kept.as_deref().map(|kept| check.kept(kept)).transpose()?;
@@ -150,6 +161,7 @@ pub fn verify(export: impl BufRead, trust: &Trust) -> Result<Verified, Fault> {
         ahead = lines.record(expected + 1)?;
         let next = ahead.as_ref().map(|(seq, encoded)| (*seq, encoded.as_slice()));
         check.take(seq, &encoded, next, &head)?;
+        each(&header, &encoded)?;
         if let Some(kept) = kept.as_ref().filter(|kept| kept.size == check.chain.size()) {
             check.compare(kept, None)?;
         }
@@ -165,6 +177,14 @@ pub fn verify(export: impl BufRead, trust: &Trust) -> Result<Verified, Fault> {
         return Err(check.strangers.first().map_or(Fault::Changed(last), |seq| Fault::Forged(Some(*seq))));
     }
     check.compare(&head, None)?;
+    let signed = lines.trailer.map(|signed| check.keys.verify(REDACTIONS_TYPE, &signed).ok());
+    if signed != check.redactions.as_ref().map(|redactions| Some(redactions.claims(&head.root))) {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the redacted records do not match the signed list in the last line",
+        )
+        .into());
+    }
     if (head.iss, head.inc) != (header.origin().cluster, header.origin().incarnation) {
         return Err(Fault::Header);
     }
@@ -181,23 +201,40 @@ pub fn verify(export: impl BufRead, trust: &Trust) -> Result<Verified, Fault> {
 }
 
 struct Lines<R> {
-    lines: io::Lines<R>,
+    reader: R,
     at: u64,
+    trailer: Option<String>,
 }
 
 impl<R: BufRead> Lines<R> {
     fn next(&mut self) -> io::Result<Option<String>> {
         self.at += 1;
-        match self.lines.next().transpose() {
-            // No text any more: judged like any other line that is none of ours.
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(Some(String::new())),
-            other => other,
+        let mut line = Vec::new();
+        let length = io::Read::take(&mut self.reader, MAX_LINE_BYTES as u64).read_until(b'\n', &mut line)?;
+        if length == MAX_LINE_BYTES {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("line {} exceeds the limit of {} MiB", self.at, MAX_LINE_BYTES >> 20),
+            ));
         }
+        // A line that is not UTF-8 fails to parse like any other changed line.
+        let line = str::from_utf8(&line).unwrap_or_default();
+        let line = line.strip_prefix('\u{feff}').filter(|_| self.at == 1).unwrap_or(line);
+        let line = line.strip_suffix("\r\n").or_else(|| line.strip_suffix('\n')).unwrap_or(line);
+        // An editor may add a blank line at the end.
+        let is_end = line.is_empty() && length <= "\r\n".len() && self.reader.fill_buf()?.is_empty();
+        Ok((!is_end).then(|| line.to_owned()))
     }
 
     /// The next record, which should be number `seq`.
     fn record(&mut self, seq: u64) -> Result<Option<(u64, Vec<u8>)>, Fault> {
         let Some(line) = self.next()? else { return Ok(None) };
+        if let Some(signed) = parse_trailer(&line)
+            && self.next()?.is_none()
+        {
+            self.trailer = Some(signed.to_owned());
+            return Ok(None);
+        }
         parse_line(&line).map(Some).ok_or(Fault::Line { seq, line: self.at })
     }
 }
@@ -229,9 +266,20 @@ struct Check {
     heads: u64,
     /// The heads among the records that were signed with a key that is not at hand.
     strangers: Vec<u64>,
+    redactions: Option<Redactions>,
 }
 
 impl Check {
+    fn record_position(&mut self) {
+        self.recent.push_back(Reached::of(&self.chain));
+        if self.recent.len() > HEAD_DELAY {
+            self.recent.pop_front();
+        }
+        if self.chain.is_at_milestone() {
+            self.milestones.insert(self.chain.size(), Reached::of(&self.chain));
+        }
+    }
+
     /// What a head says that one of the keys has signed.
     fn signed(&self, signed: &str) -> Result<AuditHeadClaims, JwsError> {
         self.keys.verify(AUDIT_HEAD_TYPE, signed)
@@ -270,18 +318,19 @@ impl Check {
                 _ => Fault::Missing { first: expected, last: seq - 1 },
             });
         }
+        if let Some((hash, is_setting)) =
+            self.redactions.as_mut().and_then(|redactions| redactions.read(seq, encoded))
+        {
+            self.chain.add_hash(hash, is_setting);
+            self.record_position();
+            return Ok(());
+        }
         let link = Link::decode(encoded).filter(|link| link.seq == seq).ok_or(Fault::Changed(seq))?;
         if link.prev != *self.chain.last() {
             return Err(self.blame(seq, encoded, next, head));
         }
         self.chain.add(&link, encoded);
-        self.recent.push_back(Reached::of(&self.chain));
-        if self.recent.len() > HEAD_DELAY {
-            self.recent.pop_front();
-        }
-        if self.chain.is_at_milestone() {
-            self.milestones.insert(seq, Reached::of(&self.chain));
-        }
+        self.record_position();
         if let Body::Head(signed) = &link.body {
             self.heads += 1;
             let claims = self.among_records(signed, seq)?;
@@ -323,20 +372,24 @@ impl Check {
 ///
 /// # Errors
 /// Where the first line is none, or a record is not whole; the rest is for [`verify`].
+/// The export is verified as it is read: discard the records if an error is returned.
 pub fn decrypt(
     export: impl BufRead,
     key: &AuditKey,
     mut each: impl FnMut(&ringfence_protocol::body::AuditRecord) -> io::Result<()>,
 ) -> Result<u64, Fault> {
-    let mut lines = Lines { lines: export.lines(), at: 0 };
-    let header = lines.next()?.and_then(|line| Header::parse(&line)).ok_or(Fault::Header)?;
-    let sealer = crate::seal::Sealer::new(key, &header.origin());
-    let mut opened = 0;
-    while let Some((_, encoded)) = lines.record(0)? {
-        if let Some(record) = crate::record::open(&encoded, &sealer) {
+    let (mut sealer, mut opened, mut unreadable) = (None, 0, None);
+    verify_each(export, &Trust { keys: None, kept: None }, |header, encoded| {
+        let sealer = sealer.get_or_insert_with(|| crate::seal::Sealer::new(key, &header.origin()));
+        if let Some(record) = crate::record::open(encoded, sealer) {
             opened += 1;
-            each(&record)?;
+            return each(&record);
         }
-    }
-    Ok(opened)
+        unreadable = unreadable.or(Link::decode(encoded)
+            .filter(|link| !matches!(link.body, Body::Head(_)))
+            .map(|link| link.seq));
+        Ok(())
+    })?;
+    // If no record opens, the key is wrong.
+    unreadable.filter(|_| opened > 0).map_or(Ok(opened), |seq| Err(Fault::Changed(seq)))
 }

@@ -12,7 +12,7 @@ use ringfence_protocol::{
     body::{
         AcquireLease, AddMember, CancelLease, CancelledLease, ClusterStatus, CreateRun, CreateToken, EndRun,
         Heartbeat, Heartbeats, Lease, MoveLeader, NodeStatus, Page, Plan, Planned, RenewLease, RenewLeases,
-        RenewedLeases, Resource, RevokeLease, Run, Token, Verdict, Verify,
+        RenewedLeases, Resource, RevokeLease, Run, Token, Verdict, VerdictV2, Verify, VerifyV2,
     },
     idempotency::IdempotencyKey,
 };
@@ -158,6 +158,11 @@ impl Client {
     /// Asks whether a grant is good for an action on a resource at this moment. A refusal is [`Error::Refused`].
     pub async fn verify(&self, question: &Verify) -> Result<Verdict> {
         self.ask(Call::question("/v1/verify", question)).await
+    }
+
+    /// Checks a write, including its approval if the request has a key and a fingerprint.
+    pub async fn verify_v2(&self, request: &VerifyV2) -> Result<VerdictV2> {
+        self.ask(Call::question("/v1/verify", request)).await
     }
 
     /// Asks which jobs get in each other's way, which live leases are in theirs, and in which order they are not.

@@ -104,9 +104,26 @@ impl Client {
     /// As [`Client::send`].
     pub async fn export_audit(&self) -> Result<AuditExport, Error> {
         // This finds a node that answers and has its journal: what is sent for minutes is asked for once.
-        self.audit_head().await?;
+        if let Err(error) = self.audit_head().await
+            && error.code() != Some(ringfence_protocol::ErrorCode::NotFound)
+        {
+            return Err(error);
+        }
+        self.export_from("/v1/audit/export").await
+    }
+
+    /// Exports the audit journal with the records of all tenants. Requires the operator token.
+    ///
+    /// # Errors
+    /// As [`Client::send`].
+    pub async fn export_cluster_audit(&self) -> Result<AuditExport, Error> {
+        self.cluster().await?;
+        self.export_from("/v1/cluster/audit/export").await
+    }
+
+    async fn export_from(&self, path: &str) -> Result<AuditExport, Error> {
         let node = self.link.ring.url(self.link.ring.preferred());
-        let exchange = self.link.transport.stream(self.outgoing(Call::get("/v1/audit/export"))?.at(node));
+        let exchange = self.link.transport.stream(self.outgoing(Call::get(path))?.at(node));
         let response = timeout(SILENCE, exchange).await.map_err(broke_off)?.map_err(broke_off)?;
         let status = response.status();
         if status.is_success() {

@@ -175,7 +175,7 @@ impl Call {
 pub(crate) struct Outgoing {
     method: Method,
     path: PathAndQuery,
-    headers: HeaderMap,
+    pub(crate) headers: HeaderMap,
     body: Bytes,
     pub(crate) key: Option<IdempotencyKey>,
     /// How much longer than otherwise a node may take to answer.

@@ -5,6 +5,7 @@ use crate::{
     call::{Call, Outgoing},
     clock::{Clock, SystemClock},
     error::Error,
+    hold::Revocations,
     nodes::{NodeUrl, NodeUrlError, Ring},
     transport::{Sharing, Tcp, Transport},
 };
@@ -68,6 +69,7 @@ pub struct ClientBuilder {
     clock: Option<Arc<dyn Clock>>,
     transport: Option<Arc<dyn Transport>>,
     sharing: Sharing,
+    compact_grants: bool,
     #[cfg(feature = "tls")]
     tls: crate::tls::TlsSettings,
 }
@@ -130,6 +132,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Requests grants that group their scopes by parent, so that a large write set fits an 8 KiB header.
+    ///
+    /// A 0.1.0 guard rejects such a grant.
+    pub const fn compact_grants(mut self) -> Self {
+        self.compact_grants = true;
+        self
+    }
+
     /// The way to the nodes. Default: HTTP/1.1 over TCP or TLS.
     pub fn transport(mut self, transport: Arc<dyn Transport>) -> Self {
         self.transport = Some(transport);
@@ -153,6 +163,10 @@ impl ClientBuilder {
             return Err(BuildError::NoNodes);
         }
         let urls: Vec<NodeUrl> = self.urls.iter().map(|url| url.parse()).collect::<Result<_, _>>()?;
+        // A path prefix implies an HTTP proxy, which cannot forward frames.
+        if urls.iter().any(NodeUrl::has_prefix) {
+            self.sharing = Sharing::InTurn;
+        }
         let transport = match self.transport.take() {
             Some(transport) => transport,
             None => self.tcp(&urls)?,
@@ -167,6 +181,8 @@ impl ClientBuilder {
             token: self.token,
             deadline: given,
             stale_reads: false,
+            compact_grants: self.compact_grants,
+            revocations: Arc::default(),
             tasks: TaskTracker::new(),
         })
     }
@@ -189,7 +205,7 @@ impl ClientBuilder {
 }
 
 fn bearer(token: &str) -> Option<HeaderValue> {
-    let mut value = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
+    let mut value = HeaderValue::try_from(format!("Bearer {}", token.trim())).ok()?;
     // Keeps it out of every `Debug`.
     value.set_sensitive(true);
     Some(value)
@@ -207,6 +223,8 @@ pub struct Client {
     token: Option<HeaderValue>,
     pub(crate) deadline: Duration,
     pub(crate) stale_reads: bool,
+    compact_grants: bool,
+    pub(crate) revocations: Arc<Revocations>,
     pub(crate) tasks: TaskTracker,
 }
 
@@ -231,6 +249,7 @@ impl Client {
     pub fn with_token(&self, token: &str) -> Result<Self, BuildError> {
         let mut client = self.clone();
         client.token = Some(bearer(token).ok_or(BuildError::Token)?);
+        client.revocations = Arc::default();
         Ok(client)
     }
 
@@ -282,7 +301,11 @@ impl Client {
 
     /// A call with this client's credential.
     pub(crate) fn outgoing(&self, call: Call) -> Result<Outgoing, Error> {
-        call.outgoing(self.token.as_ref())
+        let mut request = call.outgoing(self.token.as_ref())?;
+        if self.compact_grants {
+            request.headers.append("prefer", HeaderValue::from_static("compact-grant"));
+        }
+        Ok(request)
     }
 }
 
@@ -295,7 +318,7 @@ mod tests {
         let none: [&str; 0] = [];
         assert_eq!(Client::new(none, "t").unwrap_err(), BuildError::NoNodes);
         assert!(matches!(Client::new(["a:1"], "t").unwrap_err(), BuildError::Node(_)));
-        assert_eq!(Client::new(["http://a:1"], "t\n").unwrap_err(), BuildError::Token);
+        assert_eq!(Client::new(["http://a:1"], "t\nu").unwrap_err(), BuildError::Token);
         let given = Duration::from_millis(99);
         let short = Client::builder().node("http://a:1").deadline(given).build();
         let error = short.unwrap_err();

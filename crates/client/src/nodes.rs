@@ -14,6 +14,8 @@ use std::{
 pub struct NodeUrl {
     scheme: Scheme,
     authority: Authority,
+    /// The path of a reverse proxy, without a trailing slash.
+    prefix: String,
 }
 
 /// Why a text is no address of a node.
@@ -48,8 +50,12 @@ fn check(text: &str) -> Result<NodeUrl, &'static str> {
         Some("https") => return Err("this client was built without TLS; use `http://`"),
         _ => return Err("expected `http://host:port`"),
     }
-    if uri.path_and_query().is_some_and(|path| path != "/") {
-        return Err("an address has no path");
+    if uri.query().is_some() || text.contains('#') {
+        return Err("remove the query or fragment");
+    }
+    let prefix = uri.path().trim_end_matches('/').to_owned();
+    if prefix.ends_with("/v1") {
+        return Err("remove `/v1`, which the client adds");
     }
     let parts = uri.into_parts();
     let (Some(scheme), Some(authority)) = (parts.scheme, parts.authority) else {
@@ -58,7 +64,10 @@ fn check(text: &str) -> Result<NodeUrl, &'static str> {
     if authority.as_str().contains('@') {
         return Err("an address holds no credentials; give a token");
     }
-    Ok(NodeUrl { scheme, authority })
+    if authority.port().is_none() && authority.as_str().trim_end_matches(':') != authority.host() {
+        return Err("the port must be a number up to 65535");
+    }
+    Ok(NodeUrl { scheme, authority, prefix })
 }
 
 impl NodeUrl {
@@ -74,19 +83,28 @@ impl NodeUrl {
         self.scheme == Scheme::HTTPS
     }
 
+    pub(crate) const fn has_prefix(&self) -> bool {
+        !self.prefix.is_empty()
+    }
+
     /// The absolute URI of a path at this node.
     pub(crate) fn join(&self, path: &PathAndQuery) -> Uri {
         let mut parts = http::uri::Parts::default();
         parts.scheme = Some(self.scheme.clone());
         parts.authority = Some(self.authority.clone());
-        parts.path_and_query = Some(path.clone());
+        parts.path_and_query = Some(if self.prefix.is_empty() {
+            path.clone()
+        } else {
+            // Too long a path is replaced by one that no route matches.
+            format!("{}{path}", self.prefix).parse().unwrap_or(PathAndQuery::from_static("/uri-too-long"))
+        });
         Uri::from_parts(parts).expect("scheme, authority and path together are a URI")
     }
 }
 
 impl fmt::Display for NodeUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}", self.scheme, self.authority)
+        write!(f, "{}://{}{}", self.scheme, self.authority, self.prefix)
     }
 }
 
@@ -108,6 +126,11 @@ impl Ring {
     /// `urls` is not empty: the builder refuses that.
     pub(crate) const fn new(urls: Vec<NodeUrl>) -> Self {
         Self { urls, preferred: AtomicUsize::new(0) }
+    }
+
+    /// Copies the ring, so that failures of the copy do not redirect other requests.
+    pub(crate) fn detached(&self) -> Self {
+        Self { urls: self.urls.clone(), preferred: self.preferred().into() }
     }
 
     pub(crate) const fn len(&self) -> usize {

@@ -14,7 +14,8 @@ use ringfence_protocol::{
     ApprovalId, LeaseId, OperationId, OperationState, Reason, ResourceId, RunId,
     body::{
         Approval, ApprovalState, ApproveOperation, ApproveRun, CompleteOperation, CreateOperation,
-        DenyApproval, DoubtOperation, Nothing, Operation, Page, Policies, ResolveOperation, StartOperation,
+        DenyApproval, DoubtOperation, Nothing, Operation, Page, Policies, PoliciesV2, ResolveOperation,
+        StartOperation,
     },
     idempotency::IdempotencyKey,
     name::BusinessKey,
@@ -139,6 +140,16 @@ impl Client {
     /// The tenant's policies; the answer's `etag` is their version.
     pub async fn policies(&self) -> Result<Policies> {
         self.ask(self.read("/v1/policies")).await
+    }
+
+    /// Reads the policies, including the options added after 0.1.0.
+    pub async fn policies_v2(&self) -> Result<PoliciesV2> {
+        self.ask(self.read("/v1/policies")).await
+    }
+
+    /// Replaces the policies if their current version is `etag`.
+    pub async fn put_policies_v2(&self, policies: &PoliciesV2, etag: &str) -> Result<PoliciesV2> {
+        self.ask(Call::put("/v1/policies", policies, etag)).await
     }
 
     /// Puts policies in place, if those that are there are still the ones whose `etag` is named.

@@ -59,6 +59,11 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
             exchange.await.map(|response| response.map(whole))
         })
     }
+
+    /// Whether [`Self::stream`] delivers a body as it arrives. If not, a holder learns of a revoke at its next renewal.
+    fn supports_streams(&self) -> bool {
+        false
+    }
 }
 
 #[cfg(feature = "tls")]
@@ -114,6 +119,10 @@ fn tcp() -> HttpConnector {
 }
 
 impl Transport for Tcp {
+    fn supports_streams(&self) -> bool {
+        true
+    }
+
     fn send(&self, request: http::Request<Bytes>) -> Exchange {
         let most = request.extensions().get::<AnswerBytes>().map(|most| most.0);
         // Whoever says how long an answer may be expects a long one: it would hold up others.

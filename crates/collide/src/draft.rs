@@ -30,6 +30,12 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
+    /// The same write with `Ringfence-Preview: true`.
+    pub(crate) fn into_preview(mut self) -> Self {
+        self.headers.push((ringfence_protocol::PREVIEW_HEADER.to_owned(), "true".to_owned()));
+        self
+    }
+
     /// A write of what was seen, under a grant and with a key of its own.
     pub(crate) fn new(write: &Write, id: &str, mark: Mark, grant: &Grant, seen: &Seen) -> Self {
         let headers = write.headers.iter().map(|(name, value)| (name.clone(), named(value, id)));

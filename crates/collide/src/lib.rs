@@ -39,6 +39,7 @@ mod report;
 mod routes;
 mod scene;
 mod shown;
+mod tls;
 mod wire;
 
 pub use adoption::{Adoption, AdoptionError, PublishedWrite, Standing};

@@ -117,7 +117,8 @@ impl<'a> Play<'a> {
 
     fn wants_approval(&self, grant: &Grant) -> bool {
         let wanted = grant.wants_approval_for();
-        self.write.action.as_ref().is_some_and(|action| wanted.contains(action))
+        wanted.iter().any(Action::is_any)
+            || self.write.action.as_ref().is_some_and(|action| wanted.contains(action))
     }
 
     /// A lease on a resource beside the one that is played with.
@@ -137,8 +138,8 @@ impl<'a> Play<'a> {
             write_set: vec![WriteSetEntry { scope: resource.scope(), mode, actions: Actions::ANY }],
             ttl_ms: Some(TTL_MS),
             wait_ms: None,
-            max_hold_ms: None,
-            stall_ms: None,
+            max_hold_ms: Some(TTL_MS),
+            stall_ms: Some(TTL_MS),
             lock_delay_ms: None,
             purpose: Some(reason()),
             break_glass: None,

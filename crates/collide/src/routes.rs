@@ -170,8 +170,7 @@ impl FromStr for Routes {
     type Err = RoutesError;
 
     fn from_str(yaml: &str) -> Result<Self, RoutesError> {
-        let routes: Self =
-            serde_saphyr::from_str(yaml).map_err(|error| RoutesError::Yaml(error.to_string()))?;
+        let routes: Self = ringfence_input::yaml::from_str(yaml).map_err(RoutesError::Yaml)?;
         routes.check()?;
         Ok(routes)
     }

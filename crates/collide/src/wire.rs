@@ -8,6 +8,9 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use std::{fmt, io, str::FromStr, time::Duration};
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
+use tokio_util::either::Either;
+
+type Connection = Either<TcpStream, tokio_rustls::client::TlsStream<TcpStream>>;
 
 /// How long a service may take to answer one request.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -19,13 +22,16 @@ const MOST: usize = 4 << 20;
 pub struct Target {
     authority: String,
     prefix: String,
+    /// The name to verify, for `https://`.
+    tls_host: Option<String>,
+    ca_pem: Option<Vec<u8>>,
     headers: HeaderMap,
 }
 
 /// Why a text is no target's address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is no target's address: write `http://host:port`, with a path before all others if there is one"
+    "{0:?} is no target's address: write `http(s)://host:port`, with a path before all others if there is one"
 )]
 pub struct TargetError(String);
 
@@ -36,18 +42,30 @@ impl FromStr for Target {
         let wrong = || TargetError(text.to_owned());
         let uri: Uri = text.parse().map_err(|_| wrong())?;
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(wrong)?;
-        if uri.scheme_str() != Some("http") || uri.query().is_some() || text.contains('@') {
+        if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.query().is_some() || text.contains('@')
+        {
             return Err(wrong());
         }
-        let authority = format!("{host}:{}", uri.port_u16().unwrap_or(80));
+        let tls_host = (uri.scheme_str() == Some("https")).then(|| host.to_owned());
+        if uri.port().is_none() && uri.authority().is_some_and(|authority| authority != host) {
+            return Err(wrong());
+        }
+        let authority =
+            format!("{host}:{}", uri.port_u16().unwrap_or(if tls_host.is_some() { 443 } else { 80 }));
         let prefix = uri.path().trim_end_matches('/').to_owned();
-        Ok(Self { authority, prefix, headers: HeaderMap::new() })
+        Ok(Self { authority, prefix, tls_host, ca_pem: None, headers: HeaderMap::new() })
     }
 }
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "http://{}{}", self.authority, self.prefix)
+        write!(
+            f,
+            "{}://{}{}",
+            if self.tls_host.is_some() { "https" } else { "http" },
+            self.authority,
+            self.prefix
+        )
     }
 }
 
@@ -75,6 +93,13 @@ impl Target {
         self
     }
 
+    /// Trusts these CA certificates (PEM) for an `https://` target, instead of those of the system.
+    #[must_use]
+    pub fn with_ca_certificate(mut self, pem: Vec<u8>) -> Self {
+        self.ca_pem = Some(pem);
+        self
+    }
+
     /// Sends a request and gives the answer.
     pub(crate) async fn exchange(&self, request: Request<Bytes>) -> io::Result<Answer> {
         let mut answers = self.exchange_at_once(vec![request]).await;
@@ -94,13 +119,23 @@ impl Target {
     /// Sends a request and closes the connection before a byte of the answer can be read.
     pub(crate) async fn cut_off(&self, request: Request<Bytes>) -> io::Result<()> {
         let mut connection = self.connect().await?;
-        connection.write_all(&as_sent(&self.addressed(request))).await
+        connection.write_all(&as_sent(&self.addressed(request))).await?;
+        connection.flush().await?;
+        if self.tls_host.is_some() {
+            // Closing with unread session tickets would reset the connection, and could discard the request.
+            connection.shutdown().await?;
+            timeout(LIMIT, tokio::io::copy(&mut connection, &mut tokio::io::sink())).await.ok();
+        }
+        Ok(())
     }
 
-    async fn connect(&self) -> io::Result<TcpStream> {
+    async fn connect(&self) -> io::Result<Connection> {
         let connection = TcpStream::connect(&self.authority).await?;
         connection.set_nodelay(true)?;
-        Ok(connection)
+        let Some(host) = &self.tls_host else { return Ok(Either::Left(connection)) };
+        Ok(Either::Right(
+            timeout(LIMIT, crate::tls::connect(host, self.ca_pem.as_deref(), connection)).await??,
+        ))
     }
 
     fn addressed(&self, mut request: Request<Bytes>) -> Request<Bytes> {
@@ -115,7 +150,7 @@ impl Target {
     }
 }
 
-async fn answered(connection: TcpStream, request: Request<Bytes>) -> io::Result<Answer> {
+async fn answered(connection: Connection, request: Request<Bytes>) -> io::Result<Answer> {
     let (mut sender, connection) =
         http1::handshake(TokioIo::new(connection)).await.map_err(io::Error::other)?;
     let exchange = async move {
@@ -149,7 +184,15 @@ mod tests {
         let target = |text: &str| text.parse::<Target>().map(|target| target.to_string()).ok();
         assert_eq!(target("http://127.0.0.1:8080").as_deref(), Some("http://127.0.0.1:8080"));
         assert_eq!(target("http://svc/api/").as_deref(), Some("http://svc:80/api"));
-        for wrong in ["127.0.0.1:8080", "https://svc", "/v1", "http://", "http://a?b", "http://me@svc"] {
+        for wrong in [
+            "127.0.0.1:8080",
+            "ftp://svc",
+            "http://svc:99999",
+            "/v1",
+            "http://",
+            "http://a?b",
+            "http://me@svc",
+        ] {
             assert_eq!(target(wrong), None, "{wrong}");
         }
     }

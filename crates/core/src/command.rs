@@ -2,7 +2,7 @@
 use crate::intents::{Intent, Retention};
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 use ringfence_protocol::{
-    Fence, LeaseId, Name, Reason, Role, RunId, Scope, Tenant, Timestamp, TokenId,
+    ApprovalId, Fence, LeaseId, Name, Reason, Role, RunId, Scope, Tenant, Timestamp, TokenId,
     body::{AuditReceipt, Authority, WriteSetEntry},
     id::{ClusterId, Incarnation},
     name::LabelKey,
@@ -51,6 +51,8 @@ pub enum Request {
     /// Moves the fence counter past every fence that a truncated log tail can have issued. Only a sole voter
     /// proposes it. It has to be that node's first command, so it raises the feature level itself.
     SkipFences,
+    /// [`Self::Denied`] for a request that names an approval.
+    DeniedApproval(Box<Denial>, ApprovalId),
 }
 
 /// A change that was refused before it was read.

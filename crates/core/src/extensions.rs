@@ -2,8 +2,12 @@
 //!
 //! Each is stored under a permanent tag, and omitted while it has its default value. A state that uses no new
 //! feature therefore encodes exactly as the previous release encodes it.
-use crate::codec::DecodeError;
+use crate::{
+    codec::DecodeError,
+    ordered::{OrdMap, OrdSet},
+};
 use alloc::vec::Vec;
+use ringfence_protocol::{ApprovalId, Tenant};
 
 macro_rules! extensions {
     ($($(#[$doc:meta])* $tag:literal => $name:ident: $type:ty,)*) => {
@@ -38,6 +42,12 @@ macro_rules! extensions {
 extensions! {
     /// Number of times the fence counter jumped because the end of the only log was truncated.
     1 => fence_skips: u64,
+    /// For each tenant, the indexes of the policy rules that set `statement: at_start`.
+    2 => statement_at_start: OrdMap<Tenant, Vec<usize>>,
+    /// Withdrawn approvals, with the Unix time in milliseconds by which their statements have expired.
+    3 => withdrawals: OrdMap<(Tenant, ApprovalId), u64>,
+    /// The keys of `withdrawals`, by the log time at which they are evicted.
+    4 => withdrawal_deadlines: OrdSet<(u64, (Tenant, ApprovalId))>,
 }
 
 #[cfg(test)]

@@ -22,14 +22,16 @@ impl State {
     ///
     /// # Errors
     /// [`Refusal::Forbidden`]
-    pub fn export_audit(&self, subject: &Subject, is_open: bool) -> Result<(), Refusal> {
+    pub fn export_audit(&self, subject: &Subject, is_open: bool) -> Result<Option<Tenant>, Refusal> {
         let own = self.read_audit(subject)?;
-        if is_open && self.tenants.iter().any(|(tenant, _)| *tenant != own) {
+        let is_shared = self.tenants.iter().any(|(tenant, _)| *tenant != own);
+        if is_open && is_shared {
             let detail = "the journal has records of other tenants, and is not sealed: audit.key_file has to be set from the \
                           beginning of the cluster for an export";
             return Err(Refusal::Forbidden(detail.into()));
         }
-        Ok(())
+        // The tenant to restrict the export to, if there are others.
+        Ok(is_shared.then_some(own))
     }
 
     /// Whose records of a run the subject may read: a run its own, an orchestrator those of runs that it created, an auditor

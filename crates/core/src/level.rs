@@ -12,7 +12,7 @@ use alloc::format;
 use ringfence_protocol::planted;
 
 /// The highest level whose rules this build knows.
-const KNOWN: u32 = RECOVERY;
+const KNOWN: u32 = AUTHORITY;
 
 /// The highest level whose rules this build knows, or claims to know: see [`planted::levels_ahead`].
 #[must_use]
@@ -30,12 +30,16 @@ pub const JOURNAL: u32 = 3;
 /// Peer protocol 10, state extension fields and [`Request::SkipFences`].
 pub const RECOVERY: u32 = 4;
 
+/// Approval withdrawals, `statement: at_start`, `allow` lists for operations, and stricter policy and key checks.
+pub const AUTHORITY: u32 = 5;
+
 impl Request {
     /// The level from which on it is taken.
     #[must_use]
-    pub const fn level(&self) -> u32 {
+    pub fn level(&self) -> u32 {
         match self {
             Self::Compare => COMPARE,
+            Self::DeniedApproval(..) => AUTHORITY,
             Self::SkipFences => RECOVERY,
             Self::Retain(_) => INTENTS,
             Self::JournalHead(_) => JOURNAL,
@@ -55,9 +59,9 @@ impl Request {
 impl Operation {
     /// The level from which on it is taken. Older builds can't even read what is above: it must not be proposed before.
     #[must_use]
-    pub const fn level(&self) -> u32 {
-        if matches!(self, Self::Intent(_)) {
-            INTENTS
+    pub fn level(&self) -> u32 {
+        if let Self::Intent(intent) = self {
+            intent.level()
         } else if matches!(self, Self::Receipt(_)) {
             JOURNAL
         } else {

@@ -87,6 +87,8 @@ pub const APPROVALS: usize = 1_000_000;
 pub const PENDING_APPROVAL_MS: u64 = 600_000;
 /// For how short and how long an approval may be given: at most a day.
 pub const APPROVAL_MS: core::ops::RangeInclusive<u64> = 1000..=REMEMBER_MS;
+/// How long a policy may let an approval wait for a decision.
+pub const APPROVE_WITHIN_MS: core::ops::RangeInclusive<u64> = 1000..=7 * REMEMBER_MS;
 /// The most operations that a run is allowed beforehand at once.
 pub const ALLOWED_OPERATIONS: u64 = 1000;
 /// The most leases, waits, runs, keys and operations that one entry ends or forgets because their time has come; the next entries go on with the rest. An entry that

@@ -210,6 +210,13 @@ pub enum Event {
         /// Its state now.
         state: ApprovalState,
     },
+    /// The statements of an approval must no longer be accepted.
+    Withdrawn {
+        /// The approval's tenant.
+        tenant: Tenant,
+        /// The event for targets.
+        withdrawal: ringfence_protocol::body::Withdrawal,
+    },
 }
 
 /// Why a request was refused. A refused request has changed nothing (but time, which moves with every entry).

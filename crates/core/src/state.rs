@@ -128,7 +128,8 @@ impl State {
             | Request::Compare
             | Request::JournalHead(_)
             | Request::AdmitNode(_)
-            | Request::Denied(_) => Ok(nothing()),
+            | Request::Denied(_)
+            | Request::DeniedApproval(..) => Ok(nothing()),
             Request::Attend(leases) => {
                 self.come_back(&leases, &mut turn);
                 Ok(nothing())
@@ -186,7 +187,7 @@ impl State {
                 let wish = crate::tokens::TokenWish { id, tenant, role, name, secret_hash };
                 self.create_token(&ask, wish)
             }
-            Operation::RevokeToken { id } => self.revoke_token(&ask, id),
+            Operation::RevokeToken { id } => self.revoke_token(&ask, id, turn),
             Operation::Intent(intent) => self.intend(&ask, *intent, turn),
             Operation::Receipt(receipt) => {
                 self.overtake_by_write(ask.subject.tenant()?, &receipt, turn);

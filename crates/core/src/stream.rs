@@ -24,7 +24,8 @@ impl Event {
             | Self::Ended { tenant, .. }
             | Self::RunOver { tenant, .. }
             | Self::Operation { tenant, .. }
-            | Self::Approval { tenant, .. } => tenant,
+            | Self::Approval { tenant, .. }
+            | Self::Withdrawn { tenant, .. } => tenant,
         }
     }
 
@@ -36,7 +37,10 @@ impl Event {
             | Self::Queued { write_set, .. }
             | Self::LeftQueue { write_set, .. }
             | Self::Ended { write_set, .. } => write_set,
-            Self::RunOver { .. } | Self::Operation { .. } | Self::Approval { .. } => &[],
+            Self::RunOver { .. }
+            | Self::Withdrawn { .. }
+            | Self::Operation { .. }
+            | Self::Approval { .. } => &[],
         }
     }
 
@@ -49,7 +53,8 @@ impl Event {
             | Self::Queued { .. }
             | Self::LeftQueue { .. }
             | Self::Ended { .. }
-            | Self::RunOver { .. } => &[],
+            | Self::RunOver { .. }
+            | Self::Withdrawn { .. } => &[],
         }
     }
 
@@ -71,6 +76,7 @@ impl Event {
             Self::Queued { .. }
             | Self::LeftQueue { .. }
             | Self::RunOver { .. }
+            | Self::Withdrawn { .. }
             | Self::Operation { .. }
             | Self::Approval { .. } => return None,
         };
@@ -103,6 +109,7 @@ impl Event {
                 end_fence: *end_fence,
                 note: note.clone(),
             },
+            Self::Withdrawn { .. } => Happening::Other,
             Self::RunOver { run, state, .. } => Happening::RunOver { run: *run, state: *state },
             Self::Operation { operation, run, resources, action, from, to, .. } => Happening::Operation {
                 operation: *operation,

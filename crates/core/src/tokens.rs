@@ -4,7 +4,7 @@ use crate::{
     limits,
     outcome::{Done, Refusal, Reply, Thing},
     records::{Due, Made, TokenRecord},
-    state::{State, nothing},
+    state::{State, Turn, nothing},
 };
 use alloc::{boxed::Box, format, string::ToString};
 use ringfence_protocol::{Name, Principal, Role, Tenant, TokenId, body::Token};
@@ -52,7 +52,7 @@ impl State {
     }
 
     /// Takes a secret back. Doing so again changes nothing; a day later the token is forgotten.
-    pub(crate) fn revoke_token(&mut self, ask: &Ask, id: TokenId) -> Result<Done, Refusal> {
+    pub(crate) fn revoke_token(&mut self, ask: &Ask, id: TokenId, turn: &mut Turn) -> Result<Done, Refusal> {
         let now = self.log_ms;
         let record = self
             .tokens
@@ -62,6 +62,8 @@ impl State {
         if !record.revoked {
             record.revoked = true;
             self.deadlines.insert((now.saturating_add(limits::REMEMBER_MS), Due::ForgetToken(id)));
+            let tenant = record.tenant.clone();
+            self.supersede_unbacked_approvals(&tenant, turn);
         }
         Ok(nothing())
     }

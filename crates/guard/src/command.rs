@@ -26,7 +26,8 @@ impl Request {
     /// # Errors
     /// `invalid_resource` or, for the action, `invalid_field`.
     pub fn parse(resource: &str, action: &str) -> Result<Self, Problem> {
-        let invalid = |error: ResourceError| Problem::new(ErrorCode::InvalidResource, error.to_string());
+        let invalid =
+            |error: ResourceError| Problem::new(ErrorCode::InvalidResource, error.explain(resource));
         Ok(Self {
             resource: resource.parse().map_err(invalid)?,
             action: action
@@ -122,6 +123,12 @@ impl Command {
         if parts.iter().all(|part| part.is_empty()) || key.len() > MAX_BUSINESS_KEY_BYTES {
             let rule = format!("a business key has 1 to {MAX_BUSINESS_KEY_BYTES} bytes");
             return Err(Problem::invalid_field("business_key", rule));
+        }
+        if parts.iter().any(|part| part.contains('\0')) {
+            return Err(Problem::invalid_field(
+                "business_key",
+                "a business key cannot contain a NUL character",
+            ));
         }
         self.business_key = Some(key.into());
         Ok(self)

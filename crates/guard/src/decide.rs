@@ -117,7 +117,7 @@ pub fn decide(
     if expiry.is_over(grant.exp, now_unix_ms) {
         return Err(refuse(Reason::GrantExpired { lease: grant.lease }));
     }
-    let needs_approval = entry.apr.iter().any(|action| action.is_any() || *action == request.action);
+    let needs_approval = entry.needs_approval(&request.action);
     Ok(Permit::under(grant, entry.s.clone(), entry.m, needs_approval))
 }
 

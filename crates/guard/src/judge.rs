@@ -129,14 +129,16 @@ impl Effect {
     }
 }
 
-/// A preview is what a run that may only propose is for.
+/// The claims as they apply to this attempt: a preview needs no write authority, and an exempt write no approval.
 fn judged_claims(attempt: &Attempt) -> Cow<'_, GrantClaims> {
-    let claims = attempt.grant.claims();
+    let (mut claims, request) = (Cow::Borrowed(attempt.grant.claims()), attempt.command.request());
     if attempt.preview {
-        Cow::Owned(GrantClaims { authority: Authority::Write, ..claims.clone() })
-    } else {
-        Cow::Borrowed(claims)
+        claims.to_mut().authority = Authority::Write;
     }
+    if attempt.grant.0.exempts(&request.resource, &request.action) {
+        claims.to_mut().scopes.iter_mut().for_each(|entry| entry.apr.clear());
+    }
+    claims
 }
 
 /// What the record of the same key says; `None`: the operation may be begun (again).
@@ -145,7 +147,10 @@ fn judged_claims(attempt: &Attempt) -> Cow<'_, GrantClaims> {
 /// isn't theirs.
 fn earlier(record: &Record, admission: &Admission<'_>, now_unix_ms: u64) -> Option<Verdict> {
     let state = record.state_at(now_unix_ms);
-    if record.fingerprint != admission.attempt.fingerprint {
+    let business_keys = record.business_key.as_deref().zip(admission.attempt.command.business_key());
+    if record.fingerprint != admission.attempt.fingerprint
+        || business_keys.is_some_and(|(first, now)| first != now)
+    {
         return Some(Verdict::Refused(Reason::FingerprintConflict { state }));
     }
     if state.is_terminal() {
@@ -220,11 +225,11 @@ fn reuse<R: Records>(
 }
 
 /// The approval serves the operation that it was given for, once: each step of one has a statement for a key of its own.
-fn approved<R: Records>(
+fn approved<R: Records<Error = E> + Marks<Error = E>, E>(
     rows: &mut R,
     attempt: &Attempt,
     now_unix_ms: u64,
-) -> Result<Result<ringfence_protocol::OperationId, Reason>, R::Error> {
+) -> Result<Result<ringfence_protocol::OperationId, Reason>, E> {
     let Some(approval) = &attempt.approval else {
         return Ok(Err(Reason::ApprovalRequired));
     };
@@ -234,7 +239,12 @@ fn approved<R: Records>(
     if rows.user_of(&realm, claims.operation, &claims.key)?.is_some_and(|user| user != id) {
         return Ok(Err(Reason::ApprovalConsumed));
     }
-    Ok(approval::check(claims, attempt, now_unix_ms).map(|()| claims.operation))
+    if let Some(id) = approval.0.approval
+        && rows.is_withdrawn(claims.iss, id)?
+    {
+        return Ok(Err(Reason::ApprovalWithdrawn));
+    }
+    Ok(approval::check(&approval.0, attempt, now_unix_ms).map(|()| claims.operation))
 }
 
 /// What takes back a step of an operation needs one that was done here, and that nobody else has written since: their change would

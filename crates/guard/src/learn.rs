@@ -1,10 +1,55 @@
 //! What the fences stream tells, as marks: a late holder is refused before any newer one has written.
-use crate::marks::{End, Marks, ModeMarks, Realm};
-use ringfence_protocol::{Fence, Mode, body::FenceEvent};
+use crate::{
+    error::GuardError,
+    guard::Guard,
+    marks::{End, Marks, ModeMarks, Realm},
+    store::{InProcess, Transaction, now},
+};
+use ringfence_protocol::{
+    Fence, Mode,
+    body::{FenceEvent, TargetEvent},
+};
 
 /// How long an end is remembered by the lease's id. A grant runs out within an hour, the longest ttl, of its signing;
 /// the rest is for clocks that don't agree.
 const REMEMBERED_MS: u64 = 2 * 3_600_000;
+
+impl Guard {
+    /// Records a message of `/v1/fences?withdrawals=true`: [`learn_in`](Self::learn_in), plus withdrawn approvals.
+    ///
+    /// # Errors
+    /// The store's error. Nothing was recorded; retry with the same events.
+    pub async fn apply_events_in<S: Transaction>(
+        &self,
+        mut transaction: S,
+        events: &[TargetEvent],
+    ) -> Result<(), GuardError<S::Error>> {
+        let (mut fences, mut withdrawals) = (Vec::new(), Vec::new());
+        for event in events {
+            if let TargetEvent::Fence(fence) = event {
+                fences.push(fence.clone());
+            } else if let TargetEvent::Withdrawal(withdrawal) = event {
+                withdrawals.push(withdrawal.clone());
+            }
+        }
+        if !withdrawals.is_empty() {
+            transaction.withdraw(self.realm(), &withdrawals, self.now_unix_ms()).await?;
+        }
+        self.learn_in(transaction, &fences).await
+    }
+
+    /// [`apply_events_in`](Self::apply_events_in) for a store in this process.
+    ///
+    /// # Errors
+    /// The store's error.
+    pub fn apply_events<S: InProcess>(
+        &self,
+        transaction: S,
+        events: &[TargetEvent],
+    ) -> Result<(), GuardError<S::Error>> {
+        now(self.apply_events_in(transaction, events))
+    }
+}
 
 /// Takes in some of what was told, in any order and any number of times.
 pub(crate) fn learn<M: Marks + ?Sized>(

@@ -160,12 +160,9 @@ pub use tag::Version;
 pub use verifier::{VerifiedApproval, VerifiedGrant, Verifier};
 pub use write::Write;
 
-/// The README's example compiles.
-#[cfg(all(doctest, feature = "sqlite"))]
-#[doc = include_str!("../../../README.md")]
-struct Readme;
-
-/// So do those of the guide.
+/// Compiles the examples in the guides.
 #[cfg(all(doctest, feature = "axum", feature = "postgres", feature = "sqlite", feature = "sqlx"))]
-#[doc = include_str!("../../../docs/guard.md")]
+#[doc = include_str!("../../../docs/guides/guard.md")]
+#[doc = include_str!("../../../docs/guides/guard-postgres.md")]
+#[doc = include_str!("../../../docs/guides/external-effects.md")]
 struct Guide;

@@ -4,7 +4,7 @@
 //! kept at the scopes exactly as grants name them, never spread over others, so that no mark ever says more
 //! than what was granted; what overlaps is looked up when a grant is compared. They never go down.
 use ringfence_protocol::{
-    Fence, LeaseId, Mode, Scope, Tenant,
+    ApprovalId, Fence, LeaseId, Mode, Scope, Tenant,
     claims::{GrantClaims, GrantScope},
     id::{ClusterId, Incarnation},
 };
@@ -135,6 +135,8 @@ pub(crate) trait Marks {
     /// # Errors
     /// The store's own.
     fn set_life(&mut self, cluster: ClusterId, life: &Life) -> Result<(), Self::Error>;
+
+    fn is_withdrawn(&mut self, cluster: ClusterId, approval: ApprovalId) -> Result<bool, Self::Error>;
 
     /// Binds the grant's fence to its lease. Returns `false` if the fence is bound to another lease.
     fn bind_fence(&mut self, grant: &GrantClaims) -> Result<bool, Self::Error>;

@@ -128,6 +128,13 @@ impl Guard {
         outside: Outside,
     ) -> Result<Claimed, GuardError<S::Error>> {
         let Outside { deadline_ms, lookup } = outside;
+        if deadline_ms == 0 {
+            return Err(Problem::invalid_field(
+                "deadline_ms",
+                "the deadline of an external effect must be positive",
+            )
+            .into());
+        }
         let effect = Effect::Outside { deadline_ms, lookup };
         let verdict = self.judged(&mut transaction, attempt, effect).await?;
         if let (Verdict::Permitted { .. }, Some(doubt)) = (&verdict, &attempt.doubt) {

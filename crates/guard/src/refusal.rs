@@ -127,7 +127,7 @@ pub enum Reason {
         expected: Option<String>,
     },
     /// The resource is at another version than the request expected.
-    #[error("the resource {}{}: read it anew, and see whether your change is still wanted", Moved(.expected, .current), Since(.changed_fields))]
+    #[error("the resource {}{}: {}", Moved(.expected, .current), Since(.changed_fields), version_advice(.expected.as_deref()))]
     StaleVersion {
         /// What the request expected, as it was sent; `None`: that there is nothing.
         expected: Option<String>,
@@ -136,6 +136,11 @@ pub enum Reason {
         /// The fields that were changed since, as far as their writers named them.
         changed_fields: Vec<String>,
     },
+    /// The cluster has withdrawn the approval.
+    #[error(
+        "the approval was withdrawn; read the operation, and request a new approval if it is still needed"
+    )]
+    ApprovalWithdrawn,
 }
 
 /// Why a grant is none that this service can believe.
@@ -268,6 +273,17 @@ impl fmt::Display for Since<'_> {
     }
 }
 
+fn version_advice(expected: Option<&str>) -> &'static str {
+    if expected
+        .is_some_and(|tags| tags.split(',').all(|tag| tag.trim().starts_with("W/") || tag.contains("-gzip")))
+    {
+        "a weak or rewritten ETag never matches, and compressing proxies produce them; send the value of the \
+         `Ringfence-Version` response header in `Ringfence-If-Version`"
+    } else {
+        "read it again, and check whether your change is still needed"
+    }
+}
+
 /// What the service makes of a command, defaults filled in, may not be what was claimed.
 fn advice(what: &str) -> &'static str {
     if what == BOUND[1] {
@@ -299,7 +315,7 @@ impl Reason {
             Self::KeyRetired { .. } => ErrorCode::KeyRetired,
             Self::ApprovalRequired => ErrorCode::ApprovalRequired,
             Self::ApprovalMismatch { .. } => ErrorCode::ApprovalMismatch,
-            Self::ApprovalExpired => ErrorCode::ApprovalExpired,
+            Self::ApprovalWithdrawn | Self::ApprovalExpired => ErrorCode::ApprovalExpired,
             Self::ApprovalConsumed => ErrorCode::ApprovalConsumed,
             Self::OutOfScope => ErrorCode::OutOfScope,
             Self::ActionNotPermitted { .. } => ErrorCode::ActionNotPermitted,
@@ -377,6 +393,7 @@ impl From<Refusal> for Problem {
             | Reason::ApprovalRequired
             | Reason::ApprovalMismatch { .. }
             | Reason::ApprovalExpired
+            | Reason::ApprovalWithdrawn
             | Reason::ApprovalConsumed
             | Reason::OutOfScope
             | Reason::ActionNotPermitted { .. } => {}

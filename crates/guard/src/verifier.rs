@@ -7,7 +7,7 @@ use crate::{
 };
 use ringfence_protocol::{
     Fence, Principal, RunId, Tenant,
-    claims::{APPROVAL_TYPE, ApprovalClaims, GRANT_TYPE, GrantClaims},
+    claims::{APPROVAL_TYPE, ApprovalClaims, ApprovalClaimsV2, GRANT_TYPE, GrantClaims, GrantClaimsV2},
     jws::JwsError,
 };
 use std::{fmt, sync::Arc};
@@ -27,7 +27,7 @@ pub struct Verifier {
 ///
 /// That it is genuine says nothing of whether it is still in force: that is decided at the write.
 #[derive(Clone, PartialEq, Eq)]
-pub struct VerifiedGrant(Arc<GrantClaims>);
+pub struct VerifiedGrant(pub(crate) Arc<GrantClaimsV2>);
 
 impl Verifier {
     /// Trusts the cluster of these keys, for this tenant.
@@ -91,19 +91,24 @@ impl Verifier {
         self.accept_approval(self.keys.verify_cached(APPROVAL_TYPE, token))
     }
 
-    fn accept_approval(&self, claims: Result<ApprovalClaims, JwsError>) -> Result<VerifiedApproval, Refusal> {
+    fn accept_approval(
+        &self,
+        claims: Result<ApprovalClaimsV2, JwsError>,
+    ) -> Result<VerifiedApproval, Refusal> {
         let own =
             |claims: &ApprovalClaims| claims.iss == self.realm.cluster && claims.tenant == self.realm.tenant;
         match claims {
-            Ok(claims) if own(&claims) => Ok(VerifiedApproval(Arc::new(claims))),
+            Ok(claims) if own(&claims.base) => Ok(VerifiedApproval(Arc::new(claims))),
             Ok(_) => Err(Reason::ApprovalMismatch { what: "the cluster or tenant" }.into()),
             Err(_) => Err(Reason::ApprovalMismatch { what: "the signature" }.into()),
         }
     }
 
-    fn accept(&self, claims: Result<GrantClaims, JwsError>) -> Result<VerifiedGrant, Refusal> {
-        let claims = claims.map_err(|error| Reason::Unauthenticated(error.into()))?;
-        self.check_realm(&claims)?;
+    fn accept(&self, claims: Result<GrantClaimsV2, JwsError>) -> Result<VerifiedGrant, Refusal> {
+        let claims = claims
+            .and_then(|claims| claims.expanded().map_err(|_| JwsError::Malformed))
+            .map_err(|error| Reason::Unauthenticated(error.into()))?;
+        self.check_realm(&claims.base)?;
         Ok(VerifiedGrant(Arc::new(claims)))
     }
 
@@ -124,13 +129,13 @@ impl Verifier {
 ///
 /// What it is for is compared at the write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VerifiedApproval(Arc<ApprovalClaims>);
+pub struct VerifiedApproval(pub(crate) Arc<ApprovalClaimsV2>);
 
 impl VerifiedApproval {
     /// All that the cluster signed.
     #[must_use]
     pub fn claims(&self) -> &ApprovalClaims {
-        &self.0
+        &self.0.base
     }
 }
 
@@ -138,33 +143,33 @@ impl VerifiedGrant {
     /// All that the cluster signed.
     #[must_use]
     pub fn claims(&self) -> &GrantClaims {
-        &self.0
+        &self.0.base
     }
 
     /// The run that holds the lease.
     #[must_use]
     pub fn run(&self) -> RunId {
-        self.0.sub
+        self.0.base.sub
     }
 
     /// Who created the run.
     #[must_use]
     pub fn principal(&self) -> &Principal {
-        &self.0.principal
+        &self.0.base.principal
     }
 
     /// The lease's fence.
     #[must_use]
     pub fn fence(&self) -> Fence {
-        self.0.fence
+        self.0.base.fence
     }
 }
 
 impl fmt::Debug for VerifiedGrant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("VerifiedGrant")
-            .field("lease", &self.0.lease)
-            .field("fence", &self.0.fence)
+            .field("lease", &self.0.base.lease)
+            .field("fence", &self.0.base.fence)
             .finish_non_exhaustive()
     }
 }

@@ -43,6 +43,9 @@ impl Told {
                 told.with("outcome", &Outcome::InProgress).with("next", &Outcome::InProgress.rule().then)
             }
             AgentError::Call(error) => Self::of_error(error),
+            AgentError::Notebook(NotebookError::NoSuchNote) => Self::came_to(Outcome::Unknown)
+                .with("detail", &failure.to_string())
+                .with("next", &"Check the key: `list_mine` shows the keys of unfinished operations."),
             // Something may have been sent before that.
             AgentError::Notebook(_) | AgentError::NoOperation | _ => {
                 Self::came_to(Outcome::Unknown).with("detail", &failure.to_string())

@@ -8,7 +8,6 @@ use ringfence_protocol::{
 };
 use rmcp::schemars::{self, JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, de};
-use serde_json::{Map, Value};
 
 /// The key of an action, as an earlier answer gave it.
 #[derive(Debug, Clone)]
@@ -40,6 +39,10 @@ fn write_set(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
+fn command(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"type": ["object", "null"], "additionalProperties": true})
+}
+
 fn jobs(generator: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "array", "minItems": 1,
@@ -66,7 +69,7 @@ pub(super) struct Acquire {
     /// How long it lives without a renewal, 1,000 to 3,600,000 ms; absent: 300,000. Longer than your next steps take.
     #[serde(default)]
     pub(super) ttl_ms: Option<u64>,
-    /// How long to wait in the queue where somebody holds it, at most 300,000 ms; absent: not at all.
+    /// How long to wait in the queue where somebody holds it, at most 50,000 ms; absent: not at all.
     #[serde(default)]
     pub(super) wait_ms: Option<u64>,
     /// For how long it may be held at all, where policy asks for that.
@@ -115,7 +118,8 @@ pub(super) struct Claim {
     pub(super) action: Action,
     /// All that changes the effect, as the service will get it. No secrets. Where the service answers to `Ringfence-Preview: true`, which
     /// changes nothing, take the `command` of that answer: an approval is for what the service makes of a command.
-    #[schemars(with = "Map<String, Value>")]
+    /// Use `null` for a write without a body.
+    #[schemars(schema_with = "command")]
     pub(super) command: Json,
     /// The version of the resource that you have seen.
     #[serde(default)]
@@ -214,4 +218,11 @@ pub(super) struct Finish {
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) detail: Option<Reason>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ResourceName {
+    /// Any name with `/` between its segments, such as `file/docs/Release Notes.md`.
+    pub(super) name: String,
 }

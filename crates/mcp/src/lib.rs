@@ -5,6 +5,9 @@
 //! is sent with it, and in every answer after. The run's credential stays in this process: no tool takes or gives one.
 mod answers;
 mod arguments;
+mod input;
+mod progress;
+mod recovery;
 mod tools;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -44,6 +47,12 @@ fn session(
     to_host: ToHost,
 ) -> Pin<Box<dyn Future<Output = Result<(), SessionError>> + Send>> {
     Box::pin(async move {
+        let closed = tools.closed.clone();
+        let from_host = tokio_util::io::InspectReader::new(from_host, move |bytes| {
+            if bytes.is_empty() {
+                closed.cancel();
+            }
+        });
         let session = tools.serve((from_host, to_host)).await;
         let session = session.map_err(|error| SessionError(error.to_string()))?;
         session.waiting().await.map_err(|error| SessionError(error.to_string()))?;

@@ -1,28 +1,35 @@
 //! What a model can do. The comments of the tools are what it reads.
 use super::{
     answers::Told,
-    arguments::{Acquire, AskApproval, Claim, End, Find, Finish, OfKey, OfLease, PlanJobs, Renew, Start},
+    arguments::{
+        Acquire, AskApproval, Claim, End, Find, Finish, OfKey, OfLease, PlanJobs, Renew, ResourceName, Start,
+    },
+    input::Input,
+    progress::with_progress,
+    recovery::{explain, write_headers},
 };
 use ringfence_client::{
     Answer, Error, OperationFilter,
     agent::{Agent, AgentError, Intent, Note, Outcome},
 };
 use ringfence_protocol::{
-    OperationState, RunId,
+    OperationState, RunId, Scope,
     body::{
         AcquireLease, CompleteOperation, CreateOperation, DoubtOperation, Ending, OperationResult, Plan,
         RenewLease,
     },
 };
 use rmcp::{
-    ServerHandler,
+    RoleServer, ServerHandler,
     handler::server::wrapper::Parameters,
     model::{CallToolResult, Implementation, ServerCapabilities, ServerConfig},
+    service::RequestContext,
     tool, tool_handler, tool_router,
 };
 use serde::Serialize;
-use serde_json::Map;
+
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// What is next once an operation is begun.
 const WRITE_NOW: &str =
@@ -48,11 +55,23 @@ const MOST_WAITING_MS: u64 = 50_000;
 pub(super) struct Tools {
     agent: Agent,
     run: RunId,
+    /// Cancelled when the host closes its end of the connection.
+    pub(super) closed: CancellationToken,
 }
 
 impl Tools {
-    pub(super) const fn new(agent: Agent, run: RunId) -> Self {
-        Self { agent, run }
+    pub(super) fn new(agent: Agent, run: RunId) -> Self {
+        Self { agent, run, closed: CancellationToken::new() }
+    }
+
+    /// Treats a disconnect as a cancellation, so that no lease is granted after the host has gone.
+    async fn cancel_on_close<T>(&self, cancel: &CancellationToken, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        if let Some(result) = self.closed.run_until_cancelled(&mut work).await {
+            return result;
+        }
+        cancel.cancel();
+        work.await
     }
 }
 
@@ -75,7 +94,10 @@ impl Tools {
     /// Says which jobs would get in each other's way, which live leases are in theirs, and which can run side by side.
     /// Changes nothing.
     #[tool(annotations(title = "Plan work", read_only_hint = true, open_world_hint = false))]
-    async fn plan(&self, Parameters(PlanJobs { jobs }): Parameters<PlanJobs>) -> CallToolResult {
+    async fn plan(
+        &self,
+        Parameters(Input(PlanJobs { jobs })): Parameters<Input<PlanJobs>>,
+    ) -> CallToolResult {
         read("plan", self.agent.client().plan(&Plan { jobs, against_live: true }).await)
     }
 
@@ -88,20 +110,26 @@ impl Tools {
         idempotent_hint = true,
         open_world_hint = false
     ))]
-    async fn acquire_lease(&self, Parameters(wish): Parameters<Acquire>) -> CallToolResult {
+    async fn acquire_lease(
+        &self,
+        Parameters(Input(wish)): Parameters<Input<Acquire>>,
+        context: RequestContext<RoleServer>,
+    ) -> CallToolResult {
         let Acquire { write_set, ttl_ms, wait_ms, max_hold_ms, stall_ms, purpose } = wish;
         let wish = AcquireLease {
             run: Some(self.run),
             write_set,
             ttl_ms: Some(ttl_ms.unwrap_or(TTL_MS)),
-            wait_ms,
+            wait_ms: wait_ms.map(|wait_ms| wait_ms.min(MOST_WAITING_MS)),
             max_hold_ms,
             stall_ms,
             lock_delay_ms: None,
             break_glass: None,
             purpose,
         };
-        told(self.agent.acquire(wish).await)
+        let work =
+            with_progress(&context, "waiting for the lease", self.agent.acquire_until(wish, &context.ct));
+        told(if wait_ms > Some(0) { self.cancel_on_close(&context.ct, work).await } else { work.await })
     }
 
     /// Renews a lease for its whole time, and gives its new `grant`. One that is over stays over: read anew, decide anew.
@@ -112,7 +140,10 @@ impl Tools {
         idempotent_hint = true,
         open_world_hint = false
     ))]
-    async fn renew_lease(&self, Parameters(Renew { lease, progress }): Parameters<Renew>) -> CallToolResult {
+    async fn renew_lease(
+        &self,
+        Parameters(Input(Renew { lease, progress })): Parameters<Input<Renew>>,
+    ) -> CallToolResult {
         read("lease", self.agent.client().renew(lease, &RenewLease { progress }).await)
     }
 
@@ -124,7 +155,10 @@ impl Tools {
         idempotent_hint = true,
         open_world_hint = false
     ))]
-    async fn release_lease(&self, Parameters(OfLease { lease }): Parameters<OfLease>) -> CallToolResult {
+    async fn release_lease(
+        &self,
+        Parameters(Input(OfLease { lease })): Parameters<Input<OfLease>>,
+    ) -> CallToolResult {
         let released = self.agent.release(lease).await;
         released.map_or_else(|failure| Told::of_failure(&failure), |lease| Told::of("lease", &lease)).into()
     }
@@ -138,7 +172,7 @@ impl Tools {
         idempotent_hint = true,
         open_world_hint = false
     ))]
-    async fn claim_operation(&self, Parameters(claim): Parameters<Claim>) -> CallToolResult {
+    async fn claim_operation(&self, Parameters(Input(claim)): Parameters<Input<Claim>>) -> CallToolResult {
         let Claim { slot, resource, action, command, expected_version, business_key, undoes } = claim;
         let wish = CreateOperation {
             resource,
@@ -162,8 +196,19 @@ impl Tools {
         idempotent_hint = true,
         open_world_hint = false
     ))]
-    async fn retry(&self, Parameters(OfKey { key }): Parameters<OfKey>) -> CallToolResult {
-        told(self.agent.retry(&key.0).await)
+    async fn retry(
+        &self,
+        Parameters(Input(OfKey { key })): Parameters<Input<OfKey>>,
+        context: RequestContext<RoleServer>,
+    ) -> CallToolResult {
+        told(
+            with_progress(
+                &context,
+                "waiting for the result",
+                self.cancel_on_close(&context.ct, self.agent.retry_until(&key.0, &context.ct)),
+            )
+            .await,
+        )
     }
 
     /// Says how the approval of an operation stands, and asks for it anew where you have seen another version since. Only a person
@@ -175,11 +220,22 @@ impl Tools {
         idempotent_hint = true,
         open_world_hint = false
     ))]
-    async fn ask_approval(&self, Parameters(ask): Parameters<AskApproval>) -> CallToolResult {
+    async fn ask_approval(
+        &self,
+        Parameters(Input(ask)): Parameters<Input<AskApproval>>,
+        context: RequestContext<RoleServer>,
+    ) -> CallToolResult {
         let within = Duration::from_millis(ask.wait_ms.min(MOST_WAITING_MS));
         let asked = self.agent.ask_approval(&ask.key.0, ask.expected_version).await;
         let decided = match asked {
-            Ok(note) if !within.is_zero() => self.agent.await_decision(&note.key, within).await,
+            Ok(note) if !within.is_zero() => {
+                with_progress(
+                    &context,
+                    "waiting for an approver",
+                    self.agent.await_decision(&note.key, within),
+                )
+                .await
+            }
             asked => asked,
         };
         let note = match decided {
@@ -205,24 +261,31 @@ impl Tools {
         idempotent_hint = true,
         open_world_hint = false
     ))]
-    async fn start_operation(&self, Parameters(Start { key, lease }): Parameters<Start>) -> CallToolResult {
+    async fn start_operation(
+        &self,
+        Parameters(Input(Start { key, lease })): Parameters<Input<Start>>,
+    ) -> CallToolResult {
         let client = self.agent.client();
         // First, so that nothing begins under a lease that is over.
         let grant = match client.renew(lease, &RenewLease::default()).await {
             Ok(renewed) => renewed.body.grant,
-            Err(error) => return Told::of_error(&error).into(),
+            Err(error) => return explain(&self.agent, &key.0, &error.into()).await.into(),
         };
         let note = match self.agent.start(&key.0, Some(lease)).await {
             Ok(note) => note,
-            Err(failure) => return Told::of_failure(&failure).into(),
+            Err(failure) => return explain(&self.agent, &key.0, &failure).await.into(),
         };
-        let mut headers = Map::new();
-        headers.insert("Idempotency-Key".to_owned(), key.0.to_header().into());
+        let mut headers = write_headers(&note);
         headers.insert("Ringfence-Grant".to_owned(), grant.into());
         if let Some(approval) = note.operation().and_then(|operation| operation.approval) {
             match client.approval(approval).await {
                 Ok(approval) => {
-                    headers.insert("Ringfence-Approval".to_owned(), approval.body.statement.into())
+                    headers.extend(
+                        approval
+                            .body
+                            .statement
+                            .map(|statement| ("Ringfence-Approval".to_owned(), statement.into())),
+                    );
                 }
                 Err(error) => return Told::of_error(&error).with("key", &note.key.as_str()).into(),
             };
@@ -247,17 +310,22 @@ impl Tools {
         idempotent_hint = true,
         open_world_hint = false
     ))]
-    async fn finish_operation(&self, Parameters(finish): Parameters<Finish>) -> CallToolResult {
+    async fn finish_operation(&self, Parameters(Input(finish)): Parameters<Input<Finish>>) -> CallToolResult {
         let Finish { key, end, status, reference, detail } = finish;
-        let state = match end {
-            End::Succeeded => Ending::Succeeded,
-            End::Failed => Ending::Failed,
-            End::Unknown => {
-                return told(self.agent.doubt(&key.0, &DoubtOperation { detail, reference }).await);
+        let result = Some(OperationResult { status, body: None, reference: reference.clone() });
+        let finished = match end {
+            End::Succeeded => {
+                self.agent.finish(&key.0, &CompleteOperation { state: Ending::Succeeded, result }).await
             }
+            End::Failed => {
+                self.agent.finish(&key.0, &CompleteOperation { state: Ending::Failed, result }).await
+            }
+            End::Unknown => self.agent.doubt(&key.0, &DoubtOperation { detail, reference }).await,
         };
-        let result = Some(OperationResult { status, body: None, reference });
-        told(self.agent.finish(&key.0, &CompleteOperation { state, result }).await)
+        match finished {
+            Ok(note) => Told::of_note(&note).into(),
+            Err(failure) => explain(&self.agent, &key.0, &failure).await.into(),
+        }
     }
 
     /// Calls an operation off before it begins.
@@ -268,16 +336,35 @@ impl Tools {
         idempotent_hint = true,
         open_world_hint = false
     ))]
-    async fn cancel_operation(&self, Parameters(OfKey { key }): Parameters<OfKey>) -> CallToolResult {
+    async fn cancel_operation(
+        &self,
+        Parameters(Input(OfKey { key })): Parameters<Input<OfKey>>,
+    ) -> CallToolResult {
         match self.agent.cancel(&key.0).await {
             Ok(note) => Told::of_note(&note).wished_for("It was called off, and will not happen.").into(),
             Err(failure) => Told::of_failure(&failure).into(),
         }
     }
 
+    /// Converts a name with spaces or other special characters to the resource ID that all clients and targets use for it.
+    #[tool(annotations(
+        title = "Convert a name to a resource ID",
+        read_only_hint = true,
+        open_world_hint = false
+    ))]
+    fn resource_id(
+        &self,
+        Parameters(Input(ResourceName { name })): Parameters<Input<ResourceName>>,
+    ) -> CallToolResult {
+        match Scope::from_name(&name) {
+            Ok(id) => Told::of("resource", &id).into(),
+            Err(error) => Told::of_error(&Error::Invalid(format!("`name`: {error}"))).into(),
+        }
+    }
+
     /// Lists operations, also those of others: what was done to a resource, and what is under way.
     #[tool(annotations(title = "Look operations up", read_only_hint = true, open_world_hint = false))]
-    async fn find_operations(&self, Parameters(find): Parameters<Find>) -> CallToolResult {
+    async fn find_operations(&self, Parameters(Input(find)): Parameters<Input<Find>>) -> CallToolResult {
         let Find { resource, business_key, state } = find;
         let filter = OperationFilter { resource, business_key, state, ..OperationFilter::default() };
         read("operations", self.agent.client().operations(&filter).await)
@@ -287,10 +374,23 @@ impl Tools {
     /// interruption.
     #[tool(annotations(title = "List what is mine", read_only_hint = true, open_world_hint = false))]
     async fn list_mine(&self) -> CallToolResult {
-        let open = match self.agent.notes().await {
+        let mut open = match self.agent.notes().await {
             Ok(notes) => notes.into_iter().filter(is_mine_to_finish).collect::<Vec<_>>(),
             Err(failure) => return Told::of_failure(&failure).into(),
         };
+        for index in 0..open.len() {
+            match self.agent.refresh(&open[index].key).await {
+                Ok(current) => open[index] = current,
+                // This run may not read the operation, so its stored state cannot be confirmed.
+                Err(AgentError::Call(Error::Refused { problem, .. })) if problem.status < 500 => {
+                    open[index].standing.iter_mut().for_each(|standing| standing.outcome = Outcome::Unknown);
+                }
+                Err(failure) => {
+                    return Told::of_failure(&failure).with("not_over", &open).with("stale", &true).into();
+                }
+            }
+        }
+        open.retain(is_mine_to_finish);
         match self.agent.client().run(self.run).await {
             Ok(run) => Told::of("run", &run.body).with("not_over", &open).into(),
             Err(error) => Told::of_error(&error).with("not_over", &open).into(),

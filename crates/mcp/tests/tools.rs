@@ -50,7 +50,7 @@ async fn a_host_can_tell_what_each_tool_may_do() {
         names
     };
     let reads = |tool: &Tool| tool.annotations.as_ref().unwrap().read_only_hint == Some(true);
-    assert_eq!(only(reads), ["find_operations", "list_mine", "plan"]);
+    assert_eq!(only(reads), ["find_operations", "list_mine", "plan", "resource_id"]);
     let destructive = only(|tool| {
         let hints = tool.annotations.as_ref().unwrap();
         hints.read_only_hint == Some(false) && hints.is_destructive()

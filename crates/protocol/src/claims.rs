@@ -2,6 +2,10 @@
 //!
 //! All are EdDSA JWTs (RFC 7519, RFC 8037) of their own `typ`, so that one can't be taken for the other
 //! (RFC 8725 §3.11).
+mod v2;
+
+pub use v2::{ApprovalClaimsV2, GrantClaimsV2, GrantRule};
+
 use crate::{
     Action, Fence, LeaseId, Mode, OperationId, Principal, ResourceId, RunId, Scope, Tenant,
     body::{Actions, Authority},

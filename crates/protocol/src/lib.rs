@@ -16,6 +16,7 @@ extern crate alloc;
 
 pub mod body;
 pub mod claims;
+mod escape;
 pub mod fence;
 pub mod fingerprint;
 pub mod format;
@@ -61,3 +62,7 @@ pub const REVISION_HEADER: &str = "ringfence-revision";
 pub const KEY_WARNING_HEADER: &str = "ringfence-key-warning";
 /// The header that says `true` where an answer repeats an earlier outcome.
 pub const REPLAYED_HEADER: &str = "idempotency-replayed";
+/// The response header that reports a grant too large for common proxies.
+pub const GRANT_WARNING_HEADER: &str = "ringfence-grant-warning";
+/// The longest grant that fits an 8 KiB header line, the default limit of nginx and Apache.
+pub const MAX_PORTABLE_GRANT_BYTES: usize = 8192 - 32;

@@ -78,7 +78,7 @@ fn check_resource(text: &str) -> Result<(), ResourceError> {
     if count > MAX_SEGMENTS { Err(ResourceError::TooManySegments(count)) } else { Ok(()) }
 }
 
-const fn is_segment_byte(byte: u8) -> bool {
+pub(crate) const fn is_segment_byte(byte: u8) -> bool {
     matches!(byte, b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'~' | b':' | b'@' | b'+' | b'-')
 }
 
@@ -91,7 +91,8 @@ pub struct ResourceId(ArcStr);
 checked_text!(
     ResourceId,
     "1-16 segments joined by `/`, each 1-128 of `A-Z a-z 0-9 . _ ~ : @ + -`, at most 512 bytes.",
-    "release/prod-eu"
+    "release/prod-eu",
+    crate::escape::parse_explained
 );
 
 impl FromStr for ResourceId {
@@ -118,7 +119,8 @@ pub struct Scope(ArcStr);
 checked_text!(
     Scope,
     "A resource id, or a resource id followed by `/**`: that resource and all below it.",
-    "config/eu/**"
+    "config/eu/**",
+    crate::escape::parse_explained
 );
 
 impl FromStr for Scope {

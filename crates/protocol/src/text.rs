@@ -27,6 +27,9 @@ pub(crate) fn parsed<'de, D: Deserializer<'de>, T, E: fmt::Display>(
 /// Gives a `struct Name(ArcStr)` with [`FromStr`](core::str::FromStr) its text, serde by that text, and its schema.
 macro_rules! checked_text {
     ($name:ident, $description:literal, $example:literal) => {
+        checked_text!($name, $description, $example, str::parse);
+    };
+    ($name:ident, $description:literal, $example:literal, $parse:path) => {
         impl $name {
             /// The text, in its one spelling.
             #[must_use]
@@ -55,7 +58,7 @@ macro_rules! checked_text {
 
         impl<'de> serde::Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                crate::text::parsed(deserializer, str::parse)
+                crate::text::parsed(deserializer, $parse)
             }
         }
 

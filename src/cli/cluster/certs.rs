@@ -67,7 +67,11 @@ impl FromStr for NodeHosts {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (id, hosts) = text.split_once('=').ok_or("expected ID=HOST[,HOST…]")?;
         let id = id.parse().ok().filter(|id| *id > 0).ok_or("nodes are numbered from 1")?;
-        let hosts: Vec<_> = hosts.split(',').map(str::to_owned).collect();
+        if hosts.contains('=') {
+            return Err("repeat --node for each node");
+        }
+        let hosts: Vec<_> =
+            hosts.split(',').map(|host| host.trim().trim_matches(['[', ']']).to_owned()).collect();
         if hosts
             .iter()
             .any(|host| host.is_empty() || host.contains(':') && host.parse::<std::net::IpAddr>().is_err())
@@ -226,8 +230,9 @@ fn open_ca(
 }
 
 fn read_key(file: &Path) -> Result<KeyPair, CertsError> {
-    let der = PrivatePkcs8KeyDer::from_pem_file(file)
-        .map_err(|error| CertsError::File { file: file.to_owned(), source: io::Error::other(error) })?;
+    let der = ringfence_input::file::read_pem(file)
+        .and_then(|pem| PrivatePkcs8KeyDer::from_pem_slice(&pem).map_err(io::Error::other))
+        .map_err(|source| CertsError::File { file: file.to_owned(), source })?;
     Ok(KeyPair::try_from(&der)?)
 }
 

@@ -99,7 +99,12 @@ impl RestoreArgs {
     fn source(&self, scratch: &Path) -> Result<Source, Failure> {
         match (&self.file, &self.from_data_dir) {
             (Some(file), _) => Source::backup(file).map_err(failed),
-            (None, Some(folder)) => Source::data_dir(folder, scratch).map_err(failed),
+            (None, Some(folder)) => Source::data_dir(folder, scratch).map_err(|error| {
+                // The files were read from a temporary copy, which no longer exists.
+                Failure::Local(
+                    failed(error).to_string().replace(&*scratch.to_string_lossy(), &folder.to_string_lossy()),
+                )
+            }),
             (None, None) => Err(Failure::Usage("say what to restore from".to_owned())),
         }
     }

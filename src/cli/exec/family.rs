@@ -18,10 +18,16 @@ use std::{
     collections::BTreeSet,
     ffi::OsString,
     fs, io, mem,
+    os::unix::process::ExitStatusExt,
+    path::Path,
     process::ExitStatus,
     time::{Duration, Instant},
 };
-use tokio::process::{Child, Command};
+use tokio::{
+    io::AsyncReadExt,
+    net::{UnixListener, UnixStream},
+    process::{Child, Command},
+};
 
 /// How often it is looked at whether all are gone.
 const POLL: Duration = Duration::from_millis(5);
@@ -33,7 +39,10 @@ pub(super) type Variable = (&'static str, Option<OsString>);
 
 /// A running command and its children.
 pub(super) struct Family {
-    child: Child,
+    supervisor: Child,
+    /// Reports from the supervisor. Closing it stops the command.
+    reports: UnixStream,
+    status: Vec<u8>,
     pid: Option<Pid>,
     shares_terminal: bool,
     was_told_of: bool,
@@ -44,30 +53,72 @@ impl Family {
     ///
     /// # Errors
     /// [`Failure::Command`] where it can't be started.
-    pub(super) fn start(command: &[OsString], variables: &[Variable]) -> Result<Self, Failure> {
-        let (program, arguments) = command.split_first().expect("clap asks for at least one word");
-        let failed = |source| Failure::Command { command: program.to_string_lossy().into_owned(), source };
-        set_child_subreaper(Some(getpid())).map_err(|error| failed(error.into()))?;
-        let mut command = Command::new(program);
-        command.args(arguments).kill_on_drop(true);
+    pub(super) async fn start(
+        command: &[OsString],
+        variables: &[Variable],
+        directory: &Path,
+    ) -> Result<Self, Failure> {
+        Self::spawn(command, variables, directory)
+            .await
+            .map_err(|source| Failure::Command { command: command[0].to_string_lossy().into_owned(), source })
+    }
+
+    async fn spawn(words: &[OsString], variables: &[Variable], directory: &Path) -> io::Result<Self> {
+        set_child_subreaper(Some(getpid()))?;
+        let socket = format!("ringfence-{:032x}", crate::ids::ulid_bits());
+        let listener = UnixListener::bind(format!("\0{socket}"))?;
+        let shares_terminal = has_terminal();
+        let group = if shares_terminal { getpgrp().as_raw_pid() } else { 0 };
+        // This path works even if an upgrade replaced the executable while the lease was queued.
+        let mut command = Command::new("/proc/self/exe");
+        command.args(["supervise", &socket, &group.to_string()]).arg(directory).arg("--").args(words);
         for (name, value) in variables {
             match value {
                 Some(value) => command.env(name, value),
                 None => command.env_remove(name),
             };
         }
-        let shares_terminal = has_terminal();
-        if !shares_terminal {
-            command.process_group(0);
+        let mut supervisor = command.process_group(0).spawn()?;
+        let expected = supervisor.id().map(u32::cast_signed);
+        let mut reports = loop {
+            // The supervisor may connect, report and exit before this process runs again.
+            let exited = async {
+                if supervisor.wait().await.is_ok_and(|status| status.success()) {
+                    std::future::pending::<()>().await;
+                }
+            };
+            let (stream, _) = tokio::select! {
+                accepted = listener.accept() => accepted?,
+                () = exited => return Err(io::Error::other("the supervisor process failed to start")),
+            };
+            // Any local user can connect to an abstract socket.
+            if stream.peer_cred()?.pid() == expected {
+                break stream;
+            }
+        };
+        match reports.read_i32().await? {
+            errno @ ..0 => Err(io::Error::from_raw_os_error(-errno)),
+            pid => Ok(Self {
+                supervisor,
+                reports,
+                status: Vec::new(),
+                pid: Pid::from_raw(pid),
+                shares_terminal,
+                was_told_of: false,
+            }),
         }
-        let child = command.spawn().map_err(failed)?;
-        let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-        Ok(Self { child, pid, shares_terminal, was_told_of: false })
     }
 
     /// Waits until the command itself has ended. Cancel safe.
     pub(super) async fn ended(&mut self) -> io::Result<ExitStatus> {
-        self.child.wait().await
+        loop {
+            if let Some(status) = self.status.first_chunk() {
+                return Ok(ExitStatus::from_raw(i32::from_be_bytes(*status)));
+            }
+            if self.reports.read_buf(&mut self.status).await? == 0 {
+                return Err(io::Error::other("the supervisor process was killed"));
+            }
+        }
     }
 
     /// Passes a signal on that this process was sent.
@@ -94,7 +145,7 @@ impl Family {
         let own = getpid().as_raw_pid();
         let is_command = |process: &Process| Some(process.pid) == self.pid.map(Pid::as_raw_pid);
         for orphan in all.iter().filter(|process| process.parent == own && !process.lives()) {
-            if let Some(pid) = Pid::from_raw(orphan.pid).filter(|_| !is_command(orphan)) {
+            if let Some(pid) = Pid::from_raw(orphan.pid).filter(|pid| !self.is_supervisor(*pid)) {
                 waitpid(Some(pid), WaitOptions::NOHANG).ok();
             }
         }
@@ -145,12 +196,16 @@ impl Family {
     }
 
     fn is_gone(&mut self) -> bool {
-        let running = self.child.try_wait().is_ok_and(|status| status.is_none());
+        let running = self.supervisor.try_wait().is_ok_and(|status| status.is_none());
         !running && descendants().is_empty()
     }
 
+    fn is_supervisor(&self, pid: Pid) -> bool {
+        self.supervisor.id() == Some(pid.as_raw_pid().cast_unsigned())
+    }
+
     fn signal_all(&self, signal: Signal) {
-        for pid in descendants() {
+        for pid in descendants().into_iter().filter(|pid| !self.is_supervisor(*pid)) {
             // It may have ended since it was found; its number isn't used again before it is reaped.
             kill_process(pid, signal).ok();
             kill_process(pid, Signal::CONT).ok();
@@ -164,7 +219,7 @@ fn has_terminal() -> bool {
 }
 
 /// All live processes below this one. They are the command's: nothing else is started here.
-fn descendants() -> Vec<Pid> {
+pub(super) fn descendants() -> Vec<Pid> {
     let all = processes();
     let mut known = BTreeSet::from([getpid().as_raw_pid()]);
     loop {

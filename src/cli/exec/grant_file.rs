@@ -29,6 +29,10 @@ impl GrantFile {
         Ok(made)
     }
 
+    pub(super) fn directory(&self) -> &Path {
+        &self.folder
+    }
+
     pub(super) fn path(&self) -> &Path {
         &self.file
     }
@@ -40,7 +44,7 @@ impl GrantFile {
 
     /// What the command has written there: a number that grows. `None`: nothing yet, or nothing that can be read.
     pub(super) fn progress(&self) -> Option<u64> {
-        fs::read_to_string(&self.progress).ok()?.trim().parse().ok()
+        ringfence_input::file::read_config(&self.progress).ok()?.trim().parse().ok()
     }
 
     /// Replaces the grant: a reader sees the old one or the new one, whole.

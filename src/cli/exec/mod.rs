@@ -2,15 +2,15 @@
 //!
 //! It guarantees that the command and all its children are gone before the lease's end at the cluster where that
 //! comes by time: the lease counts as lost here a margin earlier (a fifth of the ttl, at most 5 s), half of which is left
-//! between TERM and KILL and half for the killing. A lease that somebody revokes is over at once; then the same steps
-//! are taken from the moment that this is known. This holds as long as this process runs: where it is stopped or killed
-//! itself (Ctrl-Z does not), only the targets' check of the fence keeps the command's late writes out.
+//! between TERM and KILL and half for the killing. After a revoke, or if this process is killed,
+//! they get half a second. If this process is suspended (SIGSTOP), only fencing at the target rejects their late writes.
 mod family;
 mod grant_file;
+pub(super) mod supervisor;
 
 use super::{
     failure::Failure,
-    keys::entry,
+    input::scope::entry,
     output,
     signals::{self, Signals, ended_by},
     target::Target,
@@ -58,6 +58,10 @@ const RUN_LIFETIME_MS: u64 = 30 * 24 * 3_600_000;
 /// file has the newest grant. With a stall time it finds RINGFENCE_PROGRESS_FILE too, and must write a number that grows
 /// there. If the lease is lost, the command and all its children are stopped before the lease's end,
 /// and the exit code is 3; otherwise it is the command's own. What the command leaves running is stopped when it ends.
+///
+/// Signals are forwarded to the command. After a revoke, or SIGKILL of this process, the command is stopped within about
+/// a second. That cannot be promised if it runs as another user (sudo), if this process is suspended, or if its
+/// supervisor process is killed too: then only a target that checks the fence rejects late writes.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence lease exec --scope release/prod-eu=deploy -- ./deploy.sh
@@ -85,7 +89,7 @@ pub(crate) struct ExecArgs {
 /// # Errors
 /// [`Failure::Lost`] where the lease was lost; as of acquiring where it could not be had.
 pub(crate) async fn run(args: ExecArgs, target: &Target) -> Result<ExitCode, Failure> {
-    let signals = Signals::listen()?;
+    let signals = Signals::listen_all()?;
     // Stopped by Ctrl-Z this process would let the lease run out, and the command would go on.
     let _goes_on = signal(SignalKind::from_raw(Signal::TSTP.as_raw()))
         .map_err(|error| Failure::local("signals can't be handled", error))?;
@@ -198,13 +202,17 @@ async fn run_under(
 ) -> Result<ExitCode, Failure> {
     let is_lost = |lost| Failure::Lost { lease: lease.id(), lost };
     let authority = lease.check().map_err(is_lost)?;
+    super::lease::note_grant_size(&authority.grant);
     let file = GrantFile::create(&authority.grant)
         .map_err(|error| Failure::local("the grant can't be written to a file", error))?;
     variables.extend(of_lease(&authority, &file, &args.terms));
-    let mut family = Family::start(&args.command, &variables)?;
+    let mut family = Family::start(&args.command, &variables, file.directory()).await?;
     let grace = margin(args.terms.shortest_life()) / 2;
     let mut deadline = local_deadline(lease);
     let ended = until_ended(lease, &mut family, &file, signals, &mut deadline).await;
+    // After a revoke, a successor may already be running.
+    let is_revoked = matches!(ended, Ended::Lost(Lost::Ended(_) | Lost::Denied(_) | Lost::NotFound));
+    let grace = if is_revoked { grace.min(supervisor::GRACE) } else { grace };
     // Whatever it left running must not outlive the lease either. A loss that is noticed late, after this process was
     // stopped or the machine slept, leaves that much less time to end in peace.
     if !family.stop(grace.min(deadline.plus(grace).since(SystemClock.now()))).await {

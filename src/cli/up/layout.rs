@@ -52,7 +52,7 @@ impl Layout {
     /// Where the folder can't be used, or was made for another number of nodes or another port.
     pub(super) fn open(dir: &Path, nodes: Option<u16>, port: Option<u16>) -> Result<Self, Failure> {
         let file = dir.join(LAYOUT_FILE);
-        match fs::read(&file) {
+        match ringfence_input::file::read_config(&file).map(String::into_bytes) {
             Ok(text) => {
                 let layout: Self = serde_json::from_slice(&text)
                     .map_err(|error| Failure::local(&format!("{} can't be read", file.display()), error))?;
@@ -147,7 +147,7 @@ pub(super) fn log_file(node: &LocalNode) -> PathBuf {
 /// Where it can't be read.
 pub(super) fn operator_token(dir: &Path) -> Result<String, Failure> {
     let file = dir.join(TOKEN_FILE);
-    let text = fs::read_to_string(&file)
+    let text = ringfence_input::file::read_config(&file)
         .map_err(|error| Failure::local(&format!("{} can't be read", file.display()), error))?;
     Ok(text.trim().to_owned())
 }

@@ -10,6 +10,7 @@ mod outlet;
 mod quorum;
 mod reader;
 mod revision;
+pub(super) mod revocations;
 mod view;
 
 pub(super) use quorum::QuorumCheck;
@@ -45,6 +46,8 @@ use view::View;
 /// as everything acknowledged before the request; then one message for each revision that granted or ended a lease.
 #[utoipa::path(get, path = "/v1/fences", operation_id = "follow_fences", tag = "targets", params(
     ("after" = Option<String>, Query, description = "The revision to go on from; absent: begin with what is held."),
+    ("withdrawals" = Option<bool>, Query,
+        description = "Also send withdrawn approvals, as `{\"withdrawn\": ID, \"until_unix_ms\": N}`. Default: false."),
     ("Last-Event-ID" = Option<String>, Header, description = "The last `id:` that was read; wins over `after`.")),
     responses((status = 200, body = Vec<FenceEvent>, content_type = "text/event-stream",
         description = "One list a message; `id:` is the revision. Every 15 s an empty list moves it on.")))]
@@ -54,7 +57,13 @@ pub(super) async fn fences(call: Call, opening: Opening) -> Result<Response, Fai
         // Who seeds a store with it relies on it: it must not be older than what the store has seen.
         None => Begin::WithWhatIsHeld(call.app.confirm().await?.index),
     };
-    start(&call, &opening, Right::FollowFences, View::Fences, begin)
+    start(
+        &call,
+        &opening,
+        Right::FollowFences,
+        View::Fences { withdrawals: call.parameters()?.get("withdrawals")?.unwrap_or(false) },
+        begin,
+    )
 }
 
 /// Watch what happens to leases and runs.

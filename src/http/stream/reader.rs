@@ -225,12 +225,27 @@ impl Reader {
                 self.tell_item(&mut lists, Some(json(fence))).await?;
             }
             let Some(next) = page.next else {
+                if matches!(self.view, View::Fences { withdrawals: true }) {
+                    self.send_withdrawals(&mut lists).await?;
+                }
                 self.send(Some(begun_at), lists.last().as_deref().unwrap_or("[]")).await?;
                 self.reached = begun_at;
                 return Ok(());
             };
             after = Some(next);
             yield_now().await;
+        }
+    }
+
+    async fn send_withdrawals(&self, lists: &mut Lists) -> Result<(), Ended> {
+        let mut after = None;
+        loop {
+            let page = self.app.consensus.read(|state, _| state.withdrawals(&self.tenant, after, PAGE));
+            let Some(last) = page.last() else { return Ok(()) };
+            after = Some(last.withdrawn);
+            for withdrawal in &page {
+                self.tell_item(lists, Some(json(withdrawal))).await?;
+            }
         }
     }
 
@@ -253,12 +268,12 @@ impl Reader {
     }
 }
 
-fn judge(app: &App, actor: &Actor, right: Right) -> Result<Subject, Refusal> {
+pub(super) fn judge(app: &App, actor: &Actor, right: Right) -> Result<Subject, Refusal> {
     let subject = app.consensus.read(|state, _| state.subject(actor))?;
     subject.need(right)?;
     Ok(subject)
 }
 
-fn beats() -> Interval {
+pub(super) fn beats() -> Interval {
     interval_at(Instant::now() + KEEP_ALIVE, KEEP_ALIVE)
 }

@@ -15,7 +15,7 @@ const LARGE: usize = 1 << 20;
 #[derive(Debug, Clone)]
 pub(super) enum View {
     /// Grants and ends, for targets.
-    Fences,
+    Fences { withdrawals: bool },
     /// All that happened to what overlaps the scope, or to anything.
     Watch {
         /// The scope.
@@ -31,8 +31,11 @@ impl View {
         at: Timestamp,
         (app, actor): (&App, &Actor),
     ) -> Option<String> {
+        if let Event::Withdrawn { withdrawal, .. } = event {
+            return matches!(self, Self::Fences { withdrawals: true }).then(|| json(withdrawal));
+        }
         match self {
-            Self::Fences => event.for_targets().map(|told| json(&told)),
+            Self::Fences { .. } => event.for_targets().map(|told| json(&told)),
             Self::Watch { scope } => {
                 scope.as_ref().is_none_or(|scope| event.overlaps(scope)).then_some(())?;
                 let mut told = event.for_watchers(at);

@@ -120,7 +120,11 @@ impl Changes {
             return Err(MembersError::Retired(id));
         }
         if let Some(known) = self.shared.member(id) {
-            self.expect_same(id, &known, peer).await?;
+            if known.peer == peer {
+                self.expect_same(id, &known, peer).await?;
+            } else {
+                self.change_address(id, known, peer).await?;
+            }
         } else {
             let member = self.newcomer(id, peer).await?;
             tracing::info!(node = id, peer = member.peer, "taking a node in");
@@ -143,14 +147,36 @@ impl Changes {
         }
     }
 
+    /// Records a member's new address, after checking that the node there has the member's data directory.
+    async fn change_address(&self, id: u64, known: Member, peer: String) -> Result<(), MembersError> {
+        let myself = &self.shared.myself;
+        let welcome = probe_once(&myself.transport, &myself.get(), id, &peer).await;
+        let Some(welcome) = welcome.ok().filter(|welcome| welcome.storage == known.storage) else {
+            return Err(MembersError::OtherNode { id, known: known.peer, peer });
+        };
+        let at_old_address = probe_once(&myself.transport, &myself.get(), id, &known.peer).await;
+        if at_old_address.is_ok_and(|old| old.storage == known.storage && old.api != welcome.api) {
+            return Err(MembersError::Unfit {
+                id,
+                peer,
+                reason: format!(
+                    "a node with the same data directory still runs at {}; stop it first",
+                    known.peer
+                ),
+            });
+        }
+        tracing::info!(node = id, from = known.peer, to = peer, "changing a member's address");
+        let moved = BTreeMap::from([(id, Member { peer, api: welcome.api, ..known })]);
+        written(self.shared.raft.change_membership(ChangeMembers::SetNodes(moved), true).await)
+    }
+
     /// Refuses to take another node for a member. A member that does not answer now is taken for itself.
     async fn expect_same(&self, id: u64, known: &Member, peer: String) -> Result<(), MembersError> {
         let local = self.shared.myself.get();
-        let other = known.peer != peer
-            || (id != local.node
-                && probe_once(&self.shared.myself.transport, &local, id, &peer)
-                    .await
-                    .is_ok_and(|welcome| welcome.storage != known.storage));
+        let other = id != local.node
+            && probe_once(&self.shared.myself.transport, &local, id, &peer)
+                .await
+                .is_ok_and(|welcome| welcome.storage != known.storage);
         if other {
             return Err(MembersError::OtherNode { id, known: known.peer.clone(), peer });
         }

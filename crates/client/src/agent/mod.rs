@@ -24,6 +24,7 @@
 //! - there is no new operation beside one that isn't over.
 //!
 //! It must not decide that something which nobody answered has failed.
+mod cancellation;
 mod carrying;
 mod note;
 mod notebook;
@@ -139,6 +140,20 @@ impl Agent {
     /// [`AgentError::Notebook`]; what the cluster says is in the note.
     pub async fn retry(&self, key: &IdempotencyKey) -> Result<Note, AgentError> {
         self.go_on(self.note(key).await?).await
+    }
+
+    /// Reads the current state of a claimed operation and stores it. Sends nothing else.
+    ///
+    /// # Errors
+    /// [`AgentError::Call`] if the cluster cannot be read.
+    pub async fn refresh(&self, key: &IdempotencyKey) -> Result<Note, AgentError> {
+        let note = self.note(key).await?;
+        let Some(known) = note.operation().filter(|_| !note.is_over()) else { return Ok(note) };
+        let current = self.client.operation(known.id).await?.body;
+        if current.state == known.state {
+            return Ok(note);
+        }
+        self.heard(key, Standing::of_operation(current)).await
     }
 
     async fn go_on(&self, note: Note) -> Result<Note, AgentError> {
@@ -294,14 +309,7 @@ impl Agent {
     /// # Errors
     /// [`AgentError::Notebook`]; what the cluster says is in the note.
     pub async fn acquire(&self, wish: AcquireLease) -> Result<Note, AgentError> {
-        let intent = Intent::Lease(wish);
-        let same = intent.clone();
-        let note = self.take(self.write(|notebook| notebook.lease(same)).await?).await?;
-        if note.had_ended() {
-            // It was held once, and is over. This is a new wish.
-            return self.take(self.write(|notebook| notebook.lease(intent)).await?).await;
-        }
-        Ok(note)
+        self.acquire_until(wish, &tokio_util::sync::CancellationToken::new()).await
     }
 
     async fn take(&self, note: Note) -> Result<Note, AgentError> {

@@ -3,7 +3,7 @@ use super::rules::{Outcome, Rule};
 use crate::error::Error;
 use ringfence_protocol::{
     ErrorCode, OperationState, Problem,
-    body::{AcquireLease, CompleteOperation, CreateOperation, Lease, LeaseState, Operation},
+    body::{AcquireLease, CompleteOperation, CreateOperation, Json, Lease, LeaseState, Operation},
     idempotency::IdempotencyKey,
     name::Version,
     problem::Category,
@@ -74,6 +74,11 @@ pub enum Intent {
     Lease(AcquireLease),
 }
 
+/// A `null` command deserializes as `None`.
+fn non_null(command: Option<&Json>) -> Option<&Json> {
+    command.filter(|command| command.as_str() != "null")
+}
+
 impl Intent {
     /// Whether both mean the same. What was seen, the lease to work under and the time to wait change no meaning.
     pub(super) fn means(&self, other: &Self) -> bool {
@@ -83,7 +88,13 @@ impl Intent {
                 step
             });
             let steps = steps.collect();
-            CreateOperation { expected_version: None, lease: None, steps, ..wish.clone() }
+            CreateOperation {
+                expected_version: None,
+                lease: None,
+                steps,
+                command: non_null(wish.command.as_ref()).cloned(),
+                ..wish.clone()
+            }
         };
         match (self, other) {
             (Self::Operation(one), Self::Operation(other)) => operation(one) == operation(other),
@@ -98,8 +109,8 @@ impl Intent {
     /// Whether an operation that has this intent's key is this intent.
     pub(super) fn is_claimed_as(&self, operation: &Operation) -> bool {
         let Self::Operation(wish) = self else { return false };
-        (&wish.resource, &wish.action, &wish.command)
-            == (&operation.resource, &operation.action, &operation.command)
+        (&wish.resource, &wish.action, non_null(wish.command.as_ref()))
+            == (&operation.resource, &operation.action, non_null(operation.command.as_ref()))
     }
 }
 

@@ -211,8 +211,16 @@ struct Header {
     _format: ringfence_protocol::format::V1,
 }
 
+fn read_limited(file: &Path) -> io::Result<Vec<u8>> {
+    const MAX_RECORD_BYTES: u64 = 64 << 20;
+    if fs::metadata(file)?.len() > MAX_RECORD_BYTES {
+        return Err(io::Error::other("the file exceeds the limit of 64 MiB; move it out of this directory"));
+    }
+    fs::read(file)
+}
+
 fn read(file: &Path) -> Result<Note, NotebookError> {
-    let bytes = fs::read(file).map_err(|source| NotebookError::Io { file: file.to_owned(), source })?;
+    let bytes = read_limited(file).map_err(|source| NotebookError::Io { file: file.to_owned(), source })?;
     serde_json::from_slice::<Header>(&bytes)
         .and_then(|_| serde_json::from_slice(&bytes))
         .map_err(|source| NotebookError::Unreadable { file: file.to_owned(), source })

@@ -44,34 +44,33 @@ pub struct Rule {
 pub const RULES: [Rule; 6] = [
     Rule {
         outcome: Outcome::Created,
-        means: "It is new and yours; what it is for has not happened yet.",
-        then: "Go on. An operation begins once it is `queued`; while it is `awaiting_approval`, ask again with the same key.",
+        means: "The request is new, and its action has not happened yet.",
+        then: "Continue. Start an operation once it is `queued`; while it is `awaiting_approval`, retry with the same key.",
     },
     Rule {
         outcome: Outcome::Replayed,
-        means: "It was asked for before; this is what became of it.",
-        then: "If it is over, use its result and never do it again. If it is `queued`, go on with it.",
+        means: "The request was made before; this is its current state.",
+        then: "If it has ended, use its result and never repeat it. If it is `queued`, continue with it.",
     },
     Rule {
         outcome: Outcome::InProgress,
-        means: "It isn't over: somebody is at it, perhaps you; or has to decide; or is in the way.",
-        then: "Wait, then ask again with the same key. Make no new operation meanwhile.",
+        means: "The request is running, awaiting a decision or blocked.",
+        then: "Wait, then retry with the same key. Do not create a new operation meanwhile.",
     },
     Rule {
         outcome: Outcome::Changed,
-        means: "The key or the slot stands for something else. Nothing was done.",
-        then: "Stop. Either it is a new operation, in a slot of its own, or a person has to decide.",
+        means: "The key or slot belongs to a different request. Nothing was done.",
+        then: "Stop. Use a new slot if this is a new operation; otherwise ask a person.",
     },
     Rule {
         outcome: Outcome::Unknown,
-        means: "It may have happened.",
-        then: "Ask again with the same key. Send a write again only with its key, and only to a service that takes keys; \
-               otherwise find out what happened, or ask a person.",
+        means: "The action may have happened.",
+        then: "Retry with the same key. Resend a write only with its key, and only to a service that supports idempotency keys; otherwise check what happened, or ask a person.",
     },
     Rule {
         outcome: Outcome::Refused,
-        means: "It was judged, and did not happen.",
-        then: "Don't repeat it. Change the task, or have removed what it was refused for; then it is a new operation, in a slot of its own.",
+        means: "The request was rejected and had no effect.",
+        then: "Do not retry. Change the task or fix the cause, then claim a new operation in a new slot.",
     },
 ];
 
@@ -175,7 +174,7 @@ mod tests {
 
     #[test]
     fn the_guide_has_the_same_table() {
-        let guide = include_str!("../../../../docs/agents.md");
+        let guide = include_str!("../../../../docs/guides/mcp.md");
         for Rule { outcome, means, then } in &RULES {
             assert!(guide.contains(&format!("| `{outcome}` | {means} | {then} |\n")), "{outcome}");
         }

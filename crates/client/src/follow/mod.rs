@@ -20,7 +20,7 @@ use count::Counted;
 use http::{HeaderValue, Response, StatusCode, header};
 use ringfence_protocol::{
     ErrorCode, Problem, Scope,
-    body::{FenceEvent, WatchEvent},
+    body::{FenceEvent, TargetEvent, WatchEvent},
     sse::{EVENT_STREAM, LAST_EVENT_ID, Message},
 };
 use serde::de::DeserializeOwned;
@@ -32,6 +32,7 @@ use tokio::{
 
 /// How long a node may take to answer a request for a stream: as long as for any request.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(6);
+const TARGET_EVENTS: &str = "/v1/fences?withdrawals=true";
 
 /// What a stream told at one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,6 +73,8 @@ pub struct Follow<T> {
     asked: usize,
     /// How many nodes have said in a row that they don't know what came next.
     forgotten_by: usize,
+    /// Whether the node rejected `?withdrawals`, so that this connection omits it.
+    is_legacy_node: bool,
     began_anew: bool,
     not_before: Instant,
     /// Until when the node that was asked last may answer: also where whoever waits for it gave up meanwhile, and comes back.
@@ -91,6 +94,14 @@ impl Client {
         Follow::new(self.clone(), "/v1/fences".to_owned(), after, true)
     }
 
+    /// Follows fences and withdrawn approvals, as [`Self::fences`] does for fences.
+    ///
+    /// A 0.1.0 node sends only fences. Each reconnect asks for withdrawals again.
+    #[must_use]
+    pub fn target_events(&self, after: Option<String>) -> Follow<TargetEvent> {
+        Follow::new(self.clone(), TARGET_EVENTS.to_owned(), after, true)
+    }
+
     /// Watches what happens to what overlaps `scope`, from behind a revision on; `None`: what comes next.
     ///
     /// Where no node knows any more what came behind a revision, that is an error
@@ -103,7 +114,7 @@ impl Client {
 }
 
 impl<T: DeserializeOwned> Follow<T> {
-    fn new(client: Client, path: String, after: Option<String>, begins_anew: bool) -> Self {
+    pub(crate) fn new(client: Client, path: String, after: Option<String>, begins_anew: bool) -> Self {
         let now = Instant::now();
         Counted::expect(&path);
         let state = FollowState { connected: false, since: now, revision: after.clone(), trouble: None };
@@ -116,6 +127,7 @@ impl<T: DeserializeOwned> Follow<T> {
             connection: None,
             asked: 0,
             forgotten_by: 0,
+            is_legacy_node: false,
             began_anew: false,
             not_before: now,
             answer_by: None,
@@ -173,8 +185,10 @@ impl<T: DeserializeOwned> Follow<T> {
     async fn connect(&mut self) -> Result<Result<(), String>, Error> {
         let node = self.client.link.ring.preferred();
         self.asked = node;
-        let mut request =
-            self.client.outgoing(Call::get(self.path.as_str()))?.at(self.client.link.ring.url(node));
+        let mut request = self
+            .client
+            .outgoing(Call::get(if self.is_legacy_node { "/v1/fences" } else { &self.path }))?
+            .at(self.client.link.ring.url(node));
         let headers = request.headers_mut();
         headers
             .insert(header::ACCEPT, HeaderValue::from_static("text/event-stream, application/problem+json"));
@@ -227,6 +241,12 @@ impl<T: DeserializeOwned> Follow<T> {
         if problem.error == ErrorCode::RevisionCompacted && self.may_go_on_after(&problem) {
             return Ok(Ok(()));
         }
+        if self.path == TARGET_EVENTS
+            && problem.status == 400
+            && !std::mem::replace(&mut self.is_legacy_node, true)
+        {
+            return Ok(Ok(()));
+        }
         let is_too_much = matches!(problem.error, ErrorCode::RateLimited | ErrorCode::Overloaded);
         if is_too_much {
             self.not_before = Instant::now() + Duration::from_millis(problem.retry_after_ms.unwrap_or(0));
@@ -242,6 +262,7 @@ impl<T: DeserializeOwned> Follow<T> {
     fn may_go_on_after(&mut self, compacted: &Problem) -> bool {
         let ring = &self.client.link.ring;
         self.forgotten_by += 1;
+        self.is_legacy_node = false;
         if self.forgotten_by < ring.len() {
             ring.avoid(self.asked);
             return true;
@@ -258,6 +279,7 @@ impl<T: DeserializeOwned> Follow<T> {
 
     fn lost(&mut self, trouble: &str) {
         self.connection = None;
+        self.is_legacy_node = false;
         self.client.link.ring.avoid(self.asked);
         self.not_before = self.not_before.max(Instant::now() + self.backoff.after_failure(false));
         tracing::debug!(trouble, revision = self.revision, "the stream is down");

@@ -182,7 +182,7 @@ impl Batch {
     }
 }
 
-fn lost_by(problem: &Problem) -> Option<Lost> {
+pub(super) fn lost_by(problem: &Problem) -> Option<Lost> {
     if problem.error == ErrorCode::LeaseEnded {
         Some(Lost::Ended(problem.reason))
     } else if problem.error == ErrorCode::RunEnded {

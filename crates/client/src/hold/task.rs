@@ -136,6 +136,7 @@ impl Task {
             biased;
             () = self.owner.cancelled() => {}
             () = view.until_over() => {}
+            never = self.client.revocations.watch(&self.client, view) => match never {},
         }
         leave(&self.renewer, view.id()).await;
         self.owner.cancelled().await;

@@ -56,3 +56,13 @@ pub(super) async fn other_approval(play: &mut Play<'_>) -> Result<(), Stop> {
     play.refused("a write with the approval of another operation", &answer, ErrorCode::ApprovalMismatch);
     play.unchanged_since(&seen).await
 }
+
+/// A service may reject a preview or answer it, but must not write.
+pub(super) async fn preview(play: &mut Play<'_>) -> Result<(), Stop> {
+    let grant = play.grant(play.kit.a, Mode::Exclusive).await?;
+    play.prepare(&grant).await?;
+    let seen = play.read("A").await?;
+    let draft = play.draft(&grant, &seen).into_preview();
+    play.send("A", &draft).await?;
+    play.unchanged_since(&seen).await
+}

@@ -77,6 +77,8 @@ scenes! {
     OtherApproval = "other-approval", "the approval of another operation", authority::other_approval;
     /// The service's own death between claim and answer.
     WorkerKilled = "worker-killed", "the worker is killed after it has taken the write on", crash::worker_killed;
+    /// A dry run that writes.
+    Preview = "preview", "a write with Ringfence-Preview: true", authority::preview;
 }
 
 impl Scene {

@@ -95,12 +95,17 @@ impl State {
     /// Only writes that name the version that was seen are covered.
     pub(super) fn spend_allowance(&mut self, operation: &Operation, turn: &mut Turn) -> Option<Yes> {
         let parts = super::policies::parts_of_operation(operation);
+        let is_gated = self.is_strict()
+            && self.requires_approval(&operation.tenant, &operation.resource, &operation.action);
         let covers = |allowance: &RunAllowance| {
-            parts.iter().all(|part| {
-                part.is_versioned
-                    && allowance.actions.allows(part.action)
-                    && allowance.scopes.iter().any(|scope| scope.covers(part.resource))
-            })
+            let covers_top_level = allowance.actions.allows(&operation.action)
+                && allowance.scopes.iter().any(|scope| scope.covers(&operation.resource));
+            (covers_top_level || !is_gated)
+                && parts.iter().all(|part| {
+                    part.is_versioned
+                        && allowance.actions.allows(part.action)
+                        && allowance.scopes.iter().any(|scope| scope.covers(part.resource))
+                })
         };
         let mut open = self.intents.approvals_listed(ApprovalList::Allowances(operation.run?), None);
         let (id, record) = open.find(|(_, record)| match &record.about {

@@ -90,6 +90,9 @@ impl State {
                 .map_or_else(Arc::default, |operation| operation.resources().cloned().collect()),
             state: record.state,
         });
+        if matches!(record.state, ApprovalState::Superseded | ApprovalState::Expired) {
+            self.withdraw(id, turn);
+        }
         let is_spare =
             record.state == ApprovalState::Superseded || (operation.is_none() && !record.is_open());
         if is_spare {

@@ -355,6 +355,7 @@ impl State {
             }
             Intent::Claim { .. }
             | Intent::PutPolicies { .. }
+            | Intent::PutPoliciesV2 { .. }
             | Intent::Approve { .. }
             | Intent::Deny { .. }
             | Intent::Allow { .. } => return Ok(None),

@@ -16,7 +16,9 @@ impl Intent {
         match self {
             Self::Claim { wish, .. } => check_claim(wish),
             Self::Resolve { resolution, .. } => check_evidence(&resolution.evidence),
-            Self::PutPolicies { policies, .. } => check_policies(policies),
+            Self::PutPolicies { policies, .. } | Self::PutPoliciesV2 { policies, .. } => {
+                check_policies(policies)
+            }
             Self::Approve { valid_for_ms, .. } => within("valid_for_ms", *valid_for_ms, &limits::APPROVAL_MS),
             Self::Allow { scopes, count: operations, valid_for_ms, .. } => {
                 within("valid_for_ms", *valid_for_ms, &limits::APPROVAL_MS)?;
@@ -86,7 +88,7 @@ fn check_rule(rule: &PolicyRule, path: &str) -> Result<(), Refusal> {
         within(&format!("{path}.max_ttl_ms"), most, &limits::TTL_MS)?;
     }
     if let Some(within_ms) = rule.approve_within_ms {
-        within(&format!("{path}.approve_within_ms"), within_ms, &limits::APPROVAL_MS)?;
+        within(&format!("{path}.approve_within_ms"), within_ms, &limits::APPROVE_WITHIN_MS)?;
     }
     if let Some(least) = rule.min_segments {
         within(&format!("{path}.min_segments"), u64::from(least), &(1..=MAX_SEGMENTS as u64))?;

@@ -31,6 +31,9 @@ impl State {
     pub(super) fn claim(&mut self, ask: &Ask, claim: &Claim, turn: &mut Turn) -> Result<Done, Refusal> {
         let tenant = ask.subject.tenant()?.clone();
         let key = ask.key.as_ref().ok_or(IntentRefusal::KeyMissing)?.key.clone();
+        if self.is_strict() {
+            self.check_allowed(&ask.subject, &claim.wish.resource, &claim.wish.steps)?;
+        }
         let id = KeyId::new(&owner_of(&ask.subject), &key);
         if let Some(known) = self.intents.keys.get(&id).copied() {
             return self.claim_again(ask, known, claim, turn);
@@ -67,10 +70,12 @@ impl State {
         turn: &mut Turn,
     ) -> Result<Done, Refusal> {
         let operation = self.intents.operation(known).expect("keys lead to operations").as_ref();
-        if operation.fingerprint != claim.fingerprint {
+        let is_other =
+            operation.business_key != claim.wish.business_key || operation.undoes != claim.wish.undoes;
+        if operation.fingerprint != claim.fingerprint || (self.is_strict() && is_other) {
             return Err(IntentRefusal::OtherMeaning { operation: known, state: operation.state }.into());
         }
-        if operation.has_not_begun() {
+        if operation.has_not_begun() && self.check_may_change(ask, operation).is_ok() {
             let mut operation = operation.clone();
             let moved = see_anew(&mut operation, &claim.wish);
             let run = self.run_that_asks(ask, &claim.wish);

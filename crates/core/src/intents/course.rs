@@ -42,6 +42,9 @@ impl State {
             });
             if operation.state.is_terminal() {
                 self.intents.ended.insert((self.log_ms, operation.id));
+                if let Some(approval) = operation.approval {
+                    self.withdraw(approval, turn);
+                }
             }
         }
         self.intents.put(operation);
@@ -55,7 +58,11 @@ impl State {
     ) -> Result<&Arc<Operation>, Refusal> {
         let tenant = subject.tenant()?;
         let operation = self.intents.operation(id).filter(|operation| operation.tenant == *tenant);
-        operation.ok_or(Refusal::NotFound(Thing::Operation))
+        let operation = operation.ok_or(Refusal::NotFound(Thing::Operation))?;
+        if self.is_strict() {
+            self.check_allowed(subject, &operation.resource, &operation.steps)?;
+        }
+        Ok(operation)
     }
 
     /// Whether an operation was called off as nobody said yes to it.
@@ -250,6 +257,7 @@ impl State {
             Caller::Role(Role::Admin) => self.operation_of(&ask.subject, id)?.as_ref().clone(),
             Caller::Role(_) | Caller::Run => self.own_operation(ask, id)?,
         };
+        self.check_may_change(ask, &operation)?;
         if operation.state == OperationState::Canceled {
             return Ok(id);
         }
@@ -259,6 +267,21 @@ impl State {
         self.supersede_approval_of(&operation, None, turn);
         self.call_off(operation, "it was canceled", turn);
         Ok(id)
+    }
+
+    /// A run that may only propose cannot cancel or change the operation of another run.
+    pub(super) fn check_may_change(&self, ask: &Ask, operation: &Operation) -> Result<(), Refusal> {
+        let run = ask.subject.run.and_then(|run| self.runs.get(&run));
+        if self.is_strict()
+            && run.is_some_and(|run| run.authority != Authority::Write)
+            && operation.run != ask.subject.run
+        {
+            return Err(Refusal::Forbidden(format!(
+                "{} belongs to another run, and this run may only propose; use the orchestrator's token",
+                operation.id
+            )));
+        }
+        Ok(())
     }
 
     /// An operation that has not begun never will.
@@ -335,6 +358,7 @@ impl State {
         }
         turn.archived.extend(self.intents.let_go(self.log_ms));
         self.intents.forget_archived(self.log_ms);
+        self.evict_withdrawals();
     }
 }
 

@@ -1,6 +1,6 @@
 //! What is intended: operations, the approvals that they need, and the policies that ask for them.
 //!
-//! Owns their tables, which exist from feature level [`INTENTS`](crate::level::INTENTS) on. Guarantees that a key stands
+//! Owns their tables, which exist from feature level [`INTENTS`](level::INTENTS) on. Guarantees that a key stands
 //! for one operation, that an operation has one executor, that it is `unknown` from the very entry on in which its
 //! executor's lease ends, and that an approval is used once, for what was shown. Must not know what a command does.
 //!
@@ -10,10 +10,12 @@
 mod allowances;
 mod approvals;
 mod archive;
+mod bounds;
 mod check;
 mod claim;
 mod classes;
 mod course;
+mod grant_rules;
 mod invariants;
 mod overtaken;
 mod policies;
@@ -21,19 +23,23 @@ mod read;
 mod refusal;
 mod restored;
 mod retention;
+mod statements;
 mod tables;
 mod values;
 
 pub use archive::Archived;
 pub use classes::{Class, Classes};
+pub use grant_rules::grant_rules;
 pub use policies::{Demand, Question};
 pub use read::{Kept, Listed, OperationFilter, tell_operation};
 pub use refusal::{ApprovalRefusal, IntentRefusal, Seen, etag};
 pub use retention::Retention;
+pub use statements::Signable;
 pub(crate) use tables::Intents;
 
 use crate::{
     ask::{Ask, owner_of},
+    level, limits,
     outcome::{Done, Granted, Refusal, Reply, Thing},
     permission::Right,
     records::Made,
@@ -44,7 +50,7 @@ use ringfence_protocol::{
     Action, ApprovalId, Fingerprint, LeaseId, OperationId, Reason, RunId, Scope,
     body::{
         Actions, Approval, CompleteOperation, CreateOperation, DoubtOperation, Operation, Policies,
-        ResolveOperation,
+        PoliciesV2, ResolveOperation,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -134,6 +140,15 @@ pub enum Intent {
         /// Until when.
         valid_for_ms: u64,
     },
+    /// [`Self::PutPolicies`] with `statement: at_start` in at least one rule.
+    PutPoliciesV2 {
+        /// The version that is replaced.
+        expected: u64,
+        /// The policies.
+        policies: Box<Policies>,
+        /// The indexes of those rules.
+        statement_at_start: Vec<usize>,
+    },
 }
 
 /// What came of it.
@@ -158,7 +173,12 @@ impl State {
             Intent::Claim { id, approval, fingerprint, wish } => {
                 self.claim(ask, &claim::Claim { id, approval, fingerprint, wish: *wish }, turn)
             }
-            Intent::PutPolicies { expected, policies } => self.put_policies(ask, expected, *policies),
+            Intent::PutPolicies { expected, policies } => {
+                self.put_policies(ask, expected, *policies, Vec::new(), turn)
+            }
+            Intent::PutPoliciesV2 { expected, policies, statement_at_start } => {
+                self.put_policies(ask, expected, *policies, statement_at_start, turn)
+            }
             other @ (Intent::Start { .. }
             | Intent::Complete { .. }
             | Intent::Cancel { .. }
@@ -207,7 +227,7 @@ impl State {
                 let allowance = allowances::Allowance { id, run, scopes, actions, count, valid_for_ms };
                 Made::Approval(self.allow(ask, allowance, turn)?)
             }
-            Intent::Claim { .. } | Intent::PutPolicies { .. } => {
+            Intent::Claim { .. } | Intent::PutPolicies { .. } | Intent::PutPoliciesV2 { .. } => {
                 unreachable!("both are done before a key is looked for")
             }
         };
@@ -238,6 +258,27 @@ impl State {
 }
 
 impl Intent {
+    /// Builds the request that replaces a tenant's policies, in the oldest variant that can express it.
+    #[must_use]
+    pub fn put_policies(expected: u64, policies: PoliciesV2) -> Self {
+        let (policies, statement_at_start) = policies.into_parts();
+        let policies = Box::new(policies);
+        if statement_at_start.is_empty() {
+            Self::PutPolicies { expected, policies }
+        } else {
+            Self::PutPoliciesV2 { expected, policies, statement_at_start }
+        }
+    }
+
+    pub(crate) fn level(&self) -> u32 {
+        let waits_over_a_day = |policies: &Policies| {
+            policies.rules.iter().any(|rule| rule.approve_within_ms > Some(*limits::APPROVAL_MS.end()))
+        };
+        let is_new = matches!(self, Self::PutPoliciesV2 { .. })
+            || matches!(self, Self::PutPolicies { policies, .. } if waits_over_a_day(policies));
+        if is_new { level::AUTHORITY } else { level::INTENTS }
+    }
+
     pub(crate) const fn right(&self) -> Right {
         match self {
             Self::Claim { .. } | Self::Start { .. } | Self::Complete { .. } | Self::Doubt { .. } => {
@@ -245,7 +286,7 @@ impl Intent {
             }
             Self::Cancel { .. } => Right::CallOff,
             Self::Resolve { .. } => Right::Resolve,
-            Self::PutPolicies { .. } => Right::ManagePolicies,
+            Self::PutPolicies { .. } | Self::PutPoliciesV2 { .. } => Right::ManagePolicies,
             Self::Approve { .. } | Self::Deny { .. } | Self::Allow { .. } => Right::Approve,
         }
     }
@@ -261,6 +302,9 @@ impl Intent {
 
     /// Whether it creates something that stays. What was begun is still ended where space is scarce.
     pub(crate) const fn grows(&self) -> bool {
-        matches!(self, Self::Claim { .. } | Self::PutPolicies { .. } | Self::Allow { .. })
+        matches!(
+            self,
+            Self::Claim { .. } | Self::PutPolicies { .. } | Self::PutPoliciesV2 { .. } | Self::Allow { .. }
+        )
     }
 }

@@ -28,7 +28,7 @@ impl State {
             }
         }
         for (other, moved) in others.into_values() {
-            self.overtake(&other, moved, turn);
+            self.overtake(&other, Some(moved), turn);
         }
     }
 
@@ -55,7 +55,7 @@ impl State {
             without_quotes(seen.as_str()) == replaced && receipt.operation != Some(other.id)
         });
         for (other, seen) in others {
-            self.overtake(&other, (receipt.resource.clone(), Some(seen)), turn);
+            self.overtake(&other, Some((receipt.resource.clone(), Some(seen))), turn);
         }
     }
 
@@ -74,8 +74,8 @@ impl State {
     }
 
     /// Its caller has as long to ask anew as there is to decide.
-    fn overtake(&mut self, operation: &Arc<Operation>, moved: Moved, turn: &mut Turn) {
-        self.supersede_approval_of(operation, Some(moved), turn);
+    pub(super) fn overtake(&mut self, operation: &Arc<Operation>, moved: Option<Moved>, turn: &mut Turn) {
+        self.supersede_approval_of(operation, moved, turn);
         let waits = Operation { state: OperationState::AwaitingApproval, ..operation.as_ref().clone() };
         let within_ms = self.demand_of(&waits).map_or(0, |demand| demand.approve_within_ms);
         if let Some(approval) = waits.approval {

@@ -5,6 +5,7 @@
 use super::{
     IntentRefusal, IntentReply,
     check::check_claim,
+    grant_rules::check_spelling,
     tables::PolicyRecord,
     values::{self, Shown},
 };
@@ -15,7 +16,7 @@ use crate::{
     leases::LeaseWish,
     limits,
     outcome::{Done, Granted, Refusal, Reply},
-    state::State,
+    state::{State, Turn},
 };
 use alloc::{
     boxed::Box,
@@ -100,6 +101,8 @@ fn parts_of_step(at: usize, step: &Step) -> [Part<'_>; 2] {
 /// An operation, as policy looks at it.
 struct Looked<'a> {
     parts: Vec<Part<'a>>,
+    /// The top-level resource and action, if the operation has steps.
+    top_level: Option<(&'a ResourceId, &'a Action)>,
     has_business_key: bool,
     is_rollback: bool,
 }
@@ -116,6 +119,7 @@ impl<'a> From<&'a CreateOperation> for Looked<'a> {
         };
         Self {
             parts: parts(whole, &wish.steps),
+            top_level: (!wish.steps.is_empty()).then_some((&wish.resource, &wish.action)),
             has_business_key: wish.business_key.is_some(),
             is_rollback: wish.undoes.is_some(),
         }
@@ -126,6 +130,7 @@ impl<'a> From<&'a Operation> for Looked<'a> {
     fn from(operation: &'a Operation) -> Self {
         Self {
             parts: parts_of_operation(operation),
+            top_level: (!operation.steps.is_empty()).then_some((&operation.resource, &operation.action)),
             has_business_key: operation.business_key.is_some(),
             is_rollback: operation.undoes.is_some(),
         }
@@ -155,7 +160,7 @@ impl Question<'_> {
     /// What it would be refused with, by policy or whatever the policies are.
     pub fn operation(&self, wish: &CreateOperation) -> Result<Demand, Refusal> {
         check_claim(wish)?;
-        demand(self.0, &wish.into())
+        demand(self.0, &wish.into(), true)
     }
 
     /// What a lease would meet: the places of the rules that decide about something in it, and for each entry the actions that
@@ -170,7 +175,7 @@ impl Question<'_> {
     ) -> Result<(Vec<usize>, Vec<Vec<Action>>), Refusal> {
         check_terms(terms)?;
         check_write_set(write_set)?;
-        write_set.iter().try_for_each(|entry| check_entry(self.0, entry, terms))?;
+        write_set.iter().try_for_each(|entry| check_entry(self.0, entry, terms, true))?;
         let deciding: Vec<_> =
             write_set.iter().flat_map(|entry| met(self.0, entry)).map(|(rule, _)| rule).collect();
         let is_met = |rule: &PolicyRule| deciding.iter().any(|met| core::ptr::eq(*met, rule));
@@ -193,25 +198,27 @@ impl Question<'_> {
 }
 
 impl State {
-    fn policies(&self, tenant: &Tenant) -> Option<&Policies> {
+    pub(super) fn policies(&self, tenant: &Tenant) -> Option<&Policies> {
         self.intents.policies.get(tenant).map(|record| record.policies.as_ref())
     }
 
     pub(super) fn demand(&self, tenant: &Tenant, wish: &CreateOperation) -> Result<Demand, Refusal> {
         let none = Policies::default();
-        demand(self.policies(tenant).unwrap_or(&none), &wish.into())
+        demand(self.policies(tenant).unwrap_or(&none), &wish.into(), self.is_strict())
     }
 
     pub(super) fn demand_of(&self, operation: &Operation) -> Result<Demand, Refusal> {
         let none = Policies::default();
         let policies = self.policies(&operation.tenant).unwrap_or(&none);
-        demand(policies, &operation.into())
+        demand(policies, &operation.into(), self.is_strict())
     }
 
     /// Refuses a lease that policy does not let pass.
     pub(crate) fn lease_under_policy(&self, tenant: &Tenant, wish: &LeaseWish) -> Result<(), Refusal> {
         let Some(policies) = self.policies(tenant) else { return Ok(()) };
-        wish.write_set.iter().try_for_each(|entry| check_entry(policies, entry, &wish.terms))
+        wish.write_set
+            .iter()
+            .try_for_each(|entry| check_entry(policies, entry, &wish.terms, self.is_strict()))
     }
 
     /// The actions for which policy wants an approval, for each entry of a lease; nothing at all where there are none.
@@ -227,6 +234,8 @@ impl State {
         ask: &Ask,
         expected: u64,
         policies: Policies,
+        statement_at_start: Vec<usize>,
+        turn: &mut Turn,
     ) -> Result<Done, Refusal> {
         let tenant = ask.subject.tenant()?.clone();
         let put_by = ask.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
@@ -237,6 +246,7 @@ impl State {
             expected.checked_add(1) == Some(record.version)
                 && record.put_by == put_by
                 && *record.policies == policies
+                && self.statement_at_start(&tenant) == statement_at_start
         });
         if version != expected && !is_again {
             return Err(IntentRefusal::StalePolicies { expected, current: version }.into());
@@ -244,7 +254,13 @@ impl State {
         let policies = Arc::new(policies);
         let version = expected.saturating_add(1);
         let reply = IntentReply::Policies(version, policies.clone());
-        self.intents.policies.insert(tenant, PolicyRecord { version, policies, put_by });
+        self.intents.policies.insert(tenant.clone(), PolicyRecord { version, policies, put_by });
+        if statement_at_start.is_empty() {
+            self.extensions.statement_at_start.remove(&tenant);
+        } else {
+            self.extensions.statement_at_start.insert(tenant.clone(), statement_at_start);
+        }
+        self.supersede_unbacked_approvals(&tenant, turn);
         Ok(Done { reply: Reply::Intent(Box::new(reply)), replayed: is_again })
     }
 }
@@ -285,7 +301,7 @@ fn long_enough(rule: &PolicyRule, scope: &Scope) -> Result<(), Refusal> {
     }
 }
 
-fn demand(policies: &Policies, looked: &Looked<'_>) -> Result<Demand, Refusal> {
+fn demand(policies: &Policies, looked: &Looked<'_>, is_strict: bool) -> Result<Demand, Refusal> {
     let mut demand = Demand {
         approval: ApprovalRule::None,
         approve_within_ms: 0,
@@ -295,30 +311,25 @@ fn demand(policies: &Policies, looked: &Looked<'_>) -> Result<Demand, Refusal> {
         rules: Vec::new(),
     };
     let (mut within_ms, mut reversible) = (Vec::new(), Vec::new());
+    if let Some((resource, action)) = looked.top_level.filter(|_| is_strict) {
+        check_spelling(policies, &resource.scope(), action)?;
+        if let Some(rule) = apply_rule(policies, looked, (resource, action), &mut demand)? {
+            within_ms.extend(rule.approve_within_ms);
+            reversible.extend(rule.reversible.map(Some));
+            demand.approval = rule.approval.unwrap_or(ApprovalRule::None);
+        }
+    }
     for part in &looked.parts {
         let scope = part.resource.scope();
+        if is_strict {
+            check_spelling(policies, &scope, part.action)?;
+        }
         narrow(&scope)?;
         registered(policies, &scope)?;
-        let matches =
-            |rule: &PolicyRule| rule.scope.covers(part.resource) && rule.actions.allows(part.action);
-        let place = policies.rules.iter().position(matches);
-        let rule = place.map(|place| &policies.rules[place]);
-        let mut shown = Vec::new();
-        if let Some(rule) = rule {
-            long_enough(rule, &scope)?;
-            if rule.business_key == BusinessKeyRule::Required && !looked.has_business_key {
-                return Err(invalid(
-                    "business_key",
-                    format!("policy wants one for {} on {scope}", part.action),
-                ));
-            }
-            shown = values::check(rule, part.command, &part.field)?;
-            within_ms.extend(rule.approve_within_ms);
-            if rule.one_at_a_time {
-                demand.alone.push(part.resource.clone());
-            }
-            demand.rules.extend(place);
-        }
+        let rule = apply_rule(policies, looked, (part.resource, part.action), &mut demand)?;
+        let shown =
+            rule.map(|rule| values::check(rule, part.command, &part.field)).transpose()?.unwrap_or_default();
+        within_ms.extend(rule.and_then(|rule| rule.approve_within_ms));
         if !part.takes_back {
             reversible.push(rule.and_then(|rule| rule.reversible));
         }
@@ -329,6 +340,27 @@ fn demand(policies: &Policies, looked: &Looked<'_>) -> Result<Demand, Refusal> {
     demand.approve_within_ms = within_ms.into_iter().min().unwrap_or(limits::PENDING_APPROVAL_MS);
     demand.reversible = all_reversible(&reversible);
     Ok(demand)
+}
+
+/// Finds the rule for a resource and action, and applies its requirements that do not concern the command.
+fn apply_rule<'a>(
+    policies: &'a Policies,
+    looked: &Looked<'_>,
+    (resource, action): (&ResourceId, &Action),
+    demand: &mut Demand,
+) -> Result<Option<&'a PolicyRule>, Refusal> {
+    let matches = |rule: &PolicyRule| rule.scope.covers(resource) && rule.actions.allows(action);
+    let Some(index) = policies.rules.iter().position(matches) else { return Ok(None) };
+    let rule = &policies.rules[index];
+    long_enough(rule, &resource.scope())?;
+    if rule.business_key == BusinessKeyRule::Required && !looked.has_business_key {
+        return Err(invalid("business_key", format!("policy wants one for {action} on {resource}")));
+    }
+    if rule.one_at_a_time {
+        demand.alone.push(resource.clone());
+    }
+    demand.rules.push(index);
+    Ok(Some(rule))
 }
 
 /// One part that can't be taken back is enough; one of which nobody knows leaves it open.
@@ -365,7 +397,15 @@ fn describe(effect: &mut String, part: &Part<'_>, shown: &[Shown]) {
     }
 }
 
-fn check_entry(policies: &Policies, entry: &WriteSetEntry, terms: &Terms) -> Result<(), Refusal> {
+fn check_entry(
+    policies: &Policies,
+    entry: &WriteSetEntry,
+    terms: &Terms,
+    is_strict: bool,
+) -> Result<(), Refusal> {
+    for action in entry.actions.list().filter(|_| is_strict).unwrap_or_default() {
+        check_spelling(policies, &entry.scope, action)?;
+    }
     registered(policies, &entry.scope)?;
     for (rule, _) in met(policies, entry) {
         let scope = &rule.scope;

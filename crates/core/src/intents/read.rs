@@ -1,6 +1,7 @@
 //! Reading operations, approvals and policies.
 use super::{
     archive::Archived,
+    bounds::first_outside,
     tables::{About, ApprovalList, ApprovalRecord, List},
 };
 use crate::{
@@ -15,8 +16,8 @@ use crate::{
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use core::ops::Range;
 use ringfence_protocol::{
-    ApprovalId, OperationId, OperationState, ResourceId, RunId, Tenant, Timestamp,
-    body::{Approval, ApprovalState, Operation, Policies},
+    ApprovalId, OperationId, OperationState, ResourceId, RunId, Scope, Tenant, Timestamp,
+    body::{Approval, ApprovalState, Operation, PoliciesV2},
     name::BusinessKey,
 };
 
@@ -33,6 +34,8 @@ pub struct OperationFilter {
     pub run: Option<RunId>,
     /// On this resource only.
     pub resource: Option<ResourceId>,
+    /// Entirely within these scopes.
+    pub within: Option<Vec<Scope>>,
 }
 
 /// An operation, as far as memory has it.
@@ -60,6 +63,10 @@ impl OperationFilter {
     #[must_use]
     pub fn matches(&self, operation: &Operation) -> bool {
         self.business_key.as_ref().is_none_or(|key| operation.business_key.as_ref() == Some(key))
+            && self
+                .within
+                .as_ref()
+                .is_none_or(|scopes| first_outside(scopes, &operation.resource, &operation.steps).is_none())
             && self.state.is_none_or(|state| operation.state == state)
             && self.run.is_none_or(|run| operation.run == Some(run))
             && self.resource.as_ref().is_none_or(|wanted| operation.resources().any(|has| has == wanted))
@@ -138,7 +145,11 @@ impl State {
         let tenant = subject.tenant()?;
         let ours = self.intents.approvals.get(&id).is_some_and(|record| record.tenant == *tenant);
         let view = self.approval_view(id, now.log_ms, now.wall).filter(|_| ours);
-        view.ok_or(Refusal::NotFound(Thing::Approval))
+        let view = view.ok_or(Refusal::NotFound(Thing::Approval))?;
+        if let Some(resource) = &view.resource {
+            self.check_allowed(subject, resource, &view.steps)?;
+        }
+        Ok(view)
     }
 
     /// Approvals of the tenant in the order of their ids, from behind `after` on.
@@ -162,17 +173,35 @@ impl State {
         // Of some a restore has left nothing to show.
         let found = self.intents.approvals_listed(list, after);
         let shown = found.filter_map(|(id, _)| self.approval_view(id, now.log_ms, now.wall));
-        Ok(shown.take(limit).collect())
+        // The resources of an archived operation are not in memory, so a run with an `allow` list does not see it here.
+        let is_visible = |view: &Approval| match &view.resource {
+            Some(resource) => self.check_allowed(subject, resource, &view.steps).is_ok(),
+            None => view.operation_id.is_none() || self.allow_list(subject).is_none(),
+        };
+        Ok(shown.filter(is_visible).take(limit).collect())
     }
 
     /// The policies of the tenant and their version; 0 where none were ever put there.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
-    pub fn read_policies(&self, subject: &Subject) -> Result<(u64, Arc<Policies>), Refusal> {
+    pub fn read_policies(&self, subject: &Subject) -> Result<(u64, PoliciesV2), Refusal> {
         subject.need(Right::ReadTenant)?;
         let record = self.intents.policies.get(subject.tenant()?);
-        Ok(record.map_or_else(Default::default, |record| (record.version, record.policies.clone())))
+        let at_start = self.statement_at_start(subject.tenant()?);
+        Ok(record.map_or_else(Default::default, |record| {
+            (record.version, PoliciesV2::from_parts(record.policies.as_ref().clone(), at_start))
+        }))
+    }
+
+    /// Returns the operation of a tenant's approval, for the audit record of a rejected decision.
+    #[must_use]
+    pub fn operation_under_decision(&self, actor: &crate::Actor, id: ApprovalId) -> Option<OperationId> {
+        let tenant = self.subject(actor).ok().filter(|_| self.is_strict())?.tenant?;
+        match self.intents.approvals.get(&id).filter(|record| record.tenant == tenant)?.about {
+            About::Operation(operation, _) => Some(operation),
+            About::Run(_) => None,
+        }
     }
 
     /// An approval as it is, whosever it is, without its signed statement.
@@ -238,7 +267,7 @@ impl State {
 
 /// How long whoever carries out what was begun may show an approval that was read: a retry, or what takes a step back, may be due
 /// long after the beginning.
-const SHOWN_MS: u64 = 600_000;
+pub(super) const SHOWN_MS: u64 = 600_000;
 
 /// Until when an approval can be decided or used. What is under way has begun in time, and may go on.
 fn expires_at(record: &ApprovalRecord, operation: Option<&Arc<Operation>>, now: Timestamp) -> Timestamp {

@@ -240,7 +240,7 @@ impl ApprovalRefusal {
             ),
             Self::Overtaken(_) => (
                 ErrorCode::ApprovalRequired,
-                "the resource or the request has changed since somebody said yes; read it anew, and if this is still wanted send the claim again with its key",
+                "the approval no longer applies: the resource, the request or the policy changed, or the approver was removed; read the resource again, and resend the claim with the same key to request a new approval",
             ),
         };
         (code, text.into())

@@ -33,7 +33,7 @@ impl World {
     /// A cluster that has begun and goes by all rules.
     pub(crate) fn new() -> Self {
         let mut world = Self::young();
-        world.apply(Request::RaiseLevel(level::JOURNAL)).reply.unwrap();
+        world.apply(Request::RaiseLevel(level::AUTHORITY)).reply.unwrap();
         world
     }
 

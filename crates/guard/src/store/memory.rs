@@ -11,8 +11,10 @@ use crate::{
     tag::Version,
 };
 use ringfence_protocol::{
-    Fence, LeaseId, OperationId, OperationState, Principal, ResourceId, Scope, body::FenceEvent,
-    claims::GrantClaims, id::ClusterId,
+    ApprovalId, Fence, LeaseId, OperationId, OperationState, Principal, ResourceId, Scope,
+    body::{FenceEvent, Withdrawal},
+    claims::GrantClaims,
+    id::ClusterId,
 };
 use std::{
     cmp::Reverse,
@@ -39,6 +41,7 @@ pub struct MemoryTransaction<'s, D> {
 struct Rows {
     realms: BTreeMap<Realm, BTreeMap<Box<str>, ModeMarks>>,
     lives: BTreeMap<ClusterId, Life>,
+    withdrawals: BTreeMap<(ClusterId, ApprovalId), u64>,
     fence_holders: BTreeMap<(Realm, Fence), LeaseId>,
     ends: BTreeMap<(ClusterId, LeaseId), End>,
     records: BTreeMap<RecordId, Record>,
@@ -113,6 +116,18 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         now_unix_ms: u64,
     ) -> Result<(), GuardError<Infallible>> {
         learn(&mut self.working.rows, realm, events, now_unix_ms).map_err(GuardError::Store)
+    }
+
+    async fn withdraw(
+        &mut self,
+        realm: &Realm,
+        withdrawals: &[Withdrawal],
+        now_unix_ms: u64,
+    ) -> Result<(), GuardError<Infallible>> {
+        let known = &mut self.working.rows.withdrawals;
+        known.retain(|_, until| *until > now_unix_ms);
+        known.extend(withdrawals.iter().map(|item| ((realm.cluster, item.withdrawn), item.until_unix_ms)));
+        Ok(())
     }
 
     async fn marks_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, GuardError<Infallible>> {
@@ -217,6 +232,10 @@ impl Marks for Rows {
     fn set_life(&mut self, cluster: ClusterId, life: &Life) -> Result<(), Infallible> {
         self.lives.insert(cluster, *life);
         Ok(())
+    }
+
+    fn is_withdrawn(&mut self, cluster: ClusterId, approval: ApprovalId) -> Result<bool, Infallible> {
+        Ok(self.withdrawals.contains_key(&(cluster, approval)))
     }
 
     fn bind_fence(&mut self, grant: &GrantClaims) -> Result<bool, Infallible> {

@@ -15,7 +15,11 @@ use crate::{
     record::{Record, RecordId},
     tag::Version,
 };
-use ringfence_protocol::{ResourceId, body::FenceEvent, claims::GrantClaims};
+use ringfence_protocol::{
+    ErrorCode, Problem, ResourceId,
+    body::{FenceEvent, Withdrawal},
+    claims::GrantClaims,
+};
 
 /// A transaction that the service has begun, for a [`Guard`](crate::Guard) to judge, write and commit in.
 ///
@@ -84,6 +88,20 @@ pub trait Transaction: Sized + Send {
         events: &[FenceEvent],
         now_unix_ms: u64,
     ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;
+
+    /// Records withdrawn approvals and evicts expired ones. The default fails, so that none is ignored silently.
+    fn withdraw(
+        &mut self,
+        realm: &Realm,
+        withdrawals: &[Withdrawal],
+        now_unix_ms: u64,
+    ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send {
+        let _ = (realm, withdrawals, now_unix_ms);
+        async {
+            Err(Problem::new(ErrorCode::Internal, "this store does not implement `Transaction::withdraw`")
+                .into())
+        }
+    }
 
     /// The marks at exactly the scope of this text.
     fn marks_at(

@@ -12,7 +12,15 @@ use ringfence_guard::{
     },
 };
 
+use ringfence_guard::protocol::{
+    ApprovalId, RunId,
+    body::{Actions, TargetEvent, Withdrawal},
+    claims::{ApprovalClaimsV2, GRANT_TYPE, GrantClaimsV2, GrantRule},
+};
+
 on_every_store!(
+    a_statement_is_bound_to_its_run_and_can_be_withdrawn,
+    grant_rules_narrow_approval_also_in_a_compact_grant,
     an_action_that_wants_an_approval_needs_one,
     an_approval_serves_nothing_but_what_was_approved,
     an_approval_is_used_once_however_many_try,
@@ -48,7 +56,7 @@ impl<S: Bench> Stage<S> {
         }
     }
 
-    fn approved(&self, attempt: Attempt, claims: &ApprovalClaims) -> Attempt {
+    fn approved(&self, attempt: Attempt, claims: &impl serde::Serialize) -> Attempt {
         let statement = self.cluster.signer.sign(APPROVAL_TYPE, claims).unwrap();
         attempt.approved(self.guard.authenticate_approval_cached(&statement).unwrap())
     }
@@ -223,4 +231,38 @@ fn wording_that_the_service_leaves_out_does_not_void_an_approval<S: Bench>() {
     assert_eq!(stage.outcome(&for_real), Err(ErrorCode::ApprovalMismatch));
     let reworded = stage.approved(attempt("nobody needs it", true), &yes);
     assert_eq!(stage.outcome(&reworded), Ok(Outcome::Created));
+}
+
+fn a_statement_is_bound_to_its_run_and_can_be_withdrawn<S: Bench>() {
+    let mut stage = Stage::<S>::new();
+    let grant = stage.supervised(5, "a/b");
+    let attempt = delete(&grant, "one", "a/b", 1);
+    let withdrawn = ApprovalId::from_bits(1);
+    let events = [TargetEvent::Withdrawal(Withdrawal::new(withdrawn, (NOW_S + 900) * 1000))];
+    wait(async { stage.guard.apply_events_in(stage.store.begin().await, &events).await.unwrap() });
+    for (approval, run, expected) in [
+        (withdrawn, grant.claims().sub, Err(ErrorCode::ApprovalExpired)),
+        (ApprovalId::from_bits(2), RunId::from_bits(999), Err(ErrorCode::ApprovalMismatch)),
+        (ApprovalId::from_bits(2), grant.claims().sub, Ok(Outcome::Created)),
+    ] {
+        let mut claims = ApprovalClaimsV2::from(stage.yes(&attempt, "one"));
+        (claims.approval, claims.run) = (Some(approval), Some(run));
+        assert_eq!(stage.outcome(&stage.approved(attempt.clone(), &claims)), expected);
+    }
+}
+
+fn grant_rules_narrow_approval_also_in_a_compact_grant<S: Bench>() {
+    let mut stage = Stage::<S>::new();
+    let mut claims = GrantClaimsV2::from(stage.supervised(5, "a/site/**").claims().clone());
+    claims.rules = vec![GrantRule::new("a/site/prod/**".parse().unwrap(), Actions::ANY, true)];
+    claims.compact();
+    let grant =
+        stage.guard.authenticate_cached(&stage.cluster.signer.sign(GRANT_TYPE, &claims).unwrap()).unwrap();
+    for (resource, expected) in [
+        ("a/site/prod/b", Err(ErrorCode::ApprovalRequired)),
+        ("a/other", Err(ErrorCode::OutOfScope)),
+        ("a/site/dev/b", Ok(Outcome::Created)),
+    ] {
+        assert_eq!(stage.outcome(&delete(&grant, "one", resource, 1)), expected, "{resource}");
+    }
 }

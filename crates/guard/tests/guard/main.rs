@@ -6,7 +6,6 @@ mod cluster;
 mod conformance;
 mod crashes;
 mod ends_of_transactions;
-mod guide;
 mod histories;
 mod http;
 mod keys;

@@ -321,8 +321,11 @@ fn a_database_of_the_first_version_keeps_its_marks_and_learns_to_remember_ends()
     let cluster = Cluster::new();
     let (guard, _clock) = cluster.guard();
     let optimistic = cluster.verified(5, &[("docs/b", Mode::Optimistic)]);
-    let newer = cluster.verified(6, &[("docs/a", Mode::Exclusive)]);
-    guard.observe(sqlite::begin(&mut db).unwrap(), &newer).unwrap();
+    db.execute(
+        "INSERT INTO ringfence_marks VALUES (?1, 'default', 'docs/a', 6, 0, 0)",
+        [cluster.id.to_string()],
+    )
+    .unwrap();
     let before = touch(&guard, &mut db, &optimistic, "docs/b");
     assert!(matches!(before, Err(GuardError::Store(_))), "nothing passes on tables that are not ready");
     sqlite::migrate(&mut db).unwrap();
@@ -396,4 +399,25 @@ fn a_key_from_a_body_finds_what_was_done_under_the_same_key_from_the_header() {
     };
     assert_eq!(send(IdempotencyKey::from_header(br#""invoice-7.pay""#)), Outcome::Created);
     assert_eq!(send(IdempotencyKey::from_text("invoice-7.pay")), Outcome::Replayed);
+}
+
+#[tokio::test]
+async fn a_claim_is_followed_by_a_synced_commit_unless_the_connection_syncs() {
+    use ringfence_guard::{Attempt, Command, Outside};
+    for (synchronous, expected_commits) in [(0, 2), (1, 2), (2, 1)] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut db = sqlite::open(directory.path().join("guard.db")).unwrap();
+        db.pragma_update(None, "synchronous", synchronous).unwrap();
+        let (commit, commits) = mpsc::channel();
+        db.commit_hook(Some(move || commit.send(()).is_err())).unwrap();
+        let cluster = Cluster::new();
+        let (guard, _clock) = cluster.guard();
+        let grant = cluster.verified(5, &[("a/b", Mode::Exclusive)]);
+        let attempt =
+            Attempt::new(grant, ringfence_client::fresh_key(), Command::new("a/b", "pay", &1).unwrap());
+        let _claim =
+            guard.claim(sqlite::begin(&mut db).unwrap(), &attempt, Outside::within_ms(1000)).await.unwrap();
+        assert_eq!(commits.try_iter().count(), expected_commits);
+        assert_eq!(db.pragma_query_value(None, "synchronous", |row| row.get(0)), Ok(synchronous));
+    }
 }

@@ -14,6 +14,8 @@ mod operation;
 mod plan;
 #[cfg(feature = "json")]
 mod policy;
+#[cfg(feature = "json")]
+mod policy_v2;
 mod resource;
 mod run;
 #[cfg(feature = "openapi")]
@@ -21,6 +23,7 @@ pub mod schema;
 mod stream;
 mod token;
 mod verify;
+mod withdrawal;
 
 #[cfg(feature = "json")]
 pub use approval::{
@@ -50,11 +53,14 @@ pub use policy::{
     ApprovalRule, BusinessKeyRule, LeaseRule, MAX_POINTERS, MAX_REGISTERED, MAX_RULES, Policies, PolicyRule,
     RequiredBound,
 };
+#[cfg(feature = "json")]
+pub use policy_v2::{PoliciesV2, PolicyRuleV2, StatementRule};
 pub use resource::{Holder, Resource, Waiter};
 pub use run::{Authority, CreateRun, EndRun, MAX_LABELS, Run, RunState};
 pub use stream::{FenceEvent, FenceScope, Happening, LeftQueueBecause, MAX_MESSAGE, WatchEvent};
 pub use token::{CreateToken, Token};
-pub use verify::{Verdict, Verify};
+pub use verify::{Verdict, VerdictV2, Verify, VerifyV2};
+pub use withdrawal::{Revocation, TargetEvent, Withdrawal};
 
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};

@@ -40,6 +40,28 @@ pub struct CreateOperation {
     pub undoes: Option<OperationId>,
 }
 
+impl CreateOperation {
+    /// Parses a request body. Unlike `Deserialize`, it distinguishes a missing command from `null`, which is the
+    /// command of a write without a body.
+    ///
+    /// # Errors
+    /// A [`Problem`](crate::Problem) that names the invalid field.
+    pub fn from_json(bytes: &[u8]) -> Result<Self, crate::Problem> {
+        let mut request: Self = crate::json::from_slice(bytes)?;
+        if request.command.is_none() && request.steps.is_empty() {
+            let missing = || {
+                crate::Problem::invalid_field(
+                    "command",
+                    "an operation needs a command or steps; use null for a write without a body",
+                )
+            };
+            request.command =
+                Some(crate::json::value_from_slice(bytes)?.get("command").ok_or_else(missing)?.into());
+        }
+        Ok(request)
+    }
+}
+
 /// One step of an operation over several resources.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -33,3 +33,71 @@ pub struct Verdict {
     /// How long the lease lives if it isn't renewed.
     pub expires_in_ms: u64,
 }
+
+/// A request to check a write. With `key` and `fingerprint`, approval is enforced too.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Verify))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct VerifyV2 {
+    /// The grant as it came in `Ringfence-Grant`.
+    pub grant: String,
+    /// What is to be written.
+    pub resource: ResourceId,
+    /// What is to be done to it.
+    pub action: Action,
+    /// The idempotency key of the write, without quotes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The fingerprint of the command, as the target computed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<crate::Fingerprint>,
+    /// The version in the write's `If-Match`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_version: Option<String>,
+    /// The approval statement from `Ringfence-Approval`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub statement: Option<String>,
+}
+
+impl From<Verify> for VerifyV2 {
+    fn from(Verify { grant, resource, action }: Verify) -> Self {
+        Self {
+            grant,
+            resource,
+            action,
+            key: None,
+            fingerprint: None,
+            expected_version: None,
+            statement: None,
+        }
+    }
+}
+
+/// The result of a successful check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Verdict))]
+#[non_exhaustive]
+pub struct VerdictV2 {
+    /// Always `true`: a refusal is a problem.
+    pub allowed: bool,
+    /// The run that holds the lease.
+    pub run: RunId,
+    /// The lease.
+    pub lease: LeaseId,
+    /// Its fence.
+    pub fence: Fence,
+    /// The mode of the entry that covers the resource.
+    pub mode: Mode,
+    /// How long the lease lives if it isn't renewed.
+    pub expires_in_ms: u64,
+    /// Present if the write needs an approval that this request did not ask the cluster to check.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub approval_required: bool,
+}
+
+impl From<Verdict> for VerdictV2 {
+    fn from(Verdict { allowed, run, lease, fence, mode, expires_in_ms }: Verdict) -> Self {
+        Self { allowed, run, lease, fence, mode, expires_in_ms, approval_required: false }
+    }
+}

@@ -25,7 +25,21 @@ pub fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     T::deserialize(node).map_err(Rejection::into_problem)
 }
 
+/// Parses any JSON value with the checks of [`from_slice`].
+///
+/// # Errors
+/// A [`Problem`] for invalid syntax, a duplicate member or excessive nesting.
+pub fn value_from_slice(bytes: &[u8]) -> Result<serde_json::Value, Problem> {
+    serde::Deserialize::deserialize(parse(bytes)?).map_err(Rejection::into_problem)
+}
+
 fn parse(bytes: &[u8]) -> Result<Node, Problem> {
+    if bytes.starts_with("\u{feff}".as_bytes()) {
+        return Err(Problem::new(
+            ErrorCode::MalformedJson,
+            "the JSON starts with a byte-order mark (BOM); send UTF-8 without it",
+        ));
+    }
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let parsed = node::read(&mut reader);
     parsed.and_then(|node| reader.end().map(|()| node).map_err(node::Unread::Syntax)).map_err(|unread| {
@@ -37,13 +51,21 @@ fn parse(bytes: &[u8]) -> Result<Node, Problem> {
                 problem
             }
             node::Unread::TooDeep => {
-                let detail = alloc::format!("it is nested more than {} levels deep", node::MAX_DEPTH);
+                let detail = alloc::format!(
+                    "the JSON is nested more than {} levels deep; flatten it",
+                    node::MAX_DEPTH
+                );
                 Problem::new(ErrorCode::MalformedJson, detail)
             }
-            node::Unread::Syntax(error) => {
-                let place = alloc::format!("line {}, column {}", error.line(), error.column());
-                Problem::new(ErrorCode::MalformedJson, alloc::format!("not valid JSON at {place}"))
-            }
+            node::Unread::Syntax(error) => Problem::new(
+                ErrorCode::MalformedJson,
+                alloc::format!(
+                    "not valid JSON at line {}, column {}: {}",
+                    error.line(),
+                    error.column(),
+                    alloc::format!("{error}").split(" at line").next().unwrap_or_default()
+                ),
+            ),
         }
     })
 }
@@ -88,7 +110,7 @@ mod tests {
                 Some("ttl_ms"),
             ),
             (alloc::format!("{{{ok},\"ttl_ms\":\"5\"}}"), ErrorCode::InvalidField, Some("ttl_ms")),
-            (alloc::format!("{{{ok},\"ttl_ms\":5.0}}"), ErrorCode::InvalidField, Some("ttl_ms")),
+            (alloc::format!("{{{ok},\"ttl_ms\":5.5}}"), ErrorCode::InvalidField, Some("ttl_ms")),
             (alloc::format!("{{{ok},\"ttl_ms\":-5}}"), ErrorCode::InvalidField, Some("ttl_ms")),
             (alloc::format!("{{{ok},\"purpose\":\"a\\nb\"}}"), ErrorCode::InvalidField, Some("purpose")),
             ("{}".to_string(), ErrorCode::InvalidField, Some("write_set")),

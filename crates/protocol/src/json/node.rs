@@ -42,7 +42,14 @@ pub(super) const MAX_DEPTH: usize = 64;
 pub(super) fn read<'de, R: serde_json::de::Read<'de>>(
     reader: &mut serde_json::Deserializer<R>,
 ) -> Result<Node, Unread> {
-    let node = Node::deserialize(reader).map_err(Unread::Syntax)?;
+    let node = Node::deserialize(reader).map_err(|error| {
+        // serde_json has its own depth limit, and reports it only in the message.
+        if format!("{error}").starts_with("recursion limit") {
+            Unread::TooDeep
+        } else {
+            Unread::Syntax(error)
+        }
+    })?;
     if depth(&node) > MAX_DEPTH {
         return Err(Unread::TooDeep);
     }
@@ -155,7 +162,34 @@ impl<'de> Visitor<'de> for NodeVisitor {
     }
 }
 
+macro_rules! deserialize_integers {
+    ($($method:ident)*) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Rejection> {
+            self.into_integer()?.deserialize_any(visitor)
+        }
+    )*};
+}
+
 impl Node {
+    /// JSON Schema treats `30000.0` and `3e4` as integers.
+    fn into_integer(self) -> Result<Self, Rejection> {
+        const MAX_EXACT: f64 = 9_007_199_254_740_991.0;
+        match self {
+            Self::Unsigned(_) | Self::Signed(_) => Ok(self),
+            Self::Float(value) if value % 1.0 != 0.0 => {
+                Err(de::Error::custom("expected a whole number, found a fraction"))
+            }
+            Self::Float(value) if value.abs() > MAX_EXACT => {
+                Err(de::Error::custom("the number is too large"))
+            }
+            Self::Float(value) if value < 0.0 => Ok(Self::Signed(value as i64)),
+            Self::Float(value) => Ok(Self::Unsigned(value as u64)),
+            Self::Null | Self::Bool(_) | Self::Text(_) | Self::Array(_) | Self::Object(_) => {
+                Err(de::Error::invalid_type(self.unexpected(), &"a whole number"))
+            }
+        }
+    }
+
     fn unexpected(&self) -> Unexpected<'_> {
         match self {
             Self::Null => Unexpected::Unit,
@@ -224,8 +258,13 @@ impl<'de> Deserializer<'de> for Node {
         }
     }
 
+    deserialize_integers! {
+        deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
+        deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64
+    }
+
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct seq
+        bool i128 u128 f32 f64 char str string bytes byte_buf unit unit_struct seq
         tuple tuple_struct map identifier ignored_any
     }
 }

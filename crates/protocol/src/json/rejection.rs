@@ -82,7 +82,7 @@ impl de::Error for Rejection {
 
     fn invalid_value(found: de::Unexpected<'_>, expected: &dyn de::Expected) -> Self {
         let kind = kind_of(found);
-        Self::new(ErrorCode::InvalidField, "", format!("expected {expected}, found {kind} that is none"))
+        Self::new(ErrorCode::InvalidField, "", format!("expected {expected}, found {kind} outside its range"))
     }
 
     fn unknown_variant(_: &str, expected: &'static [&'static str]) -> Self {

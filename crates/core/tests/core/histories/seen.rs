@@ -153,7 +153,7 @@ pub(super) fn told(event: &Event) -> Told {
         }
         Event::RunOver { run, state, .. } => Told::RunOver(run.bits(), over(*state).unwrap()),
         Event::Operation { operation, to, .. } => Told::Work(operation.bits(), *to),
-        Event::Approval { .. } => panic!("nothing in a history is approved"),
+        Event::Approval { .. } | Event::Withdrawn { .. } => panic!("nothing in a history is approved"),
     }
 }
 

@@ -258,7 +258,7 @@ fn a_policy_that_became_stricter_asks_for_another_yes_and_gets_it() {
 
     // What the run may do in general is no yes to this one.
     stage.put(2, &json!({"rules": [{"scope": "release/**", "approval": "per_operation"}]})).unwrap();
-    assert_eq!(why(stage.start(run, second.id)), ApprovalRefusal::Required);
+    assert!(matches!(why(stage.start(run, second.id)), ApprovalRefusal::Overtaken(_)));
     let asked = stage.claim(run, "k2", seen("1")).unwrap();
     assert_eq!(asked.state, OperationState::AwaitingApproval);
     stage.approve(stage.approver, &asked).unwrap();
@@ -274,7 +274,7 @@ fn an_allowance_of_somebody_who_may_approve_no_more_serves_nobody_and_another_on
     let queued = stage.claim(run, "k1", seen("1")).unwrap();
     let Actor::Token(id) = stage.approver else { panic!() };
     stage.world.ask(Actor::Operator, None, Operation::RevokeToken { id }).reply.unwrap();
-    assert_eq!(why(stage.start(run, queued.id)), ApprovalRefusal::Required);
+    assert!(matches!(why(stage.start(run, queued.id)), ApprovalRefusal::Overtaken(_)));
     let again = stage.claim(run, "k1", seen("1")).unwrap();
     assert_eq!(again.state, OperationState::AwaitingApproval, "somebody else is asked");
     stage.approver = bob;

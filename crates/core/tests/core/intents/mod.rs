@@ -1,4 +1,5 @@
 //! Operations, approvals and policies: their rules by name, and random sequences of approvals.
+mod agreement;
 mod approvals;
 mod archive;
 mod operations;

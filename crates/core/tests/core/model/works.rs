@@ -28,6 +28,16 @@ pub(crate) struct Claim {
 pub(crate) type Made = Result<(u128, OperationState), No>;
 
 impl Model {
+    fn check_allowed(&self, who: Who, resource: &str) -> Result<(), No> {
+        let Who::Run(run) = who else { return Ok(()) };
+        let is_allowed = self
+            .run(run)
+            .allow
+            .as_ref()
+            .is_none_or(|allow| allow.iter().any(|bound| inside(bound, resource)));
+        if is_allowed { Ok(()) } else { Err(No::Outside) }
+    }
+
     /// The tenant and the owner of whoever asks, who is no admin.
     fn worker(&self, who: Who) -> Result<(usize, usize), No> {
         let tenant = self.tenant(who)?;
@@ -40,6 +50,7 @@ impl Model {
 
     pub(crate) fn claim(&mut self, who: Who, claim: Claim) -> Made {
         let (tenant, owner) = self.worker(who)?;
+        self.check_allowed(who, claim.meaning.0)?;
         if let Some(known) = self.works.iter().find(|work| (work.owner, work.key) == (owner, claim.key)) {
             let same = known.meaning == claim.meaning;
             return if same { Ok((known.id, known.state)) } else { Err(No::Fingerprint) };
@@ -79,6 +90,7 @@ impl Model {
         let (tenant, owner) = self.worker(who)?;
         let place = self.works.iter().position(|work| work.id == id && work.tenant == tenant);
         let place = place.ok_or(No::NotFound)?;
+        self.check_allowed(who, self.works[place].meaning.0)?;
         if self.works[place].owner == owner { Ok(place) } else { Err(No::Forbidden) }
     }
 

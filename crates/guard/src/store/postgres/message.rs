@@ -36,14 +36,14 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         Expiry::OrderOnly => None,
     };
     json!({
-        "grant": attempt.grant().claims(),
+        "grant": &*attempt.grant().0,
         "key": attempt.key.as_str(),
         "fingerprint": attempt.fingerprint(),
         "resource": command.request().resource,
         "action": command.request().action,
         "business_key": command.business_key(),
         "expected_versions": versions,
-        "approval": attempt.approval.as_ref().map(|approval| approval.claims()),
+        "approval": attempt.approval.as_ref().map(|approval| &*approval.0),
         "deadline_ms": deadline_ms,
         "lookup": lookup,
         "leeway_ms": leeway_ms,
@@ -175,21 +175,41 @@ struct Replayed {
 #[derive(Deserialize)]
 #[serde(tag = "error", rename_all = "snake_case")]
 enum Refused {
-    FingerprintConflict { state: OperationState },
-    OperationInProgress { left_ms: Option<u64> },
+    FingerprintConflict {
+        state: OperationState,
+    },
+    OperationInProgress {
+        left_ms: Option<u64>,
+    },
     OutcomeUnknown,
-    AnswerTooLarge { state: OperationState },
-    KeyRetired { state: OperationState },
+    AnswerTooLarge {
+        state: OperationState,
+    },
+    KeyRetired {
+        state: OperationState,
+    },
     OutOfScope,
     ActionNotPermitted,
-    StaleFence { fence: Fence, newer: TheNewer },
-    GrantExpired { lease: LeaseId },
+    StaleFence {
+        fence: Fence,
+        newer: TheNewer,
+    },
+    GrantExpired {
+        lease: LeaseId,
+    },
     ApprovalRequired,
-    ApprovalMismatch { what: String },
-    ApprovalExpired,
+    ApprovalMismatch {
+        what: String,
+    },
+    ApprovalExpired {
+        #[serde(default)]
+        withdrawn: bool,
+    },
     ApprovalConsumed,
     InvalidTransition,
-    StaleVersion { made: Option<u64> },
+    StaleVersion {
+        made: Option<u64>,
+    },
 }
 
 #[derive(Deserialize)]
@@ -256,7 +276,8 @@ impl Refused {
                 let known = approval::BOUND.into_iter().find(|bound| *bound == what);
                 Reason::ApprovalMismatch { what: known.ok_or_else(|| serde_json::Error::custom(what))? }
             }
-            Self::ApprovalExpired => Reason::ApprovalExpired,
+            Self::ApprovalExpired { withdrawn: true } => Reason::ApprovalWithdrawn,
+            Self::ApprovalExpired { withdrawn: false } => Reason::ApprovalExpired,
             Self::ApprovalConsumed => Reason::ApprovalConsumed,
             Self::InvalidTransition => Reason::NothingToTakeBack,
             Self::StaleVersion { made } => {

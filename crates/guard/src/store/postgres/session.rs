@@ -9,7 +9,11 @@ use crate::{
     store::Transaction,
     tag::Version,
 };
-use ringfence_protocol::{ErrorCode, Problem, ResourceId, body::FenceEvent, claims::GrantClaims};
+use ringfence_protocol::{
+    ErrorCode, Problem, ResourceId,
+    body::{FenceEvent, Withdrawal},
+    claims::GrantClaims,
+};
 use serde_json::Value as Json;
 use std::slice;
 
@@ -119,6 +123,19 @@ impl<S: Session> Transaction for S {
     ) -> Result<(), GuardError<S::Error>> {
         let events = serde_json::to_value(events).map_err(|error| unreadable(&error))?;
         ask(self, rows::learn(realm, events, now_unix_ms)).await.map(drop)
+    }
+
+    async fn withdraw(
+        &mut self,
+        realm: &Realm,
+        withdrawals: &[Withdrawal],
+        now_unix_ms: u64,
+    ) -> Result<(), GuardError<S::Error>> {
+        let events = serde_json::to_value(withdrawals).map_err(|error| unreadable(&error))?;
+        let values = [Value::text(&realm.cluster), Value::Json(Some(events)), Value::number(now_unix_ms)];
+        ask(self, Statement::new("SELECT NULL::jsonb FROM ringfence.withdraw($1, $2, $3)", values))
+            .await
+            .map(drop)
     }
 
     async fn marks_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, GuardError<S::Error>> {

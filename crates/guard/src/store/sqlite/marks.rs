@@ -2,7 +2,7 @@
 use super::rows::{Rows, damaged, fence, number, time};
 use crate::marks::{End, Life, Marks, ModeMarks, Realm};
 use ringfence_protocol::{
-    Fence, LeaseId, Mode, Scope,
+    ApprovalId, Fence, LeaseId, Mode, Scope,
     claims::GrantClaims,
     id::{ClusterId, Incarnation},
 };
@@ -42,6 +42,9 @@ const HOLDER: &str =
     "SELECT lease = ?4 FROM ringfence_fence_holders WHERE cluster = ?1 AND tenant = ?2 AND fence = ?3";
 const BIND: &str =
     "INSERT INTO ringfence_fence_holders (cluster, tenant, fence, lease) VALUES (?1, ?2, ?3, ?4)";
+const WITHDRAWN: &str = "SELECT 1 FROM ringfence_withdrawals WHERE cluster = ?1 AND approval = ?2";
+pub(super) const WITHDRAW: &str = "INSERT OR REPLACE INTO ringfence_withdrawals VALUES (?1, ?2, ?3)";
+pub(super) const EVICT_WITHDRAWALS: &str = "DELETE FROM ringfence_withdrawals WHERE until_unix_ms <= ?1";
 const END_OF: &str = "SELECT fence FROM ringfence_ends WHERE cluster = ?1 AND lease = ?2";
 
 const FORGET_ENDS: &str = "DELETE FROM ringfence_ends WHERE until_unix_ms <= ?1";
@@ -85,6 +88,10 @@ impl Marks for Rows<'_> {
         let row = (cluster.to_string(), life.incarnation.to_string(), number(life.witness));
         self.0.prepare_cached(SET_LIFE)?.execute(row)?;
         Ok(())
+    }
+
+    fn is_withdrawn(&mut self, cluster: ClusterId, approval: ApprovalId) -> rusqlite::Result<bool> {
+        self.0.prepare_cached(WITHDRAWN)?.exists((cluster.to_string(), approval.to_string()))
     }
 
     fn bind_fence(&mut self, grant: &GrantClaims) -> rusqlite::Result<bool> {

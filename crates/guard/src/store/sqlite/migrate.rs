@@ -5,12 +5,13 @@ use std::{path::Path, time::Duration};
 
 /// The steps: number n takes a database from n − 1 to n. They can as well be run by hand, in order. A step that was released is
 /// never changed.
-pub const STEPS: [&str; 5] = [
+pub const STEPS: [&str; 6] = [
     include_str!("0001_marks.sql"),
     include_str!("0002_ends.sql"),
     include_str!("0003_operations.sql"),
     include_str!("0004_outbox.sql"),
     include_str!("0005_fence_holders.sql"),
+    include_str!("0006_withdrawals.sql"),
 ];
 /// The newest supported schema version. A step raises the version only if older guards cannot use its result;
 /// compatible steps record themselves in the migrations table instead.

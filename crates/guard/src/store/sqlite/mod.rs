@@ -51,7 +51,7 @@ use crate::{
 };
 use ringfence_protocol::{
     ResourceId,
-    body::FenceEvent,
+    body::{FenceEvent, Withdrawal},
     claims::GrantClaims,
     planted::{self, Bug},
 };
@@ -87,6 +87,8 @@ fn is_busy(error: &rusqlite::Error) -> bool {
 #[derive(Debug)]
 pub struct Transaction<'c> {
     connection: &'c mut Connection,
+    /// Whether it claims an external effect, which must survive a power loss.
+    has_claim: bool,
 }
 
 /// Begins as a writer, so that the lock is there before the first mark is read.
@@ -99,7 +101,7 @@ pub fn begin(connection: &mut Connection) -> rusqlite::Result<Transaction<'_>> {
         run(connection, "BEGIN IMMEDIATE")?;
     }
     // Made first: a `BEGIN` that is interrupted at its last step has begun all the same, and is to be rolled back.
-    let transaction = Transaction { connection };
+    let transaction = Transaction { connection, has_claim: false };
     begin_immediate(transaction.connection)?;
     Ok(transaction)
 }
@@ -112,6 +114,27 @@ fn begin_immediate(connection: &Connection) -> rusqlite::Result<()> {
             outcome => return outcome,
         }
     }
+}
+
+/// Makes earlier commits durable on a connection with `synchronous` below `FULL`.
+///
+/// SQLite cannot change the setting inside a transaction, so this commits one more, fully synced write.
+fn flush(connection: &Connection) -> rusqlite::Result<()> {
+    const FULL: i64 = 2;
+    let get = |pragma| connection.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
+    let configured = get("synchronous")?;
+    if configured >= FULL {
+        return Ok(());
+    }
+    connection.pragma_update(None, "synchronous", FULL)?;
+    let flushed = begin_immediate(connection).and_then(|()| {
+        connection.pragma_update(None, "user_version", get("user_version")?)?;
+        run(connection, "COMMIT")
+    });
+    if !connection.is_autocommit() {
+        run(connection, "ROLLBACK")?;
+    }
+    flushed.and(connection.pragma_update(None, "synchronous", configured))
 }
 
 fn run(connection: &Connection, sql: &str) -> rusqlite::Result<()> {
@@ -152,6 +175,8 @@ impl super::Transaction for Transaction<'_> {
 
     async fn judge(&mut self, admission: &Admission<'_>) -> Result<Verdict, GuardError<rusqlite::Error>> {
         let verdict = judge(&mut self.rows(), admission)?;
+        self.has_claim |=
+            matches!(&verdict, Verdict::Permitted { record, .. } if record.deadline_unix_ms.is_some());
         if planted::has(Bug::MarksOutsideTransaction) {
             self.let_others_in()?;
         }
@@ -172,7 +197,11 @@ impl super::Transaction for Transaction<'_> {
     }
 
     async fn commit(self) -> Result<(), GuardError<rusqlite::Error>> {
-        Ok(run(self.connection, "COMMIT")?)
+        run(self.connection, "COMMIT")?;
+        if self.has_claim {
+            flush(self.connection).map_err(GuardError::Uncertain)?;
+        }
+        Ok(())
     }
 
     fn target(&self) -> &Connection {
@@ -195,6 +224,24 @@ impl super::Transaction for Transaction<'_> {
         now_unix_ms: u64,
     ) -> Result<(), GuardError<rusqlite::Error>> {
         Ok(learn(&mut self.rows(), realm, events, now_unix_ms)?)
+    }
+
+    async fn withdraw(
+        &mut self,
+        realm: &Realm,
+        withdrawals: &[Withdrawal],
+        now_unix_ms: u64,
+    ) -> Result<(), GuardError<rusqlite::Error>> {
+        self.connection.prepare_cached(marks::EVICT_WITHDRAWALS)?.execute([rows::time(now_unix_ms)])?;
+        let mut insert = self.connection.prepare_cached(marks::WITHDRAW)?;
+        for item in withdrawals {
+            insert.execute((
+                realm.cluster.to_string(),
+                item.withdrawn.to_string(),
+                rows::time(item.until_unix_ms),
+            ))?;
+        }
+        Ok(())
     }
 
     async fn marks_at(
