@@ -201,6 +201,8 @@ async fn until_stopped(
     let begin = async {
         if bootstrap {
             consensus.bootstrap(&config.initial_members()?).await?;
+        } else if let Some(hint) = consensus.bootstrap_hint() {
+            tracing::info!("{hint}");
         }
         report_changed_address(config, consensus).await;
         Ok(())

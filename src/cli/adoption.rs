@@ -53,7 +53,7 @@ fn table(adoption: &Adoption) -> String {
             optional(write.retry_for_ms.as_ref()),
         ]
     };
-    let header = ["STANDING", "METHOD", "PATH", "RESOURCE", "CONFLICTS", "RETRY FOR MS"];
+    let header = ["STATUS", "METHOD", "PATH", "RESOURCE", "CONFLICTS", "RETRY FOR MS"];
     let rows = columns(&header, adoption.writes.iter().map(row).collect());
     format!("{rows}\n{} of {} writes are not guarded", adoption.unguarded(), adoption.writes.len())
 }

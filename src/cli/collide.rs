@@ -30,7 +30,7 @@ pub(crate) struct CollideArgs {
     #[arg(long, conflicts_with = "scene")]
     gate: bool,
     /// Play this scene alone; may be repeated.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, visible_alias = "scenario", value_name = "NAME")]
     scene: Vec<Scene>,
     /// Write a report for CI to this file.
     #[arg(long, value_name = "FILE")]

@@ -167,7 +167,8 @@ fn next_after(error: &Error, repeat: Repeat) -> Option<String> {
         (Some(_), _) => Some("an earlier try got no answer; repeat the same command to find out".to_owned()),
         (None, _) => error.problem().map(|problem| {
             // What the API says of its keys is no option of every command, and nothing was done.
-            let is_to_come_again = matches!(problem.error, ErrorCode::NoLeader | ErrorCode::Overloaded);
+            let is_to_come_again = matches!(problem.error, ErrorCode::NoLeader | ErrorCode::Overloaded)
+                && problem.retry_after_ms <= Some(5000);
             let next =
                 if is_to_come_again { "repeat the command in a moment" } else { problem.error.advice() };
             next.to_owned()

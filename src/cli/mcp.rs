@@ -14,7 +14,7 @@ use tokio::io::{stdin, stdout};
 The notebook keeps the key of everything that was asked for. Give a task that goes on after a crash the same folder.")]
 pub(crate) struct McpArgs {
     /// A folder for this task: made if it isn't there.
-    #[arg(long, value_name = "DIR", env = "RINGFENCE_NOTEBOOK")]
+    #[arg(long, visible_alias = "intent-store", value_name = "DIR", env = "RINGFENCE_NOTEBOOK")]
     notebook: PathBuf,
 }
 

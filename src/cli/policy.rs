@@ -249,7 +249,7 @@ fn row((at, rule): (usize, &PolicyRuleV2)) -> Vec<String> {
 
 impl Rows for PoliciesV2 {
     fn header() -> &'static [&'static str] {
-        &["RULE", "SCOPE", "ACTIONS", "APPROVAL", "LEASE", "ASKS"]
+        &["RULE", "SCOPE", "ACTIONS", "APPROVAL", "LEASE", "REQUIRES"]
     }
 
     fn rows(&self) -> Vec<Vec<String>> {

@@ -161,7 +161,7 @@ fn lease_row(lease: &Lease) -> Vec<String> {
 
 impl Rows for Lease {
     fn header() -> &'static [&'static str] {
-        &["LEASE", "RUN", "STATE", "PLACE", "FENCE", "EXPIRES IN MS", "WRITE SET", "PURPOSE"]
+        &["LEASE", "RUN", "STATE", "POSITION", "FENCE", "EXPIRES IN MS", "WRITE SET", "PURPOSE"]
     }
 
     fn rows(&self) -> Vec<Vec<String>> {
@@ -243,7 +243,7 @@ impl Rows for Token {
 
 impl Rows for Resource {
     fn header() -> &'static [&'static str] {
-        &["SCOPE", "MODE", "RUN", "LEASE", "PLACE", "FENCE", "EXPIRES IN MS", "PURPOSE"]
+        &["SCOPE", "MODE", "RUN", "LEASE", "POSITION", "FENCE", "EXPIRES IN MS", "PURPOSE"]
     }
 
     fn rows(&self) -> Vec<Vec<String>> {

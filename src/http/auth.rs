@@ -11,7 +11,7 @@ use super::{
     credentials::Checked,
     routes::{Access, Route},
 };
-use crate::clock;
+
 use axum::http::{HeaderMap, header::AUTHORIZATION};
 use ringfence_core::{Actor, Caller, Denial, Refusal, Right, State};
 use ringfence_protocol::{
@@ -129,13 +129,13 @@ async fn judge(app: &App, bearer: &str, right: Right, asked: Asked<'_>) -> Resul
         .await
         .ok();
     }
-    let detail = format!("a credential of kind `{}` may not do this", caller.as_str());
+    let detail = right.denial(caller);
     Err(Failure::new(ErrorCode::Forbidden, detail))
 }
 
 /// Counts the request, now that it is known whose it is.
 fn count(app: &App, actor: Actor) -> Result<(), Failure> {
-    let taken = app.rate.as_ref().map_or(Ok(()), |rate| rate.take(actor, clock::monotonic()));
+    let taken = app.rate.as_ref().map_or(Ok(()), |rate| rate.check(actor));
     taken.map_err(|wait| {
         let mut problem = Problem::new(
             ErrorCode::RateLimited,
@@ -152,7 +152,11 @@ async fn life(app: &App) -> Result<Life, Failure> {
     if let Some(life) = app.life() {
         return Ok(life);
     }
-    Box::pin(app.confirm()).await?;
+    Box::pin(app.confirm()).await.map_err(|error| {
+        app.consensus
+            .bootstrap_hint()
+            .map_or_else(|| error.into(), |hint| Failure::new(ErrorCode::NoLeader, hint))
+    })?;
     app.life().ok_or_else(|| Failure::refused(Refusal::NotReady))
 }
 

@@ -6,19 +6,21 @@ use super::{
     metrics,
     places::Place,
     query,
-    router::Router,
+    router::Endpoint,
     routes::{Access, Route},
     serve::Link,
 };
 use crate::{clock, ids};
 use axum::{
+    RequestExt,
     body::{Body, HttpBody},
-    extract::Request,
+    extract::{RawPathParams, Request},
     http::{
         HeaderMap, HeaderName, HeaderValue, Method,
         header::{CACHE_CONTROL, CONNECTION, CONTENT_LENGTH},
         request::Parts,
     },
+    middleware::Next,
     response::{IntoResponse, Response},
 };
 use futures_util::FutureExt;
@@ -99,7 +101,7 @@ pub(super) struct Entry {
     pub(super) id: String,
     /// The wall time at which the request arrived: no grant that is given for it may outlive what counts from here.
     pub(super) received: Timestamp,
-    /// What varies in its path, as it was sent.
+    /// The percent-decoded path parameter.
     pub(super) parameter: Option<String>,
     pub(super) progress: Progress,
     /// The connection that it came on.
@@ -121,15 +123,17 @@ impl Entry {
 }
 
 /// Answers a request, whatever it is.
-pub(super) async fn answer(router: &Router, link: &Arc<Link>, mut request: Request) -> Response {
-    let (app, started) = (&*router.app, clock::monotonic());
-    let (endpoint, parameter) = router.find(request.uri().path());
+pub(super) async fn answer(endpoint: Arc<Endpoint>, mut request: Request, next: Next) -> Response {
+    let (app, started) = (&*endpoint.app, clock::monotonic());
+    // No route has more than one parameter.
+    let parameters = request.extract_parts::<RawPathParams>().await;
+    let parameter = parameters.iter().flatten().next().map(|(_, value)| value);
     let entry = Arc::new(Entry {
         id: request_id(request.headers()),
         received: clock::wall(),
         parameter: parameter.map(str::to_owned),
         progress: Progress::default(),
-        link: Arc::clone(link),
+        link: request.extensions_mut().remove().expect("`dispatch` adds the connection"),
         admitted: OnceLock::new(),
         grant_warning: OnceLock::new(),
     });
@@ -140,8 +144,7 @@ pub(super) async fn answer(router: &Router, link: &Arc<Link>, mut request: Reque
             return failure.into_response();
         }
         request.extensions_mut().insert(Arc::clone(&entry));
-        let Ok(response) = endpoint.call(request).await;
-        response
+        next.run(request).await
     });
     let mut response = in_time(work, &entry.progress).await;
     drop(entry.progress.slot().take());

@@ -32,7 +32,7 @@ pub(super) async fn ready(State(app): State<Arc<App>>) -> Response {
     if app.draining.is_cancelled() {
         return Failure::new(ErrorCode::ShuttingDown, "this node is stopping").into_response();
     }
-    if let Some(reason) = app.consensus.exclusion() {
+    if let Some(reason) = app.consensus.exclusion().or_else(|| app.consensus.bootstrap_hint()) {
         return Failure::new(ErrorCode::NoLeader, reason).into_response();
     }
     if !app.consensus.has_its_journals() {

@@ -1,9 +1,9 @@
 //! What varies in a path.
 use super::{answer::Failure, edge::Entry};
 use axum::{extract::FromRequestParts, http::request::Parts};
-use percent_encoding::percent_decode_str;
+
 use ringfence_protocol::{ErrorCode, Problem, ResourceId};
-use std::{borrow::Cow, str::FromStr};
+use std::str::FromStr;
 
 /// The one id in a path. What is no id of this kind is nothing that is here: `not_found`.
 #[derive(Debug)]
@@ -32,11 +32,11 @@ impl<S: Send + Sync> FromRequestParts<S> for ResourcePath {
             return Err(malformed("write the `/` between segments as it is, not as `%2F`".to_owned()));
         }
         let text = segment(parts).unwrap_or_default();
-        text.parse().map(Self).map_err(|error: <ResourceId as FromStr>::Err| malformed(error.explain(&text)))
+        text.parse().map(Self).map_err(|error: <ResourceId as FromStr>::Err| malformed(error.explain(text)))
     }
 }
 
 /// The decoded text of the one parameter in the path.
-fn segment(parts: &Parts) -> Option<Cow<'_, str>> {
-    percent_decode_str(Entry::of(parts).ok()?.parameter.as_ref()?).decode_utf8().ok()
+fn segment(parts: &Parts) -> Option<&str> {
+    Entry::of(parts).ok()?.parameter.as_deref()
 }

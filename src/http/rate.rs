@@ -1,134 +1,102 @@
-//! How often one credential may ask.
+//! Per-credential rate limiting, on each node separately.
 //!
-//! Counted by who asks, never by address: a proxy is many callers behind one address, and a caller may have many. The
-//! operator is never held up. Each node counts for itself.
+//! The key is the credential, not the address: one proxy address can hide many clients. The operator is exempt.
+use crate::clock;
+use governor::{
+    Quota, RateLimiter, clock::Clock, middleware::NoOpMiddleware, state::keyed::HashMapStateStore,
+};
 use ringfence_core::Actor;
 use ringfence_protocol::{RunId, TokenId};
 use std::{
-    collections::HashMap,
     num::NonZeroU32,
-    sync::{Mutex, PoisonError},
+    sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
-/// Whom a count is kept of at once. Beyond that newcomers go uncounted until others have been quiet for a while: the
-/// bound of requests in work holds for them too.
-const MOST_CALLERS: usize = 100_000;
-/// Between two looks for callers that need no count any more.
-const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+/// Requests between two evictions of idle credentials. Only authenticated credentials get an entry.
+const EVICT_EVERY: u64 = 50_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Counted {
+enum Credential {
     Token(TokenId),
     Run(RunId),
 }
 
-/// Counts requests by the generic cell rate algorithm (ITU-T I.371): one instant a caller.
-#[derive(Debug)]
-pub(super) struct RateLimit {
-    /// The time that one request uses up.
-    interval: Duration,
-    /// How far a caller may be ahead.
-    tolerance: Duration,
-    callers: Mutex<Callers>,
+#[derive(Default)]
+pub(super) struct NodeClock;
+
+impl Clock for NodeClock {
+    type Instant = Instant;
+
+    fn now(&self) -> Instant {
+        clock::monotonic()
+    }
 }
 
-#[derive(Debug, Default)]
-struct Callers {
-    /// When all that a caller has asked for is used up. One of the past is as good as none.
-    even_at: HashMap<Counted, Instant>,
-    swept_at: Option<Instant>,
+pub(super) struct RateLimit<C: Clock = NodeClock> {
+    limiter: RateLimiter<Credential, HashMapStateStore<Credential>, C, NoOpMiddleware<C::Instant>>,
+    requests: AtomicU64,
 }
 
-impl RateLimit {
+impl<C: Clock + Default> RateLimit<C> {
     pub(super) fn new(per_second: NonZeroU32, burst: NonZeroU32) -> Self {
-        let interval = Duration::from_secs(1) / per_second.get();
-        Self { interval, tolerance: interval * (burst.get() - 1), callers: Mutex::default() }
+        let quota = Quota::per_second(per_second).allow_burst(burst);
+        Self { limiter: RateLimiter::hashmap_with_clock(quota, C::default()), requests: AtomicU64::new(0) }
     }
 
-    /// Counts one request; `Err` with how long to wait before the next try.
-    pub(super) fn take(&self, actor: Actor, now: Instant) -> Result<(), Duration> {
-        let caller = match actor {
+    /// Counts one request, or returns how long to wait.
+    pub(super) fn check(&self, actor: Actor) -> Result<(), Duration> {
+        let key = match actor {
             Actor::Operator => return Ok(()),
-            Actor::Token(token) => Counted::Token(token),
-            Actor::Run(run) => Counted::Run(run),
+            Actor::Token(token) => Credential::Token(token),
+            Actor::Run(run) => Credential::Run(run),
         };
-        let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
-        if !callers.has_place_for(caller, now) {
-            return Ok(());
+        if self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(EVICT_EVERY) {
+            self.limiter.retain_recent();
         }
-        let even_at = callers.even_at.entry(caller).or_insert(now);
-        let ahead = even_at.saturating_duration_since(now);
-        if ahead > self.tolerance {
-            return Err(ahead - self.tolerance);
-        }
-        *even_at = now + ahead + self.interval;
-        Ok(())
-    }
-}
-
-impl Callers {
-    fn has_place_for(&mut self, caller: Counted, now: Instant) -> bool {
-        let is_full = self.even_at.len() >= MOST_CALLERS && !self.even_at.contains_key(&caller);
-        let swept_lately = self.swept_at.is_some_and(|at| now.saturating_duration_since(at) < SWEEP_PAUSE);
-        if is_full && !swept_lately {
-            self.even_at.retain(|_, even_at| *even_at > now);
-            self.swept_at = Some(now);
-        }
-        !is_full || self.even_at.len() < MOST_CALLERS
+        let now = self.limiter.clock().now();
+        self.limiter.check_key(&key).map_err(|limited| limited.wait_time_from(now))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
+    use governor::clock::FakeRelativeClock;
 
-    fn limit(per_second: u32, burst: u32) -> RateLimit {
-        RateLimit::new(NonZeroU32::new(per_second).unwrap(), NonZeroU32::new(burst).unwrap())
+    fn limit(per_second: u32, burst: u32) -> RateLimit<FakeRelativeClock> {
+        RateLimit::new(per_second.try_into().unwrap(), burst.try_into().unwrap())
     }
 
-    fn run(bits: usize) -> Actor {
-        Actor::Run(RunId::from_bits(bits as u128))
+    fn run(bits: u64) -> Actor {
+        Actor::Run(RunId::from_bits(bits.into()))
     }
 
     #[test]
-    fn a_burst_passes_and_then_one_request_each_interval() {
-        let (limit, start) = (limit(10, 3), clock::monotonic());
-        for _ in 0..3 {
-            assert_eq!(limit.take(run(1), start), Ok(()));
+    fn allows_one_burst_and_then_one_request_per_interval() {
+        let limit = limit(10, 3);
+        for (pause_ms, expected) in [(0, 3), (100, 1), (3_600_000, 3)] {
+            limit.limiter.clock().advance(Duration::from_millis(pause_ms));
+            assert_eq!((0..10).filter(|_| limit.check(run(1)).is_ok()).count(), expected);
+            assert_eq!(limit.check(run(1)), Err(Duration::from_millis(100)));
         }
-        let tenth = Duration::from_millis(100);
-        assert_eq!(limit.take(run(1), start), Err(tenth));
-        assert_eq!(limit.take(run(1), start + tenth), Ok(()));
-        assert_eq!(limit.take(run(1), start + tenth), Err(tenth));
-        // A refused request uses nothing up, and a long pause gives no more than one burst.
-        let later = start + Duration::from_secs(3600);
-        let passed = (0..10).filter(|_| limit.take(run(1), later).is_ok()).count();
-        assert_eq!(passed, 3);
     }
 
     #[test]
-    fn callers_are_counted_apart_and_the_operator_not_at_all() {
-        let (limit, now) = (limit(1, 1), clock::monotonic());
-        let token = Actor::Token(TokenId::from_bits(1));
+    fn credentials_are_independent_and_the_operator_is_exempt() {
+        let (limit, token) = (limit(1, 1), Actor::Token(TokenId::from_bits(1)));
         for actor in [run(1), run(2), token, Actor::Operator, Actor::Operator] {
-            assert_eq!(limit.take(actor, now), Ok(()), "{actor:?}");
+            assert_eq!(limit.check(actor), Ok(()), "{actor:?}");
         }
-        assert!(limit.take(run(1), now).is_err() && limit.take(token, now).is_err());
+        assert!(limit.check(run(1)).is_err() && limit.check(token).is_err());
     }
 
     #[test]
-    fn memory_is_bounded_and_who_has_been_quiet_makes_room() {
-        let (limit, now) = (limit(1, 1), clock::monotonic());
-        let tracked = || limit.callers.lock().unwrap().even_at.len();
-        for caller in 0..MOST_CALLERS + 10 {
-            assert_eq!(limit.take(run(caller), now), Ok(()));
-        }
-        assert_eq!(tracked(), MOST_CALLERS);
-        assert!(limit.take(run(0), now).is_err(), "who is counted stays counted");
-        let later = now + Duration::from_secs(2);
-        assert_eq!(limit.take(run(MOST_CALLERS), later), Ok(()));
-        assert_eq!(tracked(), 1);
+    fn idle_credentials_are_evicted() {
+        let limit = limit(1, 1);
+        (0..EVICT_EVERY).for_each(|bits| limit.check(run(bits)).unwrap());
+        limit.limiter.clock().advance(Duration::from_secs(5));
+        limit.check(run(0)).unwrap();
+        assert_eq!(limit.limiter.len(), 1);
     }
 }

@@ -1,74 +1,59 @@
-//! Which route a request is for. One match gives both the right that is asked for and the handler, so the two can't differ.
-//!
-//! axum's own router tells a route only to layers within it, each of which is boxed and cloned for every request.
+//! The axum router. One match selects both the handler and the required permission, so they cannot disagree.
 use super::{
     app::App,
-    problems,
+    edge, problems,
     routes::{ROUTES, Route},
+    serve::Link,
 };
 use axum::{
+    Router,
     extract::Request,
     http::Method,
-    routing::{MethodRouter, any, future::RouteFuture},
+    middleware::{Next, from_fn},
+    response::Response,
+    routing::{MethodRouter, any},
 };
-use std::{
-    convert::Infallible,
-    sync::{Arc, Mutex, PoisonError},
-};
-use tower::Service;
+use std::sync::Arc;
+use tower::{Layer, ServiceExt};
 
-/// All paths of a node.
-pub(super) struct Router {
-    pub(super) app: Arc<App>,
-    paths: matchit::Router<Endpoint>,
-    elsewhere: Endpoint,
-}
-
-/// What is served at one path.
+/// The entries of the route table for one path.
 pub(super) struct Endpoint {
+    pub(super) app: Arc<App>,
     routes: Vec<&'static Route>,
-    /// A service is called by one at a time; that only makes its future.
-    handlers: Mutex<MethodRouter>,
 }
 
-impl Router {
-    pub(super) fn new(app: &Arc<App>) -> Self {
-        let mut paths = matchit::Router::new();
-        for (_, described, handlers) in super::resources_of_the_api() {
-            let path = described.paths.into_keys().next().expect("a handler has a path");
-            let routes = ROUTES.iter().filter(|route| route.path == path).collect();
-            let handlers = handlers.fallback(problems::not_with_this_method).with_state(Arc::clone(app));
-            paths
-                .insert(path, Endpoint { routes, handlers: handlers.into() })
-                .expect("no path is there twice");
-        }
-        let elsewhere = Endpoint { routes: Vec::new(), handlers: any(problems::nothing_here).into() };
-        Self { app: Arc::clone(app), paths, elsewhere }
+pub(super) fn build(app: &Arc<App>) -> Router {
+    let service = |path: &str, handlers: MethodRouter<Arc<App>>| {
+        let routes = ROUTES.iter().filter(|route| route.path == path).collect();
+        let endpoint = Arc::new(Endpoint { app: Arc::clone(app), routes });
+        from_fn(move |request: Request, next: Next| edge::answer(Arc::clone(&endpoint), request, next))
+            .layer(handlers.with_state::<()>(Arc::clone(app)))
+    };
+    let mut router = Router::new().fallback_service(service("", any(problems::nothing_here)));
+    for (_, described, handlers) in super::resources_of_the_api() {
+        let path = described.paths.into_keys().next().expect("a handler has a path");
+        router =
+            router.route_service(&path, service(&path, handlers.fallback(problems::not_with_this_method)));
     }
+    router
+}
 
-    /// What serves a path, and what varies in it, as it was sent. No path has more than one such part.
-    pub(super) fn find<'p>(&self, path: &'p str) -> (&Endpoint, Option<&'p str>) {
-        match self.paths.at(path) {
-            Ok(found) => (found.value, found.params.iter().next().map(|(_, text)| text)),
-            Err(_) => (&self.elsewhere, None),
-        }
-    }
+/// Serves one request of a connection.
+pub(super) async fn dispatch(router: Router, connection: Arc<Link>, mut request: Request) -> Response {
+    request.extensions_mut().insert(connection);
+    let Ok(response) = router.oneshot(request).await;
+    response
 }
 
 impl Endpoint {
-    /// The path with `{…}` for what varies, for metrics.
+    /// Returns the path template, for metrics.
     pub(super) fn template(&self) -> &'static str {
         self.routes.first().map_or("none", |route| route.path)
     }
 
-    /// The route of a method; `HEAD` is what `GET` is.
+    /// Returns the route for a method. `HEAD` uses the route of `GET`.
     pub(super) fn route(&self, method: &Method) -> Option<&'static Route> {
         let method = if method == Method::HEAD { "GET" } else { method.as_str() };
         self.routes.iter().copied().find(|route| route.method == method)
-    }
-
-    /// Hands a request to its handler.
-    pub(super) fn call(&self, request: Request) -> RouteFuture<Infallible> {
-        self.handlers.lock().unwrap_or_else(PoisonError::into_inner).call(request)
     }
 }

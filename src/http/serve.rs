@@ -1,9 +1,9 @@
 //! The listener: accepts connections, serves HTTP/1.1, HTTP/2 or frames on them, and drains them when the node stops.
 use super::{
     app::App,
-    edge, frames,
+    frames,
     lines::{Awaited, Line, Lines, Watch},
-    router::Router,
+    router,
     wire::{Arriving, Leaving, Wire},
 };
 use crate::{
@@ -17,6 +17,7 @@ use ringfence_protocol::frames::PREFACE;
 use rustix::net::sockopt;
 use std::{convert::Infallible, error::Error, future::poll_fn, io, sync::Arc, time::Duration};
 use tokio::{
+    io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
     sync::OwnedSemaphorePermit,
     time::{Instant, sleep, timeout},
@@ -67,7 +68,7 @@ impl Link {
 /// is kept from one to the next. More than 100 headers, or a head of more than 64 KiB, never reach a route: hyper answers them with a bare
 /// `431`. A TLS handshake is part of its connection: it holds nobody else up.
 pub async fn serve(listener: TcpListener, tls: Option<Arc<Live<ApiSource>>>, app: Arc<App>, tasks: &Tasks) {
-    let router = Arc::new(Router::new(&app));
+    let router = router::build(&app);
     let lines = Arc::new(Lines::new(app.limits));
     let most_requests = u32::try_from(app.limits.requests).unwrap_or(u32::MAX).min(MOST_STREAMS);
     while let Some((stream, place)) = next(&listener, &lines, &app.draining).await {
@@ -154,7 +155,7 @@ fn prepare(stream: &TcpStream, silence: Duration) -> io::Result<()> {
 /// What one connection is served with.
 struct Talk {
     tls: Option<Arc<Live<ApiSource>>>,
-    router: Arc<Router>,
+    router: axum::Router,
     line: Arc<Line>,
     link: Arc<Link>,
     draining: CancellationToken,
@@ -217,7 +218,7 @@ impl Talk {
 
 async fn answer(
     request: hyper::Request<Incoming>,
-    router: Arc<Router>,
+    router: axum::Router,
     line: Arc<Line>,
     link: Arc<Link>,
 ) -> Result<hyper::Response<Leaving>, Infallible> {
@@ -225,7 +226,7 @@ async fn answer(
     let work = line.begin(is_shared);
     let request =
         request.map(|body| if is_shared { Body::new(body) } else { Body::new(Arriving::new(body, line)) });
-    let mut response = edge::answer(&router, &link, request).await;
+    let mut response = router::dispatch(router, link, request).await;
     if is_shared {
         // Has no meaning there (RFC 9113 §8.2.2): the connection says by itself that it ends.
         response.headers_mut().remove(CONNECTION);
@@ -236,12 +237,12 @@ async fn answer(
 /// As [`answer`], of a request that is there whole.
 async fn answer_frame(
     request: hyper::Request<Body>,
-    router: Arc<Router>,
+    router: axum::Router,
     line: Arc<Line>,
     link: Arc<Link>,
 ) -> hyper::Response<Body> {
     let _work = line.begin(true);
-    edge::answer(&router, &link, request).await
+    router::dispatch(router, link, request).await
 }
 
 /// Ready when requests under way have had their time after the node began to stop.
@@ -260,11 +261,33 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
     }
 }
 
-async fn shake_hands(tls: Option<&Arc<Live<ApiSource>>>, stream: TcpStream) -> io::Result<Stream> {
+async fn shake_hands(tls: Option<&Arc<Live<ApiSource>>>, mut stream: TcpStream) -> io::Result<Stream> {
     match tls {
-        Some(live) => live.get().accept(stream).await,
+        Some(live) => {
+            reject_plaintext(&mut stream).await?;
+            live.get().accept(stream).await
+        }
         None => Ok(Stream::Plain(stream)),
     }
+}
+
+/// Responds to plain HTTP on a TLS listener with an error that the client can read.
+async fn reject_plaintext(stream: &mut TcpStream) -> io::Result<()> {
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    if !first[0].is_ascii_uppercase() {
+        return Ok(());
+    }
+    let body = serde_json::to_string(&ringfence_protocol::Problem::invalid_field(
+        "url",
+        "this node requires TLS; use https:// instead of http://",
+    ))?;
+    let head = "HTTP/1.1 400 Bad Request\r\ncontent-type: application/problem+json\r\nconnection: close";
+    stream.write_all(format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes()).await?;
+    stream.shutdown().await?;
+    // Closing with unread data would reset the connection. The handshake timeout limits this wait.
+    tokio::io::copy(stream, &mut tokio::io::sink()).await?;
+    Err(io::Error::other("plain HTTP on a TLS listener"))
 }
 
 #[cfg(all(test, target_os = "linux"))]

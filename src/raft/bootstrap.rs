@@ -55,6 +55,14 @@ pub enum BootstrapError {
 }
 
 impl Consensus {
+    /// Returns the next step if this node does not belong to a cluster yet.
+    pub(crate) fn bootstrap_hint(&self) -> Option<&'static str> {
+        self.shared().myself.get().life.is_none().then_some(
+            "this node is not in a cluster yet; start one node of a new cluster with `--bootstrap`, or add \
+             this node to an existing one with `ringfence cluster add`",
+        )
+    }
+
     /// Begins a cluster with `initial` (node id and peer address each), or does nothing where this node has one.
     ///
     /// It may be repeated until it succeeds: a crash in between leaves nodes that know the cluster's id and no log.

@@ -199,7 +199,7 @@ impl<'a> Play<'a> {
         let written = answers.remove(readers / 2).map_err(|error| unanswered(&error))?;
         self.show(Shown { answer: ShownAnswer::of(&written, false), ..draft.shown("A") });
         self.must(written.status < 300, &format!("A's proper write was refused: {}", said(&written)))?;
-        answers.into_iter().map(|answer| self.seen("anybody", answer)).collect()
+        answers.into_iter().map(|answer| self.seen("reader", answer)).collect()
     }
 
     fn reading(&self) -> Result<Request<Bytes>, Stop> {

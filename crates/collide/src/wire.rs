@@ -8,9 +8,9 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use std::{fmt, io, str::FromStr, time::Duration};
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
-use tokio_util::either::Either;
+use tower::ServiceExt;
 
-type Connection = Either<TcpStream, tokio_rustls::client::TlsStream<TcpStream>>;
+type Connection = hyper_rustls::MaybeHttpsStream<TokioIo<TcpStream>>;
 
 /// How long a service may take to answer one request.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -22,8 +22,7 @@ const MOST: usize = 4 << 20;
 pub struct Target {
     authority: String,
     prefix: String,
-    /// The name to verify, for `https://`.
-    tls_host: Option<String>,
+    is_https: bool,
     ca_pem: Option<Vec<u8>>,
     headers: HeaderMap,
 }
@@ -46,26 +45,19 @@ impl FromStr for Target {
         {
             return Err(wrong());
         }
-        let tls_host = (uri.scheme_str() == Some("https")).then(|| host.to_owned());
+        let is_https = uri.scheme_str() == Some("https");
         if uri.port().is_none() && uri.authority().is_some_and(|authority| authority != host) {
             return Err(wrong());
         }
-        let authority =
-            format!("{host}:{}", uri.port_u16().unwrap_or(if tls_host.is_some() { 443 } else { 80 }));
+        let authority = format!("{host}:{}", uri.port_u16().unwrap_or(if is_https { 443 } else { 80 }));
         let prefix = uri.path().trim_end_matches('/').to_owned();
-        Ok(Self { authority, prefix, tls_host, ca_pem: None, headers: HeaderMap::new() })
+        Ok(Self { authority, prefix, is_https, ca_pem: None, headers: HeaderMap::new() })
     }
 }
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}://{}{}",
-            if self.tls_host.is_some() { "https" } else { "http" },
-            self.authority,
-            self.prefix
-        )
+        write!(f, "{}://{}{}", if self.is_https { "https" } else { "http" }, self.authority, self.prefix)
     }
 }
 
@@ -118,10 +110,10 @@ impl Target {
 
     /// Sends a request and closes the connection before a byte of the answer can be read.
     pub(crate) async fn cut_off(&self, request: Request<Bytes>) -> io::Result<()> {
-        let mut connection = self.connect().await?;
+        let mut connection = TokioIo::new(self.connect().await?);
         connection.write_all(&as_sent(&self.addressed(request))).await?;
         connection.flush().await?;
-        if self.tls_host.is_some() {
+        if self.is_https {
             // Closing with unread session tickets would reset the connection, and could discard the request.
             connection.shutdown().await?;
             timeout(LIMIT, tokio::io::copy(&mut connection, &mut tokio::io::sink())).await.ok();
@@ -130,12 +122,12 @@ impl Target {
     }
 
     async fn connect(&self) -> io::Result<Connection> {
-        let connection = TcpStream::connect(&self.authority).await?;
-        connection.set_nodelay(true)?;
-        let Some(host) = &self.tls_host else { return Ok(Either::Left(connection)) };
-        Ok(Either::Right(
-            timeout(LIMIT, crate::tls::connect(host, self.ca_pem.as_deref(), connection)).await??,
-        ))
+        let uri: Uri = self.to_string().parse().map_err(io::Error::other)?;
+        timeout(LIMIT, crate::tls::connector(self.ca_pem.as_deref())?.oneshot(uri)).await?.map_err(|error| {
+            let cause = error.source().unwrap_or(&*error);
+            let hint = if self.is_https { "; for a private CA, use --target-ca-file" } else { "" };
+            io::Error::other(format!("failed to connect to {self}: {cause}{hint}"))
+        })
     }
 
     fn addressed(&self, mut request: Request<Bytes>) -> Request<Bytes> {
@@ -151,8 +143,7 @@ impl Target {
 }
 
 async fn answered(connection: Connection, request: Request<Bytes>) -> io::Result<Answer> {
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(connection)).await.map_err(io::Error::other)?;
+    let (mut sender, connection) = http1::handshake(connection).await.map_err(io::Error::other)?;
     let exchange = async move {
         let response = sender.send_request(request.map(Full::new)).await.map_err(io::Error::other)?;
         let (head, body) = response.into_parts();

@@ -34,8 +34,7 @@ impl Subject {
         if right.is_of(self.caller) {
             return Ok(());
         }
-        let who = self.caller.as_str();
-        Err(Refusal::Forbidden(format!("the credential is of kind `{who}`, which may not do this")))
+        Err(Refusal::Forbidden(right.denial(self.caller)))
     }
 
     /// The tenant of a caller that has one.

@@ -78,6 +78,9 @@ pub use identity::Identity;
 pub use intents::{
     Archived, Intent, IntentRefusal, IntentReply, Kept, Listed, OperationFilter, Retention, tell_operation,
 };
+/// Exported for the `collections` benchmark.
+#[doc(hidden)]
+pub use ordered::OrdMap;
 pub use outcome::{Beats, Done, Event, Granted, Outcome, Refusal, Renewed, Reply, WaitEnd, Waiting};
 pub use permission::{Caller, Right};
 pub use plan::{Draft, Live, Question};

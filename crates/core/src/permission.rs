@@ -1,4 +1,5 @@
 //! Who may do what: the one table of roles and rights, for `apply`, the routes and the OpenAPI document.
+use alloc::{format, string::String, vec::Vec};
 use ringfence_protocol::Role;
 
 /// Who asks, as far as rights go.
@@ -83,6 +84,18 @@ pub enum Right {
 }
 
 impl Right {
+    /// Describes the denial of this permission to `caller`, naming the roles that have it.
+    #[must_use]
+    pub fn denial(self, caller: Caller) -> String {
+        let roles: Vec<_> =
+            Caller::ALL.into_iter().filter(|role| self.is_of(*role)).map(Caller::as_str).collect();
+        format!(
+            "this request requires the role `{}`, but the credential has the role `{}`",
+            roles.join("` or `"),
+            caller.as_str()
+        )
+    }
+
     /// Whether the kind of caller has it at all; whose run or lease it is about is judged apart.
     #[must_use]
     pub const fn is_of(self, caller: Caller) -> bool {

@@ -68,10 +68,7 @@ impl From<Refusal> for Problem {
             Refusal::LimitExceeded(limit) => {
                 Self::new(ErrorCode::LimitExceeded, format!("the limit is {limit}"))
             }
-            Refusal::RequestRecordsFull => Self::new(
-                ErrorCode::Overloaded,
-                "as many idempotency keys are remembered as may be; the oldest are forgotten with time",
-            ),
+            Refusal::RequestRecordsFull => table_full("the table of idempotency keys, or this tenant's share of it, is full; wait for old keys to expire".into()),
             Refusal::StaleFence { fence, current } => stale_fence(fence, current),
             Refusal::OutOfScope(resource) => {
                 let detail = format!("no scope of the lease covers {resource}");
@@ -93,6 +90,14 @@ const fn missing(thing: Thing) -> &'static str {
         }
         Thing::Approval => "there is no such approval",
     }
+}
+
+/// Keeps the code `overloaded` of 0.1.0, but does not suggest that an immediate retry can help.
+pub(crate) fn table_full(detail: String) -> Problem {
+    let mut problem = Problem::new(ErrorCode::Overloaded, detail);
+    problem.title = "A table of the cluster is full".into();
+    problem.retry_after_ms = Some(60_000);
+    problem
 }
 
 fn about(code: ErrorCode, scope: &Scope, detail: String) -> Problem {

@@ -72,7 +72,7 @@ struct OneNode {
     #[arg(long, value_name = "HOST:PORT", requires = "node_id")]
     peer: Option<String>,
     /// Its data folder, which must be empty.
-    #[arg(long, value_name = "FOLDER", requires = "node_id")]
+    #[arg(long, value_name = "DIR", requires = "node_id")]
     data_dir: Option<PathBuf>,
 }
 

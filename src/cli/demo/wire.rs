@@ -1,14 +1,13 @@
-//! Requests and answers as they travel, shown as they are; but tokens and grants never in full.
+//! HTTP requests and responses of the demo, printed with credentials abbreviated.
 //!
-//! Plain HTTP/1.1, a connection a request: what the demo shows is what `curl` would show.
+//! Only the deliberate disconnect writes to a socket directly.
 use crate::cli::{failure::Failure, output};
+use axum::BoxError;
+use http_body_util::BodyExt;
+use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use serde_json::Value;
 use std::{fmt::Write as _, io, time::Duration};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-    time::timeout,
-};
+use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 
 const LIMIT: Duration = Duration::from_secs(15);
 /// How much of a body is shown.
@@ -56,7 +55,7 @@ pub(super) struct Request {
 #[derive(Debug, Clone)]
 pub(super) struct Response {
     pub(super) status: u16,
-    headers: Vec<(String, String)>,
+    headers: http::HeaderMap,
     pub(super) body: Value,
 }
 
@@ -116,14 +115,23 @@ impl Request {
     /// # Errors
     /// Where there is none.
     pub(super) async fn send(&self) -> Result<Response, Failure> {
-        let failed = |error: io::Error| Failure::local(&format!("{} {}", self.method, self.url), error);
+        let failed = |error: BoxError| Failure::local(&format!("{} {}", self.method, self.url), error);
         let exchange = async {
-            let mut stream = self.start().await?;
-            let mut answer = Vec::new();
-            stream.read_to_end(&mut answer).await?;
-            Response::parse(&answer).ok_or_else(|| io::Error::other("the answer is no HTTP with JSON"))
+            let mut request = http::Request::builder()
+                .method(self.method)
+                .uri(&self.url)
+                .header("content-type", "application/json");
+            for (name, value) in &self.headers {
+                request = request.header(*name, value);
+            }
+            let request = request.body(self.body.as_ref().map(Value::to_string).unwrap_or_default())?;
+            let (head, body) =
+                Client::builder(TokioExecutor::new()).build_http().request(request).await?.into_parts();
+            let body = body.collect().await?.to_bytes();
+            let body = if body.is_empty() { Value::Null } else { serde_json::from_slice(&body)? };
+            Ok(Response { status: head.status.as_u16(), headers: head.headers, body })
         };
-        timeout(LIMIT, exchange).await.map_err(|_| failed(io::ErrorKind::TimedOut.into()))?.map_err(failed)
+        timeout(LIMIT, exchange).await.map_err(|elapsed| failed(elapsed.into()))?.map_err(failed)
     }
 
     /// Sends it and leaves the answer unread.
@@ -168,22 +176,8 @@ impl Request {
 }
 
 impl Response {
-    fn parse(bytes: &[u8]) -> Option<Self> {
-        let end = bytes.windows(4).position(|window| window == b"\r\n\r\n")?;
-        let head = std::str::from_utf8(&bytes[..end]).ok()?;
-        let mut lines = head.split("\r\n");
-        let status = lines.next()?.split(' ').nth(1)?.parse().ok()?;
-        let header = |line: &str| {
-            let (name, value) = line.split_once(':')?;
-            Some((name.to_ascii_lowercase(), value.trim().to_owned()))
-        };
-        let body = &bytes[end + 4..];
-        let body = if body.is_empty() { Value::Null } else { serde_json::from_slice(body).ok()? };
-        Some(Self { status, headers: lines.filter_map(header).collect(), body })
-    }
-
     pub(super) fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(this, _)| this == name).map(|(_, value)| value.as_str())
+        self.headers.get(name)?.to_str().ok()
     }
 
     /// A member that is a text, or nothing.
@@ -199,7 +193,7 @@ impl Response {
     fn tell(&self) -> Result<(), Failure> {
         let mut text = format!("   -> {}", self.status);
         for (name, value) in &self.headers {
-            text.push_str(&shown_header(name, value));
+            text.push_str(&shown_header(name.as_str(), value.to_str().unwrap_or_default()));
         }
         if !self.body.is_null() {
             text.push_str(&format!("\n      {}", shortened(&telling(&self.body).to_string())));
@@ -275,14 +269,5 @@ mod tests {
             let shown = shown_header(name, value);
             assert!(shown.contains('…') && !shown.contains("hunter2") && !shown.contains("hbGci"), "{shown}");
         }
-    }
-
-    #[test]
-    fn an_answer_is_read_with_its_headers() {
-        let answer = b"HTTP/1.1 412 Precondition Failed\r\nETag: \"42\"\r\n\r\n{\"error\":\"stale_version\"}";
-        let response = Response::parse(answer).unwrap();
-        assert_eq!(response.verdict(), "412 stale_version");
-        assert_eq!(response.header("etag"), Some("\"42\""));
-        assert!(Response::parse(b"HTTP/1.1 200 OK\r\n").is_none());
     }
 }

@@ -313,7 +313,7 @@ fn demand(policies: &Policies, looked: &Looked<'_>, is_strict: bool) -> Result<D
     let (mut within_ms, mut reversible) = (Vec::new(), Vec::new());
     if let Some((resource, action)) = looked.top_level.filter(|_| is_strict) {
         check_spelling(policies, &resource.scope(), action)?;
-        if let Some(rule) = apply_rule(policies, looked, (resource, action), &mut demand)? {
+        if let Some(rule) = apply_rule(policies, looked, (resource, action), is_strict, &mut demand)? {
             within_ms.extend(rule.approve_within_ms);
             reversible.extend(rule.reversible.map(Some));
             demand.approval = rule.approval.unwrap_or(ApprovalRule::None);
@@ -326,9 +326,13 @@ fn demand(policies: &Policies, looked: &Looked<'_>, is_strict: bool) -> Result<D
         }
         narrow(&scope)?;
         registered(policies, &scope)?;
-        let rule = apply_rule(policies, looked, (part.resource, part.action), &mut demand)?;
-        let shown =
-            rule.map(|rule| values::check(rule, part.command, &part.field)).transpose()?.unwrap_or_default();
+        let rule = apply_rule(policies, looked, (part.resource, part.action), is_strict, &mut demand)?;
+        let shown = rule
+            .map(|rule| {
+                values::check(rule, part.command, &part.field).map_err(name_rule(policies, rule, is_strict))
+            })
+            .transpose()?
+            .unwrap_or_default();
         within_ms.extend(rule.and_then(|rule| rule.approve_within_ms));
         if !part.takes_back {
             reversible.push(rule.and_then(|rule| rule.reversible));
@@ -347,14 +351,19 @@ fn apply_rule<'a>(
     policies: &'a Policies,
     looked: &Looked<'_>,
     (resource, action): (&ResourceId, &Action),
+    is_strict: bool,
     demand: &mut Demand,
 ) -> Result<Option<&'a PolicyRule>, Refusal> {
     let matches = |rule: &PolicyRule| rule.scope.covers(resource) && rule.actions.allows(action);
     let Some(index) = policies.rules.iter().position(matches) else { return Ok(None) };
     let rule = &policies.rules[index];
-    long_enough(rule, &resource.scope())?;
+    let named = name_rule(policies, rule, is_strict);
+    long_enough(rule, &resource.scope()).map_err(named)?;
     if rule.business_key == BusinessKeyRule::Required && !looked.has_business_key {
-        return Err(invalid("business_key", format!("policy wants one for {action} on {resource}")));
+        return Err(named(invalid(
+            "business_key",
+            format!("{action} on {resource} requires a `business_key`"),
+        )));
     }
     if rule.one_at_a_time {
         demand.alone.push(resource.clone());
@@ -409,16 +418,17 @@ fn check_entry(
     registered(policies, &entry.scope)?;
     for (rule, _) in met(policies, entry) {
         let scope = &rule.scope;
+        let named = name_rule(policies, rule, is_strict);
         if rule.lease == LeaseRule::Forbidden && entry.mode != Mode::Optimistic {
-            return Err(IntentRefusal::LeaseForbidden(entry.scope.clone()).into());
+            return Err(named(IntentRefusal::LeaseForbidden(entry.scope.clone()).into()));
         }
-        long_enough(rule, &entry.scope)?;
+        long_enough(rule, &entry.scope).map_err(named)?;
         if let Some(most) = rule.max_ttl_ms.filter(|most| terms.ttl_ms > *most) {
             let detail = format!(
                 "policy lets leases on {scope} live at most {most} ms without a renewal, this is {}",
                 terms.ttl_ms
             );
-            return Err(invalid("ttl_ms", detail));
+            return Err(named(invalid("ttl_ms", detail)));
         }
         for bound in &rule.require {
             let (field, is_there) = match bound {
@@ -426,7 +436,7 @@ fn check_entry(
                 RequiredBound::MaxHoldMs => ("max_hold_ms", terms.max_hold_ms.is_some()),
             };
             if !is_there {
-                return Err(invalid(field, format!("policy wants it of leases on {scope}")));
+                return Err(named(invalid(field, format!("leases on {scope} must set `{field}`"))));
             }
         }
     }
@@ -470,5 +480,25 @@ fn covers(outer: &Actions, inner: &Actions) -> bool {
         (None, _) => true,
         (Some(_), None) => false,
         (Some(_), Some(inner)) => inner.iter().all(|action| outer.allows(action)),
+    }
+}
+
+/// Returns a function that adds the rule's index and scope to a rejection.
+fn name_rule<'a>(
+    policies: &'a Policies,
+    rule: &'a PolicyRule,
+    is_strict: bool,
+) -> impl Fn(Refusal) -> Refusal + Copy + 'a {
+    move |mut refusal| {
+        let index = policies.rules.iter().take_while(|other| !core::ptr::eq(*other, rule)).count();
+        let name = format!("rules[{index}] ({})", rule.scope);
+        if let Refusal::InvalidField { detail, .. } = &mut refusal {
+            *detail = format!("{name}: {detail}");
+        } else if let Refusal::Intent(cause) = &refusal
+            && is_strict
+        {
+            return IntentRefusal::Rule(name, cause.clone()).into();
+        }
+        refusal
     }
 }

@@ -63,6 +63,8 @@ pub enum IntentRefusal {
     },
     /// Something about its approval.
     Approval(ApprovalRefusal),
+    /// A rejection with the name of the policy rule that caused it. Requires feature level 5.
+    Rule(String, Box<Self>),
 }
 
 /// Why an approval does not hold, or is not given.
@@ -143,10 +145,13 @@ impl From<IntentRefusal> for Problem {
                 problem.resource = Some(seen.resource.as_str().into());
                 problem.expected_etag = seen.version.map(|version| version.as_str().into());
             }
-            IntentRefusal::KeyMissing
-            | IntentRefusal::KeyRetired
-            | IntentRefusal::Full
-            | IntentRefusal::Approval(_) => {}
+            IntentRefusal::Full => return crate::refusal::table_full(problem.detail.clone()),
+            IntentRefusal::Rule(_, cause) => {
+                let detail = problem.detail.clone();
+                problem = (*cause).into();
+                problem.detail = detail;
+            }
+            IntentRefusal::KeyMissing | IntentRefusal::KeyRetired | IntentRefusal::Approval(_) => {}
         }
         problem
     }
@@ -186,7 +191,8 @@ impl IntentRefusal {
             ),
             Self::Full => text(
                 ErrorCode::Overloaded,
-                "as many operations are remembered as may be; the oldest that are over are forgotten with time",
+                "the table of operations, or this tenant's share of it, is full; finish or cancel open \
+                 operations, or lower `operations.retention_days`",
             ),
             Self::MutableReference { field } => (
                 ErrorCode::MutableReference,
@@ -211,6 +217,10 @@ impl IntentRefusal {
                 (ErrorCode::StaleVersion, format!("the policies are at version {current} by now"))
             }
             Self::Approval(refusal) => refusal.words(),
+            Self::Rule(rule, cause) => {
+                let (code, detail) = cause.words();
+                (code, format!("{rule}: {detail}"))
+            }
         }
     }
 }

@@ -5,7 +5,7 @@ use core::{borrow::Borrow, ops::Bound, slice};
 
 /// The entries of a map, or of a range of it, in the order of their keys.
 #[derive(Debug)]
-pub(crate) struct Iter<'a, K, V> {
+pub struct Iter<'a, K, V> {
     /// What is still to be walked of the branches above, the lowest last.
     above: Vec<slice::Iter<'a, Arc<Node<K, V>>>>,
     leaf: Entries<'a, K, V>,

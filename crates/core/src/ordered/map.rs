@@ -19,7 +19,7 @@ use serde::{
 
 /// An ordered map whose clones share what hasn't changed since.
 #[derive(Clone)]
-pub(crate) struct OrdMap<K, V> {
+pub struct OrdMap<K, V> {
     pub(super) root: Option<Arc<Node<K, V>>>,
     len: usize,
 }
@@ -46,7 +46,8 @@ impl<K: Ord, V> OrdMap<K, V> {
         self.len == 0
     }
 
-    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    /// As `BTreeMap::get`.
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
@@ -133,7 +134,7 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
     }
 
     /// Puts an entry in, and gives back the value that its key had.
-    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let Some(root) = &mut self.root else {
             self.root = Some(Arc::new(Node::Leaf(Leaf::new(key, value))));
             self.len = 1;
@@ -151,7 +152,8 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
         None
     }
 
-    pub(crate) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    /// As `BTreeMap::remove`.
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
     {

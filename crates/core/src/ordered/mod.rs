@@ -18,5 +18,5 @@ mod set;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use map::OrdMap;
+pub use map::OrdMap;
 pub(crate) use set::OrdSet;

@@ -46,6 +46,7 @@ fn intent_refusal(refusal: &IntentRefusal) -> No {
         IntentRefusal::KeyMissing
         | IntentRefusal::KeyRetired
         | IntentRefusal::Full
+        | IntentRefusal::Rule(..)
         | IntentRefusal::MutableReference { .. }
         | IntentRefusal::InexactNumber { .. }
         | IntentRefusal::LeaseForbidden(_)

@@ -158,7 +158,7 @@ pub(super) fn wish(body: &Value) -> CreateOperation {
 
 pub(super) fn intent_refusal<T: std::fmt::Debug>(result: Result<T, Refusal>) -> IntentRefusal {
     let Err(Refusal::Intent(refusal)) = result else { panic!("{result:?}") };
-    *refusal
+    if let IntentRefusal::Rule(_, cause) = *refusal { *cause } else { *refusal }
 }
 
 /// The command of a step, whatever it is.
