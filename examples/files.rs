@@ -1,8 +1,8 @@
-//! Files of one folder, which agents share: each has one id, however its path is written, and no line is lost when two
-//! agents append to it at once.
+//! A directory shared by agents. Each file has one resource ID however its path is spelled, and concurrent
+//! appends lose no data.
 //!
-//! `GET` tells the id, also of a file that isn't there yet: it is what a lease is asked for. `PUT` replaces the text that
-//! was read (`If-Match`); on `412 stale_version` an append is read and made anew.
+//! `GET` returns the resource ID to lease, even if the file does not exist yet. `PUT` replaces the version
+//! given in `If-Match`. On `412 stale_version`, read the file again and redo the append.
 //!
 //! `cargo run --example files -- --cluster http://127.0.0.1:7101 --db files.sqlite --root .`
 #[path = "files/canonical.rs"]
@@ -30,10 +30,10 @@ use store::{Failure, Outcome, Store};
 struct FileOptions {
     #[command(flatten)]
     service: Options,
-    /// The folder that is shared.
+    /// Directory to share.
     #[arg(long)]
     root: PathBuf,
-    /// What the folder is called on other machines, such as `C:\repo`.
+    /// Path of the directory on other machines, such as `C:\repo`.
     #[arg(long)]
     alias: Option<String>,
 }
@@ -44,10 +44,10 @@ struct Text {
     text: String,
 }
 
-// ?1 is the id, ?2 the versions that may be replaced, ?3 whether the file is there. A file that this service has not
+// ?1 is the ID, ?2 the expected versions, ?3 whether the file exists. A file that this service has not
 // written yet is at version 1.
 const TABLES: &str = "CREATE TABLE IF NOT EXISTS files (id TEXT PRIMARY KEY, version INTEGER NOT NULL)";
-const KNOW: &str = "INSERT INTO files VALUES (?1, 1) ON CONFLICT DO NOTHING";
+const REGISTER: &str = "INSERT INTO files VALUES (?1, 1) ON CONFLICT DO NOTHING";
 const READ: &str = "SELECT version FROM files WHERE id = ?1";
 const CREATE: &str = "INSERT INTO files SELECT ?1, 1 WHERE ?2 = '[]' AND NOT ?3
     ON CONFLICT (id) DO UPDATE SET version = version + 1 RETURNING version";
@@ -68,14 +68,14 @@ async fn read(
 ) -> Result<Response, Rejection> {
     let File { resource, path } = root.file(&given)?;
     let id = resource.clone();
-    // Text and version are read while nobody writes. A text that is older than its version would be written back over a
-    // newer one, and nothing could refuse that.
+    // Read the text and version under the lock that writers take. Stale text paired with a newer version
+    // would pass the version check and overwrite newer text.
     let found = store.read(move |db| {
         let Ok(text) = fs::read_to_string(path) else { return Ok(None) };
-        db.execute(KNOW, [&id])?;
+        db.execute(REGISTER, [&id])?;
         db.query_row(READ, [&id], |row| Ok(Some((row.get::<_, Version>(0)?, text))))
     });
-    let mut absent = Problem::new(ErrorCode::NotFound, "there is no such file yet");
+    let mut absent = Problem::new(ErrorCode::NotFound, "file not found");
     absent.resource = Some(resource.clone());
     let (version, text) = found.await?.ok_or(absent)?;
     Ok(Versioned(version, Json(json!({"resource": resource, "text": text}))).into_response())
@@ -102,7 +102,8 @@ async fn put(
             let version: Version =
                 tx.fenced_update(&expected, sql, (&resource, &expected, there), |row| row.get(0), current)?;
             if !tx.is_preview() {
-                // Before the commit: a crash in between leaves the new text, and repeating the write puts it there again.
+                // Write before committing. A crash in between leaves the new text, and a retry writes the
+                // same text again.
                 replace(&path, &new.text).map_err(|error| failed(&error))?;
             }
             Ok(Answer::json(200, &json!({"resource": resource}))?.at(version))
@@ -110,9 +111,9 @@ async fn put(
         .await
 }
 
-/// The whole text or the old one, never half of it.
+/// Replaces the file's contents atomically.
 fn replace(path: &std::path::Path, text: &str) -> io::Result<()> {
-    // No resource has such a name: there is no `#` in one.
+    // Resource IDs cannot contain `#`, so the temporary name cannot collide with one.
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let unfinished = path.with_file_name(format!("{name}#unfinished"));
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -121,5 +122,5 @@ fn replace(path: &std::path::Path, text: &str) -> io::Result<()> {
 }
 
 fn failed(error: &io::Error) -> Failure {
-    Problem::new(ErrorCode::Internal, format!("the file can't be written: {error}")).into()
+    Problem::new(ErrorCode::Internal, format!("failed to write the file: {error}")).into()
 }

@@ -1,7 +1,7 @@
-//! Groups, from which no member is lost when two agents change them at once.
+//! A group membership service that loses no members under concurrent updates.
 //!
-//! Whoever sends the whole list has to say which list they read (`If-Match`): one that was made from an older list would
-//! drop whoever came since. Whoever adds one member drops nobody, and needs no version.
+//! Replacing the member list requires `If-Match`, because a list based on a stale read would drop members
+//! added since. Adding a single member cannot drop any, so it needs no version.
 //!
 //! `cargo run --example groups -- --cluster http://127.0.0.1:7101 --db groups.sqlite`
 mod common;
@@ -66,7 +66,7 @@ async fn replace(
     store
         .write(write.attempt(command), move |tx| {
             if list.members.is_empty() {
-                let rule = "somebody has to be left in a group";
+                let rule = "a group must have at least one member";
                 return Err(Problem::new(ErrorCode::InvariantViolated, rule).into());
             }
             let sql = if expected == Expected::Absent { CREATE } else { REPLACE };
@@ -88,7 +88,7 @@ async fn add(
     let (attempt, expected) = action.attempt_at(command);
     store
         .write(attempt, move |tx| {
-            // Nobody has to name a version here; whoever does means it.
+            // The expected version is optional here, but is enforced if given.
             if let Some(expected) = expected {
                 let current = tx.query_row(READ, [&id], |row| row.get(0)).optional()?;
                 if !expected.admits(current) {
@@ -108,5 +108,5 @@ fn group(row: &Row<'_>) -> rusqlite::Result<(Version, Value)> {
 }
 
 fn absent() -> Problem {
-    Problem::new(ErrorCode::NotFound, "there is no such group")
+    Problem::new(ErrorCode::NotFound, "group not found")
 }

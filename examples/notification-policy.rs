@@ -1,5 +1,5 @@
-//! A target service: notification policies that nobody changes without a grant that is still in force and the
-//! version that was read. Everything that refuses is in the guard; what is here is the service itself.
+//! A target service for notification policies. Every change requires a valid grant and the expected version.
+//! The guard performs these checks, so this file contains only the service logic.
 //!
 //! `cargo run --example notification-policy -- --cluster http://127.0.0.1:7101 --db policies.sqlite`
 #[path = "common/cluster.rs"]
@@ -24,22 +24,22 @@ use std::{error::Error, net::SocketAddr, path::PathBuf};
 
 #[derive(Parser)]
 struct Options {
-    /// Where to listen; port 0 lets the system choose.
+    /// Address to listen on. Port 0 selects a free port.
     #[arg(long, default_value = "127.0.0.1:0")]
     listen: SocketAddr,
-    /// Nodes of the cluster whose grants are taken.
+    /// Comma-separated node URLs of the cluster that issues grants.
     #[arg(long, value_delimiter = ',', required_unless_present = "unguarded")]
     cluster: Vec<String>,
-    /// The tenant whose grants are taken.
+    /// Tenant whose grants are accepted.
     #[arg(long, default_value = "default")]
     tenant: Tenant,
-    /// The SQLite file with the policies and the guard's marks.
+    /// SQLite file for the policies and the guard's high-water marks.
     #[arg(long)]
     db: PathBuf,
     /// A token with the `target` role. With it the service follows revoked leases and withdrawn approvals.
     #[arg(long)]
     token: Option<String>,
-    /// Serve the same without the guard, to see what it is for.
+    /// Serve the same API without the guard, to demonstrate the failures it prevents.
     #[arg(long)]
     unguarded: bool,
 }
@@ -59,7 +59,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tokio::try_join!(cluster::serve(options.listen, router(guard.clone(), db)?), following).map(drop)
 }
 
-/// One policy; its id is in the path.
+/// A notification policy. The ID is part of the request path.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Policy {
@@ -67,8 +67,8 @@ struct Policy {
     severity: String,
 }
 
-// ?1 is the id, ?2 the body, ?3 the versions that may be replaced. A deleted policy keeps its row: one of the
-// same id goes on counting, and no tag ever comes back.
+// ?1 is the ID, ?2 the body, ?3 the expected versions. A deleted policy keeps its row, so that a recreated
+// policy continues the version sequence and no ETag is reused.
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS policies (id TEXT PRIMARY KEY, version INTEGER, body TEXT)";
 const READ: &str = "SELECT version, body FROM policies WHERE id = ?1 AND body IS NOT NULL";
 const CREATE: &str =
@@ -97,7 +97,7 @@ const DAY_MS: u64 = 24 * 3_600_000;
 
 pub(crate) fn router(guard: Guard, db: Connection) -> Result<Router, Box<dyn Error>> {
     db.execute(TABLE, [])?;
-    // An agent may look at what another one made of a policy, and decide anew.
+    // After a conflict, an agent may reread the policy and decide again.
     let route = |method| {
         Route::new(method, PATH, "notification-policy/{id}").conflicts(Conflicts::Reread).retry_for_ms(DAY_MS)
     };
@@ -117,7 +117,7 @@ async fn read(service: State<Service>, Path(id): Id, read: GuardedRead) -> Resul
         }
         Ok::<_, Failure>(db.query_row(READ, [&id], row::<String>).optional()?)
     });
-    let absent = || Problem::new(ErrorCode::NotFound, "there is no such policy");
+    let absent = || Problem::new(ErrorCode::NotFound, "policy not found");
     let (version, body) = found.await?.ok_or_else(absent)?;
     Ok(match read.preconditions.for_read(version)? {
         Freshness::NotModified => Versioned(version, NotModified).into_response(),
@@ -132,9 +132,10 @@ async fn put(service: State<Service>, id: Id, write: GuardedWrite, policy: Stric
     service.change(id, write, command, (sql, Some(json!(policy.0)), status)).await
 }
 
-/// RFC 7396: members that are sent replace, `null` takes out; the outcome has to be a policy again.
+/// Applies a JSON merge patch (RFC 7396): members replace existing values and `null` removes them. The result
+/// must be a valid policy.
 async fn patch(service: State<Service>, id: Id, write: GuardedWrite, patch: StrictJson<Value>) -> Outcome {
-    // A policy and a patch of the same text are two commands.
+    // Wrap the patch so that its fingerprint differs from a PUT with the same body.
     let command = Command::new(&resource(&id), "update", &json!({"merge": patch.0}))?;
     service.change(id, write, command, (MERGE, Some(patch.0), 200)).await
 }
@@ -149,7 +150,8 @@ fn resource(id: &str) -> String {
 }
 
 impl Service {
-    /// One statement in the guard's transaction: marks, the record of the key, version and policy, all of it or nothing.
+    /// Runs one statement in the guard's transaction, which atomically commits the high-water marks,
+    /// idempotency record, version and policy.
     async fn change(
         &self,
         id: Id,
@@ -168,7 +170,7 @@ impl Service {
                 let current = |db: &Connection| db.query_row(READ, [&*id], |row| row.get(0)).optional();
                 let changed = tx.fenced_update(&write.expected, sql, params, row, current)?;
                 let (version, Some(body)) = changed else { return Ok(Answer::new(status)) };
-                // What a merge made of it has to be a policy too; where not, nothing was changed.
+                // Roll back if the merged result is not a valid policy.
                 json::from_slice::<Policy>(String::as_bytes(&body))?;
                 Ok::<_, Failure>(Answer::new(status).with_body("application/json", body).at(version))
             })

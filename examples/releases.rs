@@ -1,12 +1,14 @@
-//! Release pointers, in PostgreSQL: which artifact an environment runs.
+//! Release pointers in PostgreSQL, which record the artifact that each environment runs.
 //!
-//! A pointer names what can't come to mean something else: a digest, a full commit id or an exact version, never `main` or
-//! `latest`. Whoever moves it says from which version on; of two rollouts that began from one, the second is refused.
+//! A pointer must be an immutable reference: a digest, full commit ID or exact version, never `main` or
+//! `latest`. Updates require the expected version, so the second of two rollouts based on the same version is
+//! rejected.
 //!
-//! With a token of its own it sends a receipt of each decision to the cluster's journal, where `ringfence audit reconcile` finds what is
-//! missing on either side.
+//! Given a token, the service sends a receipt for each decision to the cluster's audit journal.
+//! `ringfence audit reconcile` then reports records missing on either side.
 //!
-//! `cargo run --example releases -- --cluster http://127.0.0.1:7101 --db "host=localhost user=me dbname=releases"`
+//! `cargo run --example releases -- --cluster http://127.0.0.1:7101 --db "host=localhost user=me
+//! dbname=releases"`
 mod common;
 #[path = "releases/receipts.rs"]
 mod receipts;
@@ -45,7 +47,7 @@ struct Release {
 #[derive(Clone)]
 struct Service {
     guard: Guard,
-    /// One connection is enough for an example; a service has a pool.
+    /// A single connection. A production service would use a pool.
     db: Arc<Mutex<Client>>,
 }
 
@@ -56,12 +58,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let token = options.token.clone();
     let mut guard = options.guard().await?;
     if token.is_some() {
-        // Good for as long as this process runs. A service keeps its key, and publishes the half that others check it with.
+        // This key is ephemeral. A production service would persist its key and publish the public key.
         guard = guard.with_receipts(Signer25519::from_seed(&rand::random()));
     }
     let cluster = token.map(|token| ringfence_client::Client::new(&options.cluster, &token)).transpose()?;
     let (mut client, connection) = tokio_postgres::connect(&options.db, NoTls).await?;
-    let connection = async { Err(connection.await.err().map_or("the database is gone".into(), Into::into)) };
+    let connection =
+        async { Err(connection.await.err().map_or("the database connection was closed".into(), Into::into)) };
     let serve = async {
         postgres::migrate(&mut client).await?;
         client.batch_execute(TABLE).await?;
@@ -79,7 +82,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
         }
     };
-    // Without its database the service is of no use: it ends, and is started again.
+    // Exit if the database connection is lost, so that a supervisor restarts the service.
     tokio::select! { ended = serve => ended, lost = connection => lost }
 }
 
@@ -93,7 +96,7 @@ async fn read(service: State<Service>, Path(id): Path<String>) -> Result<Respons
         .query_typed_opt(READ, &[(&id, tokio_postgres::types::Type::TEXT)])
         .await
         .map_err(GuardError::from)?;
-    let row = row.ok_or_else(|| Problem::new(ErrorCode::NotFound, "nothing was released there yet"))?;
+    let row = row.ok_or_else(|| Problem::new(ErrorCode::NotFound, "release not found"))?;
     Ok(Versioned(row.get(0), Json(json!({"artifact": row.get::<_, String>(1)}))).into_response())
 }
 
@@ -104,7 +107,7 @@ async fn put(
     StrictJson(release): StrictJson<Release>,
 ) -> Result<Done, Rejection> {
     if !is_immutable(&release.artifact) {
-        let detail = "the artifact can come to mean something else: name a digest";
+        let detail = "the artifact reference is mutable; use a digest, full commit ID or exact version";
         return Err(Problem::new(ErrorCode::MutableReference, detail).into());
     }
     let command = Command::new(&format!("release/{id}"), "deploy", &release)?;
@@ -123,7 +126,7 @@ async fn put(
     Ok(write.finish(answer).await?)
 }
 
-/// A digest, a full commit id, or an exact version.
+/// Returns whether `artifact` is a digest, a full commit ID or an exact version.
 fn is_immutable(artifact: &str) -> bool {
     let is_hex =
         |text: &str, digits| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());

@@ -1,8 +1,9 @@
-//! Tickets, of which there is one for each event, however many agents notice it and whatever they call it.
+//! A ticket service that creates one ticket per event, however many agents report it.
 //!
-//! An `Idempotency-Key` says "this attempt is the same as that one"; it can't say that two agents mean the same alarm.
-//! The event can: source and id are one composite identity, unique where the ticket is written. Whoever comes second is
-//! told `Ringfence-Outcome: reused`, gets the first ticket, and has changed nothing: no comment, no reopening.
+//! An `Idempotency-Key` identifies retries of one request, but cannot show that two agents are reporting the
+//! same alert. The event's source and ID therefore form a business key, which is unique in the ticket
+//! database. A duplicate request returns the first ticket with `Ringfence-Outcome: reused`, without
+//! commenting on it or reopening it.
 //!
 //! `cargo run --example tickets -- --cluster http://127.0.0.1:7101 --db tickets.sqlite`
 mod common;
@@ -29,10 +30,11 @@ const LIST: &str = "SELECT id, source, source_event_id, title FROM tickets WHERE
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NewTicket {
-    /// Who noticed, such as `alertmanager`; with `source_event_id` it is what the ticket is about.
+    /// System that reported the event, such as `alertmanager`. Identifies the event together with
+    /// `source_event_id`.
     source: String,
     source_event_id: String,
-    /// Wording: two events may have the same title, and are two tickets.
+    /// Display title, which is not used for deduplication.
     title: String,
 }
 

@@ -1,22 +1,22 @@
-//! The only reader of time in a node.
+//! The node's only source of time.
 //!
-//! Monotonic time drives the log's clock and deadlines; wall time is for records, ids and people. Nothing is
-//! decided by wall time.
+//! Monotonic time drives log time and deadlines. Wall-clock time is used for records, IDs and display, never
+//! for decisions.
 use ringfence_protocol::Timestamp;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 #[cfg(test)]
 use crate::simulated;
 
-/// Wall time now.
+/// Returns the current wall-clock time.
 #[must_use]
 pub fn wall() -> Timestamp {
     Timestamp::from_unix_ms(u64::try_from(since_epoch().as_millis()).unwrap_or(u64::MAX))
 }
 
-/// How long ago 1970 began, as exactly as the clock says.
+/// Returns the time since the Unix epoch at the clock's full resolution.
 #[must_use]
-#[expect(clippy::disallowed_methods, reason = "this module is the reader of time")]
+#[expect(clippy::disallowed_methods, reason = "only this module may read the system clock")]
 pub fn since_epoch() -> Duration {
     #[cfg(test)]
     if let Some(wall) = simulated::wall() {
@@ -25,13 +25,13 @@ pub fn since_epoch() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO)
 }
 
-/// Monotonic time now: that of the timers, which tests stop and turn by hand.
+/// Returns the current monotonic time from tokio's clock, which tests can pause and advance.
 #[must_use]
 pub fn monotonic() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// How long ago that was.
+/// Returns the time elapsed since `moment`.
 #[must_use]
 pub fn since(moment: Instant) -> Duration {
     monotonic().saturating_duration_since(moment)

@@ -1,7 +1,7 @@
-//! The configuration of one node: a TOML file, every key also as an environment variable (`RINGFENCE_NODE_ID` is
-//! `node.id`), the variable winning.
+//! Node configuration, read from a TOML file. Environment variables override the file: `RINGFENCE_NODE_ID`
+//! sets `node.id`.
 //!
-//! Unknown keys are refused, and so are values that contradict each other; the message names both.
+//! Unknown keys and conflicting values are rejected with an error that names the keys.
 mod limits;
 mod sources;
 mod tls;
@@ -9,7 +9,7 @@ mod tls;
 pub use limits::LimitsConfig;
 pub use tls::{ApiTlsFiles, PeerTlsFiles, TlsConfig};
 
-use crate::audit::Keep;
+use crate::audit::JournalRetention;
 use ringfence_core::{Retention, level, limits::RETENTION_DAYS};
 use serde::Deserialize;
 use sources::INSECURE_PLAINTEXT;
@@ -49,18 +49,19 @@ pub struct Config {
     /// `[limits]`
     #[serde(default)]
     pub limits: LimitsConfig,
-    /// Whether a listener without TLS may be reached by others: only where something else encrypts and authenticates.
+    /// Allows listeners without TLS on non-loopback addresses. Enable it only if another layer encrypts and
+    /// authenticates the traffic. Default: `false`.
     #[serde(default)]
     pub insecure_plaintext: bool,
 }
 
-/// `[node]`: who this node is.
+/// `[node]`: node identity and storage.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
-    /// Its number, 1 or more; never used again once its folder was wiped.
+    /// Node ID, at least 1. Never reuse an ID after wiping its data directory. Required.
     pub id: u64,
-    /// Where it keeps what it must not forget.
+    /// Directory for the node's durable state. Required.
     pub data_dir: PathBuf,
 }
 
@@ -68,12 +69,15 @@ pub struct NodeConfig {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ApiConfig {
-    /// Where it listens; on loopback only, unless `[tls]` has a certificate for it.
+    /// Listen address for clients, as `ip:port`. Must be a loopback address unless `tls.api_cert_file` or
+    /// `insecure_plaintext` is set. Required.
     pub listen: SocketAddr,
-    /// Where clients find it, `host:port`, for `GET /v1/cluster`; absent: `api.listen`.
+    /// Address advertised to clients in `GET /v1/cluster`, as `host:port`. Required if `api.listen` is a
+    /// wildcard address. Default: `api.listen`.
     #[serde(default)]
     pub advertise: Option<String>,
-    /// How many threads read requests, sign and write answers, beside the one of Raft; 0: that one does it all.
+    /// Number of threads that parse requests and sign and send responses, in addition to the Raft thread.
+    /// Range: 0 to 255. Default: 0 (the Raft thread does this work).
     #[serde(default)]
     pub threads: u8,
 }
@@ -82,41 +86,45 @@ pub struct ApiConfig {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerConfig {
-    /// Where it listens; on loopback only, unless `[tls]` has a certificate for it.
+    /// Listen address for peers, as `ip:port`. Must be a loopback address unless `tls.peer_cert_file` or
+    /// `insecure_plaintext` is set. Required.
     pub listen: SocketAddr,
-    /// Where the others find it, `host:port`; absent: `peer.listen`.
+    /// Address advertised to peers, as `host:port`. Default: `peer.listen`.
     #[serde(default)]
     pub advertise: Option<String>,
 }
 
-/// `[cluster]`: what it belongs to.
+/// `[cluster]`: cluster identity and initial membership.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterConfig {
-    /// A name that keeps this cluster's nodes apart from others' before it has an id.
+    /// Cluster name, which separates nodes of different clusters before a cluster ID is assigned. Default:
+    /// `ringfence`.
     #[serde(default = "default_name")]
     pub name: String,
-    /// The first members, each `id=host:port` of its peer listener.
+    /// Initial members, each as `id=host:port` with its peer address. Required, but may be empty on a node
+    /// that joins an existing cluster.
     pub initial: Vec<String>,
-    /// Holds the cluster at this feature level, so that an upgrade can be rolled back. Release 0.1.0 is level 3.
-    /// Default: the highest level that all members support.
+    /// Maximum feature level of the cluster. Set it so that an upgrade can be rolled back. Minimum: 3
+    /// (release 0.1.0). Default: the highest level that all members support.
     #[serde(default)]
     pub max_feature_level: Option<u32>,
 }
 
-/// `[auth]`: who may do everything.
+/// `[auth]`: operator authentication.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuthConfig {
-    /// A file with the operator's token, the same on all nodes.
+    /// File with the operator token, which must be the same on all nodes. Required.
     pub operator_token_file: PathBuf,
 }
 
-/// `[signing]`: the keys of run credentials and grants.
+/// `[signing]`: keys that sign run credentials and grants.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SigningConfig {
-    /// Ed25519 keys as PKCS#8 PEM, the same on all nodes: the first signs, all verify.
+    /// Ed25519 key files in PKCS#8 PEM format, the same on all nodes. The first key signs, and all keys
+    /// verify. At least one is required.
     pub key_files: Vec<PathBuf>,
 }
 
@@ -124,37 +132,41 @@ pub struct SigningConfig {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AuditConfig {
-    /// The key that it is sealed with, the same on all nodes for the whole life of the cluster, as
-    /// `ringfence audit keygen` writes it. Absent: everybody who has the journal's files can read them.
+    /// Encryption key file, generated by `ringfence audit keygen`. The key must be the same on all nodes and
+    /// can never change. Default: none, so anyone with the journal files can read them.
     pub key_file: Option<PathBuf>,
-    /// For how many days records are kept on this node at least; older ones go by whole segments, once no retention class of a tenant's
-    /// policies keeps them. Absent: for ever.
+    /// Minimum retention of records on this node, in days. Older records are deleted in whole segments, once
+    /// no retention class in a tenant's policies requires them. Default: unlimited.
     pub keep_days: Option<u32>,
-    /// After how many days they go whatever their class: no less than `keep_days`. Absent: when their class says.
+    /// Maximum retention of records regardless of their class, in days. Requires `keep_days` and must not be
+    /// less than it. Default: unlimited.
     pub max_keep_days: Option<u32>,
 }
 
 impl AuditConfig {
-    /// The same for the journal; `None`: for ever.
+    /// Returns the journal's retention limits, or `None` to retain records indefinitely.
     ///
     /// # Errors
-    /// [`ConfigError::Invalid`] where the two contradict each other.
-    pub fn keep(&self) -> Result<Option<Keep>, ConfigError> {
+    /// Returns [`ConfigError::Invalid`] if `max_keep_days` is set and `keep_days` is unset or greater.
+    pub fn keep(&self) -> Result<Option<JournalRetention>, ConfigError> {
         if let Some(most) = self.max_keep_days.filter(|most| self.keep_days.is_none_or(|least| least > *most))
         {
-            let text = format!("audit.max_keep_days is {most}: set audit.keep_days, to no more than that");
+            let text = format!("audit.max_keep_days is {most}; set audit.keep_days to that value or less");
             return Err(ConfigError::Invalid(text));
         }
         let days = |days: u32| std::time::Duration::from_hours(u64::from(days) * 24);
-        Ok(self.keep_days.map(|least| Keep { at_least: days(least), at_most: self.max_keep_days.map(days) }))
+        Ok(self
+            .keep_days
+            .map(|least| JournalRetention { at_least: days(least), at_most: self.max_keep_days.map(days) }))
     }
 }
 
-/// `[operations]`: what becomes of operations that are over.
+/// `[operations]`: retention of finished operations.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct OperationsConfig {
-    /// For how many days they are kept, 1 to 365. All nodes keep them alike: for as long as the member says that says the most.
+    /// Retention of finished operations, in days. All nodes apply the highest value set on any member. Range:
+    /// 1 to 365. Default: 7.
     pub retention_days: u16,
 }
 
@@ -165,32 +177,35 @@ impl Default for OperationsConfig {
 }
 
 impl OperationsConfig {
-    /// The same for the state.
+    /// Returns the retention period for the state machine.
     ///
     /// # Errors
-    /// [`ConfigError::Invalid`] where it is out of bounds.
+    /// Returns [`ConfigError::Invalid`] if the value is out of range.
     pub fn retention(self) -> Result<Retention, ConfigError> {
         let days = self.retention_days;
         Retention::from_days(days).ok_or_else(|| {
             let (least, most) = (RETENTION_DAYS.start(), RETENTION_DAYS.end());
             ConfigError::Invalid(format!(
-                "operations.retention_days is {days}: it lies between {least} and {most}"
+                "operations.retention_days is {days}; use a value between {least} and {most}"
             ))
         })
     }
 }
 
-/// `[raft]`: how quickly a dead leader is noticed.
+/// `[raft]`: failure detection, snapshots and consistency checks.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftConfig {
-    /// The time between two heartbeats, in milliseconds.
+    /// Heartbeat interval, in milliseconds. Range: 10 to half of `election_ms`. Default: 75.
     pub heartbeat_ms: u64,
-    /// How long an election may take at least, in milliseconds. A node tries to lead after 2.4 to 2.8 times that without a heartbeat.
+    /// Base election timeout, in milliseconds. A node starts an election after 2.4 to 2.8 times this period
+    /// without a heartbeat. Range: twice `heartbeat_ms` to 10,000. Default: 200.
     pub election_ms: u64,
-    /// After how many entries at most the state is written out and the log is cut; fewer need less disk and start quicker.
+    /// Maximum number of log entries between snapshots, which compact the log. Lower values reduce disk use
+    /// and startup time. Minimum: 100. Default: 200,000.
     pub snapshot_every: u64,
-    /// How often all nodes compare their states, in milliseconds; one that differs stops itself. 0: never.
+    /// Interval between state comparisons across nodes, in milliseconds. A node that has diverged shuts down.
+    /// Minimum: 250, or 0 to disable. Default: 60,000.
     pub compare_every_ms: u64,
 }
 
@@ -200,11 +215,11 @@ impl Default for RaftConfig {
     }
 }
 
-/// `[metrics]`
+/// `[metrics]`: access to the metrics endpoint.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MetricsConfig {
-    /// Whether `/metrics` wants the operator's token.
+    /// Requires the operator token for `/metrics`. Default: `false`.
     pub require_token: bool,
 }
 
@@ -212,36 +227,36 @@ fn default_name() -> String {
     "ringfence".to_owned()
 }
 
-/// What is wrong with a configuration.
+/// An error while loading or validating the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// It can't be read, or has a key that nobody knows.
-    #[error("the configuration can't be read: {0}")]
+    /// The configuration cannot be parsed or has an unknown key.
+    #[error("failed to read the configuration: {0}")]
     Unreadable(Box<figment::Error>),
-    /// A value, or two together, make no sense.
-    #[error("the configuration contradicts itself: {0}")]
+    /// A value is invalid or conflicts with another.
+    #[error("invalid configuration: {0}")]
     Invalid(String),
-    /// A file that it names can't be used.
-    #[error("{key} names {}, which can't be used: {reason}", file.display())]
+    /// A referenced file is unreadable or invalid.
+    #[error("{key}: cannot use {}: {reason}", file.display())]
     File {
-        /// The key.
+        /// The configuration key that references the file.
         key: &'static str,
         /// The file.
         file: PathBuf,
-        /// Why not.
+        /// The reason that the file is unusable.
         reason: String,
     },
 }
 
 impl Config {
-    /// Checks relations between values.
+    /// Checks value ranges and constraints between keys.
     ///
     /// # Errors
-    /// [`ConfigError::Invalid`], naming the keys and the values.
+    /// Returns [`ConfigError::Invalid`] with the keys and their values.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let invalid = |text: String| Err(ConfigError::Invalid(text));
         if self.node.id == 0 {
-            return invalid("node.id is 0: nodes are numbered from 1".into());
+            return invalid("node.id is 0; use 1 or higher".into());
         }
         self.tls.validate(&self.cluster.name, self.node.id)?;
         self.limits.validate()?;
@@ -252,37 +267,43 @@ impl Config {
         self.audit.keep()?;
         self.validate_listeners()?;
         if self.api.listen == self.peer.listen && self.api.listen.port() != 0 {
-            return invalid(format!("api.listen and peer.listen are both {}", self.api.listen));
+            return invalid(format!(
+                "api.listen and peer.listen are both {}; use different ports",
+                self.api.listen
+            ));
         }
         let RaftConfig { heartbeat_ms, election_ms, snapshot_every, compare_every_ms } = self.raft;
         if heartbeat_ms < 10 || election_ms < 2 * heartbeat_ms {
             return invalid(format!(
-                "raft.heartbeat_ms is {heartbeat_ms} and raft.election_ms is {election_ms}: the first is at least 10, \
-                 the second at least twice the first, or a late heartbeat deposes a healthy leader"
+                "raft.heartbeat_ms is {heartbeat_ms} and raft.election_ms is {election_ms}; set \
+                 the heartbeat interval to at least 10 and the election timeout to at least twice \
+                 that, so that a late heartbeat does not trigger an election"
             ));
         }
         if snapshot_every < MIN_SNAPSHOT_EVERY {
             return invalid(format!(
-                "raft.snapshot_every is {snapshot_every}: at least {MIN_SNAPSHOT_EVERY}"
+                "raft.snapshot_every is {snapshot_every}; use at least {MIN_SNAPSHOT_EVERY}"
             ));
         }
         if (1..MIN_COMPARE_EVERY_MS).contains(&compare_every_ms) {
             return invalid(format!(
-                "raft.compare_every_ms is {compare_every_ms}: 0, or at least {MIN_COMPARE_EVERY_MS}"
+                "raft.compare_every_ms is {compare_every_ms}; use at least {MIN_COMPARE_EVERY_MS}, \
+                 or 0 to disable"
             ));
         }
         if election_ms > MAX_ELECTION_MS {
-            return invalid(format!("raft.election_ms is {election_ms}: at most {MAX_ELECTION_MS}"));
+            return invalid(format!("raft.election_ms is {election_ms}; use at most {MAX_ELECTION_MS}"));
         }
         if self.signing.key_files.is_empty() {
-            return invalid("signing.key_files is empty: without a key no grant can be signed".into());
+            return invalid("signing.key_files is empty; add a key from `ringfence cluster keygen`".into());
         }
         let initial = self.initial_members()?;
         let listed = initial.get(&self.node.id);
         if listed.is_some_and(|address| *address != self.advertised_peer()) {
             return invalid(format!(
-                "cluster.initial says that node {} is at {}, but it is at {} (peer.advertise or peer.listen); make them equal, and if \
-                 the node has moved, run `ringfence cluster add` with its ID and new address",
+                "cluster.initial lists node {} at {}, but its address is {} (peer.advertise or \
+                 peer.listen); make them equal, and if the node has moved, run `ringfence cluster \
+                 add` with its ID and new address",
                 self.node.id,
                 listed.map_or("", String::as_str),
                 self.advertised_peer()
@@ -291,7 +312,7 @@ impl Config {
         Ok(())
     }
 
-    /// Refuses a listener that others can reach and read, and one that they could not find.
+    /// Rejects plaintext listeners on non-loopback addresses, and missing or invalid advertised addresses.
     fn validate_listeners(&self) -> Result<(), ConfigError> {
         let (api, peer) = (self.tls.api().is_some(), self.tls.peers().is_some());
         for (key, address, with_tls, cert) in [
@@ -300,8 +321,9 @@ impl Config {
         ] {
             if !address.ip().is_loopback() && !with_tls && !self.insecure_plaintext {
                 return Err(ConfigError::Invalid(format!(
-                    "{key} is {address}, which others can reach, but {cert} is not set: without TLS listen on 127.0.0.1 \
-                     or [::1] ({INSECURE_PLAINTEXT} = true allows it where something else encrypts and authenticates)"
+                    "{key} is {address}, which is not a loopback address, but {cert} is not set; \
+                     configure TLS, listen on 127.0.0.1 or [::1], or set {INSECURE_PLAINTEXT} = \
+                     true if another layer encrypts and authenticates the traffic"
                 )));
             }
         }
@@ -320,17 +342,19 @@ impl Config {
         }
         if self.api.listen.ip().is_unspecified() && self.api.advertise.is_none() {
             return Err(ConfigError::Invalid(format!(
-                "api.listen is {}, where nobody can find it, and api.advertise is not set: give it as `host:port`",
+                "api.listen is {}, a wildcard address; set api.advertise to the `host:port` that \
+                 clients should use",
                 self.api.listen
             )));
         }
         Ok(())
     }
 
-    /// The first members: node id and peer address.
+    /// Returns the peer addresses of the initial members, by node ID.
     ///
     /// # Errors
-    /// [`ConfigError::Invalid`] for what is not `id=host:port`, or an id or address that occurs twice.
+    /// Returns [`ConfigError::Invalid`] if an entry is not `id=host:port`, or if an ID or address is
+    /// duplicated.
     pub fn initial_members(&self) -> Result<BTreeMap<u64, String>, ConfigError> {
         let mut members = BTreeMap::new();
         for text in &self.cluster.initial {
@@ -347,14 +371,14 @@ impl Config {
                 || members.insert(id, address.to_owned()).is_some()
             {
                 return Err(ConfigError::Invalid(format!(
-                    "cluster.initial has the id or address of `{text}` twice"
+                    "cluster.initial has the ID or address of `{text}` twice; make each one unique"
                 )));
             }
         }
         Ok(members)
     }
 
-    /// Where the others find this node.
+    /// Returns the address that peers use to reach this node.
     #[must_use]
     pub fn advertised_peer(&self) -> String {
         self.peer.advertise.clone().unwrap_or_else(|| self.peer.listen.to_string())
@@ -376,7 +400,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_kubernetes_tells_of_a_service_of_our_name_is_no_key() {
+    fn kubernetes_service_variables_are_ignored() {
         for (variable, is_ours) in [
             ("API_LISTEN", true),
             ("RAFT_ELECTION_MS", true),
@@ -387,12 +411,12 @@ mod tests {
             ("API_PORT_7101_TCP_ADDR", false),
             ("URL", false),
         ] {
-            assert_eq!(sources::is_key_of_ours(variable), is_ours, "{variable}");
+            assert_eq!(sources::is_config_variable(variable), is_ours, "{variable}");
         }
     }
 
     #[test]
-    fn the_most_that_records_are_kept_needs_a_least_that_is_no_more() {
+    fn max_keep_days_requires_keep_days_at_or_below_it() {
         for (keep_days, is_good) in [(None, false), (Some(31), false), (Some(30), true)] {
             let audit = AuditConfig { key_file: None, keep_days, max_keep_days: Some(30) };
             assert_eq!(audit.keep().is_ok(), is_good, "{keep_days:?}");
@@ -423,7 +447,7 @@ mod tests {
     "#;
 
     #[test]
-    fn a_good_configuration_is_taken_and_its_paths_lie_beside_it() {
+    fn valid_configuration_loads_with_paths_relative_to_its_file() {
         let config = parse(GOOD).unwrap();
         assert!(config.node.data_dir.is_absolute());
         assert_eq!(config.initial_members().unwrap()[&2], "127.0.0.1:7202");
@@ -431,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_and_named() {
+    fn invalid_values_are_rejected_with_the_key_name() {
         for (from, to, named) in [
             ("id = 1", "id = 0", "node.id"),
             ("id = 1", "id = 1\nidd = 2", "idd"),
@@ -454,7 +478,7 @@ mod tests {
         }
     }
 
-    /// Refused, with all of this in the message.
+    /// Asserts that the configuration is rejected with a message that contains all of `named`.
     pub(super) fn refused(text: &str, named: &[&str]) {
         let error = parse(text).unwrap_err().to_string();
         for named in named {

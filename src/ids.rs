@@ -1,4 +1,5 @@
-//! The only drawer of randomness for ids and secrets: what goes into the log is drawn here, never in `apply`.
+//! The only source of randomness for IDs and secrets. Random values are generated before a request is
+//! proposed, never in `apply`.
 use crate::clock;
 use rand::{
     RngExt,
@@ -16,10 +17,11 @@ where
     rand::rng().random()
 }
 
-/// 128 bits for an id: a ULID's 48 bits of wall time in milliseconds, 20 bits of the nanoseconds behind them, then randomness.
+/// Generates a 128-bit ID: a 48-bit ULID timestamp in milliseconds, 20 bits of sub-millisecond nanoseconds
+/// and 60 random bits.
 ///
-/// So the ids that a node makes ascend, as UUIDs do by RFC 9562, section 6.2, method 3. Every table of the state is in their order:
-/// what comes next has its place at the end.
+/// IDs from one node therefore ascend, as in RFC 9562, section 6.2, method 3. State tables are ordered by ID,
+/// so new entries are inserted at the end.
 #[must_use]
 pub fn ulid_bits() -> u128 {
     const FRACTION_BITS: u32 = 20;
@@ -30,13 +32,13 @@ pub fn ulid_bits() -> u128 {
     (wall.as_millis() << FRACTION_BITS | fraction) << RANDOM_BITS | random
 }
 
-/// A port within a range that is not empty.
+/// Returns a random port in `range`, which must not be empty.
 #[must_use]
 pub fn port_within(range: std::ops::Range<u16>) -> u16 {
     rand::rng().random_range(range)
 }
 
-/// 32 random bytes for a secret or a key.
+/// Generates 32 random bytes for a secret or key.
 #[must_use]
 pub fn secret_bytes() -> [u8; 32] {
     draw()
@@ -47,12 +49,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_begin_with_the_time_and_ascend_with_it() {
+    fn ids_start_with_a_timestamp_and_ascend() {
         let before = clock::wall().unix_ms();
         let ids: Vec<u128> = (0..1000).map(|_| ulid_bits()).collect();
         let time = |id: &u128| u64::try_from(id >> 80).unwrap();
         assert!(ids.iter().all(|id| (before..=clock::wall().unix_ms()).contains(&time(id))));
-        // The clock may say the same twice, or be set back.
+        // The clock can repeat a value or step backwards.
         let ascending = ids.windows(2).filter(|pair| pair[0] < pair[1]).count();
         assert!(ascending > 900, "{ascending} of {}", ids.len());
     }

@@ -1,13 +1,14 @@
-//! A ringfence node, its command line, and the local cluster.
+//! The ringfence server, its command line and the local cluster.
 //!
-//! These modules are internal to the server and may change in any release. Applications use `ringfence-client`
-//! and `ringfence-guard`.
+//! These modules are internal to the server and may change in any release. Applications use
+//! `ringfence-client` and `ringfence-guard`.
 //!
-//! In reading order: [`config`], [`node`] (one node, assembled), [`http`] (the API), [`raft`] (consensus),
-//! [`storage`] (what is on the disk), [`audit`] (the journal), [`cli`]. [`clock`] and [`ids`] are the only readers of time and randomness;
-//! [`tasks`] knows every task; `telemetry` counts and logs, `stages` says where time goes.
+//! The [`cli`] loads a [`config`] and starts a [`node`]. The node serves the [`http`] API, replicates
+//! requests with [`raft`], persists them in [`storage`] and records them in the [`audit`] journal. [`clock`]
+//! and [`ids`] are the only sources of time and randomness, and [`tasks`] tracks every spawned task.
 //!
-//! *Invariant:* what is decided is decided in `ringfence-core`; everything here only carries.
+//! *Invariant:* all decisions are made by the state machine in `ringfence-core`. This crate only provides
+//! transport and storage.
 pub mod audit;
 pub mod cli;
 pub mod clock;

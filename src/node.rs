@@ -1,14 +1,15 @@
-//! One node, assembled: listeners, consensus, API; and the order in which it stops.
+//! Node startup and shutdown: listeners, consensus and the API.
 //!
-//! A stop is: accept nothing new and finish what is under way, hand leadership over, stop Raft, write what was submitted
-//! to the log. A node whose consensus has failed stops too, with an error: it is better gone than half there.
+//! On shutdown, a node stops accepting requests, finishes those in progress, transfers leadership, stops Raft
+//! and flushes pending log writes. If consensus fails, the node exits with an error instead of running
+//! partially.
 use crate::{
     audit::{self, JournalConfig},
     config::{Config, ConfigError},
     http::{self, App, Limits, SecretHash, Settings, SettingsError},
     raft::{BootstrapError, Consensus, ConsensusConfig, PeerTransport, StartError},
-    tasks::{AtEnd, Tasks, Threads},
-    tls::{ApiSource, Live, PeerName, PeerSource},
+    tasks::{DedicatedRuntime, ExitPolicy, Tasks},
+    tls::{ApiSource, PeerName, PeerSource, Reloader},
 };
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 use ringfence_audit::AuditKey;
@@ -27,66 +28,68 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// The most that one change of leader adds to a lease, in milliseconds: more than the longest election takes, so
-/// that whoever could not renew during it can do so after it.
+/// Maximum time that one leader change adds to a lease, in milliseconds. Exceeds the longest election, so
+/// that a holder that could not renew during the election can renew afterwards.
 pub const GRACE_MS: u64 = 1000;
-/// The shortest operator's token that is taken, in bytes.
+/// Minimum length of the operator token, in bytes.
 const MIN_TOKEN_BYTES: usize = 16;
 
-/// Why a node can't run, or has stopped.
+/// An error that prevents a node from starting or forces it to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The configuration, or a file that it names.
+    /// The configuration, or a file that it references, is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// An address can't be listened on.
+    /// A listen address could not be bound.
     #[error(
-        "can't listen on {address} ({key}): {source}. Is another node, or another program, running there?"
+        "failed to listen on {address} ({key}): {source}; check that the address is local and not \
+         in use by another process"
     )]
     Listen {
-        /// The configuration's key.
+        /// Configuration key of the address.
         key: &'static str,
-        /// The address.
+        /// Address that could not be bound.
         address: SocketAddr,
-        /// Why not.
+        /// Underlying I/O error.
         source: io::Error,
     },
-    /// The data folder, or Raft.
+    /// The data directory could not be opened, or Raft failed to start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The cluster can't begin.
+    /// Cluster bootstrap failed.
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
-    /// The API can't be served.
+    /// The API could not be initialized.
     #[error(transparent)]
     Api(#[from] SettingsError),
-    /// The metrics can't be collected.
-    #[error("metrics can't be collected: {0}")]
+    /// The metrics recorder could not be installed.
+    #[error("failed to install the metrics recorder: {0}")]
     Metrics(#[from] BuildError),
-    /// The consensus has stopped by itself.
+    /// Consensus stopped unexpectedly.
     #[error(
-        "the node's consensus has stopped: see the log above; a disk that fails an fsync is never trusted again"
+        "consensus stopped unexpectedly; see the preceding log messages, and check the disk before \
+         restarting if an fsync failed"
     )]
     Stopped,
-    /// The runtime or a signal handler can't be had.
+    /// The runtime or a signal handler could not be set up.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// Where a node listens.
+/// A node's listening sockets.
 #[derive(Debug)]
 pub struct Listeners {
-    /// For clients.
+    /// Listener for clients.
     pub api: TcpListener,
-    /// For the other nodes.
+    /// Listener for other nodes.
     pub peers: TcpListener,
 }
 
 impl Listeners {
-    /// Binds both addresses of a configuration.
+    /// Binds the configured API and peer addresses.
     ///
     /// # Errors
-    /// [`NodeError::Listen`], naming the address.
+    /// Returns [`NodeError::Listen`] if an address cannot be bound.
     pub async fn bind(config: &Config) -> Result<Self, NodeError> {
         Ok(Self {
             api: bind("api.listen", config.api.listen).await?,
@@ -99,12 +102,13 @@ async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, Nod
     TcpListener::bind(address).await.map_err(|source| NodeError::Listen { key, address, source })
 }
 
-/// Runs one node as this process: until SIGTERM or SIGINT, or until it can't go on.
+/// Runs a node in this process until SIGTERM, SIGINT or a fatal error.
 ///
-/// Raft, peers and the API share one thread, unless the API has `api.threads`; the log has its own, and snapshots are written on another.
+/// Raft, the peer transport and the API share one thread, unless `api.threads` is set. The log and snapshots
+/// are each written on a separate thread.
 ///
 /// # Errors
-/// [`NodeError`], in words for whoever started it.
+/// Returns [`NodeError`] if the node cannot start or stops unexpectedly.
 pub fn serve(config: Config, bootstrap: bool) -> Result<(), NodeError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
@@ -118,12 +122,12 @@ pub fn serve(config: Config, bootstrap: bool) -> Result<(), NodeError> {
                 _ = terminate.recv() => (),
                 _ = interrupt.recv() => (),
             }
-            tracing::info!("asked to stop");
+            tracing::info!("received a shutdown signal");
             stop.cancel();
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            // Never ends by itself; it only passes the signal on.
+            // This branch only forwards the signal and never completes.
             () = asked => Ok(()),
             result = run(config, bootstrap, listeners, stop.clone()) => result,
         }
@@ -132,12 +136,12 @@ pub fn serve(config: Config, bootstrap: bool) -> Result<(), NodeError> {
     result
 }
 
-/// Runs one node until `stop` is cancelled, or until it can't go on.
+/// Runs a node until `stop` is cancelled or a fatal error occurs.
 ///
-/// With `bootstrap` it begins a cluster with `cluster.initial`, unless it is part of one already.
+/// If `bootstrap` is set, creates a cluster from `cluster.initial`, unless the node already belongs to one.
 ///
 /// # Errors
-/// [`NodeError`]
+/// Returns [`NodeError`] if the node cannot start or stops unexpectedly.
 pub async fn run(
     config: Config,
     bootstrap: bool,
@@ -148,29 +152,29 @@ pub async fn run(
     let settings = settings(&config)?;
     let metrics = recorder()?;
     let tasks = Tasks::new(CancellationToken::new());
-    let tls = config.tls.api().map(|files| Live::start(ApiSource::new(files), &tasks)).transpose()?;
+    let tls = config.tls.api().map(|files| Reloader::start(ApiSource::new(files), &tasks)).transpose()?;
     let api = api_url(&config, listeners.api.local_addr()?);
     let consensus_config =
         consensus_config(&config, &settings, api.clone(), peer_transport(&config, &tasks)?)?;
     let consensus = tokio::select! {
-        // A long log takes a while to be applied again, and a full disk keeps a node from its end.
+        // Startup must be interruptible: replaying a long log is slow, and a full disk blocks it.
         () = stop.cancelled() => {
-            tracing::info!(node = config.node.id, "stopped before the node was up");
+            tracing::info!(node = config.node.id, "stopped during startup");
             return Ok(());
         }
         started = Consensus::start(consensus_config, listeners.peers, &tasks) => started?,
     };
     let draining = CancellationToken::new();
-    tasks.spawn("metrics", AtEnd::StopsNode, sum_up(metrics.clone()));
+    tasks.spawn("metrics", ExitPolicy::StopsNode, run_metrics_upkeep(metrics.clone()));
     let app = App::new(consensus.clone(), metrics, draining.clone(), settings)?;
     let (signer, heads) = (Arc::clone(&app), consensus.clone());
     let heads = audit::sign_heads(heads, move |claims| signer.sign_audit_head(claims));
-    tasks.spawn("audit heads", AtEnd::StopsNode, heads);
-    tasks.spawn("quorum check", AtEnd::StopsNode, Arc::clone(&app).check_quorum());
+    tasks.spawn("audit heads", ExitPolicy::StopsNode, heads);
+    tasks.spawn("quorum check", ExitPolicy::StopsNode, Arc::clone(&app).check_quorum());
     let served = CancellationToken::new();
-    let threads = Threads::start("api", config.api.threads.into())?;
+    let threads = DedicatedRuntime::start("api", config.api.threads.into())?;
     threads.enter(|| {
-        // A socket is watched by the runtime in which it is made.
+        // Recreate the listener to register it with the API runtime.
         let listener = TcpListener::from_std(listeners.api.into_std()?)?;
         let (own_tasks, served) = (tasks.clone(), served.clone().drop_guard());
         tasks.spawn_draining(async move {
@@ -181,7 +185,7 @@ pub async fn run(
     })?;
     tracing::info!(node = config.node.id, %api, peer = config.advertised_peer(), "the node is up");
     let result = until_stopped(&config, bootstrap, &consensus, &stop, &tasks).await;
-    tasks.expect_ends();
+    tasks.expect_exits();
     draining.cancel();
     served.cancelled().await;
     consensus.stop().await;
@@ -208,7 +212,7 @@ async fn until_stopped(
         Ok(())
     };
     tokio::select! {
-        // A bootstrap that is interrupted can be repeated.
+        // Cancel safe: an interrupted bootstrap can be retried.
         () = stop.cancelled() => Ok(()),
         () = tasks.stop().cancelled() => Err(NodeError::Stopped),
         result = begin => result,
@@ -234,7 +238,7 @@ async fn report_changed_address(config: &Config, consensus: &Consensus) {
     }
 }
 
-/// Where clients find this node.
+/// Returns the API URL advertised to clients.
 pub(crate) fn api_url(config: &Config, listens: SocketAddr) -> String {
     let scheme = if config.tls.api().is_some() { "https" } else { "http" };
     let address = config.api.advertise.clone().unwrap_or_else(|| listens.to_string());
@@ -245,7 +249,7 @@ fn peer_transport(config: &Config, tasks: &Tasks) -> Result<PeerTransport, Confi
     let Some(files) = config.tls.peers() else { return Ok(PeerTransport::Plain) };
     let name = PeerName::new(&config.cluster.name, config.node.id)
         .map_err(|error| ConfigError::Invalid(format!("cluster.name: {error}")))?;
-    Ok(PeerTransport::Tls(Live::start(PeerSource::new(files, name), tasks)?))
+    Ok(PeerTransport::Tls(Reloader::start(PeerSource::new(files, name), tasks)?))
 }
 
 fn consensus_config(
@@ -282,77 +286,83 @@ fn settings(config: &Config) -> Result<Settings, NodeError> {
         operator_token: read_token(&config.auth.operator_token_file)?,
         metrics_need_token: config.metrics.require_token,
         unreachable_after: Duration::from_millis(config.raft.election_ms * 2),
-        limits: Limits { connections: room_for(config.limits.connections), ..config.limits.limits() },
+        limits: Limits {
+            connections: fit_connection_limit(config.limits.connections),
+            ..config.limits.limits()
+        },
     })
 }
 
-/// What is kept back of the open files, for the log, the journals, snapshots and the other nodes: a log that can't open a file ends the
+/// File descriptors reserved for the log, journals, snapshots and peers. Failing to open a log file stops the
 /// node.
-const FILES_KEPT_BACK: usize = 256;
+const RESERVED_FILE_DESCRIPTORS: usize = 256;
 
-/// Lets this process open as many files as it may, and gives back how many of the connections that are wanted it has room for.
-fn room_for(connections: usize) -> usize {
+/// Raises the open file limit to its maximum and returns the connection limit, reduced to fit if necessary.
+fn fit_connection_limit(connections: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
     let most = if setrlimit(Resource::Nofile, raised).is_ok() { limit.maximum } else { limit.current };
     let files = most.and_then(|most| usize::try_from(most).ok()).unwrap_or(usize::MAX);
-    let room = files.saturating_sub(FILES_KEPT_BACK).max(1);
+    let room = files.saturating_sub(RESERVED_FILE_DESCRIPTORS).max(1);
     if room < connections {
         tracing::warn!(
             files,
             connections = room,
-            "limits.connections is more than this process may open: raise `nofile`"
+            "limits.connections was reduced to fit the open file limit; raise `nofile`"
         );
     }
     connections.min(room)
 }
 
-fn unusable(key: &'static str, file: &Path, reason: &impl ToString) -> ConfigError {
+fn file_error(key: &'static str, file: &Path, reason: &impl ToString) -> ConfigError {
     ConfigError::File { key, file: file.to_owned(), reason: reason.to_string() }
 }
 
 fn read_key(file: &Path) -> Result<Signer25519, ConfigError> {
     let key = "signing.key_files";
-    let pem = ringfence_input::file::read_config(file).map_err(|error| unusable(key, file, &error))?;
+    let pem = ringfence_input::file::read_config(file).map_err(|error| file_error(key, file, &error))?;
     let hint = "expected an Ed25519 key in PKCS#8 PEM; copy the key from another node, or, for a new cluster, run `ringfence cluster keygen FILE`";
-    Signer25519::from_pem(&pem).map_err(|_| unusable(key, file, &hint))
+    Signer25519::from_pem(&pem).map_err(|_| file_error(key, file, &hint))
 }
 
 fn read_audit_key(file: Option<&Path>) -> Result<AuditKey, ConfigError> {
     let Some(file) = file else {
-        tracing::warn!("audit.key_file is not set: who has the files of the audit journal can read them");
+        tracing::warn!(
+            "audit.key_file is not set, so anyone with access to the audit journal files can read them"
+        );
         return Ok(AuditKey::OPEN);
     };
-    let text =
-        ringfence_input::file::read_config(file).map_err(|error| unusable("audit.key_file", file, &error))?;
-    AuditKey::from_text(&text).map_err(|error| unusable("audit.key_file", file, &error))
+    let text = ringfence_input::file::read_config(file)
+        .map_err(|error| file_error("audit.key_file", file, &error))?;
+    AuditKey::from_text(&text).map_err(|error| file_error("audit.key_file", file, &error))
 }
 
 fn read_token(file: &Path) -> Result<SecretHash, ConfigError> {
     let key = "auth.operator_token_file";
-    let text = ringfence_input::file::read_config(file).map_err(|error| unusable(key, file, &error))?;
+    let text = ringfence_input::file::read_config(file).map_err(|error| file_error(key, file, &error))?;
     let token = text.trim();
     if token.len() < MIN_TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         let rule =
-            format!("a token has at least {MIN_TOKEN_BYTES} visible ASCII characters and nothing else");
-        return Err(unusable(key, file, &rule));
+            format!("the token must have at least {MIN_TOKEN_BYTES} characters, all of them visible ASCII");
+        return Err(file_error(key, file, &rule));
     }
     Ok(SecretHash::of(token))
 }
 
-/// What histograms are told is kept one by one until it is summed up. Whoever reads the metrics has it summed up, but there may be nobody who does.
-async fn sum_up(metrics: PrometheusHandle) {
+/// Aggregates histogram samples periodically. Otherwise they would accumulate without limit if the metrics
+/// are never scraped.
+async fn run_metrics_upkeep(metrics: PrometheusHandle) {
     loop {
         tokio::time::sleep(Duration::from_secs(5)).await;
         metrics.run_upkeep();
     }
 }
 
-/// Seconds; from what a quiet disk or a local request takes to what a broken one does.
+/// Histogram buckets in seconds, from the latency of an idle disk or local request to that of a failing one.
 const BUCKETS: [f64; 14] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
 
-/// The process has one recorder, however many nodes run in it.
+/// Returns the process-wide metrics recorder, shared by all nodes in the process.
 fn recorder() -> Result<PrometheusHandle, BuildError> {
     static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
     static MAKING: Mutex<()> = Mutex::new(());
@@ -371,14 +381,14 @@ fn recorder() -> Result<PrometheusHandle, BuildError> {
 mod tests {
     use super::*;
 
-    /// Bytes of this process in memory: pages of 4 KiB, `proc(5)`.
+    /// Returns the resident set size in bytes, assuming 4 KiB pages. See `proc(5)`.
     fn resident() -> usize {
         let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
         pages.split(' ').nth(1).unwrap().parse::<usize>().unwrap() << 12
     }
 
     #[tokio::test(start_paused = true)]
-    async fn times_that_nobody_reads_do_not_pile_up() {
+    async fn unscraped_histogram_samples_do_not_accumulate() {
         let builder = PrometheusBuilder::new().set_buckets(&BUCKETS).unwrap();
         let recorder = builder.build_recorder();
         let histogram = metrics::with_local_recorder(&recorder, || metrics::histogram!("request_seconds"));
@@ -390,10 +400,10 @@ mod tests {
             }
         };
         tokio::select! {
-            () = sum_up(recorder.handle()) => unreachable!("it goes on for ever"),
+            () = run_metrics_upkeep(recorder.handle()) => unreachable!("it goes on for ever"),
             () = measure => (),
         }
-        // Eight million times take 64 MB.
+        // Eight million retained samples would use 64 MB.
         let grown = resident().saturating_sub(before);
         assert!(grown < 24 << 20, "{grown} bytes more");
     }

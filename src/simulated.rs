@@ -1,8 +1,9 @@
-//! Time, randomness and order of a simulated run, on the thread that it runs on. In unit tests only.
+//! Thread-local time, randomness and ordering for deterministic simulation in unit tests.
 //!
-//! A run repeats itself exactly if nothing in it comes from outside: monotonic time is tokio's, which stands still until
-//! nobody has anything left to do; wall time, ids and elections draw from here; what would run on other threads runs at
-//! once. Without [`begin`] a test has the time and the randomness that a node has.
+//! A simulation is reproducible if it has no external inputs. Monotonic time is tokio's paused clock, which
+//! advances only when all tasks are idle. Wall-clock time, IDs and election timeouts come from this module,
+//! and work meant for other threads runs inline. Tests that do not call [`begin`] use real time and
+//! randomness.
 pub(crate) mod watch;
 
 use rand::{
@@ -17,28 +18,28 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Wall time when a simulated run begins, in Unix milliseconds.
-const BEGINS_AT: i64 = 1_800_000_000_000;
+/// Wall-clock time at the start of a simulation, in Unix milliseconds.
+const START_UNIX_MS: i64 = 1_800_000_000_000;
 
-struct Simulated {
+struct SimulationState {
     random: StdRng,
     begun: Instant,
-    /// How far the wall clock was set forward, in milliseconds.
+    /// Offset applied to the wall clock, in milliseconds.
     wall_shift_ms: i64,
     trace: DefaultHasher,
 }
 
 thread_local! {
-    static SIMULATED: RefCell<Option<Simulated>> = const { RefCell::new(None) };
+    static SIMULATED: RefCell<Option<SimulationState>> = const { RefCell::new(None) };
 }
 
-fn with<T>(look: impl FnOnce(&mut Simulated) -> T) -> Option<T> {
+fn with<T>(look: impl FnOnce(&mut SimulationState) -> T) -> Option<T> {
     SIMULATED.with_borrow_mut(|simulated| simulated.as_mut().map(look))
 }
 
-/// From here on this thread draws from `seed`. Call it within a runtime whose time is paused.
+/// Starts a simulation on this thread with `seed`. Call it within a runtime whose time is paused.
 pub(crate) fn begin(seed: u64) {
-    let simulated = Simulated {
+    let simulated = SimulationState {
         random: StdRng::seed_from_u64(seed),
         begun: Instant::now(),
         wall_shift_ms: 0,
@@ -47,17 +48,17 @@ pub(crate) fn begin(seed: u64) {
     SIMULATED.set(Some(simulated));
 }
 
-/// Back to the time and the randomness of the machine.
+/// Restores real time and randomness.
 pub(crate) fn end() {
     SIMULATED.set(None);
 }
 
-/// Whether this thread simulates.
-pub(crate) fn is_on() -> bool {
+/// Returns whether a simulation is active on this thread.
+pub(crate) fn is_active() -> bool {
     with(|_| ()).is_some()
 }
 
-/// The next number of the run.
+/// Returns the next random value, or `None` outside a simulation.
 pub(crate) fn draw<T>() -> Option<T>
 where
     StandardUniform: Distribution<T>,
@@ -65,35 +66,35 @@ where
     with(|simulated| simulated.random.random())
 }
 
-/// A number below `limit`.
+/// Returns a random number below `limit`.
 pub(crate) fn below(limit: u64) -> u64 {
     draw::<u64>().map_or(0, |drawn| drawn % limit)
 }
 
-/// Notes what happened, and when: equal runs have equal traces.
-pub(crate) fn note(what: impl Hash) {
+/// Adds an event and its time to the trace. Identical simulations have identical traces.
+pub(crate) fn record_event(what: impl Hash) {
     let now = elapsed_ms();
     with(|simulated| (now, what).hash(&mut simulated.trace));
 }
 
-/// All that was noted so far, as one number.
+/// Returns the hash of the trace so far.
 pub(crate) fn trace() -> u64 {
     with(|simulated| simulated.trace.finish()).unwrap_or(0)
 }
 
-/// How long the run has lasted, in milliseconds.
+/// Returns the elapsed simulated time, in milliseconds.
 pub(crate) fn elapsed_ms() -> u64 {
     with(|simulated| simulated.begun.elapsed().as_millis())
         .map_or(0, |ms| u64::try_from(ms).unwrap_or(u64::MAX))
 }
 
-/// Wall time of the run.
+/// Returns the simulated wall-clock time.
 pub(crate) fn wall() -> Option<Timestamp> {
-    let now = BEGINS_AT + i64::try_from(elapsed_ms()).unwrap_or(i64::MAX);
+    let now = START_UNIX_MS + i64::try_from(elapsed_ms()).unwrap_or(i64::MAX);
     with(|simulated| Timestamp::from_unix_ms(now.saturating_add(simulated.wall_shift_ms).unsigned_abs()))
 }
 
-/// Sets all wall clocks forward, or back.
+/// Shifts the wall clock of all nodes forwards or backwards.
 pub(crate) fn shift_wall(ms: i64) {
     with(|simulated| simulated.wall_shift_ms += ms);
 }

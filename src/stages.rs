@@ -1,7 +1,7 @@
-//! Where the time of a request goes: one histogram for each stage that it goes through.
+//! Latency histograms for each stage of a request.
 //!
-//! Together with `ringfence_log_fsync_seconds` they say where a millisecond went. Each is looked up once a process: requests that look it up each time
-//! would be the slower for being watched.
+//! Together with `ringfence_log_fsync_seconds`, they break down request latency. The handles are looked up
+//! once per process to keep the overhead low.
 use crate::clock;
 use metrics::{Histogram, describe_histogram, histogram};
 use std::{sync::OnceLock, time::Instant};
@@ -11,17 +11,17 @@ const NAME: &str = "ringfence_stage_seconds";
 /// A stage of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Its body is read as what it should be.
+    /// Parsing the request body.
     Decode,
-    /// It waits for others to share a proposal with.
+    /// Waiting to be batched into a proposal.
     Queue,
-    /// From the proposal to its outcome: the log of a majority, and applying it.
+    /// Replicating the proposal to a quorum and applying it.
     Log,
-    /// Its entry is applied, on every node.
+    /// Applying the log entry, measured on every node.
     Apply,
-    /// A grant or a credential is signed.
+    /// Signing a grant or credential.
     Sign,
-    /// Its answer is written as JSON.
+    /// Serializing the response as JSON.
     Encode,
 }
 
@@ -39,16 +39,16 @@ impl Stage {
         }
     }
 
-    /// Does the work of this stage, and notes how long it took.
+    /// Runs `work` and records its duration for this stage.
     pub(crate) fn timed<T>(self, work: impl FnOnce() -> T) -> T {
         let started = clock::monotonic();
         let done = work();
-        self.took(started);
+        self.record_since(started);
         done
     }
 
-    /// This stage has lasted since then, and is over.
-    pub(crate) fn took(self, since: Instant) {
+    /// Records the time from `since` until now for this stage.
+    pub(crate) fn record_since(self, since: Instant) {
         if let Some(histograms) = HISTOGRAMS.get() {
             histograms[self as usize].record(clock::since(since).as_secs_f64());
         }
@@ -57,11 +57,12 @@ impl Stage {
 
 static HISTOGRAMS: OnceLock<[Histogram; 6]> = OnceLock::new();
 
-/// Tells the recorder what they mean. Nothing is noted before.
+/// Registers the histograms. No samples are recorded before this call.
 pub(crate) fn describe() {
     describe_histogram!(
         NAME,
-        "Time of one stage of a request: decode, queue, log (which has apply in it), apply, sign, encode."
+        "Request latency in seconds, by stage: decode, queue, log (includes apply), apply, sign or \
+         encode."
     );
     HISTOGRAMS.get_or_init(|| Stage::ALL.map(|stage| histogram!(NAME, "stage" => stage.as_str())));
 }

@@ -1,4 +1,4 @@
-//! The registry of tasks: every one has a name and a rule for what its end means.
+//! The task registry. Each task has a name and a policy for when it exits.
 use std::{
     future::Future,
     io,
@@ -10,28 +10,28 @@ use std::{
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// What it means when a task ends by itself.
+/// The action to take when a task exits on its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AtEnd {
-    /// Nothing: it had a piece of work, and has done it.
+pub enum ExitPolicy {
+    /// Do nothing: the task is expected to finish.
     Fine,
-    /// The node can't go on without it: stop the node.
+    /// Stop the node, which cannot run without the task.
     StopsNode,
 }
 
-/// Says what the end of a task means, also where it panics.
-struct Needed {
+/// Applies a task's exit policy on drop, including after a panic.
+struct ExitGuard {
     name: &'static str,
-    at_end: AtEnd,
+    at_end: ExitPolicy,
     stop: CancellationToken,
     ending: Arc<AtomicBool>,
 }
 
-impl Drop for Needed {
+impl Drop for ExitGuard {
     fn drop(&mut self) {
         let is_meant = self.stop.is_cancelled() || self.ending.load(Ordering::Relaxed);
-        if self.at_end == AtEnd::StopsNode && !is_meant {
-            tracing::error!(task = self.name, "a task that the node needs has ended: stopping");
+        if self.at_end == ExitPolicy::StopsNode && !is_meant {
+            tracing::error!(task = self.name, "a critical task exited; stopping the node");
             self.stop.cancel();
         }
     }
@@ -42,26 +42,31 @@ impl Drop for Needed {
 pub struct Tasks {
     tracker: TaskTracker,
     stop: CancellationToken,
-    /// The node is stopping by itself: what ends now was meant to.
+    /// Set during shutdown, when task exits are expected.
     ending: Arc<AtomicBool>,
 }
 
 impl Tasks {
-    /// A registry whose tasks end when `stop` is cancelled.
+    /// Creates a registry whose tasks end when `stop` is cancelled.
     #[must_use]
     pub fn new(stop: CancellationToken) -> Self {
         Self { tracker: TaskTracker::new(), stop, ending: Arc::default() }
     }
 
-    /// The signal to stop; cancelled too when a task that the node needs has ended.
+    /// Returns the shutdown token, which is also cancelled when a critical task exits.
     #[must_use]
     pub const fn stop(&self) -> &CancellationToken {
         &self.stop
     }
 
-    /// Spawns a task that is dropped at its next wait once the node stops.
-    pub fn spawn(&self, name: &'static str, at_end: AtEnd, task: impl Future<Output = ()> + Send + 'static) {
-        let needed = Needed { name, at_end, stop: self.stop.clone(), ending: Arc::clone(&self.ending) };
+    /// Spawns a task that is dropped at its next await point when the node stops.
+    pub fn spawn(
+        &self,
+        name: &'static str,
+        at_end: ExitPolicy,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let needed = ExitGuard { name, at_end, stop: self.stop.clone(), ending: Arc::clone(&self.ending) };
         self.tracker.spawn(async move {
             tokio::select! {
                 biased;
@@ -72,12 +77,12 @@ impl Tasks {
         });
     }
 
-    /// From now on it is no failure when a task ends.
-    pub fn expect_ends(&self) {
+    /// Stops treating task exits as failures.
+    pub fn expect_exits(&self) {
         self.ending.store(true, Ordering::Relaxed);
     }
 
-    /// Spawns a task that sees to its own end when the node stops.
+    /// Spawns a task that handles shutdown itself.
     pub fn spawn_draining(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tracker.spawn(task);
     }
@@ -89,27 +94,27 @@ impl Tasks {
     }
 }
 
-/// Threads for some of the tasks, or none: then these run where all others do. They end when this is dropped.
+/// An optional dedicated runtime, shut down on drop. With zero threads, tasks run on the current runtime.
 #[derive(Debug)]
-pub(crate) struct Threads(Option<Runtime>);
+pub(crate) struct DedicatedRuntime(Option<Runtime>);
 
-impl Threads {
+impl DedicatedRuntime {
     pub(crate) fn start(name: &str, count: usize) -> io::Result<Self> {
         let start =
             || Builder::new_multi_thread().worker_threads(count).thread_name(name).enable_all().build();
         (count > 0).then(start).transpose().map(Self)
     }
 
-    /// What `spawn` spawns runs on them, and so does all that this spawns in turn.
+    /// Calls `spawn` in this runtime's context, so that its tasks and their children run there.
     pub(crate) fn enter<T>(&self, spawn: impl FnOnce() -> T) -> T {
         let _entered = self.0.as_ref().map(Runtime::enter);
         spawn()
     }
 }
 
-impl Drop for Threads {
+impl Drop for DedicatedRuntime {
     fn drop(&mut self) {
-        // Whoever drops it is a task, and must not block.
+        // This is dropped from an async task, which must not block.
         self.0.take().into_iter().for_each(Runtime::shutdown_background);
     }
 }
@@ -119,10 +124,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_task_that_the_node_needs_stops_it_also_where_it_panics() {
+    async fn panic_in_a_critical_task_stops_the_node() {
         let tasks = Tasks::default();
-        tasks.spawn("fine", AtEnd::Fine, async { panic!("nobody needs it") });
-        tasks.spawn("needed", AtEnd::StopsNode, async { panic!("it is needed") });
+        tasks.spawn("fine", ExitPolicy::Fine, async { panic!("nobody needs it") });
+        tasks.spawn("needed", ExitPolicy::StopsNode, async { panic!("it is needed") });
         tasks.stop().cancelled().await;
     }
 }

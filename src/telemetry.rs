@@ -1,7 +1,7 @@
-//! What a node tells those who are on call: metrics and logs of what happened to leases.
+//! Metrics and logs for state machine events.
 //!
-//! Metric labels are bounded: routes, statuses, reasons; never a scope, run, key or fence. Those are fields of log
-//! lines.
+//! Metric labels have bounded cardinality: routes, statuses and reasons. Scopes, runs, keys and fences appear
+//! only as log fields.
 use metrics::Counter;
 use ringfence_core::Event;
 use ringfence_protocol::{
@@ -13,16 +13,16 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-/// Whether this node leads: only the leader logs what the log did, or every line would be there once a node.
+/// Whether this node is the leader. Only the leader logs events, to avoid a duplicate line from every node.
 static LEADING: AtomicBool = AtomicBool::new(false);
 
-/// Notes whether this node leads.
+/// Records whether this node is the leader.
 pub(crate) fn set_leading(leading: bool) {
     LEADING.store(leading, Ordering::Relaxed);
 }
 
-/// How many events of one entry have a line of their own: thousands of leases may end in the same instant.
-const LINES: usize = 100;
+/// Maximum number of events logged per entry, since thousands of leases can end at once.
+const MAX_LOGGED_EVENTS: usize = 100;
 
 /// Counts and logs events in the order of the log.
 pub(crate) fn events(term: u64, events: &[Event]) {
@@ -30,11 +30,11 @@ pub(crate) fn events(term: u64, events: &[Event]) {
     if !LEADING.load(Ordering::Relaxed) {
         return;
     }
-    for event in events.iter().take(LINES) {
+    for event in events.iter().take(MAX_LOGGED_EVENTS) {
         log(term, event);
     }
-    if let Some(more) = events.len().checked_sub(LINES).filter(|more| *more > 0) {
-        tracing::info!(more, term, "more of these in the same entry: see the audit journal");
+    if let Some(more) = events.len().checked_sub(MAX_LOGGED_EVENTS).filter(|more| *more > 0) {
+        tracing::info!(more, term, "further events in this log entry were omitted; see the audit journal");
     }
 }
 
@@ -61,12 +61,12 @@ fn count(event: &Event) {
     }
 }
 
-/// Counts what comes into the journal, so that what was created and what was only replayed are told apart. Each counter is
-/// looked up once, as there are few kinds of records and many of each.
+/// Counts audit records by event and stage, which distinguishes new writes from replays. Counter handles are
+/// cached to avoid a registry lookup per record.
 #[derive(Default)]
-pub(crate) struct Recorded(HashMap<(Stage, String), Counter>);
+pub(crate) struct AuditCounters(HashMap<(Stage, String), Counter>);
 
-impl Recorded {
+impl AuditCounters {
     pub(crate) fn count(&mut self, record: &AuditRecord) {
         let kind = (record.stage, record.event.clone());
         let look_up = || {
@@ -96,11 +96,11 @@ fn log(term: u64, event: &Event) {
             let note = note.as_ref().map(ringfence_protocol::Reason::as_str);
             tracing::info!(%tenant, %lease, %run, %fence, %reason, end_fence, note, term, "lease ended");
         }
-        Event::RunOver { tenant, run, state } => tracing::info!(%tenant, %run, %state, term, "run over"),
+        Event::RunOver { tenant, run, state } => tracing::info!(%tenant, %run, %state, term, "run ended"),
         Event::Operation { tenant, operation, run, action, to, .. } => {
             let run = run.map(|run| run.to_string());
             if *to == OperationState::Unknown {
-                tracing::warn!(%tenant, %operation, run, %action, term, "nobody knows what came of an operation");
+                tracing::warn!(%tenant, %operation, run, %action, term, "operation outcome is unknown; check the target and resolve the operation");
             } else {
                 tracing::debug!(%tenant, %operation, run, %action, state = %to, term, "operation");
             }

@@ -1,121 +1,116 @@
-//! What ringfence is meant to reach beside the others, and whether it did: always a ratio within one run, as seconds
-//! differ from machine to machine.
+//! Performance goals and their evaluation.
+//!
+//! Most goals are ratios within one benchmark run, because absolute times depend on the machine.
 use crate::{
-    endurance::Endurance,
+    endurance::SoakResult,
     guard::Cost,
-    hoard::Hoard,
+    hoard::MassExpiryResult,
     load::Sample,
-    results::{Figure, Load, Results},
-    systems::{ON_ONE_CONNECTION, RINGFENCE, Work},
+    results::{Load, Metric, Results},
+    systems::{ON_ONE_CONNECTION, RINGFENCE, Workload},
 };
 use std::time::Duration;
 
 const NOT_MEASURED: &str = "not measured";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Bound {
+enum Threshold {
     AtLeast(f64),
     AtMost(f64),
 }
 
-/// One ratio of a figure of ringfence to that of another system.
+/// A goal for the ratio between a ringfence metric and the same metric of another system.
 #[derive(Debug, Clone, Copy)]
-struct Aim {
+struct Goal {
     what: &'static str,
-    /// Which ringfence: each client with a connection of its own, or all on one.
+    /// The ringfence variant: one connection per client, or one shared connection.
     by: &'static str,
     ours: Load,
-    /// Where the other has nothing like our work, what comes nearest.
+    /// The closest equivalent load on the other system.
     theirs: Load,
-    figure: Figure,
+    figure: Metric,
     than: &'static str,
-    bound: Bound,
+    bound: Threshold,
 }
 
-/// An aim beside what was seen.
+/// A goal and its measured result.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Verdict {
+pub(crate) struct GoalResult {
     pub(crate) what: String,
     pub(crate) asked: String,
     pub(crate) seen: String,
     pub(crate) reached: &'static str,
 }
 
-const fn load(work: Work, clients: usize) -> Load {
+const fn load(work: Workload, clients: usize) -> Load {
     Load { work, clients }
 }
 
-const fn aim(what: &'static str, at: Load, figure: Figure, than: &'static str, bound: Bound) -> Aim {
-    Aim { what, by: RINGFENCE, ours: at, theirs: at, figure, than, bound }
+const fn goal(what: &'static str, at: Load, figure: Metric, than: &'static str, bound: Threshold) -> Goal {
+    Goal { what, by: RINGFENCE, ours: at, theirs: at, figure, than, bound }
 }
 
-fn aims() -> Vec<Aim> {
-    use Bound::{AtLeast, AtMost};
-    let (one, some, many) = (load(Work::Cycle, 1), load(Work::Cycle, 64), load(Work::Cycle, 256));
-    let hand_offs = load(Work::HandOff, 32);
-    let owners = load(Work::Owner, 64);
-    let renewals = load(Work::Renew { live: 1_000 }, 64);
-    let per_second: Figure = Sample::per_second;
-    let p50: Figure = |sample| sample.p50.as_secs_f64();
-    let p99: Figure = |sample| sample.p99.as_secs_f64();
+fn all_goals() -> Vec<Goal> {
+    use Threshold::{AtLeast, AtMost};
+    let (one, some, many) = (load(Workload::Cycle, 1), load(Workload::Cycle, 64), load(Workload::Cycle, 256));
+    let hand_offs = load(Workload::HandOff, 32);
+    let owners = load(Workload::Owner, 64);
+    let renewals = load(Workload::Renew { live: 1_000 }, 64);
+    let per_second: Metric = Sample::per_second;
+    let p50: Metric = |sample| sample.p50.as_secs_f64();
+    let p99: Metric = |sample| sample.p99.as_secs_f64();
     let on_one = |what, at, than, bound| {
         let by = ON_ONE_CONNECTION;
-        Aim { by, ..aim(what, at, per_second, than, bound) }
+        Goal { by, ..goal(what, at, per_second, than, bound) }
     };
-    let together = |what, live| Aim {
-        theirs: load(Work::Renew { live }, 64),
-        ..aim(what, load(Work::RenewTogether { live }, 64), per_second, "etcd", AtLeast(40.0))
+    let together = |what, live| Goal {
+        theirs: load(Workload::Renew { live }, 64),
+        ..goal(what, load(Workload::RenewTogether { live }, 64), per_second, "etcd", AtLeast(40.0))
     };
     vec![
-        aim("lease cycles a second, 64 clients", some, per_second, "etcd", AtLeast(4.0)),
-        aim("lease cycles a second, 64 clients", some, per_second, "ZooKeeper", AtLeast(2.0)),
-        aim("lease cycles a second, 256 clients", many, per_second, "etcd", AtLeast(4.0)),
-        aim("lease cycles a second, 256 clients", many, per_second, "ZooKeeper", AtLeast(2.0)),
-        aim("lease cycles a second, 256 clients", many, per_second, "PostgreSQL", AtLeast(1.0)),
-        on_one("lease cycles a second, 64 clients on one connection", some, "etcd", AtLeast(10.0)),
-        on_one("lease cycles a second, 64 clients on one connection", some, "Redis, fsync", AtLeast(1.0)),
-        aim("half of the cycles of one client take at most", one, p50, "etcd", AtMost(0.45)),
-        aim("99 of 100 cycles at 64 clients take at most", some, p99, "etcd", AtMost(0.2)),
-        aim("renewals a second, one by one", renewals, per_second, "etcd", AtLeast(5.0)),
-        aim("renewals a second, one by one", renewals, per_second, "ZooKeeper", AtLeast(1.5)),
-        together("renewals a second, 1,000 leases in batches of 16, beside one by one", 1_000),
-        together("renewals a second, 10,000 leases in batches of 156, beside one by one", 10_000),
-        aim("hand-offs a second", hand_offs, per_second, "etcd", AtLeast(6.0)),
-        aim("hand-offs a second", hand_offs, per_second, "ZooKeeper", AtLeast(4.0)),
-        aim("hand-offs a second", hand_offs, per_second, "PostgreSQL", AtLeast(2.0)),
-        aim("owner reads a second", owners, per_second, "etcd", AtLeast(10.0)),
-        aim("owner reads a second", owners, per_second, "PostgreSQL", AtLeast(1.5)),
-        on_one("owner reads a second, 64 clients on one connection", owners, "etcd", AtLeast(10.0)),
-        on_one("owner reads a second, 64 clients on one connection", owners, "PostgreSQL", AtLeast(1.5)),
-        aim(
-            "processor time of the servers for a cycle, 64 clients",
-            some,
-            Sample::server_cost,
-            "etcd",
-            AtMost(0.2),
-        ),
+        goal("lease cycles per second, 64 clients", some, per_second, "etcd", AtLeast(4.0)),
+        goal("lease cycles per second, 64 clients", some, per_second, "ZooKeeper", AtLeast(2.0)),
+        goal("lease cycles per second, 256 clients", many, per_second, "etcd", AtLeast(4.0)),
+        goal("lease cycles per second, 256 clients", many, per_second, "ZooKeeper", AtLeast(2.0)),
+        goal("lease cycles per second, 256 clients", many, per_second, "PostgreSQL", AtLeast(1.0)),
+        on_one("lease cycles per second, 64 clients on one connection", some, "etcd", AtLeast(10.0)),
+        on_one("lease cycles per second, 64 clients on one connection", some, "Redis, fsync", AtLeast(1.0)),
+        goal("p50 cycle latency, 1 client", one, p50, "etcd", AtMost(0.45)),
+        goal("p99 cycle latency, 64 clients", some, p99, "etcd", AtMost(0.2)),
+        goal("single renewals per second", renewals, per_second, "etcd", AtLeast(5.0)),
+        goal("single renewals per second", renewals, per_second, "ZooKeeper", AtLeast(1.5)),
+        together("renewals per second, 1,000 leases in batches of 16, versus single renewals", 1_000),
+        together("renewals per second, 10,000 leases in batches of 156, versus single renewals", 10_000),
+        goal("hand-offs per second", hand_offs, per_second, "etcd", AtLeast(6.0)),
+        goal("hand-offs per second", hand_offs, per_second, "ZooKeeper", AtLeast(4.0)),
+        goal("hand-offs per second", hand_offs, per_second, "PostgreSQL", AtLeast(2.0)),
+        goal("owner reads per second", owners, per_second, "etcd", AtLeast(10.0)),
+        goal("owner reads per second", owners, per_second, "PostgreSQL", AtLeast(1.5)),
+        on_one("owner reads per second, 64 clients on one connection", owners, "etcd", AtLeast(10.0)),
+        on_one("owner reads per second, 64 clients on one connection", owners, "PostgreSQL", AtLeast(1.5)),
+        goal("server CPU time per cycle, 64 clients", some, Sample::server_cost, "etcd", AtMost(0.2)),
     ]
 }
 
-impl Aim {
-    fn judge(&self, results: &Results) -> Verdict {
+impl Goal {
+    fn evaluate(&self, results: &Results) -> GoalResult {
         let seen = results.ratio((self.ours, self.by), (self.theirs, self.than), self.figure);
         let (sign, bound) = match self.bound {
-            Bound::AtLeast(bound) => ('≥', bound),
-            Bound::AtMost(bound) => ('≤', bound),
+            Threshold::AtLeast(bound) => ('≥', bound),
+            Threshold::AtMost(bound) => ('≤', bound),
         };
-        Verdict {
+        GoalResult {
             what: self.what.to_owned(),
             asked: format!("{sign} {bound} × {}", self.than),
             seen: seen.map_or_else(|| NOT_MEASURED.to_owned(), |seen| format!("{seen:.2}")),
-            reached: self.bound.word(seen),
+            reached: self.bound.status_label(seen),
         }
     }
 }
 
-impl Bound {
-    /// What is not known is neither reached nor missed.
-    fn word(self, seen: Option<f64>) -> &'static str {
+impl Threshold {
+    /// Returns the label for the report. An unmeasured goal is neither met nor missed.
+    fn status_label(self, seen: Option<f64>) -> &'static str {
         seen.map_or("–", |seen| if self.holds(seen) { "yes" } else { "**no**" })
     }
 
@@ -127,94 +122,100 @@ impl Bound {
     }
 }
 
-/// Every aim, reached or not. `sync` is what one fdatasync takes on the idle disk.
-pub(crate) fn judge(results: &Results, sync: Duration) -> Vec<Verdict> {
-    aims()
+/// Evaluates every goal. `sync` is the fdatasync latency of the idle disk.
+pub(crate) fn evaluate(results: &Results, sync: Duration) -> Vec<GoalResult> {
+    all_goals()
         .iter()
-        .map(|aim| aim.judge(results))
-        .chain([beyond_the_disk(results, sync)])
-        .chain(outages(results))
-        .chain(hoards(results))
-        .chain(endurance(results))
-        .chain(guarded(results))
+        .map(|aim| aim.evaluate(results))
+        .chain([write_overhead(results, sync)])
+        .chain(failover_goals(results))
+        .chain(mass_expiry_goals(results))
+        .chain(soak_goals(results))
+        .chain(guard_goals(results))
         .collect()
 }
 
-fn verdict(what: &str, asked: &str, seen: Option<f64>, unit: &str, bound: Bound) -> Verdict {
-    Verdict {
+fn verdict(what: &str, asked: &str, seen: Option<f64>, unit: &str, bound: Threshold) -> GoalResult {
+    GoalResult {
         what: what.to_owned(),
         asked: asked.to_owned(),
         seen: seen.map_or_else(|| NOT_MEASURED.to_owned(), |seen| format!("{seen:.2}{unit}")),
-        reached: bound.word(seen),
+        reached: bound.status_label(seen),
     }
 }
 
-/// What a change of one client takes beside an fdatasync. A cycle is two changes.
-fn beyond_the_disk(results: &Results, sync: Duration) -> Verdict {
-    let cycle = results.spread(load(Work::Cycle, 1), RINGFENCE, |sample| sample.p50.as_secs_f64());
+/// Evaluates single-client write latency, excluding one fdatasync. A cycle is two writes.
+fn write_overhead(results: &Results, sync: Duration) -> GoalResult {
+    let cycle = results.spread(load(Workload::Cycle, 1), RINGFENCE, |sample| sample.p50.as_secs_f64());
     let beyond_ms = cycle.map(|cycle| (cycle.median / 2.0 - sync.as_secs_f64()) * 1_000.0);
     verdict(
-        "a change of one client takes one fdatasync and",
+        "write latency excluding one fdatasync, 1 client",
         "≤ 0.45 ms",
         beyond_ms,
         " ms",
-        Bound::AtMost(0.45),
+        Threshold::AtMost(0.45),
     )
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a few elections")]
-fn endurance(results: &Results) -> [Verdict; 2] {
+#[expect(clippy::cast_precision_loss, reason = "the election count is small")]
+fn soak_goals(results: &Results) -> [GoalResult; 2] {
     let of = results.endurance.as_ref();
     let elections = of.map(|endurance| endurance.elections as f64);
-    let slower = of.and_then(Endurance::slower);
+    let slower = of.and_then(SoakResult::snapshot_slowdown);
     [
-        verdict("elections in ten minutes of full load", "none", elections, "", Bound::AtMost(0.0)),
-        verdict(
-            "99 of 100 cycles while a snapshot is written take at most",
-            "≤ 3 × without",
-            slower,
-            "",
-            Bound::AtMost(3.0),
-        ),
+        verdict("elections in ten minutes of full load", "none", elections, "", Threshold::AtMost(0.0)),
+        verdict("p99 cycle latency during a snapshot", "≤ 3 × without", slower, "", Threshold::AtMost(3.0)),
     ]
 }
 
-fn guarded(results: &Results) -> Vec<Verdict> {
+fn guard_goals(results: &Results) -> Vec<GoalResult> {
     let one = |(connections, costs): &(i64, [Cost; 5])| {
         let ratio = costs[1].half.as_secs_f64() / costs[0].half.as_secs_f64();
-        let what = format!("half of the guarded updates on PostgreSQL, connections: {connections}");
-        verdict(&what, "≤ 1.6 × unguarded", Some(ratio), "", Bound::AtMost(1.6))
+        let what = format!("p50 guarded update latency on PostgreSQL, connections: {connections}");
+        verdict(&what, "≤ 1.6 × unguarded", Some(ratio), "", Threshold::AtMost(1.6))
     };
     results.guarded.iter().map(one).collect()
 }
 
-fn hoards(results: &Results) -> [Verdict; 4] {
+fn mass_expiry_goals(results: &Results) -> [GoalResult; 4] {
     let of = |system| results.hoards.iter().find(|(name, _)| *name == system).map(|(_, hoard)| hoard);
     let ours = of(RINGFENCE);
-    let ratio = |figure: fn(&Hoard) -> f64| {
+    let ratio = |figure: fn(&MassExpiryResult) -> f64| {
         let ratio = figure(ours?) / figure(of("etcd")?);
         ratio.is_finite().then_some(ratio)
     };
-    let (made, bytes) = (ratio(Hoard::per_second), ratio(Hoard::bytes_each));
+    let (made, bytes) = (ratio(MassExpiryResult::per_second), ratio(MassExpiryResult::bytes_per_lease));
     let late = ours.map(|hoard| hoard.late.as_secs_f64());
-    let growth = ours.map(Hoard::growth);
+    let growth = ours.map(MassExpiryResult::throughput_ratio);
     [
-        verdict("100,000 live leases: made each second", "≥ 10 × etcd", made, "", Bound::AtLeast(10.0)),
-        verdict("100,000 live leases: memory for each", "≤ 0.3 × etcd", bytes, "", Bound::AtMost(0.3)),
-        verdict("100,000 live leases: the last ends too late by", "≤ 1 s", late, " s", Bound::AtMost(1.0)),
-        verdict("100,000 live leases: cycles a second", "≥ 0.9 × without", growth, "", Bound::AtLeast(0.9)),
+        verdict(
+            "100,000 live leases: acquisitions per second",
+            "≥ 10 × etcd",
+            made,
+            "",
+            Threshold::AtLeast(10.0),
+        ),
+        verdict("100,000 live leases: memory per lease", "≤ 0.3 × etcd", bytes, "", Threshold::AtMost(0.3)),
+        verdict("100,000 live leases: maximum expiry delay", "≤ 1 s", late, " s", Threshold::AtMost(1.0)),
+        verdict(
+            "100,000 live leases: cycles per second",
+            "≥ 0.9 × without",
+            growth,
+            "",
+            Threshold::AtLeast(0.9),
+        ),
     ]
 }
 
-/// The median of the time until somebody is served again: beside that of etcd, and in itself.
-fn outages(results: &Results) -> [Verdict; 2] {
+/// Evaluates the median failover time, both relative to etcd and in seconds.
+fn failover_goals(results: &Results) -> [GoalResult; 2] {
     let median = |system| Some(results.outage(system, |outage| outage.first)?.median);
     let (ours, theirs) = (median(RINGFENCE), median("etcd"));
     let ratio = ours.zip(theirs).map(|(ours, theirs)| ours / theirs);
-    let what = "nobody is served after the leader was killed for";
+    let what = "failover time after the leader is killed";
     [
-        verdict(what, "≤ 0.5 × etcd", ratio, "", Bound::AtMost(0.5)),
-        verdict(what, "≤ 0.6 s", ours, " s", Bound::AtMost(0.6)),
+        verdict(what, "≤ 0.5 × etcd", ratio, "", Threshold::AtMost(0.5)),
+        verdict(what, "≤ 0.6 s", ours, " s", Threshold::AtMost(0.6)),
     ]
 }
 
@@ -223,16 +224,16 @@ mod tests {
     use super::*;
     use crate::results::tests::{CYCLES, sample};
 
-    fn verdicts(ours: u64, theirs: u64) -> Vec<Verdict> {
+    fn verdicts(ours: u64, theirs: u64) -> Vec<GoalResult> {
         let mut results = Results::default();
         results.add(CYCLES, RINGFENCE, Ok(sample(ours)));
         results.add(CYCLES, "etcd", Ok(sample(theirs)));
-        judge(&results, Duration::ZERO)
+        evaluate(&results, Duration::ZERO)
     }
 
     #[test]
-    fn more_is_better_for_rates_and_less_for_costs() {
-        // Both took the same processor time: a fifth as much for an operation where five times as many were done.
+    fn higher_rates_and_lower_costs_meet_goals() {
+        // Total CPU time is equal, so five times the operations means a fifth of the cost per operation.
         let reached = |ours, theirs| {
             let verdicts = verdicts(ours, theirs);
             let of =
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_measured_is_neither_reached_nor_missed() {
+    fn unmeasured_goal_is_neither_met_nor_missed() {
         let verdicts = verdicts(500, 100);
         let hand_offs = verdicts.iter().find(|verdict| verdict.what.starts_with("hand-offs")).unwrap();
         assert_eq!((hand_offs.seen.as_str(), hand_offs.reached), ("not measured", "–"));

@@ -1,44 +1,45 @@
-//! How long nobody is served when the leader is killed.
+//! Failover benchmark: measures downtime after the leader is killed.
 use crate::{
     load::Client,
     results::Outage,
-    systems::{System, Work},
+    systems::{System, Workload},
 };
 use anyhow::{Context, Result};
 use futures_util::future::try_join_all;
 use std::time::{Duration, Instant};
 use tokio::{sync::watch, task::JoinSet};
 
-/// How many work while the leader is killed.
+/// Number of concurrent clients.
 pub(crate) const CLIENTS: usize = 16;
-/// How long they work before.
-const BEFORE: Duration = Duration::from_millis(700);
-/// How long it may take until all are served again.
-const PATIENCE: Duration = Duration::from_secs(40);
-/// How long one try may take, and the pause after one that has failed.
-const TRY: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(5);
+/// Duration of the load before the leader is killed.
+const WARM_UP: Duration = Duration::from_millis(700);
+/// Maximum time for all clients to recover.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
+/// Timeout of one attempt. A failed attempt is retried after `RETRY_DELAY`.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Kills the leader under load, measures, and gives the cluster its node back. `None` where nobody leads.
+/// Kills the leader under load, measures the outage and restarts the node. Returns `None` if the system
+/// exposes no cluster.
 pub(crate) async fn round(system: &mut dyn System) -> Result<Option<Outage>> {
     if system.cluster().is_none() {
         return Ok(None);
     }
-    let resources = Work::Failover.resources(CLIENTS).into_iter();
-    let clients = try_join_all(resources.map(|own| system.connect(Work::Failover, own))).await?;
+    let resources = Workload::Failover.resources(CLIENTS).into_iter();
+    let clients = try_join_all(resources.map(|own| system.connect(Workload::Failover, own))).await?;
     let (killed, when) = watch::channel(None);
     let mut tasks: JoinSet<Result<Instant>> = JoinSet::new();
     for client in clients {
-        tasks.spawn(served_after(client, when.clone()));
+        tasks.spawn(first_success_after_kill(client, when.clone()));
     }
-    tokio::time::sleep(BEFORE).await;
-    let cluster = system.cluster().context("it had nodes before")?;
+    tokio::time::sleep(WARM_UP).await;
+    let cluster = system.cluster().context("the system no longer exposes a cluster")?;
     cluster.kill_leader()?;
     let start = Instant::now();
     killed.send_replace(Some(start));
-    let served = tokio::time::timeout(PATIENCE, tasks.join_all()).await;
+    let served = tokio::time::timeout(RECOVERY_TIMEOUT, tasks.join_all()).await;
     cluster.recover().await?;
-    let served = served.context("some were never served again")?;
+    let served = served.context("timed out waiting for all clients to recover")?;
     let served: Vec<_> = served.into_iter().collect::<Result<_>>()?;
     let after = |at: Option<Instant>| at.map(|at| at - start).context("there are no clients");
     Ok(Some(Outage {
@@ -47,19 +48,19 @@ pub(crate) async fn round(system: &mut dyn System) -> Result<Option<Outage>> {
     }))
 }
 
-/// Works until the first thing is done that was begun after the leader was killed, and says when that was.
-async fn served_after(
+/// Runs the client until a step started after the kill succeeds, and returns its completion time.
+async fn first_success_after_kill(
     mut client: Box<dyn Client>,
     killed: watch::Receiver<Option<Instant>>,
 ) -> Result<Instant> {
     loop {
         let begun = Instant::now();
-        match tokio::time::timeout(TRY, client.step()).await {
+        match tokio::time::timeout(ATTEMPT_TIMEOUT, client.step()).await {
             Ok(Ok(_)) if killed.borrow().is_some_and(|killed| begun >= killed) => return Ok(Instant::now()),
             Ok(Ok(_)) => {}
             Ok(Err(_)) | Err(_) => {
-                client.avoid();
-                tokio::time::sleep(PAUSE).await;
+                client.switch_resource();
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
     use crate::load::Pending;
 
-    /// Fails until some moment, as clients do without a leader.
+    /// A client that fails until the given time, simulating a cluster without a leader.
     struct Waiting(Instant);
 
     impl Client for Waiting {
@@ -84,10 +85,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_begun_before_does_not_count() {
+    async fn step_started_before_the_kill_is_ignored() {
         let start = Instant::now();
         let (killed, when) = watch::channel(None);
-        let served = served_after(Box::new(Waiting(start)), when);
+        let served = first_success_after_kill(Box::new(Waiting(start)), when);
         let kill = async {
             tokio::time::sleep(Duration::from_millis(70)).await;
             let at = Instant::now();
@@ -103,7 +104,7 @@ mod tests {
         let start = Instant::now();
         let (_killed, when) = watch::channel(Some(start));
         let outage = Duration::from_millis(100);
-        let served = served_after(Box::new(Waiting(start + outage)), when).await.unwrap();
+        let served = first_success_after_kill(Box::new(Waiting(start + outage)), when).await.unwrap();
         assert!(served - start >= outage);
     }
 }

@@ -1,7 +1,7 @@
-//! The arithmetic of the report: percentiles, medians, spreads.
+//! Summary statistics: percentiles, medians and ranges.
 use std::time::Duration;
 
-/// The middle of some rounds, and how far they lie apart.
+/// Minimum, median and maximum over several rounds.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Spread {
     pub(crate) lowest: f64,
@@ -10,7 +10,8 @@ pub(crate) struct Spread {
 }
 
 impl Spread {
-    /// `None` of nothing. Of an even number of values the median is halfway between the two in the middle.
+    /// Summarizes `values`, or returns `None` if there are none. For an even count, the median is the mean of
+    /// the two middle values.
     pub(crate) fn of(values: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut values: Vec<_> = values.into_iter().collect();
         values.sort_by(f64::total_cmp);
@@ -22,7 +23,7 @@ impl Spread {
     }
 }
 
-/// The least of `sorted` that at least `percent` of all do not exceed (the nearest rank); `None` of nothing.
+/// Returns the nearest-rank percentile of `sorted`, or `None` if it is empty.
 pub(crate) fn percentile(sorted: &[Duration], percent: usize) -> Option<Duration> {
     let rank = (sorted.len() * percent).div_ceil(100).max(1);
     sorted.get(rank - 1).copied()
@@ -33,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_median_is_the_middle_of_an_odd_number_and_between_two_of_an_even_one() {
+    fn median_handles_odd_and_even_counts() {
         let spread = Spread::of([9.0, 1.0, 2.0]).unwrap();
         assert_eq!(spread, Spread { lowest: 1.0, median: 2.0, highest: 9.0 });
         assert_eq!(Spread::of([4.0, 1.0, 2.0, 9.0]).unwrap().median, 3.0);
@@ -41,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn a_percentile_is_a_value_that_was_seen() {
+    fn percentile_uses_the_nearest_rank() {
         let hundred: Vec<_> = (1..=100).map(Duration::from_millis).collect();
         assert_eq!(percentile(&hundred, 50), Some(Duration::from_millis(50)));
         assert_eq!(percentile(&hundred, 99), Some(Duration::from_millis(99)));

@@ -1,9 +1,10 @@
-//! Very many live leases that all end at the same moment: how fast they are made, what they take, how late the last is gone.
+//! Mass-expiry benchmark: measures acquisition rate, memory usage and expiry delay for many leases that
+//! expire at the same time.
 use crate::{
     compare::sample,
     load::{Pending, Sample},
     results::Load,
-    systems::{System, Work},
+    systems::{System, Workload},
 };
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
@@ -13,59 +14,61 @@ use std::{
 };
 use tokio::task::JoinSet;
 
-/// How many clients make them, each one after the other.
+/// Number of clients, each acquiring leases sequentially.
 const CLIENTS: usize = 64;
-/// When all of them end, and until when they are made, from the beginning on.
-const LIFE: Duration = Duration::from_secs(60);
-const MAKING: Duration = Duration::from_secs(40);
-/// How long the last may outlive its end.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// How many jobs are planned beside them, of ten entries each.
+/// Time from the start of the benchmark until all leases expire.
+const EXPIRE_AFTER: Duration = Duration::from_secs(60);
+const MAX_ACQUIRE_TIME: Duration = Duration::from_secs(40);
+/// Maximum time to wait for the last lease to expire after its deadline.
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Number of jobs, with ten entries each, to plan while the leases are live.
 pub(crate) const JOBS: usize = 1_000;
-/// How long the cycles are measured that go on beside them.
+/// Measurement window for lease cycles.
 const WINDOW: Duration = Duration::from_secs(3);
 
-/// A client that makes leases and leaves them to themselves.
-pub(crate) trait Hoarder: Send {
-    /// Makes one more.
-    fn take(&mut self, ttl: Duration) -> Pending<'_, ()>;
+/// A client that acquires leases and lets them expire.
+pub(crate) trait MassExpiryClient: Send {
+    /// Acquires one more lease.
+    fn acquire_next(&mut self, ttl: Duration) -> Pending<'_, ()>;
 
-    /// Whether all of them are gone.
-    fn is_empty(&mut self) -> Pending<'_, bool>;
+    /// Returns whether all leases have expired.
+    fn all_expired(&mut self) -> Pending<'_, bool>;
 }
 
-/// What they came to.
+/// Result of the mass-expiry benchmark.
 #[derive(Debug, Clone)]
-pub(crate) struct Hoard {
+pub(crate) struct MassExpiryResult {
     pub(crate) leases: usize,
     pub(crate) took: Duration,
-    /// Memory of all nodes together, without and with them.
+    /// Total memory of all nodes, before and after acquiring the leases.
     pub(crate) bytes: [u64; 2],
-    /// How long after its end the last was gone.
+    /// Delay between the deadline and the removal of the last lease.
     pub(crate) late: Duration,
-    /// Lease cycles of 64 clients, without and with them.
+    /// Lease cycles of 64 clients, before and after acquiring the leases.
     pub(crate) cycles: [Sample; 2],
-    /// How long it takes to plan [`JOBS`] beside them, where that can be asked for.
+    /// Time to plan [`JOBS`] jobs while the leases are live, if the system supports planning.
     pub(crate) plan: Option<Duration>,
 }
 
-/// Makes up to `leases`, as many as there is time for. `None` where the system has no leases that end one by one.
-pub(crate) async fn measure(system: &dyn System, leases: usize) -> Result<Option<Hoard>> {
-    let resources = Work::Renew { live: leases }.resources(CLIENTS);
+/// Runs the benchmark with up to `leases` leases, as time permits. Returns `None` if the system has no
+/// individually expiring leases.
+pub(crate) async fn measure(system: &dyn System, leases: usize) -> Result<Option<MassExpiryResult>> {
+    let resources = Workload::Renew { live: leases }.resources(CLIENTS);
     let shares: Vec<_> = resources.iter().map(Vec::len).collect();
-    let Some(hoarders) = resources.into_iter().map(|own| system.hoarder(own)).collect::<Option<Vec<_>>>()
+    let Some(hoarders) =
+        resources.into_iter().map(|own| system.mass_expiry_client(own)).collect::<Option<Vec<_>>>()
     else {
         return Ok(None);
     };
     let hoarders = try_join_all(hoarders).await?;
-    let load = Load { work: Work::Cycle, clients: CLIENTS };
+    let load = Load { work: Workload::Cycle, clients: CLIENTS };
     let cycles_before = sample(system, load, WINDOW).await?;
     let bytes_before = memory(&system.servers())?;
 
     let start = Instant::now();
-    let mut tasks: JoinSet<Result<(Box<dyn Hoarder>, usize)>> = JoinSet::new();
+    let mut tasks: JoinSet<Result<(Box<dyn MassExpiryClient>, usize)>> = JoinSet::new();
     for (hoarder, share) in hoarders.into_iter().zip(shares) {
-        tasks.spawn(make(hoarder, start, share));
+        tasks.spawn(acquire_leases(hoarder, start, share));
     }
     let made = tasks.join_all().await.into_iter().collect::<Result<Vec<_>>>()?;
     let took = start.elapsed();
@@ -74,35 +77,38 @@ pub(crate) async fn measure(system: &dyn System, leases: usize) -> Result<Option
     let plan = system.plan(JOBS).await?;
 
     let leases = made.iter().map(|(_, made)| made).sum();
-    let end = start + LIFE;
+    let end = start + EXPIRE_AFTER;
     tokio::time::sleep_until(end.into()).await;
     for (mut hoarder, _) in made {
-        while !hoarder.is_empty().await? {
-            ensure!(end.elapsed() < PATIENCE, "leases are still there {PATIENCE:?} after their end");
+        while !hoarder.all_expired().await? {
+            ensure!(
+                end.elapsed() < EXPIRY_TIMEOUT,
+                "leases are still live {EXPIRY_TIMEOUT:?} after their deadline"
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
-    Ok(Some(Hoard { leases, took, bytes, late: end.elapsed(), cycles, plan }))
+    Ok(Some(MassExpiryResult { leases, took, bytes, late: end.elapsed(), cycles, plan }))
 }
 
-async fn make(
-    mut hoarder: Box<dyn Hoarder>,
+async fn acquire_leases(
+    mut hoarder: Box<dyn MassExpiryClient>,
     start: Instant,
     most: usize,
-) -> Result<(Box<dyn Hoarder>, usize)> {
+) -> Result<(Box<dyn MassExpiryClient>, usize)> {
     let mut made = 0;
-    while made < most && start.elapsed() < MAKING {
-        hoarder.take(LIFE.saturating_sub(start.elapsed())).await?;
+    while made < most && start.elapsed() < MAX_ACQUIRE_TIME {
+        hoarder.acquire_next(EXPIRE_AFTER.saturating_sub(start.elapsed())).await?;
         made += 1;
     }
     Ok((hoarder, made))
 }
 
-/// What the processes have in memory (`VmRSS`, `proc(5)`).
+/// Returns the total resident memory of the processes, in bytes (`VmRSS` in `proc(5)`).
 fn memory(servers: &[u32]) -> Result<u64> {
     let of_one = |pid: &u32| {
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-        resident(&status).context("a process without memory")
+        resident(&status).context("the process status has no VmRSS field")
     };
     servers.iter().map(of_one).sum()
 }
@@ -113,20 +119,20 @@ fn resident(status: &str) -> Option<u64> {
     Some(kibibytes.parse::<u64>().ok()? * 1_024)
 }
 
-impl Hoard {
+impl MassExpiryResult {
     #[expect(clippy::cast_precision_loss, reason = "far fewer than 2^52 leases")]
     pub(crate) fn per_second(&self) -> f64 {
         self.leases as f64 / self.took.as_secs_f64()
     }
 
-    /// By how much the memory of all nodes together grew for a lease.
+    /// Returns the memory growth per lease, summed over all nodes.
     #[expect(clippy::cast_precision_loss, reason = "far fewer than 2^52 bytes")]
-    pub(crate) fn bytes_each(&self) -> f64 {
+    pub(crate) fn bytes_per_lease(&self) -> f64 {
         self.bytes[1].saturating_sub(self.bytes[0]) as f64 / self.leases as f64
     }
 
-    /// How many times as many cycles are done with them as without.
-    pub(crate) fn growth(&self) -> f64 {
+    /// Returns the ratio of cycle throughput with and without the live leases.
+    pub(crate) fn throughput_ratio(&self) -> f64 {
         self.cycles[1].per_second() / self.cycles[0].per_second()
     }
 }
@@ -143,8 +149,8 @@ mod tests {
     }
 
     #[test]
-    fn figures_of_a_hoard_are_those_of_one_lease() {
-        let hoard = Hoard {
+    fn mass_expiry_metrics_are_per_lease() {
+        let hoard = MassExpiryResult {
             leases: 1_000,
             took: Duration::from_millis(500),
             bytes: [1_000_000, 3_000_000],
@@ -152,6 +158,9 @@ mod tests {
             cycles: [sample(1_000), sample(900)],
             plan: None,
         };
-        assert_eq!((hoard.per_second(), hoard.bytes_each(), hoard.growth()), (2_000.0, 2_000.0, 0.9));
+        assert_eq!(
+            (hoard.per_second(), hoard.bytes_per_lease(), hoard.throughput_ratio()),
+            (2_000.0, 2_000.0, 0.9)
+        );
     }
 }

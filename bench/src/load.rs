@@ -1,4 +1,4 @@
-//! The load: clients that each do one thing after the other, and what of it fell into the time that is measured.
+//! Closed-loop load generator. Only steps that complete within the measurement window are counted.
 use crate::{cpu, figures::percentile};
 use anyhow::{Context, Result, ensure};
 use std::{
@@ -11,33 +11,33 @@ use std::{
 };
 use tokio::task::JoinSet;
 
-/// How long the load runs before it is measured.
-const RUN_UP: Duration = Duration::from_millis(300);
-/// How long one step may take. Whoever hangs has failed.
-const STEP_LIMIT: Duration = Duration::from_secs(20);
+/// Warm-up time before the measurement window.
+const WARM_UP: Duration = Duration::from_millis(300);
+/// Timeout of one step. Exceeding it fails the measurement.
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Something under way at a server.
+/// A boxed future for a request to a server.
 pub(crate) type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
-/// One client with its own connection and its own work.
+/// A benchmark client that runs one workload.
 pub(crate) trait Client: Send {
-    /// Does its work once, and says how many operations that was.
+    /// Runs one step and returns the number of operations performed.
     fn step(&mut self) -> Pending<'_, u32>;
 
-    /// After a failure: what was asked for may have been done, so that the next step has to take another resource.
-    fn avoid(&mut self) {}
+    /// Switches to another resource after a failure, because the failed request may have taken effect.
+    fn switch_resource(&mut self) {}
 
-    /// After the last step: ends what would keep its system busy later, while another one is measured.
-    fn tidy(&mut self) -> Pending<'_, ()> {
+    /// Cleans up after the last step, so that the system is idle while another one is measured.
+    fn clean_up(&mut self) -> Pending<'_, ()> {
         Box::pin(async { Ok(()) })
     }
 }
 
-const RUNNING_UP: u8 = 0;
+const WARMING_UP: u8 = 0;
 const MEASURED: u8 = 1;
-const OVER: u8 = 2;
+const FINISHED: u8 = 2;
 
-/// What one load came to in the time that was measured.
+/// Measurements of one load over one window.
 #[derive(Debug, Clone)]
 pub(crate) struct Sample {
     pub(crate) operations: u64,
@@ -58,53 +58,55 @@ impl Sample {
         self.thousands() * 1_000.0 / self.elapsed.as_secs_f64()
     }
 
-    /// Seconds of a processor that the servers took for 1,000 operations.
+    /// Returns the servers' CPU seconds per 1,000 operations.
     pub(crate) fn server_cost(&self) -> f64 {
         self.server_cpu.as_secs_f64() / self.thousands()
     }
 
-    /// The same of the load generator.
+    /// Returns the load generator's CPU seconds per 1,000 operations.
     pub(crate) fn client_cost(&self) -> f64 {
         self.client_cpu.as_secs_f64() / self.thousands()
     }
 
-    /// Which part of the time the load generator, which has one thread, was at work. Near 1 it is what limits.
-    pub(crate) fn client_share(&self) -> f64 {
+    /// Returns the CPU utilization of the single-threaded load generator. Near 1, the generator is the
+    /// bottleneck.
+    pub(crate) fn client_utilization(&self) -> f64 {
         self.client_cpu.as_secs_f64() / self.elapsed.as_secs_f64()
     }
 }
 
-/// Has all clients work side by side, and measures `window` of it. `servers` are the processes whose time counts.
+/// Runs all clients concurrently and measures them for `window`. CPU time is read from the processes in
+/// `servers`.
 ///
-/// Fails where any client does: what was done beside an error is no figure.
+/// Fails if any client fails, because the sample would not be valid.
 pub(crate) async fn measure(
     clients: Vec<Box<dyn Client>>,
     window: Duration,
     servers: &[u32],
 ) -> Result<Sample> {
-    let phase = Arc::new(AtomicU8::new(RUNNING_UP));
-    let mut tasks: JoinSet<Result<Done>> = JoinSet::new();
+    let phase = Arc::new(AtomicU8::new(WARMING_UP));
+    let mut tasks: JoinSet<Result<Completions>> = JoinSet::new();
     for client in clients {
         tasks.spawn(work(client, Arc::clone(&phase)));
     }
-    tokio::time::sleep(RUN_UP).await;
-    let before = (cpu::of_servers(servers)?, cpu::of_client()?);
+    tokio::time::sleep(WARM_UP).await;
+    let before = (cpu::server_time(servers)?, cpu::client_time()?);
     let started = Instant::now();
     phase.store(MEASURED, Ordering::Relaxed);
     tokio::time::sleep(window).await;
-    phase.store(OVER, Ordering::Relaxed);
+    phase.store(FINISHED, Ordering::Relaxed);
     let elapsed = started.elapsed();
-    let after = (cpu::of_servers(servers)?, cpu::of_client()?);
+    let after = (cpu::server_time(servers)?, cpu::client_time()?);
 
-    let mut done = Done::default();
+    let mut done = Completions::default();
     while let Some(ended) = tasks.join_next().await {
         let part = ended??;
         done.operations += part.operations;
         done.latencies.extend(part.latencies);
     }
     done.latencies.sort_unstable();
-    ensure!(done.operations > 0, "nothing was done within {window:?}");
-    let at = |percent| percentile(&done.latencies, percent).context("no latencies");
+    ensure!(done.operations > 0, "no operation completed within {window:?}");
+    let at = |percent| percentile(&done.latencies, percent).context("no latencies were recorded");
     Ok(Sample {
         operations: done.operations,
         elapsed,
@@ -115,30 +117,31 @@ pub(crate) async fn measure(
     })
 }
 
-/// What was finished within the time that is measured.
+/// Operations completed within the measurement window.
 #[derive(Debug, Default)]
-struct Done {
+struct Completions {
     operations: u64,
     latencies: Vec<Duration>,
 }
 
-/// Has a client do its work once: when it began, how long it took, and how many operations that was.
+/// Runs one step and returns its start time, latency and operation count.
 pub(crate) async fn timed_step(client: &mut dyn Client) -> Result<(Instant, Duration, u32)> {
     let started = Instant::now();
-    let operations = tokio::time::timeout(STEP_LIMIT, client.step()).await.context("no answer")??;
+    let operations =
+        tokio::time::timeout(STEP_TIMEOUT, client.step()).await.context("the request timed out")??;
     Ok((started, started.elapsed(), operations))
 }
 
-async fn work(mut client: Box<dyn Client>, phase: Arc<AtomicU8>) -> Result<Done> {
-    let mut done = Done::default();
-    while phase.load(Ordering::Relaxed) != OVER {
+async fn work(mut client: Box<dyn Client>, phase: Arc<AtomicU8>) -> Result<Completions> {
+    let mut done = Completions::default();
+    while phase.load(Ordering::Relaxed) != FINISHED {
         let (_, took, operations) = timed_step(&mut *client).await?;
         if phase.load(Ordering::Relaxed) == MEASURED {
             done.latencies.push(took);
             done.operations += u64::from(operations);
         }
     }
-    client.tidy().await?;
+    client.clean_up().await?;
     Ok(done)
 }
 
@@ -146,9 +149,9 @@ async fn work(mut client: Box<dyn Client>, phase: Arc<AtomicU8>) -> Result<Done>
 mod tests {
     use super::*;
 
-    struct Napper(Duration);
+    struct SleepingClient(Duration);
 
-    impl Client for Napper {
+    impl Client for SleepingClient {
         fn step(&mut self) -> Pending<'_, u32> {
             Box::pin(async {
                 tokio::time::sleep(self.0).await;
@@ -168,24 +171,25 @@ mod tests {
     #[tokio::test]
     async fn operations_of_all_clients_count_once_each() {
         let nap = Duration::from_millis(20);
-        let clients = (0..4).map(|_| Box::new(Napper(nap)) as Box<dyn Client>).collect();
+        let clients = (0..4).map(|_| Box::new(SleepingClient(nap)) as Box<dyn Client>).collect();
         let sample = measure(clients, Duration::from_millis(400), &[]).await.unwrap();
-        // 4 clients with 2 operations in no less than 20 ms: at most 20 steps each, and one that began before.
+        // Each of 4 clients completes at most 21 steps of 20 ms, including one started before the window. A
+        // step is 2 operations.
         assert!((8..=168).contains(&sample.operations), "{sample:?}");
         assert!(sample.p50 >= nap && sample.p99 >= sample.p50, "{sample:?}");
         assert_eq!(sample.server_cpu, Duration::ZERO);
     }
 
     #[tokio::test]
-    async fn a_client_that_fails_leaves_no_figure() {
+    async fn client_failure_fails_the_measurement() {
         let clients: Vec<Box<dyn Client>> =
-            vec![Box::new(Napper(Duration::from_millis(1))), Box::new(Failing)];
+            vec![Box::new(SleepingClient(Duration::from_millis(1))), Box::new(Failing)];
         let error = measure(clients, Duration::from_millis(50), &[]).await.unwrap_err();
         assert_eq!(error.to_string(), "refused");
     }
 
     #[test]
-    fn costs_are_those_of_a_thousand_operations() {
+    fn cpu_costs_are_per_thousand_operations() {
         let sample = Sample {
             operations: 4_000,
             elapsed: Duration::from_secs(2),
@@ -195,6 +199,6 @@ mod tests {
             client_cpu: Duration::from_millis(500),
         };
         assert_eq!((sample.per_second(), sample.server_cost()), (2_000.0, 0.25));
-        assert_eq!((sample.client_cost(), sample.client_share()), (0.125, 0.25));
+        assert_eq!((sample.client_cost(), sample.client_utilization()), (0.125, 0.25));
     }
 }

@@ -1,4 +1,4 @@
-//! What the figures were taken on.
+//! Description of the benchmark machine.
 use crate::figures::percentile;
 use anyhow::{Context, Result};
 use std::{
@@ -8,24 +8,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often the disk is asked, and how long at most: an fsync takes from a tenth of a millisecond to a tenth of a second.
-const SYNCS: usize = 200;
+/// Maximum number of fsync samples. Sampling also has a time limit, because one fsync takes from 0.1 ms to
+/// 100 ms.
+const MAX_SYNC_SAMPLES: usize = 200;
 const SYNC_LIMIT: Duration = Duration::from_secs(2);
 
-/// The machine that the servers and the load share.
+/// The machine shared by the servers and the load generator.
 #[derive(Debug)]
 pub(crate) struct Machine {
     pub(crate) processors: usize,
     pub(crate) model: String,
     pub(crate) kernel: String,
     pub(crate) file_system: String,
-    /// How long it takes to append 4 KiB to a file and sync them, half the time.
+    /// Median time to append 4 KiB to a file and sync it.
     pub(crate) sync: Duration,
 }
 
 impl Machine {
-    /// Looks at the machine, and at the disk that `folder` is on.
-    pub(crate) fn look(folder: &Path) -> Result<Self> {
+    /// Inspects the machine and the disk that contains `folder`.
+    pub(crate) fn inspect(folder: &Path) -> Result<Self> {
         let model = fs::read_to_string("/proc/cpuinfo")?;
         let model = model.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
         let mounts = fs::read_to_string("/proc/mounts")?;
@@ -39,7 +40,7 @@ impl Machine {
     }
 }
 
-/// The kind of the file system that a path is on: that of the longest mount point above it, the last where there are several.
+/// Returns the file system type of the longest mount point containing `path`. The last mount wins a tie.
 fn file_system<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
     let mounts = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(1);
@@ -54,9 +55,9 @@ fn file_system<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
 fn sync(folder: &Path) -> Result<Duration> {
     let path = folder.join("sync");
     let mut file = File::create(&path)?;
-    let mut took = Vec::with_capacity(SYNCS);
+    let mut took = Vec::with_capacity(MAX_SYNC_SAMPLES);
     let first = Instant::now();
-    while took.len() < SYNCS && first.elapsed() < SYNC_LIMIT {
+    while took.len() < MAX_SYNC_SAMPLES && first.elapsed() < SYNC_LIMIT {
         let started = Instant::now();
         file.write_all(&[7; 4_096])?;
         file.sync_data()?;
@@ -64,7 +65,7 @@ fn sync(folder: &Path) -> Result<Duration> {
     }
     fs::remove_file(path)?;
     took.sort_unstable();
-    percentile(&took, 50).context("no syncs")
+    percentile(&took, 50).context("no fsync latencies were recorded")
 }
 
 #[cfg(test)]
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_on_the_innermost_mount_above_it() {
+    fn path_resolves_to_the_innermost_mount() {
         let mounts = "/dev/a / ext4 rw 0 0\ntmpfs /tmp tmpfs rw 0 0\n/dev/b /tmp/x xfs rw 0 0\n";
         let kind = |path: &str| file_system(mounts, Path::new(path));
         assert_eq!(kind("/tmp/y"), Some("tmpfs"));

@@ -1,15 +1,15 @@
-//! `ringfence-bench`: does the same work on ringfence and on the systems that people use today, side by side on this
-//! machine, and reports what each took.
+//! `ringfence-bench` runs the same workloads on ringfence, etcd, ZooKeeper, PostgreSQL and Redis on one
+//! machine and reports the results.
 //!
-//! In reading order: `compare` (the course of it), `load` (clients at work, measured), `failover`, `hoard`, `endurance`, `guard`, `systems` (one file each),
-//! `stages` (where time went), `results`, `aims` and `report` (what it came to). It knows ringfence by its client alone, as the others by theirs.
+//! It measures throughput, latency, failover, mass expiry, sustained load and guard overhead. Every system,
+//! including ringfence, is driven through its client library.
 mod aims;
 mod compare;
 mod cpu;
 mod endurance;
 mod failover;
 mod figures;
-/// What the guard costs: it needs no cluster.
+/// Guard overhead benchmark, which needs no cluster.
 #[path = "../../crates/guard/benches/cost/measured.rs"]
 mod guard;
 mod hoard;
@@ -25,18 +25,19 @@ mod systems;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Parser, Subcommand};
-use compare::Place;
+use compare::BenchConfig;
 use plan::{Part, Plan};
 use results::Load;
 use std::{io::Write, path::PathBuf, process::ExitCode, time::Duration};
 use systems::Peer;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// For the clients of all systems alike: what the load takes of the machine, the servers lack.
+/// Allocator for the clients of all systems. CPU time used by the load generator is unavailable to the
+/// servers.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Does the same work on ringfence and its peers, and reports what each took.
+/// Benchmark ringfence against other coordination systems.
 #[derive(Debug, Parser)]
 struct Options {
     #[command(subcommand)]
@@ -45,51 +46,53 @@ struct Options {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Starts every system on loopback, has them take turns at each load, and writes a report. `bench/peers` installs them.
+    /// Start every system on loopback, measure each load and write a report. Install the other systems with
+    /// `bench/peers`.
     Compare {
-        /// Fewer loads, a second each: four minutes instead of half an hour.
+        /// Run fewer loads, for 1 s each. Takes about 4 minutes instead of 30.
         #[arg(long)]
         quick: bool,
-        /// Beside whom, comma-separated; `shared` is ringfence itself, where all clients share a connection.
+        /// Comma-separated systems to compare with. `shared` is ringfence with all clients on one connection.
         #[arg(long, value_delimiter = ',', default_value = "shared,etcd,zookeeper,postgresql,redis")]
         peers: Vec<Peer>,
-        /// These parts only, comma-separated; else all.
+        /// Comma-separated benchmarks to run. Default: all.
         #[arg(long, value_delimiter = ',')]
         only: Vec<Part>,
-        /// These loads only, for `--seconds` each: `cycle:64` is the work and the number of clients. Comma-separated.
+        /// Run only these comma-separated loads, each written as `WORKLOAD:CLIENTS`, such as `cycle:64`.
         #[arg(long, value_delimiter = ',', conflicts_with_all = ["quick", "only"])]
         loads: Vec<Load>,
-        /// How long each of `--loads` is measured.
+        /// Measurement time for each of `--loads`, in seconds.
         #[arg(long, default_value_t = 10, requires = "loads")]
         seconds: u64,
-        /// ringfence alone.
+        /// Benchmark only ringfence.
         #[arg(long, conflicts_with = "peers")]
         alone: bool,
-        /// The `ringfence` program; else the one beside this program.
+        /// Path of the `ringfence` binary. Default: next to this executable.
         #[arg(long)]
         program: Option<PathBuf>,
-        /// Where the report goes.
+        /// Directory for the report.
         #[arg(long, default_value = "bench/results")]
         out: PathBuf,
-        /// Where the servers keep their data until the end: on the disk that is to be measured, where everybody may enter.
+        /// Directory for temporary server data. Must be on the disk to measure and accessible to all users.
         #[arg(long, default_value_os_t = std::env::temp_dir())]
         data: PathBuf,
     },
 }
 
-/// Tells whoever waits how far it is.
-fn say(text: &str) {
-    // Nobody may be listening.
+/// Prints a progress message to standard error.
+fn print_progress(text: &str) {
+    // Standard error may be closed.
     drop(writeln!(std::io::stderr(), "{text}"));
 }
 
-/// Clients and measurement have one thread: all systems get the same, and the servers the rest of the machine.
+/// Runs all clients on one thread, so that every system gets the same load generator and the servers get the
+/// remaining CPUs.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     match run(Options::parse().command).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            say(&format!("error: {error:#}"));
+            print_progress(&format!("error: {error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -100,29 +103,32 @@ async fn run(command: Command) -> Result<()> {
     let peers = if alone { Vec::new() } else { peers };
     let plan = if quick { Plan::quick() } else { Plan::full() };
     let plan = if only.is_empty() { plan } else { plan.only(&only) };
-    let plan = if loads.is_empty() { plan } else { Plan::just(loads, Duration::from_secs(seconds)) };
+    let plan = if loads.is_empty() { plan } else { Plan::for_loads(loads, Duration::from_secs(seconds)) };
     let data = tempfile::Builder::new().prefix("ringfence-bench-").tempdir_in(data)?;
-    // PostgreSQL runs as somebody else, who has to get to its folder.
+    // PostgreSQL may run as another user, which needs access to its data directory.
     std::fs::set_permissions(data.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
-    let place = Place { program: find(program)?, peers, folder: data.path().to_owned(), out };
+    let place = BenchConfig { program: find(program)?, peers, folder: data.path().to_owned(), out };
     let mut terminated = signal(SignalKind::terminate())?;
     let report = tokio::select! {
         report = compare::compare(&plan, &place) => report?,
         _ = tokio::signal::ctrl_c() => bail!("interrupted"),
         _ = terminated.recv() => bail!("terminated"),
     };
-    say(&format!("the report is {}", report.display()));
+    print_progress(&format!("report written to {}", report.display()));
     Ok(())
 }
 
 fn find(named: Option<PathBuf>) -> Result<PathBuf> {
     let program = match named {
         Some(program) => program,
-        None => std::env::current_exe()?.parent().context("this program is in no folder")?.join("ringfence"),
+        None => std::env::current_exe()?
+            .parent()
+            .context("this executable has no parent directory; pass --program")?
+            .join("ringfence"),
     };
     ensure!(
         program.is_file(),
-        "there is no {}: build it with `cargo build --profile dist`, or name one with --program",
+        "binary {} not found; build it with `cargo build --profile dist` or pass --program",
         program.display()
     );
     Ok(program.canonicalize()?)

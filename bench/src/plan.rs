@@ -1,19 +1,19 @@
-//! What is measured, and for how long.
-use crate::{results::Load, systems::Work};
+//! Selection and duration of the benchmarks.
+use crate::{results::Load, systems::Workload};
 use std::time::Duration;
 
-/// The parts of a comparison.
+/// The benchmarks in a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Part {
-    /// Systems take turns at each load.
+    /// Throughput and latency under each load.
     Loads,
-    /// Leaders are killed.
+    /// Downtime after the leader is killed.
     Failover,
-    /// Very many leases live at once.
+    /// Mass expiry of live leases.
     Leases,
-    /// ringfence works at full load for long.
+    /// Soak test of ringfence at full load.
     Endurance,
-    /// What the guard costs, in memory and on PostgreSQL.
+    /// Guard overhead, in memory and on PostgreSQL.
     Guard,
 }
 
@@ -21,29 +21,29 @@ pub(crate) enum Part {
 pub(crate) struct Plan {
     pub(crate) loads: Vec<Load>,
     pub(crate) rounds: usize,
-    /// How long each load is measured.
+    /// Measurement window for each load.
     pub(crate) window: Duration,
-    /// How often each leader is killed.
+    /// Number of failovers per system.
     pub(crate) kills: usize,
-    /// How many leases live at once in the end; 0: that isn't measured.
+    /// Number of leases in the mass-expiry benchmark. Zero skips it.
     pub(crate) hoard: usize,
-    /// How long ringfence works at full load; zero: that isn't measured.
+    /// Duration of the soak test. Zero skips it.
     pub(crate) endurance: Duration,
     pub(crate) guard: bool,
 }
 
 impl Plan {
-    /// Everything; half an hour.
+    /// Selects all benchmarks, which take about 30 minutes.
     pub(crate) fn full() -> Self {
-        let cycles = [1, 16, 64, 256].map(|clients| Load { work: Work::Cycle, clients });
+        let cycles = [1, 16, 64, 256].map(|clients| Load { work: Workload::Cycle, clients });
         let more = [
-            Load { work: Work::CycleOfNewLease, clients: 64 },
-            Load { work: Work::HandOff, clients: 32 },
-            Load { work: Work::Owner, clients: 64 },
-            Load { work: Work::Renew { live: 1_000 }, clients: 64 },
-            Load { work: Work::Renew { live: 10_000 }, clients: 64 },
-            Load { work: Work::RenewTogether { live: 1_000 }, clients: 64 },
-            Load { work: Work::RenewTogether { live: 10_000 }, clients: 64 },
+            Load { work: Workload::CycleOfNewLease, clients: 64 },
+            Load { work: Workload::HandOff, clients: 32 },
+            Load { work: Workload::Owner, clients: 64 },
+            Load { work: Workload::Renew { live: 1_000 }, clients: 64 },
+            Load { work: Workload::Renew { live: 10_000 }, clients: 64 },
+            Load { work: Workload::RenewTogether { live: 1_000 }, clients: 64 },
+            Load { work: Workload::RenewTogether { live: 10_000 }, clients: 64 },
         ];
         Self {
             loads: [&cycles[..], &more].concat(),
@@ -56,24 +56,24 @@ impl Plan {
         }
     }
 
-    /// What tells most; four minutes.
+    /// Selects the most informative benchmarks, which take about 4 minutes.
     pub(crate) fn quick() -> Self {
         let tells = |load: &Load| match load.work {
-            Work::Cycle => matches!(load.clients, 1 | 64),
-            Work::Renew { live } | Work::RenewTogether { live } => live == 1_000,
-            Work::CycleOfNewLease | Work::Failover => false,
-            Work::HandOff | Work::Owner => true,
+            Workload::Cycle => matches!(load.clients, 1 | 64),
+            Workload::Renew { live } | Workload::RenewTogether { live } => live == 1_000,
+            Workload::CycleOfNewLease | Workload::Failover => false,
+            Workload::HandOff | Workload::Owner => true,
         };
         let loads = Self::full().loads.into_iter().filter(tells).collect();
-        Self { loads, rounds: 3, window: Duration::from_secs(1), kills: 3, ..Self::nothing() }
+        Self { loads, rounds: 3, window: Duration::from_secs(1), kills: 3, ..Self::empty() }
     }
 
-    /// These loads and nothing else, once, each measured for so long: for whoever looks at one with a profiler.
-    pub(crate) fn just(loads: Vec<Load>, window: Duration) -> Self {
-        Self { loads, rounds: 1, window, ..Self::nothing() }
+    /// Selects one round of the given loads, each measured for `window`. Intended for profiling.
+    pub(crate) fn for_loads(loads: Vec<Load>, window: Duration) -> Self {
+        Self { loads, rounds: 1, window, ..Self::empty() }
     }
 
-    const fn nothing() -> Self {
+    const fn empty() -> Self {
         Self {
             loads: Vec::new(),
             rounds: 0,
@@ -85,7 +85,7 @@ impl Plan {
         }
     }
 
-    /// Leaves out all other parts.
+    /// Restricts the plan to `parts`.
     pub(crate) fn only(mut self, parts: &[Part]) -> Self {
         if !parts.contains(&Part::Loads) {
             self.loads.clear();

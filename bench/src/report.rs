@@ -1,16 +1,16 @@
-//! The report: Markdown for people, with two plots beside it.
+//! Writes the Markdown report and its throughput and latency plots.
 use crate::{
     aims,
-    endurance::Endurance,
+    endurance::SoakResult,
     figures::Spread,
     guard::Cost,
     hoard::JOBS,
     load::Sample,
     machine::Machine,
     plot::{self, Series},
-    results::{Figure, Load, Results},
+    results::{Load, Metric, Results},
     stages::STAGES,
-    systems::Work,
+    systems::Workload,
 };
 use anyhow::Result;
 use std::{
@@ -20,17 +20,17 @@ use std::{
     time::Duration,
 };
 
-/// How the measurement was made.
+/// Conditions of a benchmark run.
 #[derive(Debug)]
-pub(crate) struct Terms {
-    /// The day, as in `2026-01-31`: the report's name too.
+pub(crate) struct RunMetadata {
+    /// Date of the run, such as `2026-01-31`. Also used as the report's file name.
     pub(crate) day: String,
     pub(crate) window: Duration,
     pub(crate) machine: Machine,
 }
 
-/// Writes the report into `folder` and gives back where it is. A report of the same day is replaced.
-pub(crate) fn write(folder: &Path, terms: &Terms, results: &Results) -> Result<PathBuf> {
+/// Writes the report into `folder` and returns its path. Replaces a report with the same date.
+pub(crate) fn write(folder: &Path, terms: &RunMetadata, results: &Results) -> Result<PathBuf> {
     fs::create_dir_all(folder)?;
     let picture = |kind: &str| folder.join(format!("{}-{kind}.svg", terms.day));
     fs::write(picture("throughput"), throughput(results))?;
@@ -40,14 +40,14 @@ pub(crate) fn write(folder: &Path, terms: &Terms, results: &Results) -> Result<P
     Ok(path)
 }
 
-fn markdown(terms: &Terms, results: &Results) -> Result<String, fmt::Error> {
+fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error> {
     let mut out = String::new();
-    let Terms { day, window, machine } = terms;
-    writeln!(out, "# ringfence beside others, {day}\n")?;
+    let RunMetadata { day, window, machine } = terms;
+    writeln!(out, "# ringfence benchmark, {day}\n")?;
     writeln!(
         out,
-        "{} processors ({}), Linux {}, {}; 4 KiB are appended and synced in {}. Servers and load share the machine and talk over\n\
-         loopback.",
+        "{} CPUs ({}), Linux {}, {}. Appending and syncing 4 KiB takes {}. The servers and the \
+         load generator share the machine\nand communicate over loopback.",
         machine.processors,
         machine.model,
         machine.kernel,
@@ -57,7 +57,8 @@ fn markdown(terms: &Terms, results: &Results) -> Result<String, fmt::Error> {
     if !results.busy.is_empty() {
         writeln!(
             out,
-            "{} rounds; in each the systems take turns at every load, {:.1} s each. Load average at the end of each round: {}.",
+            "{} rounds. Each round runs every load on each system in turn for {:.1} s. Load \
+             average after each round: {}.",
             results.busy.len(),
             window.as_secs_f64(),
             results.busy.iter().map(|load| format!("{load:.1}")).collect::<Vec<_>>().join(", "),
@@ -67,70 +68,74 @@ fn markdown(terms: &Terms, results: &Results) -> Result<String, fmt::Error> {
     for contestant in &results.contestants {
         writeln!(out, "- **{}**: {}", contestant.name, contestant.about)?;
     }
-    aims_table(&mut out, results, machine.sync)?;
+    goals_table(&mut out, results, machine.sync)?;
     writeln!(out, "\n![throughput]({day}-throughput.svg)\n![latency]({day}-latency.svg)")?;
     writeln!(
         out,
-        "\nFigures below are medians of the rounds, with the lowest and the highest. Processor time is in seconds for 1,000 operations.\n\
-         The load has one thread for all clients: where it is busy all the time (1.0), it is what limits, and the server could do more."
+        "\nValues are medians over the rounds, with the range in parentheses. CPU time is in \
+         seconds per 1,000 operations.\nThe load generator has one thread: at a client utilization \
+         of 1.0, it limits throughput before the server does."
     )?;
     let mut works: Vec<_> = results.loads().iter().map(|load| load.work).collect();
     works.dedup();
     works.into_iter().try_for_each(|work| work_table(&mut out, results, work))?;
     stage_table(&mut out, results)?;
     outage_table(&mut out, results)?;
-    hoard_table(&mut out, results)?;
-    endurance_text(&mut out, results)?;
+    mass_expiry_table(&mut out, results)?;
+    soak_table(&mut out, results)?;
     guard_tables(&mut out, results)?;
     if !results.failures.is_empty() {
-        writeln!(out, "\n## What failed\n")?;
+        writeln!(out, "\n## Failures\n")?;
         results.failures.iter().try_for_each(|failure| writeln!(out, "- {}", failure.replace('\n', " ")))?;
     }
     Ok(out)
 }
 
-fn aims_table(out: &mut String, results: &Results, sync: Duration) -> fmt::Result {
-    writeln!(out, "\n## What is to be reached\n\nMedians of the ratios within each round.\n")?;
+fn goals_table(out: &mut String, results: &Results, sync: Duration) -> fmt::Result {
+    writeln!(out, "\n## Goals\n\nRatios are computed per round, and their median is reported.\n")?;
     writeln!(out, "| what | asked | seen | reached |\n| --- | --- | --- | --- |")?;
-    for aims::Verdict { what, asked, seen, reached } in aims::judge(results, sync) {
+    for aims::GoalResult { what, asked, seen, reached } in aims::evaluate(results, sync) {
         writeln!(out, "| {what} | {asked} | {seen} | {reached} |")?;
     }
     Ok(())
 }
 
-fn title(work: Work) -> (String, &'static str) {
+fn title(work: Workload) -> (String, &'static str) {
     match work {
-        Work::Cycle => (
+        Workload::Cycle => (
             "Lease cycles".to_owned(),
-            "Acquire an exclusive lease on a resource of the client's own, ttl 10 s; release it.",
+            "Each client acquires and releases an exclusive lease on its own resource, with a TTL \
+             of 10 s.",
         ),
-        Work::CycleOfNewLease => (
-            "Lease cycles with a new lease each".to_owned(),
-            "For systems in which a session has one lease for all it holds: the same with a lease for each resource.",
+        Workload::CycleOfNewLease => (
+            "Lease cycles with a new lease per cycle".to_owned(),
+            "For systems that normally share one lease across a session: each cycle creates its \
+             own lease.",
         ),
-        Work::HandOff => {
-            ("Hand-offs".to_owned(), "All clients want one resource: wait for it, acquire it, release it.")
-        }
-        Work::Owner => {
-            ("Owner reads".to_owned(), "Who holds a resource? The answer is no older than the question.")
-        }
-        Work::Renew { live } => {
-            (format!("Renewals of {live} live leases, one by one"), "One request a renewal.")
-        }
-        Work::Failover => (
-            "The leader is killed".to_owned(),
-            "`kill -9` while 16 clients acquire and release. Seconds until the first cycle that was begun afterwards is done, and until\n\
-             every client has done one.",
+        Workload::HandOff => (
+            "Hand-offs".to_owned(),
+            "All clients contend for one resource: each waits, acquires and releases.",
         ),
-        Work::RenewTogether { live } => (
-            format!("Renewals of {live} live leases, all of a client together"),
-            "One request for all leases of a client; each counts as one operation, while latencies are those of requests.",
+        Workload::Owner => ("Owner reads".to_owned(), "Linearizable reads of the holder of a resource."),
+        Workload::Renew { live } => {
+            (format!("Single renewals of {live} live leases"), "One request per renewal.")
+        }
+        Workload::Failover => (
+            "Leader failover".to_owned(),
+            "The leader is killed with `kill -9` while 16 clients run lease cycles. Times are in \
+             seconds until the first client, and\nthen every client, completes a cycle started \
+             after the kill.",
+        ),
+        Workload::RenewTogether { live } => (
+            format!("Batch renewals of {live} live leases"),
+            "One request renews all leases of a client. Throughput counts leases; latency is per \
+             request.",
         ),
     }
 }
 
-/// What is done, and how each system does it.
-fn heading(out: &mut String, results: &Results, work: Work) -> fmt::Result {
+/// Writes a workload's description and how each system implements it.
+fn heading(out: &mut String, results: &Results, work: Workload) -> fmt::Result {
     let (title, what) = title(work);
     writeln!(out, "\n## {title}\n\n{what}\n")?;
     for contestant in &results.contestants {
@@ -141,11 +146,11 @@ fn heading(out: &mut String, results: &Results, work: Work) -> fmt::Result {
     Ok(())
 }
 
-fn work_table(out: &mut String, results: &Results, work: Work) -> fmt::Result {
+fn work_table(out: &mut String, results: &Results, work: Workload) -> fmt::Result {
     heading(out, results, work)?;
     writeln!(
         out,
-        "\n| clients | system | per second | p50 | p99 | servers' time | client's time | client busy |"
+        "\n| clients | system | per second | p50 | p99 | server CPU | client CPU | client utilization |"
     )?;
     writeln!(out, "| --- | --- | --- | --- | --- | --- | --- | --- |")?;
     for load in results.loads().into_iter().filter(|load| load.work == work) {
@@ -156,15 +161,15 @@ fn work_table(out: &mut String, results: &Results, work: Work) -> fmt::Result {
     Ok(())
 }
 
-/// Where the time of ringfence's requests went.
+/// Writes ringfence's request latency by stage.
 fn stage_table(out: &mut String, results: &Results) -> fmt::Result {
     if results.accounts.is_empty() {
         return Ok(());
     }
     writeln!(
         out,
-        "\n## Where the time of a request goes\n\n\
-         By the leader's own account, on average for each time. A cycle is two changes, of which one is signed; under load many share an fsync.\n"
+        "\n## Latency by stage\n\nMean duration of each stage, from the leader's metrics. A cycle \
+         is two writes, one of which signs a grant. Under load, many writes share an fsync.\n"
     )?;
     let names: Vec<_> = STAGES.iter().map(|(stage, _)| *stage).collect();
     writeln!(out, "| work | clients | {} |", names.join(" | "))?;
@@ -187,7 +192,7 @@ fn outage_table(out: &mut String, results: &Results) -> fmt::Result {
     if outages.peek().is_none() {
         return Ok(());
     }
-    heading(out, results, Work::Failover)?;
+    heading(out, results, Workload::Failover)?;
     writeln!(out, "\n| system | first client | every client |\n| --- | --- | --- |")?;
     let seconds = |at: Spread| format!("{:.2} ({:.2}–{:.2})", at.median, at.lowest, at.highest);
     outages.try_for_each(|(name, first, last)| {
@@ -195,22 +200,23 @@ fn outage_table(out: &mut String, results: &Results) -> fmt::Result {
     })
 }
 
-fn hoard_table(out: &mut String, results: &Results) -> fmt::Result {
+fn mass_expiry_table(out: &mut String, results: &Results) -> fmt::Result {
     if results.hoards.is_empty() {
         return Ok(());
     }
     writeln!(
         out,
-        "\n## Many live leases\n\n\
-         New servers. 64 clients make 100,000 leases, each on a resource of its own, or as many as they can in 40 s; all end at the\n\
-         same moment. Memory is that of all nodes together; cycles are those of 64 clients, without and with these leases.\n"
+        "\n## Mass expiry\n\nOn fresh servers, 64 clients acquire up to 100,000 leases on distinct \
+         resources within 40 s. All leases expire at the\nsame time. Memory (summed over all \
+         nodes) and cycle throughput (64 clients) are shown without and with the leases.\n"
     )?;
-    writeln!(out, "| system | leases | made per second | memory | last one gone | cycles per second |")?;
+    writeln!(out, "| system | leases | acquired per second | memory | last expiry | cycles per second |")?;
     writeln!(out, "| --- | --- | --- | --- | --- | --- |")?;
     for (name, hoard) in &results.hoards {
         let [without, with] = hoard.bytes.map(|bytes| bytes >> 20);
-        let [before, beside] = hoard.cycles.each_ref().map(|cycles| whole(cycles.per_second()));
-        let (leases, rate, late) = (hoard.leases, whole(hoard.per_second()), hoard.late.as_secs_f64());
+        let [before, beside] = hoard.cycles.each_ref().map(|cycles| format_integer(cycles.per_second()));
+        let (leases, rate, late) =
+            (hoard.leases, format_integer(hoard.per_second()), hoard.late.as_secs_f64());
         writeln!(
             out,
             "| {name} | {leases} | {rate} | {without} → {with} MiB | {late:.1} s late | {before} → {beside} |"
@@ -221,25 +227,25 @@ fn hoard_table(out: &mut String, results: &Results) -> fmt::Result {
             let took = milliseconds(plan.as_secs_f64());
             writeln!(
                 out,
-                "\n{name} plans {JOBS} jobs of ten entries each beside them in {took}, request and answer included."
+                "\nWith these leases live, {name} plans {JOBS} jobs of ten entries each in {took}, \
+                 including the round trip."
             )?;
         }
     }
     Ok(())
 }
 
-fn endurance_text(out: &mut String, results: &Results) -> fmt::Result {
+fn soak_table(out: &mut String, results: &Results) -> fmt::Result {
     let Some(endurance) = &results.endurance else { return Ok(()) };
-    let Endurance { elapsed, cycles, elections, snapshots, p99 } = endurance;
+    let SoakResult { elapsed, cycles, elections, snapshots, p99 } = endurance;
     let [without, with] =
         p99.map(|time| time.map_or("–".to_owned(), |time| milliseconds(time.as_secs_f64())));
     writeln!(
         out,
-        "\n## Full load for long\n\n\
-         ringfence alone, with 100,000 live leases; 64 clients acquire and release for {} s.\n\n\
-         | cycles | changes of leader | snapshots | p99 without one | p99 while one is written |\n\
-         | --- | --- | --- | --- | --- |\n\
-         | {cycles} | {elections} | {snapshots} | {without} | {with} |",
+        "\n## Soak test\n\nringfence only, with 100,000 live leases. 64 clients run lease cycles \
+         for {} s.\n\n| cycles | elections | snapshots | p99 outside snapshots | p99 during \
+         snapshots |\n| --- | --- | --- | --- | --- |\n| {cycles} | {elections} | {snapshots} | \
+         {without} | {with} |",
         elapsed.as_secs()
     )
 }
@@ -248,15 +254,15 @@ fn guard_tables(out: &mut String, results: &Results) -> fmt::Result {
     if results.guard.is_empty() {
         return Ok(());
     }
-    writeln!(out, "\n## What the guard costs\n\n| in memory | a twentieth | half |\n| --- | --- | --- |")?;
+    writeln!(out, "\n## Guard overhead\n\n| in memory | p5 | p50 |\n| --- | --- | --- |")?;
     for Cost { of, twentieth, half } in &results.guard {
         writeln!(out, "| {of} | {twentieth:.2?} | {half:.2?} |")?;
     }
     for (connections, costs) in &results.guarded {
         writeln!(
             out,
-            "\n| a versioned `UPDATE` on PostgreSQL, connections: {connections} (round trips) | a twentieth | half |\n\
-             | --- | --- | --- |"
+            "\n| versioned `UPDATE` on PostgreSQL, connections: {connections} (round trips) | p5 | \
+             p50 |\n| --- | --- | --- |"
         )?;
         for Cost { of, twentieth, half } in costs {
             let times = |time: &Duration, first: Duration| time.as_secs_f64() / first.as_secs_f64();
@@ -268,26 +274,26 @@ fn guard_tables(out: &mut String, results: &Results) -> fmt::Result {
 }
 
 fn row(out: &mut String, results: &Results, load: Load, system: &str) -> fmt::Result {
-    let spread = |figure: Figure| results.spread(load, system, figure);
-    let median = |figure: Figure| spread(figure).map_or(f64::NAN, |spread| spread.median);
+    let spread = |figure: Metric| results.spread(load, system, figure);
+    let median = |figure: Metric| spread(figure).map_or(f64::NAN, |spread| spread.median);
     let Some(Spread { lowest, median: rate, highest }) = spread(Sample::per_second) else { return Ok(()) };
     writeln!(
         out,
         "| {} | {system} | {} ({}–{}) | {} | {} | {:.3} | {:.3} | {:.1} |",
         load.clients,
-        whole(rate),
-        whole(lowest),
-        whole(highest),
+        format_integer(rate),
+        format_integer(lowest),
+        format_integer(highest),
         milliseconds(median(|sample| sample.p50.as_secs_f64())),
         milliseconds(median(|sample| sample.p99.as_secs_f64())),
         median(Sample::server_cost),
         median(Sample::client_cost),
-        median(Sample::client_share),
+        median(Sample::client_utilization),
     )
 }
 
-/// A number without its fraction, its thousands apart.
-fn whole(value: f64) -> String {
+/// Formats a number as a rounded integer with thousands separators.
+fn format_integer(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut out = String::new();
     for (nth, digit) in digits.chars().enumerate() {
@@ -304,8 +310,8 @@ fn milliseconds(seconds: f64) -> String {
     if value < 10.0 { format!("{value:.2} ms") } else { format!("{value:.0} ms") }
 }
 
-fn lines(results: &Results, figure: Figure, dashed: bool, suffix: &str) -> Vec<Series> {
-    let loads: Vec<_> = results.loads().into_iter().filter(|load| load.work == Work::Cycle).collect();
+fn lines(results: &Results, figure: Metric, dashed: bool, suffix: &str) -> Vec<Series> {
+    let loads: Vec<_> = results.loads().into_iter().filter(|load| load.work == Workload::Cycle).collect();
     let named = results.contestants.iter().enumerate();
     let series = named.map(|(colour, contestant)| {
         let points = loads.iter().filter_map(|load| {
@@ -318,38 +324,38 @@ fn lines(results: &Results, figure: Figure, dashed: bool, suffix: &str) -> Vec<S
 }
 
 fn throughput(results: &Results) -> String {
-    plot::svg("Lease cycles a second", "clients", &lines(results, Sample::per_second, false, ""))
+    plot::svg("Lease cycles per second", "clients", &lines(results, Sample::per_second, false, ""))
 }
 
 fn latency(results: &Results) -> String {
     let half = lines(results, |sample| sample.p50.as_secs_f64() * 1_000.0, false, " p50");
     let most = lines(results, |sample| sample.p99.as_secs_f64() * 1_000.0, true, " p99");
-    plot::svg("Milliseconds a lease cycle takes", "clients", &[half, most].concat())
+    plot::svg("Lease cycle latency (ms)", "clients", &[half, most].concat())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::results::{
-        Contestant,
+        SystemInfo,
         tests::{CYCLES, sample},
     };
 
     #[test]
-    fn numbers_are_written_for_people() {
+    fn numbers_are_rounded_and_formatted() {
         assert_eq!(
-            (whole(999.6), whole(1_234_567.0), whole(12.0)),
+            (format_integer(999.6), format_integer(1_234_567.0), format_integer(12.0)),
             ("1,000".into(), "1,234,567".into(), "12".into())
         );
         assert_eq!((milliseconds(0.000_5), milliseconds(0.067)), ("0.50 ms".into(), "67 ms".into()));
     }
 
     #[test]
-    fn a_report_has_medians_spreads_aims_and_failures() {
+    fn report_contains_medians_ranges_goals_and_failures() {
         let mut results = Results::default();
         for name in ["ringfence", "etcd"] {
-            let ways = vec![(Work::Cycle, "somehow")];
-            results.contestants.push(Contestant { name, about: "1.0".to_owned(), ways });
+            let ways = vec![(Workload::Cycle, "somehow")];
+            results.contestants.push(SystemInfo { name, about: "1.0".to_owned(), ways });
         }
         for round in [8_000, 7_000, 9_000] {
             results.add(CYCLES, "ringfence", Ok(sample(round)));
@@ -364,7 +370,7 @@ mod tests {
             file_system: "ext4".to_owned(),
             sync: Duration::from_micros(500),
         };
-        let terms = Terms { day: "2026-01-31".to_owned(), window: Duration::from_secs(1), machine };
+        let terms = RunMetadata { day: "2026-01-31".to_owned(), window: Duration::from_secs(1), machine };
         let report = markdown(&terms, &results).unwrap();
         for line in [
             "| 64 | ringfence | 8,000 (7,000–9,000) | 2.00 ms | 4.00 ms | 0.062 | 0.031 | 0.2 |",

@@ -1,88 +1,91 @@
-//! What was measured, round by round, and how two systems compare in it.
+//! Per-round benchmark results and ratios between systems.
 use crate::{
-    endurance::Endurance,
+    endurance::SoakResult,
     figures::Spread,
     guard::Cost,
-    hoard::Hoard,
+    hoard::MassExpiryResult,
     load::Sample,
-    stages::Account,
-    systems::{System, Work},
+    stages::StageMetrics,
+    systems::{System, Workload},
 };
 use anyhow::{Context, bail};
 use std::{collections::BTreeMap, str::FromStr, time::Duration};
 
-/// Some work done by so many clients at once.
+/// A workload and a number of concurrent clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Load {
-    pub(crate) work: Work,
+    pub(crate) work: Workload,
     pub(crate) clients: usize,
 }
 
 impl FromStr for Load {
     type Err = anyhow::Error;
 
-    /// `cycle:64`: which work, and how many clients.
+    /// Parses `WORKLOAD:CLIENTS`, such as `cycle:64`.
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let (work, clients) = text.split_once(':').context("such as `cycle:64`")?;
+        let (work, clients) =
+            text.split_once(':').context("expected WORKLOAD:CLIENTS, such as `cycle:64`")?;
         let work = match work {
-            "cycle" => Work::Cycle,
-            "hand-off" => Work::HandOff,
-            "owner" => Work::Owner,
-            "renew" => Work::Renew { live: 1_000 },
-            "renew-together" => Work::RenewTogether { live: 1_000 },
-            _ => bail!("`cycle`, `hand-off`, `owner`, `renew` or `renew-together`"),
+            "cycle" => Workload::Cycle,
+            "hand-off" => Workload::HandOff,
+            "owner" => Workload::Owner,
+            "renew" => Workload::Renew { live: 1_000 },
+            "renew-together" => Workload::RenewTogether { live: 1_000 },
+            _ => bail!("unknown workload; use `cycle`, `hand-off`, `owner`, `renew` or `renew-together`"),
         };
         Ok(Self { work, clients: clients.parse()? })
     }
 }
 
-/// One figure of a sample.
-pub(crate) type Figure = fn(&Sample) -> f64;
+/// A function that extracts one metric from a sample.
+pub(crate) type Metric = fn(&Sample) -> f64;
 
-/// A system, as the report names it.
+/// Description of a system for the report.
 #[derive(Debug, Clone)]
-pub(crate) struct Contestant {
+pub(crate) struct SystemInfo {
     pub(crate) name: &'static str,
     pub(crate) about: String,
-    /// How it does each kind of work.
-    pub(crate) ways: Vec<(Work, &'static str)>,
+    /// Description of how the system implements each workload.
+    pub(crate) ways: Vec<(Workload, &'static str)>,
 }
 
-impl Contestant {
+impl SystemInfo {
     pub(crate) fn of(system: &dyn System, loads: &[Load]) -> Self {
         let mut works: Vec<_> = loads.iter().map(|load| load.work).collect();
         works.dedup();
-        works.push(Work::Failover);
-        let ways = works.into_iter().filter_map(|work| Some((work, system.does(work)?))).collect();
+        works.push(Workload::Failover);
+        let ways =
+            works.into_iter().filter_map(|work| Some((work, system.describe_workload(work)?))).collect();
         Self { name: system.name(), about: system.about(), ways }
     }
 }
 
-/// How long nobody was served after the leader was killed.
+/// Downtime after the leader was killed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Outage {
-    /// Until the first client was.
+    /// Time until the first client recovered.
     pub(crate) first: Duration,
-    /// Until all were.
+    /// Time until all clients recovered.
     pub(crate) last: Duration,
 }
 
-/// All samples. Within a round the systems take turns at each load, so that what else the machine does hits them alike.
+/// All results of a comparison. Systems are interleaved within a round, so that background load affects them
+/// equally.
 #[derive(Debug, Default)]
 pub(crate) struct Results {
-    pub(crate) contestants: Vec<Contestant>,
-    /// One a round; `None` where it failed.
+    pub(crate) contestants: Vec<SystemInfo>,
+    /// One sample per round, or `None` if the measurement failed.
     samples: BTreeMap<(Load, &'static str), Vec<Option<Sample>>>,
     outages: Vec<(&'static str, Outage)>,
-    pub(crate) hoards: Vec<(&'static str, Hoard)>,
-    pub(crate) endurance: Option<Endurance>,
-    /// What the guard costs: without a database, and on PostgreSQL with so many connections.
+    pub(crate) hoards: Vec<(&'static str, MassExpiryResult)>,
+    pub(crate) endurance: Option<SoakResult>,
+    /// Guard overhead in memory. `guarded` holds the overhead on PostgreSQL, by connection count.
     pub(crate) guard: Vec<Cost>,
     pub(crate) guarded: Vec<(i64, [Cost; 5])>,
-    /// What ringfence itself said before and after each load of each round.
-    pub(crate) accounts: Vec<(Load, Account, Account)>,
+    /// Stage metrics reported by ringfence before and after each load of each round.
+    pub(crate) accounts: Vec<(Load, StageMetrics, StageMetrics)>,
     pub(crate) failures: Vec<String>,
-    /// How busy the machine was at the end of each round.
+    /// Load average at the end of each round.
     pub(crate) busy: Vec<f64>,
 }
 
@@ -98,18 +101,22 @@ impl Results {
     pub(crate) fn add_outage(&mut self, system: &'static str, outage: anyhow::Result<Option<Outage>>) {
         match outage {
             Ok(outage) => self.outages.extend(outage.map(|outage| (system, outage))),
-            Err(error) => self.failures.push(format!("{system}, the leader killed: {error:#}")),
+            Err(error) => self.failures.push(format!("{system}, failover: {error:#}")),
         }
     }
 
-    pub(crate) fn add_hoard(&mut self, system: &'static str, hoard: anyhow::Result<Option<Hoard>>) {
+    pub(crate) fn add_mass_expiry(
+        &mut self,
+        system: &'static str,
+        hoard: anyhow::Result<Option<MassExpiryResult>>,
+    ) {
         match hoard {
             Ok(hoard) => self.hoards.extend(hoard.map(|hoard| (system, hoard))),
-            Err(error) => self.failures.push(format!("{system}, many live leases: {error:#}")),
+            Err(error) => self.failures.push(format!("{system}, mass expiry: {error:#}")),
         }
     }
 
-    /// Seconds of all outages of a system; `None` where there were none.
+    /// Summarizes a system's outages, in seconds. Returns `None` if none was measured.
     pub(crate) fn outage(&self, system: &str, which: fn(&Outage) -> Duration) -> Option<Spread> {
         let outages = self.outages.iter().filter(|(name, _)| *name == system);
         Spread::of(outages.map(|(_, outage)| which(outage).as_secs_f64()))
@@ -121,15 +128,15 @@ impl Results {
         loads
     }
 
-    /// A figure over all rounds; `None` where there is none.
-    pub(crate) fn spread(&self, load: Load, system: &str, figure: Figure) -> Option<Spread> {
+    /// Summarizes a metric over all rounds. Returns `None` if there are no samples.
+    pub(crate) fn spread(&self, load: Load, system: &str, figure: Metric) -> Option<Spread> {
         Spread::of(self.rounds(load, system).iter().flatten().map(figure))
     }
 
-    /// How long one stage of a request took on average, in seconds, over all rounds.
+    /// Returns the median over all rounds of a stage's mean duration, in seconds.
     pub(crate) fn stage(&self, load: Load, stage: &str) -> Option<f64> {
         let of_load = self.accounts.iter().filter(|(at, ..)| *at == load);
-        let each = of_load.filter_map(|(_, before, after)| after.each_since(before, stage));
+        let each = of_load.filter_map(|(_, before, after)| after.mean_since(before, stage));
         Spread::of(each.map(|each| each.as_secs_f64())).map(|spread| spread.median)
     }
 
@@ -138,9 +145,9 @@ impl Results {
         found.map_or(&[], |(_, rounds)| rounds)
     }
 
-    /// How many times `other` the figure of `one` is: the median of the rounds' own ratios, as rounds differ more than
-    /// what lies side by side in one.
-    pub(crate) fn ratio(&self, one: (Load, &str), other: (Load, &str), figure: Figure) -> Option<f64> {
+    /// Returns the median of the per-round ratios of `one` to `other`. Samples are paired by round because
+    /// conditions vary more between rounds than within one.
+    pub(crate) fn ratio(&self, one: (Load, &str), other: (Load, &str), figure: Metric) -> Option<f64> {
         let both = self.rounds(one.0, one.1).iter().zip(self.rounds(other.0, other.1));
         let ratios = both.filter_map(|(one, other)| Some(figure(one.as_ref()?) / figure(other.as_ref()?)));
         Spread::of(ratios.filter(|ratio| ratio.is_finite())).map(|spread| spread.median)
@@ -151,7 +158,7 @@ impl Results {
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) const CYCLES: Load = Load { work: Work::Cycle, clients: 64 };
+    pub(crate) const CYCLES: Load = Load { work: Workload::Cycle, clients: 64 };
 
     pub(crate) fn sample(operations: u64) -> Sample {
         let took = |milliseconds| Duration::from_millis(milliseconds);
@@ -172,13 +179,13 @@ pub(crate) mod tests {
             results.add(CYCLES, "a", Ok(sample(ours)));
             results.add(CYCLES, "b", Ok(sample(theirs)));
         }
-        // Of the medians it would be 4.
+        // The ratio of the medians would be 4.
         assert_eq!(results.ratio((CYCLES, "a"), (CYCLES, "b"), Sample::per_second), Some(3.0));
         assert_eq!(results.ratio((CYCLES, "a"), (CYCLES, "c"), Sample::per_second), None);
     }
 
     #[test]
-    fn a_round_that_failed_is_told_and_leaves_the_others() {
+    fn failed_round_is_reported_and_other_rounds_are_kept() {
         let mut results = Results::default();
         results.add(CYCLES, "a", Err(anyhow::anyhow!("no answer")));
         results.add(CYCLES, "a", Ok(sample(100)));

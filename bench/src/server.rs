@@ -1,4 +1,4 @@
-//! One server process on this machine: its log, its processor time, its end.
+//! Starts, monitors and stops a local server process.
 use anyhow::{Context, Result, ensure};
 use rand::RngExt;
 use rustix::process::{Pid, Signal, kill_process};
@@ -10,38 +10,37 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a server may take to be ready.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How long a server may take to stop when it is asked to; then it is killed.
-const STOP_LIMIT: Duration = Duration::from_secs(10);
-/// How much of a log is shown where a server has failed.
+/// Maximum time for a server to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Grace period between `SIGTERM` and `SIGKILL`.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of log lines shown when a server fails.
 const TAIL_LINES: usize = 12;
 
-/// A port that is free now, and below those that the system hands out by itself: a server that was killed must find its
-/// own again.
+/// Returns a free port below the ephemeral range, so that a killed server can bind it again on restart.
 pub(crate) fn free_port() -> Result<u16> {
     let free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let mut ports = std::iter::repeat_with(|| rand::rng().random_range(10_240..32_000));
-    ports.by_ref().take(10_000).find(free).context("no port is free")
+    ports.by_ref().take(10_000).find(free).context("failed to find a free port")
 }
 
-/// The version of a program.
+/// Runs a program and returns the version it prints.
 pub(crate) fn version(program: &Path, argument: &str) -> Result<String> {
     let output = Command::new(program).arg(argument).output();
     let output = output.with_context(|| format!("{} is missing: run bench/peers", program.display()))?;
-    number(&String::from_utf8_lossy(&output.stdout))
-        .with_context(|| format!("{} has no version", program.display()))
+    parse_version(&String::from_utf8_lossy(&output.stdout))
+        .with_context(|| format!("{} did not print a version", program.display()))
 }
 
-/// The first number with a point in a text: `3.8.0` of `Zookeeper version: 3.8.0-5a02, built on …`.
-pub(crate) fn number(text: &str) -> Option<String> {
+/// Extracts the first dotted number, such as `3.8.0` from `Zookeeper version: 3.8.0-5a02, built on …`.
+pub(crate) fn parse_version(text: &str) -> Option<String> {
     let mut words = text.split(|letter: char| !letter.is_ascii_digit() && letter != '.');
     words
         .find(|word| word.contains('.') && word.starts_with(|letter: char| letter.is_ascii_digit()))
         .map(str::to_owned)
 }
 
-/// A server, killed when it is dropped.
+/// A server process that is killed on drop.
 #[derive(Debug)]
 pub(crate) struct Server {
     command: Command,
@@ -50,25 +49,25 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts a program that writes what it has to say to `log`.
+    /// Starts a process with its output appended to `log`.
     pub(crate) fn start(mut command: Command, log: PathBuf) -> Result<Self> {
         let file = File::options().create(true).append(true).open(&log)?;
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         let child =
-            command.spawn().with_context(|| format!("{:?} can't be started", command.get_program()))?;
+            command.spawn().with_context(|| format!("failed to start {:?}", command.get_program()))?;
         Ok(Self { command, child, log })
     }
 
-    /// Starts a server that was killed, as it was started before.
-    pub(crate) fn start_again(&mut self) -> Result<()> {
+    /// Restarts a killed server with the same command.
+    pub(crate) fn restart(&mut self) -> Result<()> {
         self.child = self.command.spawn()?;
         Ok(())
     }
 
-    /// An error with the end of its log where it has ended.
+    /// Returns an error containing the log tail if the process has exited.
     pub(crate) fn check(&mut self) -> Result<()> {
         let ended = self.child.try_wait()?;
-        ensure!(ended.is_none(), "a server has ended by itself:\n{}", self.log_tail());
+        ensure!(ended.is_none(), "a server exited unexpectedly:\n{}", self.log_tail());
         Ok(())
     }
 
@@ -76,20 +75,20 @@ impl Server {
         self.child.id()
     }
 
-    /// Waits until `ready` gives something, for as long as the process lives.
-    pub(crate) async fn until<T, F>(&mut self, mut ready: impl FnMut() -> F) -> Result<T>
+    /// Polls `ready` until it succeeds. Fails on timeout or if the process exits.
+    pub(crate) async fn wait_until<T, F>(&mut self, mut ready: impl FnMut() -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
         let started = Instant::now();
         loop {
-            let error = match tokio::time::timeout(PATIENCE, ready()).await? {
+            let error = match tokio::time::timeout(READY_TIMEOUT, ready()).await? {
                 Ok(found) => return Ok(found),
                 Err(error) => error,
             };
             self.check().with_context(|| format!("{error:#}"))?;
-            if started.elapsed() > PATIENCE {
-                return Err(error).context("a server is not ready");
+            if started.elapsed() > READY_TIMEOUT {
+                return Err(error).context("timed out waiting for a server to become ready");
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -101,19 +100,19 @@ impl Server {
         lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
     }
 
-    /// `SIGKILL`, and waits until the process is gone.
+    /// Sends `SIGKILL` and waits for the process to exit.
     pub(crate) fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// Asks the process to stop; one that doesn't is killed.
+    /// Sends `SIGTERM`, then `SIGKILL` if the process does not exit in time.
     pub(crate) async fn stop(mut self) -> Result<()> {
         self.check()?;
         kill_process(Pid::from_child(&self.child), Signal::TERM)?;
         let asked = Instant::now();
-        while asked.elapsed() < STOP_LIMIT {
+        while asked.elapsed() < STOP_TIMEOUT {
             if self.child.try_wait()?.is_some() {
                 return Ok(());
             }
@@ -125,7 +124,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended; nobody is left who could be told.
+        // The process may have exited already, and `drop` cannot return an error.
         drop(self.child.kill().and_then(|()| self.child.wait()));
     }
 }
@@ -135,12 +134,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_found_in_what_programs_say() {
-        let found = |text| number(text).unwrap_or_default();
+    fn version_is_extracted_from_program_output() {
+        let found = |text| parse_version(text).unwrap_or_default();
         assert_eq!(found("etcd Version: 3.4.23\nGit SHA: Not provided"), "3.4.23");
         assert_eq!(found("Zookeeper version: 3.8.0-5a02a05e, built on"), "3.8.0");
         assert_eq!(found("postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)"), "15.18");
         assert_eq!(found("Redis server v=7.0.15 sha=0"), "7.0.15");
-        assert_eq!(number("none."), None);
+        assert_eq!(parse_version("none."), None);
     }
 }

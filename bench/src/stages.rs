@@ -1,7 +1,7 @@
-//! Where the time of a request goes, by a system's own account: its metrics before and after a load.
+//! Request latency by stage, computed from server metrics taken before and after a load.
 use std::{collections::BTreeMap, time::Duration};
 
-/// What the histograms of a leader are called, and what they are here, in the order in which a request meets them.
+/// Report labels and histogram names of the leader's stages, in processing order.
 pub(crate) const STAGES: [(&str, &str); 7] = [
     ("decode", r#"ringfence_stage_seconds{stage="decode"}"#),
     ("queue", r#"ringfence_stage_seconds{stage="queue"}"#),
@@ -12,12 +12,12 @@ pub(crate) const STAGES: [(&str, &str); 7] = [
     ("encode", r#"ringfence_stage_seconds{stage="encode"}"#),
 ];
 
-/// How long each stage took in all, and how often there was one.
+/// Cumulative duration in seconds and observation count for each stage.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Account(BTreeMap<&'static str, (f64, f64)>);
+pub(crate) struct StageMetrics(BTreeMap<&'static str, (f64, f64)>);
 
-impl Account {
-    /// Reads it from the text of `/metrics`.
+impl StageMetrics {
+    /// Parses the output of `/metrics`.
     pub(crate) fn read(metrics: &str) -> Self {
         let value = |name: &str, suffix: &str| {
             let (name, labels) = name.split_at(name.find('{').unwrap_or(name.len()));
@@ -28,8 +28,8 @@ impl Account {
         Self(STAGES.iter().filter_map(|(stage, name)| Some((*stage, both(name)?))).collect())
     }
 
-    /// How long a stage took on average since an earlier account.
-    pub(crate) fn each_since(&self, before: &Self, stage: &str) -> Option<Duration> {
+    /// Returns the mean duration of a stage since the reading `before`.
+    pub(crate) fn mean_since(&self, before: &Self, stage: &str) -> Option<Duration> {
         let (seconds, times) = self.0.get(stage)?;
         let (seconds_before, times_before) = before.0.get(stage).copied().unwrap_or_default();
         Duration::try_from_secs_f64((seconds - seconds_before) / (times - times_before)).ok()
@@ -41,16 +41,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_average_is_of_what_came_since() {
+    fn mean_covers_only_observations_since_the_earlier_reading() {
         let metrics = |seconds, times| {
             format!(
                 "# HELP ringfence_stage_seconds x\nringfence_stage_seconds_sum{{stage=\"sign\"}} {seconds}\n\
                  ringfence_stage_seconds_count{{stage=\"sign\"}} {times}\nringfence_log_fsync_seconds_sum 1\n"
             )
         };
-        let (before, after) = (Account::read(&metrics(1.0, 10)), Account::read(&metrics(3.0, 1010)));
-        assert_eq!(after.each_since(&before, "sign"), Some(Duration::from_millis(2)));
-        assert_eq!(after.each_since(&after, "sign"), None, "nothing came since");
-        assert_eq!(after.each_since(&before, "one fsync"), None, "nobody says how many");
+        let (before, after) =
+            (StageMetrics::read(&metrics(1.0, 10)), StageMetrics::read(&metrics(3.0, 1010)));
+        assert_eq!(after.mean_since(&before, "sign"), Some(Duration::from_millis(2)));
+        assert_eq!(after.mean_since(&after, "sign"), None, "nothing came since");
+        assert_eq!(after.mean_since(&before, "one fsync"), None, "nobody says how many");
     }
 }

@@ -1,9 +1,10 @@
-//! Who may do what in the cluster under test, and the way to its nodes.
+//! Credentials and clients for the cluster under test.
 //!
-//! A restore makes all credentials void. Then there are new ones here, and whoever is refused gets a new client.
+//! A restore invalidates all credentials. The harness then issues new ones, and rejected agents create new
+//! clients.
 use crate::{
     bed::OPERATOR,
-    wire::{Mishaps, Wire},
+    wire::{ChaosTransport, ClientFaults},
 };
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -18,58 +19,58 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// How long a call may take with all its tries.
+/// Deadline of a call, including retries.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(8);
-/// How long the cluster may take to come up, here, where much else is going on.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Maximum time for the cluster to become ready on a busy machine.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The orchestrator's credential, of one life of the cluster.
+/// The orchestrator's credential for one incarnation.
 #[derive(Debug, Clone, Default)]
-struct Pass {
+struct Credential {
     token: String,
     life: u32,
-    /// The revision that the credential was made at.
+    /// Revision at which the credential was created.
     since: String,
 }
 
-/// The way to the nodes with every kind of credential.
+/// A factory for agent, orchestrator and operator clients.
 #[derive(Debug)]
 pub(crate) struct Access {
     urls: Vec<(u64, String)>,
-    /// Those that are part of the cluster: clients that are made know no others.
+    /// Current members. New clients connect only to these nodes.
     members: watch::Sender<Vec<u64>>,
-    /// That of the agents, which has mishaps.
-    wire: Arc<Wire>,
-    /// That of the judge itself, which has none.
-    safe_wire: Arc<Wire>,
-    pub(crate) mishaps: Arc<Mishaps>,
-    pass: Mutex<Pass>,
+    /// Transport for agents, with fault injection.
+    wire: Arc<ChaosTransport>,
+    /// Transport for the harness, without fault injection.
+    safe_wire: Arc<ChaosTransport>,
+    pub(crate) mishaps: Arc<ClientFaults>,
+    pass: Mutex<Credential>,
 }
 
 impl Access {
-    /// For nodes that are just starting. Has no credential but the operator's yet.
+    /// Creates an instance for a starting cluster. Only the operator credential is available at first.
     pub(crate) fn new(urls: Vec<(u64, String)>, members: Vec<u64>) -> Self {
-        let mishaps = Arc::new(Mishaps::default());
-        let wire = Arc::new(Wire::new(Arc::clone(&mishaps)));
-        let safe_wire = Arc::new(Wire::new(Arc::default()));
+        let mishaps = Arc::new(ClientFaults::default());
+        let wire = Arc::new(ChaosTransport::new(Arc::clone(&mishaps)));
+        let safe_wire = Arc::new(ChaosTransport::new(Arc::default()));
         Self { urls, members: watch::Sender::new(members), wire, safe_wire, mishaps, pass: Mutex::default() }
     }
 
-    fn pass(&self) -> Pass {
+    fn credential(&self) -> Credential {
         self.pass.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Which life of the cluster the credentials are of, from 1.
-    pub(crate) fn life(&self) -> u32 {
-        self.pass().life
+    /// Returns the incarnation number of the current credentials, starting at 1.
+    pub(crate) fn incarnation(&self) -> u32 {
+        self.credential().life
     }
 
-    /// A revision from before anything was done with the orchestrator's credential.
+    /// Returns a revision that precedes every use of the orchestrator's credential.
     pub(crate) fn since(&self) -> String {
-        self.pass().since
+        self.credential().since
     }
 
-    /// Whoever keeps a client makes another one when this changes.
+    /// Subscribes to membership changes. Callers must recreate their clients after a change.
     pub(crate) fn members(&self) -> watch::Receiver<Vec<u64>> {
         self.members.subscribe()
     }
@@ -78,30 +79,30 @@ impl Access {
         self.members.send_replace(members.to_vec());
     }
 
-    fn client(&self, wire: &Arc<Wire>, token: &str) -> Result<Client> {
+    fn client(&self, wire: &Arc<ChaosTransport>, token: &str) -> Result<Client> {
         let members = self.members.borrow();
         let urls = self.urls.iter().filter(|(id, _)| members.contains(id)).map(|(_, url)| url.clone());
         let wire: Arc<dyn Transport> = Arc::clone(wire) as _;
         Ok(Client::builder().nodes(urls).token(token).deadline(DEADLINE).transport(wire).build()?)
     }
 
-    /// An agent's client, which meets mishaps.
+    /// Creates an agent client, with fault injection.
     pub(crate) fn agent(&self, token: &str) -> Result<Client> {
         self.client(&self.wire, token)
     }
 
-    /// The orchestrator, which meets none.
+    /// Creates an orchestrator client, without fault injection.
     pub(crate) fn orchestrator(&self) -> Result<Client> {
-        self.client(&self.safe_wire, &self.pass().token)
+        self.client(&self.safe_wire, &self.credential().token)
     }
 
-    /// The operator, which meets none.
+    /// Creates an operator client, without fault injection.
     pub(crate) fn operator(&self) -> Result<Client> {
         self.client(&self.safe_wire, OPERATOR)
     }
 
-    /// Makes new credentials, for the first life of the cluster or the next one.
-    pub(crate) async fn renew(&self) -> Result<()> {
+    /// Issues the orchestrator credential for the first or next incarnation.
+    pub(crate) async fn issue_credential(&self) -> Result<()> {
         let operator = self.operator()?;
         let body = serde_json::json!({"name": "chaos", "role": "orchestrator", "tenant": "default"});
         let body: CreateToken = serde_json::from_value(body)?;
@@ -109,21 +110,21 @@ impl Access {
         let made = loop {
             match operator.create_token(&body, Some(fresh_key())).await {
                 Ok(made) => break made,
-                Err(error) if started.elapsed() > PATIENCE => {
-                    return Err(error).context("the cluster did not come up");
+                Err(error) if started.elapsed() > READY_TIMEOUT => {
+                    return Err(error).context("timed out waiting for the cluster to start");
                 }
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         };
-        let token = made.body.secret.context("a new token has no secret")?;
-        let since = made.revision.context("an answer has no revision")?;
+        let token = made.body.secret.context("the token creation response has no secret")?;
+        let since = made.revision.context("the token creation response has no revision")?;
         let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
-        *pass = Pass { token, since, life: pass.life + 1 };
+        *pass = Credential { token, since, life: pass.life + 1 };
         Ok(())
     }
 
-    /// A new run, and its credential.
-    pub(crate) async fn run(&self) -> Result<(RunId, String), Error> {
+    /// Creates a run and returns its ID and credential.
+    pub(crate) async fn create_run(&self) -> Result<(RunId, String), Error> {
         let invalid = |error: anyhow::Error| Error::Invalid(error.to_string());
         let body: CreateRun = serde_json::from_value(serde_json::json!({"name": "chaos"}))
             .map_err(|error| invalid(error.into()))?;
@@ -131,13 +132,13 @@ impl Access {
         Ok((run.id, run.token.unwrap_or_default()))
     }
 
-    /// Asks one node one thing once, as the orchestrator, and takes whatever it says.
-    pub(crate) async fn ask(&self, node: u64, path: &str, body: Option<Bytes>) -> Asked {
+    /// Sends a request to one node as the orchestrator, without retries, and returns the raw response.
+    pub(crate) async fn send_to_node(&self, node: u64, path: &str, body: Option<Bytes>) -> HttpResult {
         let url = self.urls.iter().find(|(id, _)| *id == node).map_or("", |(_, url)| url.as_str());
         let request = http::Request::builder()
             .method(if body.is_some() { "POST" } else { "GET" })
             .uri(format!("{url}{path}"))
-            .header("authorization", format!("Bearer {}", self.pass().token))
+            .header("authorization", format!("Bearer {}", self.credential().token))
             .header("content-type", "application/json");
         let request =
             request.body(body.unwrap_or_default()).map_err(|error| SendError::NotSent(error.to_string()))?;
@@ -146,28 +147,29 @@ impl Access {
 
     /// Reads an unlabelled metric of one node.
     pub(crate) async fn metric(&self, node: u64, name: &str) -> Option<u64> {
-        let response = tokio::time::timeout(DEADLINE, self.ask(node, "/metrics", None)).await.ok()?.ok()?;
+        let response =
+            tokio::time::timeout(DEADLINE, self.send_to_node(node, "/metrics", None)).await.ok()?.ok()?;
         str::from_utf8(response.body())
             .ok()?
             .lines()
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 
-    /// How a node sees the cluster, without asking others.
-    pub(crate) async fn seen_by(&self, node: u64) -> Option<ClusterStatus> {
-        let asked = self.ask(node, "/v1/cluster", None);
+    /// Returns a node's local view of the cluster.
+    pub(crate) async fn node_status(&self, node: u64) -> Option<ClusterStatus> {
+        let asked = self.send_to_node(node, "/v1/cluster", None);
         let answer = tokio::time::timeout(Duration::from_secs(1), asked).await.ok()?.ok()?;
         serde_json::from_slice(answer.body()).ok()
     }
 
-    /// Waits until these nodes agree on a leader among them, and gives back how they see the cluster.
-    pub(crate) async fn settled(&self, nodes: &[u64]) -> Result<ClusterStatus> {
+    /// Waits until `nodes` agree on a leader among them, and returns their view of the cluster.
+    pub(crate) async fn wait_for_leader(&self, nodes: &[u64]) -> Result<ClusterStatus> {
         let started = Instant::now();
         loop {
             if let Some(status) = self.agreed(nodes).await {
                 return Ok(status);
             }
-            anyhow::ensure!(started.elapsed() < PATIENCE, "nodes {nodes:?} do not agree on a leader");
+            anyhow::ensure!(started.elapsed() < READY_TIMEOUT, "nodes {nodes:?} do not agree on a leader");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -175,7 +177,7 @@ impl Access {
     async fn agreed(&self, nodes: &[u64]) -> Option<ClusterStatus> {
         let mut seen: Option<ClusterStatus> = None;
         for node in nodes {
-            let status = self.seen_by(*node).await?;
+            let status = self.node_status(*node).await?;
             let leader = status.leader.filter(|leader| nodes.contains(leader))?;
             if seen.as_ref().is_some_and(|seen| seen.leader != Some(leader) || seen.term != status.term) {
                 return None;
@@ -186,5 +188,5 @@ impl Access {
     }
 }
 
-/// What one exchange came to.
-type Asked = Result<http::Response<Bytes>, SendError>;
+/// Result of one HTTP request.
+type HttpResult = Result<http::Response<Bytes>, SendError>;

@@ -1,25 +1,25 @@
-//! The command line.
+//! Command-line interface.
 use crate::{
     faults::Fault,
     judge, program,
-    run::Play,
-    suites::{Place, tell},
+    run::RunConfig,
+    suites::{Runner, print_result},
 };
 use anyhow::{Result, bail};
 use clap::{Parser, Subcommand};
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Breaks a real cluster while others work on it, and judges what it promised.
+/// Inject faults into a real cluster under load and check its guarantees.
 ///
-/// Exit codes: 0 every promise held and there was enough to judge; 1 a promise was broken, or nothing was proven; 2 the
-/// judge itself failed, which says nothing about ringfence.
+/// Exit codes: 0 if all checks passed; 1 if a guarantee was violated or the run had too little activity; 2 if
+/// the harness failed and there is no verdict.
 #[derive(Parser)]
 struct Options {
-    /// The `ringfence` program to judge; else the one beside this program.
+    /// Path of the `ringfence` binary to test. Default: next to this executable.
     #[arg(long, global = true)]
     program: Option<PathBuf>,
-    /// Where histories and reports go.
+    /// Directory for histories and reports.
     #[arg(long, global = true, default_value = "target/chaos")]
     out: PathBuf,
     #[command(subcommand)]
@@ -28,48 +28,48 @@ struct Options {
 
 #[derive(Subcommand)]
 enum Command {
-    /// For every change: a run with a fixed seed, one with a random one, and the hunt for some planted bugs.
+    /// Run the smoke suite: one fixed seed, one random seed and a few injected bugs.
     Smoke {
-        /// Instead of the random one.
+        /// Seed of the second run. Default: random.
         #[arg(long)]
         seed: Option<u64>,
     },
-    /// Every fault with every workload, a minute each; prints a table in Markdown.
+    /// Run each fault with all workloads for one minute and print a Markdown table.
     Matrix {
-        /// Of all that is left to chance.
+        /// Random seed.
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
-    /// Hunts for every planted bug: each has to be found by the checker whose promise it breaks.
+    /// Verify that each injected bug is detected by the expected checker.
     Planted {
-        /// Which; all of them where none is named.
+        /// Names of the bugs to inject. Default: all.
         bugs: Vec<String>,
     },
-    /// All faults with other seeds, again and again.
+    /// Run all faults repeatedly with new seeds.
     Soak {
-        /// For how long.
+        /// Duration, in minutes.
         #[arg(long)]
         minutes: u64,
     },
-    /// Chosen faults, in any order, for a while.
+    /// Inject selected faults in random order.
     Play {
-        /// Which; all of them where none is named.
+        /// Faults to inject. Default: all.
         #[arg(value_enum)]
         faults: Vec<Fault>,
-        /// For how long.
+        /// Duration, in seconds.
         #[arg(long, default_value_t = 30)]
         seconds: u64,
-        /// Of all that is left to chance; a random one where it isn't given.
+        /// Random seed. Default: chosen at random.
         #[arg(long)]
         seed: Option<u64>,
-        /// How many nodes the cluster has.
+        /// Number of nodes, from 3 to 7.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=7))]
         nodes: u64,
-        /// Of a thousand leases, how many have a holder that dies instead of giving them back.
+        /// Additional holders that crash instead of releasing their lease, per 1,000 leases.
         #[arg(long, default_value_t = 0)]
         dying: u32,
     },
-    /// Upgrades a cluster node by node under load, then injects faults.
+    /// Upgrade a cluster node by node under load, then inject faults.
     Upgrade {
         /// The `ringfence` binary of the older release.
         #[arg(long)]
@@ -78,21 +78,21 @@ enum Command {
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
-    /// Judges a recorded history again.
+    /// Run the checkers on a recorded history.
     Check {
-        /// JSON lines, as a run has written them.
+        /// Path of the `history.jsonl` file written by a run.
         history: PathBuf,
     },
 }
 
-/// Does what was typed.
+/// Parses the command line and runs the command.
 #[must_use]
 pub fn main() -> ExitCode {
     match execute(Options::parse()) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            crate::say(&format!("{error:#}"));
+            crate::print_progress(&format!("{error:#}"));
             ExitCode::from(2)
         }
     }
@@ -100,46 +100,47 @@ pub fn main() -> ExitCode {
 
 fn execute(options: Options) -> Result<bool> {
     if let Command::Check { history } = &options.command {
-        let judged = judge::again(history)?;
-        tell(&format!("{}\n{}", judged.summary(), judged.report.display()))?;
+        let judged = judge::check_file(history)?;
+        print_result(&format!("{}\n{}", judged.summary(), judged.report.display()))?;
         return Ok(judged.holds());
     }
-    let place = Place { program: program::find(options.program)?, out: options.out };
+    let place = Runner { program: program::find(options.program)?, out: options.out };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut terminated = signal(SignalKind::terminate())?;
         tokio::select! {
             held = perform(&place, options.command) => held,
-            // All processes, mounts and namespaces go with what is dropped here.
+            // Dropping the future cleans up all processes, mounts and namespaces.
             _ = tokio::signal::ctrl_c() => bail!("interrupted"),
             _ = terminated.recv() => bail!("terminated"),
         }
     })
 }
 
-async fn perform(place: &Place, command: Command) -> Result<bool> {
+async fn perform(place: &Runner, command: Command) -> Result<bool> {
     match command {
         Command::Smoke { seed } => place.smoke(seed).await,
         Command::Matrix { seed } => place.matrix(seed).await,
-        Command::Planted { bugs } => place.planted(&bugs).await,
+        Command::Planted { bugs } => place.injected_bugs(&bugs).await,
         Command::Soak { minutes } => place.soak(Duration::from_secs(60 * minutes)).await,
         Command::Play { faults, seconds, seed, nodes, dying } => {
             let faults = if faults.is_empty() { Fault::ALL } else { &faults };
             let seed = seed.unwrap_or_else(rand::random);
-            let play = Play { nodes, dying, ..Play::new(faults, Duration::from_secs(seconds), seed) };
-            Ok(place.play("play", &play).await?.holds())
+            let play =
+                RunConfig { nodes, dying, ..RunConfig::new(faults, Duration::from_secs(seconds), seed) };
+            Ok(place.run_once("play", &play).await?.holds())
         }
         Command::Upgrade { from, seed } => {
-            let play = Play::new(
+            let play = RunConfig::new(
                 &[Fault::HandOver, Fault::KillAll, Fault::PauseLeader],
                 Duration::from_secs(25),
                 seed,
             );
             Ok(place
-                .play("upgrade", &Play { upgrade_from: Some(program::find(Some(from))?), ..play })
+                .run_once("upgrade", &RunConfig { upgrade_from: Some(program::find(Some(from))?), ..play })
                 .await?
                 .holds())
         }
-        Command::Check { .. } => bail!("a history is judged without a cluster"),
+        Command::Check { .. } => bail!("the check command does not use a cluster"),
     }
 }

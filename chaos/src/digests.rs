@@ -1,6 +1,7 @@
-//! What the nodes have, to be compared: their states, of which each writes a digest into its log every second, all at one position; and
-//! their audit journals.
-use crate::{faults::Scene, history::Event};
+//! Collects state digests and audit journal hashes for comparison across nodes.
+//!
+//! Every second, each node logs a digest of its state at the same log position.
+use crate::{faults::Scenario, history::Event};
 use anyhow::Result;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,11 +12,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The line that a node writes, as far as its fields.
-const LINE: &str = "the state's digest";
+/// The server log message that precedes the digest fields.
+const DIGEST_MESSAGE: &str = "the state's digest";
 
-/// Waits until all members have said what their state was at one position from `after` on, and notes all that they said.
-pub(crate) async fn note(scene: &Scene, after: u64, patience: Duration) -> Result<()> {
+/// Waits until all members have logged a digest at a common index above `after`, or until the timeout, then
+/// records all digests.
+pub(crate) async fn record_states(scene: &Scenario, after: u64, patience: Duration) -> Result<()> {
     let started = Instant::now();
     let mut said = read(scene)?;
     while !all_after(&said, after, scene.members.len()) && started.elapsed() < patience {
@@ -23,7 +25,7 @@ pub(crate) async fn note(scene: &Scene, after: u64, patience: Duration) -> Resul
         said = read(scene)?;
     }
     for ((index, node), digest) in said {
-        scene.stage.recorder.note(Event::Digest { node, index, digest });
+        scene.stage.recorder.record(Event::Digest { node, index, digest });
     }
     Ok(())
 }
@@ -37,8 +39,9 @@ fn all_after(said: &BTreeMap<(u64, u64), String>, after: u64, members: usize) ->
     by_index.values().any(|nodes| *nodes >= members)
 }
 
-/// By position and node. Only members count: in another life of the cluster a position means something else.
-fn read(scene: &Scene) -> Result<BTreeMap<(u64, u64), String>> {
+/// Reads digests by log index and node. Only current members are included, because indexes are not comparable
+/// across incarnations.
+fn read(scene: &Scenario) -> Result<BTreeMap<(u64, u64), String>> {
     let mut said = BTreeMap::new();
     for node in scene.members.iter().copied() {
         let log = fs::read_to_string(scene.bed.node(node)?.log()).unwrap_or_default();
@@ -49,15 +52,18 @@ fn read(scene: &Scene) -> Result<BTreeMap<(u64, u64), String>> {
     Ok(said)
 }
 
-/// Waits until all members have the same journal, and notes what each has.
-pub(crate) async fn note_journals(scene: &Scene, patience: Duration) -> Result<()> {
+/// Waits until all members have the same journal, or until the timeout, then records each journal's hash.
+pub(crate) async fn record_journals(scene: &Scenario, patience: Duration) -> Result<()> {
     let started = Instant::now();
     let journals = loop {
         let mut journals = BTreeMap::new();
         for node in scene.members.iter().copied() {
-            // A file may have another name a moment later.
+            // A segment may be renamed during the read, so errors are retried.
             let digest = journal(&scene.bed.node(node)?.data_dir().join("audit"));
-            journals.insert(node, digest.unwrap_or_else(|error| format!("none on node {node}: {error}")));
+            journals.insert(
+                node,
+                digest.unwrap_or_else(|error| format!("failed to read the journal of node {node}: {error}")),
+            );
         }
         let all_equal = journals.values().collect::<BTreeSet<_>>().len() == 1;
         if all_equal || started.elapsed() >= patience {
@@ -66,12 +72,12 @@ pub(crate) async fn note_journals(scene: &Scene, patience: Duration) -> Result<(
         tokio::time::sleep(Duration::from_millis(200)).await;
     };
     for (node, digest) in journals {
-        scene.stage.recorder.note(Event::Journal { node, digest });
+        scene.stage.recorder.record(Event::Journal { node, digest });
     }
     Ok(())
 }
 
-/// A hash over the names and bytes of its segments.
+/// Hashes the names and contents of a journal's segments.
 fn journal(folder: &Path) -> io::Result<String> {
     let files = fs::read_dir(folder)?
         .map(|file| file.map(|file| file.path()))
@@ -93,7 +99,7 @@ fn journal(folder: &Path) -> io::Result<String> {
 }
 
 fn parse(line: &str) -> Option<(u64, String)> {
-    let (_, fields) = line.split_once(LINE)?;
+    let (_, fields) = line.split_once(DIGEST_MESSAGE)?;
     let field = |name: &str| fields.split_whitespace().find_map(|field| field.strip_prefix(name));
     Some((field("index=")?.parse().ok()?, field("digest=")?.to_owned()))
 }
@@ -103,7 +109,7 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn a_digest_is_found_among_other_lines() {
+    fn parses_digest_lines_and_ignores_others() {
         let line = "2026-01-01T00:00:00Z DEBUG ringfence::raft::survey::digest: the state's digest index=712 digest=9f3a";
         assert_eq!(parse(line), Some((712, "9f3a".to_owned())));
         assert_eq!(parse("2026-01-01T00:00:00Z  INFO ringfence: leading index=712"), None);

@@ -1,9 +1,9 @@
-//! A run with its verdict: history, report, and a few lines for whoever waits for them.
+//! Evaluates a run: checks its history, writes the report and builds a summary.
 use crate::{
-    check::{self, Counts, Facts, Verdict},
+    check::{self, Counts, HistoryIndex, Verdict},
     history::{self, Entry, Event, Outcome},
     report,
-    run::{Play, run},
+    run::{RunConfig, run},
 };
 use anyhow::{Context, Result, ensure};
 use std::{
@@ -12,26 +12,26 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// How many violations of one promise are told.
-const MOST_TOLD: usize = 3;
+/// Maximum number of violations printed per checker.
+const MAX_PRINTED_VIOLATIONS: usize = 3;
 
-/// From here on a machine has too much to do.
+/// CPU pressure at which the machine counts as overloaded.
 const BUSY_PERCENT: u64 = 80;
 
-/// What a run came to.
+/// The evaluated result of a run.
 #[derive(Debug)]
-pub(crate) struct Judged {
+pub(crate) struct RunResult {
     pub(crate) verdicts: Vec<Verdict>,
     pub(crate) counts: Counts,
-    /// How many operations of each workload were answered.
+    /// Number of operations that received a response, per workload.
     pub(crate) workloads: BTreeMap<String, usize>,
     pub(crate) report: PathBuf,
     waited_percent: Option<u64>,
 }
 
-impl Judged {
+impl RunResult {
     fn of(entries: &[Entry], out: &Path) -> Result<Self> {
-        let facts = Facts::of(entries);
+        let facts = HistoryIndex::of(entries);
         let verdicts = check::all(&facts);
         let report = out.join("report.html");
         fs::write(&report, report::html(&facts, &verdicts)?)?;
@@ -50,54 +50,67 @@ impl Judged {
         })
     }
 
-    /// Whether every promise was kept, and the run was not vacuous.
+    /// Returns whether every guarantee held and the run had enough activity.
     pub(crate) fn holds(&self) -> bool {
         self.verdicts.iter().all(Verdict::holds)
     }
 
-    /// How often a checker found its promise broken.
-    pub(crate) fn broken(&self, checker: &str) -> usize {
+    /// Returns the number of violations found by a checker.
+    pub(crate) fn violation_count(&self, checker: &str) -> usize {
         let verdict = self.verdicts.iter().find(|verdict| verdict.checker == checker);
         verdict.map_or(0, |verdict| verdict.violations.len())
     }
 
-    /// One line of counts, and what was broken.
+    /// Formats the event counts and any failed checks.
     pub(crate) fn summary(&self) -> String {
         let Counts { operations, grants, refusals, stale_fences, unknown, faults, leader_changes } =
             self.counts;
         let counts = format!(
-            "{operations} operations, {grants} grants, {refusals} refusals ({stale_fences} for a stale fence), {unknown} \
-             unknown, {faults} faults, {leader_changes} leader changes"
+            "{operations} operations, {grants} grants, {refusals} rejections ({stale_fences} for a \
+             stale fence), {unknown} unknown, {faults} faults, {leader_changes} leader changes"
         );
-        let broken = self.verdicts.iter().filter(|verdict| !verdict.holds()).flat_map(shown);
+        let broken = self.verdicts.iter().filter(|verdict| !verdict.holds()).flat_map(format_failure);
         let busy = self.waited_percent.filter(|percent| *percent >= BUSY_PERCENT && !self.holds());
         let busy = busy.map(|percent| {
-            format!("  For {percent} % of the time somebody waited for a processor: what was late may have been held up here.")
+            format!(
+                "  CPU pressure was {percent} %, so timing violations may be caused by load on this \
+                 machine."
+            )
         });
         std::iter::once(counts).chain(broken).chain(busy).collect::<Vec<_>>().join("\n")
     }
 }
 
-/// A promise that was not kept, and the first times that it wasn't.
-fn shown(Verdict { checker, promise, looked_at, violations }: &Verdict) -> impl Iterator<Item = String> {
+/// Formats a failed check and its first violations.
+fn format_failure(
+    Verdict { checker, promise, looked_at, violations }: &Verdict,
+) -> impl Iterator<Item = String> {
     let times = violations.len();
-    let head = format!("  BROKEN {checker}: {promise} (looked at {looked_at}, broken {times} times)");
-    let first = violations.iter().take(MOST_TOLD);
+    let head = format!("  BROKEN {checker}: {promise} ({looked_at} cases checked, {times} violations)");
+    let first = violations.iter().take(MAX_PRINTED_VIOLATIONS);
     std::iter::once(head).chain(first.map(|it| format!("    at {} ms: {}", it.at_us / 1000, it.what)))
 }
 
-/// Plays and judges.
-pub(crate) async fn play(play: &Play, program: &Path, out: &Path) -> Result<Judged> {
+/// Executes a run and checks its history.
+pub(crate) async fn run_and_check(play: &RunConfig, program: &Path, out: &Path) -> Result<RunResult> {
     let entries = run(play, program, out).await.with_context(|| {
-        format!("the judge failed, which says nothing about ringfence; what there is is in {}", out.display())
+        format!(
+            "the test harness failed, so there is no verdict; see the partial output in {}",
+            out.display()
+        )
     })?;
-    Judged::of(&entries, out)
+    RunResult::of(&entries, out)
 }
 
-/// Judges what was recorded before, and writes the report beside it.
-pub(crate) fn again(file: &Path) -> Result<Judged> {
-    let entries = history::read(file).with_context(|| format!("{} is no history", file.display()))?;
+/// Checks a recorded history and writes the report to the same directory.
+pub(crate) fn check_file(file: &Path) -> Result<RunResult> {
+    let entries =
+        history::read(file).with_context(|| format!("failed to read history {}", file.display()))?;
     let finished = entries.last().is_some_and(|last| matches!(last.event, Event::Finished { .. }));
-    ensure!(finished, "{} has no end: the run was cut off", file.display());
-    Judged::of(&entries, file.parent().unwrap_or_else(|| Path::new("")))
+    ensure!(
+        finished,
+        "history {} is incomplete because its run did not finish; repeat the run",
+        file.display()
+    );
+    RunResult::of(&entries, file.parent().unwrap_or_else(|| Path::new("")))
 }

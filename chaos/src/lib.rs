@@ -1,12 +1,11 @@
-//! The judge of ringfence: it breaks a real cluster while others work on it, and holds what happened against what is
-//! promised.
+//! Chaos test harness for ringfence. Injects faults into a real cluster under load and checks its guarantees.
 //!
-//! In reading order: [`history`] (what is recorded, and all that a verdict may rest on), `bed` (real nodes, kept apart),
-//! `faults`, `workload` and `target` (who works while they strike), `run` (all of it together), [`check`]
-//! (what must hold), [`linear`] (whether one order of all operations explains their answers), `report`.
+//! Workloads use the cluster and a guarded target while faults are injected. Every request and outcome is
+//! recorded in a [`history`]. The checkers in [`check`] then verify it, using [`linear`] for linearizability,
+//! and the results are written to an HTML report.
 //!
-//! *Invariant:* it drives the `ringfence` program over HTTP and knows nothing of `ringfence-core`: its idea of what may
-//! happen is written apart, so that a bug of the core isn't mirrored here.
+//! *Invariant:* the harness drives the `ringfence` binary over HTTP and never imports `ringfence-core`. Its
+//! model is implemented independently, so that it does not share the core's bugs.
 mod access;
 mod bed;
 pub mod check;
@@ -29,8 +28,8 @@ mod workload;
 
 use std::io::Write;
 
-/// Tells whoever started this.
-fn say(text: &str) {
-    // A closed terminal is no reason to end a run.
+/// Prints a progress message to standard error.
+fn print_progress(text: &str) {
+    // A closed terminal must not abort the run.
     drop(writeln!(std::io::stderr(), "{text}"));
 }

@@ -1,113 +1,122 @@
-//! Proof that the judge can find something: each planted bug, under the work and the faults that bring it out, has to be
-//! found by the checker whose promise it breaks.
+//! Validates the checkers with injected bugs. Each bug runs under faults that trigger it and must be detected
+//! by the expected checker.
 use crate::{
     faults::Fault,
-    judge::{self, Judged},
-    suites::{Place, tell},
+    judge::{self, RunResult},
+    suites::{Runner, print_result},
 };
 use anyhow::{Context, Result, bail, ensure};
 use ringfence_protocol::planted::{Bug, VARIABLE};
 use std::{fs, time::Instant};
 
-/// What a node says that has one.
-const ADMITTED: &str = "this node breaks a promise on purpose";
-/// The same for everybody.
+/// The message logged by a node that has an injected bug.
+const INJECTED_BUG_MESSAGE: &str = "this node breaks a promise on purpose";
+/// Fixed seed of the first attempt.
 const SEED: u64 = 7;
-/// How often a bug is hunted for at the most, each time with the next seed. Some show only now and then, where the machine has little
-/// time for them: that one run does not have any says nothing about the judge.
-const TRIES: u64 = 4;
+/// Maximum attempts per bug, with consecutive seeds. Some bugs trigger only intermittently on a busy machine,
+/// so one miss does not imply a faulty checker.
+const MAX_ATTEMPTS: u64 = 4;
 
-/// One bug, and how it is found.
+/// An injected bug and the test run that detects it.
 #[derive(Debug, Clone, Copy)]
-struct Hunt {
+struct BugCase {
     bug: Bug,
     faults: &'static [Fault],
-    /// The time limit: the work goes on for so long.
+    /// Duration of the run, in seconds.
     seconds: u64,
     checker: &'static str,
-    /// What else is asked of the run.
+    /// Additional command-line arguments.
     more: &'static [&'static str],
-    /// What nodes are configured with.
+    /// Environment variables that configure the nodes.
     settings: &'static [(&'static str, &'static str)],
 }
 
-const fn hunt(bug: Bug, faults: &'static [Fault], seconds: u64, checker: &'static str) -> Hunt {
-    Hunt { bug, faults, seconds, checker, more: &[], settings: &[] }
+const fn bug_case(bug: Bug, faults: &'static [Fault], seconds: u64, checker: &'static str) -> BugCase {
+    BugCase { bug, faults, seconds, checker, more: &[], settings: &[] }
 }
 
-/// Those that are found quickest come first: every smoke run hunts for them.
-const HUNTS: [Hunt; 10] = [
-    hunt(Bug::QueueOvertaking, &[Fault::LostAnswers], 8, "no-overtaking"),
-    hunt(Bug::FenceFromRows, &[Fault::LostAnswers], 8, "fences-grow"),
-    hunt(Bug::UnconfirmedReads, &[Fault::CutLeader], 12, "fresh-reads"),
-    hunt(Bug::MarksOutsideTransaction, &[Fault::LostAnswers], 12, "target-order"),
-    hunt(Bug::SecondExecutor, &[Fault::LostAnswers], 15, "one-execution"),
-    hunt(Bug::GuardChecksWrittenScopeOnly, &[Fault::LostAnswers], 20, "target-order"),
-    hunt(Bug::ForgottenRequestRecords, &[Fault::HandOver], 15, "one-effect"),
-    hunt(Bug::ExpiryByWallClock, &[Fault::ClockJump], 20, "no-early-expiry"),
-    hunt(Bug::AckBeforeFsync, &[Fault::KillAll], 25, "nothing-lost"),
-    // It shows where the newest fence is that of an end, and where the nodes don't find out themselves.
-    Hunt {
+/// All test cases. The fastest come first and are part of the smoke suite.
+const BUG_CASES: [BugCase; 10] = [
+    bug_case(Bug::QueueOvertaking, &[Fault::LostAnswers], 8, "no-overtaking"),
+    bug_case(Bug::FenceFromRows, &[Fault::LostAnswers], 8, "fences-grow"),
+    bug_case(Bug::UnconfirmedReads, &[Fault::CutLeader], 12, "fresh-reads"),
+    bug_case(Bug::MarksOutsideTransaction, &[Fault::LostAnswers], 12, "target-order"),
+    bug_case(Bug::SecondExecutor, &[Fault::LostAnswers], 15, "one-execution"),
+    bug_case(Bug::GuardChecksWrittenScopeOnly, &[Fault::LostAnswers], 20, "target-order"),
+    bug_case(Bug::ForgottenRequestRecords, &[Fault::HandOver], 15, "one-effect"),
+    bug_case(Bug::ExpiryByWallClock, &[Fault::ClockJump], 20, "no-early-expiry"),
+    bug_case(Bug::AckBeforeFsync, &[Fault::KillAll], 25, "nothing-lost"),
+    // This bug is visible only if the latest fence belongs to a lease end and the nodes' own state comparison
+    // is disabled.
+    BugCase {
         more: &["--dying", "1000"],
         settings: &[("RINGFENCE_RAFT_SNAPSHOT_EVERY", "100"), ("RINGFENCE_RAFT_COMPARE_EVERY_MS", "0")],
-        ..hunt(Bug::SnapshotForgetsCounter, &[Fault::KillAll], 40, "fences-grow")
+        ..bug_case(Bug::SnapshotForgetsCounter, &[Fault::KillAll], 40, "fences-grow")
     },
 ];
 
-/// Whether nodes have a bug; else the target has.
+/// Returns `true` if the bug is in the nodes, or `false` if it is in the target.
 const fn is_in_node(bug: Bug) -> bool {
     !matches!(bug, Bug::GuardChecksWrittenScopeOnly | Bug::MarksOutsideTransaction)
 }
 
-/// How many of them belong to every smoke run.
-const IN_SMOKE: usize = 4;
+/// Number of test cases included in the smoke suite.
+const SMOKE_CASES: usize = 4;
 
-impl Place {
-    /// Hunts for planted bugs, all of them where none is named. Gives back whether each was found as it has to be.
-    pub(crate) async fn planted(&self, names: &[String]) -> Result<bool> {
-        let named = |hunt: &Hunt| names.is_empty() || names.iter().any(|name| name == hunt.bug.name());
-        let hunts: Vec<_> = HUNTS.into_iter().filter(named).collect();
-        ensure!(hunts.len() >= names.len(), "known are {}", HUNTS.map(|hunt| hunt.bug.name()).join(", "));
-        self.hunt(&hunts).await
+impl Runner {
+    /// Tests the named bugs, or all if `names` is empty. Returns whether the expected checker detected each
+    /// one.
+    pub(crate) async fn injected_bugs(&self, names: &[String]) -> Result<bool> {
+        let named = |hunt: &BugCase| names.is_empty() || names.iter().any(|name| name == hunt.bug.name());
+        let hunts: Vec<_> = BUG_CASES.into_iter().filter(named).collect();
+        ensure!(
+            hunts.len() >= names.len(),
+            "unknown or duplicate bug name; valid names: {}",
+            BUG_CASES.map(|hunt| hunt.bug.name()).join(", ")
+        );
+        self.run_bug_cases(&hunts).await
     }
 
-    /// Hunts for those that are found quickly.
-    pub(crate) async fn planted_smoke(&self) -> Result<bool> {
-        self.hunt(&HUNTS[..IN_SMOKE]).await
+    /// Tests the bugs that are fastest to detect.
+    pub(crate) async fn injected_bugs_smoke(&self) -> Result<bool> {
+        self.run_bug_cases(&BUG_CASES[..SMOKE_CASES]).await
     }
 
-    async fn hunt(&self, hunts: &[Hunt]) -> Result<bool> {
+    async fn run_bug_cases(&self, hunts: &[BugCase]) -> Result<bool> {
         if !cfg!(feature = "planted") {
-            bail!("this build has no planted bugs: build it with `--features planted`");
+            bail!("this build does not support injected bugs; rebuild with `--features planted`");
         }
-        tell("| planted bug | found by | times | after |\n| --- | --- | --- | --- |")?;
+        print_result("| injected bug | detected by | violations | duration |\n| --- | --- | --- | --- |")?;
         let mut all_found = true;
         for hunt in hunts {
             let started = Instant::now();
             let mut seed = SEED;
             let (judged, said) = loop {
-                let played = self.play_planted(hunt, seed).await?;
+                let played = self.run_with_bug(hunt, seed).await?;
                 seed += 1;
-                if played.0.broken(hunt.checker) > 0 || seed == SEED + TRIES {
+                if played.0.violation_count(hunt.checker) > 0 || seed == SEED + MAX_ATTEMPTS {
                     break played;
                 }
             };
             let seconds = started.elapsed().as_secs();
             let (bug, checker) = (hunt.bug.name(), hunt.checker);
-            match judged.broken(checker) {
+            match judged.violation_count(checker) {
                 0 => {
                     all_found = false;
-                    tell(&format!("| `{bug}` | **nobody**, though `{checker}` has to | 0 | {seconds} s |"))?;
-                    crate::say(&said);
+                    print_result(&format!(
+                        "| `{bug}` | **not detected** (expected `{checker}`) | 0 | {seconds} s |"
+                    ))?;
+                    crate::print_progress(&said);
                 }
-                times => tell(&format!("| `{bug}` | `{checker}` | {times} | {seconds} s |"))?,
+                times => print_result(&format!("| `{bug}` | `{checker}` | {times} | {seconds} s |"))?,
             }
         }
         Ok(all_found)
     }
 
-    /// In a process of its own, since the bug is chosen when a process starts: the target is part of the judge.
-    async fn play_planted(&self, hunt: &Hunt, seed: u64) -> Result<(Judged, String)> {
+    /// Runs one case in a child process, because the bug is selected at process startup and the target runs
+    /// inside the harness.
+    async fn run_with_bug(&self, hunt: &BugCase, seed: u64) -> Result<(RunResult, String)> {
         let out = self.out.join("planted").join(hunt.bug.name());
         let mut command = tokio::process::Command::new(std::env::current_exe()?);
         command.env(VARIABLE, hunt.bug.name()).env_remove("CARGO").kill_on_drop(true);
@@ -115,24 +124,24 @@ impl Place {
         command.arg("play").args(hunt.faults.iter().map(|fault| fault.name()));
         command.args(["--seconds", &hunt.seconds.to_string(), "--seed", &seed.to_string()]);
         command.args(hunt.more).envs(hunt.settings.iter().copied());
-        let played = command.output().await.context("the hunt can't be begun")?;
+        let played = command.output().await.context("failed to start the injected-bug run")?;
         let said = String::from_utf8_lossy(&played.stderr).into_owned();
-        // 0 and 1 are verdicts.
+        // Exit codes 0 and 1 are verdicts. Any other means that the harness failed.
         ensure!(
             matches!(played.status.code(), Some(0 | 1)),
-            "the hunt for {} failed: {said}",
+            "the run with injected bug {} failed: {said}",
             hunt.bug.name()
         );
         let run = out.join("play");
         if is_in_node(hunt.bug) {
             let log = fs::read_to_string(run.join("node-1.log")).context("a node's log")?;
             ensure!(
-                log.contains(ADMITTED),
-                "{} has no planted bugs: build it with them",
+                log.contains(INJECTED_BUG_MESSAGE),
+                "{} does not support injected bugs; rebuild it with `--features planted`",
                 self.program.display()
             );
         }
-        Ok((judge::again(&run.join("history.jsonl"))?, said))
+        Ok((judge::check_file(&run.join("history.jsonl"))?, said))
     }
 }
 
@@ -141,9 +150,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_bug_is_hunted_for_once() {
+    fn every_bug_has_exactly_one_test_case() {
         for bug in Bug::ALL {
-            assert_eq!(HUNTS.iter().filter(|hunt| hunt.bug == bug).count(), 1, "{}", bug.name());
+            assert_eq!(BUG_CASES.iter().filter(|hunt| hunt.bug == bug).count(), 1, "{}", bug.name());
         }
     }
 }

@@ -1,32 +1,33 @@
-//! The `ringfence` program that is judged: never an old one by accident.
+//! Locates the `ringfence` binary under test and rebuilds it to avoid testing a stale one.
 use anyhow::{Context, Result, ensure};
 use std::{
     path::{Path, PathBuf},
     process::Command,
 };
 
-/// What was named; else the one beside this program, which cargo first brings up to date where cargo started this.
+/// Returns `named` if given, otherwise the binary next to this executable. The latter is rebuilt first when
+/// running under cargo.
 pub(crate) fn find(named: Option<PathBuf>) -> Result<PathBuf> {
     if let Some(program) = named {
-        ensure!(program.is_file(), "there is no program at {}", program.display());
+        ensure!(program.is_file(), "binary {} not found; check the path", program.display());
         return Ok(program.canonicalize()?);
     }
     let here = std::env::current_exe()?;
-    let folder = here.parent().context("this program is in no folder")?;
+    let folder = here.parent().context("this executable has no parent directory; pass --program")?;
     if let Some(cargo) = std::env::var_os("CARGO") {
         build(Command::new(cargo), folder)?;
     }
     let program = folder.join("ringfence");
     ensure!(
         program.is_file(),
-        "there is no {}: build it with `cargo build`, or name one with --program",
+        "binary {} not found; build it with `cargo build` or pass --program",
         program.display()
     );
     Ok(program)
 }
 
 fn build(mut cargo: Command, folder: &Path) -> Result<()> {
-    // With the features of the whole workspace, so that what the tests have built is found again.
+    // Use the workspace's unified features to reuse the artifacts built for the tests.
     cargo.args(["build", "--quiet", "--workspace", "--exclude", "ringfence-bench", "--bin", "ringfence"]);
     match folder.file_name().and_then(|name| name.to_str()) {
         Some("debug") | None => {}
@@ -35,6 +36,9 @@ fn build(mut cargo: Command, folder: &Path) -> Result<()> {
     if cfg!(feature = "planted") {
         cargo.arg("--all-features");
     }
-    ensure!(cargo.status().context("cargo")?.success(), "the program can't be built");
+    ensure!(
+        cargo.status().context("cargo")?.success(),
+        "failed to build ringfence; see the cargo output above"
+    );
     Ok(())
 }

@@ -1,9 +1,9 @@
-//! What is played for whom: the smoke run for every change, the matrix of all faults, the soak.
+//! Test suites: smoke, fault matrix and soak.
 use crate::{
     check::WORKLOADS,
     faults::Fault,
-    judge::{self, Judged},
-    run::Play,
+    judge::{self, RunResult},
+    run::RunConfig,
 };
 use anyhow::Result;
 use std::{
@@ -12,15 +12,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The seed of the smoke run that is the same for everybody.
+/// Seed of the first smoke run.
 const FIXED_SEED: u64 = 20_260;
-/// How long each of the two parts of the smoke run goes on.
+/// Duration of each of the two smoke runs.
 const SMOKE: Duration = Duration::from_secs(35);
-/// How long every workload goes on under every fault.
-pub(crate) const CELL: Duration = Duration::from_secs(60);
-/// How long one round of the soak goes on.
+/// Duration of the run for each fault in the matrix.
+pub(crate) const MATRIX_RUN_TIME: Duration = Duration::from_secs(60);
+/// Duration of one soak round.
 const ROUND: Duration = Duration::from_secs(120);
-/// What finds most in the least time.
+/// The faults that expose the most bugs in the least time.
 const SMOKE_FAULTS: [Fault; 6] = [
     Fault::KillOne,
     Fault::KillAll,
@@ -29,71 +29,76 @@ const SMOKE_FAULTS: [Fault; 6] = [
     Fault::CutOneWay,
     Fault::LostAnswers,
 ];
-/// Where things are.
+/// Runs test suites with a given binary and output directory.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Runner {
     pub(crate) program: PathBuf,
     pub(crate) out: PathBuf,
 }
 
-/// Tells whoever reads the results.
-pub(crate) fn tell(text: &str) -> Result<()> {
+/// Prints a result to standard output.
+pub(crate) fn print_result(text: &str) -> Result<()> {
     Ok(writeln!(std::io::stdout(), "{text}")?)
 }
 
-impl Place {
-    /// Plays, judges and tells. Gives back whether everything held.
-    pub(crate) async fn play(&self, name: &str, play: &Play) -> Result<Judged> {
-        let judged = judge::play(play, &self.program, &self.out.join(name)).await?;
+impl Runner {
+    /// Executes and checks a run, prints its summary and returns the result.
+    pub(crate) async fn run_once(&self, name: &str, play: &RunConfig) -> Result<RunResult> {
+        let judged = judge::run_and_check(play, &self.program, &self.out.join(name)).await?;
         let word = if judged.holds() { "holds" } else { "BROKEN" };
         let (summary, report) = (judged.summary(), judged.report.display());
-        crate::say(&format!("{name}: {word}, seed {}: {summary}\n  {report}", play.seed));
+        crate::print_progress(&format!("{name}: {word}, seed {}: {summary}\n  {report}", play.seed));
         if !judged.holds() {
-            crate::say(&format!("  to play it again: {}", play.command()));
+            crate::print_progress(&format!("  to rerun: {}", play.command()));
         }
         Ok(judged)
     }
 
-    /// The run for every change: one seed that is always the same, and one that never is.
+    /// Runs the smoke suite: one fixed seed, one random seed and a few injected bugs.
     pub(crate) async fn smoke(&self, seed: Option<u64>) -> Result<bool> {
-        let fixed = self.play("smoke-fixed", &Play::new(&SMOKE_FAULTS, SMOKE, FIXED_SEED)).await?;
+        let fixed = self.run_once("smoke-fixed", &RunConfig::new(&SMOKE_FAULTS, SMOKE, FIXED_SEED)).await?;
         let seed = seed.unwrap_or_else(rand::random);
-        let random = self.play("smoke-random", &Play::new(Fault::ALL, SMOKE, seed)).await?;
-        // Without them it isn't proven that the checkers can fail: said, never silently passed.
+        let random = self.run_once("smoke-random", &RunConfig::new(Fault::ALL, SMOKE, seed)).await?;
+        // Only injected bugs prove that the checkers can fail, so report when they are skipped.
         let found = match cfg!(feature = "planted") {
-            true => self.planted_smoke().await?,
+            true => self.injected_bugs_smoke().await?,
             false => {
-                tell("no planted bug was hunted for: this build has none (`--features planted`)")?;
+                print_result("skipped the injected-bug tests; build with `--features planted` to run them")?;
                 true
             }
         };
         Ok(fixed.holds() && random.holds() && found)
     }
 
-    /// Every fault, each with all workloads, as a table in Markdown.
+    /// Runs each fault with all workloads and prints a Markdown table.
     pub(crate) async fn matrix(&self, seed: u64) -> Result<bool> {
-        let totals = "grants | refusals | stale writes refused | unknown | faults | leader changes | verdict";
-        tell(&format!("| fault | {} | {totals} |", WORKLOADS.join(" | ")))?;
-        tell(&format!("|{}", " --- |".repeat(WORKLOADS.len() + 8)))?;
+        let totals =
+            "grants | rejections | stale writes rejected | unknown | faults | leader changes | verdict";
+        print_result(&format!("| fault | {} | {totals} |", WORKLOADS.join(" | ")))?;
+        print_result(&format!("|{}", " --- |".repeat(WORKLOADS.len() + 8)))?;
         let mut holds = true;
         for fault in Fault::ALL {
-            let judged =
-                self.play(&format!("matrix-{}", fault.name()), &Play::new(&[*fault], CELL, seed)).await?;
+            let judged = self
+                .run_once(
+                    &format!("matrix-{}", fault.name()),
+                    &RunConfig::new(&[*fault], MATRIX_RUN_TIME, seed),
+                )
+                .await?;
             holds &= judged.holds();
-            tell(&row(*fault, &judged))?;
+            print_result(&row(*fault, &judged))?;
         }
         Ok(holds)
     }
 
-    /// Round after round with other seeds, until the time is up or a promise is broken.
+    /// Runs rounds with new seeds until `time` has elapsed or a check fails.
     pub(crate) async fn soak(&self, time: Duration) -> Result<bool> {
         let started = Instant::now();
         for round in 1_u32.. {
-            if !self.play("soak", &Play::new(Fault::ALL, ROUND, rand::random())).await?.holds() {
+            if !self.run_once("soak", &RunConfig::new(Fault::ALL, ROUND, rand::random())).await?.holds() {
                 return Ok(false);
             }
             if started.elapsed() >= time {
-                tell(&format!("{round} rounds of {} s: all promises held", ROUND.as_secs()))?;
+                print_result(&format!("{round} rounds of {} s: all checks passed", ROUND.as_secs()))?;
                 return Ok(true);
             }
         }
@@ -101,7 +106,7 @@ impl Place {
     }
 }
 
-fn row(fault: Fault, judged: &Judged) -> String {
+fn row(fault: Fault, judged: &RunResult) -> String {
     let mut cells = vec![format!("`{}`", fault.name())];
     cells.extend(WORKLOADS.map(|workload| judged.workloads.get(workload).unwrap_or(&0).to_string()));
     let counts = &judged.counts;

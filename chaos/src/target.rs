@@ -1,11 +1,11 @@
-//! The service that agents write to: it embeds the guard, and keeps a ledger of every write that it accepted.
+//! The target service that agents write to. It embeds the guard and keeps a ledger of accepted writes.
 //!
-//! The ledger is written in the transaction of the write itself, by several connections at once: its order is that in
-//! which things happened to the store, whatever anybody was told.
-use crate::history::{Event, Outcome, Recorder, Written};
+//! Several connections write concurrently. Each ledger row is inserted in the write's own transaction, so the
+//! ledger reflects commit order regardless of the responses.
+use crate::history::{Event, LedgerRow, Outcome, Recorder};
 use anyhow::{Context, Result};
 use ringfence_guard::{
-    Answer, Attempt, Command, Guard, GuardError, Keys, Preconditions, Verifier, Version, VersionLack,
+    Answer, Attempt, Command, Guard, GuardError, Keys, MissingVersion, Preconditions, Verifier, Version,
     protocol::{
         ErrorCode, Fence, LeaseId, Problem, ResourceId,
         id::ClusterId,
@@ -23,7 +23,7 @@ use std::{
     },
 };
 
-/// How many writes can be under way at once.
+/// Maximum number of concurrent writes.
 const CONNECTIONS: usize = 3;
 
 const TABLES: &str = "
@@ -48,22 +48,22 @@ struct Store {
     next: AtomicUsize,
 }
 
-/// The service. Cheap to clone.
+/// A handle to the target service. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Target(Arc<Store>);
 
-/// What an agent sends to it.
+/// A write request from an agent.
 #[derive(Debug, Clone)]
 pub(crate) struct Write {
     pub(crate) op: u64,
     pub(crate) grant: String,
     pub(crate) resource: ResourceId,
-    /// The version that may be replaced; 0: there must be none.
+    /// The expected current version, or 0 if the resource must not exist.
     pub(crate) expected: u64,
 }
 
 impl Target {
-    /// A service with an empty database, for the grants of one cluster.
+    /// Creates a target with an empty database that accepts grants from one cluster.
     pub(crate) fn open(file: &Path, cluster: ClusterId, keys: serde_json::Value) -> Result<Self> {
         let keys: Jwks = serde_json::from_value(keys)?;
         let verifier = Verifier::new(Arc::new(Keys::pinned(cluster, &keys)?), "default".parse()?);
@@ -76,7 +76,7 @@ impl Target {
         Ok(Self(Arc::new(Store { guard: Guard::new(verifier), connections, next: AtomicUsize::new(0) })))
     }
 
-    /// Runs on a thread of its own, as a request of a real service would.
+    /// Runs `work` on a blocking thread, like a request handler of a real service.
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Guard, &mut Connection) -> T + Send + 'static,
@@ -90,7 +90,7 @@ impl Target {
         tokio::task::spawn_blocking(work).await.context("the target panicked")
     }
 
-    /// What is there, and who wrote it.
+    /// Reads a resource's version and the operation that wrote it.
     pub(crate) async fn read(&self, resource: ResourceId) -> Outcome {
         let read = self.run(move |_, db| {
             db.query_row(READ, [resource.as_str()], |row| Ok((number(row, 0)?, number(row, 1)?))).optional()
@@ -105,7 +105,7 @@ impl Target {
         }
     }
 
-    /// A guarded write.
+    /// Performs a guarded write.
     pub(crate) async fn write(&self, write: Write) -> Outcome {
         let op = write.op;
         match self.run(move |guard, db| change(guard, db, &write)).await {
@@ -115,11 +115,11 @@ impl Target {
         }
     }
 
-    /// Notes all that was accepted, in order.
-    pub(crate) async fn note_ledger(&self, recorder: &Recorder) -> Result<()> {
+    /// Records all accepted writes in ledger order.
+    pub(crate) async fn record_ledger(&self, recorder: &Recorder) -> Result<()> {
         let rows = self.run(|_, db| ledger(db)).await??;
         for row in rows {
-            recorder.note(Event::Wrote(row));
+            recorder.record(Event::Wrote(row));
         }
         Ok(())
     }
@@ -138,7 +138,7 @@ fn change(guard: &Guard, db: &mut Connection, write: &Write) -> Result<u64, Fail
     let grant = guard.authenticate_cached(grant)?;
     let tag = format!("\"{expected}\"");
     let given = if *expected == 0 { (None, Some(b"*".as_slice())) } else { (Some(tag.as_bytes()), None) };
-    let missing = |lack: VersionLack| Problem::new(ErrorCode::PreconditionRequired, lack.to_string());
+    let missing = |lack: MissingVersion| Problem::new(ErrorCode::PreconditionRequired, lack.to_string());
     let expected_now = Preconditions::parse(given.0, given.1)?.for_write().map_err(missing)?;
     let (fence, lease) = (grant.claims().fence.get().cast_signed(), grant.claims().lease.to_string());
     let invalid = |error: KeyError| Problem::new(ErrorCode::IdempotencyKeyInvalid, error.to_string());
@@ -157,29 +157,30 @@ fn change(guard: &Guard, db: &mut Connection, write: &Write) -> Result<u64, Fail
         Ok(Answer::json(200, &version.get())?)
     })?;
     serde_json::from_slice(&done.answer.body).map_err(|error| {
-        Problem::new(ErrorCode::Internal, format!("the answer is no version: {error}")).into()
+        Problem::new(ErrorCode::Internal, format!("failed to parse the response as a version: {error}"))
+            .into()
     })
 }
 
-/// SQLite has signed numbers alone; those here count from 0.
+/// Reads a non-negative integer column. SQLite stores only signed integers.
 fn number(row: &Row<'_>, at: usize) -> rusqlite::Result<u64> {
     Ok(row.get::<_, i64>(at)?.cast_unsigned())
 }
 
-fn ledger(db: &Connection) -> Result<Vec<Written>> {
+fn ledger(db: &Connection) -> Result<Vec<LedgerRow>> {
     let mut statement = db.prepare(LEDGER)?;
     let mut rows = statement.query([])?;
     let mut ledger = Vec::new();
     while let Some(row) = rows.next()? {
         let resource: String = row.get(2)?;
         let lease: String = row.get(4)?;
-        ledger.push(Written {
+        ledger.push(LedgerRow {
             row: number(row, 0)?,
             op: number(row, 1)?,
             resource: resource.parse()?,
             version: number(row, 3)?,
-            lease: lease.parse::<LeaseId>().ok().context("a lease of the ledger")?,
-            fence: Fence::new(number(row, 5)?).context("a fence of the ledger")?,
+            lease: lease.parse::<LeaseId>().ok().context("invalid lease ID in the ledger")?,
+            fence: Fence::new(number(row, 5)?).context("invalid fence in the ledger")?,
         });
     }
     Ok(ledger)

@@ -1,7 +1,7 @@
-//! The judge's own way to the nodes: HTTP over TCP, with mishaps of the agents' side on request.
+//! HTTP transport with optional client-side fault injection.
 //!
-//! An answer that is *lost* here was given: the node did the work, and its client must not take that for a failure. A
-//! request that is *doubled* reaches the node twice.
+//! A *lost* response is dropped after the node has processed the request, so the client must not treat it as
+//! a definite failure. A *doubled* request reaches the node twice.
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::{
@@ -18,38 +18,38 @@ use std::{
     time::Duration,
 };
 
-const MAX_ANSWER_BYTES: usize = 64 << 20;
-const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often the agents' side goes wrong, each in requests of a thousand.
+/// Rates of client-side faults.
 #[derive(Debug, Default)]
-pub(crate) struct Mishaps {
-    /// The answer is thrown away.
+pub(crate) struct ClientFaults {
+    /// Dropped responses per 1,000 requests.
     pub(crate) lost: AtomicU32,
-    /// The request is sent twice.
+    /// Duplicates per 1,000 requests.
     pub(crate) doubled: AtomicU32,
-    /// An agent dies instead of giving its lease back; of a thousand leases.
+    /// Agents that crash instead of releasing, per 1,000 leases.
     pub(crate) dying: AtomicU32,
 }
 
-impl Mishaps {
-    pub(crate) fn strikes(of_thousand: &AtomicU32) -> bool {
+impl ClientFaults {
+    pub(crate) fn should_inject(of_thousand: &AtomicU32) -> bool {
         rand::rng().random_range(0..1000) < of_thousand.load(Ordering::Relaxed)
     }
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Wire {
+pub(crate) struct ChaosTransport {
     http: Client<HttpConnector, Full<Bytes>>,
-    mishaps: Arc<Mishaps>,
+    mishaps: Arc<ClientFaults>,
 }
 
-impl Wire {
-    pub(crate) fn new(mishaps: Arc<Mishaps>) -> Self {
+impl ChaosTransport {
+    pub(crate) fn new(mishaps: Arc<ClientFaults>) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
-        // To a namespace that is gone nothing ever answers.
-        tcp.set_connect_timeout(Some(CONNECT_LIMIT));
+        // Without a timeout, connecting to a deleted namespace would hang.
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let http = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_secs(20))
@@ -57,14 +57,14 @@ impl Wire {
         Self { http, mishaps }
     }
 
-    /// One exchange as it is, without mishaps.
+    /// Sends one request without fault injection.
     pub(crate) async fn exchange(
         &self,
         request: http::Request<Bytes>,
     ) -> Result<http::Response<Bytes>, SendError> {
         let answer = self.http.request(request.map(Full::new)).await.map_err(|error| failed(&error))?;
         let (head, body) = answer.into_parts();
-        let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await;
+        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
         let body = body.map_err(|error| SendError::NoAnswer(error.to_string()))?;
         Ok(http::Response::from_parts(head, body.to_bytes()))
     }
@@ -75,18 +75,18 @@ fn failed(error: &hyper_util::client::legacy::Error) -> SendError {
     if error.is_connect() { SendError::NotSent(text) } else { SendError::NoAnswer(text) }
 }
 
-impl Transport for Wire {
+impl Transport for ChaosTransport {
     fn send(&self, request: http::Request<Bytes>) -> Exchange {
         let wire = self.clone();
         Box::pin(async move {
-            let twin = Mishaps::strikes(&wire.mishaps.doubled).then(|| request.clone());
+            let twin = ClientFaults::should_inject(&wire.mishaps.doubled).then(|| request.clone());
             let answer = match twin {
-                // The first of two answers counts, as it would with a proxy that sent a request again.
+                // Return the response to the first request, like a proxy that resent it.
                 Some(twin) => tokio::join!(wire.exchange(request), wire.exchange(twin)).0,
                 None => wire.exchange(request).await,
             };
-            if answer.is_ok() && Mishaps::strikes(&wire.mishaps.lost) {
-                return Err(SendError::NoAnswer("the answer was lost on its way".to_owned()));
+            if answer.is_ok() && ClientFaults::should_inject(&wire.mishaps.lost) {
+                return Err(SendError::NoAnswer("the response was dropped by fault injection".to_owned()));
             }
             answer
         })

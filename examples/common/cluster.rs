@@ -1,4 +1,4 @@
-//! What ties an example service to the cluster, and to those who call it.
+//! Cluster connection and HTTP listener shared by the example services.
 use axum::Router;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
@@ -7,22 +7,23 @@ use ringfence_guard::protocol::{Tenant, json, jws::Jwks};
 use ringfence_guard::{Guard, Keys, Verifier, keys::FetchError};
 use std::{error::Error, io::Write, net::SocketAddr, sync::Arc, time::Duration};
 
-/// A guard that takes the grants of this tenant from the cluster of these nodes, one of which must answer.
+/// Creates a guard that accepts the cluster's grants for `tenant`. At least one of `nodes` must be reachable.
 ///
-/// A service that has to start while the cluster is down keeps the keys with its deployment: `Keys::pinned(id, &kept)?.fetched_from(…)`.
+/// To start while the cluster is down, deploy the keys with the service:
+/// `Keys::pinned(id, &kept)?.fetched_from(…)`.
 pub(crate) async fn guard(nodes: Vec<String>, tenant: Tenant) -> Result<Guard, Box<dyn Error>> {
     let keys = Keys::from_source(move || fetch_keys(nodes.clone())).await?;
     Ok(Guard::new(Verifier::new(Arc::new(keys), tenant)))
 }
 
-/// Serves until it is stopped, and says where.
+/// Prints the listen address and serves until the process stops.
 pub(crate) async fn serve(listen: SocketAddr, service: Router) -> Result<(), Box<dyn Error>> {
     let listener = tokio::net::TcpListener::bind(listen).await?;
     writeln!(std::io::stdout(), "listening http://{}", listener.local_addr()?)?;
     Ok(axum::serve(listener, service).await?)
 }
 
-/// The keys from the first node that answers.
+/// Fetches the public keys from the first node that responds.
 async fn fetch_keys(nodes: Vec<String>) -> Result<Jwks, FetchError> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Empty<&[u8]>>();
     let fetch = async |node: &str| {
@@ -36,10 +37,13 @@ async fn fetch_keys(nodes: Vec<String>) -> Result<Jwks, FetchError> {
         match tokio::time::timeout(Duration::from_secs(2), fetch(node)).await {
             Ok(Ok(keys)) => return Ok(keys),
             Ok(Err(error)) => why.push(format!("{node}: {error}")),
-            Err(_) => why.push(format!("{node}: no answer in time")),
+            Err(_) => why.push(format!("{node}: request timed out")),
         }
     }
-    Err(FetchError::new(format!("no node gave its keys ({})", why.join("; "))))
+    Err(FetchError::new(format!(
+        "failed to fetch the public keys from any node ({}); check --cluster",
+        why.join("; ")
+    )))
 }
 
 /// Passes each message of the fences stream to `record`, so that revoked leases and withdrawn approvals are rejected

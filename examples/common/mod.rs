@@ -1,4 +1,4 @@
-//! What every example service needs and none is about: its options, the guard, a listener.
+//! Setup shared by the example services: options, guard and listener.
 mod cluster;
 
 use axum::Router;
@@ -9,17 +9,17 @@ use std::{error::Error, net::SocketAddr};
 
 #[derive(Debug, Clone, Parser)]
 pub(crate) struct Options {
-    /// Where to listen; port 0 lets the system choose.
+    /// Address to listen on. Port 0 selects a free port.
     #[arg(long, default_value = "127.0.0.1:0")]
     listen: SocketAddr,
-    /// Nodes of the cluster whose grants are taken.
+    /// Comma-separated node URLs of the cluster that issues grants.
     #[arg(long, value_delimiter = ',', required = true)]
     pub(crate) cluster: Vec<String>,
-    /// The tenant whose grants are taken.
+    /// Tenant whose grants are accepted.
     #[arg(long, default_value = "default")]
     tenant: Tenant,
-    /// The database with the service's data, the guard's marks and its records: a SQLite file, or where an example says so
-    /// how to connect to PostgreSQL.
+    /// Database for the service's data and the guard's state: a SQLite file, or a connection string in
+    /// PostgreSQL examples.
     #[arg(long)]
     pub(crate) db: String,
     /// A token with the `target` role. With it the service follows revoked leases and withdrawn approvals.
@@ -28,12 +28,12 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// A guard that trusts the cluster.
+    /// Creates a guard that trusts the cluster's keys.
     pub(crate) async fn guard(&self) -> Result<Guard, Box<dyn Error>> {
         cluster::guard(self.cluster.clone(), self.tenant.clone()).await
     }
 
-    /// Serves routes behind the guard until it is stopped.
+    /// Serves `routes` behind the guard until the process stops.
     pub(crate) async fn serve<E: std::fmt::Debug>(
         self,
         guard: Guard,

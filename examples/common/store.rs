@@ -1,4 +1,4 @@
-//! One SQLite file behind the guard.
+//! A SQLite database protected by the guard.
 use crate::common::Options;
 use axum::Router;
 use ringfence_guard::http::{Rejection, run_to_end};
@@ -17,7 +17,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Makes the tables, and serves routes with them until it is stopped.
+    /// Creates the tables and serves `routes` until the process stops.
     pub(crate) async fn serve(
         options: Options,
         tables: &str,
@@ -38,7 +38,7 @@ impl Store {
         self.db.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whatever `write` does is committed with the record of its key, or not at all.
+    /// Runs `write` and commits its changes atomically with the idempotency record.
     pub(crate) async fn write<W>(&self, attempt: Attempt, write: W) -> Outcome
     where
         W: FnOnce(&mut Write<sqlite::Transaction<'_>>) -> Result<Answer, Failure> + Send + 'static,

@@ -1,8 +1,8 @@
-//! One id for one file, however its path is written.
+//! Canonical resource IDs for file paths.
 //!
-//! Two agents that mean one file must meet at one lease. So ids are taken from where a path leads, not from how it is
-//! spelled; and spellings that are one file on some systems (`A.ts` and `a.ts`, two Unicode forms of `é`) are one file
-//! here. Taking two for one costs a wait; taking one for two costs a file.
+//! Agents that refer to the same file must contend for the same lease, so the ID is derived from the resolved
+//! path. Spellings that are equivalent on some file systems (`A.ts` and `a.ts`, or two Unicode forms of `é`)
+//! share an ID. One ID for two files only causes waiting, whereas two IDs for one file can lose data.
 use ringfence_guard::protocol::{ErrorCode, Problem, ResourceId};
 use std::{
     fs,
@@ -10,14 +10,14 @@ use std::{
 };
 use unicode_normalization::UnicodeNormalization;
 
-/// A folder, and what else it is called.
+/// The shared directory and its aliases.
 #[derive(Debug, Clone)]
 pub(super) struct Root {
     real: PathBuf,
     names: Vec<String>,
 }
 
-/// A file below it, whether it is there or not.
+/// A file under the root, which may not exist yet.
 #[derive(Debug, Clone)]
 pub(super) struct File {
     pub(super) resource: String,
@@ -25,7 +25,7 @@ pub(super) struct File {
 }
 
 impl Root {
-    /// `alias` is how agents elsewhere call the folder: `C:\repo`.
+    /// Resolves the root directory. `alias` is its path on other machines, such as `C:\repo`.
     pub(super) fn new(folder: &Path, alias: Option<String>) -> std::io::Result<Self> {
         let real = folder.canonicalize()?;
         let names = alias.into_iter().chain([real.display().to_string()]);
@@ -33,12 +33,16 @@ impl Root {
         Ok(Self { real, names })
     }
 
+    /// Resolves a client's path to a file under the root.
+    ///
     /// # Errors
-    /// `invalid_resource` where the path leads out of the folder.
+    /// Returns `invalid_resource` if the path is outside the root.
     pub(super) fn file(&self, given: &str) -> Result<File, Problem> {
         let slashed = given.replace('\\', "/").nfc().collect::<String>();
-        let outside = || Problem::new(ErrorCode::InvalidResource, format!("{given} is not in this folder"));
-        // Folding may change a text's length, so the name is counted in segments.
+        let outside = || {
+            Problem::new(ErrorCode::InvalidResource, format!("path {given} is outside the shared directory"))
+        };
+        // Case folding can change a string's length, so strip the prefix by segment count.
         let below = self.names.iter().find(|name| folded(&slashed).starts_with(*name));
         let mut segments = slashed.split('/').skip(below.map_or(0, |name| name.matches('/').count()));
         let is_absolute = slashed.starts_with('/') || slashed.get(1..3) == Some(":/");
@@ -58,9 +62,10 @@ impl Root {
         Ok(File { resource: id.to_string(), path })
     }
 
-    /// Where a name in a folder leads: to what is there under any spelling, and through links. Nothing out of the root.
+    /// Resolves a directory entry, matching equivalent spellings and following symlinks. Returns `None` if it
+    /// is outside the root.
     fn entry(&self, folder: &Path, name: &str) -> Option<PathBuf> {
-        // Where there are two spellings, each is a file of its own.
+        // Prefer an exact match: if both spellings exist, they are separate files.
         let exact = folder.join(name);
         if fs::symlink_metadata(&exact).is_ok() {
             return exact.canonicalize().ok().filter(|real| real.starts_with(&self.real));

@@ -1,5 +1,5 @@
-//! The same service as it would be without the guard: whoever writes last wins, whatever they had read, whoever they are
-//! and however often they sent it. It is there to be played against: `ringfence collide` has to call it unsafe.
+//! The same service without the guard: the last write wins, with no version check, authorization or
+//! deduplication. `ringfence collide` must report it as unsafe.
 use super::{JSON, READ, TABLE, row};
 use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode};

@@ -1,32 +1,32 @@
-//! Money that moves outside of this database: claimed first, then done, then recorded.
-use crate::provider::{NoAnswer, Provider};
+//! Money transfers as external effects: claimed, executed and then recorded.
+use crate::provider::{NoResponse, Provider};
 use crate::store::{Failure, Outcome, Store};
 use ringfence_guard::http::run_to_end;
 use ringfence_guard::protocol::Problem;
-use ringfence_guard::{Answer, Attempt, Claimed, Done, Ended, Outside, Transaction, sqlite};
+use ringfence_guard::{Answer, Attempt, Claimed, Done, EffectOutcome, ExternalEffect, Transaction, sqlite};
 use rusqlite::Connection;
 use serde_json::json;
 use tokio::runtime::Handle;
 
-/// The provider answers within this time, or nobody knows.
-const PROVIDER: Outside = Outside::within_ms(2000).with_lookup();
-const NOTE: &str = "INSERT INTO movements VALUES (?1, ?2, ?3, ?4)";
+/// The provider's response deadline, after which the outcome is unknown.
+const PROVIDER: ExternalEffect = ExternalEffect::within_ms(2000).with_lookup();
+const INSERT_TRANSFER: &str = "INSERT INTO movements VALUES (?1, ?2, ?3, ?4)";
 
-/// Moves money for an order, to the end of it even where the client goes away. `amount` sees the payment as it is: nobody
-/// else writes to it while this is under way.
-pub(crate) async fn moved<A>(store: Store, attempt: Attempt, what: (String, String), amount: A) -> Outcome
+/// Transfers money for an order, running to completion even if the client disconnects. `amount` sees the
+/// current payment, because other writes to it are excluded during the transfer.
+pub(crate) async fn transfer<A>(store: Store, attempt: Attempt, what: (String, String), amount: A) -> Outcome
 where
     A: FnOnce(&Connection, &str) -> rusqlite::Result<Result<i64, Problem>> + Send + 'static,
 {
     let runtime = Handle::current();
-    run_to_end(move || runtime.block_on(moving(&store, &attempt, what, amount))).await
+    run_to_end(move || runtime.block_on(execute_transfer(&store, &attempt, what, amount))).await
 }
 
 #[expect(
     clippy::await_holding_lock,
-    reason = "SQLite answers at once: no task waits while it has the database"
+    reason = "SQLite calls are synchronous, so the task never yields while holding the lock"
 )]
-async fn moving(
+async fn execute_transfer(
     store: &Store,
     attempt: &Attempt,
     (order, what): (String, String),
@@ -38,34 +38,36 @@ async fn moving(
         Claimed::Done(done) => return Ok(done),
     };
     let amount = amount(&store.db(), &order)?;
-    let (provider, key) = (Provider::beside(store.db().path().unwrap_or_default())?, claim.stable_key());
+    let (provider, key) =
+        (Provider::open_next_to(store.db().path().unwrap_or_default())?, claim.stable_key());
     let ended = match amount {
-        Err(problem) => Err(Ended::NoEffect(problem)),
-        Ok(amount) => match once(&provider, &key, amount).await {
+        Err(problem) => Err(EffectOutcome::NoEffect(problem)),
+        Ok(amount) => match send_once(&provider, &key, amount).await {
             Ok(reference) => Ok((amount, reference)),
-            Err(NoAnswer) => Err(Ended::Unknown),
+            Err(NoResponse) => Err(EffectOutcome::Unknown),
         },
     };
     let mut db = store.db();
     let tx = sqlite::begin(&mut db)?;
     let ended = match ended {
         Ok((amount, reference)) => {
-            tx.target().execute(NOTE, (key, order, amount, what))?;
+            tx.target().execute(INSERT_TRANSFER, (key, order, amount, what))?;
             claim.refer_to(&reference);
-            Ended::Done(Answer::json(200, &json!({"amount_minor": amount, "reference": reference}))?)
+            EffectOutcome::Done(Answer::json(200, &json!({"amount_minor": amount, "reference": reference}))?)
         }
         Err(ended) => ended,
     };
     store.guard.settle(tx, claim, ended).await
 }
 
-/// Looks before it sends, and again where the answer is lost: whoever comes back after a crash pays nothing twice.
-async fn once(provider: &Provider, key: &str, amount_minor: i64) -> Result<String, NoAnswer> {
+/// Sends a transfer at most once. Looks up the key before sending and after a lost response, so that a retry
+/// after a crash does not pay twice.
+async fn send_once(provider: &Provider, key: &str, amount_minor: i64) -> Result<String, NoResponse> {
     if let Some(reference) = provider.find(key)? {
         return Ok(reference);
     }
     match provider.send(key, amount_minor).await {
         Ok(reference) => Ok(reference),
-        Err(NoAnswer) => provider.find(key)?.ok_or(NoAnswer),
+        Err(NoResponse) => provider.find(key)?.ok_or(NoResponse),
     }
 }

@@ -1,43 +1,43 @@
-//! A payment provider that loses answers: it does what it is asked, slowly, and the caller never hears of it.
+//! A slow mock payment provider that executes every transfer but loses the response.
 //!
-//! It keeps a ledger of its own, in which everybody can see how often money moved.
+//! Its separate ledger shows how many transfers were executed.
 use rusqlite::{Connection, OptionalExtension};
 use std::time::Duration;
 
-/// How long it goes on after the money has moved.
-const SLOW: Duration = Duration::from_millis(100);
+/// Delay between executing a transfer and returning.
+const RESPONSE_DELAY: Duration = Duration::from_millis(100);
 
-/// Nobody knows whether it was done.
+/// The provider did not respond, so the outcome is unknown.
 #[derive(Debug)]
-pub(super) struct NoAnswer;
+pub(super) struct NoResponse;
 
 pub(super) struct Provider(Connection);
 
-/// One movement of money: its key and the amount.
+/// The key and amount of one transfer.
 pub(super) type Entry = (String, i64);
 
 impl Provider {
-    /// `db` is the caller's own database: the provider's ledger lies beside it.
-    pub(super) fn beside(db: &str) -> rusqlite::Result<Self> {
+    /// Opens the provider's ledger, stored next to the caller's database `db`.
+    pub(super) fn open_next_to(db: &str) -> rusqlite::Result<Self> {
         let ledger = Connection::open(format!("{db}.provider"))?;
-        // No key is unique here: this one does whatever it is asked, as often as it is asked.
+        // Keys are deliberately not unique: this provider does not deduplicate requests.
         let table = "CREATE TABLE IF NOT EXISTS ledger (reference INTEGER PRIMARY KEY, key TEXT, amount_minor INTEGER)";
         ledger.execute_batch(table)?;
         Ok(Self(ledger))
     }
 
-    /// Moves money, and loses the answer.
-    pub(super) async fn send(&self, key: &str, amount_minor: i64) -> Result<String, NoAnswer> {
+    /// Executes a transfer and loses the response.
+    pub(super) async fn send(&self, key: &str, amount_minor: i64) -> Result<String, NoResponse> {
         let sql = "INSERT INTO ledger (key, amount_minor) VALUES (?1, ?2)";
-        self.0.execute(sql, (key, amount_minor)).map_err(|_| NoAnswer)?;
-        tokio::time::sleep(SLOW).await;
-        Err(NoAnswer)
+        self.0.execute(sql, (key, amount_minor)).map_err(|_| NoResponse)?;
+        tokio::time::sleep(RESPONSE_DELAY).await;
+        Err(NoResponse)
     }
 
-    /// What became of a key: the reference of the movement, if there was one.
-    pub(super) fn find(&self, key: &str) -> Result<Option<String>, NoAnswer> {
+    /// Returns the reference of the transfer with this key, if any.
+    pub(super) fn find(&self, key: &str) -> Result<Option<String>, NoResponse> {
         let sql = "SELECT 'ref-' || reference FROM ledger WHERE key = ?1";
-        self.0.query_row(sql, [key], |row| row.get(0)).optional().map_err(|_| NoAnswer)
+        self.0.query_row(sql, [key], |row| row.get(0)).optional().map_err(|_| NoResponse)
     }
 
     pub(super) fn ledger(&self) -> rusqlite::Result<Vec<Entry>> {

@@ -1,29 +1,30 @@
-//! Why a node's journal can't be opened, or doesn't answer.
+//! Errors from opening or querying a node's journal.
 use crate::storage::journal::JournalError;
 use std::path::PathBuf;
 
-/// Why a node's journal can't be opened.
+/// An error opening a node's journal.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// What was durable is not there as it was.
+    /// Durable data is corrupt or missing.
     #[error(
         "{error}; keep {}, as it may be the only copy. If another node has the journal, move the directory aside and \
          restart this node to fetch it; otherwise run `ringfence cluster restore --from-data-dir`",
         folder.display()
     )]
     Damaged {
-        /// The journal's folder.
+        /// The journal's directory.
         folder: PathBuf,
-        /// What is wrong.
+        /// The underlying error.
         error: JournalError,
     },
-    /// It was sealed with another key.
+    /// The journal was encrypted with a different key.
     #[error(
-        "the audit journal in {} was sealed with another key: audit.key_file must name the one that it had",
+        "the audit journal in {} was encrypted with a different key; set audit.key_file to the \
+         original key",
         .0.display()
     )]
     OtherKey(PathBuf),
-    /// A file can't be used.
+    /// A file operation failed.
     #[error(transparent)]
     Files(JournalError),
 }
@@ -38,22 +39,25 @@ impl OpenError {
     }
 }
 
-/// Why something is not found in a journal that may be there.
+/// An error querying a journal. The requested records may still exist.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FindError {
-    /// This node still fetches or writes some of them.
-    #[error("this node does not have all operations that are over yet")]
+    /// This node is still fetching or writing archived operations.
+    #[error("this node's operation archive is not up to date; retry or use another node")]
     Incomplete,
-    /// Some records, or what finds them, are not there, and are fetched or made again.
-    #[error("this node lacks records of the past or what finds them, and is fetching or making it again")]
+    /// Missing records are being fetched, or the index is being rebuilt.
+    #[error("this node is fetching missing records or rebuilding its index; retry or use another node")]
     Rebuilding,
-    /// Its journal is not the one that the others have: nobody is to be shown it.
-    #[error("the audit journal of this node is not the cluster's: ask another node, and see its log")]
+    /// This node's journal has diverged from the cluster's and must not be served.
+    #[error(
+        "this node's audit journal has diverged from the cluster's; use another node and check this \
+         node's log"
+    )]
     Differs,
-    /// The files can't be read.
+    /// The files could not be read.
     #[error(transparent)]
     Files(#[from] JournalError),
-    /// The reader was stopped.
-    #[error("the journal's reader has stopped: {0}")]
+    /// The reader task was canceled or panicked.
+    #[error("the journal reader task failed: {0}")]
     Stopped(#[from] tokio::task::JoinError),
 }

@@ -1,4 +1,4 @@
-//! Which heads are due, and what they bind.
+//! Tests of when tree heads are due and what they commit to.
 use super::{MANY, applied, check, export, open, put_head, record, sign_head, start, view};
 use ringfence_audit::Fault;
 use ringfence_core::Request;
@@ -7,7 +7,7 @@ use ringfence_protocol::{Timestamp, claims::AuditHeadClaims};
 const AT: Timestamp = Timestamp::from_unix_ms(5);
 
 #[test]
-fn every_thousandth_record_gets_its_head_however_late_and_after_a_restart_too() {
+fn every_milestone_gets_a_tree_head_despite_delay_or_restart() {
     let folder = tempfile::tempdir().unwrap();
     let journal = open(folder.path(), None);
     record(&journal, 1..=10);
@@ -23,13 +23,13 @@ fn every_thousandth_record_gets_its_head_however_late_and_after_a_restart_too() 
         assert_eq!(view(&journal).heads_due(AT), due[at..]);
         put_head(&journal, log_index, 1, &due[at]);
     }
-    assert!(!journal.progress().borrow().is_head_due && !journal.differs());
+    assert!(!journal.progress().borrow().is_head_due && !journal.has_diverged());
     sign_head(&journal, MANY + 3);
     assert_eq!(check(export(&journal).as_bytes()).unwrap().heads, 3);
 }
 
 #[test]
-fn a_head_binds_the_generation_of_the_configuration() {
+fn tree_head_commits_to_the_configuration_generation() {
     let folder = tempfile::tempdir().unwrap();
     let journal = open(folder.path(), None);
     record(&journal, 1..=5);
@@ -43,14 +43,14 @@ fn a_head_binds_the_generation_of_the_configuration() {
 }
 
 #[test]
-fn a_node_whose_records_are_not_those_that_were_signed_knows_it() {
+fn node_detects_that_its_records_differ_from_a_signed_tree_head() {
     let folder = tempfile::tempdir().unwrap();
     let journal = open(folder.path(), None);
     record(&journal, 1..=5);
     let fifth = view(&journal).head(AT);
     record(&journal, 6..=9);
     put_head(&journal, 10, 1, &fifth);
-    assert!(!journal.differs());
+    assert!(!journal.has_diverged());
     put_head(&journal, 11, 1, &AuditHeadClaims { size: 6, ..fifth });
-    assert!(journal.differs());
+    assert!(journal.has_diverged());
 }

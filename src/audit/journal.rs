@@ -1,13 +1,14 @@
-//! The thread that writes the journal, and everybody's way to it.
+//! The handle to the journal's writer thread.
 //!
-//! Whoever applies the log hands over what it gave, and goes on. What waits here is bounded by memory alone: beyond that,
-//! applying waits too, and with it every answer. So a disk without space costs answers, never records.
+//! The state machine queues applied entries without waiting for them to be written. When the queue reaches
+//! its memory limit, applying blocks, and so do all responses. A full disk therefore costs availability but
+//! never loses records.
 use super::{
-    archive::Ended,
+    archive::ArchiveBatch,
     error::OpenError,
-    record::Applied,
+    record::AppliedEntry,
     view::View,
-    writer::{Start, Writer},
+    writer::{StartPosition, Writer},
 };
 use crate::storage::journal::JournalError;
 use ringfence_audit::{AuditKey, Origin};
@@ -25,77 +26,78 @@ use std::{
 };
 use tokio::sync::{Notify, oneshot, watch};
 
-/// How many bytes may wait to be written, about. As much as the log takes on a disk that is nearly full.
-const MAX_WAITING: usize = 64 << 20;
+/// Approximate limit of the write queue, in bytes. Matches what the Raft log accepts on a nearly full disk.
+const MAX_QUEUED_BYTES: usize = 64 << 20;
 
-/// How long to leave a full disk alone.
+/// Retry interval while the disk is full.
 const FULL_DISK_PAUSE: Duration = Duration::from_millis(200);
 
-/// What a node is told of its journal.
+/// The configuration of a node's journal.
 #[derive(Debug, Clone)]
 pub struct JournalConfig {
-    /// What it is sealed with, the same on all nodes.
+    /// The encryption key. Must be the same on all nodes.
     pub key: AuditKey,
-    /// For how long records are kept; `None`: for ever.
-    pub keep: Option<Keep>,
+    /// The retention limits. `None` retains records forever.
+    pub keep: Option<JournalRetention>,
 }
 
-/// For how long a node keeps records. Between the two the retention classes of the tenants' policies decide.
+/// A node's retention limits. Within them, the retention classes of the tenants' policies apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Keep {
-    /// All of them.
+pub struct JournalRetention {
+    /// Minimum retention for every record.
     pub at_least: Duration,
-    /// None, whatever its class; `None`: as long as that says.
+    /// Maximum retention, overriding retention classes. `None` means no maximum.
     pub at_most: Option<Duration>,
 }
 
 impl Default for JournalConfig {
-    /// Open for everybody who has the files, and kept for ever.
+    /// Returns a configuration with no secret key and unlimited retention.
     fn default() -> Self {
         Self { key: AuditKey::OPEN, keep: None }
     }
 }
 
-/// Some of the journal, on its way to a node that lacks it.
+/// A chunk of the journal, sent to a peer that is missing it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Part {
-    /// The number of the segment that the records are in, and what it begins with, where the other one begins with it.
+pub(crate) struct JournalChunk {
+    /// The segment's number and preamble, if the receiver must start its journal at this segment.
     pub(crate) begins: Option<(u64, Vec<u8>)>,
-    /// The records, each with its position in the log.
+    /// The records, each with its log index.
     pub(crate) links: Vec<(u64, Vec<u8>)>,
-    /// Whether nothing more is lacking.
+    /// Whether this chunk completes the requested range.
     pub(crate) complete: bool,
 }
 
-/// What the thread is told.
+/// A message to the writer thread.
 #[derive(Debug)]
-pub(super) enum Item {
+pub(super) enum WriterMessage {
     /// An entry was applied.
-    Applied(Applied),
-    /// An entry was applied, and operations left memory with it.
-    Ended(Ended),
-    /// Make durable what came before this, and say so.
+    Applied(AppliedEntry),
+    /// An applied entry evicted operations from memory.
+    Ended(ArchiveBatch),
+    /// Requests a notification once all earlier messages are durable.
     Mark(oneshot::Sender<()>),
-    /// The state is replaced by one further on in the log: what led to it comes from elsewhere. What there is becomes durable.
+    /// A snapshot is replacing the state. Existing records are synced, and the rest up to `through` must be
+    /// fetched from a peer.
     Replaced { origin: Origin, through: u64, durable: oneshot::Sender<()> },
-    /// Some of what is lacking, and what was asked for. It is said whether it was taken.
-    Fetched { after: u64, through: u64, part: Part, taken: oneshot::Sender<bool> },
+    /// A fetched chunk and the range that was requested. `taken` reports whether it was accepted.
+    Fetched { after: u64, through: u64, part: JournalChunk, taken: oneshot::Sender<bool> },
 }
 
-/// How far the journal of this node is.
+/// The progress of this node's journal.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// It has everything up to this position in the log.
+    /// The log index up to which the journal is complete.
     pub(crate) log_index: u64,
-    /// How many records there are.
+    /// Number of records.
     pub(crate) size: u64,
-    /// How many of them a signed head covers.
+    /// Number of records covered by a signed tree head.
     pub(crate) covered: u64,
-    /// How many no signed head covers, heads themselves not counted.
+    /// Number of uncovered records, excluding tree heads.
     pub(crate) uncovered: u64,
-    /// Whether there is a milestone among those.
+    /// Whether the uncovered records include a milestone.
     pub(crate) is_head_due: bool,
-    /// The position up to which it has to be fetched from another node.
+    /// The log index up to which records must be fetched from a peer.
     pub(crate) lacks_through: Option<u64>,
 }
 
@@ -105,25 +107,25 @@ pub(super) struct Shared {
     room: Notify,
     failed: AtomicBool,
     pub(super) closed: AtomicBool,
-    /// There is no space for more on the disk.
+    /// Whether the disk is full.
     full: AtomicBool,
-    /// Somebody fetches what is lacking.
+    /// Whether the task that fetches missing records has started.
     fetched: AtomicBool,
-    /// A head that another node has signed is of other records.
+    /// Whether the local records differ from a tree head signed by another node.
     pub(super) differs: AtomicBool,
     pub(super) progress: watch::Sender<Progress>,
     pub(super) view: RwLock<Option<View>>,
 }
 
 impl Shared {
-    /// What has been dealt with waits no more.
-    pub(super) fn dealt_with(&self, bytes: usize) {
+    /// Releases the queue capacity of processed messages.
+    pub(super) fn release_capacity(&self, bytes: usize) {
         self.waiting.fetch_sub(bytes, Ordering::Relaxed);
         self.room.notify_waiters();
     }
 
-    /// Does what takes space on the disk, as often as it takes until there is some; gives up only where the node stops.
-    pub(super) fn once_there_is_space<T>(
+    /// Runs `work`, retrying while the disk is full, until the journal is closed.
+    pub(super) fn retry_while_disk_full<T>(
         &self,
         mut work: impl FnMut() -> Result<T, JournalError>,
     ) -> Result<T, JournalError> {
@@ -131,7 +133,7 @@ impl Shared {
             match work() {
                 Err(error @ JournalError::DiskFull { .. }) if !self.closed.load(Ordering::Relaxed) => {
                     if !self.full.swap(true, Ordering::Relaxed) {
-                        tracing::warn!(%error, "the audit journal waits for space");
+                        tracing::warn!(%error, "the audit journal is waiting for disk space");
                     }
                     thread::sleep(FULL_DISK_PAUSE);
                 }
@@ -143,67 +145,67 @@ impl Shared {
         }
     }
 
-    /// Nothing more is written: whoever applies the log must stop.
+    /// Marks the journal as failed, which stops the state machine.
     pub(super) fn fail(&self) {
         self.failed.store(true, Ordering::Relaxed);
         self.room.notify_waiters();
     }
 
-    fn is_crowded(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) > MAX_WAITING
+    fn is_queue_full(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) > MAX_QUEUED_BYTES
     }
 
-    fn lacks_records(&self) -> bool {
+    fn is_missing_records(&self) -> bool {
         self.progress.borrow().lacks_through.is_some()
     }
 
-    /// Whether there will be no room before more of the log is applied: a node that starts applies again what it had, and fetches nothing
-    /// before it has.
-    fn waits_in_vain(&self) -> bool {
-        self.lacks_records() && !self.fetched.load(Ordering::Relaxed)
+    /// Returns whether waiting for capacity would deadlock. A starting node does not fetch missing records
+    /// until it has replayed its log.
+    fn would_deadlock(&self) -> bool {
+        self.is_missing_records() && !self.fetched.load(Ordering::Relaxed)
     }
 }
 
 /// The journal of one node. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Journal {
-    /// Whether it has no key of its own.
+    /// Whether no secret key is configured.
     is_open: bool,
     shared: Arc<Shared>,
-    writer: Arc<Mutex<Option<Way>>>,
+    writer: Arc<Mutex<Option<WriterHandle>>>,
 }
 
-/// The way to who writes.
-enum Way {
-    /// A thread, and its end.
-    Thread(mpsc::Sender<Item>, JoinHandle<()>),
-    /// Nobody else: what is sent is written at once. For simulated runs, which must repeat themselves.
+/// A handle to the writer.
+enum WriterHandle {
+    /// The channel to the writer thread and its join handle.
+    Thread(mpsc::Sender<WriterMessage>, JoinHandle<()>),
+    /// Writes synchronously, for deterministic simulation.
     #[cfg(test)]
     Here(Box<Writer>),
 }
 
-impl fmt::Debug for Way {
+impl fmt::Debug for WriterHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Way")
     }
 }
 
 impl Journal {
-    /// Opens the journal in `folder`, and starts its thread. Without a start there is none yet: it begins with the
-    /// cluster's first command.
+    /// Opens the journal in `folder` and starts its writer thread. If `start` is `None`, the journal begins
+    /// with the cluster's first command.
     ///
     /// # Errors
-    /// Where it is damaged, or was sealed with another key.
+    /// Fails if the journal is corrupt or was encrypted with a different key.
     pub(crate) fn open(
         folder: &Path,
         config: JournalConfig,
-        start: Option<Start>,
+        start: Option<StartPosition>,
     ) -> Result<Self, OpenError> {
         let (is_open, shared) = (config.key == AuditKey::OPEN, Arc::new(Shared::default()));
         let writer = Writer::open(folder, config, start, Arc::clone(&shared))?;
         #[cfg(test)]
-        if crate::simulated::is_on() {
-            let writer = Arc::new(Mutex::new(Some(Way::Here(Box::new(writer)))));
+        if crate::simulated::is_active() {
+            let writer = Arc::new(Mutex::new(Some(WriterHandle::Here(Box::new(writer)))));
             return Ok(Self { is_open, shared, writer });
         }
         let (sender, items) = mpsc::channel();
@@ -211,125 +213,132 @@ impl Journal {
             .name("journal".to_owned())
             .spawn(move || writer.run(&items))
             .map_err(|error| OpenError::Files(JournalError::io("start a thread for", folder, error)))?;
-        Ok(Self { is_open, shared, writer: Arc::new(Mutex::new(Some(Way::Thread(sender, thread)))) })
+        Ok(Self { is_open, shared, writer: Arc::new(Mutex::new(Some(WriterHandle::Thread(sender, thread)))) })
     }
 
-    /// Whether everybody who has its records can read them.
-    pub(crate) const fn is_open(&self) -> bool {
+    /// Returns whether records can be read without a secret key.
+    pub(crate) const fn is_keyless(&self) -> bool {
         self.is_open
     }
 
-    /// Whether it has all records up to what this node has applied.
-    pub(crate) fn is_whole(&self) -> bool {
-        !self.shared.lacks_records()
+    /// Returns whether the journal is complete, with no records to fetch from a peer.
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.shared.is_missing_records()
     }
 
-    fn send(&self, item: Item) {
+    fn send(&self, item: WriterMessage) {
         match &mut *self.writer.lock().unwrap_or_else(PoisonError::into_inner) {
-            // Where the thread has ended it has said that it failed, and whoever waits for an answer is told by its absence.
-            Some(Way::Thread(items, _)) => drop(items.send(item)),
+            // A thread that has exited has set the failure flag, and waiters see their reply channel close.
+            Some(WriterHandle::Thread(items, _)) => drop(items.send(item)),
             #[cfg(test)]
-            Some(Way::Here(writer)) => drop(writer.turn(std::iter::once(item))),
+            Some(WriterHandle::Here(writer)) => drop(writer.process_batch(std::iter::once(item))),
             None => {}
         }
     }
 
-    /// Records what an entry gave. Never waits: see [`Self::room`].
-    pub(crate) fn record(&self, applied: Applied) {
-        self.shared.waiting.fetch_add(applied.weight(), Ordering::Relaxed);
-        self.send(Item::Applied(applied));
+    /// Queues an applied entry. Never blocks; see [`Self::wait_for_capacity`] for backpressure.
+    pub(crate) fn record(&self, applied: AppliedEntry) {
+        self.shared.waiting.fetch_add(applied.estimated_bytes(), Ordering::Relaxed);
+        self.send(WriterMessage::Applied(applied));
     }
 
-    /// The same of an archive: keeps the operations that have left memory.
-    pub(crate) fn archive(&self, ended: Ended) {
-        self.shared.waiting.fetch_add(ended.weight(), Ordering::Relaxed);
-        self.send(Item::Ended(ended));
+    /// Queues evicted operations for archiving. Never blocks.
+    pub(crate) fn archive(&self, ended: ArchiveBatch) {
+        self.shared.waiting.fetch_add(ended.estimated_bytes(), Ordering::Relaxed);
+        self.send(WriterMessage::Ended(ended));
     }
 
-    /// Waits until there is room for what the next entry gives.
+    /// Waits until the queue has capacity for the next entry.
     ///
     /// # Errors
-    /// Where nothing can be written any more: the node must not go on.
-    pub(crate) async fn room(&self) -> io::Result<()> {
+    /// Fails if the writer has failed. The node must then stop.
+    pub(crate) async fn wait_for_capacity(&self) -> io::Result<()> {
         loop {
-            // Before it is looked: `notify_waiters` reaches it from here on, so what is freed in between is not missed.
+            // Create the future before checking, so that a concurrent `notify_waiters` is not missed.
             let freed = self.shared.room.notified();
             if self.shared.failed.load(Ordering::Relaxed) {
-                return Err(io::Error::other("the audit journal can't be written"));
+                return Err(io::Error::other("the audit journal cannot be written; check this node's log"));
             }
-            if !self.shared.is_crowded() || self.shared.waits_in_vain() {
+            if !self.shared.is_queue_full() || self.shared.would_deadlock() {
                 return Ok(());
             }
             freed.await;
         }
     }
 
-    /// Whether applying waits, because there is no space for the journal on the disk and no more in memory.
+    /// Returns whether applying is blocked because both the disk and the queue are full.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.waits_for_space() && self.shared.is_crowded()
+        self.waits_for_space() && self.shared.is_queue_full()
     }
 
-    /// Whether something waits for space on the disk.
+    /// Returns whether the writer is waiting for disk space.
     pub(crate) fn waits_for_space(&self) -> bool {
         self.shared.full.load(Ordering::Relaxed)
     }
 
-    /// Whether applying waits for records that another node has: no more is held back for them.
+    /// Returns whether applying is blocked because the queue filled up while records are missing.
     pub(crate) fn waits_for_records(&self) -> bool {
-        self.shared.lacks_records() && self.shared.is_crowded()
+        self.shared.is_missing_records() && self.shared.is_queue_full()
     }
 
-    /// From here on what is lacking is fetched.
+    /// Signals that the task that fetches missing records has started.
     pub(crate) fn begin_fetching(&self) {
         self.shared.fetched.store(true, Ordering::Relaxed);
     }
 
-    /// Makes durable what was recorded before this call, and says when it is. Nothing is said where that can't be.
-    pub(crate) fn mark(&self) -> oneshot::Receiver<()> {
+    /// Makes all previously queued records durable. The receiver resolves when they are, or closes on
+    /// failure.
+    pub(crate) fn sync_for_snapshot(&self) -> oneshot::Receiver<()> {
         let (answer, durable) = oneshot::channel();
-        self.send(Item::Mark(answer));
+        self.send(WriterMessage::Mark(answer));
         durable
     }
 
-    /// The state is about to be replaced by one at `through`: what is not recorded up to there comes from another node. Says
-    /// when that would hold after a restart too.
-    pub(crate) fn replaced(&self, origin: Origin, through: u64) -> oneshot::Receiver<()> {
+    /// Prepares to install a snapshot at `through`. Missing records up to that index must be fetched from a
+    /// peer. The receiver resolves once this would survive a restart.
+    pub(crate) fn prepare_snapshot_install(&self, origin: Origin, through: u64) -> oneshot::Receiver<()> {
         let (answer, durable) = oneshot::channel();
-        self.send(Item::Replaced { origin, through, durable: answer });
+        self.send(WriterMessage::Replaced { origin, through, durable: answer });
         durable
     }
 
-    /// Takes what comes behind `after` records up to `through`, and says whether it was of use.
-    pub(crate) fn fetched(&self, after: u64, through: u64, part: Part) -> oneshot::Receiver<bool> {
+    /// Queues a chunk fetched for the range from record `after` to log index `through`. The receiver reports
+    /// whether it was accepted.
+    pub(crate) fn submit_chunk(
+        &self,
+        after: u64,
+        through: u64,
+        part: JournalChunk,
+    ) -> oneshot::Receiver<bool> {
         let (taken, was_of_use) = oneshot::channel();
-        self.send(Item::Fetched { after, through, part, taken });
+        self.send(WriterMessage::Fetched { after, through, part, taken });
         was_of_use
     }
 
-    /// Follows how far it is.
+    /// Subscribes to the journal's progress.
     pub(crate) fn progress(&self) -> watch::Receiver<Progress> {
         self.shared.progress.subscribe()
     }
 
-    /// What is needed to read it; `None` before it has begun.
+    /// Returns a read view, or `None` if the journal has not started.
     pub(crate) fn view(&self) -> Option<View> {
         self.shared.view.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether its records are not those that the leader has signed: then nobody is to have them.
-    pub(crate) fn differs(&self) -> bool {
+    /// Returns whether the records differ from those the leader signed. If so, they must not be served.
+    pub(crate) fn has_diverged(&self) -> bool {
         self.shared.differs.load(Ordering::Relaxed)
     }
 
-    /// Writes what was recorded, durably, and ends the thread. Blocking. One that waits for space does not wait any more.
+    /// Syncs the queued records and joins the writer thread. Blocks, but does not wait for disk space.
     pub(crate) fn close(&self) {
         let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
-        // Simulated nodes lose their power.
-        let Some(Way::Thread(items, thread)) = writer else { return };
+        // Simulated nodes stop by losing power, without a flush.
+        let Some(WriterHandle::Thread(items, thread)) = writer else { return };
         self.shared.closed.store(true, Ordering::Relaxed);
         drop(items);
         if thread.join().is_err() {
-            tracing::error!("the thread that writes the journal has panicked");
+            tracing::error!("the journal writer thread panicked");
         }
     }
 }

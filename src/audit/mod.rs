@@ -1,15 +1,14 @@
-//! The audit journal of a node: what was asked for and what came of it, in a chain that can't be edited unnoticed.
+//! A node's audit journal: a tamper-evident record of requests and their outcomes.
 //!
-//! In reading order: `record` (what an entry of the log is worth recording), `journal` and `writer` (the thread that
-//! writes), `open` (what it writes to), `point` (where a restart goes on), `view` and `search` (who reads), `heads` (what the leader
-//! signs), `export`, `archive` (operations that are over: a journal of its own, written and fetched in the same way). Chain, seals and the offline verification are
-//! `ringfence-audit`'s.
+//! A writer thread turns applied log entries into records, and the leader periodically signs a tree head over
+//! them. Finished operations are archived in a second journal that is written and fetched in the same way.
+//! `ringfence-audit` implements the hash chain, encryption and offline verification.
 //!
-//! It is written from the log: every node applies the same entries and writes the same bytes. So it needs no fsync of its
-//! own before anybody is answered; it is durable before the log that made it is cut.
+//! The journal is derived from the Raft log, so every node writes identical bytes. It needs no fsync before a
+//! response is sent; it only has to be durable before the log is compacted.
 //!
-//! **Must not** be read by `apply`, hold a secret or a whole body, or be waited for by a request, unless so much is waiting
-//! to be written that memory runs out.
+//! The journal must not be read by `apply` or contain secrets or whole bodies. Requests must not wait for it
+//! unless the write queue is full.
 mod archive;
 mod error;
 mod export;
@@ -24,15 +23,15 @@ mod tests;
 mod view;
 mod writer;
 
-pub(crate) use archive::{Archive, Ended, Wanted};
+pub(crate) use archive::{Archive, ArchiveBatch, ArchiveQuery};
 pub(crate) use error::FindError;
 pub use error::OpenError;
 pub(crate) use export::Export;
 pub(crate) use heads::sign_heads;
-pub(crate) use journal::{Journal, Part};
-pub use journal::{JournalConfig, Keep};
-pub(crate) use point::Point;
-pub(crate) use record::{Applied, Came};
-pub(crate) use search::{About, Question, Search};
+pub(crate) use journal::{Journal, JournalChunk};
+pub use journal::{JournalConfig, JournalRetention};
+pub(crate) use point::JournalCheckpoint;
+pub(crate) use record::{AppliedEntry, AuditOutcome};
+pub(crate) use search::{JournalQuery, RecordFilter, Search};
 pub(crate) use view::View;
-pub(crate) use writer::Start;
+pub(crate) use writer::StartPosition;

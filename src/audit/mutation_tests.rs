@@ -1,10 +1,10 @@
-//! Exports with something wrong in them: whoever verifies one got it from somebody else.
+//! Fuzz tests of export verification, whose input is untrusted.
 use super::{check, exported};
 use crate::mutation::{mutated, try_for_a_while};
 use proptest::prelude::*;
 
 #[test]
-fn an_export_that_verifies_says_what_the_journal_said() {
+fn mutated_export_that_verifies_matches_the_original() {
     let good = exported().into_bytes();
     let said = check(&good).unwrap();
     try_for_a_while(&mutated(vec![good]), |bytes| {

@@ -1,14 +1,15 @@
-//! How far the journal is durable: what a node goes on from after a restart, whatever became of the files behind it.
+//! The journal's checkpoint: the durable position from which a node resumes, regardless of what follows it in
+//! the files.
 //!
-//! A small file of the journal's own. It says what is true of the segments at every moment: it is written behind what it
-//! names, and before anything that it names is removed.
+//! The checkpoint file is always consistent with the segments. It is written after the data it refers to is
+//! durable, and replaced before that data is removed.
 //!
 //! ```text
 //! magic 8 · CRC of the rest u32 (little-endian) · whose journal, up to where in the log, and the place (postcard)
 //! ```
 use crate::storage::{
     durable,
-    journal::{JournalError, Place},
+    journal::{JournalError, JournalPosition},
 };
 use ringfence_audit::Origin;
 use serde::{Deserialize, Serialize};
@@ -18,27 +19,27 @@ const MAGIC: [u8; 8] = *b"RINGPNT1";
 const HEADER: usize = MAGIC.len() + 4;
 const FILE: &str = "point";
 
-/// How far a journal is durable.
+/// The position up to which a journal is durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Point {
-    /// Whose journal it is.
+pub(crate) struct JournalCheckpoint {
+    /// The cluster incarnation that the journal belongs to.
     pub(crate) origin: Origin,
-    /// It has everything up to this position in the log.
+    /// The log index up to which the journal is complete.
     pub(crate) log_index: u64,
-    /// Where its records end; `None` where there are none.
-    pub(crate) place: Option<Place>,
+    /// The end of the records, or `None` if there are none.
+    pub(crate) place: Option<JournalPosition>,
 }
 
-impl Point {
-    /// Before the first record, at a position in the log.
-    pub(crate) const fn beginning(origin: Origin, log_index: u64) -> Self {
+impl JournalCheckpoint {
+    /// Returns the checkpoint of an empty journal at `log_index`.
+    pub(crate) const fn empty(origin: Origin, log_index: u64) -> Self {
         Self { origin, log_index, place: None }
     }
 
-    /// What was saved last; `None` where there is no journal.
+    /// Loads the checkpoint. Returns `None` if there is none.
     ///
     /// # Errors
-    /// Where it can't be read, or is damaged.
+    /// Fails if the file is unreadable or corrupt.
     pub(crate) fn load(folder: &Path) -> Result<Option<Self>, JournalError> {
         let path = folder.join(FILE);
         let bytes = match fs::read(&path) {
@@ -48,22 +49,22 @@ impl Point {
         Self::decode(&bytes).map(Some).ok_or_else(|| JournalError::unreadable(&path))
     }
 
-    /// It is not there, and has to be.
+    /// Returns the error for a required checkpoint that is missing.
     pub(super) fn missing(folder: &Path) -> JournalError {
         JournalError::unreadable(&folder.join(FILE))
     }
 
-    /// Keeps it, durably. The folder must be there.
+    /// Saves the checkpoint durably. The directory must exist.
     ///
     /// # Errors
-    /// Where it can't be written: then what was saved before is still there.
+    /// Fails if the file cannot be written, leaving the previous checkpoint intact.
     pub(crate) fn save(&self, folder: &Path) -> Result<(), JournalError> {
         let saved = durable::replace_file(folder, FILE, &self.encode());
         saved.map_err(|error| JournalError::io("write", &folder.join(FILE), error))
     }
 
     fn encode(&self) -> Vec<u8> {
-        let body = postcard::to_allocvec(self).expect("a point has nothing that postcard can't write");
+        let body = postcard::to_allocvec(self).expect("a checkpoint is always serializable");
         [&MAGIC, &crc32c::crc32c(&body).to_le_bytes()[..], &body].concat()
     }
 
@@ -80,24 +81,27 @@ mod tests {
     use ringfence_protocol::id::{ClusterId, Incarnation};
 
     #[test]
-    fn a_point_is_read_back_and_every_changed_byte_is_damage() {
+    fn checkpoint_round_trips_and_any_corrupt_byte_is_detected() {
         let folder = tempfile::tempdir().unwrap();
-        assert_eq!(Point::load(folder.path()).unwrap(), None);
+        assert_eq!(JournalCheckpoint::load(folder.path()).unwrap(), None);
         let origin = Origin { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
-        let point = Point {
+        let point = JournalCheckpoint {
             log_index: 7,
-            place: Some(Place { segment: 3, offset: 512 }),
-            ..Point::beginning(origin, 0)
+            place: Some(JournalPosition { segment: 3, offset: 512 }),
+            ..JournalCheckpoint::empty(origin, 0)
         };
         point.save(folder.path()).unwrap();
-        assert_eq!(Point::load(folder.path()).unwrap(), Some(point));
+        assert_eq!(JournalCheckpoint::load(folder.path()).unwrap(), Some(point));
         let good = point.encode();
         for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 1;
             fs::write(folder.path().join(FILE), &bad).unwrap();
-            assert!(matches!(Point::load(folder.path()), Err(JournalError::Damaged { .. })), "byte {at}");
+            assert!(
+                matches!(JournalCheckpoint::load(folder.path()), Err(JournalError::Damaged { .. })),
+                "byte {at}"
+            );
         }
-        assert_eq!(Point::decode(&good[..5]), None);
+        assert_eq!(JournalCheckpoint::decode(&good[..5]), None);
     }
 }

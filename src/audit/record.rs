@@ -1,11 +1,11 @@
-//! What an entry of the log is worth recording: the request with what came of it, and everything else that it caused.
+//! Conversion of applied log entries to audit records: the request, its outcome and its side effects.
 //!
-//! All nodes must say the same of an entry, also those of different builds: what is new here waits for its feature level, or comes with a
-//! new version of what nodes say to each other.
-use ringfence_audit::{Sealer, hex};
+//! All nodes must produce identical records, even across versions. A change here must be gated on a feature
+//! level or a new peer protocol version.
+use ringfence_audit::{RecordCipher, hex};
 use ringfence_core::{
-    Actor, Command, Denial, Done, Event, Granted, Identity, Intent, IntentReply, Operation, Refusal, Reply,
-    Request, RequestKey, WaitEnd, intents::Classes,
+    Actor, Command, Denial, Event, GrantedLease, Identity, OperationReply, OperationRequest, Refusal, Reply,
+    Request, RequestKey, RequestKind, Success, WaitEnd, intents::RetentionClasses,
 };
 use ringfence_protocol::{
     Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Problem, Reason, ResourceId,
@@ -14,47 +14,47 @@ use ringfence_protocol::{
 };
 use std::sync::Arc;
 
-/// What applying an entry gave, on its way to the journal.
+/// An applied log entry and its results, queued for the journal.
 #[derive(Debug)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedEntry {
     /// The entry's index.
     pub(crate) log_index: u64,
-    /// The command in it, encoded; `None` for entries of Raft itself.
+    /// The encoded command, or `None` for Raft's internal entries.
     pub(crate) command: Option<bytes::Bytes>,
-    /// Who asked.
+    /// The caller.
     pub(crate) who: Option<Identity>,
-    /// What came of it.
-    pub(crate) came: Came,
-    /// What it caused.
+    /// The request's outcome.
+    pub(crate) came: AuditOutcome,
+    /// The events that the entry caused.
     pub(crate) events: Arc<[Event]>,
-    /// The retention classes that held when it was applied. So a change of policy is kept as long as what it replaced asked for.
-    pub(crate) classes: Classes,
+    /// The retention classes in force when the entry was applied. A policy change is therefore retained under
+    /// the policy it replaced.
+    pub(crate) classes: RetentionClasses,
 }
 
-impl Applied {
-    /// About how many bytes it takes until it is written.
-    pub(super) fn weight(&self) -> usize {
+impl AppliedEntry {
+    /// Estimates the memory used while queued, in bytes.
+    pub(super) fn estimated_bytes(&self) -> usize {
         const FIXED: usize = 256;
         self.command.as_ref().map_or(0, bytes::Bytes::len) + FIXED * (self.events.len() + 1)
     }
 }
 
-/// What came of a request, as far as it is recorded.
+/// The audited part of a request's outcome.
 #[derive(Debug, Default)]
-pub(crate) enum Came {
-    /// Nothing to say.
+pub(crate) enum AuditOutcome {
+    /// There is no outcome to record.
     #[default]
     Nothing,
-    /// It was done.
-    Done { replayed: bool, made: Made },
-    /// It was refused.
-    /// With the operation, if the request named only its approval.
+    /// The request succeeded.
+    Done { replayed: bool, made: ReplySummary },
+    /// The request was rejected. Includes the operation if the request named only its approval.
     Refused(Box<Refusal>, Option<OperationId>),
 }
 
-/// What a request that was done is about, as its answer says.
+/// The audited fields of a successful response.
 #[derive(Debug, Default)]
-pub(crate) struct Made {
+pub(crate) struct ReplySummary {
     tenant: Option<Tenant>,
     run: Option<RunId>,
     lease: Option<LeaseId>,
@@ -62,42 +62,44 @@ pub(crate) struct Made {
     operation: Option<OperationId>,
     approval: Option<ApprovalId>,
     state: Option<&'static str>,
-    /// The version that it has now.
+    /// The resulting version.
     version: Option<u64>,
 }
 
-impl Came {
+impl AuditOutcome {
     /// Attributes a decision on an approval to that approval's operation.
-    pub(crate) fn about(mut self, operation: Option<OperationId>) -> Self {
-        if let Self::Refused(_, known) | Self::Done { made: Made { operation: known, .. }, .. } = &mut self {
+    pub(crate) fn with_operation(mut self, operation: Option<OperationId>) -> Self {
+        if let Self::Refused(_, known) | Self::Done { made: ReplySummary { operation: known, .. }, .. } =
+            &mut self
+        {
             *known = known.or(operation);
         }
         self
     }
 
-    /// Takes from an outcome what is recorded of it: little, as the one who applies does this.
-    pub(crate) fn of(reply: &Result<Done, Refusal>) -> Self {
+    /// Extracts the audited fields of an outcome. Runs on the apply path, so it must be cheap.
+    pub(crate) fn of(reply: &Result<Success, Refusal>) -> Self {
         match reply {
-            Ok(Done { reply, replayed }) => {
-                Self::Done { replayed: *replayed || is_reused(reply), made: Made::of(reply) }
+            Ok(Success { reply, replayed }) => {
+                Self::Done { replayed: *replayed || is_reused(reply), made: ReplySummary::of(reply) }
             }
             Err(refusal) => Self::Refused(Box::new(refusal.clone()), None),
         }
     }
 }
 
-/// Whether a claim was given the operation of another key: nothing new was made.
+/// Returns whether a claim reused an operation created under another key.
 fn is_reused(reply: &Reply) -> bool {
     let Reply::Intent(reply) = reply else { return false };
     let outcome = match &**reply {
-        IntentReply::Operation(operation) => operation.outcome,
-        IntentReply::Archived(archived) => archived.outcome,
-        IntentReply::Approval(_) | IntentReply::Policies(..) | IntentReply::Lease(..) => None,
+        OperationReply::Operation(operation) => operation.outcome,
+        OperationReply::Archived(archived) => archived.outcome,
+        OperationReply::Approval(_) | OperationReply::Policies(..) | OperationReply::Lease(..) => None,
     };
     outcome == Some(ClaimOutcome::Reused)
 }
 
-impl Made {
+impl ReplySummary {
     fn of(reply: &Reply) -> Self {
         let none = Self::default();
         match reply {
@@ -114,16 +116,16 @@ impl Made {
         }
     }
 
-    fn of_lease(granted: &Granted) -> Self {
+    fn of_lease(granted: &GrantedLease) -> Self {
         let of = &granted.lease;
         let state = of.reason.map_or(of.state.as_str(), |reason| reason.as_str());
         Self { run: Some(of.run), lease: Some(of.id), fence: of.fence, state: Some(state), ..Self::default() }
     }
 
-    fn of_intent(intent: &IntentReply) -> Self {
+    fn of_intent(intent: &OperationReply) -> Self {
         match intent {
-            IntentReply::Operation(of) => Self {
-                // Whoever is at it, or was; before that, whoever it was claimed for.
+            OperationReply::Operation(of) => Self {
+                // Prefer the current or last executor, then the run that the operation was claimed for.
                 run: of.executor.map(|executor| executor.run).or(of.run),
                 lease: of.executor.map(|executor| executor.lease).or(of.lease),
                 operation: Some(of.id),
@@ -131,54 +133,58 @@ impl Made {
                 state: Some(of.state.as_str()),
                 ..Self::default()
             },
-            IntentReply::Archived(of) => {
+            OperationReply::Archived(of) => {
                 Self { operation: Some(of.operation), state: Some(of.state.as_str()), ..Self::default() }
             }
-            IntentReply::Approval(of) => Self {
+            OperationReply::Approval(of) => Self {
                 operation: of.operation_id,
                 approval: Some(of.id),
                 state: Some(of.state.as_str()),
                 ..Self::default()
             },
-            IntentReply::Policies(version, _) => Self { version: Some(*version), ..Self::default() },
-            IntentReply::Lease(granted, _) => Self::of_lease(granted),
+            OperationReply::Policies(version, _) => Self { version: Some(*version), ..Self::default() },
+            OperationReply::Lease(granted, _) => Self::of_lease(granted),
         }
     }
 }
 
-/// The records of one entry, in order. Number and hashes are yet to come.
-pub(super) fn records(command: Command, applied: Applied, sealer: &Sealer) -> Vec<AuditRecord> {
-    let Applied { who, came, events, classes, .. } = applied;
+/// Builds an entry's records in order, without sequence numbers or hashes.
+pub(super) fn records(command: Command, applied: AppliedEntry, sealer: &RecordCipher) -> Vec<AuditRecord> {
+    let AppliedEntry { who, came, events, classes, .. } = applied;
     let at = command.wall;
     let mut records = Vec::new();
     match command.request {
         Request::Client(client) => {
-            let mut record = of_operation(at, client.operation, sealer, who.as_ref());
+            let mut record = request_record(at, client.operation, sealer, who.as_ref());
             record.request_id = record.request_id.or(client.request_id);
-            say_who_asked(&mut record, who, client.actor);
-            say_what_came(&mut record, came);
+            set_caller(&mut record, who, client.actor);
+            set_outcome(&mut record, came);
             if let Some(RequestKey { key, fingerprint }) = client.key {
                 record.key_hash = Some(sealer.key_hash(record.tenant.as_ref(), &key));
-                // An operation has a fingerprint of its own, which an approver has seen.
+                // Keep an operation's own fingerprint, which is the one that the approver saw.
                 record.fingerprint.get_or_insert_with(|| format!("sha256:{}", hex(&fingerprint)));
             }
             records.push(record);
         }
-        Request::Denied(denial) => records.push(of_denial(at, *denial, who)),
+        Request::Denied(denial) => records.push(denial_record(at, *denial, who)),
         Request::DeniedApproval(denial, approval) => {
-            let operation = if let Came::Done { made, .. } = came { made.operation } else { None };
-            records.push(AuditRecord { approval: Some(approval), operation, ..of_denial(at, *denial, who) });
+            let operation = if let AuditOutcome::Done { made, .. } = came { made.operation } else { None };
+            records.push(AuditRecord {
+                approval: Some(approval),
+                operation,
+                ..denial_record(at, *denial, who)
+            });
         }
-        Request::Genesis(_) => records.push(of_the_cluster(at, "cluster.begin", &came, None)),
-        Request::AdmitNode(node) => records.push(of_a_node(at, "cluster.admit_node", &came, node)),
-        Request::RetireNode(node) => records.push(of_a_node(at, "cluster.retire_node", &came, node)),
-        Request::SkipFences => records.push(of_the_cluster(at, "cluster.skip_fences", &came, None)),
+        Request::Genesis(_) => records.push(cluster_record(at, "cluster.begin", &came, None)),
+        Request::AdmitNode(node) => records.push(membership_record(at, "cluster.admit_node", &came, node)),
+        Request::RetireNode(node) => records.push(membership_record(at, "cluster.retire_node", &came, node)),
+        Request::SkipFences => records.push(cluster_record(at, "cluster.skip_fences", &came, None)),
         Request::RaiseLevel(level) => {
-            records.push(of_the_cluster(at, "cluster.raise_level", &came, Some(format!("level {level}"))));
+            records.push(cluster_record(at, "cluster.raise_level", &came, Some(format!("level {level}"))));
         }
         Request::Retain(retention) => {
             let text = format!("{} days", retention.days());
-            records.push(of_the_cluster(at, "cluster.retain_operations", &came, Some(text)));
+            records.push(cluster_record(at, "cluster.retain_operations", &came, Some(text)));
         }
         Request::Tick
         | Request::Attend(_)
@@ -188,10 +194,10 @@ pub(super) fn records(command: Command, applied: Applied, sealer: &Sealer) -> Ve
     }
     // A withdrawal accompanies a change of its approval or operation, which has its own record.
     for event in events.iter().filter(|event| !matches!(event, Event::Withdrawn { .. })) {
-        let own = records.first_mut().filter(|record| tells(record, event));
-        let caused = of_event(at, event);
+        let own = records.first_mut().filter(|record| covers_event(record, event));
+        let caused = event_record(at, event);
         match own {
-            Some(own) => complete(own, caused),
+            Some(own) => merge_event(own, caused),
             None => records.push(caused),
         }
     }
@@ -199,41 +205,42 @@ pub(super) fn records(command: Command, applied: Applied, sealer: &Sealer) -> Ve
     records
 }
 
-/// Says for how long policy wants a record kept.
-fn classify(record: &mut AuditRecord, classes: &Classes) {
+/// Sets a record's retention class and deadline from policy.
+fn classify(record: &mut AuditRecord, classes: &RetentionClasses) {
     let Some(tenant) = &record.tenant else { return };
-    // Steps have actions of their own, which the record of their operation does not name.
+    // An operation's steps have their own actions, which its record does not list.
     let action = record.action.as_ref().filter(|_| record.operation.is_none() || record.event == RECEIPT);
     if let Some(class) = classes.of(tenant, scopes_of(record), action) {
         (record.retention, record.keep_until) = (Some(class.name.clone()), Some(class.until(record.at)));
     }
 }
 
-/// All that a record is about.
+/// Returns all scopes that a record refers to.
 fn scopes_of(record: &AuditRecord) -> &[Scope] {
     if record.resources.is_empty() { record.resource.as_slice() } else { &record.resources }
 }
 
-/// Whether it tells of a change to who may do what, or to the cluster itself.
+/// Returns whether a record is an accepted change to the cluster, policies or tokens.
 pub(super) fn changes_configuration(record: &AuditRecord) -> bool {
     let kinds = ["cluster.", "policies.", "token."];
     record.stage == Stage::Accepted && kinds.iter().any(|kind| record.event.starts_with(kind))
 }
 
-/// Whether the record of a request says what an event would say again.
-fn tells(own: &AuditRecord, event: &Event) -> bool {
+/// Returns whether an event duplicates the request's own record.
+fn covers_event(own: &AuditRecord, event: &Event) -> bool {
     if own.event == RECEIPT || own.error.is_some() {
         return false;
     }
     match event {
-        // Whoever comes back to the queue may be granted the lease in the same entry, after the answer was made.
+        // A waiter that rejoins the queue can be granted the lease in the same entry, after its response was
+        // built.
         Event::Granted { lease, fence, .. } => own.lease == Some(*lease) && own.fence == Some(*fence),
-        // Who says what came of an operation may do so just as its lease runs out.
+        // A lease can expire in the same entry that reports an operation's outcome.
         Event::Queued { lease, .. } | Event::LeftQueue { lease, .. } | Event::Ended { lease, .. } => {
             own.event.starts_with("lease.") && own.lease == Some(*lease)
         }
         Event::RunOver { run, .. } => own.lease.is_none() && own.run == Some(*run),
-        // Who decides on an approval or ends a lease changes an operation beside it.
+        // Deciding an approval or ending a lease changes an operation as a side effect.
         Event::Operation { operation, .. } => {
             own.event.starts_with("operation.") && own.operation == Some(*operation)
         }
@@ -244,22 +251,23 @@ fn tells(own: &AuditRecord, event: &Event) -> bool {
     }
 }
 
-/// Takes over what only the event knows: what the request, which named a lease or an operation, was about, steps included.
-fn complete(own: &mut AuditRecord, caused: AuditRecord) {
+/// Merges fields known only to the event into the request's record, such as the resources of the lease, or of
+/// the operation and its steps.
+fn merge_event(own: &mut AuditRecord, caused: AuditRecord) {
     if own.resource.is_none() || caused.resources.len() > own.resources.len() {
         (own.resource, own.resources) = (caused.resource, caused.resources);
     }
     own.action = own.action.take().or(caused.action);
     own.run = own.run.or(caused.run);
     own.operation = own.operation.or(caused.operation);
-    // What is granted to whoever asks for it did not wait before.
+    // A lease that was granted immediately was never waiting.
     let from_state = caused.from_state.filter(|_| caused.event != "lease.granted");
     own.from_state = own.from_state.take().or(from_state);
 }
 
-/// The most bytes of the evidence for what became of an operation.
-const MAX_EVIDENCE: usize = 1024;
-/// What a target's receipt is called.
+/// Maximum recorded length of the evidence for an operation's resolution, in bytes.
+const MAX_EVIDENCE_BYTES: usize = 1024;
+/// Event name of a target's receipt.
 const RECEIPT: &str = "target.receipt";
 
 fn blank(at: Timestamp, stage: Stage, event: &str) -> AuditRecord {
@@ -301,23 +309,23 @@ fn blank(at: Timestamp, stage: Stage, event: &str) -> AuditRecord {
     }
 }
 
-fn of_the_cluster(at: Timestamp, event: &str, came: &Came, to_state: Option<String>) -> AuditRecord {
-    let stage = if matches!(came, Came::Refused(..)) { Stage::Rejected } else { Stage::Accepted };
+fn cluster_record(at: Timestamp, event: &str, came: &AuditOutcome, to_state: Option<String>) -> AuditRecord {
+    let stage = if matches!(came, AuditOutcome::Refused(..)) { Stage::Rejected } else { Stage::Accepted };
     AuditRecord { to_state, ..blank(at, stage, event) }
 }
 
-/// Only the operator changes the members.
-fn of_a_node(at: Timestamp, event: &str, came: &Came, node: u64) -> AuditRecord {
-    let record = of_the_cluster(at, event, came, Some(format!("node {node}")));
+/// Builds the record for a membership change, which only the operator can make.
+fn membership_record(at: Timestamp, event: &str, came: &AuditOutcome, node: u64) -> AuditRecord {
+    let record = cluster_record(at, event, came, Some(format!("node {node}")));
     AuditRecord { principal: operator(), ..record }
 }
 
-/// Who asked with the operator's token: no other can have this name.
+/// Returns the principal reserved for the operator token.
 fn operator() -> Option<Principal> {
     "operator:operator".parse().ok()
 }
 
-fn say_who_asked(record: &mut AuditRecord, who: Option<Identity>, actor: Actor) {
+fn set_caller(record: &mut AuditRecord, who: Option<Identity>, actor: Actor) {
     if let Some(who) = who {
         record.run = record.run.or(who.run);
         record.tenant = Some(who.tenant);
@@ -327,23 +335,23 @@ fn say_who_asked(record: &mut AuditRecord, who: Option<Identity>, actor: Actor) 
     }
 }
 
-/// A change that a credential of this kind may not ask for, whatever it says.
-fn of_denial(at: Timestamp, denial: Denial, who: Option<Identity>) -> AuditRecord {
+/// Builds the record for a request that this kind of credential is never permitted to make.
+fn denial_record(at: Timestamp, denial: Denial, who: Option<Identity>) -> AuditRecord {
     let Denial { actor, method, route, request_id } = denial;
-    let mut record = asked_for(at, "request.denied", &method, &route);
+    let mut record = http_record(at, "request.denied", &method, &route);
     (record.stage, record.request_id) = (Stage::Rejected, Some(request_id));
     let forbidden = ErrorCode::Forbidden;
     (record.status, record.error) = (Some(forbidden.status()), Some(forbidden.as_str().to_owned()));
-    say_who_asked(&mut record, who, actor);
+    set_caller(&mut record, who, actor);
     record
 }
 
-fn say_what_came(record: &mut AuditRecord, came: Came) {
+fn set_outcome(record: &mut AuditRecord, came: AuditOutcome) {
     match came {
-        Came::Nothing => {}
-        Came::Done { replayed, made } => {
+        AuditOutcome::Nothing => {}
+        AuditOutcome::Done { replayed, made } => {
             record.stage = match (replayed, made.state) {
-                // A receipt says by itself how far it is.
+                // A receipt carries its own stage.
                 _ if record.event == RECEIPT => record.stage,
                 (true, _) => Stage::Replayed,
                 (false, Some("waiting")) => Stage::Attempted,
@@ -358,13 +366,13 @@ fn say_what_came(record: &mut AuditRecord, came: Came) {
             record.operation = made.operation.or(record.operation);
             record.approval = made.approval.or(record.approval);
             record.to_state = made.state.map(str::to_owned);
-            record.resulting_etag = record.resulting_etag.take().or(made.version.and_then(tag));
+            record.resulting_etag = record.resulting_etag.take().or(made.version.and_then(version_etag));
         }
-        Came::Refused(refusal, operation) => {
+        AuditOutcome::Refused(refusal, operation) => {
             record.operation = record.operation.or(operation);
             let problem = Problem::from(*refusal);
             record.stage = Stage::Rejected;
-            // Whoever looks an operation up finds the attempts too that its key kept from becoming another one.
+            // A query for an operation also returns the attempts that were rejected because of its key.
             record.operation = record.operation.or(problem.operation);
             record.status = Some(problem.status);
             record.error = Some(problem.error.as_str().to_owned());
@@ -372,7 +380,7 @@ fn say_what_came(record: &mut AuditRecord, came: Came) {
     }
 }
 
-/// Whether a request says what came of something that had begun.
+/// Returns whether a request reports the outcome of a started operation.
 fn ends_an_operation(event: &str) -> bool {
     matches!(event, "operation.complete" | "operation.resolve")
 }
@@ -388,62 +396,64 @@ fn set_scopes(record: &mut AuditRecord, scopes: Vec<Scope>) {
     }
 }
 
-fn asked_for(at: Timestamp, event: &str, method: &str, route: &str) -> AuditRecord {
+fn http_record(at: Timestamp, event: &str, method: &str, route: &str) -> AuditRecord {
     let (method, route) = (Some(method.to_owned()), Some(route.to_owned()));
     AuditRecord { method, route, ..blank(at, Stage::Accepted, event) }
 }
 
-/// What was asked for about operations, approvals and policies: what it is about, never the command.
-fn of_intent(at: Timestamp, intent: Intent) -> AuditRecord {
+/// Builds the record for an operation, approval or policy request. The command is never recorded.
+fn of_intent(at: Timestamp, intent: OperationRequest) -> AuditRecord {
     let about = |event, route, operation| AuditRecord {
         operation: Some(operation),
-        ..asked_for(at, event, "POST", route)
+        ..http_record(at, event, "POST", route)
     };
     let judged = |event, route, approval| AuditRecord {
         approval: Some(approval),
-        ..asked_for(at, event, "POST", route)
+        ..http_record(at, event, "POST", route)
     };
     match intent {
-        Intent::Claim { fingerprint, wish, .. } => AuditRecord {
+        OperationRequest::Claim { fingerprint, wish, .. } => AuditRecord {
             resource: Some(wish.resource.scope()),
             action: Some(wish.action),
             fingerprint: Some(fingerprint.to_string()),
             undoes: wish.undoes,
             precondition: wish.expected_version.and_then(|version| version.as_str().parse().ok()),
-            ..asked_for(at, "operation.create", "POST", "/v1/operations")
+            ..http_record(at, "operation.create", "POST", "/v1/operations")
         },
-        Intent::Start { operation, .. } => {
+        OperationRequest::Start { operation, .. } => {
             about("operation.start", "/v1/operations/{operation}/start", operation)
         }
-        Intent::Complete { operation, ending } => {
+        OperationRequest::Complete { operation, ending } => {
             let route = "/v1/operations/{operation}/complete";
             with_result(about("operation.complete", route, operation), ending.result)
         }
-        Intent::Cancel { operation } => {
+        OperationRequest::Cancel { operation } => {
             about("operation.cancel", "/v1/operations/{operation}/cancel", operation)
         }
-        Intent::Doubt { operation, doubt } => AuditRecord {
+        OperationRequest::Doubt { operation, doubt } => AuditRecord {
             provider_reference: doubt.reference,
             ..about("operation.unknown", "/v1/operations/{operation}/unknown", operation)
         },
-        Intent::Resolve { operation, resolution } => {
+        OperationRequest::Resolve { operation, resolution } => {
             let route = "/v1/operations/{operation}/resolve";
             let record = with_result(about("operation.resolve", route, operation), resolution.result);
-            AuditRecord { reason: Some(beginning(resolution.evidence.as_str())), ..record }
+            AuditRecord { reason: Some(truncate_evidence(resolution.evidence.as_str())), ..record }
         }
-        Intent::PutPolicies { expected, .. } | Intent::PutPoliciesV2 { expected, .. } => AuditRecord {
-            precondition: tag(expected),
-            ..asked_for(at, "policies.put", "PUT", "/v1/policies")
-        },
-        Intent::Approve { approval, fingerprint, .. } => AuditRecord {
+        OperationRequest::PutPolicies { expected, .. } | OperationRequest::PutPoliciesV2 { expected, .. } => {
+            AuditRecord {
+                precondition: version_etag(expected),
+                ..http_record(at, "policies.put", "PUT", "/v1/policies")
+            }
+        }
+        OperationRequest::Approve { approval, fingerprint, .. } => AuditRecord {
             fingerprint: Some(fingerprint.to_string()),
             ..judged("approval.approve", "/v1/approvals/{approval}/approve", approval)
         },
-        Intent::Deny { approval, reason } => AuditRecord {
-            reason: words(Some(reason)),
+        OperationRequest::Deny { approval, reason } => AuditRecord {
+            reason: reason_text(Some(reason)),
             ..judged("approval.deny", "/v1/approvals/{approval}/deny", approval)
         },
-        Intent::Allow { id, run, scopes, actions, count, .. } => {
+        OperationRequest::Allow { id, run, scopes, actions, count, .. } => {
             let actions =
                 actions.list().map(|list| list.iter().map(Action::as_str).collect::<Vec<_>>().join(", "));
             let reason = Some(format!("{count} operations at most: {}", actions.as_deref().unwrap_or("any")));
@@ -455,99 +465,104 @@ fn of_intent(at: Timestamp, intent: Intent) -> AuditRecord {
     }
 }
 
-/// A version of the cluster's own, as those of targets are written.
-fn tag(version: u64) -> Option<Reason> {
+/// Formats a version number like a target's ETag.
+fn version_etag(version: u64) -> Option<Reason> {
     version.to_string().parse().ok()
 }
 
-fn words(text: Option<Reason>) -> Option<String> {
+fn reason_text(text: Option<Reason>) -> Option<String> {
     text.map(|text| text.as_str().to_owned())
 }
 
-/// As much of a text as a record takes.
-fn beginning(text: &str) -> String {
-    text[..text.floor_char_boundary(MAX_EVIDENCE)].to_owned()
+/// Truncates evidence to the length that a record allows.
+fn truncate_evidence(text: &str) -> String {
+    text[..text.floor_char_boundary(MAX_EVIDENCE_BYTES)].to_owned()
 }
 
-/// What came back from the service, without its body.
+/// Adds the service's status and reference, but not its response body.
 fn with_result(record: AuditRecord, result: Option<OperationResult>) -> AuditRecord {
     let Some(OperationResult { status, reference, .. }) = result else { return record };
     AuditRecord { status, provider_reference: reference, ..record }
 }
 
-/// What was asked for, and where.
-fn of_operation(at: Timestamp, operation: Operation, sealer: &Sealer, who: Option<&Identity>) -> AuditRecord {
-    let asked = |event, method: &str, route: &str| asked_for(at, event, method, route);
+/// Builds the record for a client request, including its method and route.
+fn request_record(
+    at: Timestamp,
+    operation: RequestKind,
+    sealer: &RecordCipher,
+    who: Option<&Identity>,
+) -> AuditRecord {
+    let asked = |event, method: &str, route: &str| http_record(at, event, method, route);
     match operation {
-        Operation::CreateRun { id, .. } => {
+        RequestKind::CreateRun { id, .. } => {
             AuditRecord { run: Some(id), ..asked("run.create", "POST", "/v1/runs") }
         }
-        Operation::EndRun { run, revoke, reason } => {
+        RequestKind::EndRun { run, revoke, reason } => {
             let (event, route) = if revoke {
                 ("run.revoke", "/v1/runs/{run}/revoke")
             } else {
                 ("run.end", "/v1/runs/{run}/end")
             };
-            AuditRecord { run: Some(run), reason: words(Some(reason)), ..asked(event, "POST", route) }
+            AuditRecord { run: Some(run), reason: reason_text(Some(reason)), ..asked(event, "POST", route) }
         }
-        Operation::Acquire { run, write_set, break_glass, .. } => {
+        RequestKind::Acquire { run, write_set, break_glass, .. } => {
             let event = if break_glass.is_some() { "lease.break_glass" } else { "lease.acquire" };
-            let reason = words(break_glass.map(|emergency| emergency.reason));
+            let reason = reason_text(break_glass.map(|emergency| emergency.reason));
             let mut record = AuditRecord { run, reason, ..asked(event, "POST", "/v1/leases") };
             set_resources(&mut record, &write_set);
             record
         }
-        Operation::Renew { lease, .. } => {
+        RequestKind::Renew { lease, .. } => {
             AuditRecord { lease: Some(lease), ..asked("lease.renew", "POST", "/v1/leases/{lease}/renew") }
         }
-        Operation::RenewMany { .. } => asked("lease.renew_many", "POST", "/v1/leases/renew"),
-        Operation::Heartbeat { run, .. } => {
+        RequestKind::RenewMany { .. } => asked("lease.renew_many", "POST", "/v1/leases/renew"),
+        RequestKind::Heartbeat { run, .. } => {
             AuditRecord { run: Some(run), ..asked("run.heartbeat", "POST", "/v1/runs/{run}/heartbeat") }
         }
-        Operation::Release { lease } => {
+        RequestKind::Release { lease } => {
             AuditRecord { lease: Some(lease), ..asked("lease.release", "DELETE", "/v1/leases/{lease}") }
         }
-        Operation::Cancel { run, .. } => {
+        RequestKind::Cancel { run, .. } => {
             AuditRecord { run, ..asked("lease.cancel", "POST", "/v1/leases/cancel") }
         }
-        Operation::RevokeLease { lease, fence, reason } => AuditRecord {
+        RequestKind::RevokeLease { lease, fence, reason } => AuditRecord {
             lease: Some(lease),
             fence: Some(fence),
-            reason: words(Some(reason)),
+            reason: reason_text(Some(reason)),
             ..asked("lease.revoke", "POST", "/v1/leases/{lease}/revoke")
         },
-        Operation::CreateToken { id, tenant, .. } => {
+        RequestKind::CreateToken { id, tenant, .. } => {
             AuditRecord { tenant, token: Some(id), ..asked("token.create", "POST", "/v1/tokens") }
         }
-        Operation::RevokeToken { id } => {
+        RequestKind::RevokeToken { id } => {
             AuditRecord { token: Some(id), ..asked("token.revoke", "DELETE", "/v1/tokens/{token}") }
         }
-        Operation::Receipt(receipt) => {
+        RequestKind::Receipt(receipt) => {
             let key = receipt.idempotency_key.as_ref();
             let key_hash = key.map(|key| sealer.key_hash(who.map(|who| &who.tenant), key.as_str()));
-            AuditRecord { key_hash, ..of_receipt(at, *receipt) }
+            AuditRecord { key_hash, ..receipt_record(at, *receipt) }
         }
-        Operation::Intent(intent) => of_intent(at, *intent),
+        RequestKind::Intent(intent) => of_intent(at, *intent),
     }
 }
 
-/// What a target did, in its own words.
-fn of_receipt(at: Timestamp, receipt: AuditReceipt) -> AuditRecord {
+/// Builds the record for a target's receipt.
+fn receipt_record(at: Timestamp, receipt: AuditReceipt) -> AuditRecord {
     AuditRecord {
-        request_id: words(receipt.request_id),
-        method: words(receipt.method),
-        route: words(receipt.route),
+        request_id: reason_text(receipt.request_id),
+        method: reason_text(receipt.method),
+        route: reason_text(receipt.route),
         resource: Some(receipt.resource.scope()),
         action: receipt.action,
         run: receipt.run,
         lease: receipt.lease,
         fence: receipt.fence,
         operation: receipt.operation,
-        fingerprint: words(receipt.fingerprint),
+        fingerprint: reason_text(receipt.fingerprint),
         from_state: receipt.from_state.map(|state| state.as_str().to_owned()),
         to_state: receipt.to_state.map(|state| state.as_str().to_owned()),
         status: receipt.status,
-        error: words(receipt.error),
+        error: reason_text(receipt.error),
         precondition: receipt.precondition,
         changed_fields: receipt.changed_fields,
         provider_reference: receipt.provider_reference,
@@ -556,12 +571,12 @@ fn of_receipt(at: Timestamp, receipt: AuditReceipt) -> AuditRecord {
     }
 }
 
-/// What came about without being what the request itself was about.
-fn of_event(at: Timestamp, event: &Event) -> AuditRecord {
+/// Builds the record for a side effect of an entry.
+fn event_record(at: Timestamp, event: &Event) -> AuditRecord {
     let lease = |name, lease: &LeaseId, run: &RunId, fence: Option<Fence>, states: (&str, &str)| {
         let record = blank(at, Stage::Completed, name);
         let mut record =
-            AuditRecord { lease: Some(*lease), run: Some(*run), fence, ..between(record, states) };
+            AuditRecord { lease: Some(*lease), run: Some(*run), fence, ..with_transition(record, states) };
         set_resources(&mut record, event.write_set());
         record
     };
@@ -571,18 +586,18 @@ fn of_event(at: Timestamp, event: &Event) -> AuditRecord {
         }
         Event::Queued { lease: id, run, .. } => lease("lease.queued", id, run, None, ("", "waiting")),
         Event::LeftQueue { lease: id, run, why, .. } => {
-            lease("lease.left_queue", id, run, None, ("waiting", left(*why)))
+            lease("lease.left_queue", id, run, None, ("waiting", wait_end_name(*why)))
         }
         Event::Ended { lease: id, run, fence, reason, .. } => {
             lease("lease.ended", id, run, Some(*fence), ("held", reason.as_str()))
         }
         Event::RunOver { run, state, .. } => {
-            let record = between(blank(at, Stage::Completed, "run.over"), ("active", state.as_str()));
+            let record = with_transition(blank(at, Stage::Completed, "run.over"), ("active", state.as_str()));
             AuditRecord { run: Some(*run), ..record }
         }
         Event::Operation { operation, run, resources, action, from, to, .. } => {
             let states = (from.map_or("", |from| from.as_str()), to.as_str());
-            let record = between(blank(at, Stage::Completed, "operation.changed"), states);
+            let record = with_transition(blank(at, Stage::Completed, "operation.changed"), states);
             let (operation, action) = (Some(*operation), Some(action.clone()));
             let mut record = AuditRecord { operation, action, run: *run, ..record };
             set_scopes(&mut record, resources.iter().map(ResourceId::scope).collect());
@@ -590,7 +605,8 @@ fn of_event(at: Timestamp, event: &Event) -> AuditRecord {
         }
         Event::Withdrawn { .. } => unreachable!("withdrawals are not recorded"),
         Event::Approval { approval, operation, run, resources, state, .. } => {
-            let record = between(blank(at, Stage::Completed, "approval.changed"), ("", state.as_str()));
+            let record =
+                with_transition(blank(at, Stage::Completed, "approval.changed"), ("", state.as_str()));
             let (approval, operation, run) = (Some(*approval), *operation, *run);
             let mut record = AuditRecord { approval, operation, run, ..record };
             set_scopes(&mut record, resources.iter().map(ResourceId::scope).collect());
@@ -601,12 +617,12 @@ fn of_event(at: Timestamp, event: &Event) -> AuditRecord {
     record
 }
 
-fn between(record: AuditRecord, (from, to): (&str, &str)) -> AuditRecord {
+fn with_transition(record: AuditRecord, (from, to): (&str, &str)) -> AuditRecord {
     let from_state = Some(from.to_owned()).filter(|from| !from.is_empty());
     AuditRecord { from_state, to_state: Some(to.to_owned()), ..record }
 }
 
-const fn left(why: WaitEnd) -> &'static str {
+const fn wait_end_name(why: WaitEnd) -> &'static str {
     match why {
         WaitEnd::TimedOut => "timed_out",
         WaitEnd::Canceled => "canceled",
@@ -615,45 +631,46 @@ const fn left(why: WaitEnd) -> &'static str {
     }
 }
 
-/// What a record can be looked up by.
-pub(super) fn lookup_keys(record: &AuditRecord, sealer: &Sealer) -> Vec<u64> {
+/// Returns a record's index keys.
+pub(super) fn lookup_keys(record: &AuditRecord, sealer: &RecordCipher) -> Vec<u64> {
     let Some(tenant) = &record.tenant else { return Vec::new() };
     let mut keys = vec![by_tenant(sealer, tenant)];
     keys.extend(record.run.map(|run| by_run(sealer, tenant, run)));
     keys.extend(scopes_of(record).iter().map(|scope| by_scope(sealer, tenant, scope.as_str())));
     keys.extend(record.operation.map(|operation| by_operation(sealer, tenant, operation)));
-    let written = record.resource.as_ref().filter(|_| tells_of_a_write(record));
+    let written = record.resource.as_ref().filter(|_| is_write_receipt(record));
     keys.extend(written.map(|scope| by_write(sealer, tenant, scope.as_str())));
     keys
 }
 
-/// Whether a target says here which version it has since.
-fn tells_of_a_write(record: &AuditRecord) -> bool {
+/// Returns whether a record is the receipt of a completed write with a resulting version.
+fn is_write_receipt(record: &AuditRecord) -> bool {
     record.event == RECEIPT && record.stage == Stage::Completed && record.resulting_etag.is_some()
 }
 
-pub(super) fn by_tenant(sealer: &Sealer, tenant: &Tenant) -> u64 {
+pub(super) fn by_tenant(sealer: &RecordCipher, tenant: &Tenant) -> u64 {
     sealer.lookup_key(0, tenant, &[])
 }
 
-pub(super) fn by_run(sealer: &Sealer, tenant: &Tenant, run: RunId) -> u64 {
+pub(super) fn by_run(sealer: &RecordCipher, tenant: &Tenant, run: RunId) -> u64 {
     sealer.lookup_key(1, tenant, &run.bits().to_le_bytes())
 }
 
-pub(super) fn by_scope(sealer: &Sealer, tenant: &Tenant, scope: &str) -> u64 {
+pub(super) fn by_scope(sealer: &RecordCipher, tenant: &Tenant, scope: &str) -> u64 {
     sealer.lookup_key(2, tenant, scope.as_bytes())
 }
 
-pub(super) fn by_operation(sealer: &Sealer, tenant: &Tenant, operation: OperationId) -> u64 {
+pub(super) fn by_operation(sealer: &RecordCipher, tenant: &Tenant, operation: OperationId) -> u64 {
     sealer.lookup_key(3, tenant, &operation.bits().to_le_bytes())
 }
 
-/// By this the last write to a resource is found, however much else has been asked of it since.
-pub(super) fn by_write(sealer: &Sealer, tenant: &Tenant, resource: &str) -> u64 {
+/// Returns the index key for writes to a resource, which finds the last write without scanning later
+/// requests.
+pub(super) fn by_write(sealer: &RecordCipher, tenant: &Tenant, resource: &str) -> u64 {
     sealer.lookup_key(4, tenant, resource.as_bytes())
 }
 
-/// Whether the record concerns a scope: what it is about contains it.
+/// Returns whether any of the record's scopes contains `scope`.
 pub(super) fn concerns(record: &AuditRecord, scope: &Scope) -> bool {
     let mut scopes = record.resource.iter().chain(&record.resources);
     scopes.any(|of| of.contains(scope))

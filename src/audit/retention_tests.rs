@@ -1,17 +1,17 @@
-//! Retention classes keep segments beyond what the node is told, and within what it is told at most.
+//! Tests that retention classes hold segments beyond the node's minimum retention, up to its maximum.
 use super::{
-    Applied, Journal, JournalConfig, Keep, applied, entry, files, key, put_head, record, snapshots, view,
-    wait,
+    AppliedEntry, Journal, JournalConfig, JournalRetention, applied, entry, files, key, put_head, record,
+    snapshots, view, wait,
 };
-use ringfence_core::{Actor, ClientRequest, Command, Intent, Operation, Request, State, level};
+use ringfence_core::{Actor, ClientRequest, Command, OperationRequest, Request, RequestKind, State, level};
 use ringfence_protocol::{Role, Timestamp, TokenId};
 use serde_json::json;
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// The second entry, of a tenant that wants all its records kept for 30 days.
-fn kept_for_a_month() -> Applied {
+/// Returns the second entry, for a tenant that retains all records for 30 days.
+fn kept_for_a_month() -> AppliedEntry {
     let (mut state, id) = (State::new(), TokenId::from_bits(1));
     let ask =
         |actor, operation| Request::Client(ClientRequest { actor, key: None, operation, request_id: None });
@@ -22,29 +22,32 @@ fn kept_for_a_month() -> Applied {
         Request::RaiseLevel(level::supported()),
         ask(
             Actor::Operator,
-            Operation::CreateToken { id, tenant, role: Role::Admin, name, secret_hash: [1; 32] },
+            RequestKind::CreateToken { id, tenant, role: Role::Admin, name, secret_hash: [1; 32] },
         ),
-        ask(Actor::Token(id), Operation::Intent(Box::new(Intent::PutPolicies { expected: 0, policies }))),
+        ask(
+            Actor::Token(id),
+            RequestKind::Intent(Box::new(OperationRequest::PutPolicies { expected: 0, policies })),
+        ),
     ] {
         state.apply(Command { log_ms: 0, wall: Timestamp::default(), request }).reply.unwrap();
     }
-    Applied { who: state.identify(&Actor::Token(id)), classes: state.classes(), ..entry(2) }
+    AppliedEntry { who: state.identify(&Actor::Token(id)), classes: state.classes(), ..entry(2) }
 }
 
-/// The first of some days on which the first segment is gone.
-fn gone_on(second: Applied, at_most: Option<Duration>) -> Option<u64> {
+/// Returns the first sampled day on which the first segment has been removed.
+fn gone_on(second: AppliedEntry, at_most: Option<Duration>) -> Option<u64> {
     let folder = tempfile::tempdir().unwrap();
-    let config = JournalConfig { key: key(), keep: Some(Keep { at_least: DAY * 7, at_most }) };
+    let config = JournalConfig { key: key(), keep: Some(JournalRetention { at_least: DAY * 7, at_most }) };
     let journal = Journal::open(folder.path(), config, None).unwrap();
     let sign_on = |day: u64, log_index| {
         put_head(&journal, log_index, 1, &view(&journal).head(Timestamp::from_unix_ms(day * 86_400_000 + 1)));
     };
     journal.record(entry(1));
     journal.record(second);
-    // By now the tenant asks for nothing any more.
+    // These entries have no retention class.
     record(&journal, 3..=4);
     sign_on(0, 5);
-    // What fills segments soonest.
+    // Large records fill segments quickly.
     (6..=9)
         .for_each(|log_index| journal.record(applied(log_index, Request::JournalHead("x".repeat(3 << 20)))));
     wait(&journal, |progress| progress.log_index == 9);
@@ -56,7 +59,7 @@ fn gone_on(second: Applied, at_most: Option<Duration>) -> Option<u64> {
 }
 
 #[test]
-fn a_segment_stays_for_the_longest_class_in_it_and_no_longer_than_the_operator_allows() {
+fn segment_is_retained_for_its_longest_class_up_to_the_maximum() {
     assert_eq!(gone_on(entry(2), None), Some(8));
     assert_eq!(gone_on(kept_for_a_month(), None), Some(31));
     assert_eq!(gone_on(kept_for_a_month(), Some(DAY * 20)), Some(21));

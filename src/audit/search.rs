@@ -1,14 +1,14 @@
-//! Looking things up in a journal.
+//! Journal queries.
 //!
-//! What finds them in a full segment may be lost, and is made again by who needs it first. Where that takes long nobody
-//! waits for it: see [`Search::saved_or_made`].
+//! A lost segment index is rebuilt by the first query that needs it. Long rebuilds continue in the
+//! background: see [`Search::load_or_rebuild`].
 use super::{
     FindError, View,
     record::{self, by_operation, by_run, by_scope, by_tenant, by_write},
     view::SegmentStart,
 };
-use crate::storage::journal::{Hit, JournalError, Lookup, Place, Segment};
-use ringfence_audit::{Sealer, record::open};
+use crate::storage::journal::{Hit, JournalError, JournalPosition, Segment, SegmentIndex};
+use ringfence_audit::{RecordCipher, record::open};
 use ringfence_protocol::{
     OperationId, ResourceId, RunId, Scope, Tenant,
     body::{AuditRecord, LastWrite, Stage},
@@ -23,60 +23,62 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// How many segments are searched for the last write to a resource: somebody waits for it, and most have none.
-const LOOK_BACK: usize = 256;
+/// Maximum number of segments searched for a resource's last write. Limits latency, since most searches find
+/// none.
+const MAX_LOOKBACK_SEGMENTS: usize = 256;
 
-/// How many segments are read again while whoever asked waits.
-pub(super) const SHORT_WORK: usize = 4;
+/// Maximum number of segment indexes rebuilt while the caller waits.
+pub(super) const MAX_INLINE_REBUILDS: usize = 4;
 
-/// What records are to be about; nothing: anything.
+/// A filter on audit records. Unset fields match everything.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct About {
-    /// This run.
+pub(crate) struct RecordFilter {
+    /// The run to match.
     pub(crate) run: Option<RunId>,
-    /// This resource or scope.
+    /// The resource or scope to match.
     pub(crate) scope: Option<Scope>,
-    /// This operation.
+    /// The operation to match.
     pub(crate) operation: Option<OperationId>,
 }
 
-/// What is asked of the journal.
+/// A query for audit records.
 #[derive(Debug, Clone)]
-pub(crate) struct Question {
-    /// Whose records; nobody sees another tenant's.
+pub(crate) struct JournalQuery {
+    /// The tenant. Other tenants' records are never returned.
     pub(crate) tenant: Tenant,
-    /// Only what is about all of this.
-    pub(crate) about: About,
-    /// Only what comes behind this number.
+    /// Conditions that must all match.
+    pub(crate) about: RecordFilter,
+    /// Exclusive lower bound on the sequence number.
     pub(crate) after: u64,
-    /// How many records at the most.
+    /// Maximum number of results.
     pub(crate) limit: usize,
 }
 
-/// Who makes again what finds things in one journal.
+/// Coordinates the index rebuilds of one journal.
 #[derive(Debug, Default)]
-pub(super) struct Repairs {
-    /// Held for one segment: others who need it wait for it, and don't read it too.
+pub(super) struct IndexRebuilds {
+    /// Held while one segment's index is rebuilt, so that concurrent queries do not repeat the work.
     turn: Mutex<()>,
-    /// Somebody has more to make than anybody waits for.
+    /// Whether a background rebuild is in progress.
     are_long: AtomicBool,
 }
 
-/// Looks things up for one asker.
+/// The context of one query.
 #[derive(Debug)]
 pub(crate) struct Search {
     pub(super) view: View,
-    /// How many segments it found without what finds things in them.
+    /// Number of segments found without an index.
     lost: Cell<usize>,
-    /// Who waits; nobody any more where so much was lost that this search goes on alone.
+    /// Notifies the waiting caller. `None` once the search continues in the background.
     asker: RefCell<Option<oneshot::Sender<()>>>,
 }
 
 impl View {
-    /// Looks things up on a thread that may block.
+    /// Runs a query on a blocking thread.
     ///
     /// # Errors
-    /// [`FindError::Rebuilding`] where much of what finds them was lost. It is made again whether anybody comes back or not.
+    /// Returns [`FindError::Rebuilding`] if many indexes are missing. The rebuild continues whether or not
+    /// the caller retries.
     pub(crate) async fn search<T: Send + 'static>(
         self,
         look: impl FnOnce(&Search) -> Result<T, FindError> + Send + 'static,
@@ -93,9 +95,11 @@ impl View {
 }
 
 impl Search {
-    /// What finds things in one segment, as it was saved, or else made again. A search that has to do so for more than a few
-    /// segments tells its asker to come again and goes on; while it does, all others are told the same at once.
-    pub(super) fn saved_or_made<T>(
+    /// Loads a segment's index, or rebuilds it if it is missing.
+    ///
+    /// After a few rebuilds, the caller is told to retry and the search continues in the background.
+    /// Meanwhile, other searches that need a rebuild fail immediately.
+    pub(super) fn load_or_rebuild<T>(
         &self,
         saved: impl Fn() -> Option<T>,
         make: impl FnOnce() -> Result<T, JournalError>,
@@ -103,31 +107,31 @@ impl Search {
         if let Some(saved) = saved() {
             return Ok(saved);
         }
-        self.note_lost()?;
+        self.count_missing_index()?;
         let _turn = self.view.repairs.turn.lock().unwrap_or_else(PoisonError::into_inner);
-        // Another one may have made it meanwhile.
+        // Another search may have rebuilt it in the meantime.
         saved().map_or_else(|| Ok(make()?), Ok)
     }
 
-    fn note_lost(&self) -> Result<(), FindError> {
+    fn count_missing_index(&self) -> Result<(), FindError> {
         let (mut asker, are_long) = (self.asker.borrow_mut(), &self.view.repairs.are_long);
         self.lost.update(|lost| lost + 1);
-        if asker.is_none() || self.lost.get() <= SHORT_WORK && !are_long.load(Ordering::Relaxed) {
+        if asker.is_none() || self.lost.get() <= MAX_INLINE_REBUILDS && !are_long.load(Ordering::Relaxed) {
             return Ok(());
         }
         if are_long.swap(true, Ordering::Relaxed) {
             return Err(FindError::Rebuilding);
         }
-        // Whoever has gone already needs no answer.
+        // The caller may have stopped waiting.
         asker.take().map(|asker| asker.send(()));
         Ok(())
     }
 
-    /// The records that were asked for, in order.
+    /// Returns the matching records in order.
     ///
     /// # Errors
     /// [`FindError`]
-    pub(crate) fn find(&self, question: &Question) -> Result<Vec<AuditRecord>, FindError> {
+    pub(crate) fn find(&self, question: &JournalQuery) -> Result<Vec<AuditRecord>, FindError> {
         let keys = self.keys(question);
         let mut found = Vec::new();
         for (at, segment) in self.view.segments.iter().enumerate() {
@@ -139,7 +143,8 @@ impl Search {
                     return Ok(found);
                 }
                 if segment.before + record + 1 > question.after {
-                    let written = self.view.reader.record_at(Place { segment: segment.number, offset })?;
+                    let written =
+                        self.view.reader.record_at(JournalPosition { segment: segment.number, offset })?;
                     found.extend(
                         open(&written.payload, &self.view.sealer).filter(|record| matches(question, record)),
                     );
@@ -149,7 +154,7 @@ impl Search {
         Ok(found)
     }
 
-    /// The last write to each of these resources of which a target has told in the last gigabyte of the journal.
+    /// Returns the last write that a target reported for each resource, within the last GiB of the journal.
     ///
     /// # Errors
     /// [`FindError`]
@@ -161,18 +166,18 @@ impl Search {
         let key = |resource: &ResourceId| by_write(&self.view.sealer, tenant, resource.as_str());
         let mut open: Vec<_> = resources.iter().map(|resource| (resource, key(resource))).collect();
         let mut found = BTreeMap::new();
-        for (at, segment) in self.view.segments.iter().enumerate().rev().take(LOOK_BACK) {
+        for (at, segment) in self.view.segments.iter().enumerate().rev().take(MAX_LOOKBACK_SEGMENTS) {
             if open.is_empty() {
                 break;
             }
-            // Once for all of them first: a journal has many segments, and most have none of it.
+            // Probe all keys together first, since most segments contain none of them.
             if self.hits(at, &open.iter().map(|(_, key)| *key).collect::<Vec<_>>())?.is_empty() {
                 continue;
             }
             let mut still_open = Vec::with_capacity(open.len());
             for (resource, key) in open {
                 let newest = self.hits(at, &[key])?.into_iter().rev().map(|hit| hit.offset);
-                let place = |offset| Place { segment: segment.number, offset };
+                let place = |offset| JournalPosition { segment: segment.number, offset };
                 match self.first_write(newest.map(place), tenant, resource)? {
                     Some(write) => drop(found.insert(resource.clone(), write)),
                     None => still_open.push((resource, key)),
@@ -183,37 +188,37 @@ impl Search {
         Ok(found)
     }
 
-    /// The first of these records that tells of a write to the resource.
+    /// Returns the first write to `resource` among the records at `places`.
     fn first_write(
         &self,
-        places: impl Iterator<Item = Place>,
+        places: impl Iterator<Item = JournalPosition>,
         tenant: &Tenant,
         resource: &ResourceId,
     ) -> Result<Option<LastWrite>, FindError> {
         for place in places {
             let record = open(&self.view.reader.record_at(place)?.payload, &self.view.sealer);
-            if let Some(write) = record.and_then(|record| told_write(record, tenant, resource)) {
+            if let Some(write) = record.and_then(|record| reported_write(record, tenant, resource)) {
                 return Ok(Some(write));
             }
         }
         Ok(None)
     }
 
-    /// A record as it is stored, by its number; `None` where it is not there any more, or not yet.
-    pub(super) fn stored(&self, seq: u64) -> Result<Option<Vec<u8>>, FindError> {
+    /// Reads an encoded record by sequence number. Returns `None` if it was removed or is not yet written.
+    pub(super) fn read_encoded(&self, seq: u64) -> Result<Option<Vec<u8>>, FindError> {
         let behind = self.view.segments.partition_point(|segment| segment.before < seq);
         let Some(at) = behind.checked_sub(1) else { return Ok(None) };
         let &SegmentStart { number, before, .. } = &self.view.segments[at];
         let record = seq - before - 1;
         let hit = self.hits(at, &[record])?.into_iter().find(|hit| hit.record == record);
         let Some(Hit { offset, .. }) = hit else { return Ok(None) };
-        let written = self.view.reader.record_at(Place { segment: number, offset })?;
+        let written = self.view.reader.record_at(JournalPosition { segment: number, offset })?;
         Ok(Some(written.payload))
     }
 
-    /// The narrowest keys that find everything that was asked for.
-    fn keys(&self, question: &Question) -> Vec<u64> {
-        let Question { tenant, about: About { run, scope, operation }, .. } = question;
+    /// Returns the most selective index keys that cover the query.
+    fn keys(&self, question: &JournalQuery) -> Vec<u64> {
+        let JournalQuery { tenant, about: RecordFilter { run, scope, operation }, .. } = question;
         match (operation, run, scope) {
             (Some(operation), ..) => vec![by_operation(&self.view.sealer, tenant, *operation)],
             (None, Some(run), _) => vec![by_run(&self.view.sealer, tenant, *run)],
@@ -226,22 +231,22 @@ impl Search {
         }
     }
 
-    /// The records of a segment that any of the keys finds.
+    /// Returns the records of a segment that match any of the keys.
     fn hits(&self, at: usize, keys: &[u64]) -> Result<Vec<Hit>, FindError> {
         let View { segments, active, reader, .. } = &self.view;
         if at + 1 == segments.len() {
             return Ok(active.find(keys));
         }
         let number = segments[at].number;
-        let saved = || Lookup::find_saved(reader.folder(), number, keys);
-        self.saved_or_made(saved, || Ok(self.make_lookup(number)?.find(keys)))
+        let saved = || SegmentIndex::find_saved(reader.directory(), number, keys);
+        self.load_or_rebuild(saved, || Ok(self.rebuild_index(number)?.find(keys)))
     }
 
-    fn make_lookup(&self, segment: u64) -> Result<Lookup, JournalError> {
+    fn rebuild_index(&self, segment: u64) -> Result<SegmentIndex, JournalError> {
         let View { reader, sealer, .. } = &self.view;
-        let lookup = lookup_of(&reader.read(segment)?, sealer);
-        if let Err(error) = lookup.save(reader.folder(), segment) {
-            tracing::warn!(%error, segment, "what finds the journal's records can't be kept");
+        let lookup = build_index(&reader.read(segment)?, sealer);
+        if let Err(error) = lookup.save(reader.directory(), segment) {
+            tracing::warn!(%error, segment, "failed to save a journal index; the next query will rebuild it");
         }
         Ok(lookup)
     }
@@ -255,32 +260,32 @@ impl Drop for Search {
     }
 }
 
-/// What a target's receipt says of a write, if it is one of this resource.
-fn told_write(record: AuditRecord, tenant: &Tenant, resource: &ResourceId) -> Option<LastWrite> {
+/// Extracts the write from a receipt, if it is a completed write to `resource`.
+fn reported_write(record: AuditRecord, tenant: &Tenant, resource: &ResourceId) -> Option<LastWrite> {
     let is_own = record.tenant.as_ref() == Some(tenant) && record.resource == Some(resource.scope());
     let AuditRecord { at, changed_fields, run, resulting_etag, .. } = record;
     let version = resulting_etag.filter(|_| is_own && record.stage == Stage::Completed)?;
     Some(LastWrite { resource: resource.clone(), at, version, changed_fields, run })
 }
 
-fn matches(question: &Question, record: &AuditRecord) -> bool {
-    let About { run, scope, operation } = &question.about;
+fn matches(question: &JournalQuery, record: &AuditRecord) -> bool {
+    let RecordFilter { run, scope, operation } = &question.about;
     record.tenant.as_ref() == Some(&question.tenant)
         && run.is_none_or(|run| record.run == Some(run))
         && operation.is_none_or(|operation| record.operation == Some(operation))
         && scope.as_ref().is_none_or(|scope| record::concerns(record, scope))
 }
 
-/// What finds the records of a segment.
-pub(super) fn lookup_of(segment: &Segment, sealer: &Sealer) -> Lookup {
-    let mut lookup = Lookup::default();
+/// Builds a segment's index.
+pub(super) fn build_index(segment: &Segment, sealer: &RecordCipher) -> SegmentIndex {
+    let mut lookup = SegmentIndex::default();
     for written in &segment.records {
         lookup.add(written.offset, keys_of(&written.payload, sealer));
     }
     lookup
 }
 
-/// What a stored record can be found by.
-pub(super) fn keys_of(encoded: &[u8], sealer: &Sealer) -> Vec<u64> {
+/// Returns the index keys of an encoded record.
+pub(super) fn keys_of(encoded: &[u8], sealer: &RecordCipher) -> Vec<u64> {
     open(encoded, sealer).map_or_else(Vec::new, |record| record::lookup_keys(&record, sealer))
 }

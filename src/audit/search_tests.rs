@@ -1,34 +1,34 @@
-//! What finds records may be lost: nobody waits long for it, and the same is found afterwards.
-use super::{Applied, applied, entry, open, view, wait};
-use crate::audit::{About, FindError, Question, Search, View, search::SHORT_WORK};
-use ringfence_core::{Actor, ClientRequest, Identity, Operation, Request};
+//! Tests that lost indexes are rebuilt with the same results and without blocking callers for long.
+use super::{AppliedEntry, applied, entry, open, view, wait};
+use crate::audit::{FindError, JournalQuery, RecordFilter, Search, View, search::MAX_INLINE_REBUILDS};
+use ringfence_core::{Actor, ClientRequest, Identity, Request, RequestKind};
 use ringfence_protocol::{Principal, Role, RunId};
 use serde_json::json;
 use std::{fs, path::Path, sync::mpsc};
 use tokio::runtime::{Builder, Runtime};
 
-/// When it is dropped it waits for searches that go on alone.
+/// Builds a runtime. Dropping it waits for background searches.
 fn runtime() -> Runtime {
     Builder::new_current_thread().build().unwrap()
 }
 
 const RUN: RunId = RunId::from_bits(7);
 
-fn of_the_run(log_index: u64) -> Applied {
+fn of_the_run(log_index: u64) -> AppliedEntry {
     let principal = Principal::new(Role::Orchestrator, &"planner".parse().unwrap());
     let who = Identity { tenant: "default".parse().unwrap(), principal, run: Some(RUN) };
-    Applied { who: Some(who), ..entry(log_index) }
+    AppliedEntry { who: Some(who), ..entry(log_index) }
 }
 
-/// The numbers of the records of the run.
+/// Returns the sequence numbers of the run's records.
 fn find(view: &View) -> Result<Vec<u64>, FindError> {
-    let about = About { run: Some(RUN), ..About::default() };
-    let question = Question { tenant: "default".parse().unwrap(), about, after: 0, limit: 10 };
+    let about = RecordFilter { run: Some(RUN), ..RecordFilter::default() };
+    let question = JournalQuery { tenant: "default".parse().unwrap(), about, after: 0, limit: 10 };
     let found = runtime().block_on(view.clone().search(move |search| search.find(&question)));
     found.map(|records| records.into_iter().map(|record| record.seq).collect())
 }
 
-/// What finds the records of full segments, by name.
+/// Returns the index file names of the full segments.
 fn lookups(folder: &Path) -> Vec<String> {
     let names = fs::read_dir(folder).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
     let mut lookups: Vec<_> = names.filter(|name| name.ends_with(".idx")).collect();
@@ -37,22 +37,22 @@ fn lookups(folder: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_journal_that_lost_what_finds_its_records_says_so_until_that_is_made_again() {
+fn search_reports_rebuilding_until_lost_indexes_are_restored() {
     let folder = tempfile::tempdir().unwrap();
     let journal = open(folder.path(), None);
     let last = 30;
     journal.record(entry(1));
     journal.record(of_the_run(2));
-    // What fills segments soonest.
+    // Large records fill segments quickly.
     let large = |log_index| applied(log_index, Request::JournalHead("x".repeat(1 << 20)));
     (3..=last).for_each(|log_index| journal.record(large(log_index)));
     wait(&journal, |progress| progress.log_index >= last);
     let (view, saved) = (view(&journal), lookups(folder.path()));
-    assert!(saved.len() > SHORT_WORK, "{saved:?}");
+    assert!(saved.len() > MAX_INLINE_REBUILDS, "{saved:?}");
     let found = find(&view).unwrap();
     assert_eq!(found, [2]);
 
-    // A few are made again while whoever asks waits.
+    // A few indexes are rebuilt while the caller waits.
     let path = folder.path().join(&saved[0]);
     let good = fs::read(&path).unwrap();
     fs::write(&path, &good[1..]).unwrap();
@@ -66,15 +66,15 @@ fn a_journal_that_lost_what_finds_its_records_says_so_until_that_is_made_again()
     journal.close();
 }
 
-/// What a target tells of something that was done to `svc/a`.
-fn receipt(log_index: u64, told: &serde_json::Value) -> Applied {
-    let operation = Operation::Receipt(serde_json::from_value(told.clone()).unwrap());
+/// Returns a target's receipt for `svc/a`.
+fn receipt(log_index: u64, told: &serde_json::Value) -> AppliedEntry {
+    let operation = RequestKind::Receipt(serde_json::from_value(told.clone()).unwrap());
     let request = ClientRequest { actor: Actor::Run(RUN), key: None, operation, request_id: None };
-    Applied { who: of_the_run(log_index).who, ..applied(log_index, Request::Client(request)) }
+    AppliedEntry { who: of_the_run(log_index).who, ..applied(log_index, Request::Client(request)) }
 }
 
 #[test]
-fn the_last_write_to_a_resource_is_found_however_much_was_refused_there_since() {
+fn last_write_is_found_despite_many_later_rejections() {
     let folder = tempfile::tempdir().unwrap();
     let journal = open(folder.path(), None);
     journal.record(entry(1));
@@ -95,13 +95,13 @@ fn the_last_write_to_a_resource_is_found_however_much_was_refused_there_since() 
     journal.close();
 }
 
-/// Finds so many segments without what finds things in them.
+/// Simulates finding `segments` segments without an index.
 fn lose(segments: usize, search: &Search) -> Result<(), FindError> {
-    (0..segments).try_for_each(|_| search.saved_or_made(|| None, || Ok(())))
+    (0..segments).try_for_each(|_| search.load_or_rebuild(|| None, || Ok(())))
 }
 
 #[test]
-fn while_one_makes_much_again_others_are_told_at_once_and_once_it_has_ended_nobody_is() {
+fn other_searches_fail_fast_only_during_a_background_rebuild() {
     let folder = tempfile::tempdir().unwrap();
     let journal = open(folder.path(), None);
     journal.record(entry(1));
@@ -110,18 +110,18 @@ fn while_one_makes_much_again_others_are_told_at_once_and_once_it_has_ended_nobo
     let ask = |runtime: &Runtime, segments| {
         runtime.block_on(view.clone().search(move |search| lose(segments, search)))
     };
-    ask(&runtime, SHORT_WORK).unwrap();
+    ask(&runtime, MAX_INLINE_REBUILDS).unwrap();
     let (end, ended) = mpsc::channel::<()>();
     let long = view.clone().search(move |search| {
-        lose(SHORT_WORK + 1, search)?;
+        lose(MAX_INLINE_REBUILDS + 1, search)?;
         ended.recv().unwrap_err();
-        // As bad as it gets.
+        // Worst case: the rebuild panics.
         panic!("this search ends without a word")
     });
     assert!(matches!(runtime.block_on(long) as Result<(), _>, Err(FindError::Rebuilding)));
     assert!(matches!(ask(&runtime, 1), Err(FindError::Rebuilding)));
     drop(end);
     drop(runtime);
-    ask(&self::runtime(), SHORT_WORK).unwrap();
+    ask(&self::runtime(), MAX_INLINE_REBUILDS).unwrap();
     journal.close();
 }

@@ -1,7 +1,7 @@
-//! The journal without a cluster: the same bytes on every node, whatever became of it; and what an export shows of tampering.
+//! Tests of journal determinism, recovery and tamper detection, without a cluster.
 use super::{
-    Applied, Came, Export, Journal, JournalConfig, Keep, Part, Point, Start, View, journal::Progress,
-    record::Made,
+    AppliedEntry, AuditOutcome, Export, Journal, JournalCheckpoint, JournalChunk, JournalConfig,
+    JournalRetention, StartPosition, View, journal::Progress, record::ReplySummary,
 };
 use crate::clock;
 use futures_util::FutureExt;
@@ -11,8 +11,8 @@ use ringfence_audit::{
     link, verify,
 };
 use ringfence_core::{
-    Actor, ClientRequest, Command, Genesis, Operation, Request, RequestKey, Retention, Terms,
-    intents::Classes,
+    Actor, ClientRequest, Command, Genesis, Request, RequestKey, RequestKind, Retention, Terms,
+    intents::RetentionClasses,
 };
 use ringfence_protocol::{
     LeaseId, Mode, RunId, Timestamp,
@@ -49,41 +49,42 @@ fn config(key: AuditKey) -> JournalConfig {
 }
 
 fn keeping(at_least: Duration) -> JournalConfig {
-    JournalConfig { key: key(), keep: Some(Keep { at_least, at_most: None }) }
+    JournalConfig { key: key(), keep: Some(JournalRetention { at_least, at_most: None }) }
 }
 
-fn applied(log_index: u64, request: Request) -> Applied {
+fn applied(log_index: u64, request: Request) -> AppliedEntry {
     let command = Command { log_ms: log_index, wall: Timestamp::from_unix_ms(log_index * 1000), request };
-    let came = Came::Done { replayed: false, made: Made::default() };
-    Applied {
+    let came = AuditOutcome::Done { replayed: false, made: ReplySummary::default() };
+    AppliedEntry {
         log_index,
         command: Some(command.to_bytes().into()),
         who: None,
         came,
         events: Arc::default(),
-        classes: Classes::default(),
+        classes: RetentionClasses::default(),
     }
 }
 
-/// What the entry at an index of the log says: the same for all nodes.
-fn entry(log_index: u64) -> Applied {
+/// Returns the deterministic entry for a log index.
+fn entry(log_index: u64) -> AppliedEntry {
     if log_index == 1 {
         let Origin { cluster, incarnation } = ORIGIN;
         return applied(1, Request::Genesis(Genesis { cluster, incarnation, grace_ms: 1000 }));
     }
     let key = RequestKey { key: format!("key-{log_index}"), fingerprint: [7; 32] };
     let id = LeaseId::from_bits(log_index.into());
-    // Now and then one that takes a whole page and more.
+    // Some entries are larger than a page.
     let scope = |at: u32| format!("svc/{log_index}-{at}/{}", "x".repeat(120)).parse().unwrap();
     let write_set = (0..if log_index > 30 && log_index.is_multiple_of(10) { 200 } else { 0 })
         .map(|at| WriteSetEntry { scope: scope(at), mode: Mode::Exclusive, actions: Actions::default() });
     let (write_set, terms) = (write_set.collect(), Terms::ttl(1000));
-    let operation = Operation::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
+    let operation =
+        RequestKind::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
     let actor = Actor::Run(RunId::from_bits(1));
     applied(log_index, Request::Client(ClientRequest { actor, key: Some(key), operation, request_id: None }))
 }
 
-fn open(folder: &Path, start: Option<Start>) -> Journal {
+fn open(folder: &Path, start: Option<StartPosition>) -> Journal {
     Journal::open(folder, config(key()), start).unwrap()
 }
 
@@ -91,7 +92,7 @@ fn wait(journal: &Journal, reached: impl Fn(&Progress) -> bool) {
     let mut progress = journal.progress();
     let waiting = async { progress.wait_for(|progress| reached(progress)).await.map(|_| ()).unwrap() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    runtime.block_on(async { tokio::time::timeout(PATIENCE, waiting).await }).unwrap();
+    runtime.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, waiting).await }).unwrap();
 }
 
 fn record(journal: &Journal, entries: std::ops::RangeInclusive<u64>) {
@@ -100,7 +101,7 @@ fn record(journal: &Journal, entries: std::ops::RangeInclusive<u64>) {
     wait(journal, |progress| progress.log_index >= last);
 }
 
-/// The journal's segments; what finds records may be there or not.
+/// Reads the journal's segments, ignoring the optional index files.
 fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());
     let name = |entry: &fs::DirEntry| entry.file_name().into_string().unwrap();
@@ -108,35 +109,35 @@ fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     segments.map(|entry| (name(&entry), fs::read(entry.path()).unwrap())).collect()
 }
 
-const fn start(applied: u64) -> Option<Start> {
-    Some(Start { origin: ORIGIN, applied })
+const fn start(applied: u64) -> Option<StartPosition> {
+    Some(StartPosition { origin: ORIGIN, applied })
 }
 
-/// How long a state is waited for before the test fails. Long: these machines are busy.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Timeout for an expected state. Generous, because test machines can be heavily loaded.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Enough for a second segment.
 const MANY: u64 = 2500;
 
 #[test]
-fn a_node_that_was_killed_writes_the_same_again_and_one_that_lacks_all_gets_the_same() {
+fn replay_after_crash_and_fetch_from_peer_produce_identical_files() {
     let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let steady = open(folders[0].path(), None);
     record(&steady, 1..=MANY);
     let killed = open(folders[1].path(), None);
     record(&killed, 1..=700);
-    killed.mark().blocking_recv().unwrap();
+    killed.sync_for_snapshot().blocking_recv().unwrap();
     let point = fs::read(folders[1].path().join("point")).unwrap();
     record(&killed, 701..=2100);
     killed.close();
-    // As if it had not been closed: nothing says how much of what came behind the mark is there. The log has it all.
+    // Simulate a crash by restoring the old checkpoint. Later records are replayed from the log.
     fs::write(folders[1].path().join("point"), point).unwrap();
     let again = open(folders[1].path(), start(700));
     assert_eq!(again.progress().borrow().log_index, 700);
     record(&again, 650..=MANY);
 
     let late = open(folders[2].path(), None);
-    late.replaced(ORIGIN, 2400).blocking_recv().unwrap();
+    late.prepare_snapshot_install(ORIGIN, 2400).blocking_recv().unwrap();
     (2401..=MANY).for_each(|log_index| late.record(entry(log_index)));
     fetch(&steady, &late);
     wait(&late, |progress| progress.log_index == MANY);
@@ -149,25 +150,25 @@ fn a_node_that_was_killed_writes_the_same_again_and_one_that_lacks_all_gets_the_
     assert!(files(folders[2].path()) == wanted, "fetched");
 }
 
-/// An entry of a cluster that begins with the third one.
-fn entry_of_a_late_beginning(log_index: u64) -> Applied {
+/// Returns an entry of a cluster that is bootstrapped at index 3.
+fn entry_with_late_bootstrap(log_index: u64) -> AppliedEntry {
     let asked = if log_index == 3 { 1 } else { log_index + 10 };
-    Applied { log_index, ..entry(asked) }
+    AppliedEntry { log_index, ..entry(asked) }
 }
 
 #[test]
-fn what_was_refused_before_the_cluster_began_is_in_no_journal_after_a_restart_either() {
+fn rejections_before_bootstrap_are_not_recorded_even_after_restart() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let record = |folder: &Path| {
         let journal = open(folder, None);
-        (1..=9).for_each(|log_index| journal.record(entry_of_a_late_beginning(log_index)));
+        (1..=9).for_each(|log_index| journal.record(entry_with_late_bootstrap(log_index)));
         wait(&journal, |progress| progress.log_index == 9);
         assert_eq!(journal.progress().borrow().size, 7);
         journal.close();
     };
     record(folders[0].path());
-    // Killed when it had begun, and before anything in it was durable.
-    Point::beginning(ORIGIN, 0).save(folders[1].path()).unwrap();
+    // Simulate a crash after the journal was created but before any record was durable.
+    JournalCheckpoint::empty(ORIGIN, 0).save(folders[1].path()).unwrap();
     record(folders[1].path());
     assert!(files(folders[0].path()) == files(folders[1].path()));
 }
@@ -176,32 +177,32 @@ fn fetch(from: &Journal, to: &Journal) {
     loop {
         let Progress { size: after, lacks_through, .. } = *to.progress().borrow();
         let Some(through) = lacks_through else { return };
-        let part = from.view().unwrap().part(after, through).unwrap();
-        assert!(to.fetched(after, through, part).blocking_recv().unwrap());
+        let part = from.view().unwrap().read_chunk(after, through).unwrap();
+        assert!(to.submit_chunk(after, through, part).blocking_recv().unwrap());
     }
 }
 
 #[test]
-fn what_another_node_sends_is_taken_only_where_it_follows_and_answers_what_was_asked() {
+fn fetched_chunk_must_extend_the_chain_and_match_the_request() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (one, other) = (open(folders[0].path(), None), open(folders[1].path(), None));
     record(&one, 1..=60);
-    drop(other.replaced(ORIGIN, 50));
-    let good = one.view().unwrap().part(0, 50).unwrap();
+    drop(other.prepare_snapshot_install(ORIGIN, 50));
+    let good = one.view().unwrap().read_chunk(0, 50).unwrap();
     let mut bad = good.clone();
     bad.links.remove(20);
-    let send = |after, through, part: &Part| {
-        let taken = other.fetched(after, through, part.clone()).blocking_recv().unwrap();
+    let send = |after, through, part: &JournalChunk| {
+        let taken = other.submit_chunk(after, through, part.clone()).blocking_recv().unwrap();
         (taken, *other.progress().borrow())
     };
     let (taken, progress) = send(0, 50, &bad);
     assert!(!taken && progress.size == 20 && progress.lacks_through == Some(50), "{progress:?}");
-    // Meanwhile the state was replaced once more: this one is complete up to where nobody asks for any more.
-    drop(other.replaced(ORIGIN, 60));
-    let rest = Part { begins: None, links: good.links[20..].to_vec(), complete: true };
+    // Another snapshot is installed, so this chunk completes an outdated range.
+    drop(other.prepare_snapshot_install(ORIGIN, 60));
+    let rest = JournalChunk { begins: None, links: good.links[20..].to_vec(), complete: true };
     let (taken, progress) = send(20, 50, &rest);
     assert!(!taken && progress.size == 20 && progress.lacks_through == Some(60), "{progress:?}");
-    let nothing_more = Part { complete: true, ..Part::default() };
+    let nothing_more = JournalChunk { complete: true, ..JournalChunk::default() };
     assert!(!send(50, 60, &nothing_more).0, "it has not got there");
     fetch(&one, &other);
     let progress = *other.progress().borrow();
@@ -209,16 +210,16 @@ fn what_another_node_sends_is_taken_only_where_it_follows_and_answers_what_was_a
 }
 
 #[test]
-fn a_node_that_is_killed_while_it_fetches_goes_on_from_what_it_has() {
+fn fetch_resumes_after_a_crash() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let one = open(folders[0].path(), None);
     record(&one, 1..=MANY);
     let late = open(folders[1].path(), None);
-    drop(late.replaced(ORIGIN, MANY));
-    let first = view(&one).part(0, MANY).unwrap();
-    let some = Part { links: first.links[..900].to_vec(), complete: false, ..first };
-    assert!(late.fetched(0, MANY, some).blocking_recv().unwrap());
-    // The last one may be of an entry that has more: it is fetched again.
+    drop(late.prepare_snapshot_install(ORIGIN, MANY));
+    let first = view(&one).read_chunk(0, MANY).unwrap();
+    let some = JournalChunk { links: first.links[..900].to_vec(), complete: false, ..first };
+    assert!(late.submit_chunk(0, MANY, some).blocking_recv().unwrap());
+    // The last entry may have more records, so it is fetched again.
     late.close();
     let again = open(folders[1].path(), start(MANY));
     assert_eq!(again.progress().borrow().size, 899);
@@ -229,16 +230,16 @@ fn a_node_that_is_killed_while_it_fetches_goes_on_from_what_it_has() {
 }
 
 #[test]
-fn a_node_that_must_begin_as_another_can_be_killed_at_any_time() {
+fn restarting_the_journal_from_a_peer_segment_is_crash_safe() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let one = without_its_beginning(folders[0].path());
+    let one = without_first_segment(folders[0].path());
     let late = open(folders[1].path(), None);
     record(&late, 1..=10);
-    late.mark().blocking_recv().unwrap();
-    late.replaced(ORIGIN, 3300).blocking_recv().unwrap();
-    let part = view(&one).part(10, 3300).unwrap();
+    late.sync_for_snapshot().blocking_recv().unwrap();
+    late.prepare_snapshot_install(ORIGIN, 3300).blocking_recv().unwrap();
+    let part = view(&one).read_chunk(10, 3300).unwrap();
     assert!(part.begins.is_some());
-    assert!(late.fetched(10, 3300, part).blocking_recv().unwrap());
+    assert!(late.submit_chunk(10, 3300, part).blocking_recv().unwrap());
     late.close();
     let again = open(folders[1].path(), start(3300));
     fetch(&one, &again);
@@ -248,7 +249,7 @@ fn a_node_that_must_begin_as_another_can_be_killed_at_any_time() {
 }
 
 #[test]
-fn a_journal_sealed_with_another_key_is_refused_and_a_lost_one_is_to_be_fetched() {
+fn wrong_key_is_rejected_and_lost_journal_is_marked_for_fetching() {
     let folder = tempfile::tempdir().unwrap();
     let audit = folder.path().join("audit");
     let journal = open(&audit, None);
@@ -271,7 +272,7 @@ fn a_journal_sealed_with_another_key_is_refused_and_a_lost_one_is_to_be_fetched(
 }
 
 #[test]
-fn a_journal_that_lacks_a_part_is_named_and_left_as_it_is() {
+fn partly_missing_journal_is_reported_and_left_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let audit = folder.path().join("audit");
     let journal = open(&audit, None);
@@ -321,7 +322,7 @@ fn export(journal: &Journal) -> String {
     String::from_utf8(text).unwrap()
 }
 
-/// An export of 24 records; number 11 is a signed head, and the one in line 1 covers all.
+/// Returns an export of 24 records. Record 11 is a signed tree head, and the header's covers all records.
 fn exported() -> String {
     let folder = tempfile::tempdir().unwrap();
     let journal = open(folder.path(), None);
@@ -336,7 +337,7 @@ fn check(text: &[u8]) -> Result<Verified, Fault> {
     verify(text, &Trust::default())
 }
 
-/// The record that a fault names.
+/// Returns the sequence number that an error reports.
 fn position(fault: &Fault) -> Option<u64> {
     match fault {
         Fault::Header | Fault::Forged(None) | Fault::OtherRecords { seq: None, .. } => Some(0),
@@ -350,14 +351,14 @@ fn position(fault: &Fault) -> Option<u64> {
 }
 
 #[test]
-fn an_export_holds_and_a_bit_that_is_flipped_anywhere_is_named_with_its_record() {
+fn any_flipped_bit_in_an_export_is_attributed_to_its_record() {
     let good = exported();
     let verified = check(good.as_bytes()).unwrap();
     assert_eq!((verified.first, verified.last, verified.heads), (1, 24, 1));
     let mut line = 0;
     for at in 0..good.len() {
         let is_end = good.as_bytes()[at] == b'\n';
-        // Each bit of a byte, in turn.
+        // Vary which bit is flipped.
         if at % 3 == 0 || is_end {
             let mut bad = good.clone().into_bytes();
             bad[at] ^= 1 << (at % 8);
@@ -369,7 +370,7 @@ fn an_export_holds_and_a_bit_that_is_flipped_anywhere_is_named_with_its_record()
 }
 
 #[test]
-fn records_that_are_removed_reordered_or_cut_off_are_named() {
+fn removed_reordered_or_truncated_records_are_reported() {
     let good = exported();
     let lines: Vec<&str> = good.lines().collect();
     let judge = |lines: &[&str]| check(lines.join("\n").as_bytes()).unwrap_err();
@@ -393,7 +394,7 @@ fn records_that_are_removed_reordered_or_cut_off_are_named() {
     }
 }
 
-/// Writes record 5 anew and chains all that follow to it, as somebody does who has no key to sign with.
+/// Rewrites record 5 and rechains its successors, like an attacker without the signing key.
 fn rewritten(good: &str) -> String {
     let mut lines: Vec<String> = good.lines().map(str::to_owned).collect();
     let mut prev = None;
@@ -413,7 +414,7 @@ fn rewritten(good: &str) -> String {
 }
 
 #[test]
-fn history_that_was_written_anew_and_heads_that_others_signed_are_found() {
+fn rewritten_history_and_forged_tree_heads_are_detected() {
     let good = exported();
     let fault = check(rewritten(&good).as_bytes()).unwrap_err();
     assert!(matches!(fault, Fault::OtherRecords { size: 10, seq: Some(11) }), "{fault}");
@@ -423,7 +424,7 @@ fn history_that_was_written_anew_and_heads_that_others_signed_are_found() {
 }
 
 #[test]
-fn a_journal_holds_after_a_change_of_keys_and_says_which_heads_nobody_can_check() {
+fn export_verifies_after_key_rotation_and_counts_unverified_heads() {
     let folder = tempfile::tempdir().unwrap();
     let journal = open(folder.path(), None);
     record(&journal, 1..=10);
@@ -443,7 +444,7 @@ fn a_journal_holds_after_a_change_of_keys_and_says_which_heads_nobody_can_check(
 }
 
 #[test]
-fn an_older_export_is_found_by_a_head_that_was_kept() {
+fn stale_export_is_detected_by_an_externally_stored_tree_head() {
     let folder = tempfile::tempdir().unwrap();
     let journal = open(folder.path(), None);
     record(&journal, 1..=10);
@@ -461,7 +462,7 @@ fn an_older_export_is_found_by_a_head_that_was_kept() {
 }
 
 #[test]
-fn what_becomes_of_the_cluster_is_recorded_with_who_had_it_so() {
+fn cluster_changes_are_recorded_with_their_principal() {
     let folder = tempfile::tempdir().unwrap();
     let journal = open(folder.path(), None);
     record(&journal, 1..=1);
@@ -488,7 +489,7 @@ fn what_becomes_of_the_cluster_is_recorded_with_who_had_it_so() {
 }
 
 #[test]
-fn an_export_is_opened_with_the_key_and_with_no_other() {
+fn export_decrypts_only_with_the_correct_key() {
     let good = exported();
     let mut events = Vec::new();
     let opened = decrypt(good.as_bytes(), &key(), |record| {
@@ -501,8 +502,8 @@ fn an_export_is_opened_with_the_key_and_with_no_other() {
     assert_eq!(none, 0);
 }
 
-/// A journal of 3,300 records that keeps none for long: its first segment goes with the next snapshots.
-fn of_short_memory(folder: &Path) -> Journal {
+/// Returns a journal of 3,300 records with zero retention. The next snapshots remove its first segment.
+fn with_zero_retention(folder: &Path) -> Journal {
     let short = keeping(Duration::ZERO);
     let journal = Journal::open(folder, short, None).unwrap();
     record(&journal, 1..=10);
@@ -513,38 +514,38 @@ fn of_short_memory(folder: &Path) -> Journal {
     journal
 }
 
-/// The same once that is gone.
-fn without_its_beginning(folder: &Path) -> Journal {
-    let journal = of_short_memory(folder);
+/// Returns a journal whose first segment has been removed.
+fn without_first_segment(folder: &Path) -> Journal {
+    let journal = with_zero_retention(folder);
     snapshots(&journal);
     assert!(!files(folder).contains_key("0000000000000001.wal"));
     journal
 }
 
-/// Two snapshots of the state, the first of which nobody needs any more.
+/// Simulates two snapshots, so that older segments are no longer needed.
 fn snapshots(journal: &Journal) {
     for _ in 0..2 {
-        journal.mark().blocking_recv().unwrap();
+        journal.sync_for_snapshot().blocking_recv().unwrap();
     }
 }
 
 #[test]
-fn a_node_that_asks_for_what_is_gone_is_told_nothing_rather_than_that_it_has_all() {
+fn fetch_of_removed_records_is_empty_and_not_marked_complete() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let one = without_its_beginning(folders[0].path());
+    let one = without_first_segment(folders[0].path());
     let late = open(folders[1].path(), None);
-    drop(late.replaced(ORIGIN, 100));
-    let part = view(&one).part(0, 100).unwrap();
+    drop(late.prepare_snapshot_install(ORIGIN, 100));
+    let part = view(&one).read_chunk(0, 100).unwrap();
     assert!(!part.complete && part.begins.is_none());
-    assert!(!late.fetched(0, 100, part).blocking_recv().unwrap());
+    assert!(!late.submit_chunk(0, 100, part).blocking_recv().unwrap());
     assert_eq!(late.progress().borrow().lacks_through, Some(100));
 }
 
 #[test]
-fn a_node_that_starts_applies_all_of_its_log_before_anybody_fetches_what_its_journal_lacks() {
+fn startup_replay_does_not_block_on_missing_records() {
     let folder = tempfile::tempdir().unwrap();
     let journal = open(folder.path(), start(1000));
-    let may_go_on = || journal.room().now_or_never().is_some();
+    let may_go_on = || journal.wait_for_capacity().now_or_never().is_some();
     for log_index in (1010..).step_by(10).take(3000) {
         journal.record(entry(log_index));
     }
@@ -554,9 +555,9 @@ fn a_node_that_starts_applies_all_of_its_log_before_anybody_fetches_what_its_jou
 }
 
 #[test]
-fn an_export_that_has_begun_ends_though_the_journal_forgets_what_is_in_it() {
+fn export_in_progress_completes_when_its_segments_expire() {
     let folder = tempfile::tempdir().unwrap();
-    let journal = of_short_memory(folder.path());
+    let journal = with_zero_retention(folder.path());
     let mut slow = Export::new(view(&journal), jwks(1), None, clock::wall());
     snapshots(&journal);
     let first = || files(folder.path()).contains_key("0000000000000001.wal");
@@ -574,9 +575,9 @@ fn an_export_that_has_begun_ends_though_the_journal_forgets_what_is_in_it() {
 }
 
 #[test]
-fn young_segments_stay_though_a_signed_head_covers_them() {
+fn unexpired_segments_are_retained_even_if_covered_by_a_tree_head() {
     let folder = tempfile::tempdir().unwrap();
-    // The head below is signed a second and a half after 1970 began: half a second too late to be old.
+    // The tree head below is signed 1.5 s after the Unix epoch, 0.5 s too late to expire.
     let since = Duration::from_millis(clock::wall().unix_ms() - 1000);
     let long = keeping(since);
     let journal = Journal::open(folder.path(), long, None).unwrap();
@@ -588,7 +589,7 @@ fn young_segments_stay_though_a_signed_head_covers_them() {
 }
 
 #[test]
-fn old_segments_go_once_a_signed_head_covers_them_which_stays() {
+fn expired_segments_are_removed_once_covered_and_the_head_is_kept() {
     let folder = tempfile::tempdir().unwrap();
     let short = keeping(Duration::ZERO);
     let journal = Journal::open(folder.path(), short, None).unwrap();

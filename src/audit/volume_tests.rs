@@ -1,5 +1,5 @@
-//! A journal of any size. A few records by default; `docs/audit.md` has the figures of many, and the command that prints them.
-use super::{Applied, Export, entry, jwks, open, sign_head, view, wait};
+//! Journal volume test. Small by default; set `RINGFENCE_RECORDS` to measure a larger journal.
+use super::{AppliedEntry, Export, entry, jwks, open, sign_head, view, wait};
 use ringfence_audit::{Trust, verify};
 use std::{
     fs::{self, File},
@@ -7,23 +7,23 @@ use std::{
     time::Instant,
 };
 
-/// How many are given to the journal before it is waited for: what waits is in memory.
-const AT_ONCE: u64 = 1000;
+/// Number of entries queued before waiting for the writer, to limit memory use.
+const BATCH_SIZE: u64 = 1000;
 
-/// Entries as most are: one resource, one key.
-fn usual(log_index: u64) -> Applied {
-    Applied { log_index, ..entry(if log_index == 1 { 1 } else { 2 + log_index % 9 }) }
+/// Returns a typical entry with one resource and one key.
+fn typical_entry(log_index: u64) -> AppliedEntry {
+    AppliedEntry { log_index, ..entry(if log_index == 1 { 1 } else { 2 + log_index % 9 }) }
 }
 
 #[test]
-fn however_many_records_there_are_their_export_verifies() {
+fn export_of_a_large_journal_verifies() {
     let count: u64 = std::env::var("RINGFENCE_RECORDS").map_or(3000, |text| text.parse().unwrap());
     let folder = tempfile::tempdir().unwrap();
     let journal = open(&folder.path().join("audit"), None);
     let begun = Instant::now();
-    for first in (1..=count).step_by(AT_ONCE.try_into().unwrap()) {
-        let last = count.min(first + AT_ONCE - 1);
-        (first..=last).for_each(|log_index| journal.record(usual(log_index)));
+    for first in (1..=count).step_by(BATCH_SIZE.try_into().unwrap()) {
+        let last = count.min(first + BATCH_SIZE - 1);
+        (first..=last).for_each(|log_index| journal.record(typical_entry(log_index)));
         wait(&journal, |progress| progress.log_index >= last);
     }
     sign_head(&journal, count + 1);

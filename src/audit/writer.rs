@@ -1,13 +1,13 @@
-//! Who writes the journal: what comes from the log, and what other nodes send of what this one lacks.
+//! The journal's writer, which appends records from the Raft log and missing records fetched from peers.
 use super::{
-    archive::Ended,
+    archive::ArchiveBatch,
     error::OpenError,
-    journal::{Item, JournalConfig, Part, Progress, Shared},
-    open::Open,
-    point::Point,
-    record::{Applied, Came},
+    journal::{JournalChunk, JournalConfig, Progress, Shared, WriterMessage},
+    open::OpenJournal,
+    point::JournalCheckpoint,
+    record::{AppliedEntry, AuditOutcome},
 };
-use crate::storage::journal::{Folder, JournalError};
+use crate::storage::journal::{JournalDirectory, JournalError};
 use ringfence_audit::Origin;
 use ringfence_core::{Command, Request};
 use std::{
@@ -20,34 +20,34 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// How long the thread rests after each turn. What comes meanwhile shares the next one: nobody waits for it, and waking a
-/// thread for each record would cost those who do wait for something.
-const REST: Duration = Duration::from_millis(20);
-/// How many items make a turn at the most.
-const TURN: usize = 4096;
+/// Pause between batches. No request waits for the journal, and waking the thread for every record would add
+/// to request latency.
+const BATCH_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum number of messages per batch.
+const MAX_BATCH_SIZE: usize = 4096;
 
-/// The state that a node starts with.
+/// The position of the replicated state at startup.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Start {
-    /// Whose it is.
+pub(crate) struct StartPosition {
+    /// The cluster incarnation.
     pub(crate) origin: Origin,
-    /// Where in the log it stands. A journal that ends before that lacks something.
+    /// The last applied log index. A journal that ends earlier is missing records.
     pub(crate) applied: u64,
 }
 
 pub(super) struct Writer {
-    folder: Folder,
+    folder: JournalDirectory,
     config: JournalConfig,
     shared: Arc<Shared>,
-    open: Option<Open>,
-    /// Whether the cluster has begun in what was applied. What was refused before that is in nobody's journal.
+    open: Option<OpenJournal>,
+    /// Whether the cluster's bootstrap has been applied. No node records requests rejected before it.
     has_begun: bool,
-    /// The journal has everything up to this position in the log.
+    /// The log index up to which the journal is complete.
     log_index: u64,
     lacks_through: Option<u64>,
-    /// What came while something before it was lacking.
-    held: VecDeque<Item>,
-    /// Who is told whether what they have sent was of use, once it can be read.
+    /// Messages deferred until the missing records have been fetched.
+    held: VecDeque<WriterMessage>,
+    /// Results for fetched chunks, sent once their records are readable.
     senders: Vec<(oneshot::Sender<bool>, bool)>,
 }
 
@@ -55,11 +55,11 @@ impl Writer {
     pub(super) fn open(
         folder: &Path,
         config: JournalConfig,
-        start: Option<Start>,
+        start: Option<StartPosition>,
         shared: Arc<Shared>,
     ) -> Result<Self, OpenError> {
         let mut writer = Self {
-            folder: Folder::new(folder),
+            folder: JournalDirectory::new(folder),
             config,
             shared,
             open: None,
@@ -70,19 +70,19 @@ impl Writer {
             senders: Vec::new(),
         };
         let failed = |error| OpenError::of(folder, error);
-        let saved = Point::load(folder).map_err(failed)?;
-        // Without a state the log is applied from its first entry, and brings its origin along.
+        let saved = JournalCheckpoint::load(folder).map_err(failed)?;
+        // Without a state, the log is replayed from its first entry, which supplies the origin.
         let saved = saved.filter(|saved| start.is_none_or(|start| start.origin == saved.origin));
-        if let Some(Start { applied, .. }) = start.filter(|_| saved.is_none()) {
-            // To go on would remove them, and nobody else may have them.
+        if let Some(StartPosition { applied, .. }) = start.filter(|_| saved.is_none()) {
+            // Continuing would delete these segments, which may be the only copy.
             if writer.folder.has_segments().map_err(failed)? {
-                return Err(failed(Point::missing(folder)));
+                return Err(failed(JournalCheckpoint::missing(folder)));
             }
-            tracing::warn!(folder = %folder.display(), applied, "there is no journal: it comes from another node");
+            tracing::warn!(folder = %folder.display(), applied, "no local journal found; fetching it from a peer");
         }
-        if let Some(point) = saved.or(start.map(|start| Point::beginning(start.origin, 0))) {
-            let open = Open::resume(&writer.folder, &writer.config, point).map_err(failed)?;
-            if !open.has_its_key() {
+        if let Some(point) = saved.or(start.map(|start| JournalCheckpoint::empty(start.origin, 0))) {
+            let open = OpenJournal::resume(&writer.folder, &writer.config, point).map_err(failed)?;
+            if !open.key_matches() {
                 return Err(OpenError::OtherKey(folder.to_owned()));
             }
             writer.open = Some(open);
@@ -93,81 +93,91 @@ impl Writer {
         Ok(writer)
     }
 
-    pub(super) fn run(mut self, items: &mpsc::Receiver<Item>) {
+    pub(super) fn run(mut self, items: &mpsc::Receiver<WriterMessage>) {
         let shared = Arc::clone(&self.shared);
-        yield_to_others();
-        // Those who wait for room must not wait for a thread that has panicked.
-        let _fails = FailsAtEnd(&shared);
+        lower_thread_priority();
+        // If this thread panics, wake the tasks that are waiting for queue capacity.
+        let _fails = FailOnDrop(&shared);
         while let Ok(first) = items.recv() {
-            if self.turn(std::iter::once(first).chain(items.try_iter().take(TURN))).is_err() {
+            if self
+                .process_batch(std::iter::once(first).chain(items.try_iter().take(MAX_BATCH_SIZE)))
+                .is_err()
+            {
                 return;
             }
             if !shared.closed.load(Ordering::Relaxed) {
-                thread::sleep(REST);
+                thread::sleep(BATCH_INTERVAL);
             }
         }
-        if let Err(error) = self.settle() {
-            tracing::warn!(%error, "the end of the audit journal is written again at the next start");
+        if let Err(error) = self.checkpoint() {
+            tracing::warn!(%error, "failed to checkpoint the audit journal; its tail will be rewritten at the next start");
         }
     }
 
-    /// Deals with what came, and shows it to readers.
-    pub(super) fn turn(&mut self, items: impl Iterator<Item = Item>) -> Result<(), JournalError> {
-        let dealt_with = self.take_all(items);
+    /// Processes a batch of messages and publishes the result to readers.
+    pub(super) fn process_batch(
+        &mut self,
+        items: impl Iterator<Item = WriterMessage>,
+    ) -> Result<(), JournalError> {
+        let dealt_with = self.handle_all(items);
         if let Err(error) = &dealt_with {
             if !self.shared.closed.load(Ordering::Relaxed) {
-                tracing::error!(%error, "the audit journal can't be written: the node must stop");
+                tracing::error!(%error, "failed to write the audit journal; the node must stop");
             }
             self.shared.fail();
         }
         dealt_with
     }
 
-    fn take_all(&mut self, items: impl Iterator<Item = Item>) -> Result<(), JournalError> {
+    fn handle_all(&mut self, items: impl Iterator<Item = WriterMessage>) -> Result<(), JournalError> {
         let mut weight = 0;
         for item in items {
-            weight += self.take(item)?;
+            weight += self.handle(item)?;
         }
-        if self.open.as_ref().is_some_and(Open::has_full_segments) && self.lacks_through.is_none() {
-            self.settle()?;
+        if self.open.as_ref().is_some_and(OpenJournal::has_full_segments) && self.lacks_through.is_none() {
+            self.checkpoint()?;
         } else if let Some(open) = &mut self.open {
             open.write()?;
         }
         self.publish();
-        self.shared.dealt_with(weight);
+        self.shared.release_capacity(weight);
         for (sender, was_of_use) in self.senders.drain(..) {
-            // Whoever asked may have given up.
+            // The caller may have stopped waiting.
             sender.send(was_of_use).ok();
         }
         Ok(())
     }
 
-    /// Deals with an item; gives back how much waits no more.
-    fn take(&mut self, item: Item) -> Result<usize, JournalError> {
+    /// Processes a message and returns the queue capacity released, in bytes.
+    fn handle(&mut self, item: WriterMessage) -> Result<usize, JournalError> {
         match item {
-            Item::Applied(_) | Item::Ended(_) | Item::Mark(_) if self.lacks_through.is_some() => {
+            WriterMessage::Applied(_) | WriterMessage::Ended(_) | WriterMessage::Mark(_)
+                if self.lacks_through.is_some() =>
+            {
                 self.held.push_back(item);
             }
-            Item::Applied(applied) => {
-                let weight = applied.weight();
+            WriterMessage::Applied(applied) => {
+                let weight = applied.estimated_bytes();
                 self.record(applied)?;
                 return Ok(weight);
             }
-            Item::Ended(ended) => {
-                let weight = ended.weight();
+            WriterMessage::Ended(ended) => {
+                let weight = ended.estimated_bytes();
                 self.archive(&ended)?;
                 return Ok(weight);
             }
-            Item::Mark(durable) => {
+            WriterMessage::Mark(durable) => {
                 if let Some(open) = &mut self.open {
-                    open.mark();
+                    open.record_snapshot();
                 }
-                self.settle()?;
+                self.checkpoint()?;
                 durable.send(()).ok();
             }
-            Item::Replaced { origin, through, durable } => return self.replaced(origin, through, durable),
-            Item::Fetched { after, through, part, taken } => {
-                let (was_of_use, weight) = self.fetched(after, through, part)?;
+            WriterMessage::Replaced { origin, through, durable } => {
+                return self.prepare_snapshot_install(origin, through, durable);
+            }
+            WriterMessage::Fetched { after, through, part, taken } => {
+                let (was_of_use, weight) = self.append_chunk(after, through, part)?;
                 self.senders.push((taken, was_of_use));
                 return Ok(weight);
             }
@@ -175,21 +185,21 @@ impl Writer {
         Ok(0)
     }
 
-    fn record(&mut self, mut applied: Applied) -> Result<(), JournalError> {
+    fn record(&mut self, mut applied: AppliedEntry) -> Result<(), JournalError> {
         let log_index = applied.log_index;
-        // Applying it has read it before.
+        // The state machine has already decoded this command once.
         let command = applied.command.take().and_then(|bytes| Command::from_bytes(&bytes).ok());
         if let Some(Request::Genesis(genesis)) = command.as_ref().map(|command| &command.request)
-            && matches!(applied.came, Came::Done { .. })
+            && matches!(applied.came, AuditOutcome::Done { .. })
         {
-            self.expect(Origin { cluster: genesis.cluster, incarnation: genesis.incarnation })?;
+            self.ensure_origin(Origin { cluster: genesis.cluster, incarnation: genesis.incarnation })?;
             self.has_begun = true;
         }
         if log_index <= self.log_index {
-            // Applied again after a restart.
+            // The entry is being replayed after a restart.
             return Ok(());
         }
-        // After a restart there may be a journal before the log has come to its beginning again.
+        // After a restart, the journal can be open before replay reaches the bootstrap entry.
         if let (true, Some(command), Some(open)) = (self.has_begun, command, &mut self.open) {
             open.record(&self.shared, command, applied)?;
         }
@@ -197,8 +207,8 @@ impl Writer {
         Ok(())
     }
 
-    /// The same of operations that are over.
-    fn archive(&mut self, ended: &Ended) -> Result<(), JournalError> {
+    /// Archives an entry's evicted operations, unless they are already archived.
+    fn archive(&mut self, ended: &ArchiveBatch) -> Result<(), JournalError> {
         if ended.log_index > self.log_index {
             if let Some(open) = &mut self.open {
                 open.archive(&self.shared, ended)?;
@@ -208,98 +218,103 @@ impl Writer {
         Ok(())
     }
 
-    /// Begins a new journal, unless the one that there is has this origin.
-    fn expect(&mut self, origin: Origin) -> Result<(), JournalError> {
+    /// Creates a new journal unless the current one has this origin.
+    fn ensure_origin(&mut self, origin: Origin) -> Result<(), JournalError> {
         if self.open.as_ref().is_some_and(|open| open.origin() == origin) {
             return Ok(());
         }
         let (folder, config) = (&self.folder, &self.config);
-        self.open = Some(self.shared.once_there_is_space(|| Open::begin(folder, config, origin))?);
+        self.open = Some(self.shared.retry_while_disk_full(|| OpenJournal::create(folder, config, origin))?);
         self.log_index = 0;
         Ok(())
     }
 
-    /// Makes all of it durable, and a restart go on from there. What is not kept any more goes once nobody reads it.
-    fn settle(&mut self) -> Result<(), JournalError> {
+    /// Syncs the journal, saves a checkpoint, and deletes expired segments that have no readers.
+    fn checkpoint(&mut self) -> Result<(), JournalError> {
         let Some(open) = &mut self.open else { return Ok(()) };
-        open.settle(&self.shared, self.log_index)?;
-        // Before anything is removed: whoever comes from now on is not shown it.
+        open.checkpoint(&self.shared, self.log_index)?;
+        // Publish before deleting, so that new readers do not see the retired segments.
         self.publish();
-        self.open.iter_mut().for_each(Open::remove_unread);
+        self.open.iter_mut().for_each(OpenJournal::remove_unreferenced);
         Ok(())
     }
 
-    fn replaced(
+    fn prepare_snapshot_install(
         &mut self,
         origin: Origin,
         through: u64,
         durable: oneshot::Sender<()>,
     ) -> Result<usize, JournalError> {
-        self.expect(origin)?;
+        self.ensure_origin(origin)?;
         self.has_begun = true;
-        self.settle()?;
+        self.checkpoint()?;
         if self.log_index < through {
             self.lacks_through = Some(through);
         }
         durable.send(()).ok();
         let mut weight = 0;
-        // All of it lies before the new state, and comes with what is fetched.
+        // All deferred entries precede the snapshot, so their records will be fetched.
         for item in self.held.drain(..) {
             match item {
-                Item::Applied(applied) => weight += applied.weight(),
-                Item::Ended(ended) => weight += ended.weight(),
-                // The log that it asks for is cut in any case: the new state does without.
-                Item::Mark(durable) => drop(durable.send(())),
-                Item::Replaced { .. } | Item::Fetched { .. } => {}
+                WriterMessage::Applied(applied) => weight += applied.estimated_bytes(),
+                WriterMessage::Ended(ended) => weight += ended.estimated_bytes(),
+                // The log that this sync protects is compacted anyway when the snapshot is installed.
+                WriterMessage::Mark(durable) => drop(durable.send(())),
+                WriterMessage::Replaced { .. } | WriterMessage::Fetched { .. } => {}
             }
         }
         Ok(weight)
     }
 
-    /// Adds what another node had, each record checked against the one before it. Gives back whether it was of use, and how
-    /// much waits no more.
-    fn fetched(&mut self, after: u64, through: u64, part: Part) -> Result<(bool, usize), JournalError> {
-        // An answer to a question that is not asked any more may say "complete" of something else.
+    /// Appends a fetched chunk, verifying the hash chain. Returns whether it was accepted and the queue
+    /// capacity released, in bytes.
+    fn append_chunk(
+        &mut self,
+        after: u64,
+        through: u64,
+        part: JournalChunk,
+    ) -> Result<(bool, usize), JournalError> {
+        // A response to an outdated request could report a different range as complete.
         let (Some(open), true) = (&mut self.open, self.lacks_through == Some(through)) else {
             return Ok((false, 0));
         };
         if open.size() != after {
             return Ok((false, 0));
         }
-        let Part { begins, links, complete } = part;
+        let JournalChunk { begins, links, complete } = part;
         if let (Some((number, beginning)), Some((_, first))) = (begins, links.first())
-            && !open.begin_as(&self.shared, number, &beginning, first.len())?
+            && !open.restart_from(&self.shared, number, &beginning, first.len())?
         {
-            tracing::warn!("a node has sent a journal that can't be gone on with");
+            tracing::warn!("a peer sent a journal segment with an invalid preamble");
             return Ok((false, 0));
         }
         let mut follows = true;
         for (log_index, encoded) in &links {
             follows = open.add_encoded(&self.shared, *log_index, encoded)?;
             if !follows {
-                tracing::warn!("a node has sent a journal that does not follow this one's");
+                tracing::warn!("a peer sent records that do not chain to the local journal");
                 break;
             }
-            // The next part may have more of the same entry.
-            self.log_index = self.log_index.max(open.entry().saturating_sub(1));
+            // The next chunk may contain more records of the same entry.
+            self.log_index = self.log_index.max(open.last_log_index().saturating_sub(1));
         }
         if !(follows && complete) {
-            self.settle()?;
+            self.checkpoint()?;
             return Ok((follows && !links.is_empty(), 0));
         }
-        open.note_whole();
+        open.mark_entry_complete();
         tracing::info!(through, records = open.size(), "the journal is complete");
         self.log_index = through;
         self.lacks_through = None;
-        self.settle()?;
+        self.checkpoint()?;
         let mut weight = 0;
         for item in mem::take(&mut self.held) {
-            weight += self.take(item)?;
+            weight += self.handle(item)?;
         }
         Ok((true, weight))
     }
 
-    /// Lets readers see what was written.
+    /// Publishes the current view and progress to readers.
     fn publish(&mut self) {
         let mut progress =
             Progress { log_index: self.log_index, lacks_through: self.lacks_through, ..Progress::default() };
@@ -307,7 +322,7 @@ impl Writer {
             (progress.size, progress.uncovered) = (open.size(), open.uncovered());
             (progress.covered, progress.is_head_due) = (open.covered(), open.is_head_due());
             let mut view = self.shared.view.write().unwrap_or_else(PoisonError::into_inner);
-            // Given up first: what nobody else holds can be added to without a copy.
+            // Drop the old view first, so that the index can be extended without a copy.
             *view = None;
             *view = Some(open.view(self.log_index));
         }
@@ -315,19 +330,20 @@ impl Writer {
     }
 }
 
-/// Has this thread run after those that somebody waits for, where there are too few processors. It still gets a quarter of one.
-fn yield_to_others() {
-    // On Linux this is about the calling thread alone (setpriority(2), "C library/kernel differences").
+/// Lowers this thread's priority in favour of request handling. Under contention it still gets about a
+/// quarter of a CPU.
+fn lower_thread_priority() {
+    // On Linux this affects only the calling thread (setpriority(2), "C library/kernel differences").
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::setpriority_process(None, 5) {
-        tracing::debug!(%error, "the journal's thread runs like all others");
+        tracing::debug!(%error, "failed to lower the priority of the journal writer thread");
     }
 }
 
-/// However the thread ends, nothing more is written.
-struct FailsAtEnd<'a>(&'a Shared);
+/// Marks the journal as failed when the writer thread exits for any reason.
+struct FailOnDrop<'a>(&'a Shared);
 
-impl Drop for FailsAtEnd<'_> {
+impl Drop for FailOnDrop<'_> {
     fn drop(&mut self) {
         self.0.fail();
     }

@@ -1,7 +1,8 @@
-//! The `ringfence` program: one node, a local cluster, and the command line of the API.
+//! The `ringfence` binary: server, local cluster launcher and API client.
 use std::process::ExitCode;
 
-/// A request takes some hundred small allocations, many of which another thread frees: `docs/performance.md`.
+/// The allocator. A request makes hundreds of small allocations, many of which are freed on another thread;
+/// see `docs/internals/performance.md`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

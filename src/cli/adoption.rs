@@ -1,31 +1,31 @@
-//! `ringfence adoption`: which writes of a service are not guarded yet.
+//! `ringfence adoption`: reports the write endpoints of a service that are not guarded.
 use super::{
     failure::Failure,
     input::document::read_openapi,
-    show::{Output, columns, optional, say, word},
+    show::{Output, columns, optional, print_result, wire_name},
 };
 use clap::Args;
 use ringfence_collide::{Adoption, PublishedWrite};
 use serde_json::Value;
 use std::{path::PathBuf, process::ExitCode};
 
-/// List the writes of a service, those that are not guarded yet first. Nothing is asked or changed.
+/// List a service's write endpoints, unguarded ones first. Runs offline.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence adoption openapi.yaml
   curl -s http://127.0.0.1:8080/.well-known/ringfence-guard >guard.json
   ringfence adoption openapi.yaml --discovery guard.json --except 'POST /v1/search'
 
-A write is guarded where its operation in the document has `x-ringfence`, or the discovery document names it. Whether the guard
-refuses what it has to is what `ringfence collide` finds out.
+A write counts as guarded if its OpenAPI operation has `x-ringfence` or the discovery document lists it.
+Use `ringfence collide` to test that the guard rejects unsafe writes.
 Exit codes: 0 all writes are guarded; 1 some are not.")]
 pub(crate) struct AdoptionArgs {
-    /// The service's OpenAPI document: YAML, or JSON where its name ends in `.json`; `-` for standard input.
+    /// OpenAPI document of the service, in YAML or JSON; `-` for standard input.
     openapi: PathBuf,
-    /// What the service answers at its discovery route.
+    /// Discovery document of the service, saved from `/.well-known/ringfence-guard`.
     #[arg(long, value_name = "FILE")]
     discovery: Option<PathBuf>,
-    /// A write that needs no guard; may be repeated.
+    /// Write endpoint that needs no guard; may be repeated.
     #[arg(long, value_name = "METHOD PATH")]
     except: Vec<String>,
 }
@@ -38,14 +38,14 @@ pub(crate) fn run(args: &AdoptionArgs, how: Output) -> Result<ExitCode, Failure>
     for write in &args.except {
         adoption.except(write).map_err(failed)?;
     }
-    say(how, &adoption, || table(&adoption))?;
+    print_result(how, &adoption, || table(&adoption))?;
     Ok(if adoption.unguarded() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn table(adoption: &Adoption) -> String {
     let row = |write: &PublishedWrite| {
         vec![
-            word(&write.standing),
+            wire_name(&write.standing),
             write.method.to_string(),
             write.path.clone(),
             optional(write.resource.as_ref()),

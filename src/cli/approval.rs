@@ -1,9 +1,9 @@
-//! `ringfence approval …`
+//! `ringfence approval`: lists and decides approval requests.
 use super::{
     failure::Failure,
     keys::{Key, Paging},
-    show::{Output, Rows, optional, show, step_and_back},
-    target::Target,
+    show::{Output, Rows, optional, show, step_and_compensation},
+    target::ConnectionArgs,
 };
 use clap::Subcommand;
 use ringfence_protocol::{
@@ -12,55 +12,55 @@ use ringfence_protocol::{
 };
 use std::process::ExitCode;
 
-/// Approvals: who says yes to what.
+/// Review, approve and deny operations.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ApprovalCommand {
-    /// List approvals: those that wait for a decision, unless said otherwise.
+    /// List approvals, by default the pending ones.
     List {
-        /// Only those in this state.
+        /// Filter by state.
         #[arg(long, default_value_t = ApprovalState::Pending)]
         state: ApprovalState,
         #[command(flatten)]
         paging: Paging,
     },
-    /// Show what would happen, with the whole command and who holds the resource now.
+    /// Show an approval with its effect, its full command and the resource's current holders.
     Show {
-        /// Which.
+        /// ID of the approval to show.
         approval: ApprovalId,
     },
-    /// Say yes to what was shown.
+    /// Approve an operation.
     Approve {
-        /// Which.
+        /// ID of the approval to grant.
         approval: ApprovalId,
-        /// The fingerprint that was shown with it.
+        /// Fingerprint of the reviewed command, as printed by `approval show`.
         #[arg(long)]
         fingerprint: Fingerprint,
-        /// Until when it has to begin. Absent: ten minutes.
+        /// Time within which the operation must start, in milliseconds. Default: 10 min.
         #[arg(long)]
         valid_for_ms: Option<u64>,
     },
-    /// Say no.
+    /// Deny an operation.
     Deny {
-        /// Which.
+        /// ID of the approval to deny.
         approval: ApprovalId,
-        /// Why.
+        /// Reason for the denial.
         #[arg(long)]
         reason: Reason,
     },
-    /// Allow a run beforehand so many versioned writes, where policy asks once for a run.
+    /// Approve a number of versioned writes in advance, for policies that require per-run approval.
     Allow {
-        /// Which run.
+        /// ID of the run that receives the allowance.
         run: RunId,
-        /// What it may write; may be repeated.
+        /// Scope that the allowance covers; may be repeated.
         #[arg(long = "scope", required = true)]
         scopes: Vec<Scope>,
-        /// What it may do there; may be repeated. Absent: anything.
+        /// Action that the allowance covers; may be repeated. Default: any action.
         #[arg(long = "action")]
         actions: Vec<Action>,
-        /// How many operations.
+        /// Number of operations to allow.
         #[arg(long)]
         count: u32,
-        /// Until when. Absent: ten minutes.
+        /// Lifetime of the allowance, in milliseconds. Default: 10 min.
         #[arg(long)]
         valid_for_ms: Option<u64>,
         #[command(flatten)]
@@ -68,7 +68,11 @@ pub(crate) enum ApprovalCommand {
     },
 }
 
-pub(crate) async fn run(command: ApprovalCommand, target: &Target, how: Output) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(
+    command: ApprovalCommand,
+    target: &ConnectionArgs,
+    how: Output,
+) -> Result<ExitCode, Failure> {
     let client = target.client(Role::Approver)?;
     match command {
         ApprovalCommand::List { state, paging } => {
@@ -81,8 +85,9 @@ pub(crate) async fn run(command: ApprovalCommand, target: &Target, how: Output) 
         ApprovalCommand::Deny { approval, reason } => show(how, &client.deny(approval, reason).await?),
         ApprovalCommand::Allow { run, scopes, actions, count, valid_for_ms, key } => {
             let actions = if actions.is_empty() { Some(Actions::ANY) } else { Actions::new(actions) };
-            let actions =
-                actions.ok_or_else(|| Failure::Usage("name 1 to 32 actions, or `*` alone".to_owned()))?;
+            let actions = actions.ok_or_else(|| {
+                Failure::Usage("invalid --action list; specify 1 to 32 actions, or `*` alone".to_owned())
+            })?;
             let allowance = ApproveRun { run, scopes, actions, count, valid_for_ms };
             show(how, &client.approve_run(&allowance, key.get()?).await?)
         }
@@ -97,7 +102,7 @@ impl Rows for Approval {
     fn rows(&self) -> Vec<Vec<String>> {
         let allowance = self.allowance.as_ref().map(|allowance| {
             let scopes: Vec<_> = allowance.scopes.iter().map(ToString::to_string).collect();
-            format!("{} may begin {} more on {}", allowance.run, allowance.left, scopes.join(" "))
+            format!("{} may start {} more on {}", allowance.run, allowance.left, scopes.join(" "))
         });
         vec![vec![
             self.id.to_string(),
@@ -109,30 +114,33 @@ impl Rows for Approval {
         ]]
     }
 
-    /// Whoever decides has to see all of it.
-    fn below_a_list(&self) -> Option<String> {
-        let below = self.below().filter(|_| self.state == ApprovalState::Pending)?;
+    /// Shows pending approvals in full, because the approver must see every detail.
+    fn list_footer(&self) -> Option<String> {
+        let below = self.footer().filter(|_| self.state == ApprovalState::Pending)?;
         Some(format!("{}\n{below}", self.id))
     }
 
-    fn below(&self) -> Option<String> {
+    fn footer(&self) -> Option<String> {
         let mut lines = Vec::new();
         let mut line =
             |name: &str, value: Option<String>| lines.extend(value.map(|value| format!("{name}: {value}")));
         line("command", self.command.as_ref().map(|command| command.as_str().to_owned()));
         for step in &self.steps {
-            let [step, back] = step_and_back(step);
+            let [step, back] = step_and_compensation(step);
             line("step", Some(step));
             line("undone by", Some(back));
         }
         line("expected version", self.expected_version.as_ref().map(ToString::to_string));
         for holder in &self.holders {
-            let whose = if self.requested_by_run == Some(holder.run) { ", which asks" } else { "" };
-            line("held now", Some(format!("{}:{} by {}{whose}", holder.scope, holder.mode, holder.run)));
+            let whose = if self.requested_by_run == Some(holder.run) { ", the requester" } else { "" };
+            line(
+                "current holder",
+                Some(format!("{}:{} by {}{whose}", holder.scope, holder.mode, holder.run)),
+            );
         }
         for LastWrite { resource, at, version, changed_fields, .. } in &self.last_writes {
             let fields: Vec<_> = changed_fields.iter().map(Reason::as_str).collect();
-            line("there now", Some(format!("{resource} {version} since {at} {}", fields.join(" "))));
+            line("last write", Some(format!("{resource} {version} since {at} {}", fields.join(" "))));
         }
         line("fingerprint", self.fingerprint.map(|fingerprint| fingerprint.to_string()));
         line("statement", self.statement.clone());

@@ -1,4 +1,4 @@
-//! `ringfence audit …`: the journal, read, exported, checked and opened.
+//! `ringfence audit`: queries, exports, verifies and decrypts the audit journal.
 mod explain;
 mod reconcile;
 mod records;
@@ -6,10 +6,10 @@ mod records;
 use super::{
     failure::Failure,
     keys::Paging,
-    local::{Unfinished, expect_file, write_private},
+    local::{AtomicFile, expect_file, write_private},
     output,
-    show::{Output, Rows, optional, say, show, word},
-    target::Target,
+    show::{Output, Rows, optional, print_result, show, wire_name},
+    target::ConnectionArgs,
 };
 use crate::ids;
 use clap::Subcommand;
@@ -27,102 +27,107 @@ use std::{
     process::ExitCode,
 };
 
-/// What was asked for and what came of it.
+/// Query, export and verify the audit journal.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   ringfence audit list --resource release/prod-eu
-  ringfence audit explain op_01J…                        who asked for it, what came of it, what the target says
-  ringfence audit reconcile                              what the cluster and the targets' receipts don't agree on
-  ringfence audit head --output json > head.json         keep it elsewhere: it proves what there was
+  ringfence audit explain op_01J…                        # requester, outcome and receipts
+  ringfence audit reconcile                              # compare operations with receipts
+  ringfence audit head --output json > head.json         # store elsewhere to detect tampering
   ringfence audit export journal.jsonl
-  ringfence audit verify journal.jsonl --head head.json  offline, without the key
+  ringfence audit verify journal.jsonl --head head.json  # offline, without the encryption key
   ringfence audit decrypt journal.jsonl --key-file audit.key")]
 pub(crate) enum AuditCommand {
-    /// List records, the oldest first.
+    /// List audit records, oldest first.
     List {
-        /// What concerns this run only.
+        /// Filter by run ID.
         #[arg(long)]
         run: Option<RunId>,
-        /// What concerns this resource or scope only.
+        /// Filter by resource or scope.
         #[arg(long)]
         resource: Option<Scope>,
-        /// What concerns this operation only.
+        /// Filter by operation ID.
         #[arg(long)]
         operation: Option<OperationId>,
-        /// Only records with a greater number.
+        /// Start after this sequence number.
         #[arg(long, value_name = "NUMBER")]
         after: Option<u64>,
         #[command(flatten)]
         paging: Paging,
     },
-    /// List the records of one run, with its own credential or that of who created it.
+    /// List the records of one run, using its own credential or its creator's token.
     Run {
-        /// Which.
+        /// ID of the run.
         run: RunId,
         #[command(flatten)]
         paging: Paging,
     },
-    /// Say what became of an operation: who asked for it, under which key and fingerprint, and what came back.
+    /// Show an operation's requester, idempotency key, fingerprint, result and history.
     Explain {
-        /// Which.
+        /// ID of the operation to explain.
         operation: OperationId,
     },
-    /// Hold the operations that the cluster knows against the receipts that targets sent. Exits with 1 where they differ.
+    /// Compare operations with the receipts that targets sent. Exits with 1 if they differ.
     Reconcile {
-        /// Operations within this scope only.
+        /// Compare only operations within this scope.
         #[arg(long)]
         resource: Option<Scope>,
-        /// Only records with a greater number.
+        /// Start after this sequence number.
         #[arg(long, value_name = "NUMBER")]
         after: Option<u64>,
-        /// Also list the writes for which nobody has claimed an operation, and exit with 1 where there are any: for targets that
-        /// take no other ones.
+        /// Also list writes that have no operation, and exit with 1 if there are any. Use this if every write
+        /// should have one.
         #[arg(long)]
         strict: bool,
     },
-    /// Add what a target did: for targets without a guard that sends its receipts.
+    /// Record a receipt for a target that has no guard to send it.
     Receipt {
         /// The body of `POST /v1/audit`, YAML or JSON; `-` for standard input.
         file: PathBuf,
     },
-    /// Show where the journal stood when it was last signed.
+    /// Show the journal's latest signed tree head.
     Head,
-    /// Write the whole journal to a file, its records sealed.
+    /// Export the journal to a file. Records stay encrypted.
     Export {
         /// Include the records of all tenants. Requires the operator token.
         #[arg(long)]
         all_tenants: bool,
-        /// The file, which must not be there yet.
+        /// Output file, which must not exist.
         file: PathBuf,
     },
-    /// Check an export: offline, and without the key that it is sealed with.
+    /// Verify an export offline, without the encryption key.
     Verify {
-        /// The export.
+        /// Export file to verify.
         file: PathBuf,
-        /// The cluster's public keys, as /.well-known/jwks.json gives them. Absent: those that the export names itself,
-        /// which shows that it is whole, and not whose it is. May be given again, for keys that are no longer in use.
+        /// Public keys of the cluster, saved from /.well-known/jwks.json; may be repeated to include retired
+        /// keys. Default: the keys embedded in the export, which prove its consistency but not its origin.
         #[arg(long, value_name = "FILE")]
         keys: Vec<PathBuf>,
-        /// A head that was kept elsewhere (`ringfence audit head --output json`): the export must have what it covers.
+        /// Signed tree head saved earlier with `ringfence audit head --output json`. The export must contain
+        /// the records that it covers.
         #[arg(long, value_name = "FILE")]
         head: Option<PathBuf>,
     },
-    /// Write the records of an export in clear, one JSON document a line.
+    /// Decrypt an export and print one JSON record per line.
     Decrypt {
-        /// The export.
+        /// Export file to decrypt.
         file: PathBuf,
-        /// The key (`audit.key_file`). Absent: the journal of a cluster that has none.
+        /// Encryption key file (`audit.key_file`). Omit it if the cluster has no audit key.
         #[arg(long, value_name = "FILE")]
         key_file: Option<PathBuf>,
     },
-    /// Make a key for `audit.key_file`.
+    /// Generate an encryption key for `audit.key_file`.
     Keygen {
-        /// The file, which must not be there yet.
+        /// Output file, which must not exist.
         file: PathBuf,
     },
 }
 
-pub(crate) async fn run(command: AuditCommand, target: &Target, how: Output) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(
+    command: AuditCommand,
+    target: &ConnectionArgs,
+    how: Output,
+) -> Result<ExitCode, Failure> {
     let client = || target.client(Role::Auditor);
     match command {
         AuditCommand::List { run, resource, operation, after, paging } => {
@@ -141,12 +146,12 @@ pub(crate) async fn run(command: AuditCommand, target: &Target, how: Output) -> 
         }
         AuditCommand::Receipt { file } => {
             target.client(Role::Target)?.add_receipt(&super::input::document::read(&file)?).await?;
-            output::note("the journal has it");
+            output::note("receipt recorded");
             Ok(ExitCode::SUCCESS)
         }
         AuditCommand::Head => show(how, &client()?.audit_head().await?),
         AuditCommand::Export { file, all_tenants } => {
-            refuse_taken(&file)?;
+            require_new_file(&file)?;
             let export = if all_tenants {
                 target.client(Role::Operator)?.export_cluster_audit().await?
             } else {
@@ -156,12 +161,12 @@ pub(crate) async fn run(command: AuditCommand, target: &Target, how: Output) -> 
             output::note(&format!("wrote {}: check it with `ringfence audit verify`", file.display()));
             Ok(ExitCode::SUCCESS)
         }
-        AuditCommand::Verify { file, keys, head } => check(&file, &keys, head.as_deref(), how),
-        AuditCommand::Decrypt { file, key_file } => open(&file, key_file.as_deref()),
+        AuditCommand::Verify { file, keys, head } => verify_export(&file, &keys, head.as_deref(), how),
+        AuditCommand::Decrypt { file, key_file } => decrypt_export(&file, key_file.as_deref()),
         AuditCommand::Keygen { file } => {
-            refuse_taken(&file)?;
+            require_new_file(&file)?;
             write_private(&file, new_key().as_bytes()).map_err(|error| unusable(&file, error))?;
-            output::note(&format!("wrote {}: name it in audit.key_file of every node", file.display()));
+            output::note(&format!("wrote {}: set it as audit.key_file on every node", file.display()));
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -169,26 +174,29 @@ pub(crate) async fn run(command: AuditCommand, target: &Target, how: Output) -> 
 
 async fn save(mut export: AuditExport, file: &Path) -> Result<(), Failure> {
     let failed = |error| unusable(file, error);
-    let mut new = Unfinished::begin(file).map_err(failed)?;
+    let mut new = AtomicFile::begin(file).map_err(failed)?;
     while let Some(piece) = export.next_piece().await? {
         new.file.write_all(&piece).map_err(failed)?;
     }
-    new.file.sync_all().and_then(|()| new.put_in_place()).map_err(failed)
+    new.file.sync_all().and_then(|()| new.commit()).map_err(failed)
 }
 
-/// A new key, as its file has it.
+/// Generates an audit key in the key file format.
 pub(super) fn new_key() -> String {
     format!("{}\n", AuditKey::new(ids::secret_bytes()).to_text())
 }
 
 fn unusable(file: &Path, error: impl std::fmt::Display) -> Failure {
-    Failure::local(&format!("{} can't be used", file.display()), error)
+    Failure::local(&format!("cannot use {}", file.display()), error)
 }
 
-fn refuse_taken(file: &Path) -> Result<(), Failure> {
+fn require_new_file(file: &Path) -> Result<(), Failure> {
     expect_file(file)?;
     if file.exists() {
-        return Err(Failure::Local(format!("{} is there already, and is left alone", file.display())));
+        return Err(Failure::Local(format!(
+            "{} already exists; move it or choose another path",
+            file.display()
+        )));
     }
     Ok(())
 }
@@ -198,7 +206,12 @@ fn read<T: serde::de::DeserializeOwned>(file: &Path) -> Result<T, Failure> {
     serde_json::from_str(&text).map_err(|error| unusable(file, error))
 }
 
-fn check(file: &Path, keys: &[PathBuf], head: Option<&Path>, how: Output) -> Result<ExitCode, Failure> {
+fn verify_export(
+    file: &Path,
+    keys: &[PathBuf],
+    head: Option<&Path>,
+    how: Output,
+) -> Result<ExitCode, Failure> {
     let kept = head.map(read::<AuditHead>).transpose()?.map(|head| head.signed);
     let keys = keys.iter().map(|file| read::<Jwks>(file)).collect::<Result<Vec<_>, _>>()?;
     let all =
@@ -206,11 +219,12 @@ fn check(file: &Path, keys: &[PathBuf], head: Option<&Path>, how: Output) -> Res
     let trust = Trust { keys: (!keys.is_empty()).then(|| all(keys)), kept };
     let export = File::open(file).map_err(|error| unusable(file, error))?;
     let verified = verify(BufReader::new(export), &trust)
-        .map_err(|fault| Failure::local(&format!("{} does not hold", file.display()), fault))?;
-    say(how, &verified, || {
+        .map_err(|fault| Failure::local(&format!("{} failed verification", file.display()), fault))?;
+    print_result(how, &verified, || {
         let Verified { first, last, heads, head, keys, .. } = &verified;
         format!(
-            "records {first} to {last} hold, {heads} signed heads among them\ncluster {}, incarnation {}\nroot {}\ngeneration of the configuration {}\nsigned by one of: {}",
+            "records {first} to {last} verified, including {heads} signed tree heads\ncluster {}, \
+             incarnation {}\nroot {}\nconfiguration generation {}\nsigned by one of: {}",
             head.iss,
             head.inc,
             head.root,
@@ -220,21 +234,28 @@ fn check(file: &Path, keys: &[PathBuf], head: Option<&Path>, how: Output) -> Res
     })?;
     if verified.heads_of_other_keys > 0 {
         output::note(&format!(
-            "{} of the heads were signed with other keys, as before a change of keys: give those too (--keys) to check them",
+            "{} tree heads were signed with other keys, possibly before a key rotation; pass those \
+             keys with --keys to verify them",
             verified.heads_of_other_keys
         ));
     }
     if verified.kept_is_too_old {
-        output::note("the head that was kept is of records that are no longer there: it shows nothing");
+        output::note(
+            "the saved tree head covers only records that are no longer retained, so it proves \
+             nothing; pass a newer one with --head",
+        );
     }
     if trust.keys.is_none() {
-        output::note("the keys are those that the export names itself: compare them, or give --keys");
+        output::note(
+            "verified with the keys embedded in the export; compare them with the cluster's keys, or \
+             pass --keys",
+        );
     }
-    // What was to be shown was not.
+    // Fail if the check that `--head` requested could not be made.
     Ok(if verified.kept_is_too_old { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-fn open(file: &Path, key_file: Option<&Path>) -> Result<ExitCode, Failure> {
+fn decrypt_export(file: &Path, key_file: Option<&Path>) -> Result<ExitCode, Failure> {
     let key = match key_file {
         None => AuditKey::OPEN,
         Some(key_file) => {
@@ -253,21 +274,24 @@ fn open(file: &Path, key_file: Option<&Path>) -> Result<ExitCode, Failure> {
     let opened = decrypt(BufReader::new(export), &key, |record| {
         output::line(&serde_json::to_string(record).map_err(io::Error::other)?)
     });
-    match opened.map_err(|fault| Failure::local(&format!("{} can't be opened", file.display()), fault))? {
-        0 => Err(Failure::Local("no record opens with this key".to_owned())),
+    match opened.map_err(|fault| Failure::local(&format!("failed to decrypt {}", file.display()), fault))? {
+        0 => Err(Failure::Local(
+            "no record can be decrypted with this key; pass the cluster's audit key with --key-file"
+                .to_owned(),
+        )),
         _ => Ok(ExitCode::SUCCESS),
     }
 }
 
-/// What a table says of a record.
+/// Column headers for audit records.
 const HEADER: &[&str] =
-    &["SEQ", "AT", "STAGE", "EVENT", "WHO", "RUN", "RESOURCE", "LEASE", "FENCE", "CAME TO"];
+    &["SEQ", "AT", "STAGE", "EVENT", "WHO", "RUN", "RESOURCE", "LEASE", "FENCE", "OUTCOME"];
 
 fn row(record: &AuditRecord) -> Vec<String> {
     vec![
         record.seq.to_string(),
         record.at.to_string(),
-        word(&record.stage),
+        wire_name(&record.stage),
         record.event.clone(),
         optional(record.principal.as_ref()),
         optional(record.run.as_ref()),
@@ -287,7 +311,7 @@ impl Rows for Page<AuditRecord> {
         self.items.iter().map(row).collect()
     }
 
-    fn below(&self) -> Option<String> {
+    fn footer(&self) -> Option<String> {
         self.next_cursor.as_ref().map(|cursor| format!("more: --cursor {cursor}"))
     }
 }

@@ -1,52 +1,54 @@
-//! `ringfence collide`: plays collisions against a service that claims to be guarded.
-use super::{failure::Failure, output, show::Output, target::Target as Cluster};
+//! `ringfence collide`: runs write-conflict scenarios against a guarded service.
+use super::{failure::Failure, output, show::Output, target::ConnectionArgs as Cluster};
 use clap::Args;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use ringfence_collide::{Kit, Outcome, Report, Routes, Scene, Target, Verdict};
+use ringfence_collide::{Kit, Outcome, Report, Routes, Scenario, Target, Verdict};
 use ringfence_protocol::Role;
 use std::{fs, path::PathBuf, process::ExitCode};
 
-/// Play collisions against a service, and say which of them it refuses.
+/// Test whether a service rejects conflicting and stale writes.
 ///
-/// The service is written to, with grants of the cluster that the other commands talk to: give it a resource of its own.
+/// The scenarios send real writes with grants from the configured cluster, so use a dedicated test resource.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence collide --target http://127.0.0.1:8080 routes.yaml
   ringfence collide --target http://127.0.0.1:8080 routes.yaml --gate
   ringfence collide --target http://127.0.0.1:8080 routes.yaml --scene paused --scene lost-answer --junit report.xml
 
-docs/collide.md says what is in the file and what each scene means.
-Exit codes: 0 all that could be played is safe; 1 something is not, or nobody can tell.")]
+See docs/guides/collide.md for the file format and the scenarios.
+Exit codes: 0 all applicable scenarios are safe; 1 a scenario is unsafe or inconclusive.")]
 pub(crate) struct CollideArgs {
-    /// The service's address, `http(s)://host:port`.
+    /// URL of the service, `http(s)://host:port`.
     #[arg(long, value_name = "URL")]
     target: Target,
     /// CA certificates (PEM) of an `https://` service. Default: those of the system.
     #[arg(long, value_name = "FILE")]
     target_ca_file: Option<PathBuf>,
-    /// The description of the service's routes, YAML.
+    /// YAML file that describes the service's routes.
     routes: PathBuf,
-    /// Play the first test alone, and say whether the service is fit for a wider scope.
+    /// Run only the lost-update test, and report whether the service is ready for a wider rollout.
     #[arg(long, conflicts_with = "scene")]
     gate: bool,
-    /// Play this scene alone; may be repeated.
+    /// Scenario to run; may be repeated. Default: all scenarios.
     #[arg(long, visible_alias = "scenario", value_name = "NAME")]
-    scene: Vec<Scene>,
-    /// Write a report for CI to this file.
+    scene: Vec<Scenario>,
+    /// Write a JUnit XML report to this file.
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
-    /// A file with an approval (`Ringfence-Approval`) that was given for another operation: it has to be refused.
+    /// File with an approval statement (`Ringfence-Approval`) for a different operation, which the service
+    /// must reject.
     #[arg(long, value_name = "FILE")]
     approval: Option<PathBuf>,
-    /// A header that the service wants with each request, such as `Authorization: Bearer …`; may be repeated.
+    /// Header to send with every request, such as `Authorization: Bearer …`; may be repeated.
     #[arg(long, value_name = "NAME: VALUE", value_parser = header)]
     header: Vec<(HeaderName, HeaderValue)>,
 }
 
 fn header(text: &str) -> Result<(HeaderName, HeaderValue), String> {
-    let (name, value) = text.split_once(':').ok_or("write `Name: value`")?;
-    let name = name.trim().parse().map_err(|_| "this is no header's name")?;
-    let mut value: HeaderValue = value.trim().parse().map_err(|_| "this value can't be sent")?;
+    let (name, value) = text.split_once(':').ok_or("expected `Name: value`")?;
+    let name = name.trim().parse().map_err(|_| "invalid HTTP header name")?;
+    let mut value: HeaderValue =
+        value.trim().parse().map_err(|_| "invalid HTTP header value; remove control characters")?;
     value.set_sensitive(true);
     Ok((name, value))
 }
@@ -60,8 +62,8 @@ pub(crate) async fn run(args: CollideArgs, cluster: &Cluster, how: Output) -> Re
         target = target.with_ca_certificate(super::target::read(file)?);
     }
     let scenes = match (args.gate, &*args.scene) {
-        (true, _) => Scene::GATE,
-        (false, []) => Scene::ALL,
+        (true, _) => Scenario::GATE,
+        (false, []) => Scenario::ALL,
         (false, chosen) => chosen,
     };
     let mut kit = Kit::new(cluster.client(Role::Orchestrator)?, target, routes);
@@ -82,31 +84,33 @@ pub(crate) async fn run(args: CollideArgs, cluster: &Cluster, how: Output) -> Re
             .map_err(|error| Failure::local(&file.display().to_string(), error))?;
     }
     let last = match how {
-        Output::Json => {
-            serde_json::to_string(&report).map_err(|error| Failure::local("the report", error))?
-        }
+        Output::Json => serde_json::to_string(&report)
+            .map_err(|error| Failure::local("failed to serialize the report", error))?,
         Output::Table if args.gate => format!("{}\n{}", report.summary(), gate(&report)),
         Output::Table => report.summary(),
     };
     told.and_then(|()| output::line(&last))
-        .map_err(|error| Failure::local("nobody reads any more", error))?;
+        .map_err(|error| Failure::local("failed to write to standard output", error))?;
     let is_good = if args.gate { has_passed(&report) } else { report.is_safe() };
     Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Whether the first test itself was seen to go well, and not only what comes before it.
+/// Returns whether the lost-update test itself ran and passed, and not only its prerequisites.
 fn has_passed(report: &Report) -> bool {
-    let is_first = |outcome: &Outcome| outcome.scene == Scene::FirstTest && outcome.verdict == Verdict::Safe;
+    let is_first =
+        |outcome: &Outcome| outcome.scene == Scenario::FirstTest && outcome.verdict == Verdict::Safe;
     report.is_safe() && report.outcomes.iter().any(is_first)
 }
 
-/// The first test decides; only those who pass it are given more.
+/// Returns the `--gate` verdict, which depends on the lost-update test.
 fn gate(report: &Report) -> &'static str {
     if has_passed(report) {
-        "fit for a wider scope: yes. Of two edits from one version, one was taken and the other was told."
+        "ready for a wider rollout: yes. Of two edits to the same version, one was applied and one \
+         was rejected."
     } else if report.is_safe() {
-        "fit for a wider scope: nobody can tell. No two edits could be sent from one version: see why above."
+        "ready for a wider rollout: inconclusive. Two edits to the same version could not be sent; \
+         see above."
     } else {
-        "fit for a wider scope: no. Guard this one resource first, then ask again."
+        "ready for a wider rollout: no. Guard this resource, then run the test again."
     }
 }

@@ -1,4 +1,4 @@
-//! What a command can come to, in words for people and as an exit code.
+//! CLI errors, with their messages, next steps and exit codes.
 use super::{
     output,
     show::{columns, optional},
@@ -11,52 +11,53 @@ use ringfence_protocol::{
 };
 use std::process::ExitCode;
 
-/// The command did not do what was asked.
+/// An error from a CLI command.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// What was typed makes no sense.
+    /// The arguments or the configuration are invalid.
     #[error("{0}")]
     Usage(String),
-    /// Something on this machine.
+    /// A local error, such as failed file I/O.
     #[error("{0}")]
     Local(String),
-    /// A call of the API.
+    /// An API call failed.
     #[error(transparent)]
     Call(#[from] Error),
     /// The lease was lost while the command ran.
     #[error("the lease {lease} was lost, and the command was stopped: {lost}")]
     Lost {
-        /// Which.
+        /// The lost lease.
         lease: LeaseId,
-        /// How.
+        /// The cause of the loss.
         lost: Lost,
     },
-    /// What runs under a lease can't be stopped.
+    /// A process that runs under the lease could not be stopped.
     #[error(
-        "the command, or what it has started, can't be stopped, and goes on: {lease} is not given back, and runs out by itself"
+        "the command or one of its child processes could not be stopped and is still running; \
+         {lease} was not released and will expire"
     )]
     GoesOn {
-        /// Which.
+        /// The lease that is left to expire.
         lease: LeaseId,
     },
-    /// A lease was to be taken back, and the fence that was named is not its own.
-    #[error("stale_fence: {lease} has the fence {}, and was not taken back", optional(.fence.as_ref()))]
+    /// A revoke request gave a fence that does not match the lease.
+    #[error("stale_fence: {lease} has fence {} and was not revoked", optional(.fence.as_ref()))]
     OtherFence {
-        /// Which.
+        /// The lease to revoke.
         lease: LeaseId,
-        /// Its fence; none: it has not been granted.
+        /// The lease's fence, or `None` if it has not been granted.
         fence: Option<Fence>,
     },
-    /// The command to run under a lease can't be started.
-    #[error("`{command}` can't be started: {source}")]
+    /// The command to run under a lease failed to start.
+    #[error("failed to start `{command}`: {source}")]
     Command {
-        /// What was to be started.
+        /// The program name.
         command: String,
-        /// Why it wasn't.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The demo did not see what it should have.
-    #[error("{0} of the demo's scenes failed")]
+    /// This number of demo scenarios failed.
+    #[error("{0} of the demo scenarios failed; see the FAIL lines above")]
     Demo(usize),
 }
 
@@ -65,8 +66,8 @@ impl Failure {
         Self::Local(format!("{what}: {error}"))
     }
 
-    /// 1 failed, 2 usage, 3 conflict or stale, 4 not allowed, 5 no leader or unreachable; for a command that can't be
-    /// started what a shell says, 127 or 126.
+    /// Returns the exit code: 1 failure, 2 usage, 3 conflict or stale, 4 not allowed, 5 no leader or
+    /// unreachable. A command that fails to start gives 127 or 126, as in a shell.
     fn code(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
@@ -81,8 +82,8 @@ impl Failure {
         }
     }
 
-    /// Says what happened and what to do next, and gives the exit code. `repeat` is how this command is repeated.
-    pub(crate) fn report(&self, repeat: Repeat) -> ExitCode {
+    /// Prints the error and the next step, and returns the exit code. `repeat` selects the retry advice.
+    pub(crate) fn report(&self, repeat: RetryMode) -> ExitCode {
         output::note(&format!("error: {self}"));
         if let Self::Call(error) = self
             && let Some(problem) = error.problem()
@@ -100,31 +101,32 @@ impl Failure {
         ExitCode::from(self.code())
     }
 
-    fn next(&self, repeat: Repeat) -> Option<String> {
+    fn next(&self, repeat: RetryMode) -> Option<String> {
         match self {
-            Self::Call(error) => next_after(error, repeat),
+            Self::Call(error) => next_step(error, repeat),
             Self::Lost { lease, .. } => Some(format!(
-                "`ringfence lease show {lease}` says when it ended; look at what was written before you begin anew"
+                "run `ringfence lease show {lease}` to see when the lease ended, and check what \
+                 was written before you retry"
             )),
             Self::GoesOn { .. } => Some(
-                "it runs as another user (`sudo`?): stop it as that one before anybody begins anew. Better have it take the lease itself: \
-                 `sudo ringfence lease exec …`"
+                "the process probably runs as another user; stop it as that user before another \
+                 holder starts. To avoid this with sudo, use `sudo ringfence lease exec …`"
                     .to_owned(),
             ),
             Self::OtherFence { lease, .. } => Some(format!(
-                "look at who holds it with `ringfence lease show {lease}`, then repeat this with its fence"
+                "check the holder with `ringfence lease show {lease}`, then retry with that fence"
             )),
             Self::Usage(_) | Self::Local(_) | Self::Command { .. } | Self::Demo(_) => None,
         }
     }
 }
 
-/// How a command is repeated so that nothing is done twice.
+/// The way to retry a command without applying it twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Repeat {
-    /// As it was typed.
+pub(crate) enum RetryMode {
+    /// Run the same command again.
     AsTyped,
-    /// With the key that the first attempt had: a new one would ask for something new.
+    /// Pass the idempotency key of the first attempt. A new key would make a new request.
     WithItsKey,
 }
 
@@ -132,7 +134,7 @@ fn problem_code(problem: &Problem) -> u8 {
     match problem.category {
         Category::Unauthorized | Category::Forbidden => 4,
         Category::Stale | Category::Conflict => 3,
-        // 429 and reached limits are busy too, but nobody else's write stands in the way.
+        // Rate and capacity limits are also `Busy`, but they are not conflicts.
         Category::Busy | Category::Gone if matches!(problem.status, 409 | 410) => 3,
         Category::Invalid | Category::NotFound | Category::Internal | Category::Busy | Category::Gone => 1,
         Category::Unavailable => 5,
@@ -148,10 +150,12 @@ fn error_code(error: &Error) -> u8 {
     }
 }
 
-fn next_after(error: &Error, repeat: Repeat) -> Option<String> {
+fn next_step(error: &Error, repeat: RetryMode) -> Option<String> {
     let unanswered = match error {
         Error::Unreachable { .. } => {
-            return Some("check that the nodes run and that --url or RINGFENCE_URL names them".to_owned());
+            return Some(
+                "check that the nodes are running and that --url or RINGFENCE_URL points to them".to_owned(),
+            );
         }
         Error::Unknown { key, .. } => Some(key.as_ref()),
         Error::Refused { unanswered: Some(key), .. } => Some(Some(key)),
@@ -160,17 +164,20 @@ fn next_after(error: &Error, repeat: Repeat) -> Option<String> {
         }
     };
     match (unanswered, repeat) {
-        (Some(Some(key)), Repeat::WithItsKey) => Some(format!(
-            "an earlier try got no answer; repeat it with --idempotency-key {} to find out",
+        (Some(Some(key)), RetryMode::WithItsKey) => Some(format!(
+            "an earlier attempt got no response; retry with --idempotency-key {} to learn the outcome",
             key.as_str()
         )),
-        (Some(_), _) => Some("an earlier try got no answer; repeat the same command to find out".to_owned()),
+        (Some(_), _) => {
+            Some("an earlier attempt got no response; retry the same command to learn the outcome".to_owned())
+        }
         (None, _) => error.problem().map(|problem| {
-            // What the API says of its keys is no option of every command, and nothing was done.
+            // The API's advice mentions idempotency keys, which not every command accepts. Nothing was
+            // applied, so a plain retry is safe.
             let is_to_come_again = matches!(problem.error, ErrorCode::NoLeader | ErrorCode::Overloaded)
                 && problem.retry_after_ms <= Some(5000);
             let next =
-                if is_to_come_again { "repeat the command in a moment" } else { problem.error.advice() };
+                if is_to_come_again { "retry the command in a moment" } else { problem.error.advice() };
             next.to_owned()
         }),
     }
@@ -184,16 +191,16 @@ fn explain(problem: &Problem) {
         output::note(&holders(conflicts));
     }
     if let Some(position) = problem.queue_position {
-        output::note(&format!("place: {position} in the queue, when its time to wait was over"));
+        output::note(&format!("queue position at timeout: {position}"));
     }
     if let Some(cycle) = &problem.cycle {
-        output::note(&circle(cycle));
+        output::note(&deadlock_table(cycle));
     }
     if problem.conflicts_truncated == Some(true) {
-        output::note("(there are more)");
+        output::note("(more conflicts are not shown)");
     }
     if problem.applied == Some(Applied::Unknown) {
-        output::note("state: it may have happened");
+        output::note("state: unknown; the request may have been applied");
     }
 }
 
@@ -201,7 +208,7 @@ fn holders(conflicts: &[Conflict]) -> String {
     let row = |conflict: &Conflict| {
         vec![
             format!("{}:{}", conflict.held_scope, conflict.held_mode),
-            in_the_way(conflict.state).to_owned(),
+            blocker_state(conflict.state).to_owned(),
             conflict.run.to_string(),
             conflict.lease.to_string(),
             optional(conflict.fence.as_ref()),
@@ -210,19 +217,19 @@ fn holders(conflicts: &[Conflict]) -> String {
             conflict.expires_in_ms.to_string(),
         ]
     };
-    let header = ["IN THE WAY", "STATE", "RUN", "LEASE", "FENCE", "PURPOSE", "SINCE", "EXPIRES IN MS"];
+    let header = ["CONFLICTS WITH", "STATE", "RUN", "LEASE", "FENCE", "PURPOSE", "SINCE", "EXPIRES IN MS"];
     columns(&header, conflicts.iter().map(row).collect())
 }
 
-/// A lease that is over is in the way only by its lock delay.
-const fn in_the_way(state: LeaseState) -> &'static str {
+/// Returns the state label of a conflicting lease. An ended lease conflicts only during its lock delay.
+const fn blocker_state(state: LeaseState) -> &'static str {
     match state {
         LeaseState::Ended => "lock_delay",
         LeaseState::Held | LeaseState::Waiting | _ => state.as_str(),
     }
 }
 
-fn circle(cycle: &[WaitsFor]) -> String {
+fn deadlock_table(cycle: &[WaitsFor]) -> String {
     let row = |step: &WaitsFor| {
         let (run, waits_for) = (step.run.to_string(), step.waits_for.to_string());
         vec![run, waits_for, step.lease.to_string(), step.scope.to_string()]
@@ -241,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_has_the_exit_code_of_its_kind() {
+    fn exit_code_matches_the_error_category() {
         for (error, expected) in [
             (ErrorCode::InvalidField, 1),
             (ErrorCode::NotFound, 1),
@@ -268,28 +275,28 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_said_to_be_repeated_with_the_key_that_it_had_only_where_it_takes_one() {
+    fn retry_advice_names_the_key_only_if_the_command_accepts_one() {
         let key: IdempotencyKey = IdempotencyKey::from_text("k-1").unwrap();
         let unknown = |key| Failure::Call(Error::Unknown { key, tries: 1, last: String::new() });
         let next = |failure: Failure, repeat| failure.next(repeat).unwrap();
-        assert!(next(unknown(Some(key.clone())), Repeat::WithItsKey).contains("--idempotency-key k-1"));
-        for (key, repeat) in [(Some(key), Repeat::AsTyped), (None, Repeat::WithItsKey)] {
+        assert!(next(unknown(Some(key.clone())), RetryMode::WithItsKey).contains("--idempotency-key k-1"));
+        for (key, repeat) in [(Some(key), RetryMode::AsTyped), (None, RetryMode::WithItsKey)] {
             assert!(next(unknown(key), repeat).ends_with("repeat the same command to find out"));
         }
         let problem = Box::new(Problem::new(ErrorCode::NoLeader, "x"));
         let refused = Failure::Call(Error::Refused { problem, unanswered: None });
-        assert_eq!(next(refused, Repeat::AsTyped), "repeat the command in a moment");
+        assert_eq!(next(refused, RetryMode::AsTyped), "repeat the command in a moment");
     }
 
     #[test]
-    fn a_circle_of_runs_is_shown_step_by_step() {
+    fn deadlock_table_shows_each_wait_for_edge() {
         let step = |run, waits_for| WaitsFor {
             run: RunId::from_bits(run),
             waits_for: RunId::from_bits(waits_for),
             lease: LeaseId::from_bits(waits_for),
             scope: "release/prod-eu".parse().unwrap(),
         };
-        let shown = circle(&[step(1, 2), step(2, 1)]);
+        let shown = deadlock_table(&[step(1, 2), step(2, 1)]);
         let lines: Vec<&str> = shown.lines().collect();
         assert_eq!(lines.len(), 3, "{shown}");
         let words: Vec<&str> = lines[2].split_whitespace().collect();
@@ -298,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn no_answer_is_told_apart_from_a_refusal() {
+    fn missing_response_is_distinguished_from_a_rejection() {
         let last = String::new();
         assert_eq!(Failure::Call(Error::Unreachable { tries: 1, last: last.clone() }).code(), 5);
         assert_eq!(Failure::Call(Error::Unknown { key: None, tries: 1, last }).code(), 5);

@@ -4,10 +4,10 @@ use clap::Args;
 use ringfence_client::PageOf;
 use ringfence_protocol::{Fence, idempotency::IdempotencyKey};
 
-/// What makes a request repeatable.
+/// The idempotency key option.
 #[derive(Debug, Args)]
 pub(crate) struct Key {
-    /// The Idempotency-Key: the same one again gives the first outcome. Absent: a new one.
+    /// Idempotency key. A retry with the same key returns the original outcome. Default: a random key.
     #[arg(long)]
     idempotency_key: Option<String>,
 }
@@ -20,13 +20,13 @@ impl Key {
     }
 }
 
-/// Which page of a list.
+/// Pagination options.
 #[derive(Debug, Args)]
 pub(crate) struct Paging {
-    /// At most this many, 1 to 1000.
+    /// Maximum number of results, 1 to 1000. Default: 100.
     #[arg(long)]
     limit: Option<usize>,
-    /// Where the page begins, from the one before.
+    /// Cursor returned with the previous page.
     #[arg(long)]
     cursor: Option<String>,
 }
@@ -37,8 +37,8 @@ impl Paging {
     }
 }
 
-/// Reads a fence.
+/// Parses a fencing token.
 pub(crate) fn fence(text: &str) -> Result<Fence, String> {
     let fence = text.parse().ok().and_then(Fence::new);
-    fence.ok_or_else(|| format!("`{text}` is no fence: a number from 1 to 2^53 - 1"))
+    fence.ok_or_else(|| format!("`{text}` is not a fencing token; expected an integer from 1 to 2^53 - 1"))
 }

@@ -1,12 +1,12 @@
-//! `ringfence lease …`
+//! `ringfence lease`: acquires, renews, releases and inspects leases.
 use super::{
     exec::{self, ExecArgs},
     failure::Failure,
     input::scope::entry,
     keys::{Key, Paging, fence},
     show::{Output, show},
-    signals::{Signals, ended_by},
-    target::Target,
+    signals::{Signals, signal_exit_code},
+    target::ConnectionArgs,
     terms::Terms,
 };
 use clap::Subcommand;
@@ -18,29 +18,30 @@ use ringfence_protocol::{
 };
 use std::process::ExitCode;
 
-/// How long a lease lives that a person has taken in an emergency: nothing renews it while they work.
-const EMERGENCY_TTL_MS: u64 = 600_000;
+/// Default TTL of a break-glass lease. It is long because nothing renews the lease while the admin works.
+const BREAK_GLASS_TTL_MS: u64 = 600_000;
 
-/// Leases: what a run may write, and until when.
+/// Manage leases: time-limited holds on resources.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {
-    /// Acquire a lease: all of its scopes or nothing.
+    /// Acquire a lease on all the given scopes atomically.
     #[command(after_help = "Examples:
   ringfence lease acquire --run run_… --scope release/prod-eu=deploy --scope config/eu/**:shared --ttl-ms 30000
   RINGFENCE_TOKEN=<run credential> ringfence lease acquire --scope notification-policy/prod-alerts:optimistic
   ringfence lease acquire --run run_… --scope release/prod-eu --wait-ms 60000
   ringfence lease acquire --role admin --scope release/prod-eu --break-glass 'roll back, the holder is gone'")]
     Acquire {
-        /// What it is about, exclusive unless said otherwise; may be repeated.
+        /// Scope to lease; may be repeated. MODE is `exclusive` (default), `shared` or `optimistic`. ACTIONS
+        /// is a comma-separated list.
         #[arg(long = "scope", value_name = "SCOPE[:MODE][=ACTIONS]", required = true, value_parser = entry)]
         scopes: Vec<WriteSetEntry>,
-        /// The run that will hold it; not needed with the run's own credential.
+        /// ID of the run that will hold the lease. Not needed with a run credential.
         #[arg(long)]
         run: Option<RunId>,
         #[command(flatten)]
         terms: Terms,
-        /// In an emergency, as an admin: end all leases that are in the way, for this reason. It lives ten minutes where
-        /// nothing else is said.
+        /// End all conflicting leases in an emergency, recording this reason. Requires the admin role.
+        /// Changes the default TTL to 10 min.
         #[arg(long, value_name = "REASON")]
         break_glass: Option<Reason>,
         #[command(flatten)]
@@ -48,67 +49,71 @@ pub(crate) enum LeaseCommand {
     },
     /// List leases.
     List {
-        /// Only those of this run.
+        /// Filter by run ID.
         #[arg(long)]
         run: Option<RunId>,
-        /// Only those that overlap this scope.
+        /// List only leases that overlap this scope.
         #[arg(long)]
         scope: Option<Scope>,
-        /// Only those in this state.
+        /// Filter by state.
         #[arg(long)]
         state: Option<LeaseState>,
         #[command(flatten)]
         paging: Paging,
     },
-    /// Show a lease, also one that ended within the last ten minutes.
+    /// Show a lease. Ended leases remain visible for 10 minutes.
     Show {
-        /// Which.
+        /// ID of the lease to show.
         lease: LeaseId,
     },
-    /// Prolong a lease.
+    /// Renew a lease.
     Renew {
-        /// Which.
+        /// ID of the lease to renew.
         lease: LeaseId,
-        /// How far its work is: a number that grows. Needed by a lease with a stall time.
+        /// Increasing progress counter. Required for a lease acquired with --stall-ms.
         #[arg(long)]
         progress: Option<u64>,
     },
-    /// Give a lease back, or leave the queue.
+    /// Release a lease, or leave the wait queue.
     Release {
-        /// Which.
+        /// ID of the lease to release.
         lease: LeaseId,
     },
-    /// Take a lease of somebody else back.
+    /// Revoke a lease.
     Revoke {
-        /// Which.
+        /// ID of the lease to revoke.
         lease: LeaseId,
-        /// Its fence: that of another lease changes nothing.
+        /// Fencing token of the lease. Nothing is revoked if it does not match.
         #[arg(long, value_parser = fence)]
         fence: Fence,
-        /// Why.
+        /// Reason for the revocation.
         #[arg(long)]
         reason: Reason,
     },
-    /// Take back what was asked for with a key: leaves the queue, or releases the lease, or keeps it from being granted.
+    /// Cancel an acquire request, whether it is queued, granted or not yet received.
     Cancel {
-        /// The Idempotency-Key that it was asked for with.
+        /// Idempotency key of the acquire request.
         key: String,
-        /// The run that it was asked for; not needed with the run's own credential.
+        /// ID of the run that the request was for. Not needed with a run credential.
         #[arg(long)]
         run: Option<RunId>,
     },
     Exec(ExecArgs),
 }
 
-pub(crate) async fn run(command: LeaseCommand, target: &Target, how: Output) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(
+    command: LeaseCommand,
+    target: &ConnectionArgs,
+    how: Output,
+) -> Result<ExitCode, Failure> {
     let client = || target.client(Role::Orchestrator);
     match command {
         LeaseCommand::Acquire { scopes, run, terms, break_glass, key } => {
             let role = if break_glass.is_some() { Role::Admin } else { Role::Orchestrator };
             let key = key.get()?.unwrap_or_else(fresh_key);
-            let mut body = terms.wish(run, scopes, break_glass);
+            let mut body = terms.to_request(run, scopes, break_glass);
             if body.break_glass.is_some() {
-                body.ttl_ms.get_or_insert(EMERGENCY_TTL_MS);
+                body.ttl_ms.get_or_insert(BREAK_GLASS_TTL_MS);
             }
             acquire(&target.client(role)?, &body, key, how).await
         }
@@ -123,19 +128,19 @@ pub(crate) async fn run(command: LeaseCommand, target: &Target, how: Output) -> 
         LeaseCommand::Release { lease } => show(how, &client()?.release(lease).await?),
         LeaseCommand::Revoke { lease, fence, reason } => {
             let revoked = client()?.revoke_lease(lease, fence, reason).await;
-            show(how, &revoked.map_err(|error| of_revoking(error, lease))?)
+            show(how, &revoked.map_err(|error| revoke_failure(error, lease))?)
         }
         LeaseCommand::Cancel { key, run } => {
             let key = IdempotencyKey::from_text(&key);
-            let key = key.map_err(|error| Failure::Usage(format!("the key: {error}")))?;
+            let key = key.map_err(|error| Failure::Usage(format!("invalid idempotency key: {error}")))?;
             show(how, &client()?.cancel(&key, run).await?)
         }
         LeaseCommand::Exec(args) => exec::run(args, target).await,
     }
 }
 
-/// A signal takes the wish back: it leaves the queue, and what may have been granted is released. Another one doesn't wait
-/// for that.
+/// Acquires a lease. A signal cancels the request, which leaves the queue or releases the lease. A second
+/// signal exits without waiting for the cancellation.
 async fn acquire(
     client: &Client,
     body: &AcquireLease,
@@ -157,11 +162,11 @@ async fn acquire(
             cancelled?;
         }
     }
-    Ok(ended_by(signal))
+    Ok(signal_exit_code(signal))
 }
 
-/// Whoever takes a lease back doesn't write under it: what the code says to a holder is not for them.
-fn of_revoking(error: Error, lease: LeaseId) -> Failure {
+/// Converts a revoke error. The standard advice for `stale_fence` addresses a holder, so it is replaced.
+fn revoke_failure(error: Error, lease: LeaseId) -> Failure {
     match error.problem() {
         Some(problem) if problem.error == ErrorCode::StaleFence => {
             Failure::OtherFence { lease, fence: problem.current_fence }

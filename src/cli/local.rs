@@ -1,4 +1,4 @@
-//! `cluster.json`: what is known of a local cluster, for whoever wants to talk to it.
+//! `cluster.json`, which has the connection details of a local cluster, and atomic writes of private files.
 use super::failure::Failure;
 use ringfence_protocol::{Role, format::V1, id::ClusterId};
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The name of the file in the folder of a local cluster.
+/// File name within the local cluster directory.
 pub(crate) const CLUSTER_FILE: &str = "cluster.json";
 
 /// One node of a local cluster.
@@ -35,21 +35,22 @@ pub(crate) struct ClusterFile {
 }
 
 impl ClusterFile {
-    /// Reads the file of a folder.
+    /// Reads `cluster.json` from `dir`.
     ///
     /// # Errors
-    /// [`Failure::Local`], saying how to get one.
+    /// Returns [`Failure::Local`] with a hint if the file is unreadable or invalid.
     pub(crate) fn read(dir: &Path) -> Result<Self, Failure> {
         let file = dir.join(CLUSTER_FILE);
-        let hint = format!("{} can't be read; is it the folder of a `ringfence up`?", file.display());
+        let hint =
+            format!("failed to read {} (expected a directory created by `ringfence up`)", file.display());
         let text = ringfence_input::file::read_config(&file).map_err(|error| Failure::local(&hint, error))?;
         serde_json::from_str(&text).map_err(|error| Failure::local(&hint, error))
     }
 
-    /// Writes the file, for its owner's eyes only, all of it or nothing.
+    /// Writes the file atomically with mode 0600.
     ///
     /// # Errors
-    /// Where the folder can't be written.
+    /// Fails if the directory is not writable.
     pub(crate) fn write(&self, dir: &Path) -> io::Result<()> {
         let mut text = serde_json::to_vec_pretty(self)?;
         text.push(b'\n');
@@ -67,31 +68,34 @@ impl ClusterFile {
     }
 }
 
-/// Replaces a file that only its owner may read. It is on the disk then.
+/// Replaces a file atomically with mode 0600, syncing its content to disk first.
 ///
 /// # Errors
-/// Where the folder can't be written.
+/// Fails if the directory is not writable.
 pub(crate) fn write_private(file: &Path, content: &[u8]) -> io::Result<()> {
     replace_private(file, content, File::sync_all)
 }
 
-/// The same for what need not outlive this process: nobody waits for a disk that has much to do.
+/// Replaces a private file without fsync, so that a busy disk does not delay data that need not outlive this
+/// process.
 ///
 /// # Errors
-/// As [`write_private`].
-pub(crate) fn write_passing(file: &Path, content: &[u8]) -> io::Result<()> {
+/// Same as [`write_private`].
+pub(crate) fn write_unsynced(file: &Path, content: &[u8]) -> io::Result<()> {
     replace_private(file, content, |_| Ok(()))
 }
 
-/// Refuses what is no file to write to: `-` would be one of that name, and a device would be replaced by a file.
+/// Checks that an output path is a regular file or does not exist. Otherwise `-` would create a file of that
+/// name, and a device would be replaced by a file.
 ///
 /// # Errors
-/// [`Failure::Usage`]
+/// Returns [`Failure::Usage`] for any other path.
 pub(crate) fn expect_file(file: &Path) -> Result<(), Failure> {
     let is_other = fs::symlink_metadata(file).is_ok_and(|there| !there.is_file());
     if is_other || file == Path::new("-") {
         let text = format!(
-            "{} is no file: name one, as it is written whole and put in place at the end",
+            "{} is not a regular file; specify a file path, because the output is renamed into \
+             place when complete",
             file.display()
         );
         return Err(Failure::Usage(text));
@@ -99,8 +103,8 @@ pub(crate) fn expect_file(file: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where a file is written before it is put in place.
-pub(crate) fn unfinished_name(file: &Path) -> PathBuf {
+/// Returns the temporary path used while writing `file`.
+pub(crate) fn temporary_path(file: &Path) -> PathBuf {
     let mut name = file.file_name().unwrap_or_default().to_owned();
     name.push(".tmp");
     file.with_file_name(name)
@@ -111,22 +115,22 @@ fn replace_private(
     content: &[u8],
     sync: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut new = Unfinished::begin(file)?;
+    let mut new = AtomicFile::begin(file)?;
     new.file.write_all(content)?;
     sync(&new.file)?;
-    new.put_in_place()
+    new.commit()
 }
 
-/// A file that only its owner can read, and that has its name only once it is whole. Dropped before, nothing is left of it.
-pub(crate) struct Unfinished<'a> {
+/// A private temporary file that is renamed into place when complete, or removed if dropped earlier.
+pub(crate) struct AtomicFile<'a> {
     pub(crate) file: File,
     name: &'a Path,
 }
 
-impl<'a> Unfinished<'a> {
+impl<'a> AtomicFile<'a> {
     pub(crate) fn begin(name: &'a Path) -> io::Result<Self> {
-        let unfinished = unfinished_name(name);
-        // One that was left behind may have other permissions.
+        let unfinished = temporary_path(name);
+        // A leftover file may have different permissions.
         match fs::remove_file(&unfinished) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
@@ -135,14 +139,14 @@ impl<'a> Unfinished<'a> {
         Ok(Self { file, name })
     }
 
-    pub(crate) fn put_in_place(self) -> io::Result<()> {
-        fs::rename(unfinished_name(self.name), self.name)
+    pub(crate) fn commit(self) -> io::Result<()> {
+        fs::rename(temporary_path(self.name), self.name)
     }
 }
 
-impl Drop for Unfinished<'_> {
+impl Drop for AtomicFile<'_> {
     fn drop(&mut self) {
-        // It is not there any more where it was put in place.
-        fs::remove_file(unfinished_name(self.name)).ok();
+        // The temporary file no longer exists if it was renamed into place.
+        fs::remove_file(temporary_path(self.name)).ok();
     }
 }

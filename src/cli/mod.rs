@@ -1,9 +1,7 @@
-//! The command line.
+//! The `ringfence` command-line interface.
 //!
-//! In reading order: `target` (which cluster, as whom), `failure` (what went wrong, and the exit code), `show` (tables
-//! and JSON), `output` (the process's streams), then one file a command; `cluster` is for whoever
-//! runs one, `up` is a local one, `exec` holds a lease while a command runs, `demo` plays and judges,
-//! `collide` does so with services of others, and `adoption` says what those don't guard yet.
+//! Each command has its own module. Shared modules handle connection options, input parsing, table and JSON
+//! output, error messages and exit codes.
 mod adoption;
 mod approval;
 mod audit;
@@ -33,35 +31,35 @@ mod up;
 mod watch;
 
 use clap::{Parser, Subcommand};
-use failure::{Failure, Repeat};
+use failure::{Failure, RetryMode};
 use ringfence_protocol::{ResourceId, Role};
 use show::{Output, show};
 use std::{future::Future, process::ExitCode};
-use target::Target;
+use target::ConnectionArgs;
 
-/// Fenced leases for agent runs, and the refusal of stale writes at the target.
+/// Leases with fencing tokens for agent runs, so that targets can reject stale writes.
 #[derive(Debug, Parser)]
 #[command(name = "ringfence", version, about, after_help = HELP)]
 struct Cli {
     #[command(flatten)]
-    target: Target,
-    /// Columns for people, or the API's own body as it came, one JSON document.
-    #[arg(long, global = true, value_enum, default_value_t = Output::Table, help_heading = "How answers are shown")]
+    target: ConnectionArgs,
+    /// Output format.
+    #[arg(long, global = true, value_enum, default_value_t = Output::Table, help_heading = "Output options")]
     output: Output,
     #[command(subcommand)]
     command: Command,
 }
 
 const HELP: &str = "Examples:
-  ringfence up                                   a local cluster of three nodes, kept in ./ringfence-data
-  export RINGFENCE_DIR=$PWD/ringfence-data       the commands below find nodes and tokens there
+  ringfence up                              # start a local three-node cluster in ./ringfence-data
+  export RINGFENCE_DIR=$PWD/ringfence-data  # use its addresses and tokens
   ringfence run create deploy --allow release/prod-eu
   ringfence lease exec --scope release/prod-eu -- ./deploy.sh
-  ringfence demo                                 what a collision, a stale holder and a lost leader come to
+  ringfence demo                            # see a write conflict, a stale holder and a failover
 
-Each --NAME-ms option has a twin --NAME that takes a duration: 500ms, 30s, 5m, 1h.
-Exit codes: 0 done, 1 failed, 2 usage, 3 conflict or stale, 4 not allowed, 5 no leader or unreachable.
-RINGFENCE_LOG takes the directives of a tracing filter, such as `debug`.";
+Each --NAME-ms option has an alias --NAME that takes a duration: 500ms, 30s, 5m, 1h.
+Exit codes: 0 success, 1 failure, 2 usage, 3 conflict or stale, 4 not allowed, 5 no leader or unreachable.
+RINGFENCE_LOG sets the log filter, such as `debug`.";
 
 #[derive(Debug, Subcommand)]
 enum Command {
@@ -87,7 +85,7 @@ enum Command {
     Adoption(adoption::AdoptionArgs),
     #[cfg(feature = "mcp")]
     Mcp(mcp::McpArgs),
-    /// Who holds what.
+    /// Inspect resources and convert names to resource IDs.
     #[command(subcommand)]
     Resource(ResourceCommand),
     Watch(watch::WatchArgs),
@@ -100,9 +98,9 @@ enum Command {
 }
 
 impl Command {
-    /// How it is repeated where nobody knows whether it was done.
-    const fn repeat(&self) -> Repeat {
-        // The others name what they change, or their key.
+    /// Returns how to retry this command if its outcome is unknown.
+    const fn retry_mode(&self) -> RetryMode {
+        // The other commands already identify the object that they change, or their key.
         let draws_a_key = matches!(
             self,
             Self::Run(run::RunCommand::Create { .. })
@@ -110,7 +108,7 @@ impl Command {
                 | Self::Approval(approval::ApprovalCommand::Allow { .. })
                 | Self::Token(token::TokenCommand::Create { .. })
         );
-        if draws_a_key { Repeat::WithItsKey } else { Repeat::AsTyped }
+        if draws_a_key { RetryMode::WithItsKey } else { RetryMode::AsTyped }
     }
 }
 
@@ -121,14 +119,14 @@ enum ResourceCommand {
         /// Name, with `/` between its segments.
         name: String,
     },
-    /// Show who holds a resource.
+    /// Show the holders and waiters of a resource.
     Show {
-        /// Which.
+        /// ID of the resource to show.
         resource: ResourceId,
     },
 }
 
-/// Parses what was typed, does it, and says how it went.
+/// Parses the command line, runs the command and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
     init_log();
@@ -136,7 +134,7 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(code) => return code,
     };
-    let repeat = cli.command.repeat();
+    let repeat = cli.command.retry_mode();
     execute(cli).unwrap_or_else(|failure| failure.report(repeat))
 }
 
@@ -181,7 +179,7 @@ fn execute(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Resource(ResourceCommand::Id { name }) => {
             let id = ringfence_protocol::Scope::from_name(&name)
                 .map_err(|error| Failure::Usage(error.to_string()))?;
-            show::say(output, &serde_json::json!({"resource": id}), || id.to_string())
+            show::print_result(output, &serde_json::json!({"resource": id}), || id.to_string())
                 .map(|()| ExitCode::SUCCESS)
         }
         Command::Audit(command) => block_on(audit::run(command, &target, output)),
@@ -191,5 +189,5 @@ fn execute(cli: Cli) -> Result<ExitCode, Failure> {
 
 fn block_on(work: impl Future<Output = Result<ExitCode, Failure>>) -> Result<ExitCode, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| Failure::local("no runtime", error))?.block_on(work)
+    runtime.map_err(|error| Failure::local("failed to start the async runtime", error))?.block_on(work)
 }

@@ -1,10 +1,10 @@
-//! `ringfence op …`
+//! `ringfence op`: creates operations and records their outcomes.
 use super::{
     failure::Failure,
     input::document::read_operation,
     keys::{Key, Paging},
-    show::{Output, Rows, optional, show, step_and_back, word},
-    target::Target,
+    show::{Output, Rows, optional, show, step_and_compensation, wire_name},
+    target::ConnectionArgs,
 };
 use clap::{Args, Subcommand, ValueEnum};
 use ringfence_client::OperationFilter;
@@ -19,31 +19,31 @@ use ringfence_protocol::{
 };
 use std::{path::PathBuf, process::ExitCode};
 
-/// Operations: intended actions, each with its identity.
+/// Manage operations: records of intended actions and their outcomes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum OpCommand {
-    /// Claim an operation before it has any effect; the same key again tells what became of it.
+    /// Create an operation before executing it. A retry with the same key returns its current state.
     #[command(after_help = "Examples:
   ringfence op create release/prod-eu deploy --key dep-a1b2c3 --command '{\"artifact\": \"sha256:…\"}' --lease lse_…
   ringfence op create --key move-7 --file move.yaml            # with steps: the body of POST /v1/operations
 
-Make the key before you ask, and keep it: whoever repeats the command with another one asks for a second operation.")]
+Generate and save the key before the first attempt. A retry with a different key creates a second operation.")]
     Create(CreateArgs),
     /// List operations.
     List {
-        /// Only the one that was created with this key.
+        /// Filter by idempotency key.
         #[arg(long, value_parser = key)]
         key: Option<IdempotencyKey>,
-        /// Only those with this business key.
+        /// Filter by business key.
         #[arg(long)]
         business_key: Option<BusinessKey>,
-        /// Only those in this state.
+        /// Filter by state.
         #[arg(long, value_parser = state)]
         state: Option<OperationState>,
-        /// Only those of this run.
+        /// Filter by run ID.
         #[arg(long)]
         run: Option<RunId>,
-        /// Only those about this resource.
+        /// Filter by resource.
         #[arg(long)]
         resource: Option<ResourceId>,
         #[command(flatten)]
@@ -51,53 +51,53 @@ Make the key before you ask, and keep it: whoever repeats the command with anoth
     },
     /// Show an operation.
     Show {
-        /// Which.
+        /// ID of the operation to show.
         operation: OperationId,
     },
-    /// Begin an operation: one executor does.
+    /// Start an operation. Only one executor can start it.
     Start {
-        /// Which.
+        /// ID of the operation to start.
         operation: OperationId,
-        /// The lease under which it runs; absent: the one that it was created with.
+        /// ID of the lease to run under. Default: the lease given at creation.
         #[arg(long)]
         lease: Option<LeaseId>,
         #[command(flatten)]
         key: Key,
     },
-    /// Say what came of an operation that was begun.
+    /// Record the outcome of a started operation.
     Complete {
-        /// Which.
+        /// ID of the operation to complete.
         operation: OperationId,
-        /// How it ended.
+        /// Outcome of the operation.
         #[arg(value_enum)]
         ending: End,
         #[command(flatten)]
         result: ResultArgs,
     },
-    /// Call an operation off before it begins.
+    /// Cancel an operation that has not started.
     Cancel {
-        /// Which.
+        /// ID of the operation to cancel.
         operation: OperationId,
     },
-    /// Say that nobody knows what came of an operation.
+    /// Mark the outcome of an operation as unknown.
     Unknown {
-        /// Which.
+        /// ID of the operation to mark.
         operation: OperationId,
-        /// What is known.
+        /// Known facts that will help resolve the outcome.
         #[arg(long)]
         detail: Option<Reason>,
-        /// What the service calls it, where that is known.
+        /// ID assigned by the target, if known.
         #[arg(long)]
         reference: Option<Reason>,
     },
-    /// Say, with evidence, what came of an operation that was unknown.
+    /// Resolve an unknown outcome, with evidence.
     Resolve {
-        /// Which.
+        /// ID of the operation to resolve.
         operation: OperationId,
-        /// How it ended.
+        /// Outcome of the operation.
         #[arg(value_enum)]
         ending: End,
-        /// By what that is known.
+        /// Description of the evidence for the outcome.
         #[arg(long)]
         evidence: String,
         #[command(flatten)]
@@ -105,58 +105,58 @@ Make the key before you ask, and keep it: whoever repeats the command with anoth
     },
 }
 
-/// What is claimed.
+/// Arguments of `op create`.
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// What it is about.
+    /// ID of the resource to change.
     #[arg(required_unless_present = "file")]
     resource: Option<ResourceId>,
-    /// What is to be done to it.
+    /// Action to perform, such as `deploy`.
     #[arg(required_unless_present = "file")]
     action: Option<Action>,
-    /// The Idempotency-Key: one for the intended action, the same with every attempt.
+    /// Idempotency key. Use one key per intended action, and reuse it for every retry.
     #[arg(long, value_parser = key)]
     key: IdempotencyKey,
-    /// All that changes the effect, as JSON.
+    /// All arguments that determine the effect, as JSON.
     #[arg(long, value_name = "JSON", value_parser = value, required_unless_present = "file")]
     command: Option<Json>,
-    /// The version that was seen.
+    /// Version of the resource that you last read.
     #[arg(long)]
     expected_version: Option<Version>,
-    /// What it is one with in the world outside: the id of an alert, an order.
+    /// External ID used to deduplicate operations, such as an alert or order ID.
     #[arg(long)]
     business_key: Option<BusinessKey>,
-    /// The lease under which it will run.
+    /// ID of the lease to run under.
     #[arg(long)]
     lease: Option<LeaseId>,
-    /// The operation that it rolls back.
+    /// ID of the operation that this one rolls back.
     #[arg(long)]
     undoes: Option<OperationId>,
-    /// All of it from a file instead, YAML or JSON; `-` for standard input.
+    /// Read the operation from a YAML or JSON file; `-` for standard input.
     #[arg(long, conflicts_with_all = ["resource", "action", "command", "expected_version", "business_key", "lease", "undoes"])]
     file: Option<PathBuf>,
 }
 
-/// What came back from the service.
+/// The target's response.
 #[derive(Debug, Args)]
 pub(crate) struct ResultArgs {
-    /// The HTTP status.
+    /// HTTP status that the target returned.
     #[arg(long)]
     status: Option<u16>,
-    /// The body, as JSON. No secrets.
+    /// Response body, as JSON. Do not include secrets.
     #[arg(long, value_name = "JSON", value_parser = value)]
     body: Option<Json>,
-    /// What the service calls it.
+    /// ID assigned by the target, such as a deployment ID.
     #[arg(long)]
     reference: Option<Reason>,
 }
 
-/// How an operation ended.
+/// Outcome of an operation.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum End {
-    /// It took effect.
+    /// The operation took effect.
     Succeeded,
-    /// It had no effect, and will have none.
+    /// The operation did not take effect and never will.
     Failed,
 }
 
@@ -175,7 +175,7 @@ fn key(text: &str) -> Result<IdempotencyKey, String> {
 
 fn state(text: &str) -> Result<OperationState, String> {
     let words = || OperationState::ALL.map(OperationState::as_str).join(", ");
-    super::input::flags::keyword(text).parse().map_err(|()| format!("one of {}", words()))
+    super::input::flags::keyword(text).parse().map_err(|()| format!("expected one of {}", words()))
 }
 
 pub(crate) fn value(text: &str) -> Result<Json, String> {
@@ -185,14 +185,14 @@ pub(crate) fn value(text: &str) -> Result<Json, String> {
 }
 
 impl CreateArgs {
-    fn wish(self) -> Result<(CreateOperation, IdempotencyKey), Failure> {
+    fn into_request(self) -> Result<(CreateOperation, IdempotencyKey), Failure> {
         let Self { resource, action, key, command, expected_version, business_key, lease, undoes, file } =
             self;
         if let Some(file) = file {
             return Ok((read_operation(&file)?, key));
         }
         let (Some(resource), Some(action)) = (resource, action) else {
-            return Err(Failure::Usage("name a resource and an action, or a --file".to_owned()));
+            return Err(Failure::Usage("specify a resource and an action, or --file".to_owned()));
         };
         let steps = Vec::new();
         let wish = CreateOperation {
@@ -216,11 +216,15 @@ impl ResultArgs {
     }
 }
 
-pub(crate) async fn run(command: OpCommand, target: &Target, how: Output) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(
+    command: OpCommand,
+    target: &ConnectionArgs,
+    how: Output,
+) -> Result<ExitCode, Failure> {
     let client = target.client(Role::Orchestrator)?;
     match command {
         OpCommand::Create(args) => {
-            let (wish, key) = args.wish()?;
+            let (wish, key) = args.into_request()?;
             show(how, &client.create_operation(&wish, key).await?)
         }
         OpCommand::List { key, business_key, state, run, resource, paging } => {
@@ -270,14 +274,14 @@ impl Rows for Operation {
         vec![row(self)]
     }
 
-    fn below(&self) -> Option<String> {
+    fn footer(&self) -> Option<String> {
         let mut lines = Vec::new();
         let mut line =
             |name: &str, value: Option<String>| lines.extend(value.map(|value| format!("{name}: {value}")));
-        line("outcome", self.outcome.as_ref().map(word));
+        line("outcome", self.outcome.as_ref().map(wire_name));
         line("undoes", self.undoes.map(|undone| undone.to_string()));
         for (step, keys) in self.steps.iter().zip(&self.step_keys) {
-            let [step, back] = step_and_back(step);
+            let [step, back] = step_and_compensation(step);
             line("step", Some(format!("{step} (key {})", keys.key)));
             line("undone by", Some(format!("{back} (key {})", keys.compensation_key)));
         }

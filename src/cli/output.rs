@@ -2,17 +2,17 @@
 use std::io::{self, Write};
 use unicode_properties::{GeneralCategory, UnicodeGeneralCategory};
 
-/// Writes a line to standard output and flushes it, so that whoever waits for it in a pipe gets it now.
+/// Writes a line to standard output and flushes it, so that a pipe's reader receives it immediately.
 ///
 /// # Errors
-/// Where nobody reads any more.
+/// Fails if standard output is closed.
 pub(crate) fn line(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{}", escape_lines(text))?;
     out.flush()
 }
 
-/// Writes a line to standard error. There is nobody to tell where that fails.
+/// Writes a line to standard error. Errors are ignored, because they cannot be reported.
 pub(crate) fn note(text: &str) {
     writeln!(io::stderr().lock(), "{}", escape_lines(text)).ok();
 }

@@ -1,9 +1,9 @@
-//! `ringfence plan`: which jobs of a file get in each other's way.
+//! `ringfence plan`: finds conflicts between jobs.
 use super::{
     failure::Failure,
     input::{document::read, scope::note_parents},
     show::{Output, Rows, columns, show},
-    target::Target,
+    target::ConnectionArgs,
 };
 use clap::Args;
 use ringfence_protocol::{
@@ -12,13 +12,12 @@ use ringfence_protocol::{
 };
 use std::{path::PathBuf, process::ExitCode};
 
-/// The exit code where something is in some job's way.
+/// Exit code if any job is blocked.
 const CONFLICT: u8 = 3;
 
-/// Ask which jobs would get in each other's way, and which live leases are in theirs; nothing is changed.
+/// Find jobs that conflict with each other or with active leases. Changes nothing.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The file has `jobs`, each with a `name` and a `write_set`, as `POST /v1/plan` takes them:
+#[command(after_help = "The file lists `jobs`, each with a `name` and a `write_set`, as in `POST /v1/plan`:
   jobs:
     - name: rotate-token
       write_set:
@@ -29,18 +28,17 @@ const CONFLICT: u8 = 3;
         - { scope: secret/payments-token, mode: shared }
         - { reads_default_of: defaults/payments }
 
-Jobs of one wave can run side by side; those of the first can start now.
-Exit codes: 0 all can start now, side by side; 3 jobs are in each other's way, or live leases are in theirs."
-)]
+Jobs in the same wave can run in parallel. The first wave can start now.
+Exit codes: 0 all jobs can start now; 3 jobs conflict with each other or with active leases.")]
 pub(crate) struct PlanArgs {
-    /// YAML, or JSON where its name ends in `.json`; `-` for YAML or JSON from standard input.
+    /// Jobs file, in YAML or JSON; `-` for standard input.
     file: PathBuf,
-    /// Compare the jobs with each other only.
+    /// Ignore active leases and compare the jobs only with each other.
     #[arg(long)]
     no_live: bool,
 }
 
-pub(crate) async fn run(args: PlanArgs, target: &Target, how: Output) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(args: PlanArgs, target: &ConnectionArgs, how: Output) -> Result<ExitCode, Failure> {
     let mut plan: Plan = read(&args.file)?;
     note_parents(
         plan.jobs.iter().flat_map(|job| &job.write_set).map(ringfence_protocol::body::JobEntry::scope),
@@ -51,9 +49,9 @@ pub(crate) async fn run(args: PlanArgs, target: &Target, how: Output) -> Result<
     Ok(if is_free(&answer.body) { done } else { ExitCode::from(CONFLICT) })
 }
 
-/// Whether nothing is in any job's way.
+/// Returns whether all jobs can start now.
 fn is_free(planned: &Planned) -> bool {
-    // Conflicts that aren't listed show in the waves all the same.
+    // The waves reflect all conflicts, even if the conflict list is truncated.
     planned.blocked.is_empty() && planned.waves.len() < 2
 }
 
@@ -69,21 +67,21 @@ impl Rows for Planned {
             .collect()
     }
 
-    fn below(&self) -> Option<String> {
+    fn footer(&self) -> Option<String> {
         let mut parts = Vec::new();
         if !self.conflicts.is_empty() {
             let rows = self.conflicts.iter().map(conflict_row).collect();
             parts.push(columns(&["CONFLICT", "BETWEEN", "AND", "SCOPE", "BLOCKING"], rows));
         }
         if self.conflicts_truncated {
-            parts.push("(there are more conflicts; the waves heed them all)".to_owned());
+            parts.push("(more conflicts are not shown; the waves account for all of them)".to_owned());
         }
         if !self.blocked.is_empty() {
             let rows = self.blocked.iter().flat_map(blocked_rows).collect();
             parts.push(columns(&["BLOCKED", "BY LEASE", "RUN", "HELD", "EXPIRES IN MS"], rows));
         }
         if self.blocked.iter().any(|blocked| blocked.by_truncated) {
-            parts.push("(there are more leases in the way)".to_owned());
+            parts.push("(more blocking leases are not shown)".to_owned());
         }
         (!parts.is_empty()).then(|| format!("\n{}", parts.join("\n\n")))
     }

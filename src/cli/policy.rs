@@ -1,4 +1,4 @@
-//! `ringfence policy …`
+//! `ringfence policy`: shows, replaces and tests policies.
 use super::{
     failure::Failure,
     input::{
@@ -8,14 +8,14 @@ use super::{
     },
     op::value,
     output,
-    show::{Output, Rows, columns, optional, say, show, word},
-    target::Target,
+    show::{Output, Rows, columns, optional, print_result, show, wire_name},
+    target::ConnectionArgs,
 };
 use clap::{Args, Subcommand};
 use ringfence_client::Error;
 use ringfence_core::{
-    Intent, Operation, Refusal, Terms,
-    intents::{Demand, Question},
+    OperationRequest, Refusal, RequestKind, Terms,
+    intents::{PolicyEvaluator, Requirements},
 };
 use ringfence_protocol::{
     Action, OperationId, ResourceId, Role,
@@ -27,23 +27,23 @@ use ringfence_protocol::{
 };
 use std::{path::PathBuf, process::ExitCode};
 
-/// Policies: what is asked of leases and operations, by scope and action.
+/// Manage policies: requirements for leases and operations, by scope and action.
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
     /// Show the policies and their version.
     Show,
-    /// Put the policies of a file in place of those whose version was read.
+    /// Replace the policies, if their version has not changed.
     Put {
-        /// YAML, or JSON where its name ends in `.json`; `-` for standard input.
+        /// Policy file, in YAML or JSON; `-` for standard input.
         file: PathBuf,
-        /// The version that was read, as `policy show` tells it.
+        /// Expected current version, as printed by `policy show`.
         #[arg(long, value_name = "ETAG")]
         if_match: String,
     },
     Check(CheckArgs),
 }
 
-/// Check the policies of a file, and say what a request would meet under them. No cluster is asked.
+/// Validate a policy file, and optionally evaluate a request against it. Runs offline.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence policy check policies.yaml
@@ -51,23 +51,23 @@ pub(crate) enum PolicyCommand {
   ringfence policy check policies.yaml --operation release/prod-eu deploy --command '{\"artifact\": \"main\"}'
   ringfence policy check policies.yaml --file move.yaml      # with steps: the body of POST /v1/operations
 
-Exit codes: 0 it would pass; 1, 3 or 4 what it would be refused with.")]
+Exit codes: 0 allowed; 1, 3 or 4 rejected, as the real request would be.")]
 pub(crate) struct CheckArgs {
-    /// YAML, or JSON where its name ends in `.json`; `-` for standard input.
+    /// Policy file, in YAML or JSON; `-` for standard input.
     file: PathBuf,
-    /// An entry of a wish for a lease; may be repeated.
+    /// Write set entry of the lease request to evaluate; may be repeated.
     #[arg(long = "lease", value_name = "SCOPE[:MODE][=ACTIONS]", value_parser = entry)]
     entries: Vec<WriteSetEntry>,
-    /// The lease's ttl.
+    /// TTL of the lease, in milliseconds.
     #[arg(long, default_value_t = 10_000)]
     ttl_ms: u64,
-    /// How long the lease lives without progress.
+    /// Maximum time the lease can be held without progress, in milliseconds. Default: unlimited.
     #[arg(long)]
     stall_ms: Option<u64>,
-    /// After how long renewals of the lease stop helping.
+    /// Maximum time the lease can be held, including renewals, in milliseconds. Default: unlimited.
     #[arg(long)]
     max_hold_ms: Option<u64>,
-    /// The resource and the action of an operation.
+    /// Resource and action of the operation to evaluate.
     #[arg(long, num_args = 2, value_names = ["RESOURCE", "ACTION"], conflicts_with = "entries")]
     operation: Option<Vec<String>>,
     /// The operation's command, as JSON.
@@ -76,15 +76,19 @@ pub(crate) struct CheckArgs {
     /// The operation's business key.
     #[arg(long, requires = "operation")]
     business_key: Option<BusinessKey>,
-    /// The operation that it rolls back.
+    /// ID of the operation that the evaluated one rolls back.
     #[arg(long, requires = "operation")]
     undoes: Option<OperationId>,
-    /// All of an operation, as `op create --file` takes it.
+    /// File with the operation to evaluate, as for `op create --file`.
     #[arg(long = "file", value_name = "FILE", conflicts_with_all = ["entries", "operation"])]
     request: Option<PathBuf>,
 }
 
-pub(crate) async fn run(command: PolicyCommand, target: &Target, how: Output) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(
+    command: PolicyCommand,
+    target: &ConnectionArgs,
+    how: Output,
+) -> Result<ExitCode, Failure> {
     match command {
         PolicyCommand::Show => {
             let answer = target.client(Role::Admin)?.policies_v2().await?;
@@ -102,7 +106,7 @@ pub(crate) async fn run(command: PolicyCommand, target: &Target, how: Output) ->
     }
 }
 
-/// Shells eat quotes: `7` stands for `"7"`.
+/// Restores the ETag quotes that a shell strips: `7` becomes `"7"`.
 fn quoted(tag: &str) -> String {
     if tag.contains('"') { tag.to_owned() } else { format!("\"{tag}\"") }
 }
@@ -114,13 +118,15 @@ fn refused(refusal: Refusal) -> Failure {
 fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
     let document: PoliciesV2 = read(&args.file)?;
     let (policies, _) = document.clone().into_parts();
-    let put = Intent::put_policies(0, document.clone());
-    Operation::Intent(Box::new(put)).check().map_err(refused)?;
-    let question = Question(&policies);
+    let put = OperationRequest::put_policies(0, document.clone());
+    RequestKind::Intent(Box::new(put)).check().map_err(refused)?;
+    let question = PolicyEvaluator(&policies);
     for (rule, elder) in question.unreachable() {
-        output::note(&format!("rules[{rule}] never decides: rules[{elder}] comes first and has all of it"));
+        output::note(&format!(
+            "rules[{rule}] is unreachable: rules[{elder}] comes first and matches all of its requests"
+        ));
     }
-    let wish = args.wish()?;
+    let wish = args.operation_request()?;
     let resource = wish.as_ref().map(|wish| wish.resource.scope());
     note_parents(
         policies
@@ -132,21 +138,21 @@ fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
     );
     if let Some(wish) = wish {
         let demand = question.operation(&wish).map_err(refused)?;
-        say(how, &demand, || told(&policies, &demand))?;
+        print_result(how, &demand, || describe_operation(&policies, &demand))?;
     } else if args.entries.is_empty() {
-        say(how, &document, || columns(PoliciesV2::header(), document.rows()))?;
+        print_result(how, &document, || columns(PoliciesV2::header(), document.rows()))?;
     } else {
         let terms =
             Terms { stall_ms: args.stall_ms, max_hold_ms: args.max_hold_ms, ..Terms::ttl(args.ttl_ms) };
         let (rules, approvals) = question.lease(&args.entries, &terms).map_err(refused)?;
         let answer = serde_json::json!({"passes": true, "rules": rules, "approvals": approvals});
-        say(how, &answer, || told_of_lease(&policies, &args.entries, &rules, &approvals))?;
+        print_result(how, &answer, || describe_lease(&policies, &args.entries, &rules, &approvals))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 impl CheckArgs {
-    fn wish(&self) -> Result<Option<CreateOperation>, Failure> {
+    fn operation_request(&self) -> Result<Option<CreateOperation>, Failure> {
         if let Some(file) = &self.request {
             return read_operation(file).map(Some);
         }
@@ -167,8 +173,8 @@ impl CheckArgs {
     }
 }
 
-/// The rules that decide, in words.
-fn deciding(policies: &Policies, places: &[usize]) -> String {
+/// Describes the rules that apply.
+fn describe_rules(policies: &Policies, places: &[usize]) -> String {
     let mut places = places.to_vec();
     places.sort_unstable();
     places.dedup();
@@ -181,24 +187,25 @@ fn deciding(policies: &Policies, places: &[usize]) -> String {
     }
 }
 
-/// What a lease would meet.
-fn told_of_lease(
+/// Describes the policy result for a lease request.
+fn describe_lease(
     policies: &Policies,
     entries: &[WriteSetEntry],
     rules: &[usize],
     approvals: &[Vec<Action>],
 ) -> String {
-    let mut lines = vec![format!("policy lets this lease pass: {}", deciding(policies, rules))];
+    let mut lines = vec![format!("policy allows this lease: {}", describe_rules(policies, rules))];
     for (entry, actions) in entries.iter().zip(approvals).filter(|(_, actions)| !actions.is_empty()) {
         let actions: Vec<_> = actions.iter().map(ToString::to_string).collect();
-        lines.push(format!("on {} an approval is needed for: {}", entry.scope, actions.join(", ")));
+        lines.push(format!("{} requires approval for: {}", entry.scope, actions.join(", ")));
     }
     lines.join("\n")
 }
 
-/// What an operation would meet.
-fn told(policies: &Policies, demand: &Demand) -> String {
-    let mut lines = vec![format!("policy lets this operation pass: {}", deciding(policies, &demand.rules))];
+/// Describes the policy result for an operation.
+fn describe_operation(policies: &Policies, demand: &Requirements) -> String {
+    let mut lines =
+        vec![format!("policy allows this operation: {}", describe_rules(policies, &demand.rules))];
     lines.push(format!("an approver would see: {}", demand.effect));
     let within = match demand.approval {
         ApprovalRule::None => String::new(),
@@ -206,16 +213,16 @@ fn told(policies: &Policies, demand: &Demand) -> String {
             format!(", within {} s", demand.approve_within_ms / 1000)
         }
     };
-    lines.push(format!("approval: {}{within}", word(&demand.approval)));
+    lines.push(format!("approval: {}{within}", wire_name(&demand.approval)));
     lines.extend(demand.reversible.map(reversible));
     if !demand.alone.is_empty() {
-        lines.push("refused while an earlier operation on the resource isn't over".to_owned());
+        lines.push("rejected while an earlier operation on the resource is unfinished".to_owned());
     }
     lines.join("\n")
 }
 
 fn reversible(can_be_taken_back: bool) -> String {
-    if can_be_taken_back { "can be taken back" } else { "can't be taken back" }.to_owned()
+    if can_be_taken_back { "reversible" } else { "irreversible" }.to_owned()
 }
 
 fn row((at, rule): (usize, &PolicyRuleV2)) -> Vec<String> {
@@ -235,16 +242,16 @@ fn row((at, rule): (usize, &PolicyRuleV2)) -> Vec<String> {
     }
     asks.extend(rule.max_ttl_ms.map(|most| format!("ttl <= {most} ms")));
     asks.extend(rule.min_segments.map(|least| format!(">= {least} segments")));
-    asks.extend(rule.require.iter().map(|bound| format!("names {}", word(bound))));
+    asks.extend(rule.require.iter().map(|bound| format!("requires {}", wire_name(bound))));
     for (what, pointers) in [("immutable", &rule.immutable), ("exact", &rule.exact), ("shows", &rule.show)] {
         asks.extend(pointers.iter().map(|pointer| format!("{what} {pointer}")));
     }
     asks.extend(rule.approve_within_ms.map(|within| format!("approved within {within} ms")));
     asks.extend(rule.reversible.map(reversible));
-    asks.extend(rule.retention.as_ref().map(|class| format!("records of class {class}")));
+    asks.extend(rule.retention.as_ref().map(|class| format!("retention class {class}")));
     let asks = if asks.is_empty() { "-".to_owned() } else { asks.join(", ") };
-    let approval = optional(rule.approval.as_ref().map(word).as_ref());
-    vec![at.to_string(), rule.scope.to_string(), actions, approval, word(&rule.lease), asks]
+    let approval = optional(rule.approval.as_ref().map(wire_name).as_ref());
+    vec![at.to_string(), rule.scope.to_string(), actions, approval, wire_name(&rule.lease), asks]
 }
 
 impl Rows for PoliciesV2 {
@@ -256,12 +263,12 @@ impl Rows for PoliciesV2 {
         self.rules.iter().enumerate().map(row).collect()
     }
 
-    fn below(&self) -> Option<String> {
+    fn footer(&self) -> Option<String> {
         let registered = self.registered.as_ref().map(|scopes| {
             let scopes: Vec<_> = scopes.iter().map(ToString::to_string).collect();
             format!("registered: {}", scopes.join(" "))
         });
-        let class = |(class, days)| format!("records of class {class} are kept for {days} days at least");
+        let class = |(class, days)| format!("records of class {class} are retained for at least {days} days");
         let lines: Vec<_> = registered.into_iter().chain(self.retention_days.iter().map(class)).collect();
         (!lines.is_empty()).then(|| lines.join("\n"))
     }

@@ -1,9 +1,9 @@
-//! `ringfence run …`
+//! `ringfence run`: creates, inspects and ends runs.
 use super::{
     failure::Failure,
     keys::{Key, Paging},
     show::{Output, show},
-    target::Target,
+    target::ConnectionArgs,
 };
 use clap::Subcommand;
 use ringfence_client::RunFilter;
@@ -14,25 +14,25 @@ use ringfence_protocol::{
 };
 use std::process::ExitCode;
 
-/// Runs: who acts.
+/// Manage runs: executions of an agent or job, each with its own credential.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RunCommand {
     /// Create a run, and show its credential.
     #[command(after_help = "Example:
   ringfence run create rotate-staging-cert --allow 'config/eu/**' --allow release/prod-eu --label task=T-118")]
     Create {
-        /// What to call it.
+        /// Name of the run.
         name: Reason,
-        /// A scope within which it may lease; may be repeated. Absent: any.
+        /// Scope within which the run may acquire leases; may be repeated. Default: any scope.
         #[arg(long, value_name = "SCOPE")]
         allow: Vec<Scope>,
         /// A label, `key=value`; may be repeated.
         #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
         labels: Vec<(LabelKey, Reason)>,
-        /// How long it may live. Absent: an hour.
+        /// Lifetime of the run, in milliseconds. Default: 1 h.
         #[arg(long)]
         lifetime_ms: Option<u64>,
-        /// Its grants don't serve writes.
+        /// Create a propose-only run, whose grants do not authorize writes.
         #[arg(long)]
         propose: bool,
         #[command(flatten)]
@@ -40,40 +40,41 @@ pub(crate) enum RunCommand {
     },
     /// List runs.
     List {
-        /// Only those in this state.
+        /// Filter by state.
         #[arg(long)]
         state: Option<RunState>,
         #[command(flatten)]
         paging: Paging,
     },
-    /// Show a run and its live leases.
+    /// Show a run and its active leases.
     Show {
-        /// Which.
+        /// ID of the run to show.
         run: RunId,
     },
     /// Renew all leases of a run.
     Heartbeat {
-        /// Which.
+        /// ID of the run whose leases to renew.
         run: RunId,
-        /// How far the work under a lease is; may be repeated. Needed by leases with a stall time.
+        /// Increasing progress counter for a lease; may be repeated. Required for leases acquired with
+        /// --stall-ms.
         #[arg(long, value_name = "LEASE=NUMBER", value_parser = progress)]
         progress: Vec<(LeaseId, u64)>,
     },
-    /// End a run, and its leases with it.
+    /// End a run and its leases.
     End {
-        /// Which.
+        /// ID of the run to end.
         run: RunId,
-        /// Why.
+        /// Reason for ending the run.
         #[arg(long, default_value = "ended from the command line")]
         reason: Reason,
         #[command(flatten)]
         key: Key,
     },
-    /// Take a run's credential back, and end its leases.
+    /// Revoke a run's credential and end its leases.
     Revoke {
-        /// Which.
+        /// ID of the run to revoke.
         run: RunId,
-        /// Why.
+        /// Reason for the revocation.
         #[arg(long)]
         reason: Reason,
         #[command(flatten)]
@@ -82,20 +83,24 @@ pub(crate) enum RunCommand {
 }
 
 fn label(text: &str) -> Result<(LabelKey, Reason), String> {
-    let (key, value) = text.split_once('=').ok_or("a label is `key=value`")?;
+    let (key, value) = text.split_once('=').ok_or("expected `key=value`")?;
     let key = key.parse().map_err(|error: ringfence_protocol::name::NameError| error.to_string())?;
     let value = value.parse().map_err(|error: ringfence_protocol::name::NameError| error.to_string())?;
     Ok((key, value))
 }
 
 fn progress(text: &str) -> Result<(LeaseId, u64), String> {
-    let (lease, progress) = text.split_once('=').ok_or("progress is `lease=number`")?;
-    let lease = lease.parse().map_err(|_| format!("`{lease}` is no lease"))?;
-    let progress = progress.parse().map_err(|_| format!("`{progress}` is no number"))?;
+    let (lease, progress) = text.split_once('=').ok_or("expected `lease=number`")?;
+    let lease = lease.parse().map_err(|_| format!("`{lease}` is not a lease ID; expected `lse_…`"))?;
+    let progress = progress.parse().map_err(|_| format!("`{progress}` is not a non-negative integer"))?;
     Ok((lease, progress))
 }
 
-pub(crate) async fn run(command: RunCommand, target: &Target, how: Output) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(
+    command: RunCommand,
+    target: &ConnectionArgs,
+    how: Output,
+) -> Result<ExitCode, Failure> {
     let client = target.client(Role::Orchestrator)?;
     match command {
         RunCommand::Create { name, allow, labels, lifetime_ms, propose, key } => {

@@ -1,41 +1,41 @@
-//! `ringfence serve`: one node as this process.
+//! `ringfence serve`: runs one node in this process.
 use super::failure::Failure;
 use crate::{config::Config, node};
 use clap::Args;
 use serde_json::json;
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
 
-/// Run one node, until SIGTERM or SIGINT.
+/// Run one node until SIGTERM or SIGINT.
 ///
-/// Every key of the configuration can also be given as a variable (RINGFENCE_API_LISTEN is `api.listen`), which wins over
-/// the file; the options below win over both.
+/// Every configuration key can also be set as an environment variable, such as RINGFENCE_API_LISTEN for
+/// `api.listen`. Variables override the file, and options override both.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  ringfence serve --config node-1.toml --bootstrap     the first node, the first time
+  ringfence serve --config node-1.toml --bootstrap  # first start of the first node
   ringfence serve --config node-2.toml")]
 pub(super) struct ServeArgs {
-    /// The node's configuration, TOML.
+    /// Configuration file, in TOML.
     #[arg(long)]
     config: PathBuf,
-    /// Begin a cluster with `cluster.initial`, unless the node is part of one.
+    /// Initialize a new cluster from `cluster.initial`. Ignored if the node already belongs to a cluster.
     #[arg(long)]
     bootstrap: bool,
-    /// `node.id`
+    /// ID of this node. Overrides `node.id`.
     #[arg(long)]
     node_id: Option<u64>,
-    /// `node.data_dir`
+    /// Data directory. Overrides `node.data_dir`.
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// `api.listen`
+    /// Listen address for clients. Overrides `api.listen`.
     #[arg(long)]
     api_listen: Option<SocketAddr>,
-    /// `peer.listen`
+    /// Listen address for peers. Overrides `peer.listen`.
     #[arg(long)]
     peer_listen: Option<SocketAddr>,
-    /// `peer.advertise`
+    /// Address advertised to peers. Overrides `peer.advertise`.
     #[arg(long)]
     peer_advertise: Option<String>,
-    /// `cluster.initial`: `ID=HOST:PORT`, comma-separated
+    /// Initial members, as comma-separated `ID=HOST:PORT`. Overrides `cluster.initial`.
     #[arg(long, value_delimiter = ',')]
     cluster_initial: Option<Vec<String>>,
 }
@@ -65,25 +65,25 @@ impl ServeArgs {
     }
 }
 
-/// Runs until asked to stop.
+/// Runs the node until it receives a shutdown signal.
 ///
 /// # Errors
-/// Where the configuration is none, or the node can't go on.
+/// Fails if the configuration is invalid or the node has a fatal error.
 pub(super) fn run(args: ServeArgs) -> Result<ExitCode, Failure> {
     #[cfg(feature = "planted")]
-    plant_bug()?;
+    inject_bug()?;
     let (config, bootstrap) = args.configuration()?;
     node::serve(config, bootstrap).map_err(|error| Failure::Local(error.to_string()))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Gives the node the bug that the environment names, if it names one.
+/// Enables the injected bug named in the environment, if any.
 #[cfg(feature = "planted")]
-fn plant_bug() -> Result<(), Failure> {
+fn inject_bug() -> Result<(), Failure> {
     use ringfence_protocol::planted;
     let planted = planted::plant_from_environment().map_err(|error| Failure::Usage(error.to_string()))?;
     if let Some(bug) = planted {
-        tracing::warn!(bug = bug.name(), "this node breaks a promise on purpose");
+        tracing::warn!(bug = bug.name(), "injected bug enabled; this node deliberately violates a guarantee");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Tables for people, JSON for programs.
+//! Table and JSON output.
 use super::{failure::Failure, output};
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets::NOTHING};
@@ -9,55 +9,56 @@ use ringfence_protocol::body::{
 };
 use std::process::ExitCode;
 
-/// How answers are shown.
+/// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
-    /// Columns for people.
+    /// Human-readable columns.
     Table,
-    /// The API's own body as it came: one JSON document.
+    /// The unmodified API response, as one JSON document.
     Json,
 }
 
-/// What has columns.
+/// A value that can be printed as a table.
 pub(crate) trait Rows {
     fn header() -> &'static [&'static str];
     fn rows(&self) -> Vec<Vec<String>>;
-    /// What a table has no room for.
-    fn below(&self) -> Option<String> {
+    /// Returns details to print below the table.
+    fn footer(&self) -> Option<String> {
         None
     }
-    /// What is said of it below a list that it is in: of what has to be seen whole.
-    fn below_a_list(&self) -> Option<String> {
+    /// Returns details that must be printed in full even when this value is part of a list.
+    fn list_footer(&self) -> Option<String> {
         None
     }
 }
 
-/// Shows an answer.
+/// Prints an API response.
 ///
 /// # Errors
-/// Where nobody reads any more.
+/// Fails if standard output is closed.
 pub(crate) fn show<T: Rows>(how: Output, answer: &Answer<T>) -> Result<ExitCode, Failure> {
     let text = match how {
         Output::Json => String::from_utf8_lossy(&answer.raw).into_owned(),
         Output::Table => table(&answer.body),
     };
-    output::line(&text).map_err(|error| Failure::local("can't be shown", error))?;
+    output::line(&text).map_err(|error| Failure::local("failed to write to standard output", error))?;
     if answer.replayed && how == Output::Table {
-        output::note("(this repeats an earlier outcome: the Idempotency-Key was used before)");
+        output::note("(replayed an earlier outcome: the Idempotency-Key was used before)");
     }
     if let Some(warning) = &answer.key_warning {
         output::note(&format!(
-            "(the key is taken, and no good identity: {warning}; make a random one for each intended action, and keep it)"
+            "(the idempotency key was accepted but is weak: {warning}; generate a random key for \
+             each intended action and save it)"
         ));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Shows what was made of several answers: a document for programs, a text for people.
+/// Prints a locally computed result as JSON or text.
 ///
 /// # Errors
-/// Where nobody reads any more.
-pub(crate) fn say(
+/// Fails if standard output is closed.
+pub(crate) fn print_result(
     how: Output,
     document: &impl serde::Serialize,
     text: impl FnOnce() -> String,
@@ -66,10 +67,11 @@ pub(crate) fn say(
         Output::Json => serde_json::to_string(document).map_err(std::io::Error::other),
         Output::Table => Ok(text()),
     };
-    text.and_then(|text| output::line(&text)).map_err(|error| Failure::local("can't be shown", error))
+    text.and_then(|text| output::line(&text))
+        .map_err(|error| Failure::local("failed to write to standard output", error))
 }
 
-/// Columns without lines, which `awk` reads too.
+/// Formats a table without borders, so that `awk` can parse it.
 pub(crate) fn columns(header: &[&str], rows: Vec<Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Disabled);
@@ -82,7 +84,7 @@ pub(crate) fn columns(header: &[&str], rows: Vec<Vec<String>>) -> String {
 
 fn table<T: Rows>(body: &T) -> String {
     let mut text = columns(T::header(), body.rows());
-    if let Some(below) = body.below() {
+    if let Some(below) = body.footer() {
         text.push('\n');
         text.push_str(&below);
     }
@@ -93,17 +95,18 @@ pub(crate) fn optional<T: ToString>(value: Option<&T>) -> String {
     value.map_or_else(|| "-".to_owned(), ToString::to_string)
 }
 
-/// The word that a value has on the wire.
-pub(crate) fn word(value: &impl serde::Serialize) -> String {
+/// Returns the serialized name of an enum value.
+pub(crate) fn wire_name(value: &impl serde::Serialize) -> String {
     let value = serde_json::to_value(value).ok();
     value.and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default()
 }
 
-/// A step of an operation, and what takes it back.
-pub(crate) fn step_and_back(step: &Step) -> [String; 2] {
+/// Formats a step and its compensation.
+pub(crate) fn step_and_compensation(step: &Step) -> [String; 2] {
     let Step { resource, action, command, expected_version, compensation } = step;
     let back = format!("{} {}", compensation.action, compensation.command.as_str());
-    let seen = expected_version.as_ref().map(|version| format!(", seen at {version}")).unwrap_or_default();
+    let seen =
+        expected_version.as_ref().map(|version| format!(", expected version {version}")).unwrap_or_default();
     [format!("{action} {resource} {}{seen}", command.as_str()), back]
 }
 
@@ -136,7 +139,7 @@ impl Rows for Run {
         vec![run_row(self)]
     }
 
-    fn below(&self) -> Option<String> {
+    fn footer(&self) -> Option<String> {
         let token = self.token.as_ref().map(|token| format!("credential: {token}"));
         let leases = self.leases.as_ref().map(|leases| {
             let rows: Vec<String> = leases.iter().map(|lease| lease_row(lease).join("  ")).collect();
@@ -168,10 +171,10 @@ impl Rows for Lease {
         vec![lease_row(self)]
     }
 
-    fn below(&self) -> Option<String> {
+    fn footer(&self) -> Option<String> {
         let previous = self.previous.iter().map(|previous| {
             let (scope, lease, run, ended) = (&previous.scope, previous.lease, previous.run, previous.ended);
-            format!("note: {scope} was held before by {run} under {lease}, which did not release it: {ended}")
+            format!("note: the previous holder of {scope}, {run}, did not release {lease}: {ended}")
         });
         let lines: Vec<String> =
             previous.chain(self.grant.iter().map(|grant| format!("grant: {grant}"))).collect();
@@ -185,7 +188,7 @@ impl Rows for CancelledLease {
     }
 
     fn rows(&self) -> Vec<Vec<String>> {
-        vec![vec![word(&self.outcome), optional(self.lease.as_ref())]]
+        vec![vec![wire_name(&self.outcome), optional(self.lease.as_ref())]]
     }
 }
 
@@ -219,9 +222,9 @@ impl<T: Rows> Rows for Page<T> {
         self.items.iter().flat_map(Rows::rows).collect()
     }
 
-    fn below(&self) -> Option<String> {
+    fn footer(&self) -> Option<String> {
         let more = self.next_cursor.as_ref().map(|cursor| format!("more: --cursor {cursor}"));
-        let parts: Vec<_> = self.items.iter().filter_map(Rows::below_a_list).chain(more).collect();
+        let parts: Vec<_> = self.items.iter().filter_map(Rows::list_footer).chain(more).collect();
         (!parts.is_empty()).then(|| parts.join("\n\n"))
     }
 }
@@ -236,7 +239,7 @@ impl Rows for Token {
         vec![vec![id, self.tenant.to_string(), self.principal.to_string(), at]]
     }
 
-    fn below(&self) -> Option<String> {
+    fn footer(&self) -> Option<String> {
         self.secret.as_ref().map(|secret| format!("secret (shown this once): {secret}"))
     }
 }
@@ -269,9 +272,9 @@ impl Rows for Resource {
         self.holders.iter().map(holder).chain(self.waiting.iter().map(waiter)).collect()
     }
 
-    fn below(&self) -> Option<String> {
-        let holders = if self.holders.is_empty() { "nobody holds it; " } else { "" };
-        Some(format!("{holders}highest fence remembered: {}", optional(self.highest_fence.as_ref())))
+    fn footer(&self) -> Option<String> {
+        let holders = if self.holders.is_empty() { "no holders; " } else { "" };
+        Some(format!("{holders}highest known fence: {}", optional(self.highest_fence.as_ref())))
     }
 }
 
@@ -285,7 +288,7 @@ impl Rows for ClusterStatus {
             let voter = if node.voter { "yes" } else { "no" };
             vec![
                 node.id.to_string(),
-                word(&node.state),
+                wire_name(&node.state),
                 voter.to_owned(),
                 optional(node.lag.as_ref()),
                 node.api.clone(),
@@ -295,7 +298,7 @@ impl Rows for ClusterStatus {
         self.nodes.iter().map(row).collect()
     }
 
-    fn below(&self) -> Option<String> {
+    fn footer(&self) -> Option<String> {
         let leader = self.leader.map_or_else(|| "none".to_owned(), |leader| format!("node {leader}"));
         Some(format!(
             "cluster {}, leader {leader}, term {}, revision {}",

@@ -1,4 +1,4 @@
-//! The signals that ask for an end. One that is listened for does not end this process.
+//! Termination signals. A signal with a listener does not terminate this process.
 use crate::cli::failure::Failure;
 use rustix::process::Signal;
 use signal_hook::{
@@ -8,26 +8,26 @@ use signal_hook::{
 use std::{fs, process::ExitCode, thread};
 use tokio::sync::mpsc;
 
-/// SIGINT, SIGTERM, SIGHUP and SIGQUIT, until it is dropped.
+/// A listener for SIGINT, SIGTERM, SIGHUP and SIGQUIT, active until dropped.
 pub(crate) struct Signals {
-    heard: mpsc::UnboundedReceiver<Heard>,
+    heard: mpsc::UnboundedReceiver<ReceivedSignal>,
     listener: Handle,
 }
 
-/// A signal that this process was sent.
+/// A received signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Heard {
+pub(crate) struct ReceivedSignal {
     pub(crate) signal: Signal,
-    /// Whether it comes from the terminal: what is typed there goes to all in the foreground.
+    /// Whether the terminal sent the signal. Keyboard signals go to the whole foreground process group.
     pub(crate) was_typed: bool,
 }
 
 impl Signals {
-    /// Begins to listen. Signals that whoever started this process has had ignored (`nohup`, `&` in a script) stay so, also for what is
-    /// started from here.
+    /// Starts listening. Signals inherited as ignored (`nohup`, `&` in a script) stay ignored, also in child
+    /// processes.
     ///
     /// # Errors
-    /// Where no handler can be had.
+    /// Fails if the handlers cannot be installed.
     pub(crate) fn listen() -> Result<Self, Failure> {
         Self::listen_for(&[])
     }
@@ -49,7 +49,7 @@ impl Signals {
     }
 
     fn listen_for(others: &[Signal]) -> Result<Self, Failure> {
-        let failed = |error| Failure::local("signals can't be handled", error);
+        let failed = |error| Failure::local("failed to install signal handlers", error);
         let ignored = ignored();
         let asked = [SIGINT, SIGTERM, SIGHUP, SIGQUIT]
             .into_iter()
@@ -62,19 +62,19 @@ impl Signals {
             for origin in signals.forever() {
                 let was_typed = origin.process.is_none();
                 let signal = Signal::from_named_raw(origin.signal);
-                // Nobody listens any more: the handle is closed in a moment.
-                signal.map(|signal| tell.send(Heard { signal, was_typed }).ok());
+                // Sending fails only if the listener was dropped, which also ends this loop.
+                signal.map(|signal| tell.send(ReceivedSignal { signal, was_typed }).ok());
             }
         };
         thread::Builder::new().name("signals".to_owned()).spawn(listen).map_err(failed)?;
         Ok(Self { heard, listener })
     }
 
-    /// Waits for the next one. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Heard {
+    /// Waits for the next signal. Cancel safe.
+    pub(crate) async fn next(&mut self) -> ReceivedSignal {
         match self.heard.recv().await {
             Some(heard) => heard,
-            // The thread lives as long as this.
+            // The sending thread lives as long as `self`.
             None => std::future::pending().await,
         }
     }
@@ -86,15 +86,15 @@ impl Drop for Signals {
     }
 }
 
-/// proc_pid_status(5): a mask of the signals that are ignored, the first in the lowest bit.
+/// Returns the mask of ignored signals from proc_pid_status(5). The lowest bit is signal 1.
 fn ignored() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }
 
-/// The exit code of a command that a signal ended, as a shell says it.
-pub(crate) fn ended_by(heard: Heard) -> ExitCode {
+/// Returns 128 plus the signal number, as a shell does.
+pub(crate) fn signal_exit_code(heard: ReceivedSignal) -> ExitCode {
     ExitCode::from(128 + number(heard.signal.as_raw()))
 }
 

@@ -1,17 +1,18 @@
-//! Which cluster a command talks to, and as whom.
+//! Connection options: cluster addresses, credentials and TLS.
 use super::{failure::Failure, local::ClusterFile};
 use clap::Args;
 use ringfence_client::{BuildError, Client};
 use ringfence_protocol::Role;
 use std::path::{Path, PathBuf};
 
-const HEADING: &str = "Which cluster, and as whom";
+const HEADING: &str = "Connection options";
 
-/// Where the nodes are and who asks. Options win over variables, and both over `RINGFENCE_DIR`.
-// These options are every command's, and clap takes two of one id for the same: so their ids are their own.
+/// Cluster addresses and credentials. Options override environment variables, and both override
+/// `RINGFENCE_DIR`.
+// clap merges a global option with a subcommand's option of the same ID, so these IDs are prefixed.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Target {
-    /// The nodes' API addresses, comma-separated.
+pub(crate) struct ConnectionArgs {
+    /// API URLs of the nodes, comma-separated.
     #[arg(
         id = "target-url",
         long = "url",
@@ -22,7 +23,7 @@ pub(crate) struct Target {
         value_delimiter = ','
     )]
     pub(crate) url: Vec<String>,
-    /// The credential.
+    /// Role token or run credential.
     #[arg(
         id = "target-token",
         long = "token",
@@ -33,7 +34,7 @@ pub(crate) struct Target {
         hide_env_values = true
     )]
     pub(crate) token: Option<String>,
-    /// The certificate of the CA that signs the nodes' certificates, PEM; `https://` nodes need it.
+    /// CA certificate (PEM) used to verify the nodes. Required for `https://` URLs.
     #[arg(
         id = "target-ca-file",
         long = "ca-file",
@@ -43,7 +44,7 @@ pub(crate) struct Target {
         env = "RINGFENCE_CA_FILE"
     )]
     pub(crate) ca_file: Option<PathBuf>,
-    /// A certificate to show to nodes that ask for one, PEM.
+    /// Client certificate (PEM) for mutual TLS.
     #[arg(
         id = "target-client-cert-file",
         long = "client-cert-file",
@@ -54,7 +55,7 @@ pub(crate) struct Target {
         requires = "target-client-key-file"
     )]
     pub(crate) client_cert_file: Option<PathBuf>,
-    /// Its key, PEM.
+    /// Private key (PEM) of the client certificate.
     #[arg(
         id = "target-client-key-file",
         long = "client-key-file",
@@ -65,10 +66,11 @@ pub(crate) struct Target {
         requires = "target-client-cert-file"
     )]
     pub(crate) client_key_file: Option<PathBuf>,
-    /// The folder of a local cluster, in which addresses and tokens are found.
+    /// Local cluster directory from which to read addresses and tokens.
     #[arg(id = "target-dir", long = "cluster-dir", value_name = "DIR", global = true, help_heading = HEADING, env = "RINGFENCE_DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Which of the local cluster's tokens to use, where none is given.
+    /// Role of the local cluster token to use if --token is not set. Default: the role that the command
+    /// needs.
     #[arg(id = "target-role", long = "role", value_name = "ROLE", global = true, help_heading = HEADING)]
     pub(crate) role: Option<Role>,
     /// Request grants that group their scopes, so that large write sets fit an 8 KiB header. 0.1.0 guards reject them.
@@ -76,16 +78,16 @@ pub(crate) struct Target {
     pub(crate) compact_grants: bool,
 }
 
-impl Target {
-    /// Whether the credential that was given is a run's own: a JWT, which no other token is.
+impl ConnectionArgs {
+    /// Returns whether the token is a run credential, the only kind of token that is a JWT.
     pub(crate) fn has_run_credential(&self) -> bool {
         self.token.as_ref().is_some_and(|token| token.split('.').count() == 3)
     }
 
-    /// The nodes' addresses, as they were given or are found in the folder of a local cluster.
+    /// Returns the node URLs from the options or from the local cluster directory.
     ///
     /// # Errors
-    /// [`Failure::Usage`] where the folder can't be read.
+    /// Fails if `cluster.json` cannot be read.
     pub(crate) fn urls(&self) -> Result<Vec<String>, Failure> {
         match &self.dir {
             Some(dir) if self.url.is_empty() => Ok(ClusterFile::read(dir)?.urls()),
@@ -95,15 +97,15 @@ impl Target {
         }
     }
 
-    /// A client, with the token of `role` where none was given.
+    /// Builds a client. If no token was given, uses the local cluster's token for `role`.
     ///
     /// # Errors
-    /// [`Failure::Usage`] where nothing says which cluster or as whom.
+    /// Returns [`Failure::Usage`] if the cluster or the credential is not specified.
     pub(crate) fn client(&self, role: Role) -> Result<Client, Failure> {
         let urls = self.urls()?;
         if urls.is_empty() {
             return Err(Failure::Usage(
-                "say which cluster: --url, RINGFENCE_URL, or RINGFENCE_DIR".to_owned(),
+                "no cluster specified; set --url, RINGFENCE_URL, or RINGFENCE_DIR".to_owned(),
             ));
         }
         let token = match (&self.token, &self.dir) {
@@ -121,7 +123,9 @@ impl Target {
         };
         let token = token.ok_or_else(|| {
             Failure::Usage(
-                "say as whom: --token, RINGFENCE_TOKEN, or RINGFENCE_DIR of a local cluster".to_owned(),
+                "no credential specified; set --token, RINGFENCE_TOKEN, or RINGFENCE_DIR for a \
+                 local cluster"
+                    .to_owned(),
             )
         })?;
         let mut builder = Client::builder().nodes(urls).token(super::input::flags::token(&token));
@@ -140,7 +144,7 @@ impl Target {
 
 pub(super) fn read(file: &Path) -> Result<Vec<u8>, Failure> {
     ringfence_input::file::read_pem(file)
-        .map_err(|error| Failure::Usage(format!("{} can't be read: {error}", file.display())))
+        .map_err(|error| Failure::Usage(format!("failed to read {}: {error}", file.display())))
 }
 
 fn unusable(error: &BuildError) -> String {

@@ -1,4 +1,4 @@
-//! What is asked for with a lease: options that acquiring and executing share.
+//! Lease options shared by `lease acquire` and `lease exec`.
 use clap::Args;
 use ringfence_protocol::{
     Reason, RunId,
@@ -6,32 +6,33 @@ use ringfence_protocol::{
 };
 use std::time::Duration;
 
-/// How long a lease lives, and how long it is waited for.
+/// Time limits and purpose of a lease request.
 #[derive(Debug, Args)]
 pub(crate) struct Terms {
-    /// How long it lives without a renewal. Absent: 10 s.
+    /// Time until the lease expires unless renewed, in milliseconds. Default: 10 s.
     #[arg(long)]
     ttl_ms: Option<u64>,
-    /// How long to wait in the queue where somebody else is in the way. Absent: not at all.
+    /// Time to wait in the queue on a conflict, in milliseconds. Default: 0 (do not wait).
     #[arg(long)]
     wait_ms: Option<u64>,
-    /// After how long renewals stop helping. Absent: never.
+    /// Maximum time the lease can be held, including renewals, in milliseconds. Default: unlimited.
     #[arg(long)]
     max_hold_ms: Option<u64>,
-    /// How long it lives without a renewal that reports progress. Absent: renewals need none.
+    /// Maximum time without a renewal that reports progress, in milliseconds. Default: unlimited.
     #[arg(long)]
     stall_ms: Option<u64>,
-    /// How long nobody else gets it after any end but a release, for targets that can't check fences. Absent: 0.
+    /// Time for which other runs stay blocked if the lease ends without a release, in milliseconds. Use it
+    /// for targets that cannot check fencing tokens. Default: 0.
     #[arg(long)]
     lock_delay_ms: Option<u64>,
-    /// What it is for.
+    /// Purpose of the lease, visible to other runs.
     #[arg(long)]
     purpose: Option<Reason>,
 }
 
 impl Terms {
-    /// The request.
-    pub(crate) fn wish(
+    /// Builds the acquire request.
+    pub(crate) fn to_request(
         &self,
         run: Option<RunId>,
         write_set: Vec<WriteSetEntry>,
@@ -51,18 +52,18 @@ impl Terms {
         }
     }
 
-    /// Whether it may be waited for.
+    /// Returns whether the request may wait in the queue.
     pub(crate) const fn waits(&self) -> bool {
         matches!(self.wait_ms, Some(1..))
     }
 
-    /// Whether it lives only while progress is reported.
+    /// Returns whether renewals must report progress.
     pub(crate) const fn needs_progress(&self) -> bool {
         self.stall_ms.is_some()
     }
 
-    /// The shortest that it may live after a grant or a renewal.
-    pub(crate) fn shortest_life(&self) -> Duration {
+    /// Returns the smallest of the TTL, the stall timeout and the maximum hold time.
+    pub(crate) fn min_lifetime(&self) -> Duration {
         let ttl = self.ttl_ms.map_or(ringfence_client::DEFAULT_TTL, Duration::from_millis);
         let others = [self.stall_ms, self.max_hold_ms].into_iter().flatten().map(Duration::from_millis);
         others.fold(ttl, Duration::min)

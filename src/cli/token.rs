@@ -1,28 +1,28 @@
-//! `ringfence token …`
+//! `ringfence token`: creates, lists and revokes role tokens.
 use super::{
     failure::Failure,
     keys::{Key, Paging},
     output,
     show::{Output, show},
-    target::Target,
+    target::ConnectionArgs,
 };
 use clap::Subcommand;
 use ringfence_protocol::{Name, Role, Tenant, TokenId, body::CreateToken};
 use std::process::ExitCode;
 
-/// Tokens: secrets of principals with a role.
+/// Manage role tokens.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token, and show its secret once.
+    /// Create a token. Its secret is shown only once.
     #[command(after_help = "Example:
   ringfence token create planner --as orchestrator")]
     Create {
-        /// The principal's name; a second token of the same name is a second secret of the same principal.
+        /// Name of the principal. Tokens with the same role and name authenticate the same principal.
         name: Name,
-        /// What its holder may do.
+        /// Role of the token.
         #[arg(long = "as")]
         role: Role,
-        /// The tenant; an admin's own where absent, an operator names it.
+        /// Tenant of the token. Required with the operator token. Default: the admin's tenant.
         #[arg(long)]
         tenant: Option<Tenant>,
         #[command(flatten)]
@@ -33,14 +33,18 @@ pub(crate) enum TokenCommand {
         #[command(flatten)]
         paging: Paging,
     },
-    /// Take a token back.
+    /// Revoke a token.
     Delete {
-        /// Which.
+        /// ID of the token to revoke.
         token: TokenId,
     },
 }
 
-pub(crate) async fn run(command: TokenCommand, target: &Target, how: Output) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(
+    command: TokenCommand,
+    target: &ConnectionArgs,
+    how: Output,
+) -> Result<ExitCode, Failure> {
     let client = target.client(Role::Admin)?;
     match command {
         TokenCommand::Create { name, role, tenant, key } => {

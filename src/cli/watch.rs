@@ -1,55 +1,55 @@
-//! `ringfence watch`: what happens, a line an event.
+//! `ringfence watch`: prints one line per event.
 use super::{
     failure::Failure,
     output,
-    show::{Output, optional, word},
-    target::Target,
+    show::{Output, optional, wire_name},
+    target::ConnectionArgs,
 };
 use clap::Args;
-use ringfence_client::{Follow, FollowState, Told};
+use ringfence_client::{EventBatch, Follow, FollowState};
 use ringfence_protocol::{
     ResourceId, Role, Scope,
     body::{Happening, WatchEvent, WriteSetEntry},
 };
 use std::process::ExitCode;
 
-/// Watch what happens to leases and runs, until interrupted.
+/// Stream lease, run, operation and approval events until interrupted.
 ///
-/// It goes from node to node by itself. Revisions that are not known any more are an error (exit code 3): what was
-/// missed has to be looked up another way.
+/// Fails over between nodes automatically. Exits with 3 if the requested revision is no longer retained; use
+/// the list commands or the audit journal to catch up.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence watch --scope 'release/**'
-  ringfence watch --output json                  one JSON object a line, each with the revision to go on from
-  ringfence watch --after \"$REVISION\"            all that has happened since")]
+  ringfence watch --output json        # one JSON object per line, with the revision to resume from
+  ringfence watch --after \"$REVISION\"  # resume after a revision")]
 pub(crate) struct WatchArgs {
-    /// Only what overlaps this scope.
+    /// Show only events that overlap this scope.
     #[arg(long)]
     scope: Option<Scope>,
-    /// Go on from this revision; absent: what comes next.
+    /// Resume after this revision. Default: new events only.
     #[arg(long, value_name = "REVISION")]
     after: Option<String>,
 }
 
-pub(crate) async fn run(args: WatchArgs, target: &Target, how: Output) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(args: WatchArgs, target: &ConnectionArgs, how: Output) -> Result<ExitCode, Failure> {
     let mut follow = target.client(Role::Orchestrator)?.watch(args.scope.as_ref(), args.after);
     let mut state = follow.state();
     let mut was_connected = false;
     loop {
         let told = tokio::select! {
-            // Cancel safe, both of them.
+            // Both branches are cancel safe.
             told = follow.next() => Some(told?),
             changed = state.changed() => changed.map(|()| None).unwrap_or_default(),
         };
-        was_connected = say_how_it_is(&state.borrow_and_update(), was_connected);
+        was_connected = report_connection(&state.borrow_and_update(), was_connected);
         if let Some(told) = told {
             print(how, &follow, &told)?;
         }
     }
 }
 
-/// Says when the stream comes and goes, to standard error.
-fn say_how_it_is(state: &FollowState, was_connected: bool) -> bool {
+/// Reports connection changes on standard error. Returns whether the stream is connected.
+fn report_connection(state: &FollowState, was_connected: bool) -> bool {
     match (was_connected, state.connected) {
         (false, true) => output::note("(watching)"),
         (true, false) => output::note(&format!("(disconnected: {})", optional(state.trouble.as_ref()))),
@@ -58,27 +58,28 @@ fn say_how_it_is(state: &FollowState, was_connected: bool) -> bool {
     state.connected
 }
 
-fn print(how: Output, follow: &Follow<WatchEvent>, told: &Told<WatchEvent>) -> Result<(), Failure> {
-    // Of a revision in several messages only the last has an id: until then the one before counts.
+fn print(how: Output, follow: &Follow<WatchEvent>, told: &EventBatch<WatchEvent>) -> Result<(), Failure> {
+    // If a revision spans several messages, only the last has an ID. Until then, the previous revision is the
+    // resume point.
     let revision = follow.state().borrow().revision.clone();
     for event in &told.events {
         let text = match how {
             Output::Table => line(event),
             Output::Json => json(event, revision.as_deref())?,
         };
-        output::line(&text).map_err(|error| Failure::local("can't be shown", error))?;
+        output::line(&text).map_err(|error| Failure::local("failed to write to standard output", error))?;
     }
     Ok(())
 }
 
 fn json(event: &WatchEvent, revision: Option<&str>) -> Result<String, Failure> {
-    let unwritable = |error| Failure::local("an event can't be shown", error);
+    let unwritable = |error| Failure::local("failed to serialize an event", error);
     let mut value = serde_json::to_value(event).map_err(unwritable)?;
     value["revision"] = revision.into();
     Ok(value.to_string())
 }
 
-/// When, what, which lease, operation or approval, its fence, its run, what it is about, and why.
+/// Formats an event as its time, kind, object ID, fence, run, resources and reason.
 fn line(event: &WatchEvent) -> String {
     let (what, id, fence, run, about) = match &event.what {
         Happening::Granted { lease, run, fence, write_set } => {
@@ -107,9 +108,11 @@ fn line(event: &WatchEvent) -> String {
             let about = effect.unwrap_or_else(|| joined(resources));
             let about =
                 operation.as_ref().map_or_else(|| about.clone(), |operation| format!("{operation} {about}"));
-            (format!("approval:{}", word(state)), approval.to_string(), None, None, about)
+            (format!("approval:{}", wire_name(state)), approval.to_string(), None, None, about)
         }
-        Happening::Other | _ => return format!("{}  something that this version has no word for", event.at),
+        Happening::Other | _ => {
+            return format!("{}  unknown event type; upgrade the CLI to display it", event.at);
+        }
     };
     [event.at.to_string(), what, id, optional(fence), optional(run), about].join("  ")
 }

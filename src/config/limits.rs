@@ -1,35 +1,43 @@
-//! `[limits]`: how much the API takes, and how long it waits for who is slow.
+//! `[limits]`: API capacity limits, rate limits and timeouts for slow clients.
 use super::ConfigError;
 use crate::http::Limits;
 use serde::Deserialize;
 use std::{num::NonZeroU32, time::Duration};
 
-/// `[limits]`: bounds of the API. Nothing here ends a request that is being worked on, or an answer that is being
-/// read.
+/// `[limits]`: API limits and timeouts. None of them interrupts a request that is being processed or a
+/// response that the client is reading.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsConfig {
-    /// Requests that are being worked on; more are answered with `503 overloaded`.
+    /// Maximum number of requests in progress. Further requests get `503 overloaded`. Range: 1 to 1,000,000.
+    /// Default: 4,096.
     pub requests: usize,
-    /// Requests that wait for a lease; more are answered with `503 overloaded`.
+    /// Maximum number of requests waiting for a lease. Further requests get `503 overloaded`. Range: 1 to
+    /// 1,000,000. Default: 14,000.
     pub waiting: usize,
-    /// Open connections. Where there are as many, the one that has been silent longest makes room for a new one.
+    /// Maximum number of open connections. At the limit, a new connection evicts the one that has been idle
+    /// longest. Range: 16 to 1,000,000. Default: 16,384.
     pub connections: usize,
-    /// The most bytes of all header names and values of a request.
+    /// Maximum total size of a request's header names and values, in bytes. Range: 4,096 to 32,768. Default:
+    /// 16,384.
     pub header_bytes: usize,
-    /// The most bytes of a body.
+    /// Maximum size of a request body, in bytes. Range: 4,096 to 262,144. Default: 262,144.
     pub body_bytes: usize,
-    /// How long a TLS handshake, and then the head of a request, may take to arrive, in milliseconds.
+    /// Timeout for the TLS handshake, and then for receiving the request headers, in milliseconds. Range: 100
+    /// to 600,000. Default: 10,000.
     pub head_timeout_ms: u64,
-    /// How long a body may take to arrive, in milliseconds.
+    /// Timeout for receiving a request body, in milliseconds. Range: 100 to 600,000. Default: 10,000.
     pub body_timeout_ms: u64,
-    /// How long a connection is kept on which nothing is asked, in milliseconds.
+    /// Time after which an idle connection is closed, in milliseconds. Range: `head_timeout_ms` to 600,000.
+    /// Default: 75,000.
     pub idle_timeout_ms: u64,
-    /// How long a client may take nothing of an answer that is ready for it, in milliseconds.
+    /// Timeout for a client that stops reading a pending response, in milliseconds. Range: 100 to 600,000.
+    /// Default: 30,000.
     pub stall_timeout_ms: u64,
-    /// Requests a second of one token or one run's credential; 0: no limit.
+    /// Rate limit per token or run credential, in requests per second. Default: 0 (unlimited).
     pub requests_per_second: u32,
-    /// How many of them may come at once after a pause; 0: as many as in one second.
+    /// Burst size of the rate limit, in requests. Requires `requests_per_second`. Default: 0 (same as
+    /// `requests_per_second`).
     pub burst: u32,
 }
 
@@ -54,7 +62,7 @@ impl Default for LimitsConfig {
 }
 
 impl LimitsConfig {
-    /// The same for the API.
+    /// Converts this section to the HTTP server's limits.
     #[must_use]
     pub fn limits(&self) -> Limits {
         let millis = Duration::from_millis;
@@ -77,14 +85,14 @@ impl LimitsConfig {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
         let most = Limits::default();
         let sizes = [
-            ("limits.requests", self.requests, 1, MOST_CONNECTIONS),
-            ("limits.waiting", self.waiting, 1, MOST_CONNECTIONS),
-            ("limits.connections", self.connections, LEAST_CONNECTIONS, MOST_CONNECTIONS),
-            ("limits.header_bytes", self.header_bytes, LEAST_HEADER_BYTES, 2 * most.header_bytes),
-            ("limits.body_bytes", self.body_bytes, LEAST_BODY_BYTES, most.body_bytes),
+            ("limits.requests", self.requests, 1, MAX_CONNECTIONS),
+            ("limits.waiting", self.waiting, 1, MAX_CONNECTIONS),
+            ("limits.connections", self.connections, MIN_CONNECTIONS, MAX_CONNECTIONS),
+            ("limits.header_bytes", self.header_bytes, MIN_HEADER_BYTES, 2 * most.header_bytes),
+            ("limits.body_bytes", self.body_bytes, MIN_BODY_BYTES, most.body_bytes),
         ];
         for (key, value, least, most) in sizes {
-            within(key, value, least, most)?;
+            check_range(key, value, least, most)?;
         }
         for (key, value) in [
             ("limits.head_timeout_ms", self.head_timeout_ms),
@@ -92,39 +100,42 @@ impl LimitsConfig {
             ("limits.idle_timeout_ms", self.idle_timeout_ms),
             ("limits.stall_timeout_ms", self.stall_timeout_ms),
         ] {
-            within(key, value, LEAST_TIMEOUT_MS, MOST_TIMEOUT_MS)?;
+            check_range(key, value, MIN_TIMEOUT_MS, MAX_TIMEOUT_MS)?;
         }
         let Self { requests_per_second, burst, idle_timeout_ms, head_timeout_ms, .. } = *self;
         if burst > 0 && requests_per_second == 0 {
             return Err(ConfigError::Invalid(format!(
-                "limits.burst is {burst}, but limits.requests_per_second is 0, which is no limit: set both or neither"
+                "limits.burst is {burst}, but limits.requests_per_second is 0 (unlimited); set a \
+                 rate or remove limits.burst"
             )));
         }
         if idle_timeout_ms < head_timeout_ms {
             return Err(ConfigError::Invalid(format!(
-                "limits.idle_timeout_ms is {idle_timeout_ms} and limits.head_timeout_ms is {head_timeout_ms}: a client that \
-                 asks nothing gets at least the time of one that asks slowly"
+                "limits.idle_timeout_ms is {idle_timeout_ms} and limits.head_timeout_ms is \
+                 {head_timeout_ms}; set the idle timeout to at least the head timeout"
             )));
         }
         Ok(())
     }
 }
 
-const LEAST_CONNECTIONS: usize = 16;
-const MOST_CONNECTIONS: usize = 1_000_000;
-const LEAST_HEADER_BYTES: usize = 4096;
-const LEAST_BODY_BYTES: usize = 4096;
-const LEAST_TIMEOUT_MS: u64 = 100;
-const MOST_TIMEOUT_MS: u64 = 600_000;
+const MIN_CONNECTIONS: usize = 16;
+const MAX_CONNECTIONS: usize = 1_000_000;
+const MIN_HEADER_BYTES: usize = 4096;
+const MIN_BODY_BYTES: usize = 4096;
+const MIN_TIMEOUT_MS: u64 = 100;
+const MAX_TIMEOUT_MS: u64 = 600_000;
 
-fn within<T: PartialOrd + Copy + std::fmt::Display>(
+fn check_range<T: PartialOrd + Copy + std::fmt::Display>(
     key: &str,
     value: T,
     least: T,
     most: T,
 ) -> Result<(), ConfigError> {
     if value < least || value > most {
-        return Err(ConfigError::Invalid(format!("{key} is {value}: it lies between {least} and {most}")));
+        return Err(ConfigError::Invalid(format!(
+            "{key} is {value}; use a value between {least} and {most}"
+        )));
     }
     Ok(())
 }

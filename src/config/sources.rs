@@ -22,12 +22,15 @@ const SECTIONS: [&str; 12] = [
     "tls",
     "limits",
 ];
-/// The one key that is in no section.
+/// The only top-level key.
 pub(super) const INSECURE_PLAINTEXT: &str = "insecure_plaintext";
 
-/// Kubernetes tells of each service by variables of its name: `RINGFENCE_API_SERVICE_HOST`, `RINGFENCE_NODE_1_PORT_7101_TCP`. No key of ours
-/// has one of these words.
-pub(super) fn is_key_of_ours(variable: &str) -> bool {
+/// Returns whether an environment variable sets a configuration key.
+///
+/// Kubernetes injects variables for each Service, such as `RINGFENCE_API_SERVICE_HOST` and
+/// `RINGFENCE_NODE_1_PORT_7101_TCP`. No configuration key contains the word `SERVICE` or `PORT`, so these are
+/// ignored.
+pub(super) fn is_config_variable(variable: &str) -> bool {
     let (section, key) = variable.split_once('_').unwrap_or((variable, ""));
     let is_anothers = |word: &str| ["SERVICE", "PORT"].iter().any(|other| word.eq_ignore_ascii_case(other));
     SECTIONS.iter().any(|known| known.eq_ignore_ascii_case(section)) && !key.split('_').any(is_anothers)
@@ -74,7 +77,7 @@ fn environment() -> Figment {
     let mut figment = Figment::new();
     for (name, text) in Env::prefixed("RINGFENCE_").iter() {
         let (name, text) = (name.as_str(), text.trim());
-        if text.is_empty() || !(name == INSECURE_PLAINTEXT || is_key_of_ours(name)) {
+        if text.is_empty() || !(name == INSECURE_PLAINTEXT || is_config_variable(name)) {
             continue;
         }
         let key = if name == INSECURE_PLAINTEXT { name.to_owned() } else { name.replacen('_', ".", 1) };

@@ -1,30 +1,31 @@
-//! `[tls]`: certificates of the two listeners, and whom they trust.
+//! `[tls]`: certificates and trusted CAs for the API and peer listeners.
 use super::ConfigError;
 use crate::tls::PeerName;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 
-/// `[tls]`: certificates and keys as PEM. The files are read again when they change.
+/// `[tls]`: certificates and keys in PEM format. The files are reloaded when they change.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TlsConfig {
-    /// The certificate that clients see, with its intermediates behind it.
+    /// Server certificate for the API, followed by its intermediates. Default: none (no TLS).
     pub api_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key of the API certificate. Required with `api_cert_file`.
     pub api_key_file: Option<PathBuf>,
-    /// Who signs clients' certificates; absent: they are not asked for one.
+    /// CA certificates used to verify clients. Requires `api_cert_file`. Default: none (client certificates
+    /// are not requested).
     pub client_ca_file: Option<PathBuf>,
-    /// Whether a client without a certificate is turned away.
+    /// Rejects clients without a certificate. Requires `client_ca_file`. Default: `false`.
     pub require_client_cert: bool,
-    /// The certificate by which the other nodes know this one.
+    /// Certificate that identifies this node to its peers. Default: none (no TLS).
     pub peer_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// Private key of the peer certificate. Required with `peer_cert_file`.
     pub peer_key_file: Option<PathBuf>,
-    /// Who signs the nodes' certificates.
+    /// CA certificates used to verify peers. Required with `peer_cert_file`.
     pub ca_file: Option<PathBuf>,
 }
 
-/// What the API's listener needs for TLS.
+/// TLS settings for the API listener.
 #[derive(Debug, Clone)]
 pub struct ApiTlsFiles {
     /// `tls.api_cert_file`
@@ -37,7 +38,7 @@ pub struct ApiTlsFiles {
     pub require_client_cert: bool,
 }
 
-/// What the listener for peers, and connections to them, need for TLS.
+/// TLS files for incoming and outgoing peer connections.
 #[derive(Debug, Clone)]
 pub struct PeerTlsFiles {
     /// `tls.peer_cert_file`
@@ -49,7 +50,7 @@ pub struct PeerTlsFiles {
 }
 
 impl TlsConfig {
-    /// What the API's listener needs; `None` where it has no TLS.
+    /// Returns the TLS settings for the API, or `None` if it does not use TLS.
     #[must_use]
     pub fn api(&self) -> Option<ApiTlsFiles> {
         Some(ApiTlsFiles {
@@ -60,7 +61,7 @@ impl TlsConfig {
         })
     }
 
-    /// What talking to peers needs; `None` where that goes without TLS.
+    /// Returns the TLS files for peer connections, or `None` if they do not use TLS.
     #[must_use]
     pub fn peers(&self) -> Option<PeerTlsFiles> {
         Some(PeerTlsFiles {
@@ -83,21 +84,22 @@ impl TlsConfig {
         .flatten()
     }
 
-    /// Checks that what only works together is there together.
+    /// Checks that dependent keys are set together.
     pub(super) fn validate(&self, cluster: &str, node: u64) -> Result<(), ConfigError> {
         let api = ("tls.api_cert_file", &self.api_cert_file);
-        together(&[api, ("tls.api_key_file", &self.api_key_file)])?;
-        together(&[
+        require_all_or_none(&[api, ("tls.api_key_file", &self.api_key_file)])?;
+        require_all_or_none(&[
             ("tls.peer_cert_file", &self.peer_cert_file),
             ("tls.peer_key_file", &self.peer_key_file),
             ("tls.ca_file", &self.ca_file),
         ])?;
         if self.client_ca_file.is_some() {
-            together(&[("tls.client_ca_file", &self.client_ca_file), api])?;
+            require_all_or_none(&[("tls.client_ca_file", &self.client_ca_file), api])?;
         }
         if self.require_client_cert && self.client_ca_file.is_none() {
             return Err(ConfigError::Invalid(
-                "tls.require_client_cert is true, but tls.client_ca_file is not set: nobody could get in"
+                "tls.require_client_cert is true, but tls.client_ca_file is not set; set it to the \
+                 CA that signs client certificates"
                     .into(),
             ));
         }
@@ -112,21 +114,18 @@ impl TlsConfig {
     }
 }
 
-/// All of the keys, or none.
-fn together(keys: &[(&str, &Option<PathBuf>)]) -> Result<(), ConfigError> {
+/// Checks that either all of the keys are set or none is.
+fn require_all_or_none(keys: &[(&str, &Option<PathBuf>)]) -> Result<(), ConfigError> {
     let set = keys.iter().find_map(|(key, file)| Some((key, file.as_deref()?)));
     let unset = keys.iter().find(|(_, file)| file.is_none());
     if let (Some((set, file)), Some((unset, _))) = (set, unset) {
-        return Err(half(set, file, unset));
+        return Err(missing_key_error(set, file, unset));
     }
     Ok(())
 }
 
-fn half(set: &str, file: &Path, unset: &str) -> ConfigError {
-    ConfigError::Invalid(format!(
-        "{set} is {}, but {unset} is not set: they only work together",
-        file.display()
-    ))
+fn missing_key_error(set: &str, file: &Path, unset: &str) -> ConfigError {
+    ConfigError::Invalid(format!("{set} is {}, but {unset} is not set; set both or neither", file.display()))
 }
 
 #[cfg(test)]
@@ -134,7 +133,7 @@ mod tests {
     use crate::config::tests::{GOOD, parse, refused};
 
     #[test]
-    fn settings_that_only_make_sense_together_are_named_together() {
+    fn incomplete_tls_settings_name_both_keys() {
         let peers = "peer_cert_file = \"p.pem\"\npeer_key_file = \"p.key\"\n";
         let api = "api_cert_file = \"a.pem\"\napi_key_file = \"a.key\"\n";
         for (section, keys, named) in [
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn each_listener_that_others_can_reach_needs_its_own_certificate_or_the_word_that_none_is_meant() {
+    fn non_loopback_listener_requires_a_certificate_or_insecure_plaintext() {
         let open = GOOD.replacen("127.0.0.1:7101", "10.0.0.1:7101", 1);
         let peers = "[tls]\npeer_cert_file = \"p.pem\"\npeer_key_file = \"p.key\"\nca_file = \"ca.pem\"\n";
         let api = "[tls]\napi_cert_file = \"a.pem\"\napi_key_file = \"a.key\"\n";

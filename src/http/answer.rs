@@ -1,7 +1,7 @@
-//! The one mapping of answers and errors to HTTP.
+//! Conversion of handler results to HTTP responses.
 //!
-//! A handler gives an [`Answer`] or a [`Failure`]. A failure's body is written last, by the edge, since only that
-//! knows the id of the request. What is broken inside goes to the log, never into an answer.
+//! Handlers return [`ApiResponse`] or [`ApiError`]. The middleware renders error bodies last, because they include
+//! the request ID. Details of internal errors are logged and never sent to the client.
 use crate::{
     raft::{MembersError, Unavailable},
     stages::Stage,
@@ -21,67 +21,67 @@ use ringfence_protocol::{
 };
 use serde::Serialize;
 
-/// Room for the headers and the body of a lease with its grant: made at once, not by growing.
-const USUAL_HEADERS: usize = 8;
-const USUAL_BYTES: usize = 1280;
+/// Initial header capacity. The header and body capacities fit a lease with its grant without reallocating.
+const HEADER_CAPACITY: usize = 8;
+const BODY_CAPACITY: usize = 1280;
 
-/// The log index that an answer was given at, on its way to `Ringfence-Revision`.
+/// Response extension with the log index to report in `Ringfence-Revision`.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct AnsweredAt(pub(super) u64);
+pub(super) struct ResponseIndex(pub(super) u64);
 
-/// What is answered where a request was done.
+/// A successful response with a JSON body.
 #[derive(Debug)]
-pub(super) struct Answer<T> {
-    /// The body.
+pub(super) struct ApiResponse<T> {
+    /// Response body.
     pub(super) body: T,
-    /// The log index of the state that it was given from.
+    /// Log index of the state that produced the response.
     pub(super) index: u64,
-    /// Where the created thing is; its presence makes the answer a `201`, or a `202` where it is yet to be.
+    /// Location of the created object. If set, the status is `201`, or `202` if it is pending.
     pub(super) location: Option<String>,
-    /// Whether it was accepted and is yet to be done.
+    /// Whether the request was accepted but has not completed.
     pub(super) pending: bool,
-    /// Whether an earlier request with the same key did it; `None` where no key was sent.
+    /// Whether this replays an earlier request with the same idempotency key. `None` if no key was sent.
     pub(super) replayed: Option<bool>,
-    /// Why the key that was sent is no good identity.
+    /// Reason why the idempotency key is a poor identifier, if any.
     pub(super) key_warning: Option<KeyWarning>,
 }
 
-impl<T> Answer<T> {
-    /// `200`, from the state at `index`.
+impl<T> ApiResponse<T> {
+    /// Creates a `200` response from the state at `index`.
     pub(super) const fn ok(body: T, index: u64) -> Self {
         Self { body, index, location: None, pending: false, replayed: None, key_warning: None }
     }
 
-    /// `201`, and where what was created is.
+    /// Sets status `201` and the location of the created object.
     pub(super) fn created_at(mut self, location: String) -> Self {
         self.location = Some(location);
         self
     }
 
-    /// `202`: accepted and yet to be done; where it can be followed.
+    /// Sets status `202` and the location to poll for the outcome.
     pub(super) fn pending_at(mut self, location: String) -> Self {
         self.location = Some(location);
         self.pending = true;
         self
     }
 
-    /// Says whether it repeats an earlier outcome.
+    /// Sets whether the response replays an earlier outcome.
     pub(super) const fn replayed(mut self, replayed: Option<bool>) -> Self {
         self.replayed = replayed;
         self
     }
 }
 
-impl<T: Serialize> IntoResponse for Answer<T> {
+impl<T: Serialize> IntoResponse for ApiResponse<T> {
     fn into_response(self) -> Response {
         let status = match (&self.location, self.pending) {
             (_, true) => StatusCode::ACCEPTED,
             (Some(_), false) => StatusCode::CREATED,
             (None, false) => StatusCode::OK,
         };
-        let mut response = match Stage::Encode.timed(|| json_of(&self.body)) {
+        let mut response = match Stage::Encode.timed(|| encode_json(&self.body)) {
             Ok(json) => with_body(status, "application/json", json),
-            Err(error) => Failure::internal("an answer can't be written as JSON", error).into_response(),
+            Err(error) => ApiError::internal("failed to serialize the response", error).into_response(),
         };
         let headers = response.headers_mut();
         if let Some(location) = self.location.and_then(|location| HeaderValue::try_from(location).ok()) {
@@ -95,104 +95,104 @@ impl<T: Serialize> IntoResponse for Answer<T> {
             let warning = HeaderValue::from_static(warning.as_str());
             headers.insert(HeaderName::from_static(KEY_WARNING_HEADER), warning);
         }
-        response.extensions_mut().insert(AnsweredAt(self.index));
+        response.extensions_mut().insert(ResponseIndex(self.index));
         response
     }
 }
 
-/// What is answered where a request was done and there is nothing to say.
+/// A successful response without a body.
 #[derive(Debug)]
-pub(super) struct Done {
-    /// The log index at which it was applied.
+pub(super) struct NoContent {
+    /// Log index at which the request was applied.
     pub(super) index: u64,
 }
 
-impl IntoResponse for Done {
+impl IntoResponse for NoContent {
     fn into_response(self) -> Response {
         let mut response = StatusCode::NO_CONTENT.into_response();
-        response.extensions_mut().insert(AnsweredAt(self.index));
+        response.extensions_mut().insert(ResponseIndex(self.index));
         response
     }
 }
 
-/// A response with a body of a type.
+/// Builds a response with the given status, content type and body.
 pub(super) fn with_body(status: StatusCode, content_type: &'static str, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
-    response.headers_mut().reserve(USUAL_HEADERS);
+    response.headers_mut().reserve(HEADER_CAPACITY);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
-/// A body as JSON.
-pub(super) fn json_of(body: &impl Serialize) -> serde_json::Result<Vec<u8>> {
-    let mut json = Vec::with_capacity(USUAL_BYTES);
+/// Serializes a response body as JSON.
+pub(super) fn encode_json(body: &impl Serialize) -> serde_json::Result<Vec<u8>> {
+    let mut json = Vec::with_capacity(BODY_CAPACITY);
     serde_json::to_writer(&mut json, body).map(|()| json)
 }
 
-/// What is answered where a request was not done, or nobody knows.
+/// An error response: the request failed or its outcome is unknown.
 #[derive(Debug, Clone)]
-pub(super) struct Failure {
+pub(super) struct ApiError {
     problem: Box<Problem>,
     index: Option<u64>,
 }
 
-impl Failure {
-    /// A refusal of a code; `detail` says what happened this time.
+impl ApiError {
+    /// Creates an error with the given code. `detail` describes this occurrence.
     pub(super) fn new(error: ErrorCode, detail: impl Into<String>) -> Self {
         Problem::new(error, detail).into()
     }
 
-    /// Something broke inside: the log says what, the answer does not.
+    /// Logs an internal error and returns a response that omits its details.
     pub(super) fn internal(what: &str, error: impl std::fmt::Display) -> Self {
-        tracing::error!(what, %error, "a request met a fault of this node");
-        Self::new(ErrorCode::Internal, "this node could not answer; its log says why")
+        tracing::error!(what, %error, "internal error while handling a request");
+        Self::new(ErrorCode::Internal, "internal server error; search the node's log for the request ID")
     }
 
-    /// The core gave another kind of answer than the operation has.
+    /// Reports a state machine reply whose type does not match the request.
     pub(super) fn unexpected(reply: &Reply) -> Self {
-        Self::internal("applying a request gave an answer of another kind", format_args!("{reply:?}"))
+        Self::internal("the state machine returned an unexpected reply type", format_args!("{reply:?}"))
     }
 
-    /// A refusal of the core.
+    /// Converts a rejection from the state machine.
     pub(super) fn refused(refusal: Refusal) -> Self {
         Problem::from(refusal).into()
     }
 
-    /// Says whether the request may have been done.
+    /// Sets whether the request may have been applied.
     pub(super) fn applied(mut self, applied: Applied) -> Self {
         self.problem.applied = Some(applied);
         self
     }
 
-    /// Names the log index of the state that it was decided in.
+    /// Sets the log index at which the request was rejected.
     pub(super) const fn at(mut self, index: u64) -> Self {
         self.index = Some(index);
         self
     }
 
-    /// What an approver had seen otherwise, and the state in which that was found.
-    pub(super) fn overtaken(&self) -> Option<(ResourceId, u64)> {
+    /// Returns the resource and log index if the error reports that an approved version was superseded.
+    pub(super) fn superseded_resource(&self) -> Option<(ResourceId, u64)> {
         let Problem { error, operation, resource, .. } = &*self.problem;
         let is_approval = matches!(error, ErrorCode::ApprovalMismatch | ErrorCode::ApprovalRequired);
         operation.filter(|_| is_approval)?;
         Some((resource.as_ref()?.parse().ok()?, self.index?))
     }
 
-    /// Says what is there now.
-    pub(super) fn now(mut self, there: &LastWrite) -> Self {
+    /// Adds the resource's current version and changed fields.
+    pub(super) fn with_last_write(mut self, there: &LastWrite) -> Self {
         let fields = there.changed_fields.iter().map(ToString::to_string).collect();
         self.problem.current_etag = Some(there.version.to_string());
         self.problem.changed_fields = Some(fields);
         self
     }
 
-    /// The stable code.
+    /// Returns the stable error code.
     pub(super) const fn code(&self) -> ErrorCode {
         self.problem.error
     }
 
-    /// The problem with the id of its request, as a response.
+    /// Renders the problem response, including the request ID.
     pub(super) fn render(mut self, request_id: &str) -> Response {
         self.problem.request_id = Some(request_id.to_owned());
         let status = StatusCode::from_u16(self.problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -203,23 +203,23 @@ impl Failure {
             response.headers_mut().insert(RETRY_AFTER, seconds);
         }
         if status == StatusCode::UNAUTHORIZED {
-            // RFC 9110 §11.6.1: a 401 says how to authenticate.
+            // RFC 9110 §11.6.1: a 401 must include an authentication challenge.
             response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if let Some(index) = self.index {
-            response.extensions_mut().insert(AnsweredAt(index));
+            response.extensions_mut().insert(ResponseIndex(index));
         }
         response
     }
 }
 
-impl From<Problem> for Failure {
+impl From<Problem> for ApiError {
     fn from(problem: Problem) -> Self {
         Self { problem: Box::new(problem), index: None }
     }
 }
 
-impl From<Unavailable> for Failure {
+impl From<Unavailable> for ApiError {
     fn from(why: Unavailable) -> Self {
         let (error, applied) = match why {
             Unavailable::NoLeader => (ErrorCode::NoLeader, Applied::No),
@@ -232,7 +232,7 @@ impl From<Unavailable> for Failure {
     }
 }
 
-impl From<MembersError> for Failure {
+impl From<MembersError> for ApiError {
     fn from(why: MembersError) -> Self {
         let code = match &why {
             MembersError::Unavailable(why) => return (*why).into(),
@@ -254,8 +254,8 @@ impl From<MembersError> for Failure {
     }
 }
 
-impl IntoResponse for Failure {
-    /// A placeholder: the edge writes the body, with the id of the request.
+impl IntoResponse for ApiError {
+    /// Returns a placeholder. The middleware renders the body with the request ID.
     fn into_response(self) -> Response {
         let mut response = Response::new(Body::empty());
         *response.status_mut() =
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reason_to_be_unavailable_says_whether_it_was_applied() {
+    fn unavailable_errors_report_whether_the_request_was_applied() {
         for (why, error, applied) in [
             (Unavailable::NoLeader, ErrorCode::NoLeader, Applied::No),
             (Unavailable::Overloaded, ErrorCode::Overloaded, Applied::No),
@@ -282,7 +282,7 @@ mod tests {
             (Unavailable::ShuttingDown, ErrorCode::ShuttingDown, Applied::No),
             (Unavailable::Uncertain, ErrorCode::OutcomeUncertain, Applied::Unknown),
         ] {
-            let failure = Failure::from(why);
+            let failure = ApiError::from(why);
             assert_eq!((failure.code(), failure.problem.applied), (error, Some(applied)));
         }
     }
@@ -292,25 +292,25 @@ mod tests {
         for (wait_ms, seconds) in [(1, "1"), (1000, "1"), (1001, "2")] {
             let mut problem = Problem::new(ErrorCode::Overloaded, "x");
             problem.retry_after_ms = Some(wait_ms);
-            assert_eq!(header(&Failure::from(problem).render("id"), "retry-after"), Some(seconds));
+            assert_eq!(header(&ApiError::from(problem).render("id"), "retry-after"), Some(seconds));
         }
     }
 
     #[test]
-    fn an_internal_fault_shows_nothing_of_the_inside() {
-        let failure = Failure::internal("reading", "secret detail at /var/lib");
+    fn internal_errors_do_not_leak_details() {
+        let failure = ApiError::internal("reading", "secret detail at /var/lib");
         assert_eq!(failure.code(), ErrorCode::Internal);
         assert!(!failure.problem.detail.contains("secret"));
     }
 
     #[test]
-    fn what_was_created_is_201_with_its_place_and_says_whether_it_is_a_replay() {
-        let answer = Answer::ok(7, 3).created_at("/v1/runs/x".into()).replayed(Some(true));
+    fn created_response_has_status_201_location_and_replay_header() {
+        let answer = ApiResponse::ok(7, 3).created_at("/v1/runs/x".into()).replayed(Some(true));
         let response = answer.into_response();
         assert_eq!(response.status(), StatusCode::CREATED);
         assert_eq!(header(&response, "location"), Some("/v1/runs/x"));
         assert_eq!(header(&response, "idempotency-replayed"), Some("true"));
-        assert_eq!(response.extensions().get::<AnsweredAt>().unwrap().0, 3);
-        assert_eq!(header(&Answer::ok(7, 3).into_response(), "idempotency-replayed"), None);
+        assert_eq!(response.extensions().get::<ResponseIndex>().unwrap().0, 3);
+        assert_eq!(header(&ApiResponse::ok(7, 3).into_response(), "idempotency-replayed"), None);
     }
 }

@@ -1,7 +1,8 @@
-//! Answers that may be large: their JSON is written on a thread apart, as the one thread of a node's runtime has heartbeats to send.
+//! Large responses, serialized on the blocking pool so that they do not delay Raft heartbeats on the runtime
+//! thread.
 use super::{
-    answer::{AnsweredAt, Failure, json_of, with_body},
-    query::PageOf,
+    answer::{ApiError, ResponseIndex, encode_json, with_body},
+    query::PageRequest,
 };
 use crate::stages::Stage;
 use axum::{
@@ -12,73 +13,77 @@ use serde::Serialize;
 use std::{fmt::Display, io::Write};
 use tokio::task::spawn_blocking;
 
-/// A page ends behind the item with which it has this many bytes, however many more were asked for.
+/// Page size limit in bytes. A page ends with the item that reaches it, regardless of `limit`.
 const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
 
-/// So many short items are written in less time than it takes to wake another thread twice.
-const FEW: usize = 256;
+/// Maximum number of small items to serialize inline, which is faster than a round trip to another thread.
+const MAX_INLINE_ITEMS: usize = 256;
 
-/// An answer whose JSON was written already.
+/// A response whose JSON body is already serialized.
 #[derive(Debug)]
-pub(super) struct LongAnswer {
+pub(super) struct EncodedResponse {
     json: Vec<u8>,
     index: u64,
 }
 
-impl IntoResponse for LongAnswer {
+impl IntoResponse for EncodedResponse {
     fn into_response(self) -> Response {
         let mut response = with_body(StatusCode::OK, "application/json", self.json);
-        response.extensions_mut().insert(AnsweredAt(self.index));
+        response.extensions_mut().insert(ResponseIndex(self.index));
         response
     }
 }
 
-impl LongAnswer {
+impl EncodedResponse {
     pub(super) const fn new(json: Vec<u8>, index: u64) -> Self {
         Self { json, index }
     }
 
-    /// Writes a body, given from the state at `index`.
-    pub(super) async fn apart(body: impl Serialize + Send + 'static, index: u64) -> Result<Self, Failure> {
-        apart(move || serde_json::to_vec(&body)).await.map(|json| Self { json, index })
+    /// Serializes `body`, read from the state at `index`, on the blocking pool.
+    pub(super) async fn encode_offloaded(
+        body: impl Serialize + Send + 'static,
+        index: u64,
+    ) -> Result<Self, ApiError> {
+        encode_offloaded(move || serde_json::to_vec(&body)).await.map(|json| Self { json, index })
     }
 
-    /// The same of a body with so many items of a line each; `None`: they may be of any length.
-    pub(super) async fn of_items(
+    /// Serializes `body` inline if it has few items, and on the blocking pool otherwise. `items` is the
+    /// number of small items, or `None` if they may be large.
+    pub(super) async fn encode_items(
         body: impl Serialize + Send + 'static,
         items: Option<usize>,
         index: u64,
-    ) -> Result<Self, Failure> {
-        if items.is_none_or(|items| items > FEW) {
-            return Self::apart(body, index).await;
+    ) -> Result<Self, ApiError> {
+        if items.is_none_or(|items| items > MAX_INLINE_ITEMS) {
+            return Self::encode_offloaded(body, index).await;
         }
-        Stage::Encode.timed(|| json_of(&body)).map(|json| Self { json, index }).map_err(unwritten)
+        Stage::Encode.timed(|| encode_json(&body)).map(|json| Self { json, index }).map_err(encode_error)
     }
 
-    /// Writes the page of what was found, which is one more than it has at most.
+    /// Serializes one page. `found` may hold one item beyond the limit, which indicates a next page.
     pub(super) async fn page<Id: Display + Send + 'static, T: Serialize + Send + 'static>(
-        page: PageOf<Id>,
+        page: PageRequest<Id>,
         found: Vec<T>,
         id: impl Fn(&T) -> Id + Send + 'static,
         index: u64,
-    ) -> Result<Self, Failure> {
-        apart(move || write_page(&page, &found, id)).await.map(|json| Self { json, index })
+    ) -> Result<Self, ApiError> {
+        encode_offloaded(move || write_page(&page, &found, id)).await.map(|json| Self { json, index })
     }
 }
 
-async fn apart(
+async fn encode_offloaded(
     write: impl FnOnce() -> serde_json::Result<Vec<u8>> + Send + 'static,
-) -> Result<Vec<u8>, Failure> {
-    spawn_blocking(|| Stage::Encode.timed(write)).await.map_err(unwritten)?.map_err(unwritten)
+) -> Result<Vec<u8>, ApiError> {
+    spawn_blocking(|| Stage::Encode.timed(write)).await.map_err(encode_error)?.map_err(encode_error)
 }
 
-fn unwritten(error: impl Display) -> Failure {
-    Failure::internal("an answer can't be written as JSON", error)
+fn encode_error(error: impl Display) -> ApiError {
+    ApiError::internal("failed to serialize the response", error)
 }
 
-/// Writes a `Page`, item by item, as how many it has depends on how long they are.
+/// Serializes a `Page` item by item, because the item count depends on the serialized size.
 fn write_page<Id: Display, T: Serialize>(
-    page: &PageOf<Id>,
+    page: &PageRequest<Id>,
     found: &[T],
     id: impl Fn(&T) -> Id,
 ) -> serde_json::Result<Vec<u8>> {
@@ -95,7 +100,7 @@ fn write_page<Id: Display, T: Serialize>(
     }
     let last = found[..listed].last().filter(|_| listed < found.len());
     json.write_all(br#"],"next_cursor":"#).map_err(serde_json::Error::io)?;
-    serde_json::to_writer(&mut json, &last.map(|last| PageOf::cursor(&id(last))))?;
+    serde_json::to_writer(&mut json, &last.map(|last| PageRequest::cursor(&id(last))))?;
     json.push(b'}');
     Ok(json)
 }
@@ -106,15 +111,15 @@ mod tests {
     use ringfence_protocol::body::Page;
 
     fn written(items: &[String], limit: usize) -> Page<String> {
-        let page = PageOf { after: None, limit };
+        let page = PageRequest { after: None, limit };
         let id = |item: &String| item.chars().next().unwrap_or('-');
         serde_json::from_slice(&write_page(&page, items, id).unwrap()).unwrap()
     }
 
     #[test]
-    fn a_page_ends_at_its_limit_or_where_it_is_long_and_says_where_the_next_begins() {
+    fn page_ends_at_the_item_or_byte_limit_and_returns_a_cursor() {
         let short = ["a", "b", "c"].map(str::to_owned);
-        let cursor = |id: char| Some(PageOf::cursor(&id));
+        let cursor = |id: char| Some(PageRequest::cursor(&id));
         assert_eq!(written(&[], 2), Page { items: Vec::new(), next_cursor: None });
         assert_eq!(written(&short, 3), Page { items: short.to_vec(), next_cursor: None });
         assert_eq!(written(&short, 2), Page { items: short[..2].to_vec(), next_cursor: cursor('b') });

@@ -1,10 +1,10 @@
-//! What all requests of a node share.
+//! State shared by all requests on a node.
 use super::{
     auth::{OperatorToken, SecretHash},
-    credentials::Credentials,
+    credentials::CredentialCache,
     openapi,
-    places::Places,
-    plan::Plans,
+    places::TenantLimiter,
+    plan::PlanLimiter,
     rate::RateLimit,
     stream::QuorumCheck,
 };
@@ -24,53 +24,57 @@ use std::{
 use tokio::{sync::Semaphore, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How long the newest state is waited for: longer than any election, and within what a request may take.
-const CONFIRM_LIMIT: Duration = Duration::from_secs(4);
+/// Timeout for a linearizable read: longer than an election, but within the request timeout.
+const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How many may ask at once how the cluster is.
-const OBSERVERS: usize = 64;
+/// Maximum number of concurrent cluster status requests.
+const MAX_STATUS_REQUESTS: usize = 64;
 
-/// What a node's API is told.
+/// Configuration of a node's API.
 #[derive(Debug)]
 pub struct Settings {
-    /// The keys of run credentials and grants: the first that all nodes publish signs, all verify. Not empty.
+    /// Keys for run credentials and grants. The first key that all nodes publish is used for signing, and all
+    /// are used for verification. Must not be empty.
     pub signers: Vec<Signer25519>,
     /// SHA-256 of the operator's token.
     pub operator_token: SecretHash,
-    /// Whether `/metrics` wants the operator's token.
+    /// Whether `/metrics` requires the operator token.
     pub metrics_need_token: bool,
-    /// After how long without an answer to a heartbeat a member is called unreachable: the longest election.
+    /// Time without a heartbeat response after which a member is reported unreachable. Equals the maximum
+    /// election timeout.
     pub unreachable_after: Duration,
-    /// Bounds of what is taken at once.
+    /// Admission limits and timeouts.
     pub limits: Limits,
 }
 
-/// Bounds of what is taken at once; beyond them a request is refused before it costs anything.
+/// Admission limits and timeouts. Requests over a limit are rejected early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Requests of the API that are being worked on; more are answered with `503 overloaded`.
+    /// Maximum number of API requests in progress. Further requests get `503 overloaded`. Default: 4,096.
     pub requests: usize,
-    /// Requests that wait in the queue for a lease, or follow one that does; more are answered with `503 overloaded`.
+    /// Maximum number of requests waiting for or long-polling a queued lease. Further requests get
+    /// `503 overloaded`. Default: 14,000.
     pub waiting: usize,
-    /// Streams that are open; more are answered with `503 overloaded`.
+    /// Maximum number of open event streams. Further requests get `503 overloaded`. Default: 1,024.
     pub streams: usize,
-    /// Connections. Where there are as many, the one that has been silent longest makes room for a new one.
+    /// Maximum number of connections. At the limit, a new connection evicts the one that has been inactive
+    /// longest. Default: 16,384.
     pub connections: usize,
-    /// The most bytes of all header names and values of a request.
+    /// Maximum total size of a request's header names and values, in bytes. Default: 16 KiB.
     pub header_bytes: usize,
-    /// The most bytes of a body.
+    /// Maximum size of a request body, in bytes. Default: 256 KiB.
     pub body_bytes: usize,
-    /// How long a TLS handshake, and then the head of a request, may take to arrive.
+    /// Timeout for the TLS handshake and, separately, for receiving the request headers. Default: 10 s.
     pub head_timeout: Duration,
-    /// How long a body may take to arrive.
+    /// Timeout for receiving a request body. Default: 10 s.
     pub body_timeout: Duration,
-    /// How long a connection is kept on which nothing is asked.
+    /// Time after which an idle connection is closed. Default: 75 s.
     pub idle_timeout: Duration,
-    /// How long a client may take nothing of an answer that is ready for it.
+    /// Maximum time a client may go without reading any of a pending response. Default: 30 s.
     pub stall_timeout: Duration,
-    /// Requests a second of one token or run, and how many of them may come at once; `None`: no limit.
+    /// Requests per second and burst size allowed for each token or run. Default: `None` (unlimited).
     pub rate: Option<(NonZeroU32, NonZeroU32)>,
-    /// Run credentials whose signatures are remembered as checked.
+    /// Capacity of the cache of verified run credentials. Default: 100,000.
     pub remembered_credentials: usize,
 }
 
@@ -93,61 +97,61 @@ impl Default for Limits {
     }
 }
 
-/// Why an API can't be served with these settings.
+/// An error initializing the API.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
-    /// Nothing to sign with.
-    #[error("there is no signing key: name at least one file in signing.key_files")]
+    /// No signing key is configured.
+    #[error("no signing key is configured; add at least one file to signing.key_files")]
     NoSigningKey,
-    /// The description of the API can't be written.
-    #[error("the OpenAPI document can't be written: {0}")]
+    /// The OpenAPI document could not be generated.
+    #[error("failed to generate the OpenAPI document: {0}")]
     Document(String),
 }
 
-/// One life of one cluster.
+/// A cluster ID and its incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Life {
+pub(super) struct ClusterIncarnation {
     pub(super) cluster: ClusterId,
     pub(super) incarnation: Incarnation,
 }
 
-/// What all requests of a node share: consensus, keys, limits. It holds no state of the cluster.
+/// The consensus handle, keys and limits shared by all requests on a node. Holds no replicated state.
 pub struct App {
     pub(super) consensus: Consensus,
     pub(super) operator: OperatorToken,
     pub(super) keys: KeySet,
-    pub(super) credentials: Credentials,
+    pub(super) credentials: CredentialCache,
     pub(super) metrics: PrometheusHandle,
     pub(super) metrics_need_token: bool,
     pub(super) unreachable_after: Duration,
     pub(super) slots: Arc<Semaphore>,
-    /// Which tenants have them.
-    pub(super) working: Arc<Places>,
-    /// Places of their own for those who ask how the cluster is.
+    /// Per-tenant shares of the request permits.
+    pub(super) working: Arc<TenantLimiter>,
+    /// Permits reserved for cluster status requests.
     pub(super) observers: Arc<Semaphore>,
-    /// One for each request that may wait for somebody else.
-    pub(super) waiting: Arc<Places>,
-    pub(super) plans: Plans,
-    pub(super) streams: Arc<Places>,
+    /// Permits for requests that wait for a lease.
+    pub(super) waiting: Arc<TenantLimiter>,
+    pub(super) plans: PlanLimiter,
+    pub(super) streams: Arc<TenantLimiter>,
     pub(super) quorum: QuorumCheck,
     /// Permits for `/v1/revocations`.
-    pub(super) holders: Arc<Places>,
+    pub(super) holders: Arc<TenantLimiter>,
     pub(super) limits: Limits,
     pub(super) rate: Option<RateLimit>,
-    /// Cancelled when the node begins to stop.
+    /// Cancelled when shutdown begins.
     pub(super) draining: CancellationToken,
-    /// The OpenAPI document, written once.
+    /// The OpenAPI document, generated at startup.
     pub(super) document: Bytes,
     signers: Vec<Signer25519>,
     public: Vec<Jwk>,
-    life: OnceLock<Life>,
+    life: OnceLock<ClusterIncarnation>,
 }
 
 impl App {
-    /// Puts together what requests share. `draining` tells them that the node is about to stop.
+    /// Creates the shared state. Cancelling `draining` signals shutdown to requests.
     ///
     /// # Errors
-    /// [`SettingsError`]
+    /// Returns [`SettingsError`] if there is no signing key or the OpenAPI document cannot be generated.
     pub fn new(
         consensus: Consensus,
         metrics: PrometheusHandle,
@@ -163,18 +167,18 @@ impl App {
             consensus,
             operator: OperatorToken::new(settings.operator_token),
             keys,
-            credentials: Credentials::new(settings.limits.remembered_credentials),
+            credentials: CredentialCache::new(settings.limits.remembered_credentials),
             metrics,
             metrics_need_token: settings.metrics_need_token,
             unreachable_after: settings.unreachable_after,
             slots: Arc::new(Semaphore::new(settings.limits.requests)),
-            working: Places::new(settings.limits.requests),
-            observers: Arc::new(Semaphore::new(OBSERVERS)),
-            waiting: Places::new(settings.limits.waiting),
-            plans: Plans::default(),
+            working: TenantLimiter::new(settings.limits.requests),
+            observers: Arc::new(Semaphore::new(MAX_STATUS_REQUESTS)),
+            waiting: TenantLimiter::new(settings.limits.waiting),
+            plans: PlanLimiter::default(),
             quorum: QuorumCheck::default(),
-            holders: Places::new(settings.limits.connections.div_ceil(4)),
-            streams: Places::new(settings.limits.streams),
+            holders: TenantLimiter::new(settings.limits.connections.div_ceil(4)),
+            streams: TenantLimiter::new(settings.limits.streams),
             limits: settings.limits,
             rate: settings.limits.rate.map(|(per_second, burst)| RateLimit::new(per_second, burst)),
             draining,
@@ -190,47 +194,47 @@ impl App {
         self.quorum.run(&self.consensus).await;
     }
 
-    /// The key that signs: one that all nodes publish, so that none of them refuses what another one has signed.
+    /// Returns the signing key. All nodes publish it, so each accepts the others' signatures.
     pub(super) fn signer(&self) -> &Signer25519 {
         &self.signers[self.consensus.signing_key().min(self.signers.len() - 1)]
     }
 
-    /// Signs a head of the audit journal.
+    /// Signs a tree head of the audit journal.
     pub(crate) fn sign_audit_head(&self, claims: &AuditHeadClaims) -> Option<String> {
         let signed = self.signer().sign(AUDIT_HEAD_TYPE, claims);
-        signed
-            .inspect_err(|error| tracing::error!(%error, "a head of the audit journal can't be signed"))
-            .ok()
+        signed.inspect_err(|error| tracing::error!(%error, "failed to sign the audit tree head")).ok()
     }
 
-    /// The public halves of all keys, with the cluster whose they are, once it has begun.
+    /// Returns all public keys, with the cluster ID once the cluster is bootstrapped.
     pub(super) fn jwks(&self) -> Jwks {
-        Jwks { keys: self.public.clone(), cluster: self.life().map(|life| life.cluster) }
+        Jwks { keys: self.public.clone(), cluster: self.cluster_incarnation().map(|life| life.cluster) }
     }
 
-    /// The cluster's present life; `None` before this node's state has it. It never changes within a process.
-    pub(super) fn life(&self) -> Option<Life> {
+    /// Returns the cluster ID and incarnation, or `None` until the local state has them. They never change
+    /// within a process.
+    pub(super) fn cluster_incarnation(&self) -> Option<ClusterIncarnation> {
         if let Some(life) = self.life.get() {
             return Some(*life);
         }
         let read = self.consensus.read(|state, _| {
-            state
-                .identity()
-                .map(|genesis| Life { cluster: genesis.cluster, incarnation: genesis.incarnation })
+            state.identity().map(|genesis| ClusterIncarnation {
+                cluster: genesis.cluster,
+                incarnation: genesis.incarnation,
+            })
         })?;
         Some(*self.life.get_or_init(|| read))
     }
 
-    /// Waits until this node's state is as new as everything acknowledged before; not for longer than a caller would.
+    /// Waits until the local state includes all previously acknowledged writes.
     ///
-    /// A leader that has lost the others may wait for their confirmation for good.
-    pub(super) async fn confirm(&self) -> Result<ReadPoint, Unavailable> {
-        timeout(CONFIRM_LIMIT, self.consensus.read_point()).await.unwrap_or(Err(Unavailable::NoLeader))
+    /// The wait has a timeout, because a partitioned leader could wait for a quorum indefinitely.
+    pub(super) async fn read_barrier(&self) -> Result<ReadPoint, Unavailable> {
+        timeout(READ_BARRIER_TIMEOUT, self.consensus.read_point()).await.unwrap_or(Err(Unavailable::NoLeader))
     }
 
-    /// The revision of the state at a log index; `None` before the cluster has begun.
+    /// Returns the revision for a log index, or `None` before bootstrap.
     pub(super) fn revision(&self, index: u64) -> Option<String> {
-        self.life().map(|life| format!("{}-{index}", life.incarnation))
+        self.cluster_incarnation().map(|life| format!("{}-{index}", life.incarnation))
     }
 }
 

@@ -1,35 +1,38 @@
-//! Operations that are over, whose details this node has on its disk.
+//! Lookup of finished operations in the node's on-disk archive.
 use super::{
-    answer::Failure,
+    answer::ApiError,
     call::{Call, Consistency},
-    query::PageOf,
+    query::PageRequest,
 };
-use crate::audit::{FindError, Wanted};
-use ringfence_core::{Archived, Kept, Listed, OperationFilter, Refusal, outcome::Thing, tell_operation};
+use crate::audit::{ArchiveQuery, FindError};
+use ringfence_core::{
+    Archived, OperationFilter, OperationListing, Refusal, StoredOperation, fill_operation_details,
+    outcome::ObjectKind,
+};
 use ringfence_protocol::{
     ErrorCode, OperationId,
     body::{Approval, Operation},
 };
 
-/// The operation that the state has found.
-pub(super) async fn read(call: &Call, place: Archived) -> Result<Operation, Failure> {
+/// Reads the archived operation at the position returned by the state machine.
+pub(super) async fn read(call: &Call, place: Archived) -> Result<Operation, ApiError> {
     let found = call.app.consensus.archive().read(place).await?;
-    let operation = found.ok_or_else(|| Failure::refused(Refusal::NotFound(Thing::Operation)))?;
+    let operation = found.ok_or_else(|| ApiError::refused(Refusal::NotFound(ObjectKind::Operation)))?;
     Ok(Operation { outcome: place.outcome, ..operation })
 }
 
-/// An operation, wherever it is.
-pub(super) async fn whole(call: &Call, kept: Kept) -> Result<Operation, Failure> {
+/// Loads an operation from memory or the archive.
+pub(super) async fn load_operation(call: &Call, kept: StoredOperation) -> Result<Operation, ApiError> {
     let operation = match kept {
-        Kept::Here(operation) => *operation,
-        Kept::Archived(place) => read(call, place).await?,
+        StoredOperation::Here(operation) => *operation,
+        StoredOperation::Archived(place) => read(call, place).await?,
     };
     check_allowed(call, &operation).await?;
     Ok(operation)
 }
 
 /// Rejects an operation outside the caller's `allow` list. The state machine cannot check archived ones.
-pub(super) async fn check_allowed(call: &Call, operation: &Operation) -> Result<(), Failure> {
+pub(super) async fn check_allowed(call: &Call, operation: &Operation) -> Result<(), ApiError> {
     call.read(Consistency::Stale, |state, subject, _| {
         state.check_allowed(subject, &operation.resource, &operation.steps)
     })
@@ -37,39 +40,41 @@ pub(super) async fn check_allowed(call: &Call, operation: &Operation) -> Result<
     .map(drop)
 }
 
-/// Adds to an approval what it says of its operation, where that has left memory.
-pub(super) async fn complete_approval(call: &Call, approval: &mut Approval) -> Result<(), Failure> {
+/// Fills in an approval's operation details if the operation has been archived.
+pub(super) async fn complete_approval(call: &Call, approval: &mut Approval) -> Result<(), ApiError> {
     let Some(operation) = approval.operation_id.filter(|_| approval.fingerprint.is_none()) else {
         return Ok(());
     };
     let found = call.read(Consistency::Stale, |state, subject, _| state.read_operation(subject, operation));
-    let operation = whole(call, found.await?.0).await?;
-    tell_operation(approval, &operation);
+    let operation = load_operation(call, found.await?.0).await?;
+    fill_operation_details(approval, &operation);
     Ok(())
 }
 
-/// What the state has of a page, with what belongs between it.
-pub(super) async fn complete(
+/// Merges archived operations into a page of in-memory operations.
+pub(super) async fn merge_archived(
     call: &Call,
-    listed: Listed,
+    listed: OperationListing,
     filter: OperationFilter,
-    page: &PageOf<OperationId>,
-) -> Result<Vec<Operation>, Failure> {
-    let Listed { tenant, mut operations, archived: numbers } = listed;
-    let wanted = Wanted { tenant, filter, numbers, after: page.after, limit: page.with_one_more() };
+    page: &PageRequest<OperationId>,
+) -> Result<Vec<Operation>, ApiError> {
+    let OperationListing { tenant, mut operations, archived: numbers } = listed;
+    let wanted = ArchiveQuery { tenant, filter, numbers, after: page.after, limit: page.fetch_limit() };
     operations.extend(call.app.consensus.archive().find(wanted).await?);
     operations.sort_unstable_by_key(|operation| operation.id);
-    operations.truncate(page.with_one_more());
+    operations.truncate(page.fetch_limit());
     Ok(operations)
 }
 
-impl From<FindError> for Failure {
+impl From<FindError> for ApiError {
     fn from(error: FindError) -> Self {
         match error {
             FindError::Incomplete | FindError::Rebuilding | FindError::Differs => {
                 Self::new(ErrorCode::IndexRebuilding, error.to_string())
             }
-            FindError::Files(_) | FindError::Stopped(_) => Self::internal("reading the journal", error),
+            FindError::Files(_) | FindError::Stopped(_) => {
+                Self::internal("failed to read the journal", error)
+            }
         }
     }
 }
@@ -79,9 +84,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_meets_a_lost_index_is_told_to_come_back_and_not_that_there_is_nothing() {
+    fn missing_index_returns_a_retryable_error_instead_of_not_found() {
         for error in [FindError::Rebuilding, FindError::Incomplete] {
-            let response = Failure::from(error).render("id");
+            let response = ApiError::from(error).render("id");
             assert_eq!(response.status(), 503);
             assert!(response.headers().contains_key("retry-after"));
         }

@@ -1,19 +1,20 @@
-//! Who asks: the credential of a request, and whether its kind has the right to a route.
+//! Request authentication and route authorization.
 //!
-//! There are three credentials: the operator's token (of the node, not replicated), role tokens (`rft_…`, only their
-//! hash is in the state), and the credentials of runs (signed). The tenant, the principal and the run come from them
-//! alone. Whether a run or a token may still act is judged on the replicated state: by log time, never by `exp`.
+//! There are three kinds of credential: the operator token (configured per node, not replicated), role tokens
+//! (`rft_…`, stored only as hashes) and signed run credentials. The tenant, principal and run are derived
+//! only from the credential. Whether a run or token is still valid is checked against the replicated state,
+//! using log time and never `exp`.
 //!
-//! What is rarely waited for here is boxed: every request would carry and copy the room for it.
+//! Rarely awaited futures are boxed to keep each request's future small.
 use super::{
-    answer::Failure,
-    app::{App, Life},
-    credentials::Checked,
+    answer::ApiError,
+    app::{App, ClusterIncarnation},
+    credentials::VerifiedCredential,
     routes::{Access, Route},
 };
 
 use axum::http::{HeaderMap, header::AUTHORIZATION};
-use ringfence_core::{Actor, Caller, Denial, Refusal, Right, State};
+use ringfence_core::{Actor, Caller, Denial, Permission, Refusal, State};
 use ringfence_protocol::{
     ErrorCode, Problem, Tenant, TokenId,
     claims::{RUN_TYPE, RunClaims},
@@ -23,14 +24,14 @@ use std::time::Duration;
 use subtle::ConstantTimeEq;
 use tokio::time::timeout;
 
-/// How long a refusal may wait until the journal has it.
-const NOTING_LIMIT: Duration = Duration::from_millis(250);
-/// What the secret of a role token begins with.
+/// Maximum time to delay a denial while it is recorded in the audit journal.
+const DENIAL_AUDIT_TIMEOUT: Duration = Duration::from_millis(250);
+/// Prefix of every role token secret.
 pub const TOKEN_PREFIX: &str = "rft_";
-/// The characters of a role token: the prefix and 32 bytes as base64url.
+/// Length of a role token: the prefix plus 32 bytes in base64url.
 pub(super) const TOKEN_LENGTH: usize = TOKEN_PREFIX.len() + 43;
 
-/// The SHA-256 of a secret: all that is kept of it.
+/// The SHA-256 hash of a secret. The secret itself is never stored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct SecretHash([u8; 32]);
 
@@ -41,7 +42,7 @@ impl SecretHash {
         Self(Sha256::digest(secret.as_bytes()).into())
     }
 
-    /// The 32 bytes.
+    /// Returns the hash bytes.
     #[must_use]
     pub const fn bytes(&self) -> &[u8; 32] {
         &self.0
@@ -54,7 +55,7 @@ impl std::fmt::Debug for SecretHash {
     }
 }
 
-/// The operator's token, as its hash.
+/// The hash of the operator token.
 #[derive(Debug)]
 pub(super) struct OperatorToken(SecretHash);
 
@@ -63,83 +64,92 @@ impl OperatorToken {
         Self(hash)
     }
 
-    /// Compares in constant time: how long it takes says nothing of how much was right.
+    /// Compares in constant time to prevent timing attacks.
     fn is(&self, other: &SecretHash) -> bool {
         self.0.0.ct_eq(&other.0).into()
     }
 }
 
-/// Whose credential a request came with, and the life of the cluster that it was judged in.
+/// The authenticated actor and the cluster incarnation that authenticated it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Session {
     pub(super) actor: Actor,
-    pub(super) life: Life,
+    pub(super) life: ClusterIncarnation,
 }
 
-/// What of a request is looked at before it is let in.
+/// The parts of a request needed to authorize it.
 #[derive(Clone, Copy)]
-pub(super) struct Asked<'a> {
+pub(super) struct AuthRequest<'a> {
     pub(super) id: &'a str,
     pub(super) parameter: Option<&'a str>,
     pub(super) headers: &'a HeaderMap,
     pub(super) route: &'a Route,
 }
 
-/// Who was let in, and for which tenant: for the operator none.
+/// An authorized caller and its tenant. The operator has no tenant.
 #[derive(Debug)]
-pub(super) struct Admitted {
+pub(super) struct AuthorizedCaller {
     pub(super) session: Session,
     pub(super) tenant: Option<Tenant>,
 }
 
-/// Judges a request's credential and its right to a route; `None` where the route asks for none.
-pub(super) async fn enter(app: &App, asked: Asked<'_>) -> Result<Option<Admitted>, Failure> {
+/// Authenticates a request and checks its permission for the route. Returns `None` if the route needs no
+/// session.
+pub(super) async fn authorize(
+    app: &App,
+    asked: AuthRequest<'_>,
+) -> Result<Option<AuthorizedCaller>, ApiError> {
     let headers = asked.headers;
     match asked.route.access {
         Access::Open => Ok(None),
         Access::Metrics if !app.metrics_need_token => Ok(None),
         Access::Metrics => {
-            // The operator's token needs no state: metrics are there when nothing else is.
+            // The operator token needs no replicated state, so metrics stay available during an outage.
             let bearer = bearer(headers)?;
             if app.operator.is(&SecretHash::of(bearer)) {
                 return Ok(None);
             }
-            judge(app, bearer, Right::ReadMetrics, asked).await.map(Some)
+            check_permission(app, bearer, Permission::ReadMetrics, asked).await.map(Some)
         }
-        Access::Right(right) => judge(app, bearer(headers)?, right, asked).await.map(Some),
+        Access::Right(right) => check_permission(app, bearer(headers)?, right, asked).await.map(Some),
     }
 }
 
-async fn judge(app: &App, bearer: &str, right: Right, asked: Asked<'_>) -> Result<Admitted, Failure> {
-    let life = life(app).await?;
+async fn check_permission(
+    app: &App,
+    bearer: &str,
+    right: Permission,
+    asked: AuthRequest<'_>,
+) -> Result<AuthorizedCaller, ApiError> {
+    let life = wait_for_incarnation(app).await?;
     let actor = actor(app, bearer, life).await?;
-    count(app, actor)?;
+    check_rate_limit(app, actor)?;
     let (caller, tenant) = caller(app, &actor).await?;
-    if right.is_of(caller) {
-        return Ok(Admitted { session: Session { actor, life }, tenant });
+    if right.is_granted_to(caller) {
+        return Ok(AuthorizedCaller { session: Session { actor, life }, tenant });
     }
-    if asked.route.method != "GET" && !matches!(right, Right::Verify | Right::Plan) {
+    if asked.route.method != "GET" && !matches!(right, Permission::Verify | Permission::Plan) {
         let (method, route) = (asked.route.method.to_owned(), asked.route.path.to_owned());
         let denial = Denial { actor, method, route, request_id: asked.id.to_owned() };
-        // They are refused all the same, and soon, where the log takes nothing.
+        // Deny the request promptly even if the log is unavailable.
         Box::pin(timeout(
-            NOTING_LIMIT,
-            app.consensus.note_denial(denial, asked.parameter.and_then(|id| id.parse().ok())),
+            DENIAL_AUDIT_TIMEOUT,
+            app.consensus.record_denial(denial, asked.parameter.and_then(|id| id.parse().ok())),
         ))
         .await
         .ok();
     }
     let detail = right.denial(caller);
-    Err(Failure::new(ErrorCode::Forbidden, detail))
+    Err(ApiError::new(ErrorCode::Forbidden, detail))
 }
 
-/// Counts the request, now that it is known whose it is.
-fn count(app: &App, actor: Actor) -> Result<(), Failure> {
+/// Applies the rate limit to an authenticated actor.
+fn check_rate_limit(app: &App, actor: Actor) -> Result<(), ApiError> {
     let taken = app.rate.as_ref().map_or(Ok(()), |rate| rate.check(actor));
     taken.map_err(|wait| {
         let mut problem = Problem::new(
             ErrorCode::RateLimited,
-            "this credential asks more often than this node allows one credential to",
+            "the credential exceeded this node's rate limit; retry after `retry_after_ms`",
         );
         let wait_ms = wait.as_nanos().div_ceil(1_000_000);
         problem.retry_after_ms = Some(u64::try_from(wait_ms).unwrap_or(u64::MAX));
@@ -147,20 +157,20 @@ fn count(app: &App, actor: Actor) -> Result<(), Failure> {
     })
 }
 
-/// The cluster's life, waiting once for a node that has only just joined.
-async fn life(app: &App) -> Result<Life, Failure> {
-    if let Some(life) = app.life() {
+/// Returns the cluster ID and incarnation, waiting once for a newly joined node to catch up.
+async fn wait_for_incarnation(app: &App) -> Result<ClusterIncarnation, ApiError> {
+    if let Some(life) = app.cluster_incarnation() {
         return Ok(life);
     }
-    Box::pin(app.confirm()).await.map_err(|error| {
+    Box::pin(app.read_barrier()).await.map_err(|error| {
         app.consensus
             .bootstrap_hint()
-            .map_or_else(|| error.into(), |hint| Failure::new(ErrorCode::NoLeader, hint))
+            .map_or_else(|| error.into(), |hint| ApiError::new(ErrorCode::NoLeader, hint))
     })?;
-    app.life().ok_or_else(|| Failure::refused(Refusal::NotReady))
+    app.cluster_incarnation().ok_or_else(|| ApiError::refused(Refusal::NotReady))
 }
 
-async fn actor(app: &App, bearer: &str, life: Life) -> Result<Actor, Failure> {
+async fn actor(app: &App, bearer: &str, life: ClusterIncarnation) -> Result<Actor, ApiError> {
     let hash = SecretHash::of(bearer);
     if app.operator.is(&hash) {
         Ok(Actor::Operator)
@@ -171,14 +181,15 @@ async fn actor(app: &App, bearer: &str, life: Life) -> Result<Actor, Failure> {
         // A node left over from before a restore knows neither the new incarnation nor new keys. It has no quorum,
         // so it returns 503 here and the client tries another node.
         if actor.is_err() && bearer.split('.').count() == 3 {
-            Box::pin(app.confirm()).await?;
+            Box::pin(app.read_barrier()).await?;
         }
         actor
     }
 }
 
-/// A token that isn't in this node's state may have been made through another node: look again, as new as can be.
-async fn token(app: &App, bearer: &str, hash: &SecretHash) -> Result<TokenId, Failure> {
+/// Looks up a role token. Retries a miss after a linearizable read, because the token may just have been
+/// created through another node.
+async fn token(app: &App, bearer: &str, hash: &SecretHash) -> Result<TokenId, ApiError> {
     let find = || app.consensus.read(|state, _| state.token_by_hash(hash.bytes()));
     if bearer.len() != TOKEN_LENGTH {
         return Err(unknown());
@@ -186,11 +197,11 @@ async fn token(app: &App, bearer: &str, hash: &SecretHash) -> Result<TokenId, Fa
     if let Some(token) = find() {
         return Ok(token);
     }
-    Box::pin(app.confirm()).await?;
+    Box::pin(app.read_barrier()).await?;
     find().ok_or_else(unknown)
 }
 
-fn run(app: &App, bearer: &str, hash: &SecretHash, life: Life) -> Result<Actor, Failure> {
+fn run(app: &App, bearer: &str, hash: &SecretHash, life: ClusterIncarnation) -> Result<Actor, ApiError> {
     let checked = match app.credentials.get(hash.bytes()) {
         Some(checked) => checked,
         None => {
@@ -202,36 +213,41 @@ fn run(app: &App, bearer: &str, hash: &SecretHash, life: Life) -> Result<Actor, 
     if checked.life == life {
         Ok(Actor::Run(checked.run))
     } else {
-        let detail = "this credential is of another cluster, or of one before a restore";
-        Err(Failure::new(ErrorCode::Unauthenticated, detail))
+        let detail = "the run credential belongs to another cluster or predates a restore; create a new run";
+        Err(ApiError::new(ErrorCode::Unauthenticated, detail))
     }
 }
 
-fn check_signature(app: &App, bearer: &str) -> Result<Checked, Failure> {
+fn check_signature(app: &App, bearer: &str) -> Result<VerifiedCredential, ApiError> {
     let claims: RunClaims = app.keys.verify(RUN_TYPE, bearer).map_err(|_| unknown())?;
-    let life = Life { cluster: claims.iss, incarnation: claims.inc };
-    Ok(Checked { run: claims.sub, life })
+    let life = ClusterIncarnation { cluster: claims.iss, incarnation: claims.inc };
+    Ok(VerifiedCredential { run: claims.sub, life })
 }
 
-/// The kind of caller and the tenant, from this node's state; where that knows no such run or token, from the newest.
-async fn caller(app: &App, actor: &Actor) -> Result<(Caller, Option<Tenant>), Failure> {
+/// Returns the caller's kind and tenant from the local state. Retries after a linearizable read if the run or
+/// token is unknown.
+async fn caller(app: &App, actor: &Actor) -> Result<(Caller, Option<Tenant>), ApiError> {
     let known = |state: &State, _| state.subject(actor).map(|subject| (subject.caller, subject.tenant));
     let judge = || app.consensus.read(known);
     match judge() {
         Err(Refusal::Unauthenticated) => {
-            Box::pin(app.confirm()).await?;
-            judge().map_err(Failure::refused)
+            Box::pin(app.read_barrier()).await?;
+            judge().map_err(ApiError::refused)
         }
-        other => other.map_err(Failure::refused),
+        other => other.map_err(ApiError::refused),
     }
 }
 
-/// The token in `Authorization: Bearer …` (RFC 6750 §2.1), the only place where a credential is looked for.
-fn bearer(headers: &HeaderMap) -> Result<&str, Failure> {
+/// Extracts the token from `Authorization: Bearer …` (RFC 6750 §2.1), the only supported way to send a
+/// credential.
+fn bearer(headers: &HeaderMap) -> Result<&str, ApiError> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let value = values.next().ok_or_else(missing)?;
     if values.next().is_some() {
-        return Err(Failure::new(ErrorCode::Unauthenticated, "send one Authorization header"));
+        return Err(ApiError::new(
+            ErrorCode::Unauthenticated,
+            "the request has multiple Authorization headers; send only one",
+        ));
     }
     let (scheme, token) = value.to_str().ok().and_then(|text| text.split_once(' ')).ok_or_else(missing)?;
     let token = token.trim_matches(' ');
@@ -241,12 +257,18 @@ fn bearer(headers: &HeaderMap) -> Result<&str, Failure> {
     Ok(token)
 }
 
-fn missing() -> Failure {
-    Failure::new(ErrorCode::Unauthenticated, "send a credential as `Authorization: Bearer …`")
+fn missing() -> ApiError {
+    ApiError::new(
+        ErrorCode::Unauthenticated,
+        "the request has no bearer token; send a credential as `Authorization: Bearer …`",
+    )
 }
 
-fn unknown() -> Failure {
-    Failure::new(ErrorCode::Unauthenticated, "this cluster knows no such credential")
+fn unknown() -> ApiError {
+    ApiError::new(
+        ErrorCode::Unauthenticated,
+        "unknown credential; check that it is complete and was issued for this cluster",
+    )
 }
 
 #[cfg(test)]
@@ -263,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bearer_token_is_taken_whatever_the_case_of_its_scheme() {
+    fn bearer_scheme_is_case_insensitive() {
         for good in ["Bearer abc", "bearer abc", "BEARER  abc"] {
             assert_eq!(bearer(&headers(&[good])).unwrap(), "abc");
         }
@@ -277,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_operators_token_is_recognised_by_its_hash_and_hashes_stay_out_of_logs() {
+    fn operator_token_matches_by_hash_and_hashes_are_redacted() {
         let token = OperatorToken::new(SecretHash::of("secret"));
         assert!(token.is(&SecretHash::of("secret")));
         assert!(!token.is(&SecretHash::of("secret ")));

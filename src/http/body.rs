@@ -1,5 +1,5 @@
-//! Bodies: one JSON object each, read strictly, of a bounded size.
-use super::{answer::Failure, app::App};
+//! Strict, size-limited parsing of JSON request bodies.
+use super::{answer::ApiError, app::App};
 use crate::stages::Stage;
 use axum::{
     body::Body,
@@ -12,48 +12,49 @@ use ringfence_protocol::{ErrorCode, json};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
-/// The most bytes of a body, but for those of plans and of renewals of many.
+/// Maximum body size in bytes. Plans and batch renewals have their own limits.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BodyLimit(pub(super) usize);
-/// How much more of a body that is too large is read and thrown away, so that the caller reads the refusal rather than a
-/// reset connection.
+/// Maximum number of excess bytes to drain from an oversized body, so that the client receives the error
+/// instead of a connection reset.
 const MAX_DISCARDED_BYTES: usize = 4 * 1024 * 1024;
 
-/// So many bytes at least are taken of a body that may name ten thousand leases.
+/// Body size limit for batch renewals, which may list 10,000 leases. A higher configured limit takes
+/// precedence.
 pub(super) const MAX_RENEWALS_BYTES: usize = 1024 * 1024;
 
-/// A body that must be there, of as many bytes as the node takes, and `LEAST` in any case.
+/// A required JSON body. The size limit is the greater of the node's limit and `LEAST`.
 #[derive(Debug)]
 pub(super) struct Json<T, const LEAST: usize = 0>(pub(super) T);
 
-/// A body that may be absent or empty, which then is `{}`.
+/// An optional JSON body. A missing or empty body is parsed as `{}`.
 #[derive(Debug)]
-pub(super) struct JsonOrNothing<T, const LEAST: usize = 0>(pub(super) T);
+pub(super) struct OptionalJson<T, const LEAST: usize = 0>(pub(super) T);
 
 impl<S: Send + Sync, T: DeserializeOwned, const LEAST: usize> FromRequest<S> for Json<T, LEAST>
 where
     BodyLimit: FromRef<S>,
 {
-    type Rejection = Failure;
+    type Rejection = ApiError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Failure> {
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
         let most = BodyLimit::from_ref(state).0.max(LEAST);
         let bytes = read(request, most).await?;
-        Stage::Decode.timed(|| json::from_slice(&bytes)).map(Self).map_err(Failure::from)
+        Stage::Decode.timed(|| json::from_slice(&bytes)).map(Self).map_err(ApiError::from)
     }
 }
 
-impl<S: Send + Sync, T: DeserializeOwned, const LEAST: usize> FromRequest<S> for JsonOrNothing<T, LEAST>
+impl<S: Send + Sync, T: DeserializeOwned, const LEAST: usize> FromRequest<S> for OptionalJson<T, LEAST>
 where
     BodyLimit: FromRef<S>,
 {
-    type Rejection = Failure;
+    type Rejection = ApiError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Failure> {
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
         let most = BodyLimit::from_ref(state).0.max(LEAST);
         let bytes = read(request, most).await?;
         let bytes: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
-        Stage::Decode.timed(|| json::from_slice(bytes)).map(Self).map_err(Failure::from)
+        Stage::Decode.timed(|| json::from_slice(bytes)).map(Self).map_err(ApiError::from)
     }
 }
 
@@ -63,17 +64,20 @@ impl FromRef<Arc<App>> for BodyLimit {
     }
 }
 
-/// Reads a body that is JSON, or nothing, and of at most so many bytes.
-pub(super) async fn read(request: Request, most: usize) -> Result<Bytes, Failure> {
+/// Reads a JSON or empty body of up to `most` bytes.
+pub(super) async fn read(request: Request, most: usize) -> Result<Bytes, ApiError> {
     let is_json = is_json(request.headers());
     let bytes = collect(request.into_body(), most).await?;
     if is_json == Some(true) || (is_json.is_none() && bytes.is_empty()) {
         return Ok(bytes);
     }
-    Err(Failure::new(ErrorCode::UnsupportedMediaType, "send the body as `Content-Type: application/json`"))
+    Err(ApiError::new(
+        ErrorCode::UnsupportedMediaType,
+        "the content type is missing or unsupported; send the body as `Content-Type: application/json`",
+    ))
 }
 
-/// Whether the body says that it is JSON in UTF-8 (RFC 8259 §11, §8.1); `None` where it says nothing.
+/// Returns whether the content type is UTF-8 JSON (RFC 8259 §11, §8.1), or `None` if the header is missing.
 fn is_json(headers: &HeaderMap) -> Option<bool> {
     let mut values = headers.get_all(CONTENT_TYPE).iter();
     let text = values.next()?.to_str().unwrap_or_default();
@@ -91,13 +95,14 @@ fn is_json(headers: &HeaderMap) -> Option<bool> {
     )
 }
 
-/// Reads a body of whatever framing up to the bound.
-async fn collect(mut body: Body, most: usize) -> Result<Bytes, Failure> {
+/// Reads a body up to the size limit, regardless of its framing.
+async fn collect(mut body: Body, most: usize) -> Result<Bytes, ApiError> {
     let mut bytes = BytesMut::new();
     let mut total = 0_usize;
     while let Some(frame) = body.frame().await {
-        let frame =
-            frame.map_err(|_| Failure::new(ErrorCode::MalformedJson, "the body did not arrive whole"))?;
+        let frame = frame.map_err(|_| {
+            ApiError::new(ErrorCode::MalformedJson, "the request body is incomplete; send the request again")
+        })?;
         let Ok(data) = frame.into_data() else { continue };
         total = total.saturating_add(data.len());
         if total <= most {
@@ -107,8 +112,8 @@ async fn collect(mut body: Body, most: usize) -> Result<Bytes, Failure> {
         }
     }
     if total > most {
-        let detail = format!("bodies of at most {most} bytes are taken here");
-        return Err(Failure::new(ErrorCode::BodyTooLarge, detail));
+        let detail = format!("the request body exceeds the limit of {most} bytes; send a smaller request");
+        return Err(ApiError::new(ErrorCode::BodyTooLarge, detail));
     }
     Ok(bytes.freeze())
 }
@@ -126,12 +131,12 @@ mod tests {
             request = request.header(CONTENT_TYPE, content_type);
         }
         let request = request.body(Body::from(body)).unwrap();
-        let read = JsonOrNothing::<RenewLease>::from_request(request, &BodyLimit(MOST)).await;
-        read.map(|JsonOrNothing(body)| body).map_err(|failure| failure.code())
+        let read = OptionalJson::<RenewLease>::from_request(request, &BodyLimit(MOST)).await;
+        read.map(|OptionalJson(body)| body).map_err(|failure| failure.code())
     }
 
     #[tokio::test]
-    async fn only_json_in_utf_8_is_taken_and_nothing_at_all_where_there_is_no_body() {
+    async fn only_utf8_json_or_an_empty_body_is_accepted() {
         let ok = Ok(RenewLease::default());
         for good in [
             "application/json",
@@ -157,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_is_refused_just_above_the_bound() {
+    async fn body_just_over_the_limit_is_rejected() {
         let padded = |bytes: usize| format!("{{}}{}", " ".repeat(bytes - 2)).into_bytes();
         assert!(read_as(Some("application/json"), padded(MOST)).await.is_ok());
         assert_eq!(read_as(Some("application/json"), padded(MOST + 1)).await, Err(ErrorCode::BodyTooLarge));

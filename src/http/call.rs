@@ -1,13 +1,13 @@
-//! One authenticated request on its way: to the log as a write, or to the state as a read.
+//! Reads and writes on behalf of an authenticated request.
 //!
-//! A write is a checked operation with the credential it came with; what it may do is decided when it is applied. A
-//! read is linearizable unless it asks for `consistency=stale`, and its credential is judged on the very state that it
-//! is answered from.
+//! A write is validated and proposed with the caller's identity, then authorized when it is applied. A read
+//! is linearizable unless it sets `consistency=stale`, and is authorized against the same state that it
+//! reads.
 use super::{
-    answer::Failure,
-    app::{App, Life},
+    answer::ApiError,
+    app::{App, ClusterIncarnation},
     auth::Session,
-    edge::Entry,
+    edge::RequestMetadata,
     grant::Issuer,
     metrics,
     query::Parameters,
@@ -15,14 +15,14 @@ use super::{
 };
 use crate::{
     clock,
-    raft::{Changed, MemberChange},
+    raft::{ChangeProgress, MemberChange},
 };
 use axum::{
     extract::FromRequestParts,
     http::{Method, request::Parts},
 };
 use ringfence_core::{
-    Actor, ClientRequest, IntentRefusal, Now, Operation, Refusal, Reply, RequestKey, State, Subject,
+    Actor, ClientRequest, Now, OperationRefusal, Refusal, Reply, RequestKey, RequestKind, State, Subject,
 };
 use ringfence_protocol::{
     ErrorCode, RunId, Tenant, Timestamp,
@@ -31,12 +31,12 @@ use ringfence_protocol::{
 
 use std::{sync::Arc, time::Duration};
 
-/// How new the state has to be that a read is answered from.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Consistency {
-    /// At least as new as everything that was acknowledged before the request arrived.
+    /// Includes all writes acknowledged before the request arrived.
     Linearizable,
-    /// This node's own, whatever it has.
+    /// Uses the node's local state, which may lag.
     Stale,
 }
 
@@ -45,7 +45,7 @@ pub(super) enum Consistency {
 pub(super) struct Call {
     pub(super) app: Arc<App>,
     session: Session,
-    entry: Arc<Entry>,
+    entry: Arc<RequestMetadata>,
     route: &'static Route,
     method: Method,
     path: String,
@@ -55,23 +55,23 @@ pub(super) struct Call {
     prefers_compact: bool,
 }
 
-/// What came of a write.
+/// The outcome of a write.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct WriteOutcome {
     pub(super) reply: Reply,
-    /// The log index at which it was applied.
+    /// Log index at which the request was applied.
     pub(super) index: u64,
-    /// Whether an earlier request with the same key did it; `None` where no key was sent.
+    /// Whether this replays an earlier request with the same idempotency key. `None` if no key was sent.
     pub(super) replayed: Option<bool>,
 }
 
 impl FromRequestParts<Arc<App>> for Call {
-    type Rejection = Failure;
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Failure> {
-        let entry = Arc::clone(Entry::of(parts)?);
+    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, ApiError> {
+        let entry = Arc::clone(RequestMetadata::of(parts)?);
         let unjudged = || {
-            Failure::internal("a handler wants a credential where its route asks for none", parts.uri.path())
+            ApiError::internal("the handler requires a credential but its route is public", parts.uri.path())
         };
         let (route, session) = *entry.admitted.get().ok_or_else(unjudged)?;
         let key = if route.keyed { key(parts)? } else { None };
@@ -96,21 +96,21 @@ fn prefers(parts: &Parts, name: &str) -> bool {
     preferences.any(|preference| preference.trim().eq_ignore_ascii_case(name))
 }
 
-/// The `Idempotency-Key`, if there is one. Two of them are refused: nobody can say which one is meant.
-fn key(parts: &Parts) -> Result<Option<IdempotencyKey>, Failure> {
-    let invalid = |detail: String| Failure::new(ErrorCode::IdempotencyKeyInvalid, detail);
+/// Parses the optional `Idempotency-Key` header. Multiple headers are rejected as ambiguous.
+fn key(parts: &Parts) -> Result<Option<IdempotencyKey>, ApiError> {
+    let invalid = |detail: String| ApiError::new(ErrorCode::IdempotencyKeyInvalid, detail);
     let mut values = parts.headers.get_all(IDEMPOTENCY_KEY_HEADER).iter();
     let Some(value) = values.next() else {
         return Ok(None);
     };
     if values.next().is_some() {
-        return Err(invalid("send one Idempotency-Key".to_owned()));
+        return Err(invalid("the request has multiple Idempotency-Key headers; send only one".to_owned()));
     }
     IdempotencyKey::from_header(value.as_bytes()).map(Some).map_err(|error| invalid(error.to_string()))
 }
 
 impl Call {
-    /// When it arrived, by the wall clock.
+    /// Returns the wall-clock time at which the request arrived.
     pub(super) fn received(&self) -> Timestamp {
         self.entry.received
     }
@@ -119,38 +119,38 @@ impl Call {
     pub(super) fn issuer(&self) -> Issuer {
         Issuer {
             app: Arc::clone(&self.app),
-            life: self.life(),
+            life: self.cluster_incarnation(),
             entry: Arc::clone(&self.entry),
             compact: self.prefers_compact,
         }
     }
 
-    /// Whose credential it came with.
+    /// Returns the authenticated actor.
     pub(super) const fn actor(&self) -> Actor {
         self.session.actor
     }
 
-    /// The life of the cluster that its credential is of.
-    pub(super) const fn life(&self) -> Life {
+    /// Returns the cluster ID and incarnation that authenticated the request.
+    pub(super) const fn cluster_incarnation(&self) -> ClusterIncarnation {
         self.session.life
     }
 
-    /// Whether the caller asks for an answer at once (RFC 7240 §4.1).
+    /// Returns whether the client sent `Prefer: respond-async` (RFC 7240 §4.1).
     pub(super) const fn prefers_async(&self) -> bool {
         self.prefers_async
     }
 
-    /// From here on it waits for somebody else, at most so long.
-    pub(super) fn waits(&self, limit: Duration) {
-        self.entry.progress.waits(limit);
+    /// Marks the request as waiting, which releases its permit and extends its deadline by `limit`.
+    pub(super) fn start_waiting(&self, limit: Duration) {
+        self.entry.progress.start_waiting(limit);
     }
 
-    /// Its query parameters; only those that the route knows.
-    pub(super) fn parameters(&self) -> Result<Parameters, Failure> {
+    /// Returns the query parameters, whose names have already been validated for the route.
+    pub(super) fn parameters(&self) -> Result<Parameters, ApiError> {
         Parameters::parse(self.query.as_deref())
     }
 
-    /// The run that an operation is for where the body names none: the caller's own.
+    /// Returns the named run, defaulting to the caller's own.
     pub(super) const fn effective_run(&self, named: Option<RunId>) -> Option<RunId> {
         match (named, self.session.actor) {
             (None, Actor::Run(run)) => Some(run),
@@ -158,29 +158,35 @@ impl Call {
         }
     }
 
-    /// Changes the cluster's members or who leads it. From here on it may take effect, even if nobody waits any more.
-    pub(super) async fn change_members(&self, change: MemberChange) -> Result<Changed, Failure> {
-        self.entry.progress.proposed();
+    /// Changes the membership or leader. The change may take effect even if the future is dropped.
+    pub(super) async fn change_members(&self, change: MemberChange) -> Result<ChangeProgress, ApiError> {
+        self.entry.progress.mark_proposed();
         Ok(self.app.consensus.change_members(change).await?)
     }
 
-    /// Refuses a request without an `Idempotency-Key`.
-    pub(super) fn need_key(&self) -> Result<&IdempotencyKey, Failure> {
-        self.key.as_ref().ok_or_else(|| Failure::refused(IntentRefusal::KeyMissing.into()))
+    /// Returns the `Idempotency-Key`, or an error if it is missing.
+    pub(super) fn require_key(&self) -> Result<&IdempotencyKey, ApiError> {
+        self.key.as_ref().ok_or_else(|| ApiError::refused(OperationRefusal::KeyMissing.into()))
     }
 
-    /// The caller's tenant, which never changes; this node's state may not have the credential yet.
-    pub(super) async fn tenant(&self) -> Result<Tenant, Failure> {
+    /// Returns the caller's tenant. The tenant never changes, so a stale read suffices unless the local state
+    /// lacks the credential.
+    pub(super) async fn tenant(&self) -> Result<Tenant, ApiError> {
         let tenant = |_: &State, subject: &Subject, _: Now| Ok(subject.tenant.clone());
         let found = match self.read(Consistency::Stale, tenant).await {
             Ok(found) => found,
             Err(_) => self.read(Consistency::Linearizable, tenant).await?,
         };
-        found.0.ok_or_else(|| Failure::new(ErrorCode::Forbidden, "the operator belongs to no tenant"))
+        found.0.ok_or_else(|| {
+            ApiError::new(
+                ErrorCode::Forbidden,
+                "the operator token has no tenant; use a role token or run credential",
+            )
+        })
     }
 
-    /// Waits until all members know what is asked for: an older one could not even read it in the log.
-    async fn wait_for_level(&self, operation: &Operation) -> Result<(), Failure> {
+    /// Waits for the feature level that the request needs. Older members could not decode its log entry.
+    async fn wait_for_level(&self, operation: &RequestKind) -> Result<(), ApiError> {
         if self.app.consensus.reaches_level(operation.level()).await {
             return Ok(());
         }
@@ -188,26 +194,26 @@ impl Call {
             "this request needs feature level {}; upgrade all members and remove `cluster.max_feature_level` from their configuration",
             operation.level()
         );
-        Err(Failure::new(ErrorCode::InvalidTransition, detail))
+        Err(ApiError::new(ErrorCode::InvalidTransition, detail))
     }
 
-    /// Puts an operation into the log and waits for what it gave.
+    /// Proposes a request to the log and waits for its outcome.
     ///
-    /// From here on the request may take effect, even if nobody waits any more.
-    pub(super) async fn write(&self, operation: Operation) -> Result<Written, Failure> {
-        operation.check().map_err(Failure::refused)?;
+    /// The request may take effect even if the future is dropped.
+    pub(super) async fn write(&self, operation: RequestKind) -> Result<WriteOutcome, ApiError> {
+        operation.check().map_err(ApiError::refused)?;
         self.wait_for_level(&operation).await?;
         let key = self.key.as_ref().map(|key| RequestKey {
             key: key.as_str().to_owned(),
             fingerprint: operation.fingerprint(self.method.as_str(), &self.path, self.effective_run(None)),
         });
         let is_keyed = key.is_some();
-        let request_id = (!only_keeps_up(&operation)).then(|| self.entry.id.clone());
+        let request_id = (!is_renewal(&operation)).then(|| self.entry.id.clone());
         let request = ClientRequest { actor: self.session.actor, key, operation, request_id };
-        self.entry.progress.proposed();
+        self.entry.progress.mark_proposed();
         let (reply, index) = self.app.consensus.propose(request).await?;
-        let done = reply.map_err(|refusal| Failure::refused(refusal).at(index))?;
-        if matches!(&done.reply, Reply::Intent(reply) if matches!(**reply, ringfence_core::IntentReply::Lease(..)))
+        let done = reply.map_err(|refusal| ApiError::refused(refusal).at(index))?;
+        if matches!(&done.reply, Reply::Intent(reply) if matches!(**reply, ringfence_core::OperationReply::Lease(..)))
         {
             // The grant's approval rules are read from the local state, which must not be older than the lease.
             self.app.consensus.wait_applied(index).await.map_err(|_| crate::raft::Unavailable::Uncertain)?;
@@ -215,17 +221,17 @@ impl Call {
         if done.replayed {
             metrics::replay(self.route.path);
         }
-        Ok(Written { reply: done.reply, index, replayed: is_keyed.then_some(done.replayed) })
+        Ok(WriteOutcome { reply: done.reply, index, replayed: is_keyed.then_some(done.replayed) })
     }
 
-    /// Reads the state with the caller's credential; gives back the index of the state too.
+    /// Reads the state as the caller. Returns the value and the state's log index.
     pub(super) async fn read<T>(
         &self,
         consistency: Consistency,
         read: impl FnOnce(&State, &Subject, Now) -> Result<T, Refusal>,
-    ) -> Result<(T, u64), Failure> {
+    ) -> Result<(T, u64), ApiError> {
         let confirmed_ms = match consistency {
-            Consistency::Linearizable => Some(self.app.confirm().await?.log_ms),
+            Consistency::Linearizable => Some(self.app.read_barrier().await?.log_ms),
             Consistency::Stale => None,
         };
         let wall = clock::wall();
@@ -234,12 +240,16 @@ impl Call {
             let read = state
                 .subject(&self.session.actor)
                 .and_then(|subject| read(state, &subject, Now { log_ms, wall }));
-            read.map(|value| (value, index)).map_err(|refusal| Failure::refused(refusal).at(index))
+            read.map(|value| (value, index)).map_err(|refusal| ApiError::refused(refusal).at(index))
         })
     }
 }
 
-/// There are so many of these that what each takes in the log counts.
-const fn only_keeps_up(operation: &Operation) -> bool {
-    matches!(operation, Operation::Renew { .. } | Operation::RenewMany { .. } | Operation::Heartbeat { .. })
+/// Returns whether the request is a renewal. Renewals are so frequent that their request IDs are omitted to
+/// save log space.
+const fn is_renewal(operation: &RequestKind) -> bool {
+    matches!(
+        operation,
+        RequestKind::Renew { .. } | RequestKind::RenewMany { .. } | RequestKind::Heartbeat { .. }
+    )
 }

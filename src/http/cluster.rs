@@ -1,6 +1,6 @@
-//! `/v1/cluster`: the cluster as this node sees it.
+//! Handlers for `/v1/cluster`: status, membership, leadership and backup.
 use super::{
-    answer::{Answer, AnsweredAt, Done, Failure, with_body},
+    answer::{ApiError, ApiResponse, NoContent, ResponseIndex, with_body},
     body::Json,
     call::Call,
     path,
@@ -18,18 +18,19 @@ use ringfence_protocol::{
 };
 use std::{convert::Infallible, time::Duration};
 
-/// The longest address of a peer: a name of the DNS and a port.
+/// Maximum length of a peer address: a DNS name and a port.
 const MAX_ADDRESS_BYTES: usize = 260;
 
-/// Take an empty node in, or go on with taking it in.
+/// Add a member to the cluster.
 ///
-/// The node has to run, with an empty data folder. It learns first, and votes once it has caught up; asking again goes
-/// on where it stands, and changes nothing once it is done. The number of a node that was removed is never used again.
+/// The node must be running with an empty data directory. It joins as a learner and becomes a voter once it
+/// has caught up. Repeating the request resumes the change, and has no effect once it is complete. The ID of
+/// a removed node cannot be reused.
 #[utoipa::path(post, path = "/v1/cluster/members", operation_id = "add_member", tag = "cluster",
     request_body = AddMember, responses(
-    (status = 200, body = NodeStatus, description = "It belongs to the cluster as asked."),
-    (status = 202, body = NodeStatus, description = "It is catching up: ask again.")))]
-pub(super) async fn add(call: Call, Json(body): Json<AddMember>) -> Result<Response, Failure> {
+    (status = 200, body = NodeStatus, description = "The node is a member with the requested role."),
+    (status = 202, body = NodeStatus, description = "The node is catching up. Repeat the request to continue.")))]
+pub(super) async fn add(call: Call, Json(body): Json<AddMember>) -> Result<Response, ApiError> {
     let AddMember { id, peer, learner } = body;
     check_address(id, &peer)?;
     let changed = call.change_members(MemberChange::Add { id, peer: peer.clone(), learner }).await?;
@@ -37,75 +38,81 @@ pub(super) async fn add(call: Call, Json(body): Json<AddMember>) -> Result<Respo
     let member = members.into_iter().find(|member| member.id == id);
     let (api, voter) = member.map_or((String::new(), false), |member| (member.api, member.voter));
     let state = if voter { NodeState::Follower } else { NodeState::Learner };
-    let answer = Answer::ok(NodeStatus { id, api, peer, state, voter, lag: changed.lag }, changed.index);
+    let answer = ApiResponse::ok(NodeStatus { id, api, peer, state, voter, lag: changed.lag }, changed.index);
     let status = if changed.complete { StatusCode::OK } else { StatusCode::ACCEPTED };
     Ok((status, answer).into_response())
 }
 
-fn check_address(id: u64, peer: &str) -> Result<(), Failure> {
+fn check_address(id: u64, peer: &str) -> Result<(), ApiError> {
     if id == 0 {
-        return Err(Problem::invalid_field("id", "nodes are numbered from 1").into());
+        return Err(Problem::invalid_field("id", "the node ID must be at least 1").into());
     }
     let port =
         peer.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
     if peer.len() > MAX_ADDRESS_BYTES || !matches!(port, Some(Ok(1..))) {
-        return Err(Problem::invalid_field("peer", "it is no `host:port`").into());
+        return Err(Problem::invalid_field("peer", "the peer address must have the form `host:port`").into());
     }
     Ok(())
 }
 
-/// Take a node out, dead or alive; repeating it answers the same.
+/// Remove a member from the cluster.
 ///
-/// The leader itself hands leadership over first. It is refused where those that are left could decide nothing.
+/// The node need not be running, and the request is idempotent. A leader transfers leadership before it is
+/// removed. The request is rejected if the remaining members could not form a quorum.
 #[utoipa::path(delete, path = "/v1/cluster/members/{id}", operation_id = "remove_member", tag = "cluster",
     params(("id" = u64, Path, description = "Which.")),
-    responses((status = 204, description = "It belongs to the cluster no more, and its number is spent.")))]
-pub(super) async fn remove(call: Call, path::Id(id): path::Id<u64>) -> Result<Done, Failure> {
+    responses((status = 204, description = "The member was removed. Its ID cannot be reused.")))]
+pub(super) async fn remove(call: Call, path::Id(id): path::Id<u64>) -> Result<NoContent, ApiError> {
     let changed = call.change_members(MemberChange::Remove { id }).await?;
-    Ok(Done { index: changed.index })
+    Ok(NoContent { index: changed.index })
 }
 
-/// Have a node lead.
+/// Transfer leadership to a node.
 #[utoipa::path(post, path = "/v1/cluster/leader", operation_id = "move_leader", tag = "cluster",
     request_body = MoveLeader,
-    responses((status = 200, body = ClusterStatus, description = "It leads; the cluster as this node sees it.")))]
-pub(super) async fn lead(call: Call, Json(body): Json<MoveLeader>) -> Result<Answer<ClusterStatus>, Failure> {
+    responses((status = 200, body = ClusterStatus, description = "The cluster status as seen by this node after the transfer.")))]
+pub(super) async fn lead(
+    call: Call,
+    Json(body): Json<MoveLeader>,
+) -> Result<ApiResponse<ClusterStatus>, ApiError> {
     call.change_members(MemberChange::Lead { id: body.node }).await?;
     status(&call)
 }
 
-/// Take a backup of the whole state, as new as everything acknowledged before.
+/// Download a backup of the cluster state.
 ///
-/// Keep it as you keep secrets: it says who holds what, in all tenants, and has the hashes of tokens.
+/// The backup includes all previously acknowledged writes. Store it as a secret: it contains token hashes and
+/// the leases of all tenants.
 #[utoipa::path(get, path = "/v1/cluster/backup", operation_id = "backup_cluster", tag = "cluster",
     responses((status = 200, body = Vec<u8>, content_type = "application/octet-stream",
     description = "A file for `ringfence cluster restore`, which verifies it.")))]
-pub(super) async fn backup(call: Call) -> Result<Response, Failure> {
+pub(super) async fn backup(call: Call) -> Result<Response, ApiError> {
     let backup = call.app.consensus.backup().await?;
     let index = backup.head.index;
     let parts = backup.head.file(backup.state);
-    let parts = parts.map_err(|error| Failure::internal("a backup can't be written", error))?;
-    // Each part is made when the connection can take it: a large state is not there twice.
+    let parts = parts.map_err(|error| ApiError::internal("failed to encode the backup", error))?;
+    // Produce chunks on demand to avoid a second copy of the state in memory.
     let body = Body::from_stream(futures_util::stream::iter(parts.map(Ok::<_, Infallible>)));
     let mut response = with_body(StatusCode::OK, "application/octet-stream", body);
-    response.extensions_mut().insert(AnsweredAt(index));
+    response.extensions_mut().insert(ResponseIndex(index));
     Ok(response)
 }
 
-/// Read the cluster's members and who leads, as this node sees it.
+/// Get the cluster's members and leader as seen by this node.
 ///
-/// It is answered without a leader too: that is when it is asked. States and lags of the others are known to the leader.
+/// Works without a leader, so it can be used during an outage. Only the leader knows the state and
+/// replication lag of other members.
 #[utoipa::path(get, path = "/v1/cluster", operation_id = "get_cluster", tag = "cluster",
-    responses((status = 200, body = ClusterStatus, description = "What this node knows.")))]
-pub(super) async fn show(call: Call) -> Result<Answer<ClusterStatus>, Failure> {
+    responses((status = 200, body = ClusterStatus, description = "The cluster status as seen by this node.")))]
+pub(super) async fn show(call: Call) -> Result<ApiResponse<ClusterStatus>, ApiError> {
     status(&call)
 }
 
-fn status(call: &Call) -> Result<Answer<ClusterStatus>, Failure> {
+fn status(call: &Call) -> Result<ApiResponse<ClusterStatus>, ApiError> {
     let status = call.app.consensus.status();
     let read =
         call.app.consensus.read(|state, index| state.identity().map(|genesis| (genesis.clone(), index)));
-    let (genesis, index) = read.ok_or_else(|| Failure::refused(Refusal::NotReady))?;
+    let (genesis, index) = read.ok_or_else(|| ApiError::refused(Refusal::NotReady))?;
     let revision = call.app.revision(index).unwrap_or_default();
     let nodes = status.members.iter().map(|member| node(&status, member, call.app.unreachable_after));
     let body = ClusterStatus {
@@ -117,7 +124,7 @@ fn status(call: &Call) -> Result<Answer<ClusterStatus>, Failure> {
         term: status.term,
         revision,
     };
-    Ok(Answer::ok(body, index))
+    Ok(ApiResponse::ok(body, index))
 }
 
 fn node(status: &Status, member: &MemberStatus, unreachable_after: Duration) -> NodeStatus {
@@ -149,7 +156,7 @@ fn state(status: &Status, member: &MemberStatus, unreachable_after: Duration) ->
         match member.heard {
             Some(ago) if ago <= unreachable_after => role,
             Some(_) => NodeState::Unreachable,
-            // One that has just begun to lead has not had the time to hear of anybody.
+            // A new leader may not have received any heartbeat responses yet.
             None if status.leading_for.is_none_or(|since| since <= unreachable_after) => NodeState::Unknown,
             None => NodeState::Unreachable,
         }
@@ -174,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_tells_how_the_others_are() {
+    fn leader_reports_the_state_and_lag_of_members() {
         let leader = status(1, Some(1));
         for (member, expected, lag) in [
             (member(1, true, None), NodeState::Leader, Some(1)),
@@ -189,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_never_heard_of_a_node_calls_it_unreachable_after_a_while() {
+    fn leader_reports_a_silent_member_as_unreachable_after_the_timeout() {
         let leader = Status { leading_for: Some(LIMIT + Duration::from_millis(1)), ..status(1, Some(1)) };
         assert_eq!(state(&leader, &member(2, true, None), LIMIT), NodeState::Unreachable);
     }

@@ -1,8 +1,8 @@
-//! Run credentials whose signatures were checked already: 40 µs that a renewal need not pay each time.
+//! A cache of verified run credentials, which saves a 40 µs signature check per request.
 //!
-//! What is remembered is that the *signature* holds, which never changes. Whether the run may still act is asked of
-//! the state at each request.
-use super::app::Life;
+//! Only the validity of the signature is cached, since it never changes. Every request still checks that the
+//! run is active.
+use super::app::ClusterIncarnation;
 use ringfence_protocol::RunId;
 use std::{
     collections::HashMap,
@@ -10,35 +10,36 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// What a checked credential says.
+/// The claims of a verified run credential.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Checked {
-    /// The run that it belongs to.
+pub(super) struct VerifiedCredential {
+    /// Run that the credential identifies.
     pub(super) run: RunId,
-    /// The life of the cluster that signed it.
-    pub(super) life: Life,
+    /// Cluster ID and incarnation of the issuer.
+    pub(super) life: ClusterIncarnation,
 }
 
-/// Checked credentials by the SHA-256 of their text: at most `capacity`, the least recently used half forgotten.
+/// Verified credentials, keyed by SHA-256 hash. Holds at most `capacity` entries and evicts the least
+/// recently used half when full.
 #[derive(Debug)]
-pub(super) struct Credentials {
+pub(super) struct CredentialCache {
     generations: Mutex<Generations>,
     generation_capacity: usize,
 }
 
 #[derive(Debug, Default)]
 struct Generations {
-    young: HashMap<[u8; 32], Checked>,
-    old: HashMap<[u8; 32], Checked>,
+    young: HashMap<[u8; 32], VerifiedCredential>,
+    old: HashMap<[u8; 32], VerifiedCredential>,
 }
 
-impl Credentials {
+impl CredentialCache {
     pub(super) fn new(capacity: usize) -> Self {
         Self { generations: Mutex::default(), generation_capacity: (capacity / 2).max(1) }
     }
 
-    /// What was checked under this hash.
-    pub(super) fn get(&self, hash: &[u8; 32]) -> Option<Checked> {
+    /// Looks up a verified credential by its hash.
+    pub(super) fn get(&self, hash: &[u8; 32]) -> Option<VerifiedCredential> {
         let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(checked) = generations.young.get(hash) {
             return Some(*checked);
@@ -48,15 +49,15 @@ impl Credentials {
         Some(checked)
     }
 
-    /// Remembers a credential whose signature holds.
-    pub(super) fn insert(&self, hash: [u8; 32], checked: Checked) {
+    /// Caches a credential whose signature is valid.
+    pub(super) fn insert(&self, hash: [u8; 32], checked: VerifiedCredential) {
         let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
         generations.insert(hash, checked, self.generation_capacity);
     }
 }
 
 impl Generations {
-    fn insert(&mut self, hash: [u8; 32], checked: Checked, capacity: usize) {
+    fn insert(&mut self, hash: [u8; 32], checked: VerifiedCredential, capacity: usize) {
         if self.young.len() >= capacity {
             self.old = mem::take(&mut self.young);
         }
@@ -69,9 +70,10 @@ mod tests {
     use super::*;
     use ringfence_protocol::id::{ClusterId, Incarnation};
 
-    fn checked(run: u128) -> Checked {
-        let life = Life { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
-        Checked { run: RunId::from_bits(run), life }
+    fn checked(run: u128) -> VerifiedCredential {
+        let life =
+            ClusterIncarnation { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
+        VerifiedCredential { run: RunId::from_bits(run), life }
     }
 
     fn key(number: u8) -> [u8; 32] {
@@ -79,8 +81,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_used_stays_and_what_is_not_is_forgotten_within_the_bound() {
-        let credentials = Credentials::new(4);
+    fn cache_keeps_used_entries_and_evicts_the_rest_at_capacity() {
+        let credentials = CredentialCache::new(4);
         credentials.insert(key(0), checked(0));
         for number in 1..=100 {
             credentials.insert(key(number), checked(u128::from(number)));

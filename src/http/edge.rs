@@ -1,14 +1,15 @@
-//! What happens to every request: an id, admission, a deadline, and an answer that is one of the contract.
+//! Middleware for every request: request IDs, admission control, deadlines, error rendering and common
+//! response headers.
 use super::{
-    answer::{AnsweredAt, Failure},
+    answer::{ApiError, ResponseIndex},
     app::App,
-    auth::{self, Admitted, Asked, Session},
+    auth::{self, AuthRequest, AuthorizedCaller, Session},
     metrics,
-    places::Place,
+    places::TenantPermit,
     query,
     router::Endpoint,
     routes::{Access, Route},
-    serve::Link,
+    serve::ConnectionHandle,
 };
 use crate::{clock, ids};
 use axum::{
@@ -24,7 +25,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures_util::FutureExt;
-use ringfence_core::Right;
+use ringfence_core::Permission;
 use ringfence_protocol::{ErrorCode, Problem, REVISION_HEADER, Timestamp, problem::Applied};
 use std::{
     any::Any,
@@ -41,36 +42,36 @@ use tokio::{
     time::timeout,
 };
 
-/// The header with the id of a request.
+/// The request ID header.
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-request-id");
-/// The header with the trace that a request is part of (W3C Trace Context §3.2).
+/// The trace context header (W3C Trace Context §3.2).
 const TRACE_HEADER: HeaderName = HeaderName::from_static("traceparent");
-/// The longest request id that is taken from the caller.
+/// Maximum length of a client-supplied request ID, in bytes.
 const MAX_REQUEST_ID: usize = 128;
-/// The most bytes of a path with its query. It is part of the head of a request, as headers are: both are `431`.
+/// Maximum size of the path and query, in bytes. Like oversized headers, exceeding it returns `431`.
 pub(super) const MAX_TARGET_BYTES: usize = 8 * 1024;
 
-/// Within this long every request is answered: a little less than the five seconds that are promised.
-const ANSWER_LIMIT: Duration = Duration::from_millis(4800);
+/// Request timeout, slightly below the five seconds that the API guarantees.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(4800);
 
-/// How far a request has come, and how long it may take.
+/// A request's proposal status, deadline extension and concurrency permit.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     proposed: AtomicBool,
     waits_ms: AtomicU64,
-    slot: Mutex<Option<Slot>>,
+    slot: Mutex<Option<RequestPermit>>,
 }
 
-/// A place among the requests that are worked on, and the tenant's among those.
+/// The node-wide and per-tenant concurrency permits of a request.
 #[derive(Debug)]
-struct Slot {
+struct RequestPermit {
     _place: OwnedSemaphorePermit,
-    of_tenant: Option<Place>,
+    of_tenant: Option<TenantPermit>,
 }
 
 impl Progress {
-    /// From here on it may take effect.
-    pub(super) fn proposed(&self) {
+    /// Marks the request as proposed, after which it may take effect.
+    pub(super) fn mark_proposed(&self) {
         self.proposed.store(true, Ordering::Relaxed);
     }
 
@@ -78,57 +79,58 @@ impl Progress {
         self.proposed.load(Ordering::Relaxed)
     }
 
-    /// From here on it waits for somebody else, at most so long: that is not work, so its slot goes to others.
-    pub(super) fn waits(&self, limit: Duration) {
+    /// Extends the deadline by `limit` and releases the concurrency permit, since a waiting request does no
+    /// work.
+    pub(super) fn start_waiting(&self, limit: Duration) {
         let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
         self.waits_ms.fetch_max(limit_ms, Ordering::Relaxed);
         drop(self.slot().take());
     }
 
-    fn may_wait(&self) -> Duration {
+    fn deadline_extension(&self) -> Duration {
         Duration::from_millis(self.waits_ms.load(Ordering::Relaxed))
     }
 
-    fn slot(&self) -> MutexGuard<'_, Option<Slot>> {
+    fn slot(&self) -> MutexGuard<'_, Option<RequestPermit>> {
         self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What the edge hands to a handler beside the request.
+/// Request metadata that the middleware passes to the handler.
 #[derive(Debug)]
-pub(super) struct Entry {
-    /// The id of the request, for the journal.
+pub(super) struct RequestMetadata {
+    /// Request ID, recorded in the audit journal.
     pub(super) id: String,
-    /// The wall time at which the request arrived: no grant that is given for it may outlive what counts from here.
+    /// Wall-clock arrival time, from which grant expiry is calculated.
     pub(super) received: Timestamp,
     /// The percent-decoded path parameter.
     pub(super) parameter: Option<String>,
     pub(super) progress: Progress,
-    /// The connection that it came on.
-    pub(super) link: Arc<Link>,
-    /// Its route and whose credential it came with, once that was let in.
+    /// Connection on which the request arrived.
+    pub(super) link: Arc<ConnectionHandle>,
+    /// Route and session, set once the request is authorized.
     pub(super) admitted: OnceLock<(&'static Route, Session)>,
     /// Set if the response carries a grant that common proxies reject.
     pub(super) grant_warning: OnceLock<HeaderValue>,
 }
 
-impl Entry {
-    /// That of a request.
-    pub(super) fn of(parts: &Parts) -> Result<&Arc<Self>, Failure> {
+impl RequestMetadata {
+    /// Returns the metadata attached to a request.
+    pub(super) fn of(parts: &Parts) -> Result<&Arc<Self>, ApiError> {
         parts
             .extensions
             .get()
-            .ok_or_else(|| Failure::internal("a request went past the edge", parts.uri.path()))
+            .ok_or_else(|| ApiError::internal("the request bypassed the middleware", parts.uri.path()))
     }
 }
 
-/// Answers a request, whatever it is.
-pub(super) async fn answer(endpoint: Arc<Endpoint>, mut request: Request, next: Next) -> Response {
+/// Handles a request from admission to response.
+pub(super) async fn handle_request(endpoint: Arc<Endpoint>, mut request: Request, next: Next) -> Response {
     let (app, started) = (&*endpoint.app, clock::monotonic());
     // No route has more than one parameter.
     let parameters = request.extract_parts::<RawPathParams>().await;
     let parameter = parameters.iter().flatten().next().map(|(_, value)| value);
-    let entry = Arc::new(Entry {
+    let entry = Arc::new(RequestMetadata {
         id: request_id(request.headers()),
         received: clock::wall(),
         parameter: parameter.map(str::to_owned),
@@ -146,10 +148,10 @@ pub(super) async fn answer(endpoint: Arc<Endpoint>, mut request: Request, next: 
         request.extensions_mut().insert(Arc::clone(&entry));
         next.run(request).await
     });
-    let mut response = in_time(work, &entry.progress).await;
+    let mut response = with_deadline(work, &entry.progress).await;
     drop(entry.progress.slot().take());
-    tell_failure(&entry.id, &method, &mut response);
-    dress(app, is_of_the_api, &entry.id, &mut response);
+    render_error(&entry.id, &method, &mut response);
+    add_common_headers(app, is_of_the_api, &entry.id, &mut response);
     if let Some(warning) = entry.grant_warning.get() {
         response.headers_mut().insert(ringfence_protocol::GRANT_WARNING_HEADER, warning.clone());
     }
@@ -161,93 +163,105 @@ pub(super) async fn answer(endpoint: Arc<Endpoint>, mut request: Request, next: 
     response
 }
 
-/// Judges what can be judged before a body is read, cheapest first.
+/// Runs the checks that do not need the body, cheapest first.
 async fn admit(
     app: &App,
-    entry: &Entry,
+    entry: &RequestMetadata,
     route: Option<&'static Route>,
     request: &mut Request,
-) -> Result<(), Failure> {
+) -> Result<(), ApiError> {
     check_head(request, app.limits.header_bytes)?;
     let Some(route) = route else { return Ok(()) };
-    // Whoever is on call has to see how the cluster is, most of all while everybody else waits.
-    let is_observer = matches!(route.access, Access::Right(Right::ReadCluster));
-    if route.is_of_the_api() {
+    // Cluster status has its own permits, so that operators can read it during overload.
+    let is_observer = matches!(route.access, Access::Right(Permission::ReadCluster));
+    if route.is_versioned_api() {
         check_node(app)?;
         *entry.progress.slot() = Some(slot(app, if is_observer { &app.observers } else { &app.slots })?);
     }
-    let asked =
-        Asked { id: &entry.id, parameter: entry.parameter.as_deref(), headers: request.headers(), route };
-    if let Some(Admitted { session, tenant }) = auth::enter(app, asked).await? {
-        // Before its body is read, which may never come.
+    let asked = AuthRequest {
+        id: &entry.id,
+        parameter: entry.parameter.as_deref(),
+        headers: request.headers(),
+        route,
+    };
+    if let Some(AuthorizedCaller { session, tenant }) = auth::authorize(app, asked).await? {
+        // Acquire the tenant's permit before reading the body, which may never arrive.
         if let (Some(slot), Some(tenant)) = (&mut *entry.progress.slot(), tenant.filter(|_| !is_observer)) {
-            slot.of_tenant = Some(app.working.take(&tenant).ok_or_else(|| too_many(app))?);
+            slot.of_tenant = Some(app.working.try_acquire(&tenant).ok_or_else(|| overloaded_error(app))?);
         }
         entry.admitted.get_or_init(|| (route, session));
     }
     query::check(route.query, request.uri().query())
 }
 
-/// Refuses what this node has no answer to any more.
-fn check_node(app: &App) -> Result<(), Failure> {
+/// Rejects requests if the node is shutting down or excluded from the cluster.
+fn check_node(app: &App) -> Result<(), ApiError> {
     if app.draining.is_cancelled() {
-        return Err(Failure::new(ErrorCode::ShuttingDown, "this node is stopping: ask another one"));
+        return Err(ApiError::new(ErrorCode::ShuttingDown, "this node is shutting down; use another node"));
     }
     if let Some(reason) = app.consensus.exclusion() {
-        return Err(Failure::new(ErrorCode::NoLeader, reason));
+        return Err(ApiError::new(ErrorCode::NoLeader, reason));
     }
     Ok(())
 }
 
-fn slot(app: &App, slots: &Arc<Semaphore>) -> Result<Slot, Failure> {
-    let place = Arc::clone(slots).try_acquire_owned().map_err(|_| too_many(app))?;
-    Ok(Slot { _place: place, of_tenant: None })
+fn slot(app: &App, slots: &Arc<Semaphore>) -> Result<RequestPermit, ApiError> {
+    let place = Arc::clone(slots).try_acquire_owned().map_err(|_| overloaded_error(app))?;
+    Ok(RequestPermit { _place: place, of_tenant: None })
 }
 
-fn too_many(app: &App) -> Failure {
+fn overloaded_error(app: &App) -> ApiError {
     let most = app.limits.requests;
-    let detail = format!("as many requests are worked on here as may be, of {most} for all tenants");
-    Failure::new(ErrorCode::Overloaded, detail)
+    let detail = format!(
+        "too many concurrent requests for this node or tenant (limit: {most}, shared by all tenants); \
+         retry or use another node"
+    );
+    ApiError::new(ErrorCode::Overloaded, detail)
 }
 
-/// Refuses a head that is larger than this node takes.
-fn check_head(request: &Request, most: usize) -> Result<(), Failure> {
+/// Rejects a request whose headers, or path and query, exceed their size limit.
+fn check_head(request: &Request, most: usize) -> Result<(), ApiError> {
     let headers = request.headers().iter();
     let bytes: usize = headers.map(|(name, value)| name.as_str().len() + value.len()).sum();
     let target = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
     let detail = if bytes > most {
-        format!("the headers have {bytes} bytes, this node takes {most}")
+        format!(
+            "the request headers are {bytes} bytes, over the limit of {most}; send fewer or smaller headers"
+        )
     } else if target > MAX_TARGET_BYTES {
-        format!("path and query have {target} bytes, this node takes {MAX_TARGET_BYTES}")
+        format!(
+            "the path and query are {target} bytes, over the limit of {MAX_TARGET_BYTES}; shorten the URL"
+        )
     } else {
         return Ok(());
     };
-    Err(Failure::new(ErrorCode::HeadersTooLarge, detail))
+    Err(ApiError::new(ErrorCode::HeadersTooLarge, detail))
 }
 
-/// Has a request answered in time and whatever happens in its handler.
-async fn in_time(work: impl Future<Output = Response>, progress: &Progress) -> Response {
+/// Runs a handler, converting a timeout or panic into an error response.
+async fn with_deadline(work: impl Future<Output = Response>, progress: &Progress) -> Response {
     let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
-    let mut answered = timeout(ANSWER_LIMIT, &mut work).await;
-    if answered.is_err() && !progress.may_wait().is_zero() {
-        answered = timeout(progress.may_wait(), &mut work).await;
+    let mut answered = timeout(REQUEST_TIMEOUT, &mut work).await;
+    if answered.is_err() && !progress.deadline_extension().is_zero() {
+        answered = timeout(progress.deadline_extension(), &mut work).await;
     }
     match answered {
         Ok(Ok(response)) => response,
-        Ok(Err(panic)) => Failure::internal("a handler panicked", panic_text(&*panic)).into_response(),
-        Err(_) => too_late(progress).into_response(),
+        Ok(Err(panic)) => ApiError::internal("a handler panicked", panic_text(&*panic)).into_response(),
+        Err(_) => timeout_error(progress).into_response(),
     }
 }
 
-/// A proposal is queued whole: dropping the handler that waits for it does not take it back.
-fn too_late(progress: &Progress) -> Failure {
+/// Builds the timeout error. Dropping a handler does not cancel its proposal, so the outcome of a proposed
+/// request is unknown.
+fn timeout_error(progress: &Progress) -> ApiError {
     if progress.is_proposed() {
-        let detail = "there was no outcome in time: it may have been done, or may still be";
+        let detail = "the request timed out and its outcome is unknown; retry with the same idempotency key";
         return Problem::new(ErrorCode::OutcomeUncertain, detail).with_applied(Applied::Unknown).into();
     }
-    Failure::new(
+    ApiError::new(
         ErrorCode::Overloaded,
-        "the request did not get to its turn, or did not arrive whole, in time",
+        "the request timed out before it was fully received or processed; retry or use another node",
     )
 }
 
@@ -256,10 +270,10 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
         .downcast_ref::<&str>()
         .copied()
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("without a message")
+        .unwrap_or("no panic message")
 }
 
-/// The caller's request id where it can be shown and logged as it is, else a new one.
+/// Returns the client's request ID if it is safe to display and log, or generates one.
 fn request_id(headers: &HeaderMap) -> String {
     let theirs = headers.get(REQUEST_ID_HEADER).and_then(|value| value.to_str().ok());
     let usable = |id: &&str| {
@@ -268,7 +282,8 @@ fn request_id(headers: &HeaderMap) -> String {
     theirs.filter(usable).map_or_else(|| format!("req_{:032x}", ids::ulid_bits()), str::to_owned)
 }
 
-/// The caller's `traceparent`, where it is one: it goes into the log and back with the answer, and decides nothing.
+/// Returns the client's `traceparent` if it is well formed. The value is only logged and echoed in the
+/// response.
 fn trace(headers: &HeaderMap) -> Option<HeaderValue> {
     let value = headers.get(TRACE_HEADER)?;
     let fields = value.as_bytes().split(|byte| *byte == b'-');
@@ -276,13 +291,13 @@ fn trace(headers: &HeaderMap) -> Option<HeaderValue> {
     (is_hex && fields.map(<[u8]>::len).eq([2, 32, 16, 2])).then(|| value.clone())
 }
 
-/// Writes the body of a failure, if it is one.
-fn tell_failure(id: &str, method: &Method, response: &mut Response) {
-    let Some(failure) = response.extensions_mut().remove::<Failure>() else { return };
+/// Renders the problem body if the response is an error.
+fn render_error(id: &str, method: &Method, response: &mut Response) {
+    let Some(failure) = response.extensions_mut().remove::<ApiError>() else { return };
     if failure.code() == ErrorCode::Internal {
-        tracing::error!(request_id = id, "answered with an internal error");
+        tracing::error!(request_id = id, "request failed with an internal error");
     }
-    // Such as `Allow`, which the router has set.
+    // Preserve headers set by the router, such as `Allow`.
     let mut kept = std::mem::take(response.headers_mut());
     *response = failure.render(id);
     kept.insert(CONTENT_LENGTH, response.body().size_hint().lower().into());
@@ -292,9 +307,9 @@ fn tell_failure(id: &str, method: &Method, response: &mut Response) {
     }
 }
 
-/// Adds what every answer carries.
-fn dress(app: &App, is_of_the_api: bool, id: &str, response: &mut Response) {
-    let index = response.extensions().get::<AnsweredAt>().map(|at| at.0);
+/// Adds the headers common to all responses.
+fn add_common_headers(app: &App, is_of_the_api: bool, id: &str, response: &mut Response) {
+    let index = response.extensions().get::<ResponseIndex>().map(|at| at.0);
     let index = index.unwrap_or_else(|| app.consensus.read(|_, index| index));
     let draining = app.draining.is_cancelled();
     let headers = response.headers_mut();
@@ -317,27 +332,27 @@ mod tests {
     use super::*;
 
     fn code(response: &Response) -> ErrorCode {
-        response.extensions().get::<Failure>().unwrap().code()
+        response.extensions().get::<ApiError>().unwrap().code()
     }
 
     #[tokio::test]
     async fn a_panic_in_a_handler_is_an_internal_error() {
-        let response = in_time(async { panic!("boom") }, &Progress::default()).await;
+        let response = with_deadline(async { panic!("boom") }, &Progress::default()).await;
         assert_eq!(code(&response), ErrorCode::Internal);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_takes_too_long_says_whether_it_may_have_been_applied() {
+    async fn timeout_reports_whether_the_request_may_have_been_applied() {
         let progress = Progress::default();
-        let response = in_time(std::future::pending(), &progress).await;
+        let response = with_deadline(std::future::pending(), &progress).await;
         assert_eq!(code(&response), ErrorCode::Overloaded);
-        progress.proposed();
-        let response = in_time(std::future::pending(), &progress).await;
+        progress.mark_proposed();
+        let response = with_deadline(std::future::pending(), &progress).await;
         assert_eq!(code(&response), ErrorCode::OutcomeUncertain);
     }
 
     #[test]
-    fn a_request_id_is_the_callers_where_it_can_be_shown() {
+    fn client_request_id_is_used_if_printable() {
         let id = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(REQUEST_ID_HEADER, HeaderValue::from_bytes(value.as_bytes()).unwrap());
@@ -351,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_is_refused_just_above_its_bound() {
+    fn request_head_just_over_the_limit_is_rejected() {
         let request = |header: usize, target: usize| {
             let path = format!("/{}", "a".repeat(target - 1));
             let builder = Request::builder().uri(path).header("x", "v".repeat(header - 1));

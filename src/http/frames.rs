@@ -1,8 +1,8 @@
-//! Many requests at once over one connection, as frames: see [`ringfence_protocol::frames`].
+//! Server side of the multiplexed frame protocol defined in [`ringfence_protocol::frames`].
 //!
-//! All that has arrived is worked on at once, and all answers that are ready are written together: that is what it saves. Each request goes
-//! through the same routes as over HTTP, with its own credential.
-use super::{answer::Failure, wire::Wire};
+//! Requests on a connection run concurrently, and ready responses are written in batches to reduce overhead.
+//! Each request carries its own credential and uses the same routes as HTTP.
+use super::{answer::ApiError, wire::MonitoredStream};
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
@@ -23,50 +23,52 @@ use tokio_util::{
     task::JoinMap,
 };
 
-/// How many answers may lie ready for a client before nothing more is taken from it.
-const AHEAD: usize = 256;
-/// And how many bytes of them.
-const MAX_AHEAD: usize = 4 * 1024 * 1024;
-/// How much is read or written at once.
-const ROOM: usize = 64 * 1024;
+/// Maximum number of buffered responses before the server stops reading requests.
+const MAX_BUFFERED_RESPONSES: usize = 256;
+/// Maximum total size of buffered responses, in bytes.
+const MAX_BUFFERED_BYTES: usize = 4 * 1024 * 1024;
+/// Size of the read and write buffers, in bytes.
+const IO_BUFFER_BYTES: usize = 64 * 1024;
 
-/// Serves a connection until its client ends it, or the node drains and everything is answered.
+/// Serves a connection until the client closes it, or the node is draining and all responses are sent.
 ///
-/// How many requests are under way is bounded as it is over HTTP: by the places that a node has for each kind.
+/// The node's concurrency limits apply as they do for HTTP.
 ///
 /// # Errors
-/// Where the connection breaks, or what comes is no frame.
+/// Returns an error if the connection fails or a frame is malformed.
 pub(super) async fn serve<F: Future<Output = Response> + Send + 'static>(
-    wire: Wire,
+    wire: MonitoredStream,
     draining: CancellationToken,
     answer: impl Fn(Request<Body>) -> F,
 ) -> io::Result<()> {
     let (reader, writer) = tokio::io::split(wire);
-    let (answers, taken) = mpsc::channel(AHEAD);
-    let ready = Ready { answers, room: Arc::new(Semaphore::new(MAX_AHEAD)) };
-    tokio::try_join!(take(reader, ready, draining, answer), give(writer, taken)).map(|_| ())
+    let (answers, taken) = mpsc::channel(MAX_BUFFERED_RESPONSES);
+    let ready = ResponseQueue { answers, room: Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)) };
+    tokio::try_join!(read_requests(reader, ready, draining, answer), write_responses(writer, taken))
+        .map(|_| ())
 }
 
-/// An answer, and its part of the room for those that the client has yet to take.
-struct Leaving {
+/// An encoded response and its share of the buffer budget.
+struct OutgoingFrame {
     frame: Bytes,
     _room: Option<OwnedSemaphorePermit>,
 }
 
-/// Where answers go that are ready.
+/// The queue of responses waiting to be written.
 #[derive(Clone)]
-struct Ready {
-    answers: mpsc::Sender<Leaving>,
+struct ResponseQueue {
+    answers: mpsc::Sender<OutgoingFrame>,
     room: Arc<Semaphore>,
 }
 
-impl Ready {
-    /// Waits until there is room for the answer, and only then makes a frame of it. It gets nowhere where the connection is over.
-    async fn give(self, call: u32, response: Response) {
-        let bytes = response.body().size_hint().lower().min(MAX_AHEAD as u64);
-        let room = u32::try_from(bytes).expect("so much room there is for all");
+impl ResponseQueue {
+    /// Waits for buffer space, then encodes and queues the response. Discards it if the connection has
+    /// closed.
+    async fn enqueue(self, call: u32, response: Response) {
+        let bytes = response.body().size_hint().lower().min(MAX_BUFFERED_BYTES as u64);
+        let room = u32::try_from(bytes).expect("the buffer limit fits in a u32");
         let Ok(room) = self.room.acquire_many_owned(room).await else { return };
-        let leaving = Leaving { frame: whole(call, response).await, _room: Some(room) };
+        let leaving = OutgoingFrame { frame: encode_response(call, response).await, _room: Some(room) };
         drop(self.answers.send(leaving).await);
     }
 }
@@ -75,17 +77,17 @@ fn codec(most: usize) -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder().little_endian().max_frame_length(most).new_codec()
 }
 
-async fn take<F: Future<Output = Response> + Send + 'static>(
-    reader: ReadHalf<Wire>,
-    ready: Ready,
+async fn read_requests<F: Future<Output = Response> + Send + 'static>(
+    reader: ReadHalf<MonitoredStream>,
+    ready: ResponseQueue,
     draining: CancellationToken,
     answer: impl Fn(Request<Body>) -> F,
 ) -> io::Result<()> {
-    let mut arriving = FramedRead::with_capacity(reader, codec(MAX_REQUEST), ROOM);
-    // Whoever leaves ends them all.
+    let mut arriving = FramedRead::with_capacity(reader, codec(MAX_REQUEST), IO_BUFFER_BYTES);
+    // Dropping the map on disconnect aborts all requests in progress.
     let mut calls = JoinMap::new();
     loop {
-        // A client that takes no answers is asked for no more requests: this waits behind all answers that have no room yet.
+        // Backpressure: stop reading requests until all responses waiting for buffer space have been queued.
         if ready.room.acquire().await.is_err() || ready.answers.reserve().await.is_err() {
             return Ok(());
         }
@@ -94,39 +96,42 @@ async fn take<F: Future<Output = Response> + Send + 'static>(
             biased;
             frame = arriving.next() => frame.transpose()?,
             Some((_, ended)) = calls.join_next() => match ended {
-                // As over HTTP, whoever waits for it learns at once that there is no answer.
+                // Close the connection, as HTTP does, so that the client fails immediately.
                 Err(error) if error.is_panic() => return Err(io::Error::other(error)),
                 _ => continue,
             },
             () = draining.cancelled(), if calls.is_empty() => None,
         };
         let Some(frame) = frame.map(bytes::BytesMut::freeze) else { return Ok(()) };
-        match Head::read(&frame).map_err(broken)? {
+        match Head::read(&frame).map_err(invalid_frame)? {
             (Head::Request { call, method, target, fields }, body) => {
                 let request = Request::builder().method(method).uri(target);
                 let mut request =
-                    request.body(frame.slice_ref(body).into()).map_err(|_| broken(MalformedError))?;
-                *request.headers_mut() = frames::headers(&fields).map_err(broken)?;
+                    request.body(frame.slice_ref(body).into()).map_err(|_| invalid_frame(MalformedError))?;
+                *request.headers_mut() = frames::headers(&fields).map_err(invalid_frame)?;
                 let (answer, ready) = (answer(request), ready.clone());
-                calls.spawn(call, async move { ready.give(call, answer.await).await });
+                calls.spawn(call, async move { ready.enqueue(call, answer.await).await });
             }
             (Head::GiveUp { call }, _) => drop(calls.abort(&call)),
             (Head::Ping, _) => {
-                let pong = Leaving { frame: Head::Pong.with(&[]).into(), _room: None };
+                let pong = OutgoingFrame { frame: Head::Pong.with(&[]).into(), _room: None };
                 drop(ready.answers.send(pong).await);
             }
-            (Head::Answer { .. } | Head::Pong, _) => return Err(broken(MalformedError)),
+            (Head::Answer { .. } | Head::Pong, _) => return Err(invalid_frame(MalformedError)),
         }
     }
 }
 
-fn broken(error: MalformedError) -> io::Error {
+fn invalid_frame(error: MalformedError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-async fn give(writer: WriteHalf<Wire>, mut answers: mpsc::Receiver<Leaving>) -> io::Result<()> {
+async fn write_responses(
+    writer: WriteHalf<MonitoredStream>,
+    mut answers: mpsc::Receiver<OutgoingFrame>,
+) -> io::Result<()> {
     let mut leaving = FramedWrite::new(writer, codec(MAX_ANSWER));
-    leaving.set_backpressure_boundary(ROOM);
+    leaving.set_backpressure_boundary(IO_BUFFER_BYTES);
     while let Some(first) = answers.recv().await {
         leaving.feed(first.frame).await?;
         while let Ok(more) = answers.try_recv() {
@@ -137,19 +142,20 @@ async fn give(writer: WriteHalf<Wire>, mut answers: mpsc::Receiver<Leaving>) -> 
     Ok(())
 }
 
-/// The frame of an answer with all of its body. One that goes on for long, or is too large, has no place here.
-async fn whole(call: u32, response: Response) -> Bytes {
+/// Encodes a complete response as one frame. A streaming or oversized response is replaced by an error.
+async fn encode_response(call: u32, response: Response) -> Bytes {
     let has_room = response.body().size_hint().exact().is_some_and(|bytes| bytes < MAX_ANSWER as u64 / 2);
     let response = if has_room {
         response
     } else {
         let id = response.headers().get("x-request-id").and_then(|id| id.to_str().ok());
-        let detail = "this answer is long, or comes by and by: ask for it over HTTP";
-        Failure::new(ErrorCode::LimitExceeded, detail).render(id.unwrap_or_default())
+        let detail =
+            "the response is streamed or too large for the frame protocol; send the request over HTTP";
+        ApiError::new(ErrorCode::LimitExceeded, detail).render(id.unwrap_or_default())
     };
     let (head, body) = response.into_parts();
     // Bodies of a known length are in memory already.
     let body = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
-    let fields = frames::fields(&head.headers).expect("nodes write visible ASCII into headers");
+    let fields = frames::fields(&head.headers).expect("response headers contain only visible ASCII");
     Head::Answer { call, status: head.status.as_u16(), fields }.with(&body).into()
 }

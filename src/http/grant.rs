@@ -1,16 +1,16 @@
-//! What this node signs: the credential of a run, the grant of a lease, the statement of an approval.
+//! Signing of run credentials, grants and approval statements.
 //!
-//! `exp` counts from when the request *arrived*, plus what it waited, not from when it was answered: the lease's own time began later, so a
-//! grant never says more than the lease has, whatever the commit took. It is for targets that ask for it; what decides
-//! is the fence.
+//! A grant's `exp` is calculated from the request's arrival time plus its queue time, not from the response
+//! time. The lease's TTL starts later, so the grant never overstates the lease's remaining time, whatever the
+//! commit latency. Checking `exp` is optional for targets: safety depends on the fencing token.
 use super::{
-    answer::Failure,
-    app::{App, Life},
+    answer::ApiError,
+    app::{App, ClusterIncarnation},
     call::{Call, Consistency},
-    edge::Entry,
+    edge::RequestMetadata,
 };
 use crate::{ids, stages::Stage};
-use ringfence_core::{Now, State, outcome::Granted};
+use ringfence_core::{Now, State, outcome::GrantedLease};
 use ringfence_protocol::{
     Action, Fingerprint, LeaseId, MAX_PORTABLE_GRANT_BYTES, ResourceId, Timestamp,
     body::{Approval, ApprovalState, Lease, Run, Step, StepKeys, StepStatement},
@@ -23,18 +23,18 @@ use ringfence_protocol::{
 use serde::Serialize;
 use std::sync::Arc;
 
-/// A lease, and for which actions policy wants an approval, entry by entry; nothing at all where it wants none.
+/// A lease and, for each write set entry, the actions that require approval. The list is empty if none do.
 #[derive(Debug)]
-pub(super) struct Grantable {
-    pub(super) granted: Granted,
+pub(super) struct GrantInput {
+    pub(super) granted: GrantedLease,
     pub(super) wanted: Vec<Vec<Action>>,
 }
 
-impl Grantable {
-    /// What a state says of a lease.
+impl GrantInput {
+    /// Reads a lease and its approval requirements from the state.
     pub(super) fn read(state: &State, lease: LeaseId, now: Now) -> Option<Self> {
         let granted = state.granted(lease, now)?;
-        Some(Self { wanted: state.approvals_wanted(&granted), granted })
+        Some(Self { wanted: state.required_approvals(&granted), granted })
     }
 }
 
@@ -44,26 +44,26 @@ const GRANT_WARNING: &str = "the grant exceeds the 8 KiB header limit of common 
 /// The request context for signing grants.
 pub(super) struct Issuer {
     pub(super) app: Arc<App>,
-    pub(super) life: Life,
-    pub(super) entry: Arc<Entry>,
+    pub(super) life: ClusterIncarnation,
+    pub(super) entry: Arc<RequestMetadata>,
     /// Whether an oversized grant may use the compact form, which 0.1.0 guards reject.
     pub(super) compact: bool,
 }
 
-/// The lease with its signed grant.
-pub(super) fn with_grant(call: &Call, grantable: Grantable) -> Result<Lease, Failure> {
-    let token = token_of(&call.issuer(), &grantable)?;
+/// Returns the lease with its signed grant.
+pub(super) fn with_grant(call: &Call, grantable: GrantInput) -> Result<Lease, ApiError> {
+    let token = sign_grant(&call.issuer(), &grantable)?;
     Ok(Lease { grant: Some(token), ..grantable.granted.lease })
 }
 
-/// The signed grant of a lease.
-pub(super) fn token_of(
+/// Signs the grant for a lease.
+pub(super) fn sign_grant(
     Issuer { app, life, entry, compact }: &Issuer,
-    Grantable { granted, wanted }: &Grantable,
-) -> Result<String, Failure> {
+    GrantInput { granted, wanted }: &GrantInput,
+) -> Result<String, ApiError> {
     let received = entry.received;
-    let Granted { lease, tenant, principal, authority } = granted;
-    let fence = lease.fence.ok_or_else(|| Failure::internal("signing", "a lease that waits has no grant"))?;
+    let GrantedLease { lease, tenant, principal, authority } = granted;
+    let fence = lease.fence.ok_or_else(|| ApiError::internal("signing", "a queued lease has no grant"))?;
     let scopes = lease.write_set.iter().enumerate().map(|(at, entry)| GrantScope {
         s: entry.scope.clone(),
         m: entry.mode,
@@ -100,7 +100,7 @@ pub(super) fn token_of(
 }
 
 /// Adds the signed statements, if the approval can still be used by the caller.
-pub(super) async fn with_statement(call: &Call, mut approval: Approval) -> Result<Approval, Failure> {
+pub(super) async fn with_statement(call: &Call, mut approval: Approval) -> Result<Approval, ApiError> {
     let given = matches!(approval.state, ApprovalState::Approved | ApprovalState::Consumed);
     let (Some(operation), Some(requested_by), Some(approved_by), Some(key)) =
         (approval.operation_id, &approval.requested_by, &approval.approved_by, &approval.idempotency_token)
@@ -117,7 +117,7 @@ pub(super) async fn with_statement(call: &Call, mut approval: Approval) -> Resul
     let claims =
         |key: &str, resource: &ResourceId, action: &Action, version: Option<&Version>, fingerprint| {
             let claims = ApprovalClaims {
-                iss: call.life().cluster,
+                iss: call.cluster_incarnation().cluster,
                 tenant: approval.tenant.clone(),
                 operation,
                 key: key.to_owned(),
@@ -137,14 +137,15 @@ pub(super) async fn with_statement(call: &Call, mut approval: Approval) -> Resul
     for (at, step) in approval.steps.iter().enumerate() {
         let Step { resource, action, command, expected_version, compensation } = step;
         let StepKeys { key, compensation_key } = StepKeys::of(operation, at + 1);
-        // A compensation replaces what the operation will have made, which nobody knows yet: the guard sees to that.
+        // A compensation replaces the version that its step will produce. That version is not known yet, so
+        // the guard checks it.
         let parts = [
             (key, action, command, expected_version.as_ref()),
             (compensation_key, &compensation.action, &compensation.command, None),
         ];
         for (key, action, command, version) in parts {
             let fingerprint = Fingerprint::of(&approval.tenant, resource, action, &command.value())
-                .ok_or_else(|| Failure::internal("signing", "a step has no fingerprint"))?;
+                .ok_or_else(|| ApiError::internal("signing", "a step has no fingerprint"))?;
             let statement = claims(&key, resource, action, version, fingerprint)?;
             steps.push(StepStatement { key, statement });
         }
@@ -159,11 +160,11 @@ pub(super) async fn with_statement(call: &Call, mut approval: Approval) -> Resul
     Ok(approval)
 }
 
-/// The run with its credential.
-pub(super) fn with_credential(call: &Call, mut run: Run) -> Result<Run, Failure> {
+/// Returns the run with its signed credential.
+pub(super) fn with_credential(call: &Call, mut run: Run) -> Result<Run, ApiError> {
     let claims = RunClaims {
-        iss: call.life().cluster,
-        inc: call.life().incarnation,
+        iss: call.cluster_incarnation().cluster,
+        inc: call.cluster_incarnation().incarnation,
         tenant: run.tenant.clone(),
         sub: run.id,
         principal: run.created_by.clone(),
@@ -175,11 +176,11 @@ pub(super) fn with_credential(call: &Call, mut run: Run) -> Result<Run, Failure>
     Ok(run)
 }
 
-fn sign(app: &App, typ: &str, claims: &impl Serialize) -> Result<String, Failure> {
-    Stage::Sign.timed(|| app.signer().sign(typ, claims)).map_err(|error| Failure::internal("signing", error))
+fn sign(app: &App, typ: &str, claims: &impl Serialize) -> Result<String, ApiError> {
+    Stage::Sign.timed(|| app.signer().sign(typ, claims)).map_err(|error| ApiError::internal("signing", error))
 }
 
-/// Whole seconds, rounded down: earlier, never later (RFC 7519 §2).
+/// Converts to Unix seconds (RFC 7519 §2), rounding down so that expiry is never extended.
 const fn seconds(at: Timestamp) -> u64 {
     at.unix_ms() / 1000
 }

@@ -1,8 +1,8 @@
-//! `/healthz` and `/readyz`: for those who start, stop and route to nodes.
+//! Liveness and readiness probes: `/healthz` and `/readyz`.
 //!
-//! Liveness does not fail when the quorum is lost: a restart would not help, and a storm of them harms.
+//! Liveness does not fail on quorum loss, because a restart would not help and a restart loop would do harm.
 use super::{
-    answer::{Failure, with_body},
+    answer::{ApiError, with_body},
     app::App,
 };
 use axum::{
@@ -15,37 +15,44 @@ use ringfence_protocol::ErrorCode;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
-/// Who asks for readiness wants a quick answer.
-const READY_LIMIT: Duration = Duration::from_secs(1);
+/// Timeout for the readiness check, kept short for probes.
+const READINESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether the process lives: always `ok` if there is an answer at all.
+/// Check liveness.
+///
+/// Always returns `ok` if the process can respond.
 #[utoipa::path(get, path = "/healthz", operation_id = "get_health", tag = "node",
-    responses((status = 200, body = String, content_type = "text/plain", description = "It lives.")))]
+    responses((status = 200, body = String, content_type = "text/plain", description = "The process is running.")))]
 pub(super) async fn live() -> Response {
     ok()
 }
 
-/// Whether the node knows a leader and has everything that was acknowledged.
+/// Check readiness.
+///
+/// A node is ready if it knows a leader and has applied all acknowledged writes.
 #[utoipa::path(get, path = "/readyz", operation_id = "get_readiness", tag = "node",
-    responses((status = 200, body = String, content_type = "text/plain", description = "Send requests here.")))]
+    responses((status = 200, body = String, content_type = "text/plain", description = "The node is ready to serve requests.")))]
 pub(super) async fn ready(State(app): State<Arc<App>>) -> Response {
     if app.draining.is_cancelled() {
-        return Failure::new(ErrorCode::ShuttingDown, "this node is stopping").into_response();
+        return ApiError::new(ErrorCode::ShuttingDown, "this node is shutting down; use another node")
+            .into_response();
     }
     if let Some(reason) = app.consensus.exclusion().or_else(|| app.consensus.bootstrap_hint()) {
-        return Failure::new(ErrorCode::NoLeader, reason).into_response();
+        return ApiError::new(ErrorCode::NoLeader, reason).into_response();
     }
-    if !app.consensus.has_its_journals() {
-        let detail = "this node fetches the part of the audit journal or of the archive that it lacks";
-        return Failure::new(ErrorCode::NoLeader, detail).into_response();
+    if !app.consensus.has_complete_journals() {
+        let detail = "this node is fetching missing audit or archive records; retry or use another node";
+        return ApiError::new(ErrorCode::NoLeader, detail).into_response();
     }
-    match timeout(READY_LIMIT, app.consensus.read_point()).await {
-        Ok(Ok(_)) if app.life().is_some() => ok(),
-        Ok(Ok(_)) => Failure::refused(Refusal::NotReady).into_response(),
-        Ok(Err(why)) => Failure::from(why).into_response(),
-        Err(_) => {
-            Failure::new(ErrorCode::NoLeader, "this node is behind, or knows no leader").into_response()
-        }
+    match timeout(READINESS_TIMEOUT, app.consensus.read_point()).await {
+        Ok(Ok(_)) if app.cluster_incarnation().is_some() => ok(),
+        Ok(Ok(_)) => ApiError::refused(Refusal::NotReady).into_response(),
+        Ok(Err(why)) => ApiError::from(why).into_response(),
+        Err(_) => ApiError::new(
+            ErrorCode::NoLeader,
+            "this node is catching up or has no leader; retry or use another node",
+        )
+        .into_response(),
     }
 }
 

@@ -1,6 +1,6 @@
-//! `/.well-known/jwks.json`: the keys by which grants and run credentials are checked offline.
+//! Handler for `/.well-known/jwks.json`: public keys for verifying grants and run credentials offline.
 use super::{
-    answer::{Failure, with_body},
+    answer::{ApiError, with_body},
     app::App,
 };
 use axum::{
@@ -11,17 +11,17 @@ use axum::{
 use ringfence_protocol::jws::Jwks;
 use std::sync::Arc;
 
-/// Read the public keys of grants and run credentials (RFC 7517).
+/// Get the public keys that verify grants and run credentials (RFC 7517).
 #[utoipa::path(get, path = "/.well-known/jwks.json", operation_id = "get_keys", tag = "targets",
     responses((status = 200, body = Jwks, description = "The keys that this node signs with or accepts.")))]
 pub(super) async fn show(State(app): State<Arc<App>>) -> Response {
     match serde_json::to_vec(&app.jwks()) {
         Ok(json) => {
             let mut response = with_body(StatusCode::OK, "application/json", json);
-            // A target that meets an unknown key asks anew, so a minute is never too long.
+            // Targets refetch when they see an unknown key, so caching for a minute is safe.
             response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, max-age=60"));
             response
         }
-        Err(error) => Failure::internal("writing the key set", error).into_response(),
+        Err(error) => ApiError::internal("failed to serialize the key set", error).into_response(),
     }
 }

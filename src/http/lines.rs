@@ -1,13 +1,15 @@
-//! Connections on which something is waited for: how long, and who makes room where there are too many.
+//! Connection limits, timeouts and eviction.
 //!
-//! A connection is waited for while its client shakes hands, asks nothing, sends a head or a body by and by, or does not
-//! take its answer. Each of these has a time after which the connection is cut. Where all places are taken, the
-//! connection that has been waited for longest goes, so that a crowd of silent clients keeps nobody out.
+//! A connection is blocked on its client during the handshake, while idle, while receiving headers or a body,
+//! and while the client is not reading a response. Each state has a timeout that closes the connection. At
+//! the connection limit, the connection that has been blocked longest is evicted, so idle clients cannot lock
+//! out new ones.
 //!
-//! Over HTTP/2 a connection carries many requests at once. It is waited for where none of them is worked on, or where the client
-//! leaves an answer lying; a body that does not arrive holds up its own request alone, which has its time.
+//! An HTTP/2 connection counts as blocked if it has no request in progress or the client leaves a response
+//! unread. A slow body delays only its own request, which has its own deadline.
 //!
-//! *Invariant:* a connection on which a request is being worked on, or an answer flows, is never cut.
+//! *Invariant:* a connection that is processing a request or delivering a response is never closed unless its
+//! client stalls.
 use super::app::Limits;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,24 +26,24 @@ use tokio::{
     time::{Instant, Sleep, sleep, timeout},
 };
 
-/// How long an answer may lie ready before its client is waited for.
-const TAKING: Duration = Duration::from_secs(1);
+/// Time a response may remain unread before the connection counts as blocked.
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// What a client is waited for to do.
+/// The client action on which a connection is blocked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Awaited {
-    /// To finish a handshake, or the head of a request.
+pub(super) enum ClientWait {
+    /// Completing the handshake or the request headers.
     Head,
-    /// To ask something.
+    /// Sending the next request.
     Request,
-    /// To finish a body.
+    /// Completing the request body.
     Body,
-    /// To take its answer.
+    /// Reading the response.
     Reader,
 }
 
-impl Awaited {
-    /// The word for it in metrics.
+impl ClientWait {
+    /// Returns the metric label.
     pub(super) const fn as_str(self) -> &'static str {
         match self {
             Self::Head => "head",
@@ -52,31 +54,32 @@ impl Awaited {
     }
 }
 
-/// What is waited for on one connection, and since when; written where it is served.
+/// The activity state of one connection, updated by the code that serves it.
 #[derive(Debug)]
-pub(super) struct Line(Mutex<Waits>);
+pub(super) struct ConnectionState(Mutex<Activity>);
 
 #[derive(Debug)]
-struct Waits {
-    /// `None`: a request is being worked on.
-    for_client: Option<(Awaited, Instant)>,
-    /// Requests whose answers are not gone yet.
+struct Activity {
+    /// The awaited client action and the start of the wait. `None` while a request is being processed.
+    for_client: Option<(ClientWait, Instant)>,
+    /// Number of requests whose responses have not been fully sent.
     working: usize,
-    /// Whether several requests come at once, with frames between them that ask nothing.
+    /// Whether the connection is multiplexed, so that incoming bytes may be control frames instead of
+    /// requests.
     is_shared: bool,
-    /// Since when the client has taken nothing of what is ready for it.
+    /// Time at which writes to the client stalled.
     stalled: Option<Instant>,
-    /// Answers on a shared connection that are ready, and since when.
+    /// Unread responses on a multiplexed connection, ordered by the time they became ready.
     ready: BTreeSet<(Instant, u64)>,
-    /// How many requests there were.
+    /// Total number of requests received.
     requests: u64,
 }
 
-impl Line {
-    /// One that has just been opened.
+impl ConnectionState {
+    /// Creates the state for a new connection.
     pub(super) fn new() -> Self {
-        Self(Mutex::new(Waits {
-            for_client: Some((Awaited::Head, Instant::now())),
+        Self(Mutex::new(Activity {
+            for_client: Some((ClientWait::Head, Instant::now())),
             working: 0,
             is_shared: false,
             stalled: None,
@@ -85,22 +88,23 @@ impl Line {
         }))
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut Waits) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut Activity) -> T) -> T {
         change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// From now on this is waited for.
-    pub(super) fn awaits(&self, what: Awaited, since: Instant) {
+    /// Marks the connection as blocked on a client action.
+    pub(super) fn set_blocked(&self, what: ClientWait, since: Instant) {
         self.change(|waits| waits.for_client = Some((what, since)));
     }
 
-    /// A request is being worked on.
-    pub(super) fn busy(&self) {
+    /// Marks the connection as processing a request.
+    pub(super) fn set_busy(&self) {
         self.change(|waits| waits.for_client = None);
     }
 
-    /// A request has come, and is worked on until [`Work`] is dropped. `is_shared`: others may come meanwhile.
-    pub(super) fn begin(self: &Arc<Self>, is_shared: bool) -> Work {
+    /// Registers a request, which is in progress until [`ActiveRequest`] is dropped. `is_shared` indicates a
+    /// multiplexed connection.
+    pub(super) fn begin(self: &Arc<Self>, is_shared: bool) -> ActiveRequest {
         let number = self.change(|waits| {
             waits.working += 1;
             waits.requests += 1;
@@ -108,50 +112,54 @@ impl Line {
             waits.is_shared = is_shared;
             waits.requests
         });
-        Work { line: Arc::clone(self), number, is_shared, ready: None }
+        ActiveRequest { line: Arc::clone(self), number, is_shared, ready: None }
     }
 
-    /// The client has sent something.
-    pub(super) fn heard(&self) {
+    /// Records that data arrived from the client.
+    pub(super) fn record_read(&self) {
         self.change(|waits| {
-            if let Some((Awaited::Request, _)) = waits.for_client
+            if let Some((ClientWait::Request, _)) = waits.for_client
                 && !waits.is_shared
             {
-                waits.for_client = Some((Awaited::Head, Instant::now()));
+                waits.for_client = Some((ClientWait::Head, Instant::now()));
             }
         });
     }
 
-    /// Whether the client takes what is written.
-    pub(super) fn taken(&self, taken: bool) {
+    /// Records whether a write to the client made progress.
+    pub(super) fn record_write(&self, taken: bool) {
         self.change(|waits| {
             waits.stalled = if taken { None } else { waits.stalled.or_else(|| Some(Instant::now())) };
         });
     }
 
-    /// What is waited for now, and since when.
-    pub(super) fn awaited(&self) -> Option<(Awaited, Instant)> {
+    /// Returns the awaited client action and the start of the wait.
+    pub(super) fn blocked_on(&self) -> Option<(ClientWait, Instant)> {
         self.change(|waits| {
-            let lying = waits.ready.first().map(|(since, _)| *since).filter(|since| since.elapsed() > TAKING);
-            waits.stalled.or(lying).map(|since| (Awaited::Reader, since)).or(waits.for_client)
+            let lying = waits
+                .ready
+                .first()
+                .map(|(since, _)| *since)
+                .filter(|since| since.elapsed() > STALL_THRESHOLD);
+            waits.stalled.or(lying).map(|since| (ClientWait::Reader, since)).or(waits.for_client)
         })
     }
 }
 
-/// A request until its answer is gone, or nobody wants it any more.
+/// Tracks a request until its response is sent or abandoned.
 #[derive(Debug)]
-pub(super) struct Work {
-    line: Arc<Line>,
+pub(super) struct ActiveRequest {
+    line: Arc<ConnectionState>,
     number: u64,
     is_shared: bool,
-    /// Since when something of its answer lies ready.
+    /// Time since which response data has been ready to send.
     ready: Option<Instant>,
 }
 
-impl Work {
-    /// Whether something of the answer lies ready for the client. Said of shared connections, on which one answer can lie while
-    /// others are taken.
-    pub(super) fn lies_ready(&mut self, lies: bool) {
+impl ActiveRequest {
+    /// Records whether response data is waiting for the client. Applies only to multiplexed connections, on
+    /// which one response can stall while others progress.
+    pub(super) fn set_response_pending(&mut self, lies: bool) {
         if !self.is_shared {
             return;
         }
@@ -166,34 +174,34 @@ impl Work {
     }
 }
 
-impl Drop for Work {
+impl Drop for ActiveRequest {
     fn drop(&mut self) {
-        self.lies_ready(false);
+        self.set_response_pending(false);
         self.line.change(|waits| {
             waits.working -= 1;
             if waits.working == 0 {
-                waits.for_client = Some((Awaited::Request, Instant::now()));
+                waits.for_client = Some((ClientWait::Request, Instant::now()));
             }
         });
     }
 }
 
-/// All connections of a listener: their number is bounded.
+/// Enforces a listener's connection limit.
 #[derive(Debug)]
-pub(super) struct Lines {
+pub(super) struct ConnectionLimiter {
     limits: Limits,
     places: Arc<Semaphore>,
     opened: AtomicU64,
-    /// Those that are waited for, the longest first, and how each is told to go.
-    waiting: Mutex<BTreeMap<Turn, Arc<Notify>>>,
-    /// Another one is waited for.
+    /// Blocked connections and their eviction signals, longest blocked first.
+    waiting: Mutex<BTreeMap<EvictionKey, Arc<Notify>>>,
+    /// Notified when a connection becomes blocked.
     more: Notify,
 }
 
-/// Since when a connection is waited for, and its number.
-type Turn = (Instant, u64);
+/// The time at which a connection became blocked, and its sequence number.
+type EvictionKey = (Instant, u64);
 
-impl Lines {
+impl ConnectionLimiter {
     pub(super) fn new(limits: Limits) -> Self {
         Self {
             limits,
@@ -204,42 +212,42 @@ impl Lines {
         }
     }
 
-    /// A place for a new connection. Where there is none, whoever has been waited for longest makes room; where nobody
-    /// is waited for, the new one is.
-    pub(super) async fn place(&self) -> OwnedSemaphorePermit {
+    /// Acquires a permit for a new connection. At the limit, evicts the longest-blocked connection, or waits
+    /// if all are busy.
+    pub(super) async fn acquire_permit(&self) -> OwnedSemaphorePermit {
         loop {
             let place = Arc::clone(&self.places).acquire_owned();
             tokio::select! {
                 biased;
-                // Cancel safe: nothing is lost but the turn, and nobody else queues here.
-                place = place => return place.expect("the places are never closed"),
-                () = self.room() => {}
+                // Cancel safe: only the queue position is lost, and there are no other waiters.
+                place = place => return place.expect("the semaphore is never closed"),
+                () = self.evict_one() => {}
             }
         }
     }
 
-    /// Tells one connection to go; returns when there is another that could.
-    async fn room(&self) {
+    /// Evicts one connection and stays pending. If none is blocked, returns once one becomes blocked.
+    async fn evict_one(&self) {
         let longest = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_first();
         match longest {
             Some((_, go)) => {
                 go.notify_one();
-                // Its place comes free at its next turn.
+                // The evicted connection releases its permit when it is next polled.
                 std::future::pending::<()>().await;
             }
             None => self.more.notified().await,
         }
     }
 
-    /// Waits until all connections are closed, for a while.
+    /// Waits up to `limit` for all connections to close. Returns whether they did.
     pub(super) async fn all_closed(&self, limit: Duration) -> bool {
         let all = u32::try_from(self.limits.connections).unwrap_or(u32::MAX);
         timeout(limit, self.places.acquire_many(all)).await.is_ok()
     }
 
-    /// Watches a new connection.
-    pub(super) fn watch(self: &Arc<Self>, line: Arc<Line>) -> Watch {
-        Watch {
+    /// Starts monitoring a new connection.
+    pub(super) fn watch(self: &Arc<Self>, line: Arc<ConnectionState>) -> ConnectionMonitor {
+        ConnectionMonitor {
             lines: Arc::clone(self),
             line,
             number: self.opened.fetch_add(1, Ordering::Relaxed),
@@ -249,16 +257,16 @@ impl Lines {
         }
     }
 
-    const fn limit(&self, what: Awaited) -> Duration {
+    const fn limit(&self, what: ClientWait) -> Duration {
         match what {
-            Awaited::Head => self.limits.head_timeout,
-            Awaited::Request => self.limits.idle_timeout,
-            Awaited::Body => self.limits.body_timeout,
-            Awaited::Reader => self.limits.stall_timeout,
+            ClientWait::Head => self.limits.head_timeout,
+            ClientWait::Request => self.limits.idle_timeout,
+            ClientWait::Body => self.limits.body_timeout,
+            ClientWait::Reader => self.limits.stall_timeout,
         }
     }
 
-    fn requeue(&self, old: Option<Turn>, new: Option<Turn>, go: &Arc<Notify>) {
+    fn requeue(&self, old: Option<EvictionKey>, new: Option<EvictionKey>, go: &Arc<Notify>) {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(old) = old {
             waiting.remove(&old);
@@ -270,27 +278,27 @@ impl Lines {
     }
 }
 
-/// Keeps one connection's turn among those that are waited for, and its time.
+/// Tracks one connection's timeout and its position in the eviction order.
 #[derive(Debug)]
-pub(super) struct Watch {
-    lines: Arc<Lines>,
-    line: Arc<Line>,
+pub(super) struct ConnectionMonitor {
+    lines: Arc<ConnectionLimiter>,
+    line: Arc<ConnectionState>,
     number: u64,
-    known: Option<(Awaited, Instant)>,
+    known: Option<(ClientWait, Instant)>,
     go: Arc<Notify>,
     timer: Pin<Box<Sleep>>,
 }
 
-impl Watch {
-    /// Ready when the connection is to make room for another.
-    pub(super) fn told_to_go(&self) -> impl Future<Output = ()> + 'static {
+impl ConnectionMonitor {
+    /// Completes when the connection is selected for eviction.
+    pub(super) fn evicted(&self) -> impl Future<Output = ()> + 'static {
         let go = Arc::clone(&self.go);
         async move { go.notified().await }
     }
 
-    /// Ready when the client has been waited for too long. To be polled whenever the connection was served: what is
-    /// waited for only changes there.
-    pub(super) fn poll_overdue(&mut self, cx: &mut Context<'_>) -> Poll<Awaited> {
+    /// Polls for a client timeout. Must be called after each poll of the connection, which is when its state
+    /// can change.
+    pub(super) fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<ClientWait> {
         self.update();
         loop {
             ready!(self.timer.as_mut().poll(cx));
@@ -298,7 +306,7 @@ impl Watch {
             let next = match self.known {
                 Some((what, since)) if since + self.lines.limit(what) <= now => return Poll::Ready(what),
                 Some((what, since)) => since + self.lines.limit(what),
-                // Nothing to be late with: whatever comes next sets the timer.
+                // No timeout applies. The next state change resets the timer.
                 None => now + self.lines.limits.idle_timeout,
             };
             self.timer.as_mut().reset(next);
@@ -306,11 +314,11 @@ impl Watch {
     }
 
     fn update(&mut self) {
-        let awaited = self.line.awaited();
+        let awaited = self.line.blocked_on();
         if awaited == self.known {
             return;
         }
-        self.lines.requeue(self.turn(self.known), self.turn(awaited), &self.go);
+        self.lines.requeue(self.eviction_key(self.known), self.eviction_key(awaited), &self.go);
         self.known = awaited;
         if let Some((what, since)) = awaited {
             let until = since + self.lines.limit(what);
@@ -320,14 +328,14 @@ impl Watch {
         }
     }
 
-    fn turn(&self, awaited: Option<(Awaited, Instant)>) -> Option<Turn> {
+    fn eviction_key(&self, awaited: Option<(ClientWait, Instant)>) -> Option<EvictionKey> {
         awaited.map(|(_, since)| (since, self.number))
     }
 }
 
-impl Drop for Watch {
+impl Drop for ConnectionMonitor {
     fn drop(&mut self) {
-        self.lines.requeue(self.turn(self.known), None, &self.go);
+        self.lines.requeue(self.eviction_key(self.known), None, &self.go);
     }
 }
 
@@ -336,143 +344,143 @@ mod tests {
     use super::*;
     use std::future::poll_fn;
 
-    fn lines(connections: usize) -> Arc<Lines> {
-        Arc::new(Lines::new(Limits { connections, ..Limits::default() }))
+    fn lines(connections: usize) -> Arc<ConnectionLimiter> {
+        Arc::new(ConnectionLimiter::new(Limits { connections, ..Limits::default() }))
     }
 
     struct Open {
-        line: Arc<Line>,
-        watch: Watch,
+        line: Arc<ConnectionState>,
+        watch: ConnectionMonitor,
         _place: OwnedSemaphorePermit,
     }
 
-    async fn open(lines: &Arc<Lines>) -> Open {
-        let place = lines.place().await;
-        let line = Arc::new(Line::new());
+    async fn open(lines: &Arc<ConnectionLimiter>) -> Open {
+        let place = lines.acquire_permit().await;
+        let line = Arc::new(ConnectionState::new());
         let watch = lines.watch(Arc::clone(&line));
         let mut open = Open { line, watch, _place: place };
         open.watch.update();
         open
     }
 
-    /// What a connection was cut for, and after how many seconds.
-    async fn cut(open: &mut Open) -> (Awaited, u64) {
+    /// Waits for a timeout and returns its reason and the elapsed seconds.
+    async fn wait_for_timeout(open: &mut Open) -> (ClientWait, u64) {
         let started = Instant::now();
-        let what = poll_fn(|cx| open.watch.poll_overdue(cx)).await;
+        let what = poll_fn(|cx| open.watch.poll_timeout(cx)).await;
         (what, started.elapsed().as_secs())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_thing_that_is_waited_for_has_its_time() {
+    async fn each_blocked_state_has_its_own_timeout() {
         let lines = lines(16);
         let mut silent = open(&lines).await;
-        assert_eq!(cut(&mut silent).await, (Awaited::Head, 10));
+        assert_eq!(wait_for_timeout(&mut silent).await, (ClientWait::Head, 10));
         let mut idle = open(&lines).await;
-        idle.line.awaits(Awaited::Request, Instant::now());
-        assert_eq!(cut(&mut idle).await, (Awaited::Request, 75));
+        idle.line.set_blocked(ClientWait::Request, Instant::now());
+        assert_eq!(wait_for_timeout(&mut idle).await, (ClientWait::Request, 75));
         let mut begun = open(&lines).await;
-        begun.line.awaits(Awaited::Request, Instant::now());
+        begun.line.set_blocked(ClientWait::Request, Instant::now());
         begun.watch.update();
-        begun.line.heard();
-        assert_eq!(cut(&mut begun).await, (Awaited::Head, 10));
+        begun.line.record_read();
+        assert_eq!(wait_for_timeout(&mut begun).await, (ClientWait::Head, 10));
         let mut stalled = open(&lines).await;
-        stalled.line.busy();
-        stalled.line.taken(false);
-        assert_eq!(cut(&mut stalled).await, (Awaited::Reader, 30));
+        stalled.line.set_busy();
+        stalled.line.record_write(false);
+        assert_eq!(wait_for_timeout(&mut stalled).await, (ClientWait::Reader, 30));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn bytes_that_trickle_in_win_no_time() {
+    async fn trickling_bytes_does_not_extend_the_timeout() {
         let lines = lines(16);
         let mut dribbling = open(&lines).await;
         let since = Instant::now();
         for _ in 0..9 {
-            dribbling.line.busy();
+            dribbling.line.set_busy();
             dribbling.watch.update();
-            dribbling.line.awaits(Awaited::Body, since);
-            let late = poll_fn(|cx| dribbling.watch.poll_overdue(cx));
+            dribbling.line.set_blocked(ClientWait::Body, since);
+            let late = poll_fn(|cx| dribbling.watch.poll_timeout(cx));
             assert!(timeout(Duration::from_secs(1), late).await.is_err());
-            dribbling.line.heard();
+            dribbling.line.record_read();
         }
-        assert_eq!(cut(&mut dribbling).await, (Awaited::Body, 1));
+        assert_eq!(wait_for_timeout(&mut dribbling).await, (ClientWait::Body, 1));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_that_is_worked_on_has_all_the_time() {
+    async fn busy_connection_does_not_time_out() {
         let lines = lines(16);
         let mut busy = open(&lines).await;
-        busy.line.busy();
-        assert!(timeout(Duration::from_secs(3600), cut(&mut busy)).await.is_err());
-        busy.line.awaits(Awaited::Request, Instant::now());
-        assert_eq!(cut(&mut busy).await, (Awaited::Request, 75));
+        busy.line.set_busy();
+        assert!(timeout(Duration::from_secs(3600), wait_for_timeout(&mut busy)).await.is_err());
+        busy.line.set_blocked(ClientWait::Request, Instant::now());
+        assert_eq!(wait_for_timeout(&mut busy).await, (ClientWait::Request, 75));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_carries_several_requests_is_idle_after_the_last() {
+    async fn multiplexed_connection_is_idle_after_its_last_request() {
         let lines = lines(16);
         let mut shared = open(&lines).await;
         let (first, second) = (shared.line.begin(true), shared.line.begin(true));
         drop(first);
-        assert!(timeout(Duration::from_secs(3600), cut(&mut shared)).await.is_err());
+        assert!(timeout(Duration::from_secs(3600), wait_for_timeout(&mut shared)).await.is_err());
         drop(second);
         shared.watch.update();
-        // An acknowledged ping is no beginning of a request.
-        shared.line.heard();
-        assert_eq!(cut(&mut shared).await, (Awaited::Request, 75));
+        // A ping acknowledgement does not start a request.
+        shared.line.record_read();
+        assert_eq!(wait_for_timeout(&mut shared).await, (ClientWait::Request, 75));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_is_left_lying_is_waited_for_though_others_are_worked_on() {
+    async fn unread_response_times_out_while_other_requests_are_in_progress() {
         let lines = lines(16);
         let mut shared = open(&lines).await;
         let (_worked_on, mut taken, mut lying) =
             (shared.line.begin(true), shared.line.begin(true), shared.line.begin(true));
-        lying.lies_ready(true);
+        lying.set_response_pending(true);
         let started = Instant::now();
         for _ in 0..5 {
-            taken.lies_ready(true);
+            taken.set_response_pending(true);
             tokio::time::advance(Duration::from_secs(5)).await;
-            taken.lies_ready(false);
+            taken.set_response_pending(false);
         }
-        assert_eq!(cut(&mut shared).await.0, Awaited::Reader);
+        assert_eq!(wait_for_timeout(&mut shared).await.0, ClientWait::Reader);
         assert_eq!(started.elapsed().as_secs(), 30);
-        lying.lies_ready(false);
-        assert_eq!(shared.line.awaited(), None);
+        lying.set_response_pending(false);
+        assert_eq!(shared.line.blocked_on(), None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_was_waited_for_longest_makes_room_and_nobody_who_is_worked_for() {
+    async fn longest_blocked_connection_is_evicted_and_busy_ones_are_kept() {
         let lines = lines(3);
         let working = open(&lines).await;
-        working.line.busy();
+        working.line.set_busy();
         let mut opened = vec![working];
         for _ in 0..2 {
             tokio::time::advance(Duration::from_secs(1)).await;
             opened.push(open(&lines).await);
         }
         opened[0].watch.update();
-        let newcomer = lines.place();
+        let newcomer = lines.acquire_permit();
         tokio::pin!(newcomer);
         assert!(timeout(Duration::ZERO, &mut newcomer).await.is_err());
-        let told = async |open: &Open| timeout(Duration::ZERO, open.watch.told_to_go()).await.is_ok();
+        let told = async |open: &Open| timeout(Duration::ZERO, open.watch.evicted()).await.is_ok();
         assert!(!told(&opened[0]).await && !told(&opened[2]).await && told(&opened[1]).await);
         drop(opened.remove(1));
         drop(newcomer.await);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_newcomer_waits_where_all_are_worked_for_until_one_of_them_is_done() {
+    async fn new_connection_waits_while_all_connections_are_busy() {
         let lines = lines(1);
         let mut only = open(&lines).await;
-        only.line.busy();
+        only.line.set_busy();
         only.watch.update();
-        let newcomer = lines.place();
+        let newcomer = lines.acquire_permit();
         tokio::pin!(newcomer);
         assert!(timeout(Duration::from_secs(60), &mut newcomer).await.is_err());
-        only.line.awaits(Awaited::Request, Instant::now());
+        only.line.set_blocked(ClientWait::Request, Instant::now());
         only.watch.update();
         assert!(timeout(Duration::ZERO, &mut newcomer).await.is_err());
-        assert!(timeout(Duration::ZERO, only.watch.told_to_go()).await.is_ok());
+        assert!(timeout(Duration::ZERO, only.watch.evicted()).await.is_ok());
         drop(only);
         drop(newcomer.await);
     }

@@ -1,6 +1,7 @@
-//! `/metrics`: what is counted, in the text format of Prometheus.
+//! Handler for `/metrics`, in the Prometheus text format.
 //!
-//! Labels are bounded: routes by their template, methods and statuses; never a tenant, scope, run, key or fence.
+//! Labels have bounded cardinality: route templates, methods and statuses, but never a tenant, scope, run,
+//! key or fence.
 use super::{answer::with_body, app::App};
 use crate::stages;
 use axum::{
@@ -17,12 +18,12 @@ use std::{
     time::Duration,
 };
 
-/// What answers of one kind are counted with: looked up once, as there are few kinds and many answers.
-type Kinds = HashMap<(&'static str, &'static str, StatusCode), (Counter, Histogram)>;
+/// Metric handles by route, method and status, cached to avoid a registry lookup per request.
+type RequestMetrics = HashMap<(&'static str, &'static str, StatusCode), (Counter, Histogram)>;
 
-/// Counts one answered request.
+/// Records a completed request and its latency.
 pub(super) fn request(route: &'static str, method: &Method, status: StatusCode, took: Duration) {
-    static KINDS: Mutex<Option<Kinds>> = Mutex::new(None);
+    static KINDS: Mutex<Option<RequestMetrics>> = Mutex::new(None);
     let method = label(method);
     let mut kinds = KINDS.lock().unwrap_or_else(PoisonError::into_inner);
     let kind = kinds.get_or_insert_default().entry((route, method, status));
@@ -35,17 +36,17 @@ pub(super) fn request(route: &'static str, method: &Method, status: StatusCode, 
     times.record(took.as_secs_f64());
 }
 
-/// Counts a success that repeats an earlier outcome: what was created and what was replayed are told apart.
+/// Counts an idempotent replay, so that replays can be distinguished from new writes.
 pub(super) fn replay(route: &'static str) {
     counter!("ringfence_http_replays_total", "route" => route).increment(1);
 }
 
-/// Counts a stream that the node ended because of its reader.
-pub(super) fn stream_cut(reason: &'static str) {
+/// Counts a stream closed by the node.
+pub(super) fn stream_closed(reason: &'static str) {
     counter!("ringfence_streams_cut_total", "reason" => reason).increment(1);
 }
 
-/// Methods are the caller's words: only those of the standard become labels.
+/// Returns the label for a method. Uncommon methods map to `other`, because clients can send arbitrary ones.
 fn label(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",
@@ -59,7 +60,7 @@ fn label(method: &Method) -> &'static str {
     }
 }
 
-/// Read what the node counts.
+/// Get the node's metrics.
 #[utoipa::path(get, path = "/metrics", operation_id = "get_metrics", tag = "node",
     responses((status = 200, body = String, content_type = "text/plain", description = "Prometheus text format.")))]
 pub(super) async fn show(State(app): State<Arc<App>>) -> Response {
@@ -67,7 +68,7 @@ pub(super) async fn show(State(app): State<Arc<App>>) -> Response {
     with_body(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", app.metrics.render())
 }
 
-/// Gauges are set when they are asked for: nothing is spent on them in between.
+/// Updates the gauges at scrape time, so that they cost nothing between scrapes.
 fn refresh(app: &App) {
     let stats = app.consensus.read(|state, _| state.stats());
     set("ringfence_leases", stats.live_leases);
@@ -97,12 +98,12 @@ fn refresh(app: &App) {
     set("ringfence_raft_leader_known", u64::from(status.leader.is_some()));
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a gauge is a float; what is beyond 2^53 is read by nobody")]
+#[expect(clippy::cast_precision_loss, reason = "gauges are floats, and precision above 2^53 is not needed")]
 fn set(name: &'static str, value: u64) {
     gauge!(name).set(value as f64);
 }
 
-/// Tells the recorder what its numbers mean; once a process.
+/// Registers the metric descriptions. Call once per process.
 pub fn describe() {
     describe_requests();
     stages::describe();
@@ -112,87 +113,108 @@ pub fn describe() {
 }
 
 fn describe_requests() {
-    describe_counter!("ringfence_http_requests_total", "Requests answered, by route, method and status.");
+    describe_counter!("ringfence_http_requests_total", "Completed requests, by route, method and status.");
     describe_counter!(
         "ringfence_http_replays_total",
-        "Successes that repeated the outcome of an earlier request."
+        "Successful requests that replayed an earlier outcome for the same idempotency key, by route."
     );
     describe_counter!(
         "ringfence_http_connections_cut_total",
-        "Connections cut, by what their client was waited for: head, idle, body, reader; room: they made room."
+        "Connections closed by the node, by reason: `head`, `idle`, `body` or `reader` (client \
+         timeouts), or `room` (evicted at the connection limit)."
     );
-    describe_histogram!("ringfence_http_request_seconds", "Time from the head of a request to its answer.");
-    describe_gauge!("ringfence_requests_waiting", "Leases that requests on this node wait for.");
-    describe_gauge!("ringfence_streams", "Streams that are open.");
+    describe_histogram!(
+        "ringfence_http_request_seconds",
+        "Request latency from receiving the headers to producing the response, in seconds, by route."
+    );
+    describe_gauge!(
+        "ringfence_requests_waiting",
+        "Number of leases for which requests on this node are waiting."
+    );
+    describe_gauge!("ringfence_streams", "Number of open fence and watch streams.");
     describe_counter!(
         "ringfence_streams_cut_total",
-        "Streams that the node ended: `slow` readers, those that came too late, those whose credential ended."
+        "Streams closed by the node, by reason: `slow` (slow client), `compacted` (events no \
+         longer retained), `credential` (no longer valid) or `no_quorum`."
     );
     describe_gauge!(
         "ringfence_tls_certificate_expiry_seconds",
-        "Until when the certificate of a listener is good, in seconds since 1970."
+        "Expiry time of each listener's certificate, in seconds since the Unix epoch."
     );
-    describe_counter!("ringfence_tls_reload_failures_total", "Changed certificates that could not be used.");
+    describe_counter!("ringfence_tls_reload_failures_total", "Failed certificate reloads, by listener.");
 }
 
 fn describe_state() {
-    describe_gauge!("ringfence_leases", "Leases that are held.");
-    describe_gauge!("ringfence_waiters", "Leases that wait in the queue.");
-    describe_gauge!("ringfence_runs", "Runs that may act.");
-    describe_gauge!("ringfence_ended_leases", "Leases that are over and can still be read.");
-    describe_gauge!("ringfence_tokens", "Tokens, revoked ones that are remembered included.");
-    describe_gauge!("ringfence_request_records", "Idempotency keys that are remembered.");
-    describe_gauge!("ringfence_fence", "The greatest fence given so far.");
-    describe_counter!("ringfence_leases_granted_total", "Leases granted, as this node applied them.");
+    describe_gauge!("ringfence_leases", "Number of leases currently held.");
+    describe_gauge!("ringfence_waiters", "Number of leases in the wait queue.");
+    describe_gauge!("ringfence_runs", "Number of active runs.");
+    describe_gauge!("ringfence_ended_leases", "Number of ended leases retained for reading.");
+    describe_gauge!("ringfence_tokens", "Number of tokens, including retained revoked tokens.");
+    describe_gauge!("ringfence_request_records", "Number of retained idempotency keys.");
+    describe_gauge!("ringfence_fence", "Highest fencing token issued.");
+    describe_counter!("ringfence_leases_granted_total", "Leases granted, as applied on this node.");
     describe_counter!(
         "ringfence_leases_queued_total",
-        "Leases that joined the queue, as this node applied them."
+        "Leases that joined the wait queue, as applied on this node."
     );
     describe_counter!(
         "ringfence_leases_left_queue_total",
-        "Leases that left the queue without being granted, by what for, as this node applied them."
+        "Leases that left the wait queue without being granted, by reason, as applied on this node."
     );
-    describe_counter!("ringfence_leases_ended_total", "Leases ended, by reason, as this node applied them.");
+    describe_counter!("ringfence_leases_ended_total", "Leases ended, by reason, as applied on this node.");
     describe_counter!(
         "ringfence_operation_states_total",
-        "States that operations came into, by state, as this node applied them."
+        "Operation state transitions, by new state, as applied on this node."
     );
     describe_counter!(
         "ringfence_approval_states_total",
-        "States that approvals came into, by state, as this node applied them."
+        "Approval state transitions, by new state, as applied on this node."
     );
-    describe_counter!("ringfence_runs_over_total", "Runs over, by state, as this node applied them.");
+    describe_counter!("ringfence_runs_over_total", "Runs ended, by final state, as applied on this node.");
 }
 
 fn describe_journal() {
-    describe_gauge!("ringfence_audit_records", "Records of the audit journal, from its first on.");
+    describe_gauge!("ringfence_audit_records", "Total number of records ever appended to the audit journal.");
     describe_counter!(
         "ringfence_audit_stages_total",
-        "Records that this node wrote to its journal, by event and stage: a replay is not an acceptance."
+        "Audit records written by this node, by event and stage. Replays are counted separately \
+         from accepted requests."
     );
-    describe_gauge!("ringfence_audit_unsigned_records", "Records that no signed head covers yet.");
+    describe_gauge!(
+        "ringfence_audit_unsigned_records",
+        "Number of audit records not yet covered by a signed tree head."
+    );
     describe_gauge!(
         "ringfence_audit_complete",
-        "0 while this node fetches a part of the journal that it lacks."
+        "1 if this node's audit journal is complete, 0 while it fetches missing records."
     );
     describe_gauge!(
         "ringfence_audit_held",
         "1 while a retention class keeps records beyond audit.keep_days."
     );
-    describe_gauge!("ringfence_audit_differs", "1 where this node's journal is not the leader's.");
-    describe_gauge!("ringfence_audit_bytes", "What the audit journal takes on the disk.");
-    describe_gauge!("ringfence_archived_operations", "Operations that have left memory, from the first on.");
-    describe_gauge!("ringfence_archive_bytes", "What operations that are over take on the disk.");
-    describe_gauge!("ringfence_operations_retention_days", "For how many days they are kept.");
+    describe_gauge!("ringfence_audit_differs", "1 if this node's audit journal differs from the leader's.");
+    describe_gauge!("ringfence_audit_bytes", "Disk space used by the audit journal, in bytes.");
+    describe_gauge!(
+        "ringfence_archived_operations",
+        "Total number of operations ever moved from memory to the archive."
+    );
+    describe_gauge!("ringfence_archive_bytes", "Disk space used by archived operations, in bytes.");
+    describe_gauge!(
+        "ringfence_operations_retention_days",
+        "Retention period of finished operations, in days."
+    );
 }
 
 fn describe_node() {
-    describe_gauge!("ringfence_feature_level", "The level of rules that the cluster goes by.");
+    describe_gauge!("ringfence_feature_level", "Active feature level of the cluster.");
     describe_gauge!(
         "ringfence_signing_key_common",
-        "Whether a signing key of this node is published by all that vote."
+        "1 if all voters publish one of this node's signing keys."
     );
-    describe_counter!("ringfence_state_diverged_total", "States of this node that were not the cluster's.");
+    describe_counter!(
+        "ringfence_state_diverged_total",
+        "Times this node's state was found to differ from the cluster's."
+    );
     describe_gauge!(
         "ringfence_fence_skips",
         "Jumps of the fence counter after a sole voter truncated its log."
@@ -205,39 +227,39 @@ fn describe_node() {
         "ringfence_raft_rolled_back_peers",
         "Members that lost entries they acknowledged to this node."
     );
-    describe_gauge!("ringfence_raft_term", "The term of Raft.");
-    describe_gauge!("ringfence_raft_applied_index", "The last log entry that this node has applied.");
+    describe_gauge!("ringfence_raft_term", "Current Raft term.");
+    describe_gauge!("ringfence_raft_applied_index", "Index of the last log entry applied on this node.");
     describe_gauge!("ringfence_raft_apply_lag", "Entries in this node's log that it has not applied yet.");
-    describe_gauge!("ringfence_raft_leader", "Whether this node leads.");
-    describe_gauge!("ringfence_raft_leader_known", "Whether this node knows a leader.");
-    describe_counter!("ringfence_leader_changes_total", "Changes of leader that this node saw.");
-    describe_counter!("ringfence_operations_total", "Commands that this node put into the log.");
+    describe_gauge!("ringfence_raft_leader", "1 if this node is the leader.");
+    describe_gauge!("ringfence_raft_leader_known", "1 if this node knows the current leader.");
+    describe_counter!("ringfence_leader_changes_total", "Leader changes observed by this node.");
+    describe_counter!("ringfence_operations_total", "Commands proposed to the Raft log by this node.");
     describe_counter!(
         "ringfence_appends_total",
-        "Proposals that this node put into the log, many commands each."
+        "Batches of commands proposed to the Raft log by this node."
     );
     describe_counter!(
         "ringfence_read_rounds_total",
-        "Confirmations of leadership for reads, many reads each."
+        "Leadership confirmations for linearizable reads. Each serves a batch of reads."
     );
-    describe_gauge!("ringfence_log_bytes", "What the log takes on the disk.");
-    describe_gauge!("ringfence_snapshot_bytes", "What the snapshots take on the disk.");
+    describe_gauge!("ringfence_log_bytes", "Disk space used by the Raft log, in bytes.");
+    describe_gauge!("ringfence_snapshot_bytes", "Disk space used by snapshots, in bytes.");
     describe_counter!(
         "ringfence_snapshot_failures_total",
-        "Snapshots that could not be written for lack of space."
+        "Snapshot writes that failed because the disk was full."
     );
-    describe_gauge!("ringfence_storage_free_bytes", "What the disk of the data folder has left.");
     describe_gauge!(
-        "ringfence_storage_low",
-        "Whether the disk has so little left that nothing new is begun."
+        "ringfence_storage_free_bytes",
+        "Free space on the data directory's file system, in bytes."
     );
-    describe_gauge!("ringfence_storage_slow", "Whether the disk is so slow that this node should not lead.");
+    describe_gauge!("ringfence_storage_low", "1 if free disk space is too low to accept new work.");
+    describe_gauge!("ringfence_storage_slow", "1 if the disk is too slow for this node to be the leader.");
     describe_gauge!(
         "ringfence_storage_stalled",
-        "Whether the log waits for space, and acknowledges nothing."
+        "1 if the Raft log is waiting for disk space and cannot acknowledge writes."
     );
-    describe_counter!("ringfence_log_records_total", "Records written to the log.");
-    describe_histogram!("ringfence_log_fsync_seconds", "Time of one fsync of the log.");
+    describe_counter!("ringfence_log_records_total", "Records written to the Raft log.");
+    describe_histogram!("ringfence_log_fsync_seconds", "Latency of Raft log fsync calls, in seconds.");
 }
 
 #[cfg(test)]
@@ -246,7 +268,7 @@ mod tests {
     use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
     use std::{collections::BTreeSet, fs, path::Path, sync::Mutex};
 
-    /// Notes what is described.
+    /// A recorder that collects the names of described metrics.
     #[derive(Debug, Default)]
     struct Described(Mutex<BTreeSet<String>>);
 
@@ -277,7 +299,7 @@ mod tests {
         }
     }
 
-    /// Every quoted name of a metric in the sources of the server.
+    /// Collects all quoted metric names in the server's source.
     fn used(folder: &Path, names: &mut BTreeSet<String>) {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
@@ -295,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn every_metric_is_described_and_the_operators_are_told_what_to_do_when_it_moves() {
+    fn every_metric_is_described_and_documented_for_operators() {
         let described = Described::default();
         metrics::with_local_recorder(&described, describe);
         let described = described.0.into_inner().unwrap();
@@ -308,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_method_that_somebody_made_up_does_not_become_a_label() {
+    fn custom_methods_do_not_become_labels() {
         assert_eq!(label(&Method::GET), "GET");
         assert_eq!(label(&Method::from_bytes(b"BREW").unwrap()), "other");
     }

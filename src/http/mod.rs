@@ -1,23 +1,25 @@
-//! The HTTP edge: it carries requests to the log and to the state, and never decides what a lease may do.
+//! The HTTP API, which translates requests into log proposals and state reads. All lease decisions are made
+//! by the state machine.
 //!
-//! In reading order: `app` (what all requests share), `routes` (the one table: method, path, right), `router` (which of them a request is for),
-//! `edge` (what happens to
-//! every request), `auth` and `credentials` (who asks), `call` (one request on its way to the log or the state), `body`, `query`
-//! and `path` (strict reading), `answer` (the one mapping of answers and errors), `apart` (long ones), `places` (what tenants
-//! share), `grant` (what is signed); then one file a resource: `runs`, `leases`, `resources`, `plan`, `operations`, `approvals`,
-//! `policies`, `tokens`, `cluster`, `verify`, `keys`, `stream` (fences and watch), `health`, `metrics`, `problems`, `openapi`;
-//! and `serve`, the listener, with `lines` (who is waited for, and for how long) and `wire`. `rate` counts how often one
-//! credential asks.
+//! The connection layer enforces connection limits and timeouts. Middleware assigns a request ID, authorizes
+//! the caller against the route table, and applies rate limits, concurrency limits and a deadline. A handler
+//! for each resource then parses the request strictly and reads or proposes.
 //!
-//! It guarantees: the credential and its right are judged before a body is read; tenant, principal and run come
-//! from the credential alone; every answer carries a request id and, once the cluster has begun, a revision; every
-//! request is answered within five seconds; a refusal is a problem of the contract.
+//! Guarantees:
 //!
-//! *Invariant:* no type of axum or hyper leaves this module.
+//! - Authentication and authorization happen before the body is read.
+//! - The tenant, principal and run are derived only from the credential.
+//! - Every response has a request ID and, after bootstrap, a revision.
+//! - Every request gets a response within five seconds, unless it waits for a lease.
+//! - Errors are problem documents as defined by the API.
 //!
-//! A client that hangs up drops its handler wherever it waits. That harms nothing: a handler holds no lock and owns no
-//! half-done work. A proposal goes into the consensus' queue whole, in one step, and is decided there with or
-//! without somebody who waits; the client repeats it with its key and gets the first outcome.
+//! *Invariant:* this module exposes no axum or hyper types.
+//!
+//! # Cancel safety
+//!
+//! A client disconnect drops its handler at any await point. This is safe because handlers hold no locks or
+//! partial work. A proposal is queued atomically and proceeds even if its handler is dropped. A retry with
+//! the same idempotency key returns the original outcome.
 mod answer;
 mod apart;
 mod app;
@@ -66,8 +68,9 @@ pub use serve::serve;
 use std::sync::Arc;
 use utoipa_axum::{router::UtoipaMethodRouter, routes};
 
-/// The handlers of each path with their descriptions: the routes and the OpenAPI document can't part.
-fn resources_of_the_api() -> Vec<UtoipaMethodRouter<Arc<App>>> {
+/// Returns the handlers and descriptions of each path. Routing and the OpenAPI document both use this list,
+/// so they cannot diverge.
+fn api_handlers() -> Vec<UtoipaMethodRouter<Arc<App>>> {
     vec![
         routes!(runs::create, runs::list),
         routes!(runs::show),

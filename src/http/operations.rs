@@ -1,14 +1,14 @@
-//! `/v1/operations`: intended actions, each with its identity.
+//! Handlers for `/v1/operations`: records of intended actions and their outcomes.
 use super::{
-    answer::{Answer, Failure},
-    apart::LongAnswer,
+    answer::{ApiError, ApiResponse},
+    apart::EncodedResponse,
     approvals, archive,
-    body::{Json, JsonOrNothing},
-    call::{Call, Written},
+    body::{Json, OptionalJson},
+    call::{Call, WriteOutcome},
     path,
 };
 use crate::ids;
-use ringfence_core::{Intent, IntentReply, Operation, OperationFilter, Reply};
+use ringfence_core::{OperationFilter, OperationReply, OperationRequest, Reply, RequestKind};
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Problem, RunId, Tenant,
     body::{
@@ -21,36 +21,37 @@ use ringfence_protocol::{
 use serde_json::{Value, json};
 use std::str::FromStr;
 
-/// Claim an operation: give an intended action its identity, before anything has an effect.
+/// Create an operation.
 ///
-/// The same key with the same meaning gives the operation as it is now, with its `result` once there is one. Another key
-/// with the same `business_key` gives the first operation and changes nothing.
+/// Records an intended action before it has any effect. A retry with the same idempotency key and fingerprint
+/// returns the operation's current state, including its `result` if available. A different key with the same
+/// `business_key` returns the existing operation unchanged.
 #[utoipa::path(post, path = "/v1/operations", operation_id = "create_operation", tag = "operations",
     request_body = CreateOperation, responses(
-    (status = 201, body = body::Operation, description = "It is new: `outcome` is `created`."),
-    (status = 200, body = body::Operation, description = "It was there: `outcome` is `replayed` or `reused`.")))]
+    (status = 201, body = body::Operation, description = "The operation was created: `outcome` is `created`."),
+    (status = 200, body = body::Operation, description = "The operation already exists: `outcome` is `replayed` or `reused`.")))]
 pub(super) async fn create(
     call: Call,
     request: axum::extract::Request,
-) -> Result<Answer<body::Operation>, Failure> {
+) -> Result<ApiResponse<body::Operation>, ApiError> {
     let wish = CreateOperation::from_json(&super::body::read(request, call.app.limits.body_bytes).await?)?;
     let (business_key, undoes) = (wish.business_key.clone(), wish.undoes);
-    let key_warning = call.need_key()?.warning();
+    let key_warning = call.require_key()?.warning();
     let fingerprint = fingerprint(&call.tenant().await?, &wish)?;
-    let intent = Intent::Claim {
+    let intent = OperationRequest::Claim {
         id: OperationId::from_bits(ids::ulid_bits()),
         approval: ApprovalId::from_bits(ids::ulid_bits()),
         fingerprint,
         wish: Box::new(wish),
     };
-    let answer = Answer { key_warning, ..write(&call, intent).await? };
+    let answer = ApiResponse { key_warning, ..write(&call, intent).await? };
     // The state machine keeps neither field for an archived operation.
     let known = &answer.body;
     if known.outcome == Some(ClaimOutcome::Replayed)
         && (known.business_key != business_key || known.undoes != undoes)
     {
-        return Err(Failure::refused(
-            ringfence_core::IntentRefusal::OtherMeaning { operation: known.id, state: known.state }.into(),
+        return Err(ApiError::refused(
+            ringfence_core::OperationRefusal::OtherMeaning { operation: known.id, state: known.state }.into(),
         ));
     }
     if answer.body.outcome == Some(ClaimOutcome::Created) {
@@ -60,8 +61,8 @@ pub(super) async fn create(
     Ok(answer)
 }
 
-/// What is claimed, as a hash. With steps, they are part of what it means; the versions that were seen are not.
-fn fingerprint(tenant: &Tenant, wish: &CreateOperation) -> Result<Fingerprint, Failure> {
+/// Computes an operation's fingerprint, which includes its steps but not the expected versions.
+fn fingerprint(tenant: &Tenant, wish: &CreateOperation) -> Result<Fingerprint, ApiError> {
     let mut command = wish.command.as_ref().map_or(Value::Null, body::Json::value);
     if !wish.steps.is_empty() {
         let step = |step: &body::Step| json!({"resource": step.resource, "action": step.action, "command": step.command, "compensation": step.compensation});
@@ -71,7 +72,8 @@ fn fingerprint(tenant: &Tenant, wish: &CreateOperation) -> Result<Fingerprint, F
         let place = inexact_number(&command).unwrap_or_default();
         let mut problem = Problem::new(
             ErrorCode::InexactNumber,
-            "a number beyond 2^53 stands for more than one: send it as text",
+            "the command contains a number beyond 2^53, which cannot be represented exactly; send \
+             it as a string",
         );
         problem.field =
             Some(if place.is_empty() { "command".to_owned() } else { format!("command.{place}") });
@@ -79,7 +81,7 @@ fn fingerprint(tenant: &Tenant, wish: &CreateOperation) -> Result<Fingerprint, F
     })
 }
 
-/// A state by its word.
+/// An operation state parsed from a query parameter.
 struct State(OperationState);
 
 impl FromStr for State {
@@ -91,18 +93,19 @@ impl FromStr for State {
     }
 }
 
-/// List the tenant's operations, the oldest first.
+/// List the tenant's operations, oldest first.
 #[utoipa::path(get, path = "/v1/operations", operation_id = "list_operations", tag = "operations", params(
-    ("key" = Option<String>, Query, description = "The one that the caller's principal created with this `Idempotency-Key`."),
-    ("business_key" = Option<String>, Query, description = "With this business key only."),
-    ("state" = Option<OperationState>, Query, description = "In this state only."),
-    ("run" = Option<RunId>, Query, description = "Of this run only."),
-    ("resource" = Option<ringfence_protocol::ResourceId>, Query, description = "About this resource only."),
-    ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "The most items; absent: 100."),
-    ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before."),
-    ("consistency" = Option<String>, Query, description = "`stale`: from this node's own state, at once.")),
-    responses((status = 200, body = Page<body::Operation>, description = "One page.")))]
-pub(super) async fn list(call: Call) -> Result<LongAnswer, Failure> {
+    ("key" = Option<String>, Query, description = "Return only the operation that the caller's principal created with this `Idempotency-Key`."),
+    ("business_key" = Option<String>, Query, description = "Filter by business key."),
+    ("state" = Option<OperationState>, Query, description = "Filter by state."),
+    ("run" = Option<RunId>, Query, description = "Filter by run ID."),
+    ("resource" = Option<ringfence_protocol::ResourceId>, Query, description = "Filter by resource ID."),
+    ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
+    ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page."),
+    ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
+         linearizable.")),
+    responses((status = 200, body = Page<body::Operation>, description = "A page of results.")))]
+pub(super) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
     let parameters = call.parameters()?;
     let mut filter = OperationFilter {
         within: None,
@@ -115,113 +118,118 @@ pub(super) async fn list(call: Call) -> Result<LongAnswer, Failure> {
     let page = parameters.page::<OperationId>()?;
     let read = call.read(parameters.consistency()?, |state, subject, _| {
         filter.within = state.allow_list(subject).map(<[_]>::to_vec);
-        state.read_operations(subject, &filter, page.after, page.with_one_more())
+        state.read_operations(subject, &filter, page.after, page.fetch_limit())
     });
     let (found, index) = read.await?;
-    let found = archive::complete(&call, found, filter, &page).await?;
-    LongAnswer::page(page, found, |operation| operation.id, index).await
+    let found = archive::merge_archived(&call, found, filter, &page).await?;
+    EncodedResponse::page(page, found, |operation| operation.id, index).await
 }
 
-/// Read an operation.
+/// Get an operation.
 #[utoipa::path(get, path = "/v1/operations/{operation}", operation_id = "get_operation", tag = "operations", params(
     ("operation" = OperationId, Path, description = "Which."),
-    ("consistency" = Option<String>, Query, description = "`stale`: from this node's own state, at once.")),
+    ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
+         linearizable.")),
     responses((status = 200, body = body::Operation, description = "The operation.")))]
 pub(super) async fn show(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
-) -> Result<Answer<body::Operation>, Failure> {
+) -> Result<ApiResponse<body::Operation>, ApiError> {
     let consistency = call.parameters()?.consistency()?;
     let read = call.read(consistency, |state, subject, _| state.read_operation(subject, operation));
     let (found, index) = read.await?;
-    Ok(Answer::ok(archive::whole(&call, found).await?, index))
+    Ok(ApiResponse::ok(archive::load_operation(&call, found).await?, index))
 }
 
-/// Begin an operation: one executor does, everybody else is refused.
+/// Start an operation.
 ///
-/// From here on it may have an effect. Once its lease ends, in whatever way, it is `unknown`.
+/// Only one executor can start an operation, which may then take effect. If its lease ends for any reason
+/// while it is running, the operation becomes `unknown`.
 #[utoipa::path(post, path = "/v1/operations/{operation}/start", operation_id = "start_operation", tag = "operations",
     params(("operation" = OperationId, Path, description = "Which.")), request_body = Option<StartOperation>,
-    responses((status = 200, body = body::Operation, description = "The caller is its executor.")))]
+    responses((status = 200, body = body::Operation, description = "The operation is running, with the caller as its executor.")))]
 pub(super) async fn start(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
-    JsonOrNothing(body): JsonOrNothing<StartOperation>,
-) -> Result<Answer<body::Operation>, Failure> {
-    match write(&call, Intent::Start { operation, lease: body.lease }).await {
-        Err(failure) => Err(approvals::with_what_is_there(&call, failure).await),
+    OptionalJson(body): OptionalJson<StartOperation>,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    match write(&call, OperationRequest::Start { operation, lease: body.lease }).await {
+        Err(failure) => Err(approvals::with_current_version(&call, failure).await),
         begun => begun,
     }
 }
 
-/// Say what came of an operation. Whoever began it does, and may do so late; the creator of that run only while it is `running`.
+/// Report an operation's outcome.
+///
+/// The run that started the operation can report the outcome, even late. The run's creator can do so only
+/// while the operation is `running`.
 #[utoipa::path(post, path = "/v1/operations/{operation}/complete", operation_id = "complete_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Which.")),
     request_body = CompleteOperation,
-    responses((status = 200, body = body::Operation, description = "It is over.")))]
+    responses((status = 200, body = body::Operation, description = "The outcome was recorded.")))]
 pub(super) async fn complete(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
     Json(body): Json<CompleteOperation>,
-) -> Result<Answer<body::Operation>, Failure> {
-    write(&call, Intent::Complete { operation, ending: Box::new(body) }).await
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    write(&call, OperationRequest::Complete { operation, ending: Box::new(body) }).await
 }
 
-/// Call an operation off before it begins.
+/// Cancel an operation that has not started.
 #[utoipa::path(post, path = "/v1/operations/{operation}/cancel", operation_id = "cancel_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Which.")),
     request_body = Option<body::Nothing>,
-    responses((status = 200, body = body::Operation, description = "It will never begin.")))]
+    responses((status = 200, body = body::Operation, description = "The operation is canceled.")))]
 pub(super) async fn cancel(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
-    JsonOrNothing(body::Nothing {}): JsonOrNothing<body::Nothing>,
-) -> Result<Answer<body::Operation>, Failure> {
-    write(&call, Intent::Cancel { operation }).await
+    OptionalJson(body::Nothing {}): OptionalJson<body::Nothing>,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    write(&call, OperationRequest::Cancel { operation }).await
 }
 
-/// Say that nobody knows what came of an operation.
+/// Mark an operation's outcome as unknown.
 #[utoipa::path(post, path = "/v1/operations/{operation}/unknown", operation_id = "doubt_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Which.")),
     request_body = Option<DoubtOperation>,
-    responses((status = 200, body = body::Operation, description = "Somebody has to find out.")))]
+    responses((status = 200, body = body::Operation, description = "The operation is `unknown` and must be resolved.")))]
 pub(super) async fn doubt(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
-    JsonOrNothing(doubt): JsonOrNothing<DoubtOperation>,
-) -> Result<Answer<body::Operation>, Failure> {
-    write(&call, Intent::Doubt { operation, doubt }).await
+    OptionalJson(doubt): OptionalJson<DoubtOperation>,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    write(&call, OperationRequest::Doubt { operation, doubt }).await
 }
 
-/// Say, with evidence, what came of an operation that was `unknown`.
+/// Resolve an `unknown` operation by reporting its outcome with evidence.
 #[utoipa::path(post, path = "/v1/operations/{operation}/resolve", operation_id = "resolve_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Which.")),
     request_body = ResolveOperation,
-    responses((status = 200, body = body::Operation, description = "It is over.")))]
+    responses((status = 200, body = body::Operation, description = "The outcome was recorded.")))]
 pub(super) async fn resolve(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
     Json(body): Json<ResolveOperation>,
-) -> Result<Answer<body::Operation>, Failure> {
-    write(&call, Intent::Resolve { operation, resolution: Box::new(body) }).await
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    write(&call, OperationRequest::Resolve { operation, resolution: Box::new(body) }).await
 }
 
-async fn write(call: &Call, intent: Intent) -> Result<Answer<body::Operation>, Failure> {
-    let Written { reply, index, replayed } = call.write(Operation::Intent(Box::new(intent))).await?;
-    let Reply::Intent(reply) = reply else { return Err(Failure::unexpected(&reply)) };
-    let is_archived = matches!(*reply, IntentReply::Archived(_));
+async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<body::Operation>, ApiError> {
+    let WriteOutcome { reply, index, replayed } = call.write(RequestKind::Intent(Box::new(intent))).await?;
+    let Reply::Intent(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
+    let is_archived = matches!(*reply, OperationReply::Archived(_));
     let operation = match *reply {
-        IntentReply::Operation(operation) => operation,
-        // Whatever this node can't find just now: it is done.
-        IntentReply::Archived(place) => {
+        OperationReply::Operation(operation) => operation,
+        // The request has been applied, even if this node cannot read the archive now.
+        OperationReply::Archived(place) => {
             archive::read(call, place).await.map_err(|failure| failure.applied(Applied::Unknown))?
         }
-        other @ (IntentReply::Approval(_) | IntentReply::Policies(..) | IntentReply::Lease(..)) => {
-            return Err(Failure::unexpected(&Reply::Intent(Box::new(other))));
+        other @ (OperationReply::Approval(_) | OperationReply::Policies(..) | OperationReply::Lease(..)) => {
+            return Err(ApiError::unexpected(&Reply::Intent(Box::new(other))));
         }
     };
     if replayed == Some(true) || operation.outcome == Some(ClaimOutcome::Reused) || is_archived {
         archive::check_allowed(call, &operation).await?;
     }
-    Ok(Answer::ok(operation, index).replayed(replayed))
+    Ok(ApiResponse::ok(operation, index).replayed(replayed))
 }

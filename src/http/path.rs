@@ -1,42 +1,49 @@
-//! What varies in a path.
-use super::{answer::Failure, edge::Entry};
+//! Extractors for path parameters.
+use super::{answer::ApiError, edge::RequestMetadata};
 use axum::{extract::FromRequestParts, http::request::Parts};
 
 use ringfence_protocol::{ErrorCode, Problem, ResourceId};
 use std::str::FromStr;
 
-/// The one id in a path. What is no id of this kind is nothing that is here: `not_found`.
+/// An ID in the path. A malformed ID is rejected with `not_found`.
 #[derive(Debug)]
 pub(super) struct Id<T>(pub(super) T);
 
 impl<S: Send + Sync, T: FromStr> FromRequestParts<S> for Id<T> {
-    type Rejection = Failure;
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Failure> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
         let parsed = segment(parts).and_then(|text| text.parse().ok());
-        parsed.map(Self).ok_or_else(|| Failure::new(ErrorCode::NotFound, "there is no such id"))
+        parsed.map(Self).ok_or_else(|| {
+            ApiError::new(
+                ErrorCode::NotFound,
+                "the ID in the path is not valid for this endpoint; check the URL",
+            )
+        })
     }
 }
 
-/// A resource id that is the rest of a path.
+/// A resource ID taken from the remainder of the path.
 #[derive(Debug)]
 pub(super) struct ResourcePath(pub(super) ResourceId);
 
 impl<S: Send + Sync> FromRequestParts<S> for ResourcePath {
-    type Rejection = Failure;
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Failure> {
-        let malformed = |detail: String| Failure::from(Problem::new(ErrorCode::InvalidResource, detail));
-        // Proxies differ on whether `%2F` is a `/`: two readers would see two resources.
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let malformed = |detail: String| ApiError::from(Problem::new(ErrorCode::InvalidResource, detail));
+        // Proxies disagree on whether `%2F` means `/`, which would make the resource ambiguous.
         if parts.uri.path().to_ascii_lowercase().contains("%2f") {
-            return Err(malformed("write the `/` between segments as it is, not as `%2F`".to_owned()));
+            return Err(malformed(
+                "the resource ID contains `%2F`; separate segments with an unencoded `/`".to_owned(),
+            ));
         }
         let text = segment(parts).unwrap_or_default();
         text.parse().map(Self).map_err(|error: <ResourceId as FromStr>::Err| malformed(error.explain(text)))
     }
 }
 
-/// The decoded text of the one parameter in the path.
+/// Returns the percent-decoded path parameter.
 fn segment(parts: &Parts) -> Option<&str> {
-    Entry::of(parts).ok()?.parameter.as_deref()
+    RequestMetadata::of(parts).ok()?.parameter.as_deref()
 }

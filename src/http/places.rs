@@ -1,65 +1,65 @@
-//! Places that the requests of all tenants share, and that none of them can take alone.
-use ringfence_core::Shared;
+//! Concurrency limits shared between tenants, so that no single tenant can exhaust them.
+use ringfence_core::SharedCapacity;
 use ringfence_protocol::Tenant;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// So many places, and who has them.
+/// A fixed pool of permits with per-tenant accounting.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(super) struct TenantLimiter {
     bound: u64,
-    taken: Mutex<Taken>,
+    taken: Mutex<PermitUsage>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct PermitUsage {
     all: u64,
-    /// Who has none isn't there.
+    /// Permits held by each tenant. Tenants with none are omitted.
     of: BTreeMap<Tenant, u64>,
 }
 
-/// One place. Dropped, it is free again.
+/// A concurrency permit, released on drop.
 #[derive(Debug)]
-pub(super) struct Place {
-    places: Arc<Places>,
+pub(super) struct TenantPermit {
+    places: Arc<TenantLimiter>,
     tenant: Tenant,
 }
 
-impl Places {
+impl TenantLimiter {
     pub(super) fn new(bound: usize) -> Arc<Self> {
         Arc::new(Self { bound: bound as u64, taken: Mutex::default() })
     }
 
-    /// A place for a request of a tenant; `None`: all are taken, or the tenant has its share.
-    pub(super) fn take(self: &Arc<Self>, tenant: &Tenant) -> Option<Place> {
-        let mut taken = self.taken();
+    /// Acquires a permit. Returns `None` if the pool or the tenant's share is exhausted.
+    pub(super) fn try_acquire(self: &Arc<Self>, tenant: &Tenant) -> Option<TenantPermit> {
+        let mut taken = self.usage();
         let own = taken.of.get(tenant).copied().unwrap_or_default();
-        // Who has none gets one as long as there is any, however few there are.
+        // A tenant always gets its first permit if any is free.
         let is_first = own == 0 && taken.all < self.bound;
-        if !is_first && !(Shared { bound: self.bound, used: taken.all }).allows(own, 1) {
+        if !is_first && !(SharedCapacity { bound: self.bound, used: taken.all }).allows(own, 1) {
             return None;
         }
         taken.all += 1;
         taken.of.insert(tenant.clone(), own + 1);
         drop(taken);
-        Some(Place { places: Arc::clone(self), tenant: tenant.clone() })
+        Some(TenantPermit { places: Arc::clone(self), tenant: tenant.clone() })
     }
 
-    /// How many are taken.
+    /// Returns the number of permits in use.
     pub(super) fn in_use(&self) -> u64 {
-        self.taken().all
+        self.usage().all
     }
 
-    fn taken(&self) -> MutexGuard<'_, Taken> {
+    fn usage(&self) -> MutexGuard<'_, PermitUsage> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Place {
+impl Drop for TenantPermit {
     fn drop(&mut self) {
-        let mut taken = self.places.taken();
+        let mut taken = self.places.usage();
         taken.all -= 1;
         match taken.of.get_mut(&self.tenant) {
             Some(own) if *own > 1 => *own -= 1,
@@ -73,31 +73,31 @@ mod tests {
     use super::*;
     use std::iter;
 
-    fn all_that(places: &Arc<Places>, tenant: &str) -> Vec<Place> {
+    fn acquire_all(places: &Arc<TenantLimiter>, tenant: &str) -> Vec<TenantPermit> {
         let tenant = tenant.parse().unwrap();
-        iter::from_fn(|| places.take(&tenant)).collect()
+        iter::from_fn(|| places.try_acquire(&tenant)).collect()
     }
 
     #[test]
-    fn a_tenant_that_takes_all_it_can_leaves_some_to_each_other_one() {
-        let places = Places::new(64);
-        let greedy = all_that(&places, "greedy");
+    fn greedy_tenant_leaves_permits_for_other_tenants() {
+        let places = TenantLimiter::new(64);
+        let greedy = acquire_all(&places, "greedy");
         assert_eq!(greedy.len(), 48);
-        let second = all_that(&places, "second");
-        let third = all_that(&places, "third");
+        let second = acquire_all(&places, "second");
+        let third = acquire_all(&places, "third");
         assert_eq!((second.len(), third.len()), (12, 3));
         assert_eq!(places.in_use(), 63);
         drop(greedy);
         assert_eq!(places.in_use(), 15);
-        assert_eq!(all_that(&places, "third").len(), 36, "beside the three that it has");
+        assert_eq!(acquire_all(&places, "third").len(), 36, "beside the three that it has");
     }
 
     #[test]
-    fn a_single_place_is_for_whoever_has_none() {
-        let places = Places::new(1);
-        let taken = all_that(&places, "one");
-        assert_eq!((taken.len(), all_that(&places, "another").len()), (1, 0));
+    fn tenant_without_permits_can_acquire_the_only_one() {
+        let places = TenantLimiter::new(1);
+        let taken = acquire_all(&places, "one");
+        assert_eq!((taken.len(), acquire_all(&places, "another").len()), (1, 0));
         drop(taken);
-        assert_eq!(all_that(&places, "another").len(), 1);
+        assert_eq!(acquire_all(&places, "another").len(), 1);
     }
 }

@@ -1,18 +1,18 @@
-//! `/v1/plan`: which jobs get in each other's way, asked before work is handed out.
+//! Handler for `/v1/plan`, which detects conflicts between jobs before they are dispatched.
 //!
-//! A plan may be large, and the one thread of a node's runtime has heartbeats to send. So reading the body, comparing
-//! the jobs and writing the answer are done on threads apart, and live leases are looked up in parts, with everybody
-//! else's turn between. Each part is looked up in a state at least as new as everything that was acknowledged before
-//! the plan was asked for; the revision of the answer is that of the first part, which is the oldest.
+//! Large plans must not delay Raft heartbeats on the runtime thread. Parsing, job comparison and
+//! serialization therefore run on the blocking pool, and active leases are looked up in batches with a yield
+//! between them. Each batch sees all writes acknowledged before the request. The response has the revision of
+//! the first batch, which is the oldest.
 use super::{
-    answer::Failure,
-    apart::LongAnswer,
+    answer::ApiError,
+    apart::EncodedResponse,
     body,
     call::{Call, Consistency},
-    places::{Place, Places},
+    places::{TenantLimiter, TenantPermit},
 };
 use axum::extract::Request;
-use ringfence_core::{Draft, Live, Now, Question, Right};
+use ringfence_core::{BlockerQuery, Draft, LiveBlockers, Now, Permission};
 use ringfence_protocol::{
     ErrorCode, Tenant,
     body::{Plan, Planned},
@@ -24,45 +24,46 @@ use tokio::{
     task::{spawn_blocking, yield_now},
 };
 
-/// The most bytes of a plan: about 200 for each entry of the largest.
+/// Maximum size of a plan request: about 200 bytes per entry of the largest plan.
 const MAX_PLAN_BYTES: usize = 4 * 1024 * 1024;
-/// The most plans that this node has in memory.
+/// Maximum number of plans in memory on a node.
 const MAX_PLANS: usize = 32;
-/// The most plans that are worked on apart at once.
-const MAX_AT_WORK: usize = 2;
-/// How many questions are looked up before others have their turn: about a millisecond's worth.
-const QUESTIONS_AT_ONCE: usize = 512;
+/// Maximum number of plans processed concurrently on the blocking pool.
+const MAX_PLAN_WORKERS: usize = 2;
+/// Number of lookups between yields, about 1 ms of work.
+const LOOKUP_BATCH_SIZE: usize = 512;
 
-/// What bounds the plans of a node.
+/// A node's concurrency limits for plans.
 #[derive(Debug)]
-pub(super) struct Plans {
-    places: Arc<Places>,
+pub(super) struct PlanLimiter {
+    places: Arc<TenantLimiter>,
     turns: Arc<Semaphore>,
 }
 
-impl Default for Plans {
+impl Default for PlanLimiter {
     fn default() -> Self {
-        Self { places: Places::new(MAX_PLANS), turns: Arc::new(Semaphore::new(MAX_AT_WORK)) }
+        Self { places: TenantLimiter::new(MAX_PLANS), turns: Arc::new(Semaphore::new(MAX_PLAN_WORKERS)) }
     }
 }
 
-impl Plans {
-    fn place(&self, tenant: &Tenant) -> Result<Place, Failure> {
-        self.places.take(tenant).ok_or_else(|| {
+impl PlanLimiter {
+    fn try_acquire(&self, tenant: &Tenant) -> Result<TenantPermit, ApiError> {
+        self.places.try_acquire(tenant).ok_or_else(|| {
             let detail = format!(
-                "as many plans are worked on here as may be, of {MAX_PLANS} for all tenants: ask another node"
+                "too many concurrent plans for this node or tenant (limit: {MAX_PLANS}, shared by \
+                 all tenants); retry or use another node"
             );
-            Failure::new(ErrorCode::Overloaded, detail)
+            ApiError::new(ErrorCode::Overloaded, detail)
         })
     }
 
-    /// Does work on a thread apart. Its turn is over when it is done, whether or not somebody still waits for it.
-    async fn apart<T: Send + 'static>(
+    /// Runs `work` on the blocking pool. The permit is held until it finishes, even if the future is dropped.
+    async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-    ) -> Result<T, Failure> {
+        work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
         let unfinished =
-            |error: &dyn std::fmt::Display| Failure::internal("a plan was not worked out", error);
+            |error: &dyn std::fmt::Display| ApiError::internal("failed to compute the plan", error);
         let turn = Arc::clone(&self.turns).acquire_owned().await.map_err(|error| unfinished(&error))?;
         let worker = spawn_blocking(move || {
             let done = work();
@@ -73,33 +74,34 @@ impl Plans {
     }
 }
 
-/// Ask which jobs would get in each other's way, and which live leases are in theirs.
+/// Check jobs for conflicts with each other and with active leases.
 ///
-/// It changes nothing and keeps nobody away. Live leases are looked up in parts: the answer is no picture of one moment.
+/// The request is read-only and reserves nothing. Active leases are looked up in batches, so the result is
+/// not a point-in-time snapshot.
 #[utoipa::path(post, path = "/v1/plan", operation_id = "plan", tag = "leases", request_body = Plan,
-    responses((status = 200, body = Planned, description = "What conflicts, what is blocked, and what can run side by side.")))]
-pub(super) async fn plan(call: Call, request: Request) -> Result<LongAnswer, Failure> {
+    responses((status = 200, body = Planned, description = "The conflicts, the blocked jobs and the jobs that can run in parallel.")))]
+pub(super) async fn plan(call: Call, request: Request) -> Result<EncodedResponse, ApiError> {
     let plans = &call.app.plans;
-    // Taken before the plan is read into memory.
-    let place = plans.place(&call.tenant().await?)?;
+    // Acquire the permit before reading the plan into memory.
+    let place = plans.try_acquire(&call.tenant().await?)?;
     let bytes = body::read(request, MAX_PLAN_BYTES).await?;
-    let (draft, against_live) = plans.apart(move || draft(&bytes)).await?;
+    let (draft, against_live) = plans.run_blocking(move || draft(&bytes)).await?;
     let (live, index) =
-        if against_live { look_up(&call, draft.questions()).await? } else { permit(&call).await? };
-    let json = plans.apart(move || written(&draft.finish(&live))).await?;
+        if against_live { look_up(&call, draft.queries()).await? } else { check_permission(&call).await? };
+    let json = plans.run_blocking(move || encode_plan(&draft.finish(&live))).await?;
     drop(place);
-    Ok(LongAnswer::new(json, index))
+    Ok(EncodedResponse::new(json, index))
 }
 
-fn draft(bytes: &[u8]) -> Result<(Draft, bool), Failure> {
+fn draft(bytes: &[u8]) -> Result<(Draft, bool), ApiError> {
     let plan: Plan = json::from_slice(bytes)?;
-    let draft = Draft::new(&plan.jobs).map_err(Failure::refused)?;
+    let draft = Draft::new(&plan.jobs).map_err(ApiError::refused)?;
     Ok((draft, plan.against_live))
 }
 
-async fn look_up(call: &Call, questions: &[Question]) -> Result<(Live, u64), Failure> {
-    let mut live = Live::default();
-    let mut parts = questions.chunks(QUESTIONS_AT_ONCE);
+async fn look_up(call: &Call, questions: &[BlockerQuery]) -> Result<(LiveBlockers, u64), ApiError> {
+    let mut live = LiveBlockers::default();
+    let mut parts = questions.chunks(LOOKUP_BATCH_SIZE);
     let first = parts.next().unwrap_or_default();
     let read = call.read(Consistency::Linearizable, |state, subject, now| {
         state.blockers(subject, first, now, &mut live).map(|()| now)
@@ -107,7 +109,7 @@ async fn look_up(call: &Call, questions: &[Question]) -> Result<(Live, u64), Fai
     let (asked_at, index) = read.await?;
     for part in parts {
         yield_now().await;
-        // This node's state never goes back behind what was confirmed for the first part.
+        // The local state is never older than the state confirmed for the first batch.
         let read = call.read(Consistency::Stale, |state, subject, now| {
             let now = Now { log_ms: now.log_ms.max(asked_at.log_ms), ..now };
             state.blockers(subject, part, now, &mut live)
@@ -117,13 +119,13 @@ async fn look_up(call: &Call, questions: &[Question]) -> Result<(Live, u64), Fai
     Ok((live, index))
 }
 
-/// Without live leases the state only says whether the caller may ask: any node can, without a leader too.
-async fn permit(call: &Call) -> Result<(Live, u64), Failure> {
-    let read = call.read(Consistency::Stale, |_, subject, _| subject.need(Right::Plan));
+/// Checks only the caller's permission, for plans that ignore active leases. Works without a leader.
+async fn check_permission(call: &Call) -> Result<(LiveBlockers, u64), ApiError> {
+    let read = call.read(Consistency::Stale, |_, subject, _| subject.require_permission(Permission::Plan));
     let ((), index) = read.await?;
-    Ok((Live::default(), index))
+    Ok((LiveBlockers::default(), index))
 }
 
-fn written(planned: &Planned) -> Result<Vec<u8>, Failure> {
-    serde_json::to_vec(planned).map_err(|error| Failure::internal("a plan can't be written as JSON", error))
+fn encode_plan(planned: &Planned) -> Result<Vec<u8>, ApiError> {
+    serde_json::to_vec(planned).map_err(|error| ApiError::internal("failed to serialize the plan", error))
 }

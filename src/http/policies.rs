@@ -1,9 +1,9 @@
-//! `/v1/policies`: what the tenant asks of leases and operations. Changed only by who has read them.
+//! Handlers for `/v1/policies`: the tenant's rules for leases and operations. Updates require `If-Match`.
 use super::{
-    answer::{Answer, Failure},
+    answer::{ApiError, ApiResponse},
     app::App,
     body::Json,
-    call::{Call, Written},
+    call::{Call, WriteOutcome},
 };
 use axum::{
     extract::FromRequestParts,
@@ -14,57 +14,58 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use ringfence_core::{Intent, IntentReply, Operation, Reply, intents::etag};
+use ringfence_core::{OperationReply, OperationRequest, Reply, RequestKind, intents::etag};
 use ringfence_protocol::{ErrorCode, body::PoliciesV2};
 use std::sync::Arc;
 
-/// Read the policies and their `ETag`.
+/// Get the tenant's policies and their `ETag`.
 #[utoipa::path(get, path = "/v1/policies", operation_id = "get_policies", tag = "policies", params(
-    ("consistency" = Option<String>, Query, description = "`stale`: from this node's own state, at once.")),
-    responses((status = 200, body = PoliciesV2, description = "The policies; none where nobody has put any.",
-        headers(("ETag" = String, description = "Their version: name it to change them.")))))]
-pub(super) async fn show(call: Call) -> Result<Response, Failure> {
+    ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
+         linearizable.")),
+    responses((status = 200, body = PoliciesV2, description = "The policies, empty if none have been set.",
+        headers(("ETag" = String, description = "Version of the policies. Send it in `If-Match` to replace them.")))))]
+pub(super) async fn show(call: Call) -> Result<Response, ApiError> {
     let consistency = call.parameters()?.consistency()?;
     let ((version, policies), index) =
         call.read(consistency, |state, subject, _| state.read_policies(subject)).await?;
-    Ok(answer(&policies, version, index))
+    Ok(response_with_etag(&policies, version, index))
 }
 
-/// Put other policies in place, if they are still those that were read.
+/// Replace the tenant's policies if their version matches `If-Match`.
 #[utoipa::path(put, path = "/v1/policies", operation_id = "put_policies", tag = "policies", params(
-    ("If-Match" = String, Header, description = "The `ETag` that was read.")), request_body = PoliciesV2,
-    responses((status = 200, body = PoliciesV2, description = "They hold from here on.",
-        headers(("ETag" = String, description = "Their version.")))))]
+    ("If-Match" = String, Header, description = "The `ETag` returned by `GET /v1/policies`.")), request_body = PoliciesV2,
+    responses((status = 200, body = PoliciesV2, description = "The new policies are in effect.",
+        headers(("ETag" = String, description = "New version of the policies.")))))]
 pub(super) async fn replace(
     call: Call,
     IfMatch(expected): IfMatch,
     Json(policies): Json<PoliciesV2>,
-) -> Result<Response, Failure> {
-    let intent = Intent::put_policies(expected, policies.clone());
-    let Written { reply, index, .. } = call.write(Operation::Intent(Box::new(intent))).await?;
-    let Reply::Intent(reply) = reply else { return Err(Failure::unexpected(&reply)) };
-    let IntentReply::Policies(version, _) = &*reply else {
-        return Err(Failure::unexpected(&Reply::Intent(reply)));
+) -> Result<Response, ApiError> {
+    let intent = OperationRequest::put_policies(expected, policies.clone());
+    let WriteOutcome { reply, index, .. } = call.write(RequestKind::Intent(Box::new(intent))).await?;
+    let Reply::Intent(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
+    let OperationReply::Policies(version, _) = &*reply else {
+        return Err(ApiError::unexpected(&Reply::Intent(reply)));
     };
-    Ok(answer(&policies, *version, index))
+    Ok(response_with_etag(&policies, *version, index))
 }
 
-fn answer(policies: &PoliciesV2, version: u64, index: u64) -> Response {
-    let mut response = Answer::ok(policies, index).into_response();
+fn response_with_etag(policies: &PoliciesV2, version: u64, index: u64) -> Response {
+    let mut response = ApiResponse::ok(policies, index).into_response();
     if let Ok(value) = HeaderValue::try_from(etag(version)) {
         response.headers_mut().insert(ETAG, value);
     }
     response
 }
 
-/// The version that the caller has read. One that can't be any is the greatest there is, which none ever has.
+/// The expected policy version. A tag that cannot be a version maps to `u64::MAX`, which never matches.
 #[derive(Debug)]
 pub(super) struct IfMatch(u64);
 
 impl FromRequestParts<Arc<App>> for IfMatch {
-    type Rejection = Failure;
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Arc<App>) -> Result<Self, Failure> {
+    async fn from_request_parts(parts: &mut Parts, _: &Arc<App>) -> Result<Self, ApiError> {
         let mut values = parts.headers.get_all(IF_MATCH).iter();
         let value = match (values.next(), values.next()) {
             (Some(value), None) => value.to_str().unwrap_or_default().trim(),
@@ -75,8 +76,9 @@ impl FromRequestParts<Arc<App>> for IfMatch {
     }
 }
 
-/// RFC 9110 §8.8.3: a weak tag never matches here, and `*` would match whatever somebody else has put there.
-fn parse(value: &str) -> Result<u64, Failure> {
+/// Parses an entity tag (RFC 9110 §8.8.3). Weak tags never match, and `*` is rejected because it would
+/// overwrite concurrent changes.
+fn parse(value: &str) -> Result<u64, ApiError> {
     if value == "*" {
         return Err(missing());
     }
@@ -86,14 +88,17 @@ fn parse(value: &str) -> Result<u64, Failure> {
     Ok(version.filter(|_| !is_weak).unwrap_or(u64::MAX))
 }
 
-fn missing() -> Failure {
-    Failure::new(ErrorCode::PreconditionRequired, "read the policies, and send their `ETag` in `If-Match`")
+fn missing() -> ApiError {
+    ApiError::new(
+        ErrorCode::PreconditionRequired,
+        "the expected policy version is missing; read the policies and send their `ETag` in `If-Match`",
+    )
 }
 
-fn malformed() -> Failure {
-    Failure::new(
+fn malformed() -> ApiError {
+    ApiError::new(
         ErrorCode::InvalidPrecondition,
-        "`If-Match` takes the one `ETag` that was read, in its quotes",
+        "the `If-Match` header is malformed; send exactly one `ETag`, including its quotes",
     )
 }
 
@@ -102,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_strong_tag_as_it_was_read_can_match() {
+    fn only_an_exact_strong_etag_matches() {
         assert_eq!(parse("\"41\"").unwrap(), 41);
         for never in ["W/\"41\"", "\"041\"", "\"x\"", "\"\""] {
             assert_eq!(parse(never).unwrap(), u64::MAX, "{never}");

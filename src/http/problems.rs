@@ -1,5 +1,6 @@
-//! `/problems/{error}`: what the `type` of a problem leads to; and the answers where there is no route.
-use super::answer::{Failure, with_body};
+//! Error documentation pages at `/problems/{error}`, linked from a problem's `type`, and fallback handlers
+//! for unmatched requests.
+use super::answer::{ApiError, with_body};
 use super::path;
 use axum::{
     http::StatusCode,
@@ -10,18 +11,18 @@ use ringfence_protocol::{
     problem::{Category, Resolver},
 };
 
-/// Read what a problem means and what to do about it.
+/// Get the description of an error code and how to handle it.
 #[utoipa::path(get, path = "/problems/{error}", operation_id = "get_problem", tag = "node",
-    params(("error" = ErrorCode, Path, description = "The `error` of the problem.")),
-    responses((status = 200, body = String, content_type = "text/html", description = "A page for people.")))]
-pub(super) async fn show(path: Result<path::Id<Code>, Failure>) -> Response {
+    params(("error" = ErrorCode, Path, description = "Error code from the problem's `error` field.")),
+    responses((status = 200, body = String, content_type = "text/html", description = "An HTML page that describes the error.")))]
+pub(super) async fn show(path: Result<path::Id<Code>, ApiError>) -> Response {
     match path {
         Ok(path::Id(Code(code))) => with_body(StatusCode::OK, "text/html; charset=utf-8", page(code)),
         Err(failure) => failure.into_response(),
     }
 }
 
-/// A code in a path.
+/// An error code parsed from the path.
 #[derive(Debug)]
 pub(super) struct Code(ErrorCode);
 
@@ -33,28 +34,30 @@ impl std::str::FromStr for Code {
     }
 }
 
-/// No route has this path.
-pub(super) async fn nothing_here() -> Failure {
-    Failure::new(ErrorCode::NotFound, "there is no such path; GET /openapi.json lists all")
+/// Handles a path that matches no route.
+pub(super) async fn path_not_found() -> ApiError {
+    ApiError::new(ErrorCode::NotFound, "path not found; see GET /openapi.json for the available paths")
 }
 
-/// A route has this path, but not with this method; the router says in `Allow` with which.
-pub(super) async fn not_with_this_method() -> Failure {
-    Failure::new(ErrorCode::MethodNotAllowed, "this path does not take this method; `Allow` says which")
+/// Handles an unsupported method on a known path. The router sets `Allow`.
+pub(super) async fn method_not_allowed() -> ApiError {
+    ApiError::new(
+        ErrorCode::MethodNotAllowed,
+        "the method is not allowed for this path; use one listed in the `Allow` header",
+    )
 }
 
-/// All texts are the contract's own: nothing here comes from a caller.
+/// Renders the page for an error code. The page contains no client input.
 fn page(code: ErrorCode) -> String {
     let retry = if code.retryable() {
-        "yes: the very same request may be sent again"
+        "yes: the request can be retried unchanged"
     } else {
-        "no: not without a change"
+        "no: do not retry the request unchanged"
     };
     format!(
-        "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<title>{code}: {title}</title>\n\
-         <h1>{title}</h1>\n<dl>\n<dt>error</dt><dd><code>{code}</code></dd>\n<dt>status</dt><dd>{status}</dd>\n\
-         <dt>category</dt><dd>{category}</dd>\n<dt>retryable</dt><dd>{retry}</dd>\n<dt>settled by</dt><dd>{resolver}</dd>\n\
-         </dl>\n<p>{advice}</p>\n</html>\n",
+        "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<title>{code}: \
+         {title}</title>\n<h1>{title}</h1>\n<dl>\n<dt>error</dt><dd><code>{code}</code></dd>\n<dt>status</dt><dd>{status}</dd>\n<dt>category</dt><dd>{category}</dd>\n<dt>retryable</dt><dd>{retry}</dd>\n<dt>resolved \
+         by</dt><dd>{resolver}</dd>\n</dl>\n<p>{advice}</p>\n</html>\n",
         title = escaped(code.title()),
         status = code.status(),
         category = category(code.category()),
@@ -86,10 +89,10 @@ const fn resolver(resolver: Resolver) -> &'static str {
     match resolver {
         Resolver::Caller => "the caller: fix the request",
         Resolver::Wait => "waiting",
-        Resolver::Reread => "the caller: read anew, decide anew",
+        Resolver::Reread => "the caller: read the current state and decide again",
         Resolver::Human => "a person",
-        Resolver::Owner => "the owner of the service",
-        Resolver::Operator => "the operator of the cluster",
+        Resolver::Owner => "the service owner",
+        Resolver::Operator => "the cluster operator",
     }
 }
 
@@ -107,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn the_words_of_categories_are_those_of_the_problems() {
+    fn category_names_match_their_serialized_form() {
         for code in ErrorCode::ALL {
             let word = serde_json::to_value(code.category()).unwrap();
             assert_eq!(word, category(code.category()));

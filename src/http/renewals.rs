@@ -1,15 +1,15 @@
-//! Renewals: one lease, many, or all of a run. They never create anything.
+//! Handlers that renew one lease, a batch of leases or all leases of a run. Renewal never creates a lease.
 use super::{
-    answer::{Answer, Failure},
-    apart::LongAnswer,
-    body::{Json, JsonOrNothing, MAX_RENEWALS_BYTES},
+    answer::{ApiError, ApiResponse},
+    apart::EncodedResponse,
+    body::{Json, MAX_RENEWALS_BYTES, OptionalJson},
     call::Call,
-    grant::{self, Grantable},
+    grant::{self, GrantInput},
     leases::granted_of,
     path,
 };
 use crate::{clock, raft::Unavailable};
-use ringfence_core::{Now, Operation, Renewed, Reply};
+use ringfence_core::{Now, Renewed, Reply, RequestKind};
 use ringfence_protocol::{
     LeaseId, Problem, RunId,
     body::{
@@ -19,33 +19,35 @@ use ringfence_protocol::{
 };
 use std::collections::BTreeMap;
 
-/// Renew a lease: it lives for its ttl again, and has a new grant. It never creates one.
+/// Renew a lease.
+///
+/// Resets the TTL and returns a new grant. Renewal never creates a lease.
 #[utoipa::path(post, path = "/v1/leases/{lease}/renew", operation_id = "renew_lease", tag = "leases",
     params(("lease" = LeaseId, Path, description = "Which.")), request_body = Option<RenewLease>,
-    responses((status = 200, body = Lease, description = "It lives on.")))]
+    responses((status = 200, body = Lease, description = "The lease was renewed.")))]
 pub(super) async fn renew(
     call: Call,
     path::Id(lease): path::Id<LeaseId>,
-    JsonOrNothing(body): JsonOrNothing<RenewLease>,
-) -> Result<Answer<Lease>, Failure> {
-    let operation = Operation::Renew { lease, progress: body.progress };
+    OptionalJson(body): OptionalJson<RenewLease>,
+) -> Result<ApiResponse<Lease>, ApiError> {
+    let operation = RequestKind::Renew { lease, progress: body.progress };
     let (grantable, index, _) = granted_of(call.write(operation).await?)?;
-    Ok(Answer::ok(grant::with_grant(&call, grantable)?, index))
+    Ok(ApiResponse::ok(grant::with_grant(&call, grantable)?, index))
 }
 
-/// Renew many leases at once: one result each, in the order of the request.
+/// Renew a batch of leases.
 ///
-/// What can't be done for one does not touch the others.
+/// Each renewal succeeds or fails independently.
 #[utoipa::path(post, path = "/v1/leases/renew", operation_id = "renew_leases", tag = "leases",
     request_body = RenewLeases,
-    responses((status = 200, body = RenewedLeases, description = "One result each, in the order of the request.")))]
+    responses((status = 200, body = RenewedLeases, description = "One result per lease, in request order.")))]
 pub(super) async fn renew_many(
     call: Call,
     Json(body): Json<RenewLeases, MAX_RENEWALS_BYTES>,
-) -> Result<LongAnswer, Failure> {
+) -> Result<EncodedResponse, ApiError> {
     let leases = body.leases.into_iter().map(|renewal| (renewal.lease, renewal.progress)).collect();
-    let written = call.write(Operation::RenewMany { leases }).await?;
-    let Reply::Renewals(renewals) = written.reply else { return Err(Failure::unexpected(&written.reply)) };
+    let written = call.write(RequestKind::RenewMany { leases }).await?;
+    let Reply::Renewals(renewals) = written.reply else { return Err(ApiError::unexpected(&written.reply)) };
     let renewed = renewals.iter().filter(|(_, result)| result.is_ok()).map(|(lease, _)| *lease);
     let mut grants = grants(&call, body.grants, renewed.collect(), written.index).await?;
     let items = (!body.grants).then_some(renewals.len());
@@ -64,20 +66,20 @@ pub(super) async fn renew_many(
             RenewalResult { lease, fence: None, expires_in_ms: None, grant: None, error, reason }
         }
     });
-    LongAnswer::of_items(RenewedLeases { results: results.collect() }, items, written.index).await
+    EncodedResponse::encode_items(RenewedLeases { results: results.collect() }, items, written.index).await
 }
 
-/// Renew all leases of a run at once.
+/// Renew all leases of a run.
 #[utoipa::path(post, path = "/v1/runs/{run}/heartbeat", operation_id = "heartbeat", tag = "runs",
     params(("run" = RunId, Path, description = "Which.")), request_body = Option<Heartbeat>,
-    responses((status = 200, body = Heartbeats, description = "What has become of its leases.")))]
+    responses((status = 200, body = Heartbeats, description = "The run's renewed, stalling and ended leases.")))]
 pub(super) async fn heartbeat(
     call: Call,
     path::Id(run): path::Id<RunId>,
-    JsonOrNothing(body): JsonOrNothing<Heartbeat, MAX_RENEWALS_BYTES>,
-) -> Result<LongAnswer, Failure> {
-    let written = call.write(Operation::Heartbeat { run, progress: body.progress }).await?;
-    let Reply::Beats(beats) = written.reply else { return Err(Failure::unexpected(&written.reply)) };
+    OptionalJson(body): OptionalJson<Heartbeat, MAX_RENEWALS_BYTES>,
+) -> Result<EncodedResponse, ApiError> {
+    let written = call.write(RequestKind::Heartbeat { run, progress: body.progress }).await?;
+    let Reply::Beats(beats) = written.reply else { return Err(ApiError::unexpected(&written.reply)) };
     let prolonged = beats.renewed.iter().chain(&beats.stalling).map(|(lease, _)| *lease);
     let mut grants = grants(&call, body.grants, prolonged.collect(), written.index).await?;
     let mut list = |leases: Vec<(LeaseId, Renewed)>| {
@@ -95,41 +97,41 @@ pub(super) async fn heartbeat(
         ended: beats.ended.into_iter().map(|(lease, reason)| EndedLease { lease, reason }).collect(),
     };
     let items = (!body.grants).then_some(answer.renewed.len() + answer.stalling.len() + answer.ended.len());
-    LongAnswer::of_items(answer, items, written.index).await
+    EncodedResponse::encode_items(answer, items, written.index).await
 }
 
-/// How many leases are looked up in one turn: the state is not held up for longer.
+/// Number of leases looked up per batch, which limits how long the state is locked.
 const CHUNK: usize = 256;
 
-/// New signed grants for leases that were renewed, where they are wanted. Signing is work for another thread: 10,000 of
-/// them take a fraction of a second.
+/// Signs new grants for the renewed leases, if requested. Signing runs on the blocking pool, because 10,000
+/// grants take a fraction of a second.
 async fn grants(
     call: &Call,
     wanted: bool,
     leases: Vec<LeaseId>,
     index: u64,
-) -> Result<BTreeMap<LeaseId, String>, Failure> {
+) -> Result<BTreeMap<LeaseId, String>, ApiError> {
     if !wanted || leases.is_empty() {
         return Ok(BTreeMap::new());
     }
-    // They are renewed, whatever this node still lacks.
+    // The renewals are committed, even if this node has not applied them yet.
     call.app.consensus.wait_applied(index).await.map_err(|_| Unavailable::Uncertain)?;
     let mut granted = Vec::with_capacity(leases.len());
     for chunk in leases.chunks(CHUNK) {
         let wall = clock::wall();
         call.app.consensus.read(|state, _| {
             let now = Now { log_ms: state.log_ms(), wall };
-            granted.extend(chunk.iter().filter_map(|lease| Grantable::read(state, *lease, now)));
+            granted.extend(chunk.iter().filter_map(|lease| GrantInput::read(state, *lease, now)));
         });
         tokio::task::yield_now().await;
     }
     let issuer = call.issuer();
     let sign = move || {
-        let sign = |grantable: &Grantable| {
+        let sign = |grantable: &GrantInput| {
             let lease = grantable.granted.lease.id;
-            grant::token_of(&issuer, grantable).map(|token| (lease, token))
+            grant::sign_grant(&issuer, grantable).map(|token| (lease, token))
         };
         granted.iter().map(sign).collect()
     };
-    tokio::task::spawn_blocking(sign).await.map_err(|error| Failure::internal("signing", error))?
+    tokio::task::spawn_blocking(sign).await.map_err(|error| ApiError::internal("signing", error))?
 }

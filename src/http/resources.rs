@@ -1,22 +1,23 @@
-//! `/v1/resources/{resource}`: who holds a resource.
+//! Handler for `/v1/resources/{resource}`, which reports a resource's holders.
 use super::{
-    answer::{Answer, Failure},
+    answer::{ApiError, ApiResponse},
     call::Call,
     path::ResourcePath,
 };
 use ringfence_protocol::{ResourceId, body::Resource};
 
-/// Read who holds a resource, and the greatest fence that is remembered for it.
+/// Get a resource's holders and the highest fencing token retained for it.
 #[utoipa::path(get, path = "/v1/resources/{*resource}", operation_id = "get_resource", tag = "resources", params(
-    ("resource" = ResourceId, Path, description = "The resource id, its `/` as they are."),
-    ("consistency" = Option<String>, Query, description = "`stale`: from this node's own state, at once.")),
-    responses((status = 200, body = Resource, description = "Its holders; none is an answer too.")))]
+    ("resource" = ResourceId, Path, description = "Resource ID, with `/` separators unencoded."),
+    ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
+         linearizable.")),
+    responses((status = 200, body = Resource, description = "The resource and its holders, if any.")))]
 pub(super) async fn show(
     call: Call,
     ResourcePath(resource): ResourcePath,
-) -> Result<Answer<Resource>, Failure> {
+) -> Result<ApiResponse<Resource>, ApiError> {
     let consistency = call.parameters()?.consistency()?;
     let read = call.read(consistency, |state, subject, now| state.read_resource(subject, &resource, now));
     let (resource, index) = read.await?;
-    Ok(Answer::ok(resource, index))
+    Ok(ApiResponse::ok(resource, index))
 }

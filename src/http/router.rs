@@ -3,7 +3,7 @@ use super::{
     app::App,
     edge, problems,
     routes::{ROUTES, Route},
-    serve::Link,
+    serve::ConnectionHandle,
 };
 use axum::{
     Router,
@@ -26,20 +26,25 @@ pub(super) fn build(app: &Arc<App>) -> Router {
     let service = |path: &str, handlers: MethodRouter<Arc<App>>| {
         let routes = ROUTES.iter().filter(|route| route.path == path).collect();
         let endpoint = Arc::new(Endpoint { app: Arc::clone(app), routes });
-        from_fn(move |request: Request, next: Next| edge::answer(Arc::clone(&endpoint), request, next))
-            .layer(handlers.with_state::<()>(Arc::clone(app)))
+        from_fn(move |request: Request, next: Next| {
+            edge::handle_request(Arc::clone(&endpoint), request, next)
+        })
+        .layer(handlers.with_state::<()>(Arc::clone(app)))
     };
-    let mut router = Router::new().fallback_service(service("", any(problems::nothing_here)));
-    for (_, described, handlers) in super::resources_of_the_api() {
+    let mut router = Router::new().fallback_service(service("", any(problems::path_not_found)));
+    for (_, described, handlers) in super::api_handlers() {
         let path = described.paths.into_keys().next().expect("a handler has a path");
-        router =
-            router.route_service(&path, service(&path, handlers.fallback(problems::not_with_this_method)));
+        router = router.route_service(&path, service(&path, handlers.fallback(problems::method_not_allowed)));
     }
     router
 }
 
 /// Serves one request of a connection.
-pub(super) async fn dispatch(router: Router, connection: Arc<Link>, mut request: Request) -> Response {
+pub(super) async fn dispatch(
+    router: Router,
+    connection: Arc<ConnectionHandle>,
+    mut request: Request,
+) -> Response {
     request.extensions_mut().insert(connection);
     let Ok(response) = router.oneshot(request).await;
     response

@@ -1,32 +1,33 @@
-//! The one table of routes: who may ask what. The check before each request and the OpenAPI document both read it.
-use ringfence_core::{Caller, Right};
+//! The route table: permissions, query parameters and error codes. Both request admission and the OpenAPI
+//! document use it.
+use ringfence_core::{Caller, Permission};
 use ringfence_protocol::ErrorCode;
 
-/// What a caller needs for a route.
+/// The access requirement of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
-    /// Nothing.
+    /// Requires no credential.
     Open,
-    /// The operator's token, if the node says so.
+    /// Requires the operator token if `metrics.require_token` is set.
     Metrics,
-    /// A credential with this right.
-    Right(Right),
+    /// Requires a credential with this permission.
+    Right(Permission),
 }
 
-/// One route.
+/// An entry in the route table.
 #[derive(Debug)]
 pub(super) struct Route {
     /// `GET`, `POST`, `PUT` or `DELETE`.
     pub(super) method: &'static str,
-    /// The path, with `{…}` for what varies.
+    /// Path template, with parameters written as `{…}`.
     pub(super) path: &'static str,
-    /// What a caller needs.
+    /// Access requirement.
     pub(super) access: Access,
-    /// The query parameters that it knows; any other is refused.
+    /// Accepted query parameters. All others are rejected.
     pub(super) query: &'static [&'static str],
-    /// Whether it takes an `Idempotency-Key`.
+    /// Whether the route accepts an `Idempotency-Key`.
     pub(super) keyed: bool,
-    /// What can be refused here beside what can be refused anywhere.
+    /// Error codes that this route can return in addition to the common ones.
     pub(super) refusals: &'static [ErrorCode],
 }
 
@@ -41,11 +42,11 @@ const fn route(method: &'static str, path: &'static str, access: Access) -> Rout
     Route { method, path, access, query: &[], keyed: false, refusals: &[] }
 }
 
-const fn read(path: &'static str, right: Right) -> Route {
+const fn read(path: &'static str, right: Permission) -> Route {
     route("GET", path, Access::Right(right))
 }
 
-const fn write(method: &'static str, path: &'static str, right: Right) -> Route {
+const fn write(method: &'static str, path: &'static str, right: Permission) -> Route {
     route(method, path, Access::Right(right))
 }
 
@@ -58,20 +59,22 @@ impl Route {
         Self { keyed: true, ..self }
     }
 
-    const fn refuses(self, refusals: &'static [ErrorCode]) -> Self {
+    const fn errors(self, refusals: &'static [ErrorCode]) -> Self {
         Self { refusals, ..self }
     }
 
-    /// Whether it reads and says so in the contract.
-    pub(super) fn is_of_the_api(&self) -> bool {
+    /// Returns whether the route is under `/v1/`.
+    pub(super) fn is_versioned_api(&self) -> bool {
         self.path.starts_with("/v1/")
     }
 
-    /// The kinds of callers that may ask, for the document.
+    /// Returns the permitted kinds of caller, for the OpenAPI document.
     pub(super) fn callers(&self) -> Vec<Caller> {
         match self.access {
             Access::Open | Access::Metrics => Vec::new(),
-            Access::Right(right) => Caller::ALL.into_iter().filter(|caller| right.is_of(*caller)).collect(),
+            Access::Right(right) => {
+                Caller::ALL.into_iter().filter(|caller| right.is_granted_to(*caller)).collect()
+            }
         }
     }
 
@@ -81,34 +84,34 @@ impl Route {
     }
 }
 
-/// What can be refused of something that is over, or decided.
-const ENDS: &[ErrorCode] =
+/// Error codes of routes that finish an operation or deny an approval.
+const TRANSITION_ERRORS: &[ErrorCode] =
     &[OutsideAllowance, FingerprintConflict, IndexRebuilding, InvalidTransition, NotFound];
 const STALE: &[&str] = &["consistency"];
 const PAGE: &[&str] = &["state", "limit", "cursor", "consistency"];
 
-/// All routes. The test of the OpenAPI document compares it with what is served.
+/// All routes. An OpenAPI test checks this table against the handlers.
 pub(super) static ROUTES: &[Route] = &[
-    write("POST", "/v1/runs", Right::CreateRun).keyed().refuses(&[
+    write("POST", "/v1/runs", Permission::CreateRun).keyed().errors(&[
         FingerprintConflict,
         InvalidResource,
         LimitExceeded,
         ScopeTooBroad,
     ]),
-    read("/v1/runs", Right::ReadTenant).query(PAGE),
-    read("/v1/runs/{run}", Right::ReadTenant).query(STALE).refuses(&[NotFound]),
-    write("POST", "/v1/runs/{run}/end", Right::EndRun).keyed().refuses(&[
+    read("/v1/runs", Permission::ReadTenant).query(PAGE),
+    read("/v1/runs/{run}", Permission::ReadTenant).query(STALE).errors(&[NotFound]),
+    write("POST", "/v1/runs/{run}/end", Permission::EndRun).keyed().errors(&[
         FingerprintConflict,
         InvalidTransition,
         NotFound,
     ]),
-    write("POST", "/v1/runs/{run}/revoke", Right::RevokeRun).keyed().refuses(&[
+    write("POST", "/v1/runs/{run}/revoke", Permission::RevokeRun).keyed().errors(&[
         FingerprintConflict,
         InvalidTransition,
         NotFound,
     ]),
-    write("POST", "/v1/runs/{run}/heartbeat", Right::HoldLease).refuses(&[NotFound]),
-    write("POST", "/v1/leases", Right::HoldLease).keyed().refuses(&[
+    write("POST", "/v1/runs/{run}/heartbeat", Permission::HoldLease).errors(&[NotFound]),
+    write("POST", "/v1/leases", Permission::HoldLease).keyed().errors(&[
         AlreadyHeld,
         ErrorCode::Canceled,
         ErrorCode::Deadlock,
@@ -124,28 +127,28 @@ pub(super) static ROUTES: &[Route] = &[
         ErrorCode::ScopeUnknown,
         WriteSetConflict,
     ]),
-    read("/v1/leases", Right::ReadTenant)
+    read("/v1/leases", Permission::ReadTenant)
         .query(&["run", "scope", "state", "limit", "cursor", "consistency"])
-        .refuses(&[InvalidResource, NotFound]),
-    read("/v1/leases/{lease}", Right::ReadTenant).query(&["wait_ms", "consistency"]).refuses(&[
+        .errors(&[InvalidResource, NotFound]),
+    read("/v1/leases/{lease}", Permission::ReadTenant).query(&["wait_ms", "consistency"]).errors(&[
         ErrorCode::Canceled,
         LeaseEnded,
         NotFound,
         WriteSetConflict,
     ]),
-    write("DELETE", "/v1/leases/{lease}", Right::HoldLease).refuses(&[NotFound, RunEnded]),
-    write("POST", "/v1/leases/{lease}/renew", Right::HoldLease).refuses(&[
+    write("DELETE", "/v1/leases/{lease}", Permission::HoldLease).errors(&[NotFound, RunEnded]),
+    write("POST", "/v1/leases/{lease}/renew", Permission::HoldLease).errors(&[
         InvalidTransition,
         LeaseEnded,
         NotFound,
         RunEnded,
     ]),
-    write("POST", "/v1/leases/renew", Right::HoldLease),
-    write("POST", "/v1/leases/{lease}/revoke", Right::RevokeLease).refuses(&[NotFound, StaleFence]),
-    write("POST", "/v1/leases/cancel", Right::HoldLease).refuses(&[InvalidTransition, NotFound]),
-    read("/v1/resources/{*resource}", Right::ReadTenant).query(STALE).refuses(&[InvalidResource]),
-    write("POST", "/v1/plan", Right::Plan).refuses(&[InvalidResource, ScopeTooBroad]),
-    write("POST", "/v1/operations", Right::Operate).keyed().refuses(&[
+    write("POST", "/v1/leases/renew", Permission::HoldLease),
+    write("POST", "/v1/leases/{lease}/revoke", Permission::RevokeLease).errors(&[NotFound, StaleFence]),
+    write("POST", "/v1/leases/cancel", Permission::HoldLease).errors(&[InvalidTransition, NotFound]),
+    read("/v1/resources/{*resource}", Permission::ReadTenant).query(STALE).errors(&[InvalidResource]),
+    write("POST", "/v1/plan", Permission::Plan).errors(&[InvalidResource, ScopeTooBroad]),
+    write("POST", "/v1/operations", Permission::Operate).keyed().errors(&[
         OutsideAllowance,
         ActionNotPermitted,
         ErrorCode::IdempotencyKeyMissing,
@@ -163,15 +166,15 @@ pub(super) static ROUTES: &[Route] = &[
         OutOfScope,
         ScopeTooBroad,
     ]),
-    read("/v1/operations", Right::ReadTenant)
+    read("/v1/operations", Permission::ReadTenant)
         .query(&["key", "business_key", "state", "run", "resource", "limit", "cursor", "consistency"])
-        .refuses(&[IndexRebuilding, InvalidResource]),
-    read("/v1/operations/{operation}", Right::ReadTenant).query(STALE).refuses(&[
+        .errors(&[IndexRebuilding, InvalidResource]),
+    read("/v1/operations/{operation}", Permission::ReadTenant).query(STALE).errors(&[
         IndexRebuilding,
         NotFound,
         OutsideAllowance,
     ]),
-    write("POST", "/v1/operations/{operation}/start", Right::Operate).keyed().refuses(&[
+    write("POST", "/v1/operations/{operation}/start", Permission::Operate).keyed().errors(&[
         OutsideAllowance,
         ActionNotPermitted,
         ErrorCode::ApprovalConsumed,
@@ -192,24 +195,30 @@ pub(super) static ROUTES: &[Route] = &[
         OutOfScope,
         ScopeTooBroad,
     ]),
-    write("POST", "/v1/operations/{operation}/complete", Right::Operate).keyed().refuses(ENDS),
-    write("POST", "/v1/operations/{operation}/cancel", Right::CallOff).keyed().refuses(ENDS),
-    write("POST", "/v1/operations/{operation}/unknown", Right::Operate).keyed().refuses(ENDS),
-    write("POST", "/v1/operations/{operation}/resolve", Right::Resolve).keyed().refuses(ENDS),
-    write("POST", "/v1/approvals", Right::Approve).keyed().refuses(&[
+    write("POST", "/v1/operations/{operation}/complete", Permission::Operate)
+        .keyed()
+        .errors(TRANSITION_ERRORS),
+    write("POST", "/v1/operations/{operation}/cancel", Permission::CallOff).keyed().errors(TRANSITION_ERRORS),
+    write("POST", "/v1/operations/{operation}/unknown", Permission::Operate)
+        .keyed()
+        .errors(TRANSITION_ERRORS),
+    write("POST", "/v1/operations/{operation}/resolve", Permission::Resolve)
+        .keyed()
+        .errors(TRANSITION_ERRORS),
+    write("POST", "/v1/approvals", Permission::Approve).keyed().errors(&[
         ErrorCode::SelfApproval,
         FingerprintConflict,
         InvalidResource,
         NotFound,
         ScopeTooBroad,
     ]),
-    read("/v1/approvals", Right::ReadTenant).query(PAGE).refuses(&[IndexRebuilding]),
-    read("/v1/approvals/{approval}", Right::ReadTenant).query(STALE).refuses(&[
+    read("/v1/approvals", Permission::ReadTenant).query(PAGE).errors(&[IndexRebuilding]),
+    read("/v1/approvals/{approval}", Permission::ReadTenant).query(STALE).errors(&[
         IndexRebuilding,
         NotFound,
         OutsideAllowance,
     ]),
-    write("POST", "/v1/approvals/{approval}/approve", Right::Approve).keyed().refuses(&[
+    write("POST", "/v1/approvals/{approval}/approve", Permission::Approve).keyed().errors(&[
         ErrorCode::ApprovalExpired,
         ErrorCode::ApprovalMismatch,
         ErrorCode::SelfApproval,
@@ -218,49 +227,53 @@ pub(super) static ROUTES: &[Route] = &[
         InvalidTransition,
         NotFound,
     ]),
-    write("POST", "/v1/approvals/{approval}/deny", Right::Approve).keyed().refuses(ENDS),
-    read("/v1/policies", Right::ReadTenant).query(STALE),
-    write("PUT", "/v1/policies", Right::ManagePolicies).refuses(&[
+    write("POST", "/v1/approvals/{approval}/deny", Permission::Approve).keyed().errors(TRANSITION_ERRORS),
+    read("/v1/policies", Permission::ReadTenant).query(STALE),
+    write("PUT", "/v1/policies", Permission::ManagePolicies).errors(&[
         ErrorCode::InvalidPrecondition,
         ErrorCode::PreconditionRequired,
         ErrorCode::StaleVersion,
         InvalidResource,
         InvalidTransition,
     ]),
-    write("POST", "/v1/tokens", Right::ManageTokens).keyed().refuses(&[FingerprintConflict, LimitExceeded]),
-    read("/v1/tokens", Right::ManageTokens).query(&["tenant", "limit", "cursor", "consistency"]),
-    write("DELETE", "/v1/tokens/{token}", Right::ManageTokens).refuses(&[NotFound]),
-    read("/v1/fences", Right::FollowFences).query(&["after", "withdrawals"]).refuses(&[RevisionCompacted]),
-    read("/v1/revocations", Right::ReadTenant),
-    read("/v1/watch", Right::ReadTenant)
+    write("POST", "/v1/tokens", Permission::ManageTokens)
+        .keyed()
+        .errors(&[FingerprintConflict, LimitExceeded]),
+    read("/v1/tokens", Permission::ManageTokens).query(&["tenant", "limit", "cursor", "consistency"]),
+    write("DELETE", "/v1/tokens/{token}", Permission::ManageTokens).errors(&[NotFound]),
+    read("/v1/fences", Permission::FollowFences)
+        .query(&["after", "withdrawals"])
+        .errors(&[RevisionCompacted]),
+    read("/v1/revocations", Permission::ReadTenant),
+    read("/v1/watch", Permission::ReadTenant)
         .query(&["scope", "after"])
-        .refuses(&[InvalidResource, RevisionCompacted]),
-    read("/v1/audit", Right::ReadAudit)
+        .errors(&[InvalidResource, RevisionCompacted]),
+    read("/v1/audit", Permission::ReadAudit)
         .query(&["run", "resource", "operation", "after", "limit", "cursor"])
-        .refuses(&[IndexRebuilding, InvalidResource]),
-    write("POST", "/v1/audit", Right::AddReceipt).refuses(&[InvalidResource, InvalidTransition]),
-    read("/v1/audit/head", Right::ReadAudit).refuses(&[NotFound]),
-    read("/v1/cluster/audit/export", Right::ManageCluster).refuses(&[IndexRebuilding]),
-    read("/v1/audit/export", Right::ReadAudit).refuses(&[NotFound]),
-    read("/v1/runs/{run}/journal", Right::ReadRunJournal)
+        .errors(&[IndexRebuilding, InvalidResource]),
+    write("POST", "/v1/audit", Permission::AddReceipt).errors(&[InvalidResource, InvalidTransition]),
+    read("/v1/audit/head", Permission::ReadAudit).errors(&[NotFound]),
+    read("/v1/cluster/audit/export", Permission::ManageCluster).errors(&[IndexRebuilding]),
+    read("/v1/audit/export", Permission::ReadAudit).errors(&[NotFound]),
+    read("/v1/runs/{run}/journal", Permission::ReadRunJournal)
         .query(&["after", "limit", "cursor"])
-        .refuses(&[IndexRebuilding, NotFound]),
-    read("/v1/cluster", Right::ReadCluster),
-    write("POST", "/v1/cluster/members", Right::ManageCluster)
-        .refuses(&[InvalidTransition, OperationInProgress]),
-    write("DELETE", "/v1/cluster/members/{id}", Right::ManageCluster).refuses(&[
+        .errors(&[IndexRebuilding, NotFound]),
+    read("/v1/cluster", Permission::ReadCluster),
+    write("POST", "/v1/cluster/members", Permission::ManageCluster)
+        .errors(&[InvalidTransition, OperationInProgress]),
+    write("DELETE", "/v1/cluster/members/{id}", Permission::ManageCluster).errors(&[
         InvalidTransition,
         LimitExceeded,
         NotFound,
         OperationInProgress,
     ]),
-    read("/v1/cluster/backup", Right::ManageCluster),
-    write("POST", "/v1/cluster/leader", Right::ManageCluster).refuses(&[
+    read("/v1/cluster/backup", Permission::ManageCluster),
+    write("POST", "/v1/cluster/leader", Permission::ManageCluster).errors(&[
         InvalidTransition,
         NotFound,
         OperationInProgress,
     ]),
-    write("POST", "/v1/verify", Right::Verify).refuses(&[
+    write("POST", "/v1/verify", Permission::Verify).errors(&[
         ErrorCode::ApprovalExpired,
         ErrorCode::ApprovalMismatch,
         ErrorCode::ApprovalRequired,
@@ -276,11 +289,11 @@ pub(super) static ROUTES: &[Route] = &[
     route("GET", "/readyz", Access::Open),
     route("GET", "/metrics", Access::Metrics),
     route("GET", "/openapi.json", Access::Open),
-    route("GET", "/problems/{error}", Access::Open).refuses(&[NotFound]),
+    route("GET", "/problems/{error}", Access::Open).errors(&[NotFound]),
 ];
 
-/// What any request of the API may be refused with.
-pub(super) const ANYWHERE: &[ErrorCode] = &[
+/// Error codes that any API request can return.
+pub(super) const COMMON_ERRORS: &[ErrorCode] = &[
     ErrorCode::Unauthenticated,
     ErrorCode::CredentialExpired,
     ErrorCode::CredentialRevoked,
@@ -295,8 +308,8 @@ pub(super) const ANYWHERE: &[ErrorCode] = &[
     ErrorCode::ShuttingDown,
 ];
 
-/// What a request with a body may be refused with.
-pub(super) const WITH_BODY: &[ErrorCode] = &[
+/// Error codes for requests with a body.
+pub(super) const BODY_ERRORS: &[ErrorCode] = &[
     MalformedJson,
     UnknownField,
     DuplicateField,
@@ -305,18 +318,18 @@ pub(super) const WITH_BODY: &[ErrorCode] = &[
     UnsupportedMediaType,
 ];
 
-/// What a request may be refused with that needs an entry of the log.
-pub(super) const WRITTEN: &[ErrorCode] = &[ErrorCode::OutcomeUncertain, ErrorCode::StorageFull];
+/// Error codes for requests that write to the log.
+pub(super) const WRITE_ERRORS: &[ErrorCode] = &[ErrorCode::OutcomeUncertain, ErrorCode::StorageFull];
 
-/// What a request with a key may be refused with.
-pub(super) const WITH_KEY: &[ErrorCode] = &[IdempotencyKeyInvalid];
+/// Error codes for requests with an idempotency key.
+pub(super) const KEY_ERRORS: &[ErrorCode] = &[IdempotencyKeyInvalid];
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn no_route_is_there_twice() {
+    fn routes_are_unique() {
         for (at, route) in ROUTES.iter().enumerate() {
             let same =
                 ROUTES[..at].iter().any(|other| (other.method, other.path) == (route.method, route.path));
@@ -325,9 +338,9 @@ mod tests {
     }
 
     #[test]
-    fn everything_under_v1_asks_for_a_right_and_nothing_else_does() {
+    fn exactly_the_v1_routes_require_a_permission() {
         for route in ROUTES {
-            assert_eq!(matches!(route.access, Access::Right(_)), route.is_of_the_api(), "{}", route.path);
+            assert_eq!(matches!(route.access, Access::Right(_)), route.is_versioned_api(), "{}", route.path);
         }
     }
 

@@ -1,29 +1,29 @@
-//! `/v1/runs`: who acts.
+//! Handlers for `/v1/runs`: creating, reading, ending and revoking runs.
 use super::{
-    answer::{Answer, Failure},
-    apart::LongAnswer,
+    answer::{ApiError, ApiResponse},
+    apart::EncodedResponse,
     body::Json,
-    call::{Call, Written},
+    call::{Call, WriteOutcome},
     grant, path,
 };
 use crate::ids;
-use ringfence_core::{Operation, Reply};
+use ringfence_core::{Reply, RequestKind};
 use ringfence_protocol::{
     RunId,
     body::{CreateRun, EndRun, Page, Run, RunState},
 };
 
-/// How long a run may live where its creator doesn't say: one hour.
+/// Default lifetime of a run: 1 hour.
 const DEFAULT_LIFETIME_MS: u64 = 3_600_000;
 
-/// Begin a run.
+/// Create a run.
 ///
-/// The answer has the run's own credential in `token`; a repetition with the same key has one for the same run. End the
-/// run when its work is done: its leases end with it.
+/// The response contains the run credential in `token`. A retry with the same idempotency key returns a
+/// credential for the same run. End the run when its work is done, which also ends its leases.
 #[utoipa::path(post, path = "/v1/runs", operation_id = "create_run", tag = "runs", request_body = CreateRun,
-    responses((status = 201, body = Run, description = "It may act.")))]
-pub(super) async fn create(call: Call, Json(body): Json<CreateRun>) -> Result<Answer<Run>, Failure> {
-    let operation = Operation::CreateRun {
+    responses((status = 201, body = Run, description = "The run was created.")))]
+pub(super) async fn create(call: Call, Json(body): Json<CreateRun>) -> Result<ApiResponse<Run>, ApiError> {
+    let operation = RequestKind::CreateRun {
         id: RunId::from_bits(ids::ulid_bits()),
         name: body.name,
         labels: body.labels,
@@ -32,72 +32,76 @@ pub(super) async fn create(call: Call, Json(body): Json<CreateRun>) -> Result<An
         lifetime_ms: body.lifetime_ms.unwrap_or(DEFAULT_LIFETIME_MS),
     };
     let (run, index, replayed) = run_of(call.write(operation).await?)?;
-    // A repetition may come when the run is over: it is told so, and gets no credential.
+    // A retry after the run has ended returns its state without a credential.
     let run = if run.state == RunState::Active { grant::with_credential(&call, run)? } else { run };
     let location = format!("/v1/runs/{}", run.id);
-    Ok(Answer::ok(run, index).created_at(location).replayed(replayed))
+    Ok(ApiResponse::ok(run, index).created_at(location).replayed(replayed))
 }
 
-/// List the tenant's runs, the oldest first.
+/// List the tenant's runs, oldest first.
 #[utoipa::path(get, path = "/v1/runs", operation_id = "list_runs", tag = "runs", params(
-    ("state" = Option<RunState>, Query, description = "In this state only."),
-    ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "The most items; absent: 100."),
-    ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before."),
-    ("consistency" = Option<String>, Query, description = "`stale`: from this node's own state, at once.")),
-    responses((status = 200, body = Page<Run>, description = "One page.")))]
-pub(super) async fn list(call: Call) -> Result<LongAnswer, Failure> {
+    ("state" = Option<RunState>, Query, description = "Filter by state."),
+    ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
+    ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page."),
+    ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
+         linearizable.")),
+    responses((status = 200, body = Page<Run>, description = "A page of results.")))]
+pub(super) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
     let parameters = call.parameters()?;
     let state_filter = parameters.get::<RunState>("state")?;
     let page = parameters.page::<RunId>()?;
     let read = call.read(parameters.consistency()?, |state, subject, now| {
-        state.read_runs(subject, state_filter, page.after, page.with_one_more(), now)
+        state.read_runs(subject, state_filter, page.after, page.fetch_limit(), now)
     });
     let (found, index) = read.await?;
-    LongAnswer::page(page, found, |run| run.id, index).await
+    EncodedResponse::page(page, found, |run| run.id, index).await
 }
 
-/// Read a run, with its live leases; of very many with the first ones. `GET /v1/leases?run=…` has all.
+/// Get a run and its active leases.
+///
+/// A long list of leases is truncated. Use `GET /v1/leases?run=…` to list them all.
 #[utoipa::path(get, path = "/v1/runs/{run}", operation_id = "get_run", tag = "runs", params(
     ("run" = RunId, Path, description = "Which."),
-    ("consistency" = Option<String>, Query, description = "`stale`: from this node's own state, at once.")),
+    ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
+         linearizable.")),
     responses((status = 200, body = Run, description = "The run.")))]
-pub(super) async fn show(call: Call, path::Id(run): path::Id<RunId>) -> Result<LongAnswer, Failure> {
+pub(super) async fn show(call: Call, path::Id(run): path::Id<RunId>) -> Result<EncodedResponse, ApiError> {
     let consistency = call.parameters()?.consistency()?;
     let (run, index) =
         call.read(consistency, |state, subject, now| state.read_run(subject, run, now)).await?;
-    LongAnswer::apart(run, index).await
+    EncodedResponse::encode_offloaded(run, index).await
 }
 
-/// End a run, and its leases with it.
+/// End a run and its leases.
 #[utoipa::path(post, path = "/v1/runs/{run}/end", operation_id = "end_run", tag = "runs",
     params(("run" = RunId, Path, description = "Which.")), request_body = EndRun,
-    responses((status = 200, body = Run, description = "It is over, and so are its leases.")))]
+    responses((status = 200, body = Run, description = "The run and its leases have ended.")))]
 pub(super) async fn end(
     call: Call,
     path::Id(run): path::Id<RunId>,
     Json(body): Json<EndRun>,
-) -> Result<Answer<Run>, Failure> {
-    finish(&call, Operation::EndRun { run, revoke: false, reason: body.reason }).await
+) -> Result<ApiResponse<Run>, ApiError> {
+    finish(&call, RequestKind::EndRun { run, revoke: false, reason: body.reason }).await
 }
 
-/// Take a run's credential back, and end its leases.
+/// Revoke a run's credential and end its leases.
 #[utoipa::path(post, path = "/v1/runs/{run}/revoke", operation_id = "revoke_run", tag = "runs",
     params(("run" = RunId, Path, description = "Which.")), request_body = EndRun,
-    responses((status = 200, body = Run, description = "Its credential is worth nothing any more.")))]
+    responses((status = 200, body = Run, description = "The run's credential is revoked.")))]
 pub(super) async fn revoke(
     call: Call,
     path::Id(run): path::Id<RunId>,
     Json(body): Json<EndRun>,
-) -> Result<Answer<Run>, Failure> {
-    finish(&call, Operation::EndRun { run, revoke: true, reason: body.reason }).await
+) -> Result<ApiResponse<Run>, ApiError> {
+    finish(&call, RequestKind::EndRun { run, revoke: true, reason: body.reason }).await
 }
 
-async fn finish(call: &Call, operation: Operation) -> Result<Answer<Run>, Failure> {
+async fn finish(call: &Call, operation: RequestKind) -> Result<ApiResponse<Run>, ApiError> {
     let (run, index, replayed) = run_of(call.write(operation).await?)?;
-    Ok(Answer::ok(run, index).replayed(replayed))
+    Ok(ApiResponse::ok(run, index).replayed(replayed))
 }
 
-fn run_of(written: Written) -> Result<(Run, u64, Option<bool>), Failure> {
-    let Reply::Run(run) = written.reply else { return Err(Failure::unexpected(&written.reply)) };
+fn run_of(written: WriteOutcome) -> Result<(Run, u64, Option<bool>), ApiError> {
+    let Reply::Run(run) = written.reply else { return Err(ApiError::unexpected(&written.reply)) };
     Ok((*run, written.index, written.replayed))
 }

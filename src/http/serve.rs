@@ -1,14 +1,15 @@
-//! The listener: accepts connections, serves HTTP/1.1, HTTP/2 or frames on them, and drains them when the node stops.
+//! The API listener, which serves HTTP/1.1, HTTP/2 and the frame protocol, and drains connections on
+//! shutdown.
 use super::{
     app::App,
     frames,
-    lines::{Awaited, Line, Lines, Watch},
+    lines::{ClientWait, ConnectionLimiter, ConnectionMonitor, ConnectionState},
     router,
-    wire::{Arriving, Leaving, Wire},
+    wire::{MonitoredStream, RequestBody, ResponseBody},
 };
 use crate::{
-    tasks::{AtEnd, Tasks},
-    tls::{ApiSource, Live, Stream},
+    tasks::{ExitPolicy, Tasks},
+    tls::{ApiSource, Reloader, Stream},
 };
 use axum::body::Body;
 use hyper::{Version, body::Incoming, header::CONNECTION, rt::Executor, service::service_fn};
@@ -24,244 +25,256 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// How long requests under way may take once the node stops: as long as any request is promised to take.
-const DRAIN_LIMIT: Duration = Duration::from_secs(5);
-/// Between two attempts to accept where there are no file descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Between two questions of the kernel whether a client's machine is there, while nothing else is said.
+/// Time allowed for requests in progress to finish on shutdown. Equals the guaranteed response time.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before retrying a failed accept, such as when file descriptors are exhausted.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Interval between TCP keepalive probes on an idle connection.
 #[cfg(target_os = "linux")]
-const PROBE_PAUSE: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 #[cfg(target_os = "linux")]
-const LEAST_SILENCE: Duration = Duration::from_secs(10);
-/// The most requests at a time over one HTTP/2 connection: each may have a piece of its answer in memory.
-const MOST_STREAMS: u32 = 1000;
-/// The most bytes of a head that reach a route, and so the memory that a connection can take before it is known who
-/// asks: room for the largest head that a node takes, and then some, so that the refusal is a problem.
-const HEAD_BUFFER: usize = 64 * 1024;
-/// The same over HTTP/2.
-const HEAD_LIST: u32 = 64 * 1024;
+const MIN_TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of concurrent streams per HTTP/2 connection. Each may buffer a response chunk.
+const MAX_HTTP2_STREAMS: u32 = 1000;
+/// Maximum size of an HTTP/1.1 request head, which limits the memory used before authentication. Larger than
+/// the node's header limit, so that a moderately oversized request gets a problem response.
+const MAX_HTTP1_HEAD_BYTES: usize = 64 * 1024;
+/// Maximum size of an HTTP/2 header list, chosen in the same way.
+const MAX_HTTP2_HEADER_BYTES: u32 = 64 * 1024;
 
-/// What an answer that goes on for long can do with the connection that its request came on.
+/// A handle through which a streaming response controls its connection.
 #[derive(Debug, Clone)]
-pub(super) struct Link {
+pub(super) struct ConnectionHandle {
     tasks: Tasks,
     cut: CancellationToken,
 }
 
-impl Link {
-    /// Runs what feeds the answer; dropped when the node stops.
+impl ConnectionHandle {
+    /// Spawns the task that produces the response. The task is dropped on shutdown.
     pub(super) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(name, AtEnd::Fine, task);
+        self.tasks.spawn(name, ExitPolicy::Fine, task);
     }
 
-    /// Ends the connection at once, whatever is under way on it: its reader takes nothing any more. Over HTTP/2 that ends the other
-    /// requests on it too: streams are better read over a connection of their own.
-    pub(super) fn cut(&self) {
+    /// Closes the connection immediately, for a client that has stopped reading. On HTTP/2 this also aborts
+    /// other requests, so clients should use a dedicated connection for streams.
+    pub(super) fn abort(&self) {
         self.cut.cancel();
     }
 }
 
-/// Serves the API until `app` is told that the node drains; returns when all connections are closed, or were given
-/// as long as any request may take.
+/// Serves the API until `app` starts draining, then waits for connections to close or the drain timeout to
+/// expire.
 ///
-/// Over HTTP/1.1 one request is worked on at a time on one connection, over HTTP/2 many, each with its own credential: nothing
-/// is kept from one to the next. More than 100 headers, or a head of more than 64 KiB, never reach a route: hyper answers them with a bare
-/// `431`. A TLS handshake is part of its connection: it holds nobody else up.
-pub async fn serve(listener: TcpListener, tls: Option<Arc<Live<ApiSource>>>, app: Arc<App>, tasks: &Tasks) {
+/// An HTTP/1.1 connection processes one request at a time, and an HTTP/2 connection processes many. Each
+/// request is authenticated independently. hyper rejects more than 100 headers, or a request head over 64
+/// KiB, with a bare `431` before routing. TLS handshakes run in the connection's task and do not block other
+/// clients.
+pub async fn serve(
+    listener: TcpListener,
+    tls: Option<Arc<Reloader<ApiSource>>>,
+    app: Arc<App>,
+    tasks: &Tasks,
+) {
     let router = router::build(&app);
-    let lines = Arc::new(Lines::new(app.limits));
-    let most_requests = u32::try_from(app.limits.requests).unwrap_or(u32::MAX).min(MOST_STREAMS);
+    let lines = Arc::new(ConnectionLimiter::new(app.limits));
+    let most_requests = u32::try_from(app.limits.requests).unwrap_or(u32::MAX).min(MAX_HTTP2_STREAMS);
     while let Some((stream, place)) = next(&listener, &lines, &app.draining).await {
-        let line = Arc::new(Line::new());
+        let line = Arc::new(ConnectionState::new());
         let watch = lines.watch(Arc::clone(&line));
-        let link = Arc::new(Link { tasks: tasks.clone(), cut: CancellationToken::new() });
+        let link = Arc::new(ConnectionHandle { tasks: tasks.clone(), cut: CancellationToken::new() });
         let (router, draining) = (router.clone(), app.draining.clone());
         let silence = app.limits.stall_timeout;
-        let talk = Talk { tls: tls.clone(), router, line, link, draining, most_requests, silence };
+        let talk =
+            ConnectionContext { tls: tls.clone(), router, line, link, draining, most_requests, silence };
         tasks.spawn_draining(connection(stream, talk, watch, place));
     }
     drop(listener);
-    if !lines.all_closed(DRAIN_LIMIT + ACCEPT_PAUSE).await {
-        tracing::warn!("some connections did not end in time");
+    if !lines.all_closed(DRAIN_TIMEOUT + ACCEPT_RETRY_DELAY).await {
+        tracing::warn!("timed out waiting for connections to drain");
     }
 }
 
-/// The next connection and its place; `None` once the node drains.
+/// Accepts the next connection and acquires its permit. Returns `None` once the node is draining.
 async fn next(
     listener: &TcpListener,
-    lines: &Lines,
+    lines: &ConnectionLimiter,
     draining: &CancellationToken,
 ) -> Option<(TcpStream, OwnedSemaphorePermit)> {
     let accept = async {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => return (stream, lines.place().await),
+                Ok((stream, _)) => return (stream, lines.acquire_permit().await),
                 Err(error) => {
-                    tracing::error!(%error, "can't accept a connection");
-                    sleep(ACCEPT_PAUSE).await;
+                    tracing::error!(%error, "failed to accept a connection");
+                    sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
     };
     tokio::select! {
-        // Cancel safe: a connection that was accepted is closed at once.
+        // Cancel safe: an accepted connection is closed on drop.
         accepted = accept => Some(accepted),
         () = draining.cancelled() => None,
     }
 }
 
-/// Serves a connection until it ends, or is cut.
-async fn connection(stream: TcpStream, talk: Talk, mut watch: Watch, place: OwnedSemaphorePermit) {
-    let told_to_go = watch.told_to_go();
+/// Serves a connection until it closes, times out or is evicted.
+async fn connection(
+    stream: TcpStream,
+    talk: ConnectionContext,
+    mut watch: ConnectionMonitor,
+    place: OwnedSemaphorePermit,
+) {
+    let told_to_go = watch.evicted();
     let link = talk.link.clone();
     let cut = tokio::select! {
-        // In this order: a connection that was told to go begins no request any more, and what is waited for is known
-        // after it was served. All are cancel safe, as none is polled again.
+        // Order matters: an evicted connection must not start another request, and the timeout state is
+        // current only after the connection is polled. All branches are cancel safe, as none is polled again.
         biased;
         () = told_to_go => Some("room"),
-        // Counted by the stream that was not read.
+        // The stalled stream records its own metric.
         () = link.cut.cancelled() => None,
         ended = talk.run(stream) => {
             if let Err(error) = ended {
-                tracing::debug!(%error, "a connection broke");
+                tracing::debug!(%error, "connection failed");
             }
             None
         }
-        awaited = poll_fn(|cx| watch.poll_overdue(cx)) => Some(awaited.as_str()),
+        awaited = poll_fn(|cx| watch.poll_timeout(cx)) => Some(awaited.as_str()),
     };
     if let Some(reason) = cut {
         metrics::counter!("ringfence_http_connections_cut_total", "reason" => reason).increment(1);
-        tracing::debug!(reason, "a connection was cut");
+        tracing::debug!(reason, "connection closed by the server");
     }
     drop((watch, place));
 }
 
-/// Has the kernel find out whether the client's machine is still there. Of one that has lost its power no word ever comes: it would keep its
-/// place in a queue, and be granted leases, for as long as it had wanted to wait.
-fn prepare(stream: &TcpStream, silence: Duration) -> io::Result<()> {
+/// Enables TCP keepalive to detect dead clients. A host that loses power never closes its connections, so it
+/// would otherwise keep its queue position, and could be granted leases, until its wait expires.
+fn configure_socket(stream: &TcpStream, silence: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
     #[cfg(target_os = "linux")]
     {
-        sockopt::set_tcp_keepidle(stream, PROBE_PAUSE)?;
-        sockopt::set_tcp_keepintvl(stream, PROBE_PAUSE)?;
-        // A line that loses a few packets is not yet a machine that is gone.
-        let silence = u32::try_from(silence.max(LEAST_SILENCE).as_millis()).unwrap_or(u32::MAX);
+        sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
+        sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+        // Apply a minimum so that brief packet loss does not close the connection.
+        let silence = u32::try_from(silence.max(MIN_TCP_USER_TIMEOUT).as_millis()).unwrap_or(u32::MAX);
         sockopt::set_tcp_user_timeout(stream, silence)?;
     }
     Ok(())
 }
 
-/// What one connection is served with.
-struct Talk {
-    tls: Option<Arc<Live<ApiSource>>>,
+/// The state needed to serve one connection.
+struct ConnectionContext {
+    tls: Option<Arc<Reloader<ApiSource>>>,
     router: axum::Router,
-    line: Arc<Line>,
-    link: Arc<Link>,
+    line: Arc<ConnectionState>,
+    link: Arc<ConnectionHandle>,
     draining: CancellationToken,
-    /// How many may come at once: as many as the node works on.
+    /// Maximum number of concurrent HTTP/2 requests, capped by the node's request limit.
     most_requests: u32,
-    /// How long a client's machine may acknowledge nothing.
+    /// Maximum time that sent data may remain unacknowledged by the client's host.
     silence: Duration,
 }
 
-impl Talk {
+impl ConnectionContext {
     async fn run(self, stream: TcpStream) -> Result<(), Box<dyn Error + Send + Sync>> {
-        prepare(&stream, self.silence)?;
+        configure_socket(&stream, self.silence)?;
         let stream = tokio::select! {
-            // A handshake has begun no request.
+            // No request has started during the handshake, so there is nothing to drain.
             () = self.draining.cancelled() => return Ok(()),
-            stream = shake_hands(self.tls.as_ref(), stream) => stream?,
+            stream = handshake(self.tls.as_ref(), stream) => stream?,
         };
-        self.line.awaits(Awaited::Head, Instant::now());
+        self.line.set_blocked(ClientWait::Head, Instant::now());
         self.serve(stream).await
     }
 
     async fn serve(self, stream: Stream) -> Result<(), Box<dyn Error + Send + Sync>> {
         let Self { router, line, link, draining, most_requests, .. } = self;
-        let mut wire = Wire::new(stream, Arc::clone(&line));
+        let mut wire = MonitoredStream::new(stream, Arc::clone(&line));
         let speaks_frames = tokio::select! {
-            // Whoever has said something is heard.
+            // Serve data that has already arrived, even when draining.
             biased;
-            speaks_frames = wire.begins_with(PREFACE) => speaks_frames?,
+            speaks_frames = wire.consume_preface(PREFACE) => speaks_frames?,
             () = draining.cancelled() => return Ok(()),
         };
         if speaks_frames {
-            // Boxed, as it is handed on several times before it is a task.
+            // Boxed because the future is moved several times before it is spawned.
             let answer =
-                |request| Box::pin(answer_frame(request, router.clone(), Arc::clone(&line), link.clone()));
+                |request| Box::pin(handle_frame(request, router.clone(), Arc::clone(&line), link.clone()));
             return tokio::select! {
                 ended = frames::serve(wire, draining.clone(), answer) => Ok(ended?),
                 () = drained(&draining) => Ok(()),
             };
         }
         let io = TokioIo::new(wire);
-        let streams = Streams(link.tasks.clone());
+        let streams = StreamExecutor(link.tasks.clone());
         let service = service_fn(move |request: hyper::Request<Incoming>| {
-            answer(request, router.clone(), Arc::clone(&line), link.clone())
+            handle_http(request, router.clone(), Arc::clone(&line), link.clone())
         });
         let mut builder = auto::Builder::new(streams);
-        // How long a head may take is watched from outside, with everything else that can be slow.
-        builder.http1().header_read_timeout(None).max_buf_size(HEAD_BUFFER);
-        builder.http2().max_concurrent_streams(most_requests).max_header_list_size(HEAD_LIST);
+        // The connection monitor enforces the header timeout along with the other timeouts.
+        builder.http1().header_read_timeout(None).max_buf_size(MAX_HTTP1_HEAD_BYTES);
+        builder.http2().max_concurrent_streams(most_requests).max_header_list_size(MAX_HTTP2_HEADER_BYTES);
         let mut served = std::pin::pin!(builder.serve_connection(io, service));
         tokio::select! {
-            // Cancel safe: the connection is polled on below.
+            // Cancel safe: the other branch continues to poll the connection.
             ended = served.as_mut() => ended,
             () = draining.cancelled() => {
                 served.as_mut().graceful_shutdown();
-                timeout(DRAIN_LIMIT, served).await.unwrap_or(Ok(()))
+                timeout(DRAIN_TIMEOUT, served).await.unwrap_or(Ok(()))
             }
         }
     }
 }
 
-async fn answer(
+async fn handle_http(
     request: hyper::Request<Incoming>,
     router: axum::Router,
-    line: Arc<Line>,
-    link: Arc<Link>,
-) -> Result<hyper::Response<Leaving>, Infallible> {
+    line: Arc<ConnectionState>,
+    link: Arc<ConnectionHandle>,
+) -> Result<hyper::Response<ResponseBody>, Infallible> {
     let is_shared = request.version() == Version::HTTP_2;
     let work = line.begin(is_shared);
     let request =
-        request.map(|body| if is_shared { Body::new(body) } else { Body::new(Arriving::new(body, line)) });
+        request.map(|body| if is_shared { Body::new(body) } else { Body::new(RequestBody::new(body, line)) });
     let mut response = router::dispatch(router, link, request).await;
     if is_shared {
-        // Has no meaning there (RFC 9113 §8.2.2): the connection says by itself that it ends.
+        // HTTP/2 forbids this header (RFC 9113 §8.2.2) and signals shutdown with GOAWAY.
         response.headers_mut().remove(CONNECTION);
     }
-    Ok(response.map(|body| Leaving::new(body, work)))
+    Ok(response.map(|body| ResponseBody::new(body, work)))
 }
 
-/// As [`answer`], of a request that is there whole.
-async fn answer_frame(
+/// Like [`answer`], for a request received as a complete frame.
+async fn handle_frame(
     request: hyper::Request<Body>,
     router: axum::Router,
-    line: Arc<Line>,
-    link: Arc<Link>,
+    line: Arc<ConnectionState>,
+    link: Arc<ConnectionHandle>,
 ) -> hyper::Response<Body> {
     let _work = line.begin(true);
     router::dispatch(router, link, request).await
 }
 
-/// Ready when requests under way have had their time after the node began to stop.
+/// Completes when the drain timeout has elapsed after the start of shutdown.
 async fn drained(draining: &CancellationToken) {
     draining.cancelled().await;
-    sleep(DRAIN_LIMIT).await;
+    sleep(DRAIN_TIMEOUT).await;
 }
 
-/// Runs the requests that come at once on one connection; each ends with its answer or with the connection.
+/// The executor for HTTP/2 streams. Each task ends with its response or its connection.
 #[derive(Debug, Clone)]
-struct Streams(Tasks);
+struct StreamExecutor(Tasks);
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamExecutor {
     fn execute(&self, stream: F) {
         self.0.spawn_draining(stream);
     }
 }
 
-async fn shake_hands(tls: Option<&Arc<Live<ApiSource>>>, mut stream: TcpStream) -> io::Result<Stream> {
+async fn handshake(tls: Option<&Arc<Reloader<ApiSource>>>, mut stream: TcpStream) -> io::Result<Stream> {
     match tls {
         Some(live) => {
             reject_plaintext(&mut stream).await?;
@@ -299,9 +312,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        prepare(&stream, Duration::from_secs(30)).unwrap();
+        configure_socket(&stream, Duration::from_secs(30)).unwrap();
         assert!(sockopt::socket_keepalive(&stream).unwrap());
-        assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), PROBE_PAUSE);
+        assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), KEEPALIVE_INTERVAL);
         assert_eq!(sockopt::tcp_user_timeout(&stream).unwrap(), 30_000);
     }
 }

@@ -1,11 +1,11 @@
-//! `/v1/verify`: a target that has no guard asks the cluster about a grant.
+//! Handler for `/v1/verify`: online grant verification for targets without a guard.
 use super::{
-    answer::{Answer, Failure},
-    app::Life,
+    answer::{ApiError, ApiResponse},
+    app::ClusterIncarnation,
     body::Json,
     call::{Call, Consistency},
 };
-use ringfence_core::GrantQuestion;
+use ringfence_core::GrantQuery;
 use ringfence_protocol::{
     ErrorCode, Problem,
     body::{VerdictV2, VerifyV2},
@@ -13,18 +13,21 @@ use ringfence_protocol::{
     problem::EndReason,
 };
 
-/// Ask whether a grant serves a write at this moment.
+/// Check whether a grant currently authorizes a write.
 ///
-/// With `key` and `fingerprint`, a write that needs approval is rejected unless `statement` covers it. Without them,
-/// the verdict only reports `approval_required`.
+/// With `key` and `fingerprint`, a write that needs approval is rejected unless `statement` covers it.
+/// Without them, the verdict only reports `approval_required`.
 ///
-/// The answer is as new as can be, and old when it arrives: only a target that compares fences in the transaction of its
-/// write refuses every stale one.
+/// The check is linearizable, but the lease can end before the response arrives. To reject every stale write,
+/// a target must compare fencing tokens in the same transaction as the write.
 #[utoipa::path(post, path = "/v1/verify", operation_id = "verify_grant", tag = "targets", request_body = VerifyV2,
-    responses((status = 200, body = VerdictV2, description = "The lease is held and covers this.")))]
-pub(super) async fn verify(call: Call, Json(body): Json<VerifyV2>) -> Result<Answer<VerdictV2>, Failure> {
+    responses((status = 200, body = VerdictV2, description = "The lease is held and covers the resource and action.")))]
+pub(super) async fn verify(
+    call: Call,
+    Json(body): Json<VerifyV2>,
+) -> Result<ApiResponse<VerdictV2>, ApiError> {
     let claims: GrantClaims = authenticate(&call, &body)?;
-    check_life(&claims, call.life())?;
+    check_incarnation(&claims, call.cluster_incarnation())?;
     let write = match (&body.key, body.fingerprint) {
         (Some(key), Some(fingerprint)) => Some((key, fingerprint)),
         (None, None) if body.statement.is_none() && body.expected_version.is_none() => None,
@@ -41,7 +44,7 @@ pub(super) async fn verify(call: Call, Json(body): Json<VerifyV2>) -> Result<Ans
         .as_ref()
         .map(|statement| call.app.keys.verify::<ApprovalClaimsV2>(APPROVAL_TYPE, statement));
     let approval = statement.as_ref().and_then(|statement| statement.as_ref().ok()?.approval);
-    let question = GrantQuestion {
+    let question = GrantQuery {
         tenant: claims.tenant.clone(),
         lease: claims.lease,
         fence: claims.fence,
@@ -57,10 +60,10 @@ pub(super) async fn verify(call: Call, Json(body): Json<VerifyV2>) -> Result<Ans
     let ((mut verdict, is_usable), index) = read.await?;
     if let Some((key, fingerprint)) = write.filter(|_| verdict.approval_required) {
         let statement = statement.ok_or_else(|| {
-            Failure::new(ErrorCode::ApprovalRequired, "this write needs approval; send its `statement`")
+            ApiError::new(ErrorCode::ApprovalRequired, "this write needs approval; send its `statement`")
         })?;
         let mismatch = |what| {
-            Failure::new(
+            ApiError::new(
                 ErrorCode::ApprovalMismatch,
                 format!("the statement does not match {what} of this write; request an approval for it"),
             )
@@ -79,32 +82,32 @@ pub(super) async fn verify(call: Call, Json(body): Json<VerifyV2>) -> Result<Ans
             return Err(mismatch(what));
         }
         if !is_usable || statement.base.exp <= call.received().unix_ms() / 1000 {
-            return Err(Failure::new(
+            return Err(ApiError::new(
                 ErrorCode::ApprovalExpired,
                 "the statement has expired or was withdrawn; read the approval again",
             ));
         }
         verdict.approval_required = false;
     }
-    Ok(Answer::ok(verdict, index))
+    Ok(ApiResponse::ok(verdict, index))
 }
 
-fn authenticate(call: &Call, body: &VerifyV2) -> Result<GrantClaims, Failure> {
+fn authenticate(call: &Call, body: &VerifyV2) -> Result<GrantClaims, ApiError> {
     call.app.keys.verify(GRANT_TYPE, &body.grant).map_err(|error| {
-        let detail = format!("the grant is not accepted: {error}");
+        let detail = format!("invalid grant: {error}");
         let mut problem =
             Problem::new(ErrorCode::Unauthenticated, detail).with_resource(body.resource.as_str());
-        // Not the credential of whoever asks.
+        // Distinguish an invalid grant from an invalid caller credential.
         problem.field = Some("grant".to_owned());
-        Failure::from(problem)
+        ApiError::from(problem)
     })
 }
 
-/// A grant of another cluster is none here, as it is none for the guard. One of an earlier life of this cluster is
-/// genuine, and its lease is over: a restore ends all of them.
-fn check_life(claims: &GrantClaims, life: Life) -> Result<(), Failure> {
+/// Checks a grant's cluster and incarnation. A grant from another cluster is invalid, as in the guard. A
+/// grant from an earlier incarnation is authentic, but the restore ended its lease.
+fn check_incarnation(claims: &GrantClaims, life: ClusterIncarnation) -> Result<(), ApiError> {
     if claims.iss != life.cluster {
-        let detail = "the grant is not accepted: it is a grant of another cluster";
+        let detail = "the grant was issued by another cluster; verify it with that cluster";
         let mut problem = Problem::new(ErrorCode::Unauthenticated, detail);
         problem.field = Some("grant".to_owned());
         return Err(problem.into());
@@ -112,7 +115,10 @@ fn check_life(claims: &GrantClaims, life: Life) -> Result<(), Failure> {
     if claims.inc == life.incarnation {
         return Ok(());
     }
-    let detail = format!("the cluster was restored since the grant was given: {} is over", claims.lease);
+    let detail = format!(
+        "the grant predates a cluster restore, which ended lease {}; acquire a new lease",
+        claims.lease
+    );
     let mut problem = Problem::new(ErrorCode::LeaseEnded, detail);
     problem.lease = Some(claims.lease);
     problem.reason = Some(EndReason::Restored);
@@ -146,10 +152,12 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_of_another_cluster_is_none_and_one_from_before_a_restore_is_over() {
-        let life = Life { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
-        let code =
-            |cluster, incarnation| check_life(&claims(cluster, incarnation), life).map_err(|f| f.code());
+    fn grants_from_another_cluster_or_incarnation_are_rejected() {
+        let life =
+            ClusterIncarnation { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
+        let code = |cluster, incarnation| {
+            check_incarnation(&claims(cluster, incarnation), life).map_err(|f| f.code())
+        };
         assert_eq!(code(1, 2), Ok(()));
         assert_eq!(code(9, 2), Err(ErrorCode::Unauthenticated));
         assert_eq!(code(1, 1), Err(ErrorCode::LeaseEnded));

@@ -1,18 +1,18 @@
-//! Requests that wait in the queue for a lease, and those that follow one that does.
+//! Blocking acquire requests and long polls for queued leases.
 //!
-//! A request holds no slot while it waits, and its connection is all that keeps its place: once it is closed, the node
-//! says in the log that whoever waited has left.
+//! A waiting request releases its request permit. Only its connection keeps its queue position: when the
+//! connection closes, the node records in the log that the waiter has left.
 use super::{
-    answer::{Answer, Failure},
+    answer::{ApiError, ApiResponse},
     call::Call,
-    grant::{self, Grantable},
-    places::Place,
+    grant::{self, GrantInput},
+    places::TenantPermit,
 };
 use crate::{
     clock,
-    raft::{Attachment, Settled, Unavailable},
+    raft::{Unavailable, WaitOutcome, WaiterHandle},
 };
-use ringfence_core::{Now, Waiting};
+use ringfence_core::{Now, WaitingLease};
 use ringfence_protocol::{
     ErrorCode, LeaseId, Problem,
     body::{Lease, LeaseState},
@@ -21,137 +21,148 @@ use ringfence_protocol::{
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How much longer than it asked for a request may wait: log time may stand still for an election.
-const SLACK: Duration = Duration::from_millis(4500);
+/// Extra wait beyond `wait_ms`, because log time can pause during an election.
+const ELECTION_MARGIN: Duration = Duration::from_millis(4500);
 
-/// What a request that waited is answered with.
-pub(super) struct Waited {
+/// The result of waiting for a lease.
+pub(super) struct WaitResult {
     pub(super) lease: Lease,
     pub(super) index: u64,
 }
 
-/// Waits until a lease that has just joined the queue, or was there already, is granted or given up.
+/// Waits until a queued lease is granted or leaves the queue.
 pub(super) async fn for_grant(
     call: &Call,
-    waiting: Waiting,
+    waiting: WaitingLease,
     index: u64,
     wait_ms: u64,
-) -> Result<Waited, Failure> {
+) -> Result<WaitResult, ApiError> {
     let lease = waiting.lease.id;
-    let limit = Duration::from_millis(wait_ms) + SLACK;
-    let _place = place(call).await?;
-    let attachment = call.app.consensus.attach(lease);
-    call.waits(limit);
-    // It is in the queue, whatever this node still lacks.
+    let limit = Duration::from_millis(wait_ms) + ELECTION_MARGIN;
+    let _place = acquire_permit(call).await?;
+    let attachment = call.app.consensus.register_waiter(lease);
+    call.start_waiting(limit);
+    // The lease is queued, even if this node has not applied the entry yet.
     call.app.consensus.wait_applied(index).await.map_err(|_| Unavailable::Uncertain)?;
-    if let Some(waited) = settled_already(call, lease, waiting.log_ms)? {
+    if let Some(waited) = local_outcome(call, lease, waiting.log_ms)? {
         return Ok(waited);
     }
-    match settled(call, attachment, limit).await {
-        Some(Settled::Granted { log_ms }) => {
+    match wait_for_outcome(call, attachment, limit).await {
+        Some(WaitOutcome::Granted { log_ms }) => {
             granted(call, lease, waiting.log_ms, log_ms.saturating_sub(waiting.log_ms))
         }
-        Some(Settled::LookAnew) => {
-            settled_already(call, lease, waiting.log_ms)?.ok_or_else(|| still_waits(lease))
+        Some(WaitOutcome::LookAnew) => {
+            local_outcome(call, lease, waiting.log_ms)?.ok_or_else(|| still_queued_error(lease))
         }
-        Some(Settled::Lost) | None => Err(still_waits(lease)),
+        Some(WaitOutcome::Lost) | None => Err(still_queued_error(lease)),
     }
 }
 
-/// Waits for at most `wait_ms` until something has become of a lease that waits; gives back how it is then.
-pub(super) async fn follow(call: &Call, seen: &Lease, seen_ms: u64, wait_ms: u64) -> Result<Waited, Failure> {
+/// Waits up to `wait_ms` for a queued lease to be granted or end, then returns its current state.
+pub(super) async fn follow(
+    call: &Call,
+    seen: &Lease,
+    seen_ms: u64,
+    wait_ms: u64,
+) -> Result<WaitResult, ApiError> {
     let lease = seen.id;
-    let _place = place(call).await?;
-    let attachment = call.app.consensus.attach(lease);
+    let _place = acquire_permit(call).await?;
+    let attachment = call.app.consensus.register_waiter(lease);
     let limit = Duration::from_millis(wait_ms);
-    call.waits(limit);
-    // Whoever reads a lease is told how it is, also where nothing came of the wait.
-    match settled_already(call, lease, seen_ms) {
+    call.start_waiting(limit);
+    // A read returns the lease's state even if the wait failed.
+    match local_outcome(call, lease, seen_ms) {
         Ok(Some(waited)) => return Ok(waited),
         Ok(None) => {}
-        Err(_) => return as_it_is(call, lease),
+        Err(_) => return current_lease(call, lease),
     }
-    let granted = match settled(call, attachment, limit).await {
-        Some(Settled::Granted { log_ms }) => {
+    let granted = match wait_for_outcome(call, attachment, limit).await {
+        Some(WaitOutcome::Granted { log_ms }) => {
             granted(call, lease, seen_ms, log_ms.saturating_sub(seen_ms)).map(Some)
         }
-        Some(Settled::LookAnew | Settled::Lost) | None => settled_already(call, lease, seen_ms),
+        Some(WaitOutcome::LookAnew | WaitOutcome::Lost) | None => local_outcome(call, lease, seen_ms),
     };
-    granted.ok().flatten().map_or_else(|| as_it_is(call, lease), Ok)
+    granted.ok().flatten().map_or_else(|| current_lease(call, lease), Ok)
 }
 
-async fn place(call: &Call) -> Result<Place, Failure> {
+async fn acquire_permit(call: &Call) -> Result<TenantPermit, ApiError> {
     let tenant = call.tenant().await.map_err(|failure| failure.applied(Applied::Unknown))?;
-    call.app.waiting.take(&tenant).ok_or_else(|| {
+    call.app.waiting.try_acquire(&tenant).ok_or_else(|| {
         let detail = format!(
-            "as many requests wait here as may, of {} for all tenants: ask another node",
+            "too many waiting requests for this node or tenant (limit: {}, shared by all tenants); \
+             retry on another node with the same idempotency key",
             call.app.limits.waiting
         );
         Problem::new(ErrorCode::Overloaded, detail).with_applied(Applied::Unknown).into()
     })
 }
 
-/// `None`: nothing has become of it in time, or the node is about to stop.
-async fn settled(call: &Call, mut attachment: Attachment, limit: Duration) -> Option<Settled> {
+/// Waits for the outcome of a queued lease. Returns `None` on timeout or shutdown.
+async fn wait_for_outcome(call: &Call, mut attachment: WaiterHandle, limit: Duration) -> Option<WaitOutcome> {
     let settled = tokio::select! {
-        // Cancel safe: what has become of it stays readable.
+        // Cancel safe: the outcome remains readable.
         settled = timeout(limit, attachment.settled()) => settled.ok(),
         () = call.app.draining.cancelled() => None,
     };
-    attachment.answered();
+    attachment.mark_responded();
     settled
 }
 
-/// What this node's state says of a lease that was waited for; `None` where it still waits. `seen_ms` as in [`granted`].
-fn settled_already(call: &Call, lease: LeaseId, seen_ms: u64) -> Result<Option<Waited>, Failure> {
+/// Reads the outcome of a wait from the local state, or `None` if the lease is still queued. See [`granted`]
+/// for `seen_ms`.
+fn local_outcome(call: &Call, lease: LeaseId, seen_ms: u64) -> Result<Option<WaitResult>, ApiError> {
     let (waits, refusal, index) =
         call.app.consensus.read(|state, index| (state.is_waiting(lease), state.wait_refusal(lease), index));
     match refusal {
-        Some(refusal) => Err(Failure::refused(refusal).at(index)),
+        Some(refusal) => Err(ApiError::refused(refusal).at(index)),
         None if waits => Ok(None),
-        // Granted before anybody could be woken: nothing is known to have been waited for by this request.
+        // The lease was granted without notifying this request, so no wait time can be attributed to it.
         None => granted(call, lease, seen_ms, 0).map(Some),
     }
 }
 
-/// The lease, if it is still held, with its grant. `seen_ms` is the log time that the request is known to have come after: the
-/// state's own stands still while nothing is written, and what is left of a lease does not.
-fn granted(call: &Call, lease: LeaseId, seen_ms: u64, waited_ms: u64) -> Result<Waited, Failure> {
+/// Returns the lease with its grant if it is still held.
+///
+/// `seen_ms` is a log time known to have passed. The state's own time does not advance without writes, so it
+/// could overstate the remaining TTL.
+fn granted(call: &Call, lease: LeaseId, seen_ms: u64, waited_ms: u64) -> Result<WaitResult, ApiError> {
     let wall = clock::wall();
     let (grantable, index) = call.app.consensus.read(|state, index| {
         let now = Now { log_ms: state.log_ms().max(seen_ms), wall };
-        (Grantable::read(state, lease, now), index)
+        (GrantInput::read(state, lease, now), index)
     });
     let mut grantable =
-        grantable.ok_or_else(|| Failure::new(ErrorCode::NotFound, "there is no such lease").at(index))?;
+        grantable.ok_or_else(|| ApiError::new(ErrorCode::NotFound, "lease not found").at(index))?;
     let granted = &mut grantable.granted;
     if granted.lease.state == LeaseState::Ended {
         let reason = granted.lease.reason.unwrap_or(ringfence_protocol::problem::EndReason::Expired);
-        return Err(Failure::refused(ringfence_core::Refusal::LeaseEnded { lease, reason }).at(index));
+        return Err(ApiError::refused(ringfence_core::Refusal::LeaseEnded { lease, reason }).at(index));
     }
     granted.lease.waited_ms = waited_ms;
-    Ok(Waited { lease: grant::with_grant(call, grantable)?, index })
+    Ok(WaitResult { lease: grant::with_grant(call, grantable)?, index })
 }
 
-fn as_it_is(call: &Call, lease: LeaseId) -> Result<Waited, Failure> {
+fn current_lease(call: &Call, lease: LeaseId) -> Result<WaitResult, ApiError> {
     let wall = clock::wall();
     call.app.consensus.read(|state, index| {
         let view = state.view(lease, Now { log_ms: state.log_ms(), wall });
-        let missing = || Failure::new(ErrorCode::NotFound, "there is no such lease").at(index);
-        view.map(|lease| Waited { lease, index }).ok_or_else(missing)
+        let missing = || ApiError::new(ErrorCode::NotFound, "lease not found").at(index);
+        view.map(|lease| WaitResult { lease, index }).ok_or_else(missing)
     })
 }
 
-fn still_waits(lease: LeaseId) -> Failure {
-    let detail =
-        format!("{lease} may still wait: send the same again, with its key, within the grace of the cluster");
+fn still_queued_error(lease: LeaseId) -> ApiError {
+    let detail = format!(
+        "lease {lease} may still be queued; retry with the same idempotency key within the \
+             cluster's grace period"
+    );
     Problem::new(ErrorCode::OutcomeUncertain, detail).with_applied(Applied::Unknown).into()
 }
 
-impl Waited {
-    /// The answer to a request that asked for it.
-    pub(super) fn created(self, replayed: Option<bool>) -> Answer<Lease> {
+impl WaitResult {
+    /// Builds the `201` response to an acquire request.
+    pub(super) fn created(self, replayed: Option<bool>) -> ApiResponse<Lease> {
         let location = format!("/v1/leases/{}", self.lease.id);
-        Answer::ok(self.lease, self.index).created_at(location).replayed(replayed)
+        ApiResponse::ok(self.lease, self.index).created_at(location).replayed(replayed)
     }
 }

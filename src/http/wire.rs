@@ -1,5 +1,5 @@
-//! What tells a [`Line`] what its client is waited for: the bytes, the bodies of requests, and those of answers.
-use super::lines::{Awaited, Line, Work};
+//! Socket and body wrappers that report client activity to [`ConnectionState`].
+use super::lines::{ActiveRequest, ClientWait, ConnectionState};
 use crate::tls::Stream;
 use axum::body::Body;
 use bytes::Bytes;
@@ -15,21 +15,21 @@ use tokio::{
     time::Instant,
 };
 
-/// A connection that tells when its client sends, and when it takes nothing.
-pub(super) struct Wire {
+/// A connection that reports incoming data and stalled writes.
+pub(super) struct MonitoredStream {
     stream: Stream,
-    line: Arc<Line>,
-    /// What was read to find out what the client speaks, and is read again.
+    line: Arc<ConnectionState>,
+    /// Bytes consumed during protocol detection, returned by subsequent reads.
     looked_at: Bytes,
 }
 
-impl Wire {
-    pub(super) const fn new(stream: Stream, line: Arc<Line>) -> Self {
+impl MonitoredStream {
+    pub(super) const fn new(stream: Stream, line: Arc<ConnectionState>) -> Self {
         Self { stream, line, looked_at: Bytes::new() }
     }
 
-    /// Whether the first that the client says is this. Then it is taken, else it is still there to be read.
-    pub(super) async fn begins_with<const N: usize>(&mut self, preface: &[u8; N]) -> io::Result<bool> {
+    /// Returns whether the connection starts with `preface`. Consumes the bytes only if they match.
+    pub(super) async fn consume_preface<const N: usize>(&mut self, preface: &[u8; N]) -> io::Result<bool> {
         let (mut said, mut length) = ([0; N], 0);
         while length < N && preface.starts_with(&said[..length]) {
             match self.read(&mut said[length..]).await? {
@@ -45,12 +45,12 @@ impl Wire {
     }
 
     fn written<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        self.line.taken(result.is_ready());
+        self.line.record_write(result.is_ready());
         result
     }
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for MonitoredStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -64,13 +64,13 @@ impl AsyncRead for Wire {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
         if buffer.filled().len() > before {
-            self.line.heard();
+            self.line.record_read();
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for MonitoredStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.written(result)
@@ -100,23 +100,23 @@ impl AsyncWrite for Wire {
     }
 }
 
-/// The body of a request that has its connection for itself. It is waited for only while somebody wants to read it: a handler that waits for something else
-/// is worked for, not waited for.
-pub(super) struct Arriving {
+/// A request body on a non-multiplexed connection. The connection counts as blocked on the client only while
+/// the handler is waiting for body data.
+pub(super) struct RequestBody {
     body: Incoming,
-    line: Arc<Line>,
-    /// When its head was there.
+    line: Arc<ConnectionState>,
+    /// Time at which the request headers arrived.
     since: Instant,
 }
 
-impl Arriving {
-    /// The body of a request that begins to be worked on.
-    pub(super) fn new(body: Incoming, line: Arc<Line>) -> Self {
+impl RequestBody {
+    /// Wraps the body of a new request.
+    pub(super) fn new(body: Incoming, line: Arc<ConnectionState>) -> Self {
         Self { body, line, since: Instant::now() }
     }
 }
 
-impl hyper::body::Body for Arriving {
+impl hyper::body::Body for RequestBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -126,9 +126,9 @@ impl hyper::body::Body for Arriving {
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx);
         if frame.is_ready() {
-            self.line.busy();
+            self.line.set_busy();
         } else {
-            self.line.awaits(Awaited::Body, self.since);
+            self.line.set_blocked(ClientWait::Body, self.since);
         }
         frame
     }
@@ -142,32 +142,32 @@ impl hyper::body::Body for Arriving {
     }
 }
 
-impl Drop for Arriving {
-    /// Nobody wants the rest.
+impl Drop for RequestBody {
+    /// Stops waiting for the rest of the body.
     fn drop(&mut self) {
-        self.line.busy();
+        self.line.set_busy();
     }
 }
 
-/// The body of an answer; when it is gone, so is its request.
-pub(super) struct Leaving {
+/// A response body that marks its request as finished when dropped.
+pub(super) struct ResponseBody {
     body: Body,
-    /// What of its last frame is still to be given out.
+    /// Unsent remainder of the last frame.
     rest: Bytes,
-    work: Work,
+    work: ActiveRequest,
 }
 
-/// The most that is given out at a time: over HTTP/2 a client that takes a single byte has the whole piece copied into memory.
-const MOST_AT_ONCE: usize = 16 * 1024;
+/// Maximum response chunk size. On HTTP/2 a whole chunk is buffered even if the client accepts only one byte.
+const MAX_CHUNK_BYTES: usize = 16 * 1024;
 
-impl Leaving {
-    pub(super) fn new(body: Body, mut work: Work) -> Self {
-        work.lies_ready(true);
+impl ResponseBody {
+    pub(super) fn new(body: Body, mut work: ActiveRequest) -> Self {
+        work.set_response_pending(true);
         Self { body, rest: Bytes::new(), work }
     }
 }
 
-impl hyper::body::Body for Leaving {
+impl hyper::body::Body for ResponseBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -175,10 +175,10 @@ impl hyper::body::Body for Leaving {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        // Over HTTP/2 it is asked for only once the client has room for some of it.
+        // On HTTP/2 the body is polled only when the client's flow-control window has capacity.
         if self.rest.is_empty() {
             let frame = Pin::new(&mut self.body).poll_frame(cx);
-            self.work.lies_ready(frame.is_ready());
+            self.work.set_response_pending(frame.is_ready());
             match frame.map_ok(Frame::into_data) {
                 Poll::Ready(Some(Ok(Ok(data)))) => self.rest = data,
                 Poll::Ready(Some(Ok(Err(other)))) => return Poll::Ready(Some(Ok(other))),
@@ -187,10 +187,10 @@ impl hyper::body::Body for Leaving {
                 Poll::Pending => return Poll::Pending,
             }
         } else {
-            // Whoever asks for the next piece has taken the one before: the answer flows.
-            self.work.lies_ready(true);
+            // A poll for the next chunk means that the previous one was consumed, so reset the stall timer.
+            self.work.set_response_pending(true);
         }
-        let most = self.rest.len().min(MOST_AT_ONCE);
+        let most = self.rest.len().min(MAX_CHUNK_BYTES);
         Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(most)))))
     }
 
@@ -220,16 +220,16 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn an_answer_is_given_out_in_pieces_that_a_client_has_asked_for() {
+    async fn response_is_sent_in_chunks_on_demand() {
         let whole = Bytes::from((0..100_000_u32).map(|at| at.to_le_bytes()[0]).collect::<Vec<_>>());
-        let work = Arc::new(Line::new()).begin(true);
-        let mut leaving = Leaving::new(Body::from(whole.clone()), work);
+        let work = Arc::new(ConnectionState::new()).begin(true);
+        let mut leaving = ResponseBody::new(Body::from(whole.clone()), work);
         let (mut given, mut left) = (Vec::new(), whole.len() as u64);
         while left > 0 {
             assert_eq!(hyper::body::Body::size_hint(&leaving).exact(), Some(left));
             let frame = poll_fn(|cx| hyper::body::Body::poll_frame(Pin::new(&mut leaving), cx)).await;
             let piece = frame.unwrap().unwrap().into_data().unwrap();
-            assert!((1..=MOST_AT_ONCE).contains(&piece.len()));
+            assert!((1..=MAX_CHUNK_BYTES).contains(&piece.len()));
             left -= piece.len() as u64;
             given.extend_from_slice(&piece);
         }
@@ -237,19 +237,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_is_waited_for_as_long_as_it_takes_nothing() {
+    async fn connection_is_stalled_while_the_client_does_not_read() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let line = Arc::new(Line::new());
-        line.busy();
-        let mut wire = Wire::new(Stream::Plain(listener.accept().await.unwrap().0), Arc::clone(&line));
+        let line = Arc::new(ConnectionState::new());
+        line.set_busy();
+        let mut wire =
+            MonitoredStream::new(Stream::Plain(listener.accept().await.unwrap().0), Arc::clone(&line));
         let part = [0; 1 << 16];
         let mut write_once =
             async || poll_fn(|cx| Poll::Ready(Pin::new(&mut wire).poll_write(cx, &part))).await;
         while write_once().await.is_ready() {
-            assert_eq!(line.awaited(), None);
+            assert_eq!(line.blocked_on(), None);
         }
-        assert!(matches!(line.awaited(), Some((Awaited::Reader, _))));
+        assert!(matches!(line.blocked_on(), Some((ClientWait::Reader, _))));
         let drain = async {
             let mut sink = vec![0; 1 << 20];
             loop {
@@ -260,6 +261,6 @@ mod tests {
             () = drain => {}
             written = timeout(Duration::from_secs(30), wire.write_all(&part)) => written.unwrap().unwrap(),
         }
-        assert_eq!(line.awaited(), None);
+        assert_eq!(line.blocked_on(), None);
     }
 }

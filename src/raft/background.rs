@@ -1,45 +1,46 @@
-//! Long work that requests must not wait for: on a thread of its own, which yields to all others.
+//! Runs long work on a dedicated low-priority thread, so that it does not delay requests.
 //!
-//! Where there are few cores, a thread that writes a large state out would otherwise take turns with the one that runs
+//! On a machine with few cores, serializing a large state would otherwise compete with the thread that runs
 //! Raft and HTTP.
 use rustix::process::nice;
 use std::{io, thread};
 use tokio::sync::oneshot;
 
-/// How far the thread steps back: ordinary threads get about ten times its share of a core that both want.
-const STEP_BACK: i32 = 10;
+/// Nice increment of the thread. On a contended core, a normal thread gets about ten times as much CPU time.
+const NICE_INCREMENT: i32 = 10;
 
-/// Does the work and gives back what came of it. The work is done to its end even if nobody waits any more.
+/// Runs `work` on a low-priority thread and returns its result. The work completes even if the future is
+/// dropped.
 ///
 /// # Errors
-/// Where no thread can be made, or the work panicked.
+/// Fails if the thread cannot be spawned or `work` panics.
 pub(super) async fn in_background<T: Send + 'static>(
     name: &'static str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
     #[cfg(test)]
-    if crate::simulated::is_on() {
+    if crate::simulated::is_active() {
         return Ok(work());
     }
     let (done, waiting) = oneshot::channel();
     thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // On Linux this is the thread's own.
-        if let Err(error) = nice(STEP_BACK) {
-            tracing::debug!(%error, "a thread can't step back behind others");
+        // On Linux, the nice value is per thread.
+        if let Err(error) = nice(NICE_INCREMENT) {
+            tracing::debug!(%error, "failed to lower the priority of a background thread");
         }
-        // Whoever asked may be gone: the node is stopping.
+        // The receiver may have been dropped during shutdown.
         done.send(work()).ok();
     })?;
-    waiting.await.map_err(|_| io::Error::other("a thread in the background ended without an answer"))
+    waiting.await.map_err(|_| io::Error::other("a background thread exited without a result"))
 }
 
-/// Does short work that waits for the disk on a thread for such.
+/// Runs short, blocking disk I/O on the blocking thread pool.
 ///
 /// # Errors
-/// Where the work panicked, or the runtime ends.
+/// Fails if `work` panics or the runtime shuts down.
 pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     #[cfg(test)]
-    if crate::simulated::is_on() {
+    if crate::simulated::is_active() {
         return Ok(work());
     }
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
@@ -51,15 +52,15 @@ mod tests {
     use rustix::process::getpriority_process;
 
     #[tokio::test]
-    async fn work_in_the_background_steps_back_and_nobody_else_does() {
+    async fn only_the_background_thread_gets_lower_priority() {
         let before = getpriority_process(None).unwrap();
         let there = in_background("test", || getpriority_process(None).unwrap()).await.unwrap();
-        assert_eq!(there, (before + STEP_BACK).min(19));
+        assert_eq!(there, (before + NICE_INCREMENT).min(19));
         assert_eq!(getpriority_process(None).unwrap(), before);
     }
 
     #[tokio::test]
-    async fn work_that_panics_is_an_error_and_no_hang() {
+    async fn panicking_work_returns_an_error() {
         let panics = || -> u8 { panic!("on purpose") };
         assert!(in_background("test", panics).await.is_err());
     }

@@ -1,41 +1,42 @@
-//! A backup of the state, as new as everything that was acknowledged before it was asked for.
+//! State backups. A backup includes every write acknowledged before it was requested.
 use super::{
     Unavailable,
     consensus::Consensus,
-    replica::{Content, Position},
+    replica::{AppliedState, Position},
 };
-use crate::{clock, storage::backup::BackupHead};
+use crate::{clock, storage::backup::BackupMetadata};
 use bytes::Bytes;
 
-/// A whole state, and what it is.
+/// A serialized state and its header.
 #[derive(Debug)]
 pub struct Backup {
-    /// What it is.
-    pub head: BackupHead,
-    /// The state's bytes.
+    /// The backup metadata.
+    pub head: BackupMetadata,
+    /// The serialized state.
     pub state: Bytes,
 }
 
 impl Consensus {
-    /// Takes a backup on this node. The state is written out on a thread of its own; changes go on.
+    /// Takes a backup on this node. Serialization runs on a separate thread and does not block writes.
     ///
     /// # Errors
-    /// [`Unavailable`]: nothing older is given out instead.
+    /// Returns [`Unavailable`] if the state cannot be confirmed as current. Never falls back to stale state.
     pub async fn backup(&self) -> Result<Backup, Unavailable> {
         self.read_point().await?;
         let content = self.shared().replica.snapshot();
-        // After the copy: no entry in it has a later wall time of an honest clock.
+        // Read after cloning the state, so that no included entry has a later timestamp if clocks are
+        // correct.
         let taken_unix_ms = clock::wall().unix_ms();
-        let write = move || write_out(&content, taken_unix_ms);
+        let write = move || serialize_backup(&content, taken_unix_ms);
         tokio::task::spawn_blocking(write).await.map_err(|_| Unavailable::ShuttingDown)?
     }
 }
 
-fn write_out(content: &Content, taken_unix_ms: u64) -> Result<Backup, Unavailable> {
-    // Before the first command of a cluster there is nothing to back up.
+fn serialize_backup(content: &AppliedState, taken_unix_ms: u64) -> Result<Backup, Unavailable> {
+    // There is nothing to back up before the genesis command.
     let genesis = content.state().identity().ok_or(Unavailable::NoLeader)?;
     let Position { index, term } = content.position();
-    let head = BackupHead {
+    let head = BackupMetadata {
         cluster: genesis.cluster.to_string(),
         incarnation: genesis.incarnation.to_string(),
         index,

@@ -1,10 +1,10 @@
-//! How a cluster begins: one node, told to once, asks the others who they are and puts them into the first
-//! membership by the random ids of their data folders.
+//! Cluster bootstrap. One node probes the initial members and creates the first membership, which identifies
+//! each member by the random ID of its data directory.
 use super::{
     consensus::Consensus,
     peer::{
         connection::{Connection, PeerError},
-        hello::{Hello, Life, Local, Purpose, Welcome},
+        hello::{ClusterIdentity, Hello, NodeInfo, Purpose, Welcome},
         transport::PeerTransport,
     },
     service::save_identity,
@@ -16,41 +16,40 @@ use openraft::errors::{InitializeError, RaftError};
 use ringfence_protocol::id::{ClusterId, Incarnation};
 use std::{collections::BTreeMap, io, time::Duration};
 
-const PROBE_LIMIT: Duration = Duration::from_secs(1);
-const PROBE_PAUSE: Duration = Duration::from_millis(50);
-/// How long the first members may take to come up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Maximum time to wait for each initial member to start.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why a cluster can't begin.
+/// An error from bootstrapping a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// A member of `cluster.initial` does not answer, or isn't who it should be.
-    #[error(
-        "node {node} of `cluster.initial` can't be made a member: {reason}. Start it, or correct the list"
-    )]
+    /// A member of `cluster.initial` is unreachable or has an unexpected identity.
+    #[error("failed to add node {node} from `cluster.initial`: {reason}; start the node or correct the list")]
     Member {
-        /// Its number.
+        /// The node ID.
         node: u64,
-        /// What is wrong.
+        /// The cause of the failure.
         reason: String,
     },
-    /// A member has a cluster already.
+    /// An initial member already belongs to a cluster.
     #[error(
-        "node {node} belongs to a cluster already: a cluster begins with empty nodes only. Start without `--bootstrap` \
-         if this node is part of it, or give node {node} an empty data folder"
+        "node {node} already belongs to a cluster, but bootstrap requires empty nodes; start \
+         without `--bootstrap` if this node is part of that cluster, or give node {node} an empty \
+         data directory"
     )]
     Taken {
-        /// Its number.
+        /// The node ID.
         node: u64,
     },
-    /// This node is not in its own list.
-    #[error("node {0} is not in its own `cluster.initial`")]
+    /// This node is missing from `cluster.initial`.
+    #[error("node {0} is not in its own `cluster.initial`; add it to the list")]
     NotListed(u64),
     /// The identity could not be written.
-    #[error("who this node is can't be written: {0}")]
+    #[error("failed to write the node identity file: {0}")]
     Io(#[from] io::Error),
-    /// Raft refused.
-    #[error("the first membership was refused: {0}")]
+    /// Raft rejected the initial membership.
+    #[error("failed to initialize the cluster membership: {0}")]
     Raft(String),
 }
 
@@ -63,41 +62,43 @@ impl Consensus {
         )
     }
 
-    /// Begins a cluster with `initial` (node id and peer address each), or does nothing where this node has one.
+    /// Bootstraps a cluster from `initial`, a map from node ID to peer address. Does nothing if this node is
+    /// already initialized.
     ///
-    /// It may be repeated until it succeeds: a crash in between leaves nodes that know the cluster's id and no log.
+    /// Safe to retry: a crash during bootstrap leaves nodes that have the cluster ID but no log.
     ///
     /// # Errors
-    /// [`BootstrapError`], with what to correct.
+    /// Returns a [`BootstrapError`] that describes what to correct.
     pub async fn bootstrap(&self, initial: &BTreeMap<u64, String>) -> Result<(), BootstrapError> {
         let shared = self.shared();
         let initialized =
             shared.raft.is_initialized().await.map_err(|error| BootstrapError::Raft(error.to_string()))?;
         if initialized {
-            tracing::info!("this node is part of a cluster already: nothing to begin");
+            tracing::info!("this node already belongs to a cluster; skipping bootstrap");
             return Ok(());
         }
         let local = shared.myself.get();
         if !initial.contains_key(&local.node) {
             return Err(BootstrapError::NotListed(local.node));
         }
-        let life = local.life.unwrap_or_else(new_life);
+        let life = local.life.unwrap_or_else(new_cluster_identity);
         let members = probe_all(shared, initial, life).await?;
         if local.life.is_none() {
-            let joined = Local { life: Some(life), ..local };
+            let joined = NodeInfo { life: Some(life), ..local };
             save_identity(self.data_dir(), &joined).await?;
             shared.myself.set(joined);
         }
         match shared.raft.initialize(members).await {
-            // Another start of this node, or a peer that it reached, was quicker.
+            // `NotAllowed` means that an earlier start of this node, or a peer it reached, initialized Raft
+            // first.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(error) => Err(BootstrapError::Raft(error.to_string())),
         }
     }
 }
 
-fn new_life() -> Life {
-    Life {
+fn new_cluster_identity() -> ClusterIdentity {
+    ClusterIdentity {
         cluster: ClusterId::from_bits(ids::ulid_bits()),
         incarnation: Incarnation::from_bits(ids::ulid_bits()),
     }
@@ -106,7 +107,7 @@ fn new_life() -> Life {
 async fn probe_all(
     shared: &Shared,
     initial: &BTreeMap<u64, String>,
-    life: Life,
+    life: ClusterIdentity,
 ) -> Result<BTreeMap<u64, Member>, BootstrapError> {
     let local = shared.myself.get();
     let mut members = BTreeMap::new();
@@ -127,10 +128,10 @@ async fn probe_all(
     Ok(members)
 }
 
-/// Asks until the peer is there.
+/// Probes a peer, retrying until it responds or the startup timeout expires.
 async fn probe(
     transport: &PeerTransport,
-    local: &Local,
+    local: &NodeInfo,
     node: u64,
     address: &str,
 ) -> Result<Welcome, BootstrapError> {
@@ -139,9 +140,9 @@ async fn probe(
         match probe_once(transport, local, node, address).await {
             Ok(welcome) => return Ok(welcome),
             Err(PeerError::Unreachable { .. } | PeerError::Broken { .. })
-                if clock::since(started) < PATIENCE =>
+                if clock::since(started) < STARTUP_TIMEOUT =>
             {
-                tokio::time::sleep(PROBE_PAUSE).await;
+                tokio::time::sleep(PROBE_RETRY_DELAY).await;
             }
             Err(error) => {
                 return Err(BootstrapError::Member { node, reason: error.to_string() });
@@ -150,16 +151,16 @@ async fn probe(
     }
 }
 
-/// Asks who is there.
+/// Requests the identity of the node at `address`.
 ///
 /// # Errors
-/// Where nobody is, or nobody that could belong to this cluster as that node.
+/// Fails if the peer is unreachable or cannot join this cluster as `node`.
 pub(super) async fn probe_once(
     transport: &PeerTransport,
-    local: &Local,
+    local: &NodeInfo,
     node: u64,
     address: &str,
 ) -> Result<Welcome, PeerError> {
     let hello = Hello { life: None, ..local.hello(node, None, Purpose::Probe) };
-    Connection::open(transport, address, &hello, PROBE_LIMIT).await.map(|(_, welcome)| welcome)
+    Connection::open(transport, address, &hello, PROBE_TIMEOUT).await.map(|(_, welcome)| welcome)
 }

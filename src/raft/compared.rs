@@ -1,23 +1,23 @@
-//! The content that is to be compared with the other replicas': left by whoever applies, taken by whoever hashes.
-use super::replica::Content;
+//! Passes a copy of the state from the apply task to the task that hashes it for comparison between replicas.
+use super::replica::AppliedState;
 use std::sync::{Mutex, PoisonError};
 use tokio::sync::Notify;
 
-/// A place for one content. One that comes while another one still lies there is not kept.
+/// A slot for one state awaiting hashing. A state that arrives while the slot is full is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Compared {
-    place: Mutex<Option<Content>>,
+pub(crate) struct ComparisonSlot {
+    place: Mutex<Option<AppliedState>>,
     arrived: Notify,
 }
 
-impl Compared {
-    pub(crate) fn put(&self, content: Content) {
+impl ComparisonSlot {
+    pub(crate) fn put(&self, content: AppliedState) {
         self.place.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(content);
         self.arrived.notify_one();
     }
 
-    /// Waits for the next one, which is the caller's then. Cancel safe.
-    pub(crate) async fn next(&self) -> Content {
+    /// Waits for the next state and removes it from the slot. Cancel safe.
+    pub(crate) async fn next(&self) -> AppliedState {
         loop {
             if let Some(content) = self.place.lock().unwrap_or_else(PoisonError::into_inner).take() {
                 return content;

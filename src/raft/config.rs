@@ -1,65 +1,66 @@
-//! What a node's consensus is told, and what Raft is told of it.
+//! Consensus configuration and its mapping to openraft settings.
 use super::{open::StartError, peer::transport::PeerTransport};
 use crate::audit::JournalConfig;
 use openraft::SnapshotPolicy;
 use ringfence_core::Retention;
 use std::{path::PathBuf, time::Duration};
 
-/// What a node's consensus is told.
+/// The consensus configuration of one node.
 #[derive(Debug, Clone)]
 pub struct ConsensusConfig {
-    /// Its number, 1 or more, never used again once its folder was wiped.
+    /// The node ID, at least 1. Must not be reused after the data directory is wiped.
     pub node: u64,
-    /// Its data folder.
+    /// The data directory.
     pub data_dir: PathBuf,
     /// `cluster.name`.
     pub name: String,
-    /// How it reaches the others, and they it.
+    /// The transport for incoming and outgoing peer connections.
     pub transport: PeerTransport,
-    /// Where its API listens, for `GET /v1/cluster`.
+    /// The API address reported by `GET /v1/cluster`.
     pub api: String,
-    /// The time between two heartbeats of a leader, in milliseconds.
+    /// The leader's heartbeat interval, in milliseconds.
     pub heartbeat_ms: u64,
-    /// The shortest election timeout, in milliseconds; the longest is [`Self::election_max_ms`]. A node tries to lead once the
-    /// lease of the last leader, which is as long as the longest, has run out and then one of these.
+    /// Minimum election timeout, in milliseconds. The maximum is [`Self::election_max_ms`]. A node starts an
+    /// election one timeout after the leader lease expires. That lease lasts for the maximum timeout.
     pub election_ms: u64,
-    /// After how many entries at most the state is written out and the log is cut; a tenth of that is kept behind, for
-    /// followers that are a little late.
+    /// Maximum number of entries between snapshots. Compaction retains a tenth of this number for lagging
+    /// followers.
     pub snapshot_every: u64,
-    /// How often replicas compare their states, in milliseconds; 0: never.
+    /// Interval between replica state comparisons, in milliseconds. 0 disables them.
     pub compare_every_ms: u64,
-    /// The keys that this node publishes, by their `kid`; the first is the one that it would sign with.
+    /// The `kid` of each key that this node publishes. The first is its preferred signing key.
     pub kids: Vec<String>,
-    /// The most that one change of leader adds to a lease, in milliseconds. Of the cluster, not of the node: the
-    /// first leader's goes into the state.
+    /// Maximum time that one leader change adds to a lease, in milliseconds. Cluster-wide: the first leader's
+    /// value is stored in the replicated state.
     pub grace_ms: u64,
     /// `cluster.max_feature_level`.
     pub max_feature_level: Option<u32>,
-    /// How long operations are kept once they are over. The longest that any member is told holds for all.
+    /// Retention period of finished operations. The longest period configured on any member applies.
     pub retention: Retention,
-    /// The audit journal.
+    /// The audit journal configuration.
     pub audit: JournalConfig,
 }
 
 impl ConsensusConfig {
-    /// The longest election timeout, in milliseconds.
+    /// Returns the maximum election timeout, in milliseconds.
     #[must_use]
     pub const fn election_max_ms(&self) -> u64 {
         self.election_ms + self.election_ms * 2 / 5
     }
 
-    /// The highest feature level that this node agrees to.
+    /// Returns the highest feature level that this node accepts.
     pub(super) fn max_level(&self) -> u32 {
         ringfence_core::level::supported().min(self.max_feature_level.unwrap_or(u32::MAX))
     }
 
-    /// Neighbours write their states at different times, so that a majority always has its disk for the log.
-    const fn own_snapshot_every(&self) -> u64 {
+    /// Returns the snapshot interval, staggered by node ID so that a majority of disks stays available for
+    /// log writes.
+    const fn staggered_snapshot_interval(&self) -> u64 {
         self.snapshot_every - self.snapshot_every / 20 * (self.node % 5)
     }
 
-    /// An fsync that takes longer is a slow one: two of the shortest elections.
-    pub(super) const fn slow_sync(&self) -> Duration {
+    /// Returns the threshold for a slow fsync: twice the minimum election timeout.
+    pub(super) const fn slow_sync_threshold(&self) -> Duration {
         Duration::from_millis(self.election_ms * 2)
     }
 
@@ -70,13 +71,14 @@ impl ConsensusConfig {
             election_timeout_min: self.election_ms,
             election_timeout_max: self.election_max_ms(),
             max_payload_entries: 256,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(self.own_snapshot_every()),
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(self.staggered_snapshot_interval()),
             max_in_snapshot_log_to_keep: self.snapshot_every / 10,
             replication_lag_threshold: self.snapshot_every / 10,
             purge_batch_size: 1024,
             install_snapshot_timeout: 120_000,
             enable_pre_vote: Some(true),
-            // A restarted leader must be elected anew: it can't know what has been decided without it.
+            // A restarted leader must be re-elected, because it cannot know what was committed while it was
+            // down.
             enable_leader_restore: Some(false),
             ..openraft::Config::default()
         };
@@ -89,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_write_their_states_at_different_entries_and_none_later_than_it_is_told() {
+    fn snapshot_intervals_are_staggered_and_within_the_configured_limit() {
         let config = |node| ConsensusConfig {
             max_feature_level: None,
             node,
@@ -106,7 +108,7 @@ mod tests {
             retention: Retention::default(),
             audit: JournalConfig::default(),
         };
-        let every = [1, 2, 3, 4, 5].map(|node| config(node).own_snapshot_every());
+        let every = [1, 2, 3, 4, 5].map(|node| config(node).staggered_snapshot_interval());
         assert_eq!(every, [190_000, 180_000, 170_000, 160_000, 200_000]);
     }
 }

@@ -1,19 +1,19 @@
-//! One node's part in the consensus: asked by everybody else.
+//! The consensus handle used by the rest of the node.
 use super::{
     ReadPoint, Unavailable,
     background::blocking,
     config::ConsensusConfig,
     disk, handover,
     history::History,
-    journal::{self, Journals, Which},
+    journal::{self, JournalKind, Journals},
     log_clock::LogClock,
-    members::{self, Changes},
-    network::{Myself, Network},
-    open::{Opened, StartError},
+    members::{self, MembershipManager},
+    network::{LocalIdentity, Network},
+    open::{NodeStorage, StartError},
     peer::{
         forward::Forwarder,
         hello::Purpose,
-        message::{ForwardAnswer, ForwardCall},
+        message::{ForwardRequest, ForwardResponse},
         server,
         transport::PeerTransport,
     },
@@ -21,19 +21,19 @@ use super::{
     reads::{self, Reads},
     service::Service,
     shared::{Shared, follow_leadership},
-    survey::{self, Survey},
+    survey::{self, PeerStatusTracker},
     ticks,
     types::{Applied, Member},
-    waits::{self, Attachment},
+    waits::{self, WaiterHandle},
     watch,
 };
 use crate::{
     clock,
-    storage::lock::FolderLock,
-    tasks::{AtEnd, Tasks},
+    storage::lock::DirectoryLock,
+    tasks::{ExitPolicy, Tasks},
 };
 use openraft::{Instant as _, Raft, async_runtime::watch::WatchReceiver};
-use ringfence_core::{ClientRequest, Denial, Done, Refusal, Request, State};
+use ringfence_core::{ClientRequest, Denial, Refusal, Request, State, Success};
 use ringfence_protocol::{
     LeaseId,
     planted::{self, Bug},
@@ -45,51 +45,51 @@ use std::{
 };
 use tokio::{net::TcpListener, sync::mpsc, time::timeout};
 
-/// How long a request waits for a leader before it is told that there is none.
-const LEADER_PATIENCE: Duration = Duration::from_millis(2500);
-const RETRY_PAUSE: Duration = Duration::from_millis(25);
-/// For how many of the longest elections a leader may be without a majority's answer.
-const SILENT_ELECTIONS: u32 = 3;
-/// How long a planned stop waits for Raft: one that waits for space on the disk does not stop by itself.
-const STOP_LIMIT: Duration = Duration::from_secs(5);
+/// Maximum time that a request waits for a leader.
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_millis(2500);
+const RETRY_DELAY: Duration = Duration::from_millis(25);
+/// Time that a leader may go without a quorum acknowledgement, in multiples of the maximum election timeout.
+const QUORUM_TIMEOUT_FACTOR: u32 = 3;
+/// Time that a graceful shutdown waits for Raft, which does not stop while it is waiting for disk space.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A member of the cluster, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its number.
+    /// The node ID.
     pub id: u64,
-    /// Where its API listens.
+    /// The API address.
     pub api: String,
-    /// Where its peers find it.
+    /// The peer address.
     pub peer: String,
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub voter: bool,
-    /// How far its log is known to be, where this node leads.
+    /// The highest log index known to be replicated to the member. Set only on the leader.
     pub matched: Option<u64>,
-    /// How long ago it last answered a heartbeat, where this node leads.
+    /// Time since the member last acknowledged a heartbeat. Set only on the leader.
     pub heard: Option<Duration>,
 }
 
 /// The cluster, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    /// This node.
+    /// The ID of this node.
     pub node: u64,
-    /// Who leads.
+    /// The ID of the leader, if known.
     pub leader: Option<u64>,
-    /// The term of Raft.
+    /// The current Raft term.
     pub term: u64,
-    /// For how long this node has led, if it does.
+    /// Time since this node became leader, if it is the leader.
     pub leading_for: Option<Duration>,
-    /// The last entry of this node's log.
+    /// The last index in this node's log.
     pub last_log: u64,
-    /// The last entry that this node has applied.
+    /// The last index that this node has applied.
     pub applied: u64,
     /// The members.
     pub members: Vec<MemberStatus>,
 }
 
-/// One node's part in the consensus. Cheap to clone.
+/// A handle to this node's Raft instance. Cheap to clone.
 #[derive(Clone)]
 pub struct Consensus {
     inner: Arc<Inner>,
@@ -100,19 +100,20 @@ struct Inner {
     proposals: Proposals,
     reads: Reads,
     forwarder: Arc<Forwarder>,
-    changes: Changes,
+    changes: MembershipManager,
     data_dir: PathBuf,
     journals: Journals,
-    _lock: FolderLock,
+    _lock: DirectoryLock,
 }
 
 impl Consensus {
-    /// Opens the data folder, starts Raft, and listens to peers.
+    /// Opens the data directory, starts Raft and accepts peer connections.
     ///
-    /// An empty folder becomes that of a new node, which waits for a cluster to take it in.
+    /// With an empty directory, the node waits to be added to a cluster.
     ///
     /// # Errors
-    /// [`StartError`]: damage, contradicting settings, or a folder that is in use. Nothing is repaired silently.
+    /// Returns [`StartError`] if data is corrupt, settings conflict or the directory is in use. Nothing is
+    /// repaired silently.
     pub async fn start(
         config: ConsensusConfig,
         peers: TcpListener,
@@ -124,7 +125,7 @@ impl Consensus {
         .await
     }
 
-    /// The same, with another way for peers to come in.
+    /// Starts the node with a custom peer server.
     pub(super) async fn start_serving<F>(
         config: ConsensusConfig,
         tasks: &Tasks,
@@ -136,12 +137,12 @@ impl Consensus {
         let raft_config = Arc::new(config.raft()?);
         let opened = {
             let config = config.clone();
-            blocking(move || Opened::open(&config)).await??
+            blocking(move || NodeStorage::open(&config)).await??
         };
-        let Opened { lock, local, log, machine, disk, journals, truncated } = opened;
+        let NodeStorage { lock, local, log, machine, disk, journals, truncated } = opened;
         let log_view = log.view();
         let replica = machine.replica();
-        let myself = Arc::new(Myself::new(local, config.transport.clone()));
+        let myself = Arc::new(LocalIdentity::new(local, config.transport.clone()));
         if super::rollback::is_marked(&config.data_dir)? {
             myself.rollbacks.quarantine();
         }
@@ -157,20 +158,25 @@ impl Consensus {
             grace_ms: config.grace_ms,
             leading_since: Mutex::default(),
             truncated: Mutex::new(truncated),
-            survey: Survey::new(config.kids.clone(), config.retention, config.max_level()),
+            survey: PeerStatusTracker::new(config.kids.clone(), config.retention, config.max_level()),
             leader_heard: Mutex::default(),
-            silence_limit: Duration::from_millis(config.election_max_ms()) * SILENT_ELECTIONS,
+            silence_limit: Duration::from_millis(config.election_max_ms()) * QUORUM_TIMEOUT_FACTOR,
             disk,
             raft,
             replica,
             myself,
         });
         let looked_after = disk::watch(Arc::clone(&shared), log_view, config.data_dir.clone());
-        tasks.spawn("disk", AtEnd::StopsNode, looked_after);
+        tasks.spawn("disk", ExitPolicy::StopsNode, looked_after);
         let (proposals, waiting) = Proposals::channel();
         let (reads, readers) = Reads::channel();
         let inner = Inner {
-            changes: Changes::new(Arc::clone(&shared), proposals.clone(), journals.clone(), tasks.clone()),
+            changes: MembershipManager::new(
+                Arc::clone(&shared),
+                proposals.clone(),
+                journals.clone(),
+                tasks.clone(),
+            ),
             shared,
             proposals,
             reads,
@@ -180,9 +186,9 @@ impl Consensus {
             _lock: lock,
         };
         let consensus = Self { inner: Arc::new(inner) };
-        tasks.spawn("peers", AtEnd::StopsNode, serve(config.transport, consensus.service()));
+        tasks.spawn("peers", ExitPolicy::StopsNode, serve(config.transport, consensus.service()));
         consensus.spawn(waiting, readers, tasks);
-        consensus.spawn_survey(Duration::from_millis(config.compare_every_ms), tasks);
+        consensus.spawn_status_tasks(Duration::from_millis(config.compare_every_ms), tasks);
         Ok(consensus)
     }
 
@@ -205,29 +211,34 @@ impl Consensus {
         tasks: &Tasks,
     ) {
         let shared = || Arc::clone(&self.inner.shared);
-        tasks.spawn("proposals", AtEnd::StopsNode, proposals::run(shared(), waiting, tasks.clone()));
-        tasks.spawn("reads", AtEnd::StopsNode, reads::run(shared(), readers));
-        tasks.spawn("ticks", AtEnd::StopsNode, ticks::run(shared(), self.inner.proposals.clone()));
-        for (name, which) in [("journal", Which::Audit), ("archive", Which::Archive)] {
+        tasks.spawn("proposals", ExitPolicy::StopsNode, proposals::run(shared(), waiting, tasks.clone()));
+        tasks.spawn("reads", ExitPolicy::StopsNode, reads::run(shared(), readers));
+        tasks.spawn("ticks", ExitPolicy::StopsNode, ticks::run(shared(), self.inner.proposals.clone()));
+        for (name, which) in [("journal", JournalKind::Audit), ("archive", JournalKind::Archive)] {
             let fetch = journal::fetch(shared(), self.inner.journals.clone(), which);
-            tasks.spawn(name, AtEnd::StopsNode, fetch);
+            tasks.spawn(name, ExitPolicy::StopsNode, fetch);
         }
         let waits = Arc::clone(&self.inner.shared.replica.feed().waits);
-        tasks.spawn("waits", AtEnd::StopsNode, waits::attend(self.clone(), waits));
-        tasks.spawn("leadership", AtEnd::StopsNode, follow_leadership(shared()));
-        tasks.spawn("half-done", AtEnd::StopsNode, members::finish_half_done(self.inner.changes.clone()));
-        tasks.spawn("removal", AtEnd::StopsNode, members::notice_removal(shared()));
+        tasks.spawn("waits", ExitPolicy::StopsNode, waits::report_waiters(self.clone(), waits));
+        tasks.spawn("leadership", ExitPolicy::StopsNode, follow_leadership(shared()));
+        tasks.spawn(
+            "half-done",
+            ExitPolicy::StopsNode,
+            members::finish_joint_changes(self.inner.changes.clone()),
+        );
+        tasks.spawn("removal", ExitPolicy::StopsNode, members::watch_removal(shared()));
     }
 
-    fn spawn_survey(&self, compare_every: Duration, tasks: &Tasks) {
+    fn spawn_status_tasks(&self, compare_every: Duration, tasks: &Tasks) {
         let shared = || Arc::clone(&self.inner.shared);
         let (proposals, data_dir) = (self.inner.proposals.clone(), self.inner.data_dir.clone());
-        tasks.spawn("survey", AtEnd::StopsNode, survey::run(shared(), data_dir));
-        tasks.spawn("digests", AtEnd::StopsNode, survey::follow_digests(shared()));
-        tasks.spawn("upkeep", AtEnd::StopsNode, survey::lead(shared(), proposals, compare_every));
+        tasks.spawn("survey", ExitPolicy::StopsNode, survey::run(shared(), data_dir));
+        tasks.spawn("digests", ExitPolicy::StopsNode, survey::follow_digests(shared()));
+        tasks.spawn("upkeep", ExitPolicy::StopsNode, survey::lead(shared(), proposals, compare_every));
     }
 
-    /// Which of the keys of [`ConsensusConfig::kids`] to sign with: one that all nodes that vote publish, if there is one.
+    /// Returns the index of the signing key in [`ConsensusConfig::kids`], preferring a key that all voters
+    /// publish.
     #[must_use]
     pub fn signing_key(&self) -> usize {
         self.inner.shared.survey.signing_key()
@@ -237,7 +248,7 @@ impl Consensus {
         &self.inner.shared
     }
 
-    pub(super) fn changes(&self) -> &Changes {
+    pub(super) fn changes(&self) -> &MembershipManager {
         &self.inner.changes
     }
 
@@ -253,34 +264,43 @@ impl Consensus {
         &self.inner.data_dir
     }
 
-    /// Puts a request into the log, through the leader, and gives back what applying it gave and the index at which
-    /// it was. This node's own state may not be that far yet.
+    /// Proposes a request through the leader and returns its result and log index. This node may not have
+    /// applied that index yet.
     ///
     /// # Errors
-    /// [`Unavailable`], and with it whether the request may have been applied.
-    pub async fn propose(&self, request: ClientRequest) -> Result<(Result<Done, Refusal>, u64), Unavailable> {
-        self.put(Request::Client(request)).await
+    /// Returns [`Unavailable`], whose variant indicates whether the request may have been applied.
+    pub async fn propose(
+        &self,
+        request: ClientRequest,
+    ) -> Result<(Result<Success, Refusal>, u64), Unavailable> {
+        self.propose_with_retry(Request::Client(request)).await
     }
 
-    /// Says in the log that somebody waits for these leases on this node.
+    /// Replicates a keepalive for the queued leases that have waiters on this node.
     ///
     /// # Errors
-    /// [`Unavailable`]: a waiter that no node says this of in time leaves the queue.
-    pub async fn attend(&self, leases: Vec<LeaseId>) -> Result<(), Unavailable> {
-        self.put(Request::Attend(leases)).await.map(|_| ())
+    /// Returns [`Unavailable`] if the proposal fails. A waiter without a timely keepalive is removed from the
+    /// queue.
+    pub async fn keep_waiters_alive(&self, leases: Vec<LeaseId>) -> Result<(), Unavailable> {
+        self.propose_with_retry(Request::Attend(leases)).await.map(|_| ())
     }
 
-    /// Says in the log that whoever waited for these leases on this node has left: they are granted to nobody before somebody asks
-    /// after them again.
+    /// Records in the log that this node's waiters for these leases have disconnected. The leases are not
+    /// granted until a client polls them again.
     ///
     /// # Errors
-    /// [`Unavailable`]
-    pub async fn absent(&self, leases: Vec<LeaseId>) -> Result<(), Unavailable> {
-        self.put(Request::Absent(leases)).await.map(|_| ())
+    /// Returns [`Unavailable`] if the proposal fails.
+    pub async fn report_disconnected(&self, leases: Vec<LeaseId>) -> Result<(), Unavailable> {
+        self.propose_with_retry(Request::Absent(leases)).await.map(|_| ())
     }
 
-    /// Has the journal say that somebody asked for what they may not do. Not where there is no leader: they are refused all the same.
-    pub(crate) async fn note_denial(&self, denial: Denial, approval: Option<ringfence_protocol::ApprovalId>) {
+    /// Records a denied request in the audit journal. Best effort: without a leader, the request is denied
+    /// but not recorded.
+    pub(crate) async fn record_denial(
+        &self,
+        denial: Denial,
+        approval: Option<ringfence_protocol::ApprovalId>,
+    ) {
         let request = match approval
             .filter(|_| self.read(|state, _| state.level() >= ringfence_core::level::AUTHORITY))
         {
@@ -288,17 +308,20 @@ impl Consensus {
             None => Request::Denied(Box::new(denial)),
         };
         if let Err(error) = self.propose_once(request).await {
-            tracing::warn!(%error, "the journal may not have a change that was refused");
+            tracing::warn!(%error, "a denied request may be missing from the audit journal");
         }
     }
 
-    /// Waits here for a lease that is in the queue, until what is given back is dropped.
+    /// Registers a local waiter for a queued lease until the returned handle is dropped.
     #[must_use]
-    pub fn attach(&self, lease: LeaseId) -> Attachment {
-        self.inner.shared.replica.feed().waits.attach(lease)
+    pub fn register_waiter(&self, lease: LeaseId) -> WaiterHandle {
+        self.inner.shared.replica.feed().waits.register(lease)
     }
 
-    async fn put(&self, request: Request) -> Result<(Result<Done, Refusal>, u64), Unavailable> {
+    async fn propose_with_retry(
+        &self,
+        request: Request,
+    ) -> Result<(Result<Success, Refusal>, u64), Unavailable> {
         let started = clock::monotonic();
         loop {
             match self.propose_once(request.clone()).await {
@@ -306,7 +329,7 @@ impl Consensus {
                     let reply = applied.reply.ok_or(Unavailable::Uncertain)?;
                     return Ok((reply, applied.index));
                 }
-                // It was surely not applied: whoever leads next may be asked.
+                // The request was definitely not applied, so it can be retried on the next leader.
                 Err(Unavailable::NoLeader) => self.wait_for_leader(started).await?,
                 Err(error) => return Err(error),
             }
@@ -319,49 +342,54 @@ impl Consensus {
         if leader == shared.myself.get().node {
             return self.inner.proposals.propose(request).await;
         }
-        match Box::pin(self.forward(leader, ForwardCall::Propose(Box::new(request)))).await? {
-            ForwardAnswer::Proposed(result) => match *result {
-                // It is the other node that stops.
+        match Box::pin(self.forward(leader, ForwardRequest::Propose(Box::new(request)))).await? {
+            ForwardResponse::Proposed(result) => match *result {
+                // The leader is shutting down, not this node.
                 Err(Unavailable::ShuttingDown) => Err(Unavailable::NoLeader),
                 told => told,
             },
-            ForwardAnswer::ReadPoint(_)
-            | ForwardAnswer::Members(_)
-            | ForwardAnswer::Described(_)
-            | ForwardAnswer::Journal(_) => Err(Unavailable::Uncertain),
+            ForwardResponse::ReadPoint(_)
+            | ForwardResponse::Members(_)
+            | ForwardResponse::Described(_)
+            | ForwardResponse::Journal(_) => Err(Unavailable::Uncertain),
         }
     }
 
-    /// Asks the leader, as long as it is the leader: one that was stopped or cut off never answers.
+    /// Forwards a call to the leader. Gives up if the leader changes, because a paused or partitioned leader
+    /// never responds.
     ///
-    /// Its future is large. Who calls this for every request boxes it, or the leader would carry and copy it too.
-    pub(super) async fn forward(&self, leader: u64, call: ForwardCall) -> Result<ForwardAnswer, Unavailable> {
+    /// The future is large. Box it on per-request paths, or the leader also pays for copying it.
+    pub(super) async fn forward(
+        &self,
+        leader: u64,
+        call: ForwardRequest,
+    ) -> Result<ForwardResponse, Unavailable> {
         let shared = &self.inner.shared;
         let member = shared.member(leader).ok_or(Unavailable::NoLeader)?;
         let hello = || shared.myself.hello(leader, &member, Purpose::Forward);
-        let another = shared.another_leads(leader);
+        let another = shared.wait_for_other_leader(leader);
         tokio::select! {
             biased;
-            answer = self.inner.forwarder.ask(&member.peer, hello, call) => answer,
-            // Dropping the question does not take it back: the old leader may have put it into its log.
+            answer = self.inner.forwarder.send_request(&member.peer, hello, call) => answer,
+            // Dropping the future does not cancel the request: the old leader may have appended it.
             _ = another => Err(Unavailable::Uncertain),
         }
     }
 
-    /// Waits until somebody else may lead, or gives up.
+    /// Waits for a possible leader change, or fails if the request has waited too long.
     pub(super) async fn wait_for_leader(&self, started: Instant) -> Result<(), Unavailable> {
-        if clock::since(started) > LEADER_PATIENCE {
+        if clock::since(started) > LEADER_WAIT_TIMEOUT {
             return Err(Unavailable::NoLeader);
         }
-        // Woken by a change; the pause covers one that came just before.
-        timeout(RETRY_PAUSE, self.inner.shared.leadership_changed()).await.ok();
+        // The timeout covers a change that happened just before subscribing.
+        timeout(RETRY_DELAY, self.inner.shared.leadership_changed()).await.ok();
         Ok(())
     }
 
-    /// Waits until everything that was acknowledged before this call is in this node's state.
+    /// Waits until this node has applied every write acknowledged before the call.
     ///
     /// # Errors
-    /// [`Unavailable`]: then nothing may be read as current.
+    /// Returns [`Unavailable`] if that cannot be confirmed. The local state must then be treated as stale.
     pub async fn read_point(&self) -> Result<ReadPoint, Unavailable> {
         if planted::has(Bug::UnconfirmedReads) {
             return Ok(self.read(|state, index| ReadPoint { index, log_ms: state.log_ms() }));
@@ -369,7 +397,7 @@ impl Consensus {
         let started = clock::monotonic();
         loop {
             match self.read_point_once().await {
-                // A read changes nothing: it can always be tried again.
+                // Reads have no side effects and are always safe to retry.
                 Err(Unavailable::NoLeader | Unavailable::Uncertain) => self.wait_for_leader(started).await?,
                 other => return other,
             }
@@ -382,7 +410,8 @@ impl Consensus {
         if leader == shared.myself.get().node {
             return self.inner.reads.confirm().await;
         }
-        let ForwardAnswer::ReadPoint(point) = Box::pin(self.forward(leader, ForwardCall::ReadPoint)).await?
+        let ForwardResponse::ReadPoint(point) =
+            Box::pin(self.forward(leader, ForwardRequest::ReadPoint)).await?
         else {
             return Err(Unavailable::Uncertain);
         };
@@ -394,26 +423,26 @@ impl Consensus {
     /// Waits until this node has applied the entry at `index`.
     ///
     /// # Errors
-    /// [`Unavailable::NoLeader`] where it does not get there in time: it is cut off.
+    /// Returns [`Unavailable::NoLeader`] on timeout, which suggests that the node is partitioned.
     pub async fn wait_applied(&self, index: u64) -> Result<(), Unavailable> {
         let mut position = self.inner.shared.position.clone();
         let reached = position.wait_for(|position| position.index >= index);
-        match timeout(LEADER_PATIENCE, reached).await {
+        match timeout(LEADER_WAIT_TIMEOUT, reached).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(Unavailable::ShuttingDown),
             Err(_) => Err(Unavailable::NoLeader),
         }
     }
 
-    /// Waits until the cluster goes by a feature level; `false` where it does not get there in time. A new cluster does once
-    /// its members have told each other what they know.
+    /// Waits until the cluster reaches a feature level. Returns `false` on timeout. A new cluster raises its
+    /// level once all members have reported the levels they support.
     pub async fn reaches_level(&self, level: u32) -> bool {
         let reached = || self.read(|state, _| state.level() >= level);
         if level == 0 || reached() {
             return true;
         }
         let mut position = self.inner.shared.position.clone();
-        // Dropped before the state is read again: a watch must not be held across that.
+        // The watch must not stay borrowed while the state is read.
         let reach = async {
             while !reached() {
                 if position.changed().await.is_err() {
@@ -422,10 +451,10 @@ impl Consensus {
             }
             true
         };
-        timeout(LEADER_PATIENCE, reach).await.unwrap_or(false)
+        timeout(LEADER_WAIT_TIMEOUT, reach).await.unwrap_or(false)
     }
 
-    /// Reads this node's state, together with the index it stands at. Short work only.
+    /// Calls `read` with the local state and its applied index. `read` must return quickly.
     pub fn read<T>(&self, read: impl FnOnce(&State, u64) -> T) -> T {
         self.inner.shared.replica.read(read)
     }
@@ -435,12 +464,12 @@ impl Consensus {
         &self.inner.shared.replica.feed().revocations
     }
 
-    /// What the log caused on this node, as far back as it is known.
+    /// Returns this node's history of recent events.
     pub(crate) fn history(&self) -> Arc<History> {
         Arc::clone(&self.inner.shared.replica.feed().history)
     }
 
-    /// The cluster, as this node sees it.
+    /// Returns this node's view of the cluster.
     #[must_use]
     pub fn status(&self) -> Status {
         let metrics = self.inner.shared.raft.metrics().borrow_watched().clone();
@@ -469,20 +498,21 @@ impl Consensus {
         }
     }
 
-    /// Hands leadership over, if this node has it, and stops Raft. What was submitted to the log is written.
+    /// Transfers leadership if this node is the leader, then stops Raft. Records already submitted to the log
+    /// are written.
     pub async fn stop(&self) {
         let shared = &self.inner.shared;
         if let Some(successor) = handover::successor(shared).await {
-            handover::hand_over(shared, successor).await;
+            handover::transfer_leadership(shared, successor).await;
         }
-        match timeout(STOP_LIMIT, shared.raft.shutdown()).await {
+        match timeout(SHUTDOWN_TIMEOUT, shared.raft.shutdown()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!(%error, "raft did not stop cleanly"),
-            // What waits was never acknowledged.
-            Err(_) => tracing::warn!("raft waits for the disk, and is left behind"),
+            // The pending writes were never acknowledged.
+            Err(_) => tracing::warn!("raft is blocked on the disk; shutting down without waiting for it"),
         }
         if let Err(error) = self.inner.journals.clone().close().await {
-            tracing::error!(%error, "the journals were not closed");
+            tracing::error!(%error, "failed to close the journals");
         }
     }
 }

@@ -1,66 +1,68 @@
-//! What applying the log causes, on its way to those who wait for it on this node, and to those who will ask for it.
-use super::{history::History, journal::Journals, waits::Waits};
-use crate::audit::{Applied, Came, Ended};
+//! Delivers the effects of applied entries to local waiters, the event history and the journals.
+use super::{history::History, journal::Journals, waits::WaiterRegistry};
+use crate::audit::{AppliedEntry, ArchiveBatch, AuditOutcome};
 use bytes::Bytes;
 use ringfence_audit::Origin;
-use ringfence_core::{Event, Identity, intents::Classes};
+use ringfence_core::{Event, Identity, intents::RetentionClasses};
 use ringfence_protocol::{Timestamp, body::Operation};
 use std::sync::{Arc, OnceLock};
 
-/// Told of every entry that this node applies, in order, after the state has changed and before anybody is told how far
-/// it is: who has waited for an index finds there what it caused.
+/// The consumers of applied entries.
+///
+/// Entries are published in order, after the state changes and before the applied index advances. A task that
+/// has waited for an index therefore sees that entry's effects.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
-    pub(crate) waits: Arc<Waits>,
+    pub(crate) waits: Arc<WaiterRegistry>,
     pub(crate) history: Arc<History>,
     pub(crate) revocations: super::revocations::Revocations,
-    /// Not there while a state is only being read, to restore it.
+    /// Unset while the state is loaded only for a restore.
     pub(crate) journals: OnceLock<Journals>,
 }
 
-/// What an entry caused; nothing, where it only moved time.
+/// The effects of one log entry. There are no events if the entry only advanced time.
 #[derive(Debug, Default)]
-pub(crate) struct Caused {
-    /// When, by the wall clock of the node that led.
+pub(crate) struct EntryEffects {
+    /// The leader's wall-clock timestamp.
     pub(crate) at: Timestamp,
     pub(crate) events: Arc<[Event]>,
-    /// The command, encoded; `None` for entries of Raft itself.
+    /// The encoded command, or `None` for Raft-internal entries.
     pub(crate) command: Option<Bytes>,
-    /// Who asked.
+    /// The identity of the caller.
     pub(crate) who: Option<Identity>,
-    /// What came of it.
-    pub(crate) came: Came,
-    /// For how long policy wants its records kept.
-    pub(crate) classes: Classes,
-    /// Operations that have left memory.
+    /// The outcome of the command.
+    pub(crate) came: AuditOutcome,
+    /// The retention classes that policy assigns to the entry's records.
+    pub(crate) classes: RetentionClasses,
+    /// Operations moved from memory to the archive.
     pub(crate) archived: Vec<Arc<Operation>>,
-    /// How many that had are forgotten.
+    /// The number of archived operations evicted so far.
     pub(crate) forgotten: u64,
-    /// The cluster has begun with this entry.
+    /// The cluster's origin, if this is the genesis entry.
     pub(crate) began: Option<Origin>,
 }
 
 impl Feed {
-    /// What the entry at `index` caused; `log_ms` is the log time after it.
-    pub(crate) fn publish(&self, index: u64, log_ms: u64, caused: Caused) {
-        let Caused { at, events, command, who, came, classes, archived, forgotten, began } = caused;
-        self.waits.settle(log_ms, &events);
+    /// Publishes the effects of the entry at `index`. `log_ms` is the log time after applying it.
+    pub(crate) fn publish(&self, index: u64, log_ms: u64, caused: EntryEffects) {
+        let EntryEffects { at, events, command, who, came, classes, archived, forgotten, began } = caused;
+        self.waits.notify_events(log_ms, &events);
         self.revocations.publish(&events);
         if let Some(Journals { audit, archive }) = self.journals.get() {
             let events = Arc::clone(&events);
-            audit.record(Applied { log_index: index, command, who, came, events, classes });
+            audit.record(AppliedEntry { log_index: index, command, who, came, events, classes });
             if let Some(origin) = began {
-                // It begins empty: there is nothing to wait for.
-                drop(archive.journal().replaced(origin, 0));
+                // The archive starts empty, so there is no need to wait for durability.
+                drop(archive.journal().prepare_snapshot_install(origin, 0));
             }
-            archive.journal().archive(Ended { log_index: index, operations: archived, forgotten });
+            archive.journal().archive(ArchiveBatch { log_index: index, operations: archived, forgotten });
         }
         self.history.record(index, at, events);
     }
 
-    /// The state was replaced by a snapshot's at `index`: nobody was told of what happened in between.
+    /// Resets consumers after installing a snapshot at `index`. The skipped entries were never published.
     pub(crate) fn reset(&self, index: u64) {
-        self.waits.look_anew();
+        self.waits.request_recheck();
         self.history.reset(index);
     }
 }

@@ -1,9 +1,9 @@
-//! Handing leadership over: to whom, and how.
+//! Leadership transfer and successor selection.
 use super::{
     peer::{
         connection::Connection,
         hello::Purpose,
-        message::{RaftAnswer, RaftCall},
+        message::{RaftRequest, RaftResponse},
     },
     shared::Shared,
 };
@@ -12,13 +12,13 @@ use openraft::async_runtime::watch::WatchReceiver;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a handover waits for another node to lead.
-const HANDOVER_LIMIT: Duration = Duration::from_secs(1);
-/// How long another node may take to say whether it could lead.
-const QUESTION_LIMIT: Duration = Duration::from_millis(300);
+/// Timeout for a leadership transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for querying whether a peer is healthy enough to be leader.
+const HEALTH_QUERY_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The other voters, those that are furthest first, where this node leads.
-fn others(shared: &Shared) -> Vec<u64> {
+/// Returns the other voters, most up to date first. Empty unless this node is the leader.
+fn other_voters(shared: &Shared) -> Vec<u64> {
     if shared.leading_term().is_none() {
         return Vec::new();
     }
@@ -30,52 +30,54 @@ fn others(shared: &Shared) -> Vec<u64> {
     others
 }
 
-/// The furthest of the other voters whose disk is fit to lead.
-pub(super) async fn fit_successor(shared: &Shared) -> Option<u64> {
-    let others = others(shared);
-    let fit = join_all(others.iter().map(|id| is_fit(shared, *id))).await;
+/// Returns the most up-to-date other voter with a healthy disk.
+pub(super) async fn healthy_successor(shared: &Shared) -> Option<u64> {
+    let others = other_voters(shared);
+    let fit = join_all(others.iter().map(|id| is_healthy(shared, *id))).await;
     others.into_iter().zip(fit).find_map(|(id, fit)| (fit == Some(true)).then_some(id))
 }
 
-/// Who takes over when this node stops: somebody fit to lead, else whoever is furthest.
+/// Selects a successor at shutdown: a healthy voter if there is one, otherwise the most up-to-date voter.
 pub(super) async fn successor(shared: &Shared) -> Option<u64> {
-    match fit_successor(shared).await {
+    match healthy_successor(shared).await {
         Some(successor) => Some(successor),
-        None => others(shared).into_iter().next(),
+        None => other_voters(shared).into_iter().next(),
     }
 }
 
-/// Whether another node's disk and journals are fit for one that leads; `None` where it does not say.
-pub(super) async fn is_fit(shared: &Shared, node: u64) -> Option<bool> {
+/// Queries whether a peer's disk and journals are healthy enough for a leader. Returns `None` if it does not
+/// respond.
+pub(super) async fn is_healthy(shared: &Shared, node: u64) -> Option<bool> {
     let member = shared.member(node)?;
     let hello = shared.myself.hello(node, &member, Purpose::Raft);
     let ask = async {
         let transport = &shared.myself.transport;
-        let (mut connection, _) = Connection::open(transport, &member.peer, &hello, QUESTION_LIMIT).await?;
-        connection.ask(&RaftCall::MayLead, QUESTION_LIMIT).await
+        let (mut connection, _) =
+            Connection::open(transport, &member.peer, &hello, HEALTH_QUERY_TIMEOUT).await?;
+        connection.send_request(&RaftRequest::MayLead, HEALTH_QUERY_TIMEOUT).await
     };
     match ask.await {
-        Ok(answer) => Some(matches!(answer, RaftAnswer::MayLead(true))),
+        Ok(answer) => Some(matches!(answer, RaftResponse::MayLead(true))),
         Err(error) => {
-            tracing::debug!(node, %error, "did not say whether it could lead");
+            tracing::debug!(node, %error, "failed to query a peer's eligibility for leadership");
             None
         }
     }
 }
 
-/// Hands leadership over, and says whether this node has lost it.
+/// Transfers leadership and returns whether this node stepped down.
 ///
-/// Where the successor does not take it in time, any of the others does: they have been told that this node gives up.
-pub(super) async fn hand_over(shared: &Shared, successor: u64) -> bool {
-    tracing::info!(successor, "handing leadership over");
+/// If the successor does not take over in time, any other voter may: all were notified of the transfer.
+pub(super) async fn transfer_leadership(shared: &Shared, successor: u64) -> bool {
+    tracing::info!(successor, "transferring leadership");
     if shared.raft.trigger().transfer_leader(successor).await.is_err() {
         return false;
     }
     let mut leadership = shared.leadership.subscribe();
     let deposed = leadership.wait_for(|leadership| !leadership.mine);
-    let handed_over = matches!(timeout(HANDOVER_LIMIT, deposed).await, Ok(Ok(_)));
+    let handed_over = matches!(timeout(TRANSFER_TIMEOUT, deposed).await, Ok(Ok(_)));
     if !handed_over {
-        tracing::warn!("nobody took the leadership over in time");
+        tracing::warn!("leadership transfer timed out");
     }
     handed_over
 }

@@ -1,9 +1,8 @@
-//! What each entry of the log caused, as far back as memory allows: what the streams are read from.
+//! The in-memory history of recent events, which backs the event streams.
 //!
-//! It owns a ring of events by log index, bounded in number and bytes, and the index from which on it is complete. It
-//! guarantees that a reader who asks for everything behind an index gets every event from there on, or is told that it
-//! is too far back: it never skips. Readers have no buffers here: each comes with the index that it has reached, and
-//! takes a few entries at a time.
+//! Events are stored by log index in a ring buffer limited by count and size. A reader gets either every
+//! event after its index or a compaction error, never a gap. There are no per-reader buffers: each reader
+//! tracks its own index and reads a few entries at a time.
 use super::watch;
 use ringfence_core::Event;
 use ringfence_protocol::{ResourceId, Scope, Timestamp, body::WriteSetEntry};
@@ -13,63 +12,63 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// What one entry of the log caused.
+/// The events of one log entry.
 #[derive(Debug, Clone)]
-pub(crate) struct Happened {
+pub(crate) struct HistoryEntry {
     /// The entry's index.
     pub(crate) index: u64,
-    /// The wall time that the leader stamped it with.
+    /// The leader's wall-clock timestamp.
     pub(crate) at: Timestamp,
-    /// What it caused, in order; never nothing.
+    /// The events, in order. Never empty.
     pub(crate) events: Arc<[Event]>,
 }
 
-/// How much is kept.
+/// Size limits of the history.
 #[derive(Debug, Clone, Copy)]
-struct Bounds {
-    /// The most events.
+struct HistoryLimits {
+    /// Maximum number of events.
     events: usize,
-    /// The most bytes, as far as they are estimated.
+    /// Maximum estimated size, in bytes.
     bytes: usize,
 }
 
-impl Default for Bounds {
+impl Default for HistoryLimits {
     fn default() -> Self {
         Self { events: 200_000, bytes: 64 << 20 }
     }
 }
 
-/// Some of what was caused behind an index.
+/// A batch of history entries after a requested index.
 #[derive(Debug, Clone)]
 pub(crate) struct Chunk {
-    /// In the order of the log.
-    pub(crate) entries: Vec<Happened>,
-    /// Nothing was caused up to this index that is not in `entries` or was not behind the index that was asked for.
+    /// The entries, in log order.
+    pub(crate) entries: Vec<HistoryEntry>,
+    /// The last index covered: `entries` holds every event after the requested index up to this one.
     pub(crate) through: u64,
 }
 
-/// What was caused behind the index that was asked for isn't all known any more.
+/// The error returned when events after the requested index are no longer retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Compacted {
-    /// The least index that can be asked for.
+    /// The lowest index from which a reader can resume.
     pub(crate) oldest: u64,
 }
 
-/// The history of one node.
+/// The event history of one node.
 #[derive(Debug)]
 pub(crate) struct History {
     ring: Mutex<Ring>,
-    bounds: Bounds,
-    /// The last index that caused something, or at which the history began anew.
+    bounds: HistoryLimits,
+    /// The last index that produced events or reset the history.
     newest: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
 struct Ring {
-    entries: VecDeque<Happened>,
-    /// All that was caused behind this index is in `entries`.
+    entries: VecDeque<HistoryEntry>,
+    /// The index after which `entries` holds all events.
     complete_after: u64,
-    /// The last index that was recorded, whether it caused something or not.
+    /// The last recorded index, including entries without events.
     head: u64,
     events: usize,
     bytes: usize,
@@ -77,12 +76,12 @@ struct Ring {
 
 impl Default for History {
     fn default() -> Self {
-        Self::new(Bounds::default())
+        Self::new(HistoryLimits::default())
     }
 }
 
 impl History {
-    fn new(bounds: Bounds) -> Self {
+    fn new(bounds: HistoryLimits) -> Self {
         Self { ring: Mutex::default(), bounds, newest: watch::Sender::default() }
     }
 
@@ -90,7 +89,7 @@ impl History {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes what the next entry of the log caused; nothing is worth knowing too.
+    /// Records the events of the next log entry. An entry without events only advances the index.
     pub(super) fn record(&self, index: u64, at: Timestamp, events: impl Into<Arc<[Event]>>) {
         let events = events.into();
         if events.is_empty() {
@@ -99,58 +98,59 @@ impl History {
         }
         let mut ring = self.ring();
         ring.head = index;
-        ring.push(Happened { index, at, events });
+        ring.push(HistoryEntry { index, at, events });
         ring.trim(self.bounds);
         drop(ring);
-        // To wake nobody takes its time too. Whoever subscribes from here on finds the new index.
+        // Skip the cost of notifying if there are no receivers. Later subscribers still see the new index.
         self.newest.send_if_modified(|newest| {
             *newest = index;
             !self.newest.is_closed()
         });
     }
 
-    /// Begins anew behind an index: what led to it is not known.
+    /// Clears the history and restarts it after `index`.
     pub(super) fn reset(&self, index: u64) {
         *self.ring() = Ring { complete_after: index, head: index, ..Ring::default() };
         self.newest.send_replace(index);
     }
 
-    /// What was caused behind `after`: whole entries, and no more once there are `enough` events.
+    /// Reads whole entries after index `after`, stopping once they hold at least `enough` events.
     ///
-    /// `after` must not be ahead of what this node has applied.
+    /// `after` must not exceed this node's applied index.
     ///
     /// # Errors
-    /// [`Compacted`] where something of it isn't known any more.
+    /// Returns [`Compacted`] if some of the events are no longer retained.
     pub(crate) fn read(&self, after: u64, enough: usize) -> Result<Chunk, Compacted> {
         self.ring().read(after, enough)
     }
 
-    /// The least index that can be asked for.
+    /// Returns the lowest index from which a reader can resume.
     pub(crate) fn oldest(&self) -> u64 {
         self.ring().complete_after
     }
 
-    /// Returns once something was caused behind `after`, or the history began anew there.
+    /// Waits for an event or a reset at an index greater than `after`.
     pub(crate) async fn changed(&self, after: u64) {
-        // The sender lives as long as this: there is always something to wait for.
+        // Cannot fail, because `self` owns the sender.
         self.newest.subscribe().wait_for(|newest| *newest > after).await.ok();
     }
 }
 
 impl Ring {
-    fn push(&mut self, happened: Happened) {
+    fn push(&mut self, happened: HistoryEntry) {
         self.events += happened.events.len();
-        self.bytes += weight(&happened);
+        self.bytes += estimated_size(&happened);
         self.entries.push_back(happened);
     }
 
-    /// Forgets the oldest beyond the bounds. The newest entry may be: then nobody can be told of it, and nobody is.
-    fn trim(&mut self, bounds: Bounds) {
+    /// Evicts the oldest entries until the limits are met. An oversized newest entry is evicted too, and
+    /// readers get a compaction error.
+    fn trim(&mut self, bounds: HistoryLimits) {
         while (self.events > bounds.events || self.bytes > bounds.bytes)
             && let Some(oldest) = self.entries.pop_front()
         {
             self.events -= oldest.events.len();
-            self.bytes -= weight(&oldest);
+            self.bytes -= estimated_size(&oldest);
             self.complete_after = oldest.index;
         }
     }
@@ -164,7 +164,7 @@ impl Ring {
         let mut events = 0;
         for happened in self.entries.range(from..) {
             if events >= enough {
-                let through = entries.last().map_or(after, |last: &Happened| last.index);
+                let through = entries.last().map_or(after, |last: &HistoryEntry| last.index);
                 return Ok(Chunk { entries, through });
             }
             events += happened.events.len();
@@ -174,22 +174,22 @@ impl Ring {
     }
 }
 
-/// About how many bytes are kept for it.
-fn weight(happened: &Happened) -> usize {
+/// Estimates the memory used by an entry, in bytes.
+fn estimated_size(happened: &HistoryEntry) -> usize {
     let events = happened.events.iter().map(|event| {
         let actions = |entry: &WriteSetEntry| {
             entry.actions.list().into_iter().flatten().map(|action| action.as_str().len()).sum::<usize>()
         };
         let entry =
-            |entry: &WriteSetEntry| size_of::<WriteSetEntry>() + text_of(&entry.scope) + actions(entry);
+            |entry: &WriteSetEntry| size_of::<WriteSetEntry>() + scope_len(&entry.scope) + actions(entry);
         let resource = |resource: &ResourceId| size_of::<ResourceId>() + resource.as_str().len();
         let entries = event.write_set().iter().map(entry).sum::<usize>();
         size_of::<Event>() + entries + event.resources().iter().map(resource).sum::<usize>()
     });
-    size_of::<Happened>() + events.sum::<usize>()
+    size_of::<HistoryEntry>() + events.sum::<usize>()
 }
 
-fn text_of(scope: &Scope) -> usize {
+fn scope_len(scope: &Scope) -> usize {
     scope.as_str().len()
 }
 
@@ -202,7 +202,7 @@ mod tests {
         body::{ApprovalState, RunState},
     };
 
-    const SMALL: Bounds = Bounds { events: 12, bytes: usize::MAX };
+    const SMALL: HistoryLimits = HistoryLimits { events: 12, bytes: usize::MAX };
 
     fn events(first: u64, count: u64) -> Vec<Event> {
         let event = |number: u64| Event::RunOver {
@@ -213,7 +213,7 @@ mod tests {
         (first..first + count).map(event).collect()
     }
 
-    /// The whole log, kept apart, and readers who go through the history as streams do.
+    /// A reference copy of the full log, and readers that consume the history as streams do.
     struct World {
         history: History,
         log: Vec<(u64, Event)>,
@@ -232,7 +232,7 @@ mod tests {
         Apply {
             events: u64,
         },
-        /// A snapshot replaces the state: the log goes on further ahead, and what led there is not known here.
+        /// Installs a snapshot, skipping entries whose events are unknown.
         Replace {
             ahead: u64,
         },
@@ -292,7 +292,7 @@ mod tests {
             self.log.iter().filter(|(index, _)| *index > after && *index <= through).cloned().collect()
         }
 
-        /// One reader reads once. It has what the log has, or is told that it is too late.
+        /// Performs one read, which must match the log or report compaction.
         fn read(&mut self, reader: usize, enough: usize) {
             if self.readers.is_empty() {
                 return;
@@ -301,7 +301,7 @@ mod tests {
             match self.history.read(self.readers[at].reached, enough) {
                 Ok(chunk) => {
                     let reader = &mut self.readers[at];
-                    let events = |happened: &Happened| {
+                    let events = |happened: &HistoryEntry| {
                         let index = happened.index;
                         happened.events.iter().map(move |event| (index, event.clone())).collect::<Vec<_>>()
                     };
@@ -319,7 +319,7 @@ mod tests {
             }
         }
 
-        /// Who keeps asking gets to the end, or is told that it can't.
+        /// Drives each reader to the end of the log or to a compaction error.
         fn finish(&mut self) {
             while let Some(reader) = self.readers.last() {
                 if reader.reached == self.head {
@@ -334,7 +334,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_reader_gets_all_of_the_log_from_where_it_began_or_is_told_that_it_is_too_late(
+        fn reader_gets_every_event_or_a_compaction_error(
             steps in prop::collection::vec(step(), 1..120)
         ) {
             let mut world = World::new();
@@ -346,8 +346,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_with_an_entry_can_still_be_asked_for_from_that_very_entry_on() {
-        let history = History::new(Bounds { events: 2, ..SMALL });
+    fn reader_can_resume_from_the_last_evicted_index() {
+        let history = History::new(HistoryLimits { events: 2, ..SMALL });
         for index in 1..=4 {
             history.record(index, Timestamp::default(), events(index, 1));
         }
@@ -360,8 +360,8 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_alone_is_beyond_the_bounds_is_not_skipped_silently() {
-        let history = History::new(Bounds { events: 2, ..SMALL });
+    fn oversized_entry_is_not_silently_skipped() {
+        let history = History::new(HistoryLimits { events: 2, ..SMALL });
         history.record(1, Timestamp::default(), events(0, 3));
         assert_eq!(history.read(0, 9).unwrap_err(), Compacted { oldest: 1 });
         assert_eq!(history.read(1, 9).unwrap().through, 1);
@@ -369,7 +369,7 @@ mod tests {
 
     #[test]
     fn bytes_are_bounded_too() {
-        let history = History::new(Bounds { events: usize::MAX, bytes: 10_000 });
+        let history = History::new(HistoryLimits { events: usize::MAX, bytes: 10_000 });
         for index in 1..=1000 {
             history.record(index, Timestamp::default(), events(index, 1));
         }
@@ -386,12 +386,16 @@ mod tests {
             state: ApprovalState::Pending,
         };
         assert!(
-            weight(&Happened { index: 1, at: Timestamp::default(), events: vec![changed].into() }) > 13_000
+            estimated_size(&HistoryEntry {
+                index: 1,
+                at: Timestamp::default(),
+                events: vec![changed].into()
+            }) > 13_000
         );
     }
 
     #[tokio::test]
-    async fn who_waits_is_woken_by_what_is_caused_and_by_a_new_beginning() {
+    async fn new_events_and_resets_wake_readers() {
         let history = Arc::new(History::new(SMALL));
         history.record(1, Timestamp::default(), events(0, 1));
         history.changed(0).await;

@@ -1,9 +1,8 @@
-//! The log's own time, as the leader tells it.
+//! Log time: the clock with which the leader stamps entries.
 //!
-//! A new leader goes on from the greatest `log_ms` of its log by its own monotonic clock. Between two entries
-//! time advances by at most [`MAX_STEP_MS`], however late the leader woke: a stalled leader must not end
-//! everybody's lease at once. It never runs faster than real time, so no lease is shorter than promised; what is
-//! cut off by the step is never caught up.
+//! A new leader continues from the highest `log_ms` in its log, using its monotonic clock. Time advances by
+//! at most [`MAX_STEP_MS`] between entries, so that a stalled leader does not expire all leases at once. The
+//! excess is never made up. Log time never runs faster than real time, so no lease expires early.
 use crate::clock;
 use ringfence_protocol::planted::{self, Bug};
 use std::{
@@ -11,20 +10,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The most that log time advances between two entries.
+/// Maximum advance of log time between two entries, in milliseconds.
 pub(crate) const MAX_STEP_MS: u64 = 1000;
 
-/// Log time within one leadership.
+/// The clock state for one term as leader.
 #[derive(Debug, Clone, Copy)]
-struct Running {
+struct TermClock {
     term: u64,
-    /// The stamp of the last entry.
+    /// The log time of the last entry.
     last_ms: u64,
-    /// When that stamp was exact, in this node's monotonic time.
+    /// The local monotonic instant that corresponds to `last_ms`.
     at: Instant,
 }
 
-impl Running {
+impl TermClock {
     fn step(&self, now: Instant) -> (u64, Instant) {
         if planted::has(Bug::ExpiryByWallClock) {
             return (clock::wall().unix_ms(), now);
@@ -34,33 +33,33 @@ impl Running {
         if whole_ms > MAX_STEP_MS {
             (self.last_ms + MAX_STEP_MS, now)
         } else {
-            // What is less than a millisecond stays on the clock, or under load time would stand still.
+            // Carry over the sub-millisecond remainder, or time would stand still under load.
             (self.last_ms + whole_ms, self.at + Duration::from_millis(whole_ms))
         }
     }
 }
 
-/// The clock of this node's leadership, if it leads.
+/// The source of log time. Runs only while this node is the leader.
 #[derive(Debug, Default)]
 pub(crate) struct LogClock {
-    running: Mutex<Option<Running>>,
+    running: Mutex<Option<TermClock>>,
 }
 
 impl LogClock {
-    /// Begins (or goes on with) the leadership of `term` from the log time that its log has reached.
-    pub(crate) fn lead(&self, term: u64, log_ms: u64, now: Instant) {
+    /// Starts the clock for `term` at `log_ms`, unless it is already running for that term.
+    pub(crate) fn start_term(&self, term: u64, log_ms: u64, now: Instant) {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         if running.is_none_or(|running| running.term != term) {
-            *running = Some(Running { term, last_ms: log_ms, at: now });
+            *running = Some(TermClock { term, last_ms: log_ms, at: now });
         }
     }
 
-    /// The leadership is over.
+    /// Stops the clock after losing leadership.
     pub(crate) fn stop(&self) {
         *self.running.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// The stamp of the next entry of `term`; `None` if this node does not lead in it.
+    /// Returns the log time for the next entry, or `None` if this node is not the leader of `term`.
     pub(crate) fn stamp(&self, term: u64, now: Instant) -> Option<u64> {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         let running = running.as_mut().filter(|running| running.term == term)?;
@@ -68,13 +67,13 @@ impl LogClock {
         Some(running.last_ms)
     }
 
-    /// Log time now, without moving it: no entry before this moment has a greater stamp.
+    /// Returns the current log time without advancing the clock. No earlier entry has a higher timestamp.
     pub(crate) fn peek(&self, now: Instant) -> Option<u64> {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         running.as_ref().map(|running| running.step(now).0)
     }
 
-    /// How long ago the last entry was stamped.
+    /// Returns the time since the last entry was stamped.
     pub(crate) fn since_stamp(&self, now: Instant) -> Option<Duration> {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         running.as_ref().map(|running| now.saturating_duration_since(running.at))
@@ -90,22 +89,22 @@ mod tests {
     }
 
     #[test]
-    fn time_goes_on_where_the_log_ends_and_stands_still_between_leaderships() {
+    fn time_resumes_from_the_log_and_pauses_between_leaders() {
         let (clock, start) = (LogClock::default(), Instant::now());
         assert_eq!(clock.stamp(1, start), None);
-        clock.lead(1, 5000, start);
+        clock.start_term(1, 5000, start);
         assert_eq!(clock.stamp(1, at(start, 300)), Some(5300));
         clock.stop();
         assert_eq!(clock.peek(at(start, 400)), None);
-        clock.lead(2, 5300, at(start, 90_000));
+        clock.start_term(2, 5300, at(start, 90_000));
         assert_eq!(clock.stamp(2, at(start, 90_010)), Some(5310));
         assert_eq!(clock.stamp(1, at(start, 90_020)), None, "the old term stamps nothing more");
     }
 
     #[test]
-    fn a_stalled_leader_moves_time_by_one_second_and_never_catches_up() {
+    fn stall_advances_time_by_at_most_one_second() {
         let (clock, start) = (LogClock::default(), Instant::now());
-        clock.lead(1, 0, start);
+        clock.start_term(1, 0, start);
         assert_eq!(clock.stamp(1, at(start, 60_000)), Some(1000));
         assert_eq!(clock.stamp(1, at(start, 60_500)), Some(1500));
         assert_eq!(clock.stamp(1, at(start, 61_000)), Some(2000));
@@ -114,7 +113,7 @@ mod tests {
     #[test]
     fn many_stamps_within_a_millisecond_do_not_stop_time() {
         let (clock, start) = (LogClock::default(), Instant::now());
-        clock.lead(1, 0, start);
+        clock.start_term(1, 0, start);
         let mut last = 0;
         for step in 1..=100_000_u64 {
             last = clock.stamp(1, start + Duration::from_micros(step * 10)).unwrap();
@@ -123,18 +122,18 @@ mod tests {
     }
 
     #[test]
-    fn leading_on_in_the_same_term_does_not_restart_time() {
+    fn same_term_does_not_restart_the_clock() {
         let (clock, start) = (LogClock::default(), Instant::now());
-        clock.lead(1, 0, start);
+        clock.start_term(1, 0, start);
         assert_eq!(clock.stamp(1, at(start, 700)), Some(700));
-        clock.lead(1, 0, at(start, 800));
+        clock.start_term(1, 0, at(start, 800));
         assert_eq!(clock.stamp(1, at(start, 900)), Some(900));
     }
 
     #[test]
-    fn time_that_is_peeked_at_is_never_ahead_of_the_next_stamp() {
+    fn peeked_time_never_exceeds_the_next_stamp() {
         let (clock, start) = (LogClock::default(), Instant::now());
-        clock.lead(1, 0, start);
+        clock.start_term(1, 0, start);
         for ms in [1, 999, 1000, 1001, 5000] {
             let now = at(start, ms);
             assert!(clock.peek(now) <= Some(MAX_STEP_MS));

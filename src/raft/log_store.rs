@@ -1,7 +1,7 @@
-//! openraft's log over the write-ahead log.
+//! openraft log storage backed by the write-ahead log.
 //!
-//! All entries that aren't purged yet are also kept in memory, so that what was appended can be read at once and
-//! replication never reads files on the raft thread; snapshots bound how many they are.
+//! All unpurged entries are also held in memory, so that appended entries are immediately readable and
+//! replication does no file I/O on the Raft thread. Snapshots limit their number.
 use super::disk::LogBytes;
 use super::format::{decode, encode};
 use super::types::{Entry, LogId, TypeConfig, Vote};
@@ -20,46 +20,47 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// What the log says, in memory.
+/// The in-memory copy of the log.
 #[derive(Debug, Default)]
-struct Mirror {
+struct LogCache {
     entries: VecDeque<Entry>,
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// The disk has an older commit point.
+    /// Whether `committed` has changed since it was last written to disk.
     is_committed_new: bool,
     purged: Option<LogId>,
-    /// Bytes of the entries on the disk, or nearly so.
+    /// Approximate on-disk size of the entries, in bytes.
     bytes: u64,
 }
 
-/// What a record takes on the disk beside a command: its header, and its part of a commit point.
-pub(super) const RECORD_BYTES: u64 = 128;
+/// On-disk overhead per command: the record header and a share of a commit record.
+pub(super) const RECORD_OVERHEAD_BYTES: u64 = 128;
 
 /// Size limit of one append request. A single larger entry is sent alone.
 const MAX_APPEND_BYTES: u64 = 512 << 10;
 
-/// About what an entry takes on the disk. Never less for commands; what Raft itself writes is rare.
-fn weight(entry: &Entry) -> u64 {
+/// Estimates an entry's on-disk size. Never underestimates commands; Raft-internal entries are too rare to
+/// matter.
+fn estimated_size(entry: &Entry) -> u64 {
     let payload = match &entry.payload {
         EntryPayload::Normal(payload) => payload.0.len() as u64,
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     };
-    payload + RECORD_BYTES
+    payload + RECORD_OVERHEAD_BYTES
 }
 
-impl Mirror {
+impl LogCache {
     fn push(&mut self, entry: Entry) {
-        self.bytes += weight(&entry);
+        self.bytes += estimated_size(&entry);
         self.entries.push_back(entry);
     }
 
     fn remove(&mut self, range: impl RangeBounds<usize>) {
-        let gone: u64 = self.entries.drain(range).map(|entry| weight(&entry)).sum();
+        let gone: u64 = self.entries.drain(range).map(|entry| estimated_size(&entry)).sum();
         self.bytes -= gone;
     }
 
-    /// The index of the first entry in memory, or of the next one to come.
+    /// Returns the index of the first entry in memory, or the next index if there is none.
     fn first_index(&self) -> u64 {
         match (self.entries.front(), self.purged) {
             (Some(entry), _) => entry.log_id.index,
@@ -72,7 +73,7 @@ impl Mirror {
         self.entries.back().map(|entry| entry.log_id).or(self.purged)
     }
 
-    /// How many of the first entries have an index below `index`.
+    /// Returns the number of in-memory entries before `index`.
     fn position(&self, index: u64) -> usize {
         let ahead = usize::try_from(index.saturating_sub(self.first_index())).unwrap_or(usize::MAX);
         ahead.min(self.entries.len())
@@ -97,15 +98,15 @@ impl Mirror {
 /// The log of one node.
 #[derive(Clone)]
 pub(crate) struct LogStore {
-    mirror: Arc<Mutex<Mirror>>,
+    mirror: Arc<Mutex<LogCache>>,
     wal: Arc<Wal>,
 }
 
-/// How large the log is.
-pub(crate) struct LogView(Arc<Mutex<Mirror>>);
+/// A handle for querying the size of the log.
+pub(crate) struct LogView(Arc<Mutex<LogCache>>);
 
 impl LogView {
-    fn mirror(&self) -> MutexGuard<'_, Mirror> {
+    fn mirror(&self) -> MutexGuard<'_, LogCache> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -118,14 +119,14 @@ impl LogBytes for LogView {
     fn bytes_after(&self, index: u64) -> u64 {
         let mirror = self.mirror();
         let behind = mirror.position(index.saturating_add(1));
-        mirror.entries.range(behind..).map(weight).sum()
+        mirror.entries.range(behind..).map(estimated_size).sum()
     }
 
     fn last_beyond(&self, keep: u64) -> Option<u64> {
         let mirror = self.mirror();
         let mut bytes = 0;
         let beyond = mirror.entries.iter().rev().find(|entry| {
-            bytes += weight(entry);
+            bytes += estimated_size(entry);
             bytes > keep
         });
         beyond.map(|entry| entry.log_id.index)
@@ -133,12 +134,13 @@ impl LogBytes for LogView {
 }
 
 impl LogStore {
-    /// Takes over an opened log with what was recovered from it.
+    /// Creates a store from an open write-ahead log and its recovered records.
     ///
     /// # Errors
-    /// Where a record's checksum holds but its content can't be read: written by another version, or a defect.
-    pub(crate) fn new(wal: Wal, recovered: &crate::storage::log::Recovered) -> io::Result<Self> {
-        let mut mirror = Mirror::default();
+    /// Fails if a record has a valid checksum but cannot be decoded, which indicates another version or a
+    /// bug.
+    pub(crate) fn new(wal: Wal, recovered: &crate::storage::log::RecoveredLog) -> io::Result<Self> {
+        let mut mirror = LogCache::default();
         if let Some(vote) = &recovered.vote {
             mirror.vote = Some(decode("the vote", vote)?);
         }
@@ -150,18 +152,18 @@ impl LogStore {
         }
         if let Some(committed) = &recovered.committed {
             let committed: LogId = decode("the commit point", committed)?;
-            // It is written without an fsync of its own: never trust it beyond what the log has.
+            // The commit index is not fsynced separately, so ignore it if it points past the end of the log.
             mirror.committed = Some(committed).filter(|committed| Some(*committed) <= mirror.last_log_id());
         }
         Ok(Self { mirror: Arc::new(Mutex::new(mirror)), wal: Arc::new(wal) })
     }
 
-    /// Its size, for who watches it. Does not keep the log open.
+    /// Returns a handle for monitoring the log's size. The handle does not keep the log open.
     pub(crate) fn view(&self) -> LogView {
         LogView(Arc::clone(&self.mirror))
     }
 
-    fn mirror(&self) -> MutexGuard<'_, Mirror> {
+    fn mirror(&self) -> MutexGuard<'_, LogCache> {
         self.mirror.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -172,7 +174,7 @@ impl LogStore {
             records,
             Durability::Sync,
             Box::new(move |result| {
-                // Nobody waits any more only where the node is going down.
+                // The receiver is dropped only during shutdown.
                 done.send(result).ok();
             }),
         );
@@ -198,7 +200,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let fitting = entries
             .iter()
             .take_while(|entry| {
-                bytes += weight(entry);
+                bytes += estimated_size(entry);
                 bytes <= MAX_APPEND_BYTES
             })
             .count();
@@ -230,7 +232,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        // Only a hint for the next start: it goes to the disk with the next entries, and wakes nobody for itself.
+        // This is only a hint for the next start, so write it with the next entries instead of waking the
+        // writer.
         let mut mirror = self.mirror();
         mirror.is_committed_new |= committed.is_some();
         mirror.committed = committed.or(mirror.committed);

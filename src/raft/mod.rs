@@ -1,17 +1,17 @@
-//! Consensus: what is proposed here is applied on every node in one order, or not at all.
+//! Raft consensus: a proposed request is applied on every node in the same order, or not at all.
 //!
-//! The only module that knows openraft. To the rest of the node it is a [`Consensus`]: [`Consensus::propose`] puts a
-//! request into the log and gives back what applying it gave; [`Consensus::read_point`] waits until this node's state
-//! is at least as new as everything acknowledged before; [`Consensus::read`] reads that state.
+//! This is the only module that depends on openraft. The rest of the node uses [`Consensus`]:
 //!
-//! In reading order: `types`, `log_clock` (log time), `log_store`, `replica` (the state), `peer` (the wire),
-//! `feed`, `waits` (who waits for what) and `history` (what was caused, for the streams),
-//! `network`, `commits` (how followers learn of them), `proposals` (batching), `reads` (the read barrier), `ticks`, `service` (what peers ask for),
-//! `disk` (full and slow ones) and `handover`, `bootstrap`, `members` (who belongs to it), `backup` and `restore` (a new life of it), `survey` (what members
-//! know and have), `config` and `open`, `shared`, `consensus`.
+//! - [`Consensus::propose`] appends a request to the log and returns its result.
+//! - [`Consensus::read_point`] waits until the local state includes all previously acknowledged writes.
+//! - [`Consensus::read`] reads the local state.
 //!
-//! *Invariant:* no type of openraft leaves this module. *Invariant:* reads are confirmed by a round of heartbeats
-//! (ReadIndex), never by a clock.
+//! The module also contains the peer protocol, membership changes, peer status polling, disk monitoring,
+//! backup and restore.
+//!
+//! # Invariants
+//! - No openraft type leaves this module.
+//! - Reads are confirmed by a round of heartbeats (ReadIndex), never by a clock.
 mod background;
 mod backup;
 mod bootstrap;
@@ -54,40 +54,40 @@ pub use backup::Backup;
 pub use bootstrap::BootstrapError;
 pub use config::ConsensusConfig;
 pub use consensus::{Consensus, MemberStatus, Status};
-pub(crate) use history::{Compacted, Happened, History};
-pub use members::{Changed, MemberChange, MembersError};
+pub(crate) use history::{Compacted, History, HistoryEntry};
+pub use members::{ChangeProgress, MemberChange, MembersError};
 pub use open::StartError;
 pub use peer::transport::PeerTransport;
-pub use restore::{NewLife, RestoreError, Restored, RestoredNode, Source, restore};
-pub use waits::{Attachment, Settled};
+pub use restore::{RestoreError, RestoreOptions, RestoreOutcome, RestoredNode, Source, restore};
+pub use waits::{WaitOutcome, WaiterHandle};
 
 use serde::{Deserialize, Serialize};
 
-/// Why a request got no outcome.
+/// The reason that a request returned no outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Unavailable {
-    /// Nobody leads, or nobody that this node can reach. It was not applied and will not be.
-    #[error("the cluster has no leader that this node can reach")]
+    /// No leader is reachable. The request was not and will not be applied.
+    #[error("the cluster has no leader that this node can reach; retry or use another node")]
     NoLeader,
-    /// The bounded queue before the log is full. It was not applied and will not be.
-    #[error("the queue in front of the log is full")]
+    /// The request queue is full. The request was not and will not be applied.
+    #[error("the request queue is full; retry with backoff")]
     Overloaded,
-    /// The disk is nearly full. It was not applied and will not be.
-    #[error("the disk of the node that leads is nearly full")]
+    /// The disk is nearly full. The request was not and will not be applied.
+    #[error("the leader's disk is nearly full; free some space and retry")]
     StorageFull,
-    /// The node is stopping. It was not applied and will not be.
-    #[error("the node is stopping")]
+    /// The node is shutting down. The request was not and will not be applied.
+    #[error("the node is shutting down; use another node")]
     ShuttingDown,
-    /// It may have been applied, or may still be.
-    #[error("the node lost its place before it knew the outcome")]
+    /// The request may have been applied, or may be applied later.
+    #[error("the outcome of the request is unknown; retry with the same idempotency key")]
     Uncertain,
 }
 
-/// A moment at which everything acknowledged before is in this node's state.
+/// A log position at which the local state includes all previously acknowledged writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadPoint {
-    /// The index that has been applied at least.
+    /// A lower bound on the applied index.
     pub index: u64,
-    /// The leader's log time: no lease that ends later than this is over.
+    /// The leader's log time. A lease with a later deadline has not expired.
     pub log_ms: u64,
 }

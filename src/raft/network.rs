@@ -1,11 +1,11 @@
-//! openraft's way to its peers.
+//! The openraft network adapter.
 use super::{
     commits,
     peer::{
         connection::{Connection, PeerError},
         health::PeerHealth,
-        hello::{self, Hello, HelloRefusal, Local, MIN_PEER_VERSION, Purpose},
-        message::{RaftAnswer, RaftCall},
+        hello::{self, Hello, HelloRefusal, MIN_PEER_VERSION, NodeInfo, Purpose},
+        message::{RaftRequest, RaftResponse},
         rpc::AppendResponse,
         transport::PeerTransport,
     },
@@ -38,27 +38,28 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// What a follower says of one request after the other.
-type Answers<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+/// A follower's responses to a stream of append requests.
+type AppendResponses<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
-/// The most bytes of a snapshot in one frame.
+/// Maximum size of a snapshot chunk, in bytes.
 const SNAPSHOT_PART_BYTES: usize = 1 << 20;
 
-/// How long a follower may take to make a batch durable before the leader tries anew. openraft passes the time between
-/// two heartbeats here, which a busy disk exceeds; heartbeats have their own connection.
-const APPEND_LIMIT: Duration = Duration::from_secs(2);
-/// How long making a connection may take, however often it is asked for meanwhile.
-const CONNECT_LIMIT: Duration = Duration::from_secs(2);
-/// How long one part of a snapshot may take.
-const PART_LIMIT: Duration = Duration::from_secs(5);
+/// Time allowed for a follower to persist a batch before the leader retries. Overrides openraft's timeout of
+/// one heartbeat interval, which a busy disk exceeds. Heartbeats use a separate connection.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for one connection attempt, which may span several RPCs.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for sending one snapshot chunk.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who this node is, which changes once, when it joins a cluster; how it proves it; and whether it was removed from it.
+/// This node's identity, transport credentials and removal status. The identity changes once, when the node
+/// joins a cluster.
 #[derive(Debug)]
-pub(crate) struct Myself {
-    local: RwLock<Local>,
+pub(crate) struct LocalIdentity {
+    local: RwLock<NodeInfo>,
     pub(crate) transport: PeerTransport,
     removed: watch::Sender<bool>,
-    /// No follower is sent entries up to this one any more; 0: all are there for everybody.
+    /// The index up to which entries are no longer replicated. 0 means that all entries are available.
     given_up: AtomicU64,
     /// The feature level of the cluster, which selects the protocol version to offer.
     level: AtomicU32,
@@ -68,8 +69,8 @@ pub(crate) struct Myself {
     pub(crate) rollbacks: Rollbacks,
 }
 
-impl Myself {
-    pub(crate) fn new(local: Local, transport: PeerTransport) -> Self {
+impl LocalIdentity {
+    pub(crate) fn new(local: NodeInfo, transport: PeerTransport) -> Self {
         Self {
             local: RwLock::new(local),
             transport,
@@ -82,25 +83,26 @@ impl Myself {
         }
     }
 
-    pub(crate) fn get(&self) -> Local {
+    pub(crate) fn get(&self) -> NodeInfo {
         self.local.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set(&self, local: Local) {
+    pub(crate) fn set(&self, local: NodeInfo) {
         *self.local.write().unwrap_or_else(PoisonError::into_inner) = local;
     }
 
-    /// Up to which entry nobody is sent the log any more, as it has to go: who needs it gets a snapshot.
-    pub(crate) fn give_up(&self, upto: Option<u64>) {
+    /// Stops replicating entries up to `upto` so that they can be purged. Followers that need them get a
+    /// snapshot.
+    pub(crate) fn set_replication_floor(&self, upto: Option<u64>) {
         self.given_up.store(upto.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Whether what follows an entry is still sent.
-    fn sends_what_follows(&self, index: u64) -> bool {
+    /// Whether the entries after `index` are still replicated.
+    fn replicates_after(&self, index: u64) -> bool {
         index >= self.given_up.load(Ordering::Relaxed)
     }
 
-    /// The cluster has removed this node.
+    /// Marks this node as removed from the cluster.
     pub(crate) fn set_removed(&self) {
         self.removed.send_replace(true);
     }
@@ -109,13 +111,13 @@ impl Myself {
         *self.removed.borrow()
     }
 
-    /// Returns when the cluster has removed this node.
+    /// Waits until this node is marked as removed.
     pub(crate) async fn removed(&self) {
         let mut removed = self.removed.subscribe();
         removed.wait_for(|removed| *removed).await.expect("the sender lives as long as `self`");
     }
 
-    /// What this node says to a member.
+    /// Builds the handshake request for a member.
     pub(crate) fn hello(&self, to: u64, member: &Member, purpose: Purpose) -> Hello {
         let version = hello::version_at(self.level.load(Ordering::Relaxed));
         Hello { version, ..self.get().hello(to, Some(member.storage.clone()), purpose) }
@@ -130,9 +132,9 @@ impl Myself {
     }
 }
 
-/// Makes the connections: one for each use, so that none holds up another.
+/// The factory for peer clients. Each has its own connection, to avoid head-of-line blocking.
 pub(crate) struct Network {
-    pub(crate) myself: Arc<Myself>,
+    pub(crate) myself: Arc<LocalIdentity>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -144,7 +146,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             myself,
             target,
             member: node.clone(),
-            append_limit: Some(APPEND_LIMIT),
+            append_limit: Some(APPEND_TIMEOUT),
             connection: None,
             connecting: Mutex::default(),
         }
@@ -155,23 +157,23 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// One connection to one peer, made when it is first needed.
+/// A client for one peer that connects on first use.
 pub(crate) struct Peer {
-    myself: Arc<Myself>,
+    myself: Arc<LocalIdentity>,
     target: u64,
     member: Member,
-    /// `None`: what openraft asks for.
+    /// The append timeout, or `None` to use openraft's.
     append_limit: Option<Duration>,
     connection: Option<Connection>,
-    /// One that is being made. The lock is for the compiler: nobody shares it.
+    /// The connection attempt in progress. The mutex only makes the type `Sync` and is never contended.
     connecting: Mutex<Option<Connecting>>,
 }
 
 type Connecting = BoxFuture<'static, Result<Connection, PeerError>>;
 
-async fn open(myself: Arc<Myself>, target: u64, member: Member) -> Result<Connection, PeerError> {
+async fn open(myself: Arc<LocalIdentity>, target: u64, member: Member) -> Result<Connection, PeerError> {
     let hello = myself.hello(target, &member, Purpose::Raft);
-    let opened = Connection::open(&myself.transport, &member.peer, &hello, CONNECT_LIMIT).await;
+    let opened = Connection::open(&myself.transport, &member.peer, &hello, CONNECT_TIMEOUT).await;
     if matches!(&opened, Err(PeerError::Refused { refusal: HelloRefusal::Removed { node }, .. }) if *node == hello.from)
     {
         myself.set_removed();
@@ -193,31 +195,35 @@ fn rolled_back() -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&io::Error::other(ROLLED_BACK)))
 }
 
-fn unexpected(answer: &RaftAnswer) -> RPCError<TypeConfig> {
+fn unexpected(answer: &RaftResponse) -> RPCError<TypeConfig> {
     let text = match answer {
-        RaftAnswer::Failed(text) if text == ROLLED_BACK => return rolled_back(),
-        RaftAnswer::Failed(text) => text.clone(),
-        RaftAnswer::Append(_)
-        | RaftAnswer::Vote(_)
-        | RaftAnswer::TransferLeader(_)
-        | RaftAnswer::PartTaken
-        | RaftAnswer::MayLead(_)
-        | RaftAnswer::Snapshot(_) => "the peer answered something else than was asked".to_owned(),
+        RaftResponse::Failed(text) if text == ROLLED_BACK => return rolled_back(),
+        RaftResponse::Failed(text) => text.clone(),
+        RaftResponse::Append(_)
+        | RaftResponse::Vote(_)
+        | RaftResponse::TransferLeader(_)
+        | RaftResponse::PartTaken
+        | RaftResponse::MayLead(_)
+        | RaftResponse::Snapshot(_) => "the peer returned an unexpected response type".to_owned(),
     };
     RPCError::Network(NetworkError::from_string(text))
 }
 
 impl Peer {
-    async fn ask(&mut self, call: &RaftCall, limit: Duration) -> Result<RaftAnswer, RPCError<TypeConfig>> {
+    async fn send_request(
+        &mut self,
+        call: &RaftRequest,
+        limit: Duration,
+    ) -> Result<RaftResponse, RPCError<TypeConfig>> {
         if self.myself.rollbacks.is_quarantined() {
             return Err(rolled_back());
         }
         let response = self.exchange(call, limit).await;
         match &response {
-            Ok(RaftAnswer::Failed(reason)) if reason == ROLLED_BACK => {
+            Ok(RaftResponse::Failed(reason)) if reason == ROLLED_BACK => {
                 self.myself.rollbacks.report_follower(self.target);
             }
-            Ok(RaftAnswer::Failed(reason)) => {
+            Ok(RaftResponse::Failed(reason)) => {
                 let (address, source) = (self.member.peer.clone(), io::Error::other(reason.clone()));
                 self.myself.health.failed(self.target, &PeerError::Unreachable { address, source });
             }
@@ -227,12 +233,12 @@ impl Peer {
         response.map_err(|error| rpc_error(&error))
     }
 
-    async fn exchange(&mut self, call: &RaftCall, limit: Duration) -> Result<RaftAnswer, PeerError> {
+    async fn exchange(&mut self, call: &RaftRequest, limit: Duration) -> Result<RaftResponse, PeerError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connect(limit).await?,
         };
-        let response = connection.ask(call, limit).await?;
+        let response = connection.send_request(call, limit).await?;
         // Kept only after a complete exchange: a cancelled one would leave its response for the next request.
         self.connection = Some(connection);
         Ok(response)
@@ -249,12 +255,15 @@ impl Peer {
         self.myself.rollbacks.report_follower(self.target);
         // The connection is dropped, so that the next one offers the current protocol version.
         if let Some(mut connection) = self.connection.take().filter(|open| open.version > MIN_PEER_VERSION) {
-            connection.ask::<_, RaftAnswer>(&RaftCall::RolledBack { acknowledged }, APPEND_LIMIT).await.ok();
+            connection
+                .send_request::<_, RaftResponse>(&RaftRequest::RolledBack { acknowledged }, APPEND_TIMEOUT)
+                .await
+                .ok();
         }
     }
 
-    /// Makes a connection, and goes on with that where it takes longer than there is time for the question: a heartbeat has less than it
-    /// takes to shake hands over a long line, and would begin anew each time.
+    /// Connects to the peer. An attempt that outlasts `limit` is resumed by the next call: on a high-latency
+    /// link the handshake exceeds the heartbeat timeout and would otherwise never complete.
     async fn connect(&mut self, limit: Duration) -> Result<Connection, PeerError> {
         if let Some(current) =
             self.myself.addresses.read().unwrap_or_else(PoisonError::into_inner).get(&self.target)
@@ -279,23 +288,24 @@ impl Peer {
         snapshot: SnapshotOf<TypeConfig, Bytes>,
         limit: Duration,
     ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // A new connection: parts of an earlier, abandoned one must not be in front of these.
+        // Use a new connection, so that the receiver has no chunks left from an abandoned transfer.
         self.connection = None;
         for part in snapshot.snapshot.chunks(SNAPSHOT_PART_BYTES) {
-            let answer = self.ask(&RaftCall::SnapshotPart(part.to_vec()), PART_LIMIT).await?;
-            if !matches!(answer, RaftAnswer::PartTaken) {
-                // Tried again at once, and with each try the snapshot is read anew, while nothing is applied.
-                tokio::time::sleep(PART_LIMIT).await;
+            let answer = self.send_request(&RaftRequest::SnapshotPart(part.to_vec()), CHUNK_TIMEOUT).await?;
+            if !matches!(answer, RaftResponse::PartTaken) {
+                // Back off: openraft retries immediately, and each attempt rereads the snapshot, which blocks
+                // applying.
+                tokio::time::sleep(CHUNK_TIMEOUT).await;
                 return Err(unexpected(&answer));
             }
         }
-        let end = RaftCall::SnapshotEnd {
+        let end = RaftRequest::SnapshotEnd {
             vote,
             last_log_id: snapshot.meta.last_log_id,
             membership: snapshot.meta.last_membership,
         };
-        let answer = self.ask(&end, limit).await?;
-        let RaftAnswer::Snapshot(theirs) = answer else { return Err(unexpected(&answer)) };
+        let answer = self.send_request(&end, limit).await?;
+        let RaftResponse::Snapshot(theirs) = answer else { return Err(unexpected(&answer)) };
         if theirs == vote {
             self.record_acknowledgement(vote, snapshot.meta.last_log_id);
         }
@@ -311,12 +321,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // Once this has failed openraft cuts the log, finds that the follower needs more than there is, and sends a snapshot.
-        if !rpc.entries.is_empty()
-            && !self.myself.sends_what_follows(rpc.prev_log_id.map_or(0, |id| id.index))
+        // After this error, openraft purges the log and falls back to sending a snapshot.
+        if !rpc.entries.is_empty() && !self.myself.replicates_after(rpc.prev_log_id.map_or(0, |id| id.index))
         {
             return Err(RPCError::Network(NetworkError::from_string(
-                "the follower is too far behind for the log",
+                "the follower is too far behind and needs a snapshot",
             )));
         }
         let limit = self.append_limit.unwrap_or_else(|| option.soft_ttl());
@@ -324,8 +333,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         // Read before sending: an acknowledgement on another connection may overtake this request's conflict.
         let acknowledged = self.myself.rollbacks.acknowledged(self.target, vote.leader_id.term);
-        let answer = self.ask(&RaftCall::Append(rpc.into()), limit).await?;
-        let RaftAnswer::Append(response) = &answer else { return Err(unexpected(&answer)) };
+        let answer = self.send_request(&RaftRequest::Append(rpc.into()), limit).await?;
+        let RaftResponse::Append(response) = &answer else { return Err(unexpected(&answer)) };
         match *response {
             AppendResponse::Success => {
                 self.record_acknowledgement(vote, last);
@@ -351,11 +360,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &'s mut self,
         requests: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        stream_append_sequential(self, commits::worth_sending(requests), option)
+        stream_append_sequential(self, commits::coalesce_commits(requests), option)
     }
 
     async fn vote(
@@ -363,8 +372,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = self.ask(&RaftCall::Vote(rpc.into()), option.soft_ttl()).await?;
-        if let RaftAnswer::Vote(response) = answer { Ok(response.into()) } else { Err(unexpected(&answer)) }
+        let answer = self.send_request(&RaftRequest::Vote(rpc.into()), option.soft_ttl()).await?;
+        if let RaftResponse::Vote(response) = answer { Ok(response.into()) } else { Err(unexpected(&answer)) }
     }
 
     async fn pre_vote(
@@ -372,8 +381,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = self.ask(&RaftCall::PreVote(rpc.into()), option.soft_ttl()).await?;
-        if let RaftAnswer::Vote(response) = answer { Ok(response.into()) } else { Err(unexpected(&answer)) }
+        let answer = self.send_request(&RaftRequest::PreVote(rpc.into()), option.soft_ttl()).await?;
+        if let RaftResponse::Vote(response) = answer { Ok(response.into()) } else { Err(unexpected(&answer)) }
     }
 
     async fn full_snapshot(
@@ -385,7 +394,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         tokio::select! {
             biased;
-            // The connection is left where it was: `send_snapshot` begins with a new one.
+            // No cleanup is needed, because `send_snapshot` always opens a new connection.
             closed = cancel => Err(closed.into()),
             sent = self.send_snapshot(vote, snapshot, option.soft_ttl()) => sent.map_err(|error| match error {
                 RPCError::Timeout(error) => StreamingError::Timeout::<TypeConfig>(error as Timeout<TypeConfig>),
@@ -401,8 +410,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = self.ask(&RaftCall::TransferLeader(req.into()), option.soft_ttl()).await?;
-        if let RaftAnswer::TransferLeader(response) = answer {
+        let answer = self.send_request(&RaftRequest::TransferLeader(req.into()), option.soft_ttl()).await?;
+        if let RaftResponse::TransferLeader(response) = answer {
             Ok(response.map_err(Into::into))
         } else {
             Err(unexpected(&answer))
@@ -414,7 +423,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 mod tests {
     use super::*;
     use crate::raft::{
-        peer::hello::{Greeting, Welcome},
+        peer::hello::{HelloResponse, Welcome},
         types::Entry,
     };
     use openraft::{entry::RaftEntry as _, testing::log_id};
@@ -427,21 +436,21 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn what_has_to_go_is_not_sent_to_a_follower_that_still_needs_it() {
-        let local = Local::numbered(1);
-        let myself = Arc::new(Myself::new(local, PeerTransport::Plain));
-        // Nobody listens there: whatever is sent comes back as unreachable.
+    async fn entries_awaiting_purge_are_not_replicated() {
+        let local = NodeInfo::numbered(1);
+        let myself = Arc::new(LocalIdentity::new(local, PeerTransport::Plain));
+        // Nothing listens on this port, so every request that is sent fails as unreachable.
         let member = Member { peer: "127.0.0.1:1".to_owned(), ..Member::default() };
         let mut follower = Network { myself: Arc::clone(&myself) }.new_client(2, &member).await;
         let mut comes_to = async |prev: u64, upto| {
-            myself.give_up(upto);
+            myself.set_replication_floor(upto);
             let rpc = AppendEntriesRequest {
                 vote: Vote::new_committed(1, 1),
                 prev_log_id: Some(log_id::<TypeConfig>(1, 1, prev)),
                 entries: vec![Entry::new_blank(log_id::<TypeConfig>(1, 1, prev + 1))],
                 leader_commit: None,
             };
-            follower.append_entries(rpc, RPCOption::new(APPEND_LIMIT)).await.unwrap_err()
+            follower.append_entries(rpc, RPCOption::new(APPEND_TIMEOUT)).await.unwrap_err()
         };
         assert!(matches!(comes_to(9, Some(10)).await, RPCError::Network(_)));
         for sent in [(10, Some(10)), (9, None)] {
@@ -463,30 +472,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_takes_longer_than_there_is_time_for_a_question_is_gone_on_with() {
+    async fn slow_connection_attempt_survives_an_rpc_timeout() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
-        let local = Local::numbered(1);
+        let local = NodeInfo::numbered(1);
         let member = Member { api: String::new(), peer, storage: "s2".into() };
-        let myself = Arc::new(Myself::new(local.clone(), PeerTransport::Plain));
+        let myself = Arc::new(LocalIdentity::new(local.clone(), PeerTransport::Plain));
         let mut peer = Network { myself }.new_heartbeat_client(2, &member).await;
         let (give_up, has_given_up) = oneshot::channel();
         let answering = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             hear::<Hello>(&mut stream).await;
             has_given_up.await.unwrap();
-            say(&mut stream, &Greeting::Welcome(Welcome::of(&local))).await;
-            hear::<RaftCall>(&mut stream).await;
-            say(&mut stream, &RaftAnswer::MayLead(true)).await;
+            say(&mut stream, &HelloResponse::Welcome(Welcome::of(&local))).await;
+            hear::<RaftRequest>(&mut stream).await;
+            say(&mut stream, &RaftResponse::MayLead(true)).await;
         };
         let asking = async {
             for _ in 0..3 {
-                peer.ask(&RaftCall::MayLead, Duration::from_millis(5)).await.unwrap_err();
+                peer.send_request(&RaftRequest::MayLead, Duration::from_millis(5)).await.unwrap_err();
             }
             give_up.send(()).unwrap();
-            peer.ask(&RaftCall::MayLead, Duration::from_secs(60)).await.unwrap()
+            peer.send_request(&RaftRequest::MayLead, Duration::from_secs(60)).await.unwrap()
         };
         let ((), answer) = join!(answering, asking);
-        assert!(matches!(answer, RaftAnswer::MayLead(true)));
+        assert!(matches!(answer, RaftResponse::MayLead(true)));
     }
 }

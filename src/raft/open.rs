@@ -1,23 +1,23 @@
-//! Opening a node's data folder, in the order that `storage` asks for.
+//! Opens a node's data directory in the order that `storage` requires.
 use super::{
     config::ConsensusConfig,
-    disk::{DiskHealth, SlowSyncs},
+    disk::{DiskHealth, SlowSyncDetector},
     format,
     journal::{ARCHIVE, AUDIT, Journals},
     log_store::LogStore,
-    peer::hello::{Life, Local},
+    peer::hello::{ClusterIdentity, NodeInfo},
     replica::StateMachine,
     types::{Entry, Member, StoredMembership},
 };
 use crate::storage::RECOVERY_ADVICE;
 use crate::{
-    audit::{OpenError, Point},
+    audit::{JournalCheckpoint, OpenError},
     ids,
     storage::{
-        diverged::{Diverged, DivergedError},
+        diverged::{DivergedError, DivergenceMarker},
         identity::{Identity, IdentityError},
-        lock::{FolderLock, LockError},
-        log::{Recovered, Truncated, Wal, WalError, WalOptions, Watermark},
+        lock::{DirectoryLock, LockError},
+        log::{RecoveredLog, TruncationMarker, Wal, WalError, WalOptions, Watermark},
         snapshot::{SnapshotError, SnapshotStore},
     },
 };
@@ -25,29 +25,30 @@ use openraft::{EntryPayload, Membership};
 use ringfence_core::level;
 use std::{io, path::PathBuf, sync::Arc};
 
-/// Why a node's consensus can't start.
+/// An error from starting consensus.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The data folder is in use.
+    /// The data directory is in use.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// Who this node is can't be read.
+    /// The node identity file cannot be read or written.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The folder has a state that is not the cluster's.
+    /// The stored state has diverged from the cluster.
     #[error(transparent)]
     Diverged(#[from] DivergedError),
-    /// The folder is another node's.
+    /// The data directory belongs to another node.
     #[error(
-        "the data folder {} belongs to node {found}, the configuration says node {configured}: correct one of them",
+        "the data directory {} belongs to node {found}, but the configured node ID is \
+         {configured}; correct the directory or the ID",
         folder.display()
     )]
     OtherNode {
-        /// The folder.
+        /// The data directory.
         folder: PathBuf,
-        /// Whose it is.
+        /// The stored node ID.
         found: u64,
-        /// Who the configuration says this is.
+        /// The configured node ID.
         configured: u64,
     },
     /// The log can't be opened.
@@ -59,18 +60,18 @@ pub enum StartError {
     /// The audit journal can't be opened.
     #[error(transparent)]
     Journal(#[from] OpenError),
-    /// The log was cut up to an entry that no snapshot has.
+    /// The log was purged beyond the latest snapshot.
     #[error(
-        "the log in {} begins behind entry {purged}, but the newest snapshot ends at {snapshot}: a snapshot is missing; \
-         {RECOVERY_ADVICE}",
+        "the log in {} starts after entry {purged}, but the newest snapshot ends at {snapshot}: a \
+         snapshot is missing; {RECOVERY_ADVICE}",
         folder.display()
     )]
     SnapshotMissing {
-        /// The folder.
+        /// The data directory.
         folder: PathBuf,
-        /// Where the log begins.
+        /// The last purged index.
         purged: u64,
-        /// Where the snapshot ends.
+        /// The last index in the snapshot.
         snapshot: u64,
     },
     /// The audit journal proves that the log was longer.
@@ -83,45 +84,45 @@ pub enum StartError {
         /// The last index in the audit journal.
         applied: u64,
     },
-    /// Fences have to be skipped, which the held feature level does not allow.
+    /// Fencing tokens must be skipped, but `cluster.max_feature_level` is too low to allow it.
     #[error("the log in {} had an incomplete tail and no peer has a copy, so fencing tokens must jump ahead; remove \
          `cluster.max_feature_level` and restart, or run `ringfence cluster restore --from-data-dir`", .0.display())]
     TruncatedWhileHeld(PathBuf),
-    /// Records of a journal are gone, and no other node has them.
+    /// Journal records are missing, and there is no peer to fetch them from.
     #[error(
         "records are missing in {folder}/{AUDIT} or {folder}/{ARCHIVE}, and this cluster has no other node to fetch them from; \
          keep this data directory, as it may be the only copy, and put the files back or run `ringfence cluster restore --from-data-dir {folder}`",
         folder = .0.display()
     )]
     JournalLost(PathBuf),
-    /// What is stored can't be read.
+    /// Stored data cannot be read.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// Contradicting settings.
-    #[error("`raft.heartbeat_ms` and `raft.election_ms` don't go together: {0}")]
+    /// The Raft timing settings conflict.
+    #[error("`raft.heartbeat_ms` and `raft.election_ms` are incompatible: {0}")]
     Config(String),
     /// Raft did not start.
-    #[error("raft did not start: {0}")]
+    #[error("failed to start raft: {0}")]
     Raft(String),
 }
 
-/// What is opened from the data folder, in the order that `storage` asks for.
-pub(super) struct Opened {
-    pub(super) lock: FolderLock,
-    pub(super) local: Local,
+/// The storage components opened from the data directory.
+pub(super) struct NodeStorage {
+    pub(super) lock: DirectoryLock,
+    pub(super) local: NodeInfo,
     pub(super) log: LogStore,
     pub(super) machine: StateMachine,
     pub(super) disk: Arc<DiskHealth>,
     pub(super) journals: Journals,
-    pub(super) truncated: Option<Truncated>,
+    pub(super) truncated: Option<TruncationMarker>,
 }
 
-impl Opened {
+impl NodeStorage {
     pub(super) fn open(config: &ConsensusConfig) -> Result<Self, StartError> {
         let folder = &config.data_dir;
         std::fs::create_dir_all(folder)?;
-        let lock = FolderLock::acquire(folder)?;
-        Diverged::expect_none(folder)?;
+        let lock = DirectoryLock::acquire(folder)?;
+        DivergenceMarker::expect_none(folder)?;
         let mut identity = match Identity::load(folder)? {
             Some(identity) => identity,
             None => new_identity(config),
@@ -133,11 +134,11 @@ impl Opened {
         if !identity.log_started {
             identity.save(folder)?;
         }
-        let slow_syncs = Arc::new(SlowSyncs::new(config.slow_sync()));
+        let slow_syncs = Arc::new(SlowSyncDetector::new(config.slow_sync_threshold()));
         let judged = Arc::clone(&slow_syncs);
         let options = WalOptions {
             on_sync: Some(Box::new(move |duration, records| {
-                judged.note(duration);
+                judged.record_sync(duration);
                 metrics::histogram!("ringfence_log_fsync_seconds").record(duration.as_secs_f64());
                 metrics::counter!("ringfence_log_records_total").increment(records as u64);
             })),
@@ -151,7 +152,7 @@ impl Opened {
             let wal = Wal::create(&log_folder, options)?;
             identity.log_started = true;
             identity.save(folder)?;
-            (wal, Recovered::default())
+            (wal, RecoveredLog::default())
         };
         let snapshots = Arc::new(SnapshotStore::open(&folder.join("snapshots"))?);
         let machine = StateMachine::open(Arc::clone(&snapshots))?;
@@ -162,7 +163,7 @@ impl Opened {
             return Err(StartError::SnapshotMissing { folder: folder.clone(), purged, snapshot });
         }
         let membership = latest_membership(&machine.replica().membership(), &recovered)?;
-        let mut truncated = Truncated::find(folder)?;
+        let mut truncated = TruncationMarker::find(folder)?;
         if membership.voter_ids().eq([config.node]) {
             let last = recovered.entries.last().map_or(0, |(index, _)| *index).max(snapshot);
             check_only_copy(config, last, truncated.is_some())?;
@@ -170,10 +171,10 @@ impl Opened {
             truncated.clear()?;
         }
         let journals = Journals::open(folder, &config.audit, machine.journal_start())?;
-        if !journals.are_whole() && membership.nodes().count() < 2 {
+        if !journals.are_complete() && membership.nodes().count() < 2 {
             return Err(StartError::JournalLost(folder.clone()));
         }
-        machine.record_in(journals.clone());
+        machine.set_journals(journals.clone());
         let disk = DiskHealth::new(wal.stats(), snapshots, slow_syncs);
         let disk = Arc::new(disk.with_journals(journals.clone()));
         let log = LogStore::new(wal, &recovered)?;
@@ -186,7 +187,7 @@ impl Opened {
 fn check_only_copy(config: &ConsensusConfig, last: u64, is_truncated: bool) -> Result<(), StartError> {
     let folder = config.data_dir.clone();
     // A sole voter applies an entry only once it is durable. An unreadable checkpoint is reported by the journal.
-    if let Ok(Some(point)) = Point::load(&folder.join(AUDIT))
+    if let Ok(Some(point)) = JournalCheckpoint::load(&folder.join(AUDIT))
         && point.log_index > last
     {
         return Err(StartError::EntriesLost { folder, last, applied: point.log_index });
@@ -199,7 +200,7 @@ fn check_only_copy(config: &ConsensusConfig, last: u64, is_truncated: bool) -> R
 
 fn latest_membership(
     snapshot: &StoredMembership,
-    recovered: &Recovered,
+    recovered: &RecoveredLog,
 ) -> io::Result<Membership<u64, Member>> {
     for (_, bytes) in recovered.entries.iter().rev() {
         if let EntryPayload::Membership(membership) = format::decode::<Entry>("a log entry", bytes)?.payload {
@@ -214,26 +215,26 @@ fn new_identity(config: &ConsensusConfig) -> Identity {
     Identity { cluster_id: None, incarnation: None, node_id, storage_id, log_started: false }
 }
 
-/// A random id for a data folder.
+/// Generates a random ID for a data directory.
 pub(super) fn new_storage_id() -> String {
     ringfence_protocol::LeaseId::from_bits(ids::ulid_bits()).to_string().replace("lse_", "sto_")
 }
 
-fn local(config: &ConsensusConfig, identity: &Identity) -> Result<Local, StartError> {
+fn local(config: &ConsensusConfig, identity: &Identity) -> Result<NodeInfo, StartError> {
     let unreadable = |error: ringfence_protocol::id::IdError| {
         StartError::Io(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("the identity's ids can't be read: {error}"),
+            format!("invalid ID in the node identity file: {error}"),
         ))
     };
     let life = match (&identity.cluster_id, &identity.incarnation) {
-        (Some(cluster), Some(incarnation)) => Some(Life {
+        (Some(cluster), Some(incarnation)) => Some(ClusterIdentity {
             cluster: cluster.parse().map_err(unreadable)?,
             incarnation: incarnation.parse().map_err(unreadable)?,
         }),
         (Some(_) | None, Some(_) | None) => None,
     };
-    Ok(Local {
+    Ok(NodeInfo {
         name: config.name.clone(),
         node: config.node,
         storage: identity.storage_id.clone(),

@@ -1,8 +1,9 @@
-//! The bounded queue in front of the log, and the one task that empties it.
+//! The bounded proposal queue and the task that drains it into the log.
 //!
-//! Commands that wait are put into one proposal; what arrives while an fsync runs shares the next one. There is no
-//! linger timer: the fsync under way is the window. Only a wish that would wait in line anyway is held back, for the release that is
-//! likely to follow: in a proposal of its own it would keep that release waiting, and so everybody in the line.
+//! Queued commands are proposed as one batch, and commands that arrive during an fsync share the next one.
+//! There is no general linger timer. Only acquire requests that would join the wait queue anyway are delayed,
+//! to share a batch with the release that is likely to follow. Proposed alone, they would delay that release
+//! and thus every waiter.
 use super::{
     Unavailable,
     shared::Shared,
@@ -11,12 +12,12 @@ use super::{
 use crate::{
     clock,
     stages::Stage,
-    tasks::{AtEnd, Tasks},
+    tasks::{ExitPolicy, Tasks},
 };
 use bytes::Bytes;
 use futures_util::StreamExt;
 use openraft::errors::ClientWriteError;
-use ringfence_core::{Command, Operation, command::Request};
+use ringfence_core::{Command, RequestKind, command::Request};
 use std::{
     convert::Infallible,
     io,
@@ -28,45 +29,45 @@ use tokio::{
     time::timeout,
 };
 
-/// How many requests wait before the next one is told that the node is overloaded.
-const QUEUE: usize = 8192;
-/// How many are put into one proposal.
-const BATCH: usize = 1024;
-/// How long requests are held while this node leads but has not applied its own term yet.
-const SETTLE_LIMIT: Duration = Duration::from_secs(2);
+/// Capacity of the proposal queue. Further requests are rejected as overloaded.
+const QUEUE_CAPACITY: usize = 8192;
+/// Maximum number of requests per batch.
+const MAX_BATCH: usize = 1024;
+/// Time that requests wait for a new leader to apply an entry of its own term.
+const LEADER_READY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a wish that would wait in line waits here for something to share a proposal with.
-const COMPANY_LIMIT: Duration = Duration::from_millis(2);
+/// Time that an acquire request bound for the wait queue lingers for another request to batch with.
+const ACQUIRE_LINGER: Duration = Duration::from_millis(2);
 
-/// How long requests wait here for the proposal before them. Followers are sent nothing more before they have that one: to propose
-/// earlier makes nothing sooner, and costs an fsync. The limit is for a log that does not get on: then requests are to be refused.
-const TURN_LIMIT: Duration = Duration::from_millis(3);
-/// How many are told their outcomes at once. All at once, those who share a connection would get their answers together, ask again
-/// together, and leave this thread nothing to do while the log takes that.
-const PORTION: usize = 8;
+/// Maximum wait for the previous batch. Followers receive nothing more until they have that batch, so
+/// proposing earlier only costs an fsync. The timeout lets requests be rejected when the log is stalled.
+const PREVIOUS_BATCH_TIMEOUT: Duration = Duration::from_millis(3);
+/// Number of results delivered before yielding. Otherwise clients that share a connection would proceed in
+/// lockstep, leaving this thread idle during each log write.
+const RESULTS_PER_YIELD: usize = 8;
 
-/// A request and who waits for its outcome.
+/// A request and the channel for its outcome.
 pub(super) struct Proposal {
     request: Request,
-    /// Since when it waits.
+    /// When the request was queued.
     since: Instant,
     answer: oneshot::Sender<Result<Applied, Unavailable>>,
 }
 
-/// The near end of the queue.
+/// The sending half of the proposal queue.
 #[derive(Clone)]
 pub(super) struct Proposals {
     queue: mpsc::Sender<Proposal>,
 }
 
 impl Proposals {
-    /// Makes the queue and starts the task that empties it.
+    /// Creates the queue and returns both halves.
     pub(super) fn channel() -> (Self, mpsc::Receiver<Proposal>) {
-        let (queue, waiting) = mpsc::channel(QUEUE);
+        let (queue, waiting) = mpsc::channel(QUEUE_CAPACITY);
         (Self { queue }, waiting)
     }
 
-    /// Puts a request into the log of this node, if it leads, and waits for what it gave.
+    /// Appends a request to the log, if this node is the leader, and waits for its result.
     pub(super) async fn propose(&self, request: Request) -> Result<Applied, Unavailable> {
         let (answer, answered) = oneshot::channel();
         self.queue.try_send(Proposal { request, since: clock::monotonic(), answer }).map_err(|error| {
@@ -75,43 +76,42 @@ impl Proposals {
                 mpsc::error::TrySendError::Closed(_) => Unavailable::ShuttingDown,
             }
         })?;
-        // The batch that held it was dropped: nobody can say how far it came.
+        // If the batch was dropped, the outcome is unknown.
         answered.await.unwrap_or(Err(Unavailable::Uncertain))
     }
 }
 
-/// Empties the queue until the node stops.
+/// Drains the queue until the node stops.
 pub(super) async fn run(shared: Arc<Shared>, mut waiting: mpsc::Receiver<Proposal>, tasks: Tasks) {
     let mut batch = Vec::new();
     let mut last = None;
-    while waiting.recv_many(&mut batch, BATCH).await > 0 {
-        if let Some(decided) = last.take().filter(|_| batch.len() < BATCH) {
-            timeout(TURN_LIMIT, decided).await.ok();
+    while waiting.recv_many(&mut batch, MAX_BATCH).await > 0 {
+        if let Some(decided) = last.take().filter(|_| batch.len() < MAX_BATCH) {
+            timeout(PREVIOUS_BATCH_TIMEOUT, decided).await.ok();
         }
-        if shared.replica.read(|state, _| batch.iter().all(|proposal| state.would_line_up(&proposal.request)))
-        {
-            // Cancel safe: nothing is taken out of the queue unless it is given back.
-            batch.extend(timeout(COMPANY_LIMIT, waiting.recv()).await.ok().flatten());
+        if shared.replica.read(|state, _| batch.iter().all(|proposal| state.would_queue(&proposal.request))) {
+            // Cancel safe: `recv` removes a request only when it returns it.
+            batch.extend(timeout(ACQUIRE_LINGER, waiting.recv()).await.ok().flatten());
         }
-        // One turn for those who are about to ask: they share the proposal.
+        // Yield once, so that ready tasks can add their requests to this batch.
         tokio::task::yield_now().await;
-        while batch.len() < BATCH
+        while batch.len() < MAX_BATCH
             && let Ok(next) = waiting.try_recv()
         {
             batch.push(next);
         }
-        // Whoever has stopped waiting has been told that it did not happen only if it never does.
+        // A request is reported as not applied only if it never will be, even if its caller stopped waiting.
         let (under_way, decided) = oneshot::channel();
         last = Some(decided);
         submit(&shared, &mut batch, &tasks, under_way).await;
     }
 }
 
-/// Dropped when a proposal has its first outcome, or is not made.
-type UnderWay = oneshot::Sender<Infallible>;
+/// A guard that is dropped when a batch gets its first outcome or is not proposed.
+type InFlightGuard = oneshot::Sender<Infallible>;
 
-async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, under_way: UnderWay) {
-    let Some(term) = shared.settled_term(SETTLE_LIMIT).await else {
+async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, under_way: InFlightGuard) {
+    let Some(term) = shared.wait_for_ready_term(LEADER_READY_TIMEOUT).await else {
         refuse(batch, Unavailable::NoLeader);
         return;
     };
@@ -122,8 +122,8 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
     }
     if shared.disk.is_stalled() {
         refuse_clients(batch, |_| true);
-    } else if shared.disk.refuses_work() {
-        refuse_clients(batch, Operation::grows);
+    } else if shared.disk.rejects_growth() {
+        refuse_clients(batch, RequestKind::grows);
     }
     if batch.is_empty() {
         return;
@@ -135,7 +135,7 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
     let wall = clock::wall();
     let (mut payloads, mut waiting) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
     for Proposal { request, since, answer } in batch.drain(..) {
-        Stage::Queue.took(since);
+        Stage::Queue.record_since(since);
         payloads.push(Payload(Bytes::from(Command { log_ms, wall, request }.to_bytes())));
         waiting.push(answer);
     }
@@ -144,10 +144,14 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
     let proposed = clock::monotonic();
     match shared.raft.client_write_many(payloads).await {
         Ok(outcomes) => {
-            tasks.spawn("outcomes", AtEnd::Fine, hand_out(outcomes, proposed, waiting, under_way));
+            tasks.spawn(
+                "outcomes",
+                ExitPolicy::Fine,
+                deliver_outcomes(outcomes, proposed, waiting, under_way),
+            );
         }
         Err(error) => {
-            tracing::error!(%error, "the log takes nothing any more");
+            tracing::error!(%error, "failed to append to the log because raft has stopped");
             for answer in waiting {
                 answer.send(Err(Unavailable::ShuttingDown)).ok();
             }
@@ -176,10 +180,12 @@ fn refuse(batch: &mut Vec<Proposal>, why: Unavailable) {
     }
 }
 
-/// With a nearly full disk time goes on, and what is held can be kept up and given back: there is room kept back for
-/// that. Once that is used up too, nothing more is taken that would wait in memory for who knows how long.
-fn refuse_clients(batch: &mut Vec<Proposal>, refused: impl Fn(&Operation) -> bool) {
-    // What was refused anyway need not be recorded.
+/// Rejects the client requests that match `refused` for lack of disk space.
+///
+/// On a nearly full disk, reserved space still allows ticks, renewals and releases. Once that is exhausted,
+/// all client requests are rejected instead of waiting in memory indefinitely.
+fn refuse_clients(batch: &mut Vec<Proposal>, refused: impl Fn(&RequestKind) -> bool) {
+    // Audit records of denied requests are best effort and can be dropped.
     let refused = |request: &Request| {
         matches!(request, Request::Client(client) if refused(&client.operation))
             || matches!(request, Request::Denied(_) | Request::DeniedApproval(..))
@@ -197,24 +203,24 @@ type Outcomes = futures_util::stream::BoxStream<
     >,
 >;
 
-async fn hand_out(
+async fn deliver_outcomes(
     outcomes: Outcomes,
     proposed: Instant,
     waiting: Vec<oneshot::Sender<Result<Applied, Unavailable>>>,
-    under_way: UnderWay,
+    under_way: InFlightGuard,
 ) {
-    // It ends early where Raft does, and is asked once more for each who waits.
+    // The stream ends early if Raft stops, but is still polled once per remaining caller.
     let mut outcomes = outcomes.fuse();
     let mut under_way = Some(under_way);
     for (told, answer) in waiting.into_iter().enumerate() {
-        if told > 0 && told.is_multiple_of(PORTION) {
+        if told > 0 && told.is_multiple_of(RESULTS_PER_YIELD) {
             tokio::task::yield_now().await;
         }
         let outcome = match outcomes.next().await {
             Some(Ok(Ok(written))) => Ok(written.response),
-            // Not taken into the log.
+            // Not appended to the log.
             Some(Ok(Err(ClientWriteError::ForwardToLeader(_)))) => Err(Unavailable::NoLeader),
-            // Taken into the log, but the leadership was lost: it may be committed yet.
+            // Appended before leadership was lost, so it may still be committed.
             Some(Ok(Err(
                 ClientWriteError::LogEntryDiscarded(_)
                 | ClientWriteError::ChangeMembershipError(_)
@@ -224,8 +230,8 @@ async fn hand_out(
             | None => Err(Unavailable::Uncertain),
         };
         drop(under_way.take());
-        Stage::Log.took(proposed);
-        // Whoever asked may have run out of time.
+        Stage::Log.record_since(proposed);
+        // The caller may have timed out.
         answer.send(outcome).ok();
     }
 }
@@ -236,26 +242,28 @@ mod tests {
     use openraft::errors::Fatal;
 
     #[tokio::test]
-    async fn the_next_proposal_may_be_made_before_all_of_the_last_one_are_told() {
-        let (waiting, mut answers): (Vec<_>, Vec<_>) = (0..=PORTION).map(|_| oneshot::channel()).unzip();
+    async fn next_batch_can_start_before_all_results_are_delivered() {
+        let (waiting, mut answers): (Vec<_>, Vec<_>) =
+            (0..=RESULTS_PER_YIELD).map(|_| oneshot::channel()).unzip();
         let (under_way, decided) = oneshot::channel();
         let next = async {
             decided.await.unwrap_err();
             answers.iter_mut().filter_map(|answer| answer.try_recv().ok()).count()
         };
         let outcomes = futures_util::stream::empty().boxed();
-        let ((), told) = tokio::join!(hand_out(outcomes, clock::monotonic(), waiting, under_way), next);
-        assert_eq!(told, PORTION);
+        let ((), told) =
+            tokio::join!(deliver_outcomes(outcomes, clock::monotonic(), waiting, under_way), next);
+        assert_eq!(told, RESULTS_PER_YIELD);
     }
 
     #[tokio::test]
-    async fn all_who_wait_are_told_where_raft_stops_in_the_middle() {
-        // As openraft's own: after the failure there is nothing more, and it must not be asked again then.
+    async fn all_callers_get_a_result_if_raft_stops_mid_batch() {
+        // Like openraft's stream, this one ends after the failure and must not be polled again.
         let stopped = futures_util::stream::unfold(Some(()), |state| async move {
             state.map(|()| (Err(Fatal::Stopped), None))
         });
         let (waiting, answers): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
-        hand_out(stopped.boxed(), clock::monotonic(), waiting, oneshot::channel().0).await;
+        deliver_outcomes(stopped.boxed(), clock::monotonic(), waiting, oneshot::channel().0).await;
         for answer in answers {
             assert!(matches!(answer.await, Ok(Err(Unavailable::Uncertain))));
         }

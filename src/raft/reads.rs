@@ -8,18 +8,18 @@ use tokio::{
     time::timeout,
 };
 
-/// How many reads wait before the next one is told that the node is overloaded.
-const QUEUE: usize = 8192;
-/// How many go on at once when leadership is confirmed. All at once would keep the first answer until the last one is ready, where they
-/// share a connection: their clients would have nothing to do meanwhile, and this node nothing while these work.
-const PORTION: usize = 16;
-const SETTLE_LIMIT: Duration = Duration::from_secs(2);
-/// How long one confirmation may take before those who wait for it are told that there is no leader.
-const ROUND_LIMIT: Duration = Duration::from_secs(2);
+/// Capacity of the read queue. Further reads are rejected as overloaded.
+const QUEUE_CAPACITY: usize = 8192;
+/// Number of reads released before yielding. Releasing all at once would delay the first response on a shared
+/// connection until the last is ready, leaving the clients and this node idle in turn.
+const READS_PER_YIELD: usize = 16;
+const LEADER_READY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for one leadership confirmation, after which the waiting reads fail with a no-leader error.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) type Waiter = oneshot::Sender<Result<ReadPoint, Unavailable>>;
 
-/// The near end of the queue of reads.
+/// The sending half of the read queue.
 #[derive(Clone)]
 pub(super) struct Reads {
     queue: mpsc::Sender<Waiter>,
@@ -27,38 +27,38 @@ pub(super) struct Reads {
 
 impl Reads {
     pub(super) fn channel() -> (Self, mpsc::Receiver<Waiter>) {
-        let (queue, waiting) = mpsc::channel(QUEUE);
+        let (queue, waiting) = mpsc::channel(QUEUE_CAPACITY);
         (Self { queue }, waiting)
     }
 
-    /// Waits for a confirmation that this node leads which began after this call.
+    /// Waits for a leadership confirmation that starts after this call.
     pub(super) async fn confirm(&self) -> Result<ReadPoint, Unavailable> {
         let (waiter, answered) = oneshot::channel();
         self.queue.try_send(waiter).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Unavailable::Overloaded,
             mpsc::error::TrySendError::Closed(_) => Unavailable::ShuttingDown,
         })?;
-        // A read changes nothing: one whose outcome isn't known can be said not to have happened.
+        // Reads have no side effects, so an unknown outcome can be reported as not applied.
         answered.await.unwrap_or(Err(Unavailable::NoLeader))
     }
 }
 
-/// Answers reads until the node stops.
+/// Confirms batches of reads until the node stops.
 pub(super) async fn run(shared: Arc<Shared>, mut waiting: mpsc::Receiver<Waiter>) {
     let mut batch = Vec::new();
-    while waiting.recv_many(&mut batch, QUEUE).await > 0 {
+    while waiting.recv_many(&mut batch, QUEUE_CAPACITY).await > 0 {
         tokio::task::yield_now().await;
         while let Ok(next) = waiting.try_recv() {
             batch.push(next);
         }
-        let point = timeout(ROUND_LIMIT, confirm(&shared)).await.unwrap_or(Err(Unavailable::NoLeader));
-        tell(&mut batch, point).await;
+        let point = timeout(CONFIRM_TIMEOUT, confirm(&shared)).await.unwrap_or(Err(Unavailable::NoLeader));
+        notify_readers(&mut batch, point).await;
     }
 }
 
-async fn tell(batch: &mut Vec<Waiter>, point: Result<ReadPoint, Unavailable>) {
+async fn notify_readers(batch: &mut Vec<Waiter>, point: Result<ReadPoint, Unavailable>) {
     while !batch.is_empty() {
-        for waiter in batch.drain(..batch.len().min(PORTION)) {
+        for waiter in batch.drain(..batch.len().min(READS_PER_YIELD)) {
             waiter.send(point).ok();
         }
         tokio::task::yield_now().await;
@@ -66,14 +66,14 @@ async fn tell(batch: &mut Vec<Waiter>, point: Result<ReadPoint, Unavailable>) {
 }
 
 async fn confirm(shared: &Shared) -> Result<ReadPoint, Unavailable> {
-    shared.settled_term(SETTLE_LIMIT).await.ok_or(Unavailable::NoLeader)?;
+    shared.wait_for_ready_term(LEADER_READY_TIMEOUT).await.ok_or(Unavailable::NoLeader)?;
     metrics::counter!("ringfence_read_rounds_total").increment(1);
     let linearizer = shared.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|error| {
         tracing::debug!(%error, "leadership could not be confirmed");
         Unavailable::NoLeader
     })?;
     let ready = linearizer.await_ready(&shared.raft).await.map_err(|_| Unavailable::ShuttingDown)?;
-    // Read after the confirmation: log time on a leader that was deposed before is never handed out.
+    // Read the clock after the confirmation, so that an already deposed leader never returns its log time.
     let log_ms = shared.clock.peek(clock::monotonic()).ok_or(Unavailable::NoLeader)?;
     Ok(ReadPoint { index: ready.read_log_id().index(), log_ms })
 }
@@ -83,8 +83,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_reads_are_answered_before_the_last_ones_go_on() {
-        let channels = (0..=PORTION).map(|_| oneshot::channel::<Result<ReadPoint, Unavailable>>());
+    async fn first_reads_complete_before_the_last_are_released() {
+        let channels = (0..=READS_PER_YIELD).map(|_| oneshot::channel::<Result<ReadPoint, Unavailable>>());
         let (mut batch, mut answers): (Vec<_>, Vec<_>) = channels.unzip();
         let (first, mut last) = (answers.remove(0), answers.pop().unwrap());
         let reader = async {
@@ -92,7 +92,7 @@ mod tests {
             last.try_recv().is_err()
         };
         let ((), is_last_waiting) =
-            tokio::join!(tell(&mut batch, Ok(ReadPoint { index: 1, log_ms: 1 })), reader);
+            tokio::join!(notify_readers(&mut batch, Ok(ReadPoint { index: 1, log_ms: 1 })), reader);
         assert!(is_last_waiting, "all were told at once");
     }
 }

@@ -1,16 +1,17 @@
-//! The state on this node: written by openraft as entries are committed, read by everybody else.
+//! The local replica of the state machine. openraft applies committed entries to it, and the rest of the node
+//! reads it.
 use super::{
     background::{blocking, in_background},
-    compared::Compared,
-    disk::once_there_is_space,
-    feed::{Caused, Feed},
+    compared::ComparisonSlot,
+    disk::retry_while_disk_full,
+    feed::{EntryEffects, Feed},
     format,
-    journal::{Durable, Journals},
+    journal::{Journals, SyncReceivers},
     types::{Applied, Entry, LogId, StoredMembership, TypeConfig},
     watch,
 };
 use crate::{
-    audit::{Came, Start},
+    audit::{AuditOutcome, StartPosition},
     clock,
     stages::Stage,
     storage::snapshot::{SnapshotError, SnapshotStore},
@@ -25,7 +26,8 @@ use openraft::{
 };
 use ringfence_audit::Origin;
 use ringfence_core::{
-    Actor, ClientRequest, Command, Done, Intent, Operation, Outcome, Refusal, Request, State, level,
+    Actor, ClientRequest, Command, OperationRequest, Outcome, Refusal, Request, RequestKind, State, Success,
+    level,
 };
 
 use std::{
@@ -33,7 +35,7 @@ use std::{
     sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
 };
 
-/// How far this node has applied the log.
+/// The log position that this node has applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Position {
     /// The index of the last applied entry.
@@ -42,15 +44,15 @@ pub(crate) struct Position {
     pub(crate) term: u64,
 }
 
-/// The state, and where in the log it stands. A clone costs next to nothing and stays as it is.
+/// The state and its log position. Clones are cheap and unaffected by later changes.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Content {
+pub(crate) struct AppliedState {
     state: State,
     last_applied: Option<LogId>,
     membership: StoredMembership,
 }
 
-impl Content {
+impl AppliedState {
     pub(crate) const fn state(&self) -> &State {
         &self.state
     }
@@ -60,13 +62,13 @@ impl Content {
     }
 }
 
-/// The state of this node and where in the log it stands.
+/// This node's replicated state and applied position.
 #[derive(Debug)]
 pub(crate) struct Replica {
-    content: RwLock<Content>,
+    content: RwLock<AppliedState>,
     feed: Feed,
     position: watch::Sender<Position>,
-    compared: Compared,
+    compared: ComparisonSlot,
 }
 
 impl Replica {
@@ -75,43 +77,43 @@ impl Replica {
             content: RwLock::default(),
             feed: Feed::default(),
             position: watch::Sender::default(),
-            compared: Compared::default(),
+            compared: ComparisonSlot::default(),
         }
     }
 
-    fn content(&self) -> RwLockReadGuard<'_, Content> {
+    fn content(&self) -> RwLockReadGuard<'_, AppliedState> {
         self.content.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads the state, together with the index it stands at. Short work only: it holds up what is being applied.
+    /// Calls `read` with the state and its applied index. `read` blocks applying and must return quickly.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&State, u64) -> T) -> T {
         let content = self.content();
         read(&content.state, content.last_applied.map_or(0, |log_id| log_id.index))
     }
 
-    /// Those who are told of what applying the log causes.
+    /// Returns the consumers of applied entries.
     pub(crate) const fn feed(&self) -> &Feed {
         &self.feed
     }
 
-    /// The contents that are to be compared with the other replicas'.
-    pub(crate) const fn compared(&self) -> &Compared {
+    /// Returns the slot for the state to compare with other replicas.
+    pub(crate) const fn comparison_slot(&self) -> &ComparisonSlot {
         &self.compared
     }
 
-    /// Follows how far the log has been applied.
+    /// Subscribes to the applied position.
     pub(crate) fn watch(&self) -> watch::Receiver<Position> {
         self.position.subscribe()
     }
 
-    /// The content as it is now: for what takes longer than a reader may. Whoever has the last clone of a large state
-    /// drops it, which takes its time: not on a thread that others wait for.
-    pub(crate) fn snapshot(&self) -> Content {
+    /// Returns a point-in-time copy for long-running reads. Dropping the last clone of a large state is slow,
+    /// so avoid that on a latency-sensitive thread.
+    pub(crate) fn snapshot(&self) -> AppliedState {
         self.content().clone()
     }
 
-    /// Puts another content in place, and gives back what was there: see [`Self::snapshot`] for where to drop it.
-    fn replace(&self, content: Content) -> Content {
+    /// Replaces the state and returns the old one. See [`Self::snapshot`] for where to drop it.
+    fn replace(&self, content: AppliedState) -> AppliedState {
         let position = position_of(&content);
         let old = mem::replace(&mut *self.content.write().unwrap_or_else(PoisonError::into_inner), content);
         self.feed.reset(position.index);
@@ -119,7 +121,7 @@ impl Replica {
         old
     }
 
-    /// Who belongs to the cluster, as far as the log has been applied.
+    /// Returns the last applied membership.
     pub(super) fn membership(&self) -> StoredMembership {
         self.content().membership.clone()
     }
@@ -152,17 +154,17 @@ impl Replica {
     }
 }
 
-/// What a command gave and caused, and whether replicas compare their states after it.
-struct Gave {
-    reply: Result<Done, Refusal>,
-    caused: Caused,
+/// A command's result and effects, and whether it triggers a state comparison.
+struct CommandResult {
+    reply: Result<Success, Refusal>,
+    caused: EntryEffects,
     compares: bool,
 }
 
-fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<Gave> {
-    // Going on without an entry that others can read would split the state: the node stops instead.
+fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<CommandResult> {
+    // Skipping an entry that other nodes can decode would make the state diverge, so the node stops instead.
     let command = Command::from_bytes(&bytes).map_err(|error| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("an entry can't be read: {error}"))
+        io::Error::new(io::ErrorKind::InvalidData, format!("failed to decode a log entry: {error}"))
     })?;
     let compares = command.request == Request::Compare;
     let at = command.wall;
@@ -188,37 +190,42 @@ fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<Gave> {
     let Outcome { reply, events, archived } = state.apply(command);
     expect_known_level(state)?;
     let compares = compares && reply.is_ok();
-    let (events, command, came) = (events.into(), Some(bytes), Came::of(&reply).about(decided));
+    let (events, command, came) =
+        (events.into(), Some(bytes), AuditOutcome::of(&reply).with_operation(decided));
     let began = origin_of(state).filter(|_| begins && reply.is_ok());
-    let forgotten = state.forgotten_operations();
-    let caused = Caused { at, events, command, who, came, classes, archived, forgotten, began };
-    Ok(Gave { reply, caused, compares })
+    let forgotten = state.evicted_operations();
+    let caused = EntryEffects { at, events, command, who, came, classes, archived, forgotten, began };
+    Ok(CommandResult { reply, caused, compares })
 }
 
 fn decided_approval(request: &Request) -> Option<(&Actor, ringfence_protocol::ApprovalId)> {
     if let Request::DeniedApproval(denial, approval) = request {
         return Some((&denial.actor, *approval));
     }
-    let Request::Client(ClientRequest { actor, operation: Operation::Intent(intent), .. }) = request else {
+    let Request::Client(ClientRequest { actor, operation: RequestKind::Intent(intent), .. }) = request else {
         return None;
     };
-    let (Intent::Approve { approval, .. } | Intent::Deny { approval, .. }) = **intent else { return None };
+    let (OperationRequest::Approve { approval, .. } | OperationRequest::Deny { approval, .. }) = **intent
+    else {
+        return None;
+    };
     Some((actor, approval))
 }
 
-/// By rules that this build does not know it would split the state: the node stops instead.
+/// Checks that this build supports the state's feature level. If not, the node stops to avoid diverging.
 fn expect_known_level(state: &State) -> io::Result<()> {
     let (found, known, build) = (state.level(), level::supported(), env!("CARGO_PKG_VERSION"));
     if found <= known {
         return Ok(());
     }
     let text = format!(
-        "the cluster goes by feature level {found}, this build ({build}) knows {known}: upgrade this node"
+        "the cluster is at feature level {found}, but this version ({build}) supports only level \
+         {known}; upgrade this node"
     );
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
-fn position_of(content: &Content) -> Position {
+fn position_of(content: &AppliedState) -> Position {
     Position { index: content.last_applied.map_or(0, |log_id| log_id.index), term: content.state.term() }
 }
 
@@ -235,10 +242,10 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// Opens the replica at its last snapshot; openraft applies the rest of the log.
+    /// Opens the replica at its latest snapshot. openraft applies the rest of the log.
     ///
     /// # Errors
-    /// Where the snapshot is damaged or was written by another version.
+    /// Fails if the snapshot is corrupt or was written by an incompatible version.
     pub(crate) fn open(snapshots: Arc<SnapshotStore>) -> io::Result<Self> {
         let replica = Arc::new(Replica::new());
         if let Some((meta, data)) = read_latest(&snapshots)? {
@@ -247,15 +254,15 @@ impl StateMachine {
         Ok(Self { replica, snapshots })
     }
 
-    /// What the journal of this node must have; `None` where there is no state yet.
-    pub(crate) fn journal_start(&self) -> Option<Start> {
+    /// Returns the origin and index that the journals must cover, or `None` before genesis.
+    pub(crate) fn journal_start(&self) -> Option<StartPosition> {
         let content = self.replica.content();
-        Some(Start { origin: origin_of(&content.state)?, applied: position_of(&content).index })
+        Some(StartPosition { origin: origin_of(&content.state)?, applied: position_of(&content).index })
     }
 
-    /// From here on what is applied is recorded.
-    pub(crate) fn record_in(&self, journals: Journals) {
-        // They are opened once.
+    /// Records all subsequently applied entries in `journals`.
+    pub(crate) fn set_journals(&self, journals: Journals) {
+        // The journals are opened only once.
         self.replica.feed.journals.set(journals).ok();
     }
 
@@ -269,7 +276,7 @@ impl StateMachine {
     }
 }
 
-/// The head and the state of the newest snapshot, every block checked on the way.
+/// Reads the header and state of the latest snapshot, verifying every block.
 fn read_latest(snapshots: &SnapshotStore) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
     let files = snapshots.list().map_err(io::Error::other)?;
     let Some(newest) = files.first() else {
@@ -283,35 +290,37 @@ fn read_latest(snapshots: &SnapshotStore) -> io::Result<Option<(Vec<u8>, Vec<u8>
     Ok(Some((reader.meta().to_vec(), data)))
 }
 
-/// Whose journal belongs to a state; `None` before its cluster has begun.
+/// Returns the cluster and incarnation that identify a state's journals, or `None` before genesis.
 pub(super) fn origin_of(state: &State) -> Option<Origin> {
     state.identity().map(|genesis| Origin { cluster: genesis.cluster, incarnation: genesis.incarnation })
 }
 
-fn decode(meta: &[u8], data: &[u8]) -> io::Result<Content> {
+fn decode(meta: &[u8], data: &[u8]) -> io::Result<AppliedState> {
     let meta: Meta = format::decode("the snapshot header", meta)?;
     let state =
-        State::from_bytes(data).map_err(|error| invalid("a snapshot's state can't be read", error))?;
-    Ok(Content { state, last_applied: meta.last_log_id, membership: meta.last_membership })
+        State::from_bytes(data).map_err(|error| invalid("failed to decode the snapshot state", error))?;
+    Ok(AppliedState { state, last_applied: meta.last_log_id, membership: meta.last_membership })
 }
 
-/// The head of a snapshot.
-pub(super) fn encode_head(last_log_id: Option<LogId>, membership: StoredMembership) -> io::Result<Vec<u8>> {
+/// Encodes a snapshot header.
+pub(super) fn encode_header(last_log_id: Option<LogId>, membership: StoredMembership) -> io::Result<Vec<u8>> {
     format::encode(&Meta { last_log_id, last_membership: membership })
 }
 
-/// Makes a snapshot of the state as it was when it was asked for. Changes, reads and heartbeats go on meanwhile.
+/// Builds a snapshot of the state as of the builder's creation, without blocking writes, reads or heartbeats.
 pub(crate) struct SnapshotBuilder {
     snapshots: Arc<SnapshotStore>,
-    content: Option<Content>,
-    /// The journals become durable up to this content.
-    journals: Option<Durable>,
+    content: Option<AppliedState>,
+    /// Completes when the journals are durable up to the snapshot's index.
+    journals: Option<SyncReceivers>,
 }
 
-/// Waits until the journals are durable: without them the log must not be cut.
-async fn durable(journals: Option<Durable>) -> io::Result<()> {
+/// Waits until the journals are durable, which is required before compacting the log.
+async fn durable(journals: Option<SyncReceivers>) -> io::Result<()> {
     for journal in journals.into_iter().flatten() {
-        journal.await.map_err(|_| io::Error::other("a journal was closed, or can't be written"))?;
+        journal
+            .await
+            .map_err(|_| io::Error::other("failed to sync a journal because it is closed or not writable"))?;
     }
     Ok(())
 }
@@ -320,23 +329,24 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, Bytes>, io::Error> {
-        let content = self.content.take().ok_or_else(|| io::Error::other("a builder makes one snapshot"))?;
+        let content =
+            self.content.take().ok_or_else(|| io::Error::other("the snapshot builder was already used"))?;
         durable(self.journals.take()).await?;
         let write = move || {
             let started = clock::monotonic();
-            let encoded = Encoded::of(&content, content.state.to_bytes().into())?;
-            // What has changed since is freed here, before the disk is waited for.
+            let encoded = EncodedSnapshot::of(&content, content.state.to_bytes().into())?;
+            // Free the parts of the state that have since changed before waiting for the disk.
             drop(content);
-            tracing::debug!(millis = clock::since(started).as_millis(), "the state is written out");
+            tracing::debug!(millis = clock::since(started).as_millis(), "serialized the state");
             io::Result::Ok(encoded)
         };
         let encoded = in_background("snapshot", write).await??;
-        once_there_is_space(&self.snapshots, move |snapshots| encoded.store(snapshots)).await
+        retry_while_disk_full(&self.snapshots, move |snapshots| encoded.store(snapshots)).await
     }
 }
 
-/// A state written out, on its way to the disk.
-struct Encoded {
+/// A serialized snapshot that is ready to be written.
+struct EncodedSnapshot {
     index: u64,
     term: u64,
     head: Vec<u8>,
@@ -344,13 +354,13 @@ struct Encoded {
     meta: SnapshotMetaOf<TypeConfig>,
 }
 
-impl Encoded {
-    /// `data` are the bytes of the state.
-    fn of(content: &Content, data: Bytes) -> io::Result<Self> {
+impl EncodedSnapshot {
+    /// Adds snapshot metadata to `data`, the serialized state.
+    fn of(content: &AppliedState, data: Bytes) -> io::Result<Self> {
         Ok(Self {
             index: content.last_applied.map_or(0, |log_id| log_id.index),
             term: content.state.term(),
-            head: encode_head(content.last_applied, content.membership.clone())?,
+            head: encode_header(content.last_applied, content.membership.clone())?,
             data,
             meta: SnapshotMetaOf::<TypeConfig> {
                 last_log_id: content.last_applied,
@@ -359,7 +369,7 @@ impl Encoded {
         })
     }
 
-    /// Writes it durably, and gives back what openraft wants to know of it.
+    /// Persists the snapshot and returns it in openraft's representation.
     fn store(&self, snapshots: &SnapshotStore) -> Result<SnapshotOf<TypeConfig, Bytes>, SnapshotError> {
         let started = clock::monotonic();
         snapshots.write(self.index, &self.term.to_string(), &self.head, &self.data)?;
@@ -385,7 +395,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             if let Some(journals) = self.journals() {
-                journals.room().await?;
+                journals.wait_for_capacity().await?;
             }
             let applied = Stage::Apply.timed(|| self.replica.apply(entry))?;
             if let Some(responder) = responder {
@@ -399,7 +409,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         SnapshotBuilder {
             snapshots: Arc::clone(&self.snapshots),
             content: Some(self.replica.snapshot()),
-            journals: self.journals().map(Journals::mark),
+            journals: self.journals().map(Journals::request_sync),
         }
     }
 
@@ -409,21 +419,21 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: Bytes,
     ) -> Result<(), io::Error> {
         let (last_applied, membership) = (meta.last_log_id, meta.last_membership.clone());
-        // Read, written and dropped on a thread of its own: each takes its time where the state is large.
+        // Decoding, writing and dropping a large state are slow, so each runs on a separate thread.
         let read = move || {
             let state = State::from_bytes(&snapshot)
-                .map_err(|error| invalid("a snapshot's state can't be read", error))?;
-            let content = Content { state, last_applied, membership };
-            Encoded::of(&content, snapshot).map(|encoded| (encoded, content))
+                .map_err(|error| invalid("failed to decode the snapshot state", error))?;
+            let content = AppliedState { state, last_applied, membership };
+            EncodedSnapshot::of(&content, snapshot).map(|encoded| (encoded, content))
         };
         let (encoded, content) = in_background("snapshot", read).await??;
-        self.snapshots.note_installing(true);
+        self.snapshots.set_installing(true);
         if let (Some(journals), Some(origin)) = (self.journals(), origin_of(&content.state)) {
             durable(Some(journals.replaced(origin, position_of(&content).index))).await?;
         }
-        // On the disk first: the log that it replaces is purged after this returns.
-        once_there_is_space(&self.snapshots, move |snapshots| encoded.store(snapshots)).await?;
-        self.snapshots.note_installing(false);
+        // Persist first: the log that the snapshot replaces is purged after this returns.
+        retry_while_disk_full(&self.snapshots, move |snapshots| encoded.store(snapshots)).await?;
+        self.snapshots.set_installing(false);
         let replica = Arc::clone(&self.replica);
         blocking(move || drop(replica.replace(content))).await
     }
@@ -444,7 +454,7 @@ mod tests {
     use super::*;
     use openraft::{entry::RaftEntry as _, testing::log_id};
 
-    /// Entries of Raft itself: each changes where the state stands, which is enough to tell two states apart.
+    /// Applies Raft-internal entries. Each advances the applied index, which is enough to distinguish states.
     async fn apply(machine: &mut StateMachine, indexes: std::ops::RangeInclusive<u64>) {
         let entry = |index| Ok((Entry::new_blank(log_id::<TypeConfig>(index, 1, index)), None));
         machine.apply(futures_util::stream::iter(indexes.map(entry))).await.unwrap();
@@ -455,7 +465,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn changes_go_on_while_a_snapshot_is_made_and_it_has_what_was_when_it_was_asked_for() {
+    async fn snapshot_is_point_in_time_and_does_not_block_writes() {
         let folder = tempfile::tempdir().unwrap();
         let mut machine = machine(&folder);
         apply(&mut machine, 1..=3).await;
@@ -472,7 +482,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_installed_is_there_at_once_and_after_a_restart() {
+    async fn installed_snapshot_is_visible_immediately_and_after_restart() {
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut leader = machine(&from);
         apply(&mut leader, 1..=5).await;

@@ -1,4 +1,5 @@
-//! What openraft runs on: tokio. In unit tests its lots are those of the simulated run, if there is one.
+//! The async runtime for openraft: tokio. During a simulation, its random numbers come from the simulation's
+//! seed.
 #[cfg(not(test))]
 pub(crate) use openraft_rt_tokio::TokioRuntime as Runtime;
 #[cfg(test)]
@@ -15,7 +16,7 @@ mod simulated {
     use rand::{SeedableRng, rngs::StdRng};
     use std::{future::Future, time::Duration};
 
-    /// tokio's runtime but for its randomness and the order in which its watches wake.
+    /// The tokio runtime with seeded randomness and a deterministic wake order for watch channels.
     #[derive(Debug)]
     pub(crate) struct Runtime(TokioRuntime);
 

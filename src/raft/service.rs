@@ -1,19 +1,19 @@
-//! What this node does for its peers.
+//! Handling of incoming peer requests.
 use super::{
     Unavailable,
     background::blocking,
     journal::{self, Journals},
-    members::Changes,
+    members::MembershipManager,
     peer::{
-        hello::{self, Admission, Hello, Local, Standing},
-        message::{ForwardAnswer, ForwardCall, RaftAnswer, RaftCall},
+        hello::{self, Admission, Hello, MembershipStatus, NodeInfo},
+        message::{ForwardRequest, ForwardResponse, RaftRequest, RaftResponse},
         server::PeerService,
     },
     proposals::Proposals,
     reads::Reads,
     rollback::{self, ROLLED_BACK},
     shared::Shared,
-    survey::Description,
+    survey::PeerStatus,
     types::TypeConfig,
 };
 use crate::storage::identity::Identity;
@@ -23,54 +23,54 @@ use ringfence_core::command::Request;
 use std::{fmt::Display, io, path::PathBuf, sync::Arc};
 use tokio::sync::Mutex;
 
-/// Answers peers from this node's Raft.
+/// The peer request handler, backed by the local Raft instance.
 pub(super) struct Service {
     pub(super) shared: Arc<Shared>,
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
-    pub(super) changes: Changes,
+    pub(super) changes: MembershipManager,
     pub(super) data_dir: PathBuf,
     pub(super) journals: Journals,
     pub(super) joining: Mutex<()>,
 }
 
-fn answer<T, E: Display>(result: Result<T, E>, wrap: impl FnOnce(T) -> RaftAnswer) -> RaftAnswer {
-    result.map_or_else(|error| RaftAnswer::Failed(error.to_string()), wrap)
+fn to_response<T, E: Display>(result: Result<T, E>, wrap: impl FnOnce(T) -> RaftResponse) -> RaftResponse {
+    result.map_or_else(|error| RaftResponse::Failed(error.to_string()), wrap)
 }
 
 impl Service {
-    async fn quarantine(&self, acknowledged: u64) -> RaftAnswer {
+    async fn quarantine(&self, acknowledged: u64) -> RaftResponse {
         if self.shared.myself.rollbacks.quarantine() {
             let data_dir = self.data_dir.clone();
             if let Err(error) = blocking(move || rollback::mark(&data_dir, acknowledged)).await.flatten() {
                 tracing::error!(%error, "failed to mark the data directory as rolled back; do not restart this node");
             }
         }
-        RaftAnswer::Failed(ROLLED_BACK.to_owned())
+        RaftResponse::Failed(ROLLED_BACK.to_owned())
     }
 
-    fn standing(&self, node: u64) -> Standing {
+    fn membership_status(&self, node: u64) -> MembershipStatus {
         match self.shared.storage_of(node) {
-            Some(storage) => Standing::Member(storage),
-            None if self.shared.replica.read(|state, _| state.is_retired(node)) => Standing::Removed,
-            None => Standing::Stranger,
+            Some(storage) => MembershipStatus::Member(storage),
+            None if self.shared.replica.read(|state, _| state.is_retired(node)) => MembershipStatus::Removed,
+            None => MembershipStatus::Stranger,
         }
     }
 
-    /// Why Raft is not asked at all: its answer would have to wait for the disk or a journal, and what its peers send again and again
-    /// would pile up meanwhile.
-    fn waits_for_disk(&self, call: &RaftCall) -> Option<&'static str> {
-        let of_snapshots = matches!(call, RaftCall::SnapshotPart(_) | RaftCall::SnapshotEnd { .. });
-        if matches!(call, RaftCall::MayLead | RaftCall::RolledBack { .. }) {
+    /// Returns the reason to reject a call before it reaches Raft, if any. While Raft is blocked on the disk
+    /// or a journal, retries from peers would otherwise pile up.
+    fn blocked_reason(&self, call: &RaftRequest) -> Option<&'static str> {
+        let of_snapshots = matches!(call, RaftRequest::SnapshotPart(_) | RaftRequest::SnapshotEnd { .. });
+        if matches!(call, RaftRequest::MayLead | RaftRequest::RolledBack { .. }) {
             None
         } else if self.shared.disk.is_stalled() {
-            Some("the node's disk is full: its log waits for space")
-        } else if self.shared.disk.hangs() {
-            Some("the node's disk does not answer")
+            Some("the node's disk is full; log writes are blocked until space is freed")
+        } else if self.shared.disk.is_hung() {
+            Some("the node's disk is not responding")
         } else if self.shared.disk.waits_for_records() {
-            Some("the node applies nothing before it has fetched what its journal lacks")
-        } else if of_snapshots && self.shared.disk.holds_up_snapshots() {
-            Some("the node's disk is full: a snapshot waits for space")
+            Some("the node cannot apply entries until it has fetched missing journal records")
+        } else if of_snapshots && self.shared.disk.blocks_snapshots() {
+            Some("the node's disk is full; snapshots are blocked until space is freed")
         } else {
             None
         }
@@ -79,12 +79,13 @@ impl Service {
 
 impl PeerService for Service {
     async fn admit(&self, hello: &Hello) -> io::Result<Admission> {
-        // All members greet a new one at about the same time, and it writes down whom it joins.
+        // Serialize handshakes: all members contact a new node at about the same time, and joining writes the
+        // identity file.
         let _one_at_a_time = self.joining.lock().await;
         let local = self.shared.myself.get();
-        let admission = hello::admit(&local, hello, &self.standing(hello.from));
+        let admission = hello::admit(&local, hello, &self.membership_status(hello.from));
         if let Admission::Join(life, _) = &admission {
-            let joined = Local { life: Some(*life), ..local };
+            let joined = NodeInfo { life: Some(*life), ..local };
             save_identity(&self.data_dir, &joined).await?;
             tracing::info!(cluster = %life.cluster, incarnation = %life.incarnation, "joined a cluster");
             self.shared.myself.set(joined);
@@ -92,55 +93,58 @@ impl PeerService for Service {
         Ok(admission)
     }
 
-    async fn raft(&self, call: RaftCall, parts: &mut Vec<u8>) -> RaftAnswer {
+    async fn raft(&self, call: RaftRequest, parts: &mut Vec<u8>) -> RaftResponse {
         if self.shared.myself.rollbacks.is_quarantined() {
-            return RaftAnswer::Failed(ROLLED_BACK.to_owned());
+            return RaftResponse::Failed(ROLLED_BACK.to_owned());
         }
-        if let RaftCall::Append(rpc) = &call
+        if let RaftRequest::Append(rpc) = &call
             && rpc.vote.leader_id.term >= self.shared.leadership().term
         {
-            // Whatever keeps this node from answering.
-            self.shared.hear_leader();
+            // Record the contact even if the request is rejected below.
+            self.shared.record_leader_contact();
         }
-        if let Some(why) = self.waits_for_disk(&call) {
-            return RaftAnswer::Failed(why.to_owned());
+        if let Some(why) = self.blocked_reason(&call) {
+            return RaftResponse::Failed(why.to_owned());
         }
         let raft = &self.shared.raft;
 
         match call {
-            RaftCall::MayLead => RaftAnswer::MayLead(self.shared.disk.is_fit()),
-            RaftCall::Append(rpc) => {
-                answer(raft.append_entries(rpc.into()).await.map(Into::into), RaftAnswer::Append)
+            RaftRequest::MayLead => RaftResponse::MayLead(self.shared.disk.is_healthy()),
+            RaftRequest::Append(rpc) => {
+                to_response(raft.append_entries(rpc.into()).await.map(Into::into), RaftResponse::Append)
             }
-            RaftCall::Vote(rpc) => answer(raft.vote(rpc.into()).await.map(Into::into), RaftAnswer::Vote),
-            RaftCall::PreVote(rpc) => {
-                answer(raft.pre_vote(rpc.into()).await.map(Into::into), RaftAnswer::Vote)
+            RaftRequest::Vote(rpc) => {
+                to_response(raft.vote(rpc.into()).await.map(Into::into), RaftResponse::Vote)
             }
-            RaftCall::TransferLeader(rpc) => answer(
+            RaftRequest::PreVote(rpc) => {
+                to_response(raft.pre_vote(rpc.into()).await.map(Into::into), RaftResponse::Vote)
+            }
+            RaftRequest::TransferLeader(rpc) => to_response(
                 raft.handle_transfer_leader(rpc.into()).await.map(|result| result.map_err(Into::into)),
-                RaftAnswer::TransferLeader,
+                RaftResponse::TransferLeader,
             ),
-            RaftCall::RolledBack { acknowledged } => self.quarantine(acknowledged).await,
-            RaftCall::SnapshotPart(part) => {
+            RaftRequest::RolledBack { acknowledged } => self.quarantine(acknowledged).await,
+            RaftRequest::SnapshotPart(part) => {
                 parts.extend_from_slice(&part);
-                RaftAnswer::PartTaken
+                RaftResponse::PartTaken
             }
-            RaftCall::SnapshotEnd { vote, last_log_id, membership } => {
+            RaftRequest::SnapshotEnd { vote, last_log_id, membership } => {
                 let snapshot = SnapshotOf::<TypeConfig, Bytes> {
                     meta: SnapshotMetaOf::<TypeConfig> { last_log_id, last_membership: membership },
                     snapshot: Bytes::from(std::mem::take(parts)),
                 };
-                answer(raft.install_full_snapshot(vote, snapshot).await, |response| {
-                    RaftAnswer::Snapshot(response.vote)
+                to_response(raft.install_full_snapshot(vote, snapshot).await, |response| {
+                    RaftResponse::Snapshot(response.vote)
                 })
             }
         }
     }
 
-    async fn forward(&self, call: ForwardCall) -> ForwardAnswer {
+    async fn forward(&self, call: ForwardRequest) -> ForwardResponse {
         match call {
-            // Only what clients and waiters ask for comes from other nodes: time and beginnings are the leader's own.
-            ForwardCall::Propose(request)
+            // Only client and waiter requests may be forwarded. Internal commands, such as ticks and genesis,
+            // originate on the leader.
+            ForwardRequest::Propose(request)
                 if !matches!(
                     *request,
                     Request::Client(_)
@@ -150,27 +154,27 @@ impl PeerService for Service {
                         | Request::DeniedApproval(..)
                 ) =>
             {
-                ForwardAnswer::Proposed(Box::new(Err(Unavailable::NoLeader)))
+                ForwardResponse::Proposed(Box::new(Err(Unavailable::NoLeader)))
             }
-            // Never forwarded again: a node that does not lead says so.
-            ForwardCall::Propose(request) => {
-                ForwardAnswer::Proposed(Box::new(self.proposals.propose(*request).await))
+            // Never forward a second time: a node that is not the leader returns an error.
+            ForwardRequest::Propose(request) => {
+                ForwardResponse::Proposed(Box::new(self.proposals.propose(*request).await))
             }
-            ForwardCall::ReadPoint => ForwardAnswer::ReadPoint(self.reads.confirm().await),
-            ForwardCall::Describe => {
-                let has_journals = self.journals.are_whole();
-                ForwardAnswer::Described(Description { has_journals, ..self.shared.survey.describe() })
+            ForwardRequest::ReadPoint => ForwardResponse::ReadPoint(self.reads.confirm().await),
+            ForwardRequest::Describe => {
+                let has_journals = self.journals.are_complete();
+                ForwardResponse::Described(PeerStatus { has_journals, ..self.shared.survey.describe() })
             }
-            ForwardCall::Journal { which, after, through } => {
-                ForwardAnswer::Journal(journal::give(self.journals.get(which), after, through).await)
-            }
-            ForwardCall::Members(change) => ForwardAnswer::Members(self.changes.carry_out(change).await),
+            ForwardRequest::Journal { which, after, through } => ForwardResponse::Journal(
+                journal::read_for_peer(self.journals.get(which), after, through).await,
+            ),
+            ForwardRequest::Members(change) => ForwardResponse::Members(self.changes.execute(change).await),
         }
     }
 }
 
-/// Writes who this node is, durably, off the raft thread.
-pub(super) async fn save_identity(data_dir: &std::path::Path, local: &Local) -> io::Result<()> {
+/// Persists the node identity without blocking the Raft thread.
+pub(super) async fn save_identity(data_dir: &std::path::Path, local: &NodeInfo) -> io::Result<()> {
     let identity = Identity {
         cluster_id: local.life.map(|life| life.cluster.to_string()),
         incarnation: local.life.map(|life| life.incarnation.to_string()),

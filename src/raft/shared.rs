@@ -1,14 +1,14 @@
-//! What the tasks of a node's consensus share, and who leads.
+//! State shared by the consensus tasks, and leadership tracking.
 use super::{
     disk::DiskHealth,
     log_clock::LogClock,
-    network::Myself,
+    network::LocalIdentity,
     replica::{Position, Replica, StateMachine},
-    survey::Survey,
+    survey::PeerStatusTracker,
     types::{Member, TypeConfig},
     watch,
 };
-use crate::{clock, storage::log::Truncated, telemetry};
+use crate::{clock, storage::log::TruncationMarker, telemetry};
 use openraft::{
     Instant as _, Raft, ServerState, async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics,
     type_config::alias::WatchReceiverOf,
@@ -19,33 +19,33 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// Who leads, as far as this node knows.
+/// This node's view of the current leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Leadership {
     pub(super) leader: Option<u64>,
     pub(super) term: u64,
-    /// Whether it is this node.
+    /// Whether this node is the leader.
     pub(super) mine: bool,
 }
 
-/// What the tasks of a node's consensus share.
+/// State shared by the consensus tasks.
 pub(super) struct Shared {
     pub(super) raft: Raft<TypeConfig, StateMachine>,
     pub(super) replica: Arc<Replica>,
     pub(super) clock: LogClock,
-    pub(super) myself: Arc<Myself>,
+    pub(super) myself: Arc<LocalIdentity>,
     pub(super) grace_ms: u64,
     /// Set while this node, as sole voter, still has to skip the fences of a truncated log tail.
-    pub(super) truncated: Mutex<Option<Truncated>>,
-    /// What the members know and have.
-    pub(super) survey: Survey,
-    /// Since when this node leads.
+    pub(super) truncated: Mutex<Option<TruncationMarker>>,
+    /// The status reported by each member.
+    pub(super) survey: PeerStatusTracker,
+    /// When this node became leader.
     pub(super) leading_since: Mutex<Option<Instant>>,
-    /// When another node that leads has last said so.
+    /// When this node last received an append request or heartbeat from a leader.
     pub(super) leader_heard: Mutex<Option<Instant>>,
-    /// How long a leader may be without a majority's answer before it refuses what it is asked for.
+    /// Time without a quorum acknowledgement after which a leader rejects requests.
     pub(super) silence_limit: Duration,
-    /// Whether the disk is full, or slow.
+    /// The health of the local disk.
     pub(super) disk: Arc<DiskHealth>,
     pub(super) server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     pub(super) leadership: watch::Sender<Leadership>,
@@ -53,7 +53,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Who leads at this moment; the watch of it may be a turn behind.
+    /// Returns the current leadership. The watch channel may lag slightly behind it.
     pub(super) fn leadership(&self) -> Leadership {
         let server = self.server.borrow_watched();
         let mine = server.state == ServerState::Leader;
@@ -65,18 +65,19 @@ impl Shared {
         leadership.mine.then_some(leadership.term)
     }
 
-    /// For how long this node has led, if it does.
+    /// Returns the time since this node became leader, if it is the leader.
     pub(super) fn leading_for(&self) -> Option<Duration> {
         let since = *self.leading_since.lock().unwrap_or_else(PoisonError::into_inner);
         since.map(|since| clock::monotonic().saturating_duration_since(since))
     }
 
-    /// Another node has said that it leads.
-    pub(super) fn hear_leader(&self) {
+    /// Records contact from the leader.
+    pub(super) fn record_leader_contact(&self) {
         *self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::monotonic());
     }
 
-    /// Whether whoever this node takes for the leader has lately shown that it leads. Raft itself never forgets whom it has voted for.
+    /// Whether `leader` has recently been active as leader. Raft itself keeps reporting the last known leader
+    /// indefinitely.
     pub(super) fn is_led_by(&self, leader: u64) -> bool {
         if leader == self.myself.get().node {
             return !self.lost_majority();
@@ -85,14 +86,15 @@ impl Shared {
         heard.is_some_and(|heard| clock::since(heard) <= self.silence_limit)
     }
 
-    fn note_leading(&self, leads: bool) {
+    fn record_leadership(&self, leads: bool) {
         let mut since = self.leading_since.lock().unwrap_or_else(PoisonError::into_inner);
         *since = if leads { since.or_else(|| Some(clock::monotonic())) } else { None };
     }
 
-    /// Whether this node leads in name only: a majority has not answered it for longer than electing another takes.
+    /// Whether this leader has had no quorum acknowledgement for longer than an election takes.
     ///
-    /// openraft lets such a leader stay until it hears of another; what it is asked for is refused here.
+    /// openraft keeps such a leader until it learns of a new one, so this check is needed to reject its
+    /// requests.
     pub(super) fn lost_majority(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -101,42 +103,42 @@ impl Shared {
         !alone && acknowledged.is_some_and(|age| age > self.silence_limit)
     }
 
-    /// The term in which this node leads and whose first entry it has applied, and with it all earlier ones: only
-    /// then is the log time in its state the greatest of its log.
-    pub(super) fn settled_now(&self) -> Option<u64> {
+    /// Returns the term if this node is a leader with a quorum and has applied the term's first entry. Only
+    /// then does the state include all earlier entries and thus the highest log time.
+    pub(super) fn ready_term(&self) -> Option<u64> {
         let term = self.leading_term()?;
         if self.position.borrow().term != term || self.lost_majority() {
             return None;
         }
         let log_ms = self.replica.read(|state, _| state.log_ms());
-        self.clock.lead(term, log_ms, clock::monotonic());
+        self.clock.start_term(term, log_ms, clock::monotonic());
         Some(term)
     }
 
-    /// Waits for [`Self::settled_now`] as long as this node leads.
-    pub(super) async fn settled_term(&self, limit: Duration) -> Option<u64> {
-        if let Some(term) = self.settled_now() {
+    /// Waits up to `limit` for [`Self::ready_term`] to return a term, if this node is the leader.
+    pub(super) async fn wait_for_ready_term(&self, limit: Duration) -> Option<u64> {
+        if let Some(term) = self.ready_term() {
             return Some(term);
         }
         let term = self.leading_term()?;
         let mut position = self.position.clone();
         let reached = position.wait_for(|position| position.term >= term);
         timeout(limit, reached).await.ok()?.ok()?;
-        self.settled_now()
+        self.ready_term()
     }
 
-    /// Returns when who leads may have changed.
+    /// Waits until the leader may have changed.
     pub(super) async fn leadership_changed(&self) {
         let mut leadership = self.leadership.subscribe();
         if leadership.changed().await.is_err() {
-            // Raft has stopped: whoever waits here is about to be stopped too.
+            // Raft has stopped, so the caller is about to be cancelled.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Returns when it becomes known that somebody else leads than `leader`.
-    pub(super) async fn another_leads(&self, leader: u64) {
-        // The watch only wakes: what it has may be a turn behind `leadership`.
+    /// Waits until a node other than `leader` is known to be the leader.
+    pub(super) async fn wait_for_other_leader(&self, leader: u64) {
+        // Use the channel only for wakeups, because its value may lag behind `leadership`.
         let mut changes = self.leadership.subscribe();
         while self.leadership().leader.is_none_or(|other| other == leader) {
             if changes.changed().await.is_err() {
@@ -145,7 +147,7 @@ impl Shared {
         }
     }
 
-    /// Returns when this node knows that it was removed from its cluster.
+    /// Waits until this node learns that it was removed from the cluster.
     pub(super) async fn removed(&self) {
         let mut server = self.server.clone();
         tokio::select! {
@@ -153,7 +155,7 @@ impl Shared {
             // Both are cancel safe; neither is polled again.
             () = self.myself.removed() => (),
             () = async {
-                while !self.is_left_out(&server.borrow_watched()) {
+                while !self.is_removed_from_membership(&server.borrow_watched()) {
                     if server.changed().await.is_err() {
                         std::future::pending::<()>().await;
                     }
@@ -162,8 +164,8 @@ impl Shared {
         }
     }
 
-    /// Whether the committed membership is one without this node, which was removed before.
-    fn is_left_out(&self, server: &RaftServerMetrics<TypeConfig>) -> bool {
+    /// Whether this node is retired and absent from the committed membership.
+    fn is_removed_from_membership(&self, server: &RaftServerMetrics<TypeConfig>) -> bool {
         let me = self.myself.get().node;
         let membership = &server.committed_membership_config;
         membership.log_id().is_some()
@@ -175,13 +177,13 @@ impl Shared {
         self.server.borrow_watched().membership_config.get_node(&node).cloned()
     }
 
-    /// The data folder that the membership knows a node by.
+    /// Returns a node's storage ID according to the membership.
     pub(super) fn storage_of(&self, node: u64) -> Option<String> {
         self.member(node).map(|member| member.storage)
     }
 }
 
-/// Notes changes of leader, and ends when Raft has stopped.
+/// Tracks leader changes until Raft stops.
 pub(super) async fn follow_leadership(shared: Arc<Shared>) {
     let mut server = shared.server.clone();
     loop {
@@ -191,7 +193,7 @@ pub(super) async fn follow_leadership(shared: Arc<Shared>) {
         let known = *shared.leadership.borrow();
         let now = shared.leadership();
         telemetry::set_leading(now.mine);
-        shared.note_leading(now.mine);
+        shared.record_leadership(now.mine);
         if !now.mine {
             shared.clock.stop();
         }

@@ -1,7 +1,7 @@
 //! openraft's own test suite of storage, on the real log and real snapshots.
 use super::{log_store::LogStore, replica::StateMachine, types::TypeConfig};
 use crate::storage::{
-    log::{Recovered, Wal, WalOptions},
+    log::{RecoveredLog, Wal, WalOptions},
     snapshot::SnapshotStore,
 };
 use openraft::{
@@ -18,14 +18,14 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for OnDisk {
         let folder = tempfile::tempdir().unwrap();
         let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::new(1) };
         let wal = Wal::create(&folder.path().join("log"), options).unwrap();
-        let log = LogStore::new(wal, &Recovered::default()).unwrap();
+        let log = LogStore::new(wal, &RecoveredLog::default()).unwrap();
         let snapshots = Arc::new(SnapshotStore::open(&folder.path().join("snapshots")).unwrap());
         Ok((folder, log, StateMachine::open(snapshots).unwrap()))
     }
 }
 
 #[test]
-fn the_log_and_the_state_machine_pass_openrafts_own_storage_suite() {
+fn log_and_state_machine_pass_the_openraft_storage_suite() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(Suite::test_all(OnDisk)).unwrap();
 }

@@ -1,27 +1,27 @@
-//! What makes time pass while nobody asks for anything: with live deadlines the leader writes at least twice a
-//! second, and near the next deadline sooner.
+//! Tick entries, which advance log time in an idle cluster. While deadlines are pending, the leader writes at
+//! least twice per second, and sooner if a deadline is near.
 use super::{Unavailable, proposals::Proposals, shared::Shared, survey};
 use crate::clock;
 use futures_util::future::try_join_all;
 use ringfence_core::command::{Genesis, Request};
 use std::{sync::Arc, time::Duration};
 
-/// The longest time between two entries while there are deadlines. Less than the second by which one entry can move
-/// time at the most.
-const LONGEST: Duration = Duration::from_millis(500);
-/// The shortest: many deadlines close to each other share an entry.
-const SHORTEST: Duration = Duration::from_millis(20);
+/// Maximum interval between entries while deadlines are pending. Must be below the one second by which an
+/// entry can advance log time.
+const MAX_TICK_INTERVAL: Duration = Duration::from_millis(500);
+/// Minimum interval between ticks, so that nearby deadlines share an entry.
+const MIN_TICK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Writes ticks while this node leads.
+/// Proposes ticks while this node is the leader.
 pub(super) async fn run(shared: Arc<Shared>, proposals: Proposals) {
     loop {
-        let wait = match due(&shared) {
+        let wait = match next_tick_delay(&shared) {
             Some(Duration::ZERO) => {
                 tick(&shared, &proposals).await;
-                if is_behind(&shared) { Duration::ZERO } else { SHORTEST }
+                if is_behind(&shared) { Duration::ZERO } else { MIN_TICK_INTERVAL }
             }
-            Some(wait) => wait.max(SHORTEST),
-            None => LONGEST,
+            Some(wait) => wait.max(MIN_TICK_INTERVAL),
+            None => MAX_TICK_INTERVAL,
         };
         tokio::select! {
             biased;
@@ -32,14 +32,14 @@ pub(super) async fn run(shared: Arc<Shared>, proposals: Proposals) {
     }
 }
 
-/// Whether more was due than one entry could end.
+/// Whether expired deadlines remain that the last entry could not process.
 fn is_behind(shared: &Shared) -> bool {
     shared.replica.read(|state, _| state.next_deadline_ms().is_some_and(|at| at <= state.log_ms()))
 }
 
-/// How long until the next tick is due; `None` where none is.
-fn due(shared: &Shared) -> Option<Duration> {
-    shared.settled_now()?;
+/// Returns the time until the next tick, or `None` if no tick is needed.
+fn next_tick_delay(shared: &Shared) -> Option<Duration> {
+    shared.ready_term()?;
     let now = clock::monotonic();
     let log_ms = shared.clock.peek(now)?;
     let since = shared.clock.since_stamp(now)?;
@@ -49,29 +49,32 @@ fn due(shared: &Shared) -> Option<Duration> {
         return Some(Duration::ZERO);
     }
     let until_deadline = Duration::from_millis(next?.saturating_sub(log_ms));
-    Some(LONGEST.saturating_sub(since).min(until_deadline))
+    Some(MAX_TICK_INTERVAL.saturating_sub(since).min(until_deadline))
 }
 
 async fn tick(shared: &Shared, proposals: &Proposals) {
     let begun = shared.replica.read(|state, _| state.identity().is_some());
-    let proposed =
-        if begun { proposals.propose(Request::Tick).await.map(drop) } else { found(shared, proposals).await };
+    let proposed = if begun {
+        proposals.propose(Request::Tick).await.map(drop)
+    } else {
+        propose_genesis(shared, proposals).await
+    };
     if let Err(error) = proposed {
-        // Nothing was taken off any list: the next tick ends what this one did not.
-        tracing::debug!(%error, "a tick was not taken; the next one will be");
+        // The deadlines stay pending, so the next tick processes them.
+        tracing::debug!(%error, "a tick proposal failed; retrying later");
     }
 }
 
 /// Proposes the genesis and the founding feature level together, so that a member that fails right afterwards
 /// cannot hold the cluster at level 0.
-async fn found(shared: &Shared, proposals: &Proposals) -> Result<(), Unavailable> {
+async fn propose_genesis(shared: &Shared, proposals: &Proposals) -> Result<(), Unavailable> {
     let level = survey::founding_level(shared).await.map(Request::RaiseLevel);
     let requests = [Request::Genesis(genesis(shared))].into_iter().chain(level);
     try_join_all(requests.map(|request| proposals.propose(request))).await.map(drop)
 }
 
-/// The first command of a cluster's life, from what the nodes were told when they joined.
+/// Builds the cluster's first command from the cluster ID and incarnation assigned at bootstrap.
 fn genesis(shared: &Shared) -> Genesis {
-    let life = shared.myself.get().life.expect("only a node that has joined a cluster leads one");
+    let life = shared.myself.get().life.expect("a leader has joined a cluster");
     Genesis { cluster: life.cluster, incarnation: life.incarnation, grace_ms: shared.grace_ms }
 }

@@ -1,11 +1,11 @@
-//! The types that openraft is told to work with.
+//! The openraft type configuration.
 use bytes::Bytes;
-use ringfence_core::{Done, Refusal};
+use ringfence_core::{Refusal, Success};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
 
 openraft::declare_raft_types!(
-    /// Standard Raft: one leader a term, numbered nodes, commands as encoded bytes.
+    /// Standard Raft with one leader per term, numeric node IDs and commands as encoded bytes.
     pub(crate) TypeConfig:
         D = Payload,
         R = Applied,
@@ -62,13 +62,13 @@ impl<'de> Deserialize<'de> for Payload {
     }
 }
 
-/// What applying an entry gave: `None` for entries of Raft itself.
+/// The result of applying a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Applied {
     /// The entry's index.
     pub(crate) index: u64,
-    /// What the command gave to whoever asked.
-    pub(crate) reply: Option<Result<Done, Refusal>>,
+    /// The command's result, or `None` for Raft-internal entries.
+    pub(crate) reply: Option<Result<Success, Refusal>>,
 }
 
 impl fmt::Display for Applied {
@@ -77,13 +77,13 @@ impl fmt::Display for Applied {
     }
 }
 
-/// A member of the cluster, as the membership remembers it.
+/// A node as recorded in the cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// Where its peers find it.
+    /// The peer address.
     pub(crate) peer: String,
-    /// Where its API listens.
+    /// The API address.
     pub(crate) api: String,
-    /// The random id of its data folder: a wiped node is another one.
+    /// The random ID of the data directory. A wiped node gets a new one and counts as a different node.
     pub(crate) storage: String,
 }

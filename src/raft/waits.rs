@@ -1,9 +1,9 @@
-//! Who on this node waits for which lease.
+//! Tracks the requests on this node that are waiting for queued leases.
 //!
-//! A request that waits is attached here; the entry that grants the lease, or ends the wait, wakes it. As long as it is
-//! attached the node says so in the log: a waiter that no node says this of leaves the queue. Where a request ends
-//! without an answer, as its connection was closed, the node says that at once. So neither a closed connection nor a dead
-//! node leaves anybody behind who would be granted something and not know it.
+//! A waiting request registers here and is woken by the entry that grants the lease or ends the wait. The
+//! node replicates keepalives for registered waiters, and a waiter without keepalives is removed from the
+//! queue. If a connection closes before the response, the node reports that immediately. A closed connection
+//! or a failed node therefore leaves no waiter that would be granted a lease without knowing it.
 use super::{Consensus, Unavailable, watch};
 use crate::clock;
 use ringfence_core::{Event, Now};
@@ -16,72 +16,74 @@ use std::{
 };
 use tokio::{sync::Notify, time::timeout};
 
-/// How often the node says who is still waited for: half of what a waiter may go without, beyond the grace.
-const ATTEND_EVERY: Duration = Duration::from_millis(250);
-/// For how long that may fail before those who wait are told to ask elsewhere.
-const LOST_AFTER: Duration = Duration::from_secs(1);
-/// How long it may take to be said once: as long as it takes others to elect a leader, and no more where the network swallows it.
-const SAY_LIMIT: Duration = Duration::from_secs(3);
+/// Interval between waiter keepalives: half the keepalive timeout, excluding the grace period.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
+/// Time that keepalives may fail before waiters are directed to another node.
+const KEEPALIVE_FAILURE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for one keepalive or disconnect proposal. Allows for an election, but limits the wait if the
+/// network drops the request.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What has become of a lease that was waited for.
+/// The outcome of waiting for a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Settled {
-    /// It was granted.
+pub enum WaitOutcome {
+    /// The lease was granted.
     Granted {
-        /// The log time at which it was.
+        /// The log time of the grant.
         log_ms: u64,
     },
-    /// It waits no more and was not granted, or it may have been either: the state says.
+    /// The lease left the queue without a grant, or its outcome is unknown. The caller must reread the state.
     LookAnew,
-    /// This node can't say any more whether anybody waits here.
+    /// This node can no longer replicate keepalives for its waiters.
     Lost,
 }
 
 #[derive(Debug)]
-struct Seat {
+struct WaiterSlot {
     attached: usize,
-    settled: watch::Sender<Option<Settled>>,
+    settled: watch::Sender<Option<WaitOutcome>>,
 }
 
-/// Who on this node waits for which lease.
+/// The registry of local waiters, by lease.
 #[derive(Debug, Default)]
-pub(crate) struct Waits {
-    seats: Mutex<BTreeMap<LeaseId, Seat>>,
-    /// What nobody here waits for any more, though nothing has become of it.
+pub(crate) struct WaiterRegistry {
+    seats: Mutex<BTreeMap<LeaseId, WaiterSlot>>,
+    /// Leases whose last local waiter disconnected without a response.
     left: Mutex<Vec<LeaseId>>,
     has_left: Notify,
 }
 
-/// A request that waits for a lease, until it is dropped.
+/// A waiter's registration for a lease. Dropping it unregisters the waiter.
 #[derive(Debug)]
-pub struct Attachment {
-    waits: Arc<Waits>,
+pub struct WaiterHandle {
+    waits: Arc<WaiterRegistry>,
     lease: LeaseId,
-    settled: watch::Receiver<Option<Settled>>,
+    settled: watch::Receiver<Option<WaitOutcome>>,
     is_answered: bool,
 }
 
-impl Waits {
-    fn seats(&self) -> MutexGuard<'_, BTreeMap<LeaseId, Seat>> {
+impl WaiterRegistry {
+    fn slots(&self) -> MutexGuard<'_, BTreeMap<LeaseId, WaiterSlot>> {
         self.seats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn attach(self: &Arc<Self>, lease: LeaseId) -> Attachment {
-        let mut seats = self.seats();
-        let seat =
-            seats.entry(lease).or_insert_with(|| Seat { attached: 0, settled: watch::Sender::new(None) });
+    pub(crate) fn register(self: &Arc<Self>, lease: LeaseId) -> WaiterHandle {
+        let mut seats = self.slots();
+        let seat = seats
+            .entry(lease)
+            .or_insert_with(|| WaiterSlot { attached: 0, settled: watch::Sender::new(None) });
         seat.attached += 1;
         let settled = seat.settled.subscribe();
         drop(seats);
-        Attachment { waits: Arc::clone(self), lease, settled, is_answered: false }
+        WaiterHandle { waits: Arc::clone(self), lease, settled, is_answered: false }
     }
 
-    /// Wakes those whom the events of an entry concern.
-    pub(crate) fn settle(&self, log_ms: u64, events: &[Event]) {
+    /// Wakes the waiters affected by an entry's events.
+    pub(crate) fn notify_events(&self, log_ms: u64, events: &[Event]) {
         for event in events {
             match event {
-                Event::Granted { lease, .. } => self.tell(*lease, Settled::Granted { log_ms }),
-                Event::LeftQueue { lease, .. } => self.tell(*lease, Settled::LookAnew),
+                Event::Granted { lease, .. } => self.notify_lease(*lease, WaitOutcome::Granted { log_ms }),
+                Event::LeftQueue { lease, .. } => self.notify_lease(*lease, WaitOutcome::LookAnew),
                 Event::Queued { .. }
                 | Event::Ended { .. }
                 | Event::RunOver { .. }
@@ -92,37 +94,37 @@ impl Waits {
         }
     }
 
-    fn tell(&self, lease: LeaseId, settled: Settled) {
-        if let Some(seat) = self.seats().get(&lease) {
+    fn notify_lease(&self, lease: LeaseId, settled: WaitOutcome) {
+        if let Some(seat) = self.slots().get(&lease) {
             seat.settled.send_replace(Some(settled));
         }
     }
 
-    pub(crate) fn look_anew(&self) {
-        self.tell_all(Settled::LookAnew);
+    pub(crate) fn request_recheck(&self) {
+        self.notify_all(WaitOutcome::LookAnew);
     }
 
-    fn tell_all(&self, settled: Settled) {
-        for seat in self.seats().values() {
+    fn notify_all(&self, settled: WaitOutcome) {
+        for seat in self.slots().values() {
             seat.settled.send_replace(Some(settled));
         }
     }
 
-    fn attended(&self) -> Vec<LeaseId> {
-        self.seats().keys().copied().collect()
+    fn awaited_leases(&self) -> Vec<LeaseId> {
+        self.slots().keys().copied().collect()
     }
 
-    fn leave(&self, lease: LeaseId) {
+    fn record_disconnect(&self, lease: LeaseId) {
         self.left.lock().unwrap_or_else(PoisonError::into_inner).push(lease);
         self.has_left.notify_one();
     }
 
-    /// Those that somebody has left since this was last asked, and nobody has come back to.
-    async fn next_left(&self) -> Vec<LeaseId> {
+    /// Waits for leases whose waiters have disconnected since the last call and not reconnected.
+    async fn next_disconnected(&self) -> Vec<LeaseId> {
         loop {
             self.has_left.notified().await;
             let mut left = mem::take(&mut *self.left.lock().unwrap_or_else(PoisonError::into_inner));
-            let seats = self.seats();
+            let seats = self.slots();
             left.retain(|lease| !seats.contains_key(lease));
             if !left.is_empty() {
                 return left;
@@ -131,25 +133,26 @@ impl Waits {
     }
 }
 
-impl Attachment {
-    /// Notes that whoever waits is told something now: it is still there, and knows how to go on.
-    pub fn answered(&mut self) {
+impl WaiterHandle {
+    /// Marks the waiter as having received a response, so that dropping this handle does not report a
+    /// disconnect.
+    pub fn mark_responded(&mut self) {
         self.is_answered = true;
     }
 
-    /// Waits until something has become of the lease.
-    pub async fn settled(&mut self) -> Settled {
-        // The sender lives as long as this attachment.
+    /// Waits until the lease is granted or the wait otherwise ends.
+    pub async fn settled(&mut self) -> WaitOutcome {
+        // The sender lives as long as this registration.
         match self.settled.wait_for(Option::is_some).await {
-            Ok(settled) => settled.unwrap_or(Settled::LookAnew),
-            Err(_) => Settled::Lost,
+            Ok(settled) => settled.unwrap_or(WaitOutcome::LookAnew),
+            Err(_) => WaitOutcome::Lost,
         }
     }
 }
 
-impl Drop for Attachment {
+impl Drop for WaiterHandle {
     fn drop(&mut self) {
-        let mut seats = self.waits.seats();
+        let mut seats = self.waits.slots();
         let Some(seat) = seats.get_mut(&self.lease) else { return };
         seat.attached -= 1;
         if seat.attached > 0 {
@@ -158,23 +161,24 @@ impl Drop for Attachment {
         seats.remove(&self.lease);
         drop(seats);
         if !self.is_answered {
-            self.waits.leave(self.lease);
+            self.waits.record_disconnect(self.lease);
         }
     }
 }
 
-/// Says in the log who is waited for on this node, and who no more, until the node stops.
-pub(super) async fn attend(consensus: Consensus, waits: Arc<Waits>) {
+/// Replicates waiter keepalives and disconnects until the node stops.
+pub(super) async fn report_waiters(consensus: Consensus, waits: Arc<WaiterRegistry>) {
     tokio::select! {
-        () = attend_by(|leases| consensus.attend(leases), Arc::clone(&waits)) => {}
-        () = tell_who_left(&consensus, &waits) => {}
+        () = send_keepalives(|leases| consensus.keep_waiters_alive(leases), Arc::clone(&waits)) => {}
+        () = report_disconnects(&consensus, &waits) => {}
     }
 }
 
-async fn tell_who_left(consensus: &Consensus, waits: &Waits) {
+async fn report_disconnects(consensus: &Consensus, waits: &WaiterRegistry) {
     loop {
-        let mut left = waits.next_left().await;
-        // A request may also have ended as there was nothing to wait for. One that is not known yet may be on its way to the queue.
+        let mut left = waits.next_disconnected().await;
+        // Skip leases that are no longer queued. Keep unknown ones, whose acquire request may still be in
+        // flight.
         consensus.read(|state, _| {
             let now = Now { log_ms: state.log_ms(), wall: clock::wall() };
             left.retain(|lease| state.is_waiting(*lease) || state.view(*lease, now).is_none());
@@ -182,36 +186,39 @@ async fn tell_who_left(consensus: &Consensus, waits: &Waits) {
         if left.is_empty() {
             continue;
         }
-        match timeout(SAY_LIMIT, consensus.absent(left)).await.unwrap_or(Err(Unavailable::Uncertain)) {
+        match timeout(PROPOSAL_TIMEOUT, consensus.report_disconnected(left))
+            .await
+            .unwrap_or(Err(Unavailable::Uncertain))
+        {
             Ok(()) => {}
             Err(Unavailable::ShuttingDown) => return,
-            // They leave the queue all the same, a moment later: nobody says any more that they are waited for.
-            Err(error) => tracing::debug!(%error, "can't say who waits here no more"),
+            // Without keepalives, these waiters soon leave the queue anyway.
+            Err(error) => tracing::debug!(%error, "failed to report disconnected waiters"),
         }
     }
 }
 
-async fn attend_by<F: Future<Output = Result<(), Unavailable>>>(
+async fn send_keepalives<F: Future<Output = Result<(), Unavailable>>>(
     say: impl Fn(Vec<LeaseId>) -> F,
-    waits: Arc<Waits>,
+    waits: Arc<WaiterRegistry>,
 ) {
     let mut said = clock::monotonic();
     loop {
-        tokio::time::sleep(ATTEND_EVERY).await;
-        let leases = waits.attended();
+        tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+        let leases = waits.awaited_leases();
         metrics::gauge!("ringfence_requests_waiting").set(u32::try_from(leases.len()).unwrap_or(u32::MAX));
         if leases.is_empty() {
             said = clock::monotonic();
             continue;
         }
-        match timeout(SAY_LIMIT, say(leases)).await.unwrap_or(Err(Unavailable::Uncertain)) {
+        match timeout(PROPOSAL_TIMEOUT, say(leases)).await.unwrap_or(Err(Unavailable::Uncertain)) {
             Ok(()) => said = clock::monotonic(),
-            Err(error) if clock::since(said) > LOST_AFTER => {
-                tracing::warn!(%error, "can't say who is waited for here: they are told to ask elsewhere");
-                waits.tell_all(Settled::Lost);
+            Err(error) if clock::since(said) > KEEPALIVE_FAILURE_TIMEOUT => {
+                tracing::warn!(%error, "waiter keepalives keep failing; directing waiters to another node");
+                waits.notify_all(WaitOutcome::Lost);
             }
             Err(Unavailable::ShuttingDown) => return,
-            Err(error) => tracing::debug!(%error, "can't say who is waited for here; trying again"),
+            Err(error) => tracing::debug!(%error, "waiter keepalive failed; retrying"),
         }
     }
 }
@@ -233,41 +240,41 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_where_nothing_comes_through_any_more_is_told_to_ask_elsewhere() {
-        let waits = Arc::new(Waits::default());
-        let mut waiting = waits.attach(LeaseId::from_bits(1));
+    async fn waiters_on_a_partitioned_node_are_directed_elsewhere() {
+        let waits = Arc::new(WaiterRegistry::default());
+        let mut waiting = waits.register(LeaseId::from_bits(1));
         let swallowed = |_| std::future::pending();
         tokio::select! {
-            settled = waiting.settled() => assert_eq!(settled, Settled::Lost),
-            () = attend_by(swallowed, Arc::clone(&waits)) => unreachable!("the node does not stop"),
+            settled = waiting.settled() => assert_eq!(settled, WaitOutcome::Lost),
+            () = send_keepalives(swallowed, Arc::clone(&waits)) => unreachable!("the node does not stop"),
             () = tokio::time::sleep(Duration::from_secs(60)) => panic!("nobody was told anything"),
         }
     }
 
     #[tokio::test]
-    async fn only_those_who_wait_for_a_lease_are_woken_and_nobody_is_attended_who_has_gone() {
-        let waits = Arc::new(Waits::default());
+    async fn only_matching_waiters_wake_and_dropped_waiters_get_no_keepalive() {
+        let waits = Arc::new(WaiterRegistry::default());
         let (a, b) = (LeaseId::from_bits(1), LeaseId::from_bits(2));
-        let (mut first, mut second, other) = (waits.attach(a), waits.attach(a), waits.attach(b));
-        waits.settle(7, &[left(a)]);
-        assert_eq!(first.settled().await, Settled::LookAnew);
-        assert_eq!(second.settled().await, Settled::LookAnew);
+        let (mut first, mut second, other) = (waits.register(a), waits.register(a), waits.register(b));
+        waits.notify_events(7, &[left(a)]);
+        assert_eq!(first.settled().await, WaitOutcome::LookAnew);
+        assert_eq!(second.settled().await, WaitOutcome::LookAnew);
         assert!(other.settled.borrow().is_none());
         drop(first);
-        assert_eq!(waits.attended().len(), 2, "the second one still waits for it");
+        assert_eq!(waits.awaited_leases().len(), 2, "the second one still waits for it");
         drop((second, other));
-        assert!(waits.attended().is_empty());
+        assert!(waits.awaited_leases().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_those_who_leave_only_who_got_no_answer_and_has_not_come_back_is_told_of() {
-        let waits = Arc::new(Waits::default());
+    async fn disconnect_is_reported_only_without_a_response_or_reconnect() {
+        let waits = Arc::new(WaiterRegistry::default());
         let [answered, back, gone] = [1, 2, 3].map(LeaseId::from_bits);
-        let mut first = waits.attach(answered);
-        first.answered();
-        drop((first, waits.attach(back), waits.attach(gone)));
-        let _still_there = waits.attach(back);
-        assert_eq!(waits.next_left().await, [gone]);
-        timeout(Duration::from_secs(60), waits.next_left()).await.expect_err("told twice");
+        let mut first = waits.register(answered);
+        first.mark_responded();
+        drop((first, waits.register(back), waits.register(gone)));
+        let _still_there = waits.register(back);
+        assert_eq!(waits.next_disconnected().await, [gone]);
+        timeout(Duration::from_secs(60), waits.next_disconnected()).await.expect_err("told twice");
     }
 }

@@ -1,4 +1,4 @@
-//! Values that are watched by whoever waits for them: tokio's, or, in unit tests, ones that wake in a fixed order.
+//! Watch channels: tokio's in production, and a variant with a deterministic wake order in unit tests.
 #[cfg(test)]
 pub(super) use crate::simulated::watch::{Receiver, Sender};
 #[cfg(not(test))]

@@ -1,15 +1,16 @@
-//! tokio's watch channel, but for the order in which it wakes those who wait: that in which they came. tokio draws lots.
+//! A deterministic wrapper for tokio's watch channel. Wakes receivers in FIFO order, whereas tokio's order is
+//! random.
 use std::{ops::Deref, sync::Arc};
 use tokio::sync::{
     Notify,
     watch::{self, Ref, error::RecvError},
 };
 
-/// Rings when it is dropped too: who waits learns that nothing more comes.
+/// A notifier that also fires on drop, so that receivers see the channel close.
 #[derive(Debug, Clone, Default)]
-struct Bell(Arc<Notify>);
+struct NotifyOnDrop(Arc<Notify>);
 
-impl Drop for Bell {
+impl Drop for NotifyOnDrop {
     fn drop(&mut self) {
         self.0.notify_waiters();
     }
@@ -17,9 +18,9 @@ impl Drop for Bell {
 
 #[derive(Debug)]
 pub(crate) struct Sender<T> {
-    // Dropped before the bell rings.
+    // Field order matters: the sender must be dropped before receivers are notified.
     inner: watch::Sender<T>,
-    bell: Bell,
+    bell: NotifyOnDrop,
 }
 
 #[derive(Debug)]
@@ -48,7 +49,7 @@ impl<T: Default> Default for Sender<T> {
 
 impl<T> Sender<T> {
     pub(crate) fn new(value: T) -> Self {
-        Self { inner: watch::Sender::new(value), bell: Bell::default() }
+        Self { inner: watch::Sender::new(value), bell: NotifyOnDrop::default() }
     }
 
     pub(crate) fn send_replace(&self, value: T) -> T {

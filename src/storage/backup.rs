@@ -1,10 +1,8 @@
-//! Backups: a whole state in one self-describing file, apart from any node's folder.
+//! Backups: the complete state in one self-describing file, independent of any data directory.
 //!
-//! **Owns** no file: it gives out the bytes of one and reads one that somebody has kept. **Guarantees** that what is
-//! read is what was given out, every byte of it. **Must not** know what is in the state.
-//!
-//! The file is a [snapshot](super::snapshot) whose description says, as JSON, what it is a backup of.
-use super::snapshot::{SnapshotDamage, SnapshotError, SnapshotParts, SnapshotReader};
+//! A backup is a [snapshot](super::snapshot) with JSON metadata that identifies its source. This module
+//! produces the bytes and verifies all of them when reading. It owns no files and treats the state as opaque.
+use super::snapshot::{SnapshotCorruption, SnapshotError, SnapshotParts, SnapshotReader};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -12,18 +10,18 @@ use std::path::{Path, PathBuf};
 const KIND: &str = "ringfence backup";
 const FORMAT: u32 = 1;
 
-/// What a backup says of itself.
+/// A backup's metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupHead {
+pub struct BackupMetadata {
     /// The cluster's id.
     pub cluster: String,
-    /// The life of it that was backed up.
+    /// The incarnation that was backed up.
     pub incarnation: String,
     /// The log index of the state.
     pub index: u64,
     /// The term of the leader whose entries had been applied.
     pub term: u64,
-    /// Wall time when it was taken, in milliseconds since 1970.
+    /// Creation time, in Unix milliseconds.
     pub taken_unix_ms: u64,
 }
 
@@ -32,48 +30,49 @@ struct Description {
     kind: String,
     format: u32,
     #[serde(flatten)]
-    head: BackupHead,
+    head: BackupMetadata,
 }
 
-/// Why a file is no backup that can be used.
+/// An error reading or creating a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// It is not what was given out.
-    #[error("the backup {} is damaged at byte {offset}: {reason}; use another one", file.display())]
+    /// The file is corrupt.
+    #[error("the backup {} is corrupt at byte {offset}: {reason}; use another backup", file.display())]
     Damaged {
         /// The file.
         file: PathBuf,
-        /// Where the damaged part begins.
+        /// Byte offset of the corrupt part.
         offset: u64,
-        /// What is wrong.
-        reason: SnapshotDamage,
+        /// The kind of corruption.
+        reason: SnapshotCorruption,
     },
-    /// It is intact, and something else.
-    #[error("{} is no backup of a cluster: {reason}", file.display())]
+    /// The file is intact but is not a backup.
+    #[error("{} is not a cluster backup: {reason}", file.display())]
     NoBackup {
         /// The file.
         file: PathBuf,
-        /// Why not.
+        /// The reason it was rejected.
         reason: String,
     },
-    /// It was written by another version.
-    #[error("the backup {} has format {found}, this version knows {FORMAT}: use the version that wrote it", file.display())]
+    /// The format version is not supported.
+    #[error("the backup {} has format {found}, but this version supports {FORMAT}; use the version that \
+         wrote it", file.display())]
     UnknownFormat {
         /// The file.
         file: PathBuf,
-        /// Its format.
+        /// The file's format version.
         found: u32,
     },
-    /// It can't be read or written.
+    /// A file operation failed.
     #[error(transparent)]
     Io(SnapshotError),
 }
 
-impl BackupHead {
-    /// The parts of the file, in order.
+impl BackupMetadata {
+    /// Returns the chunks of the backup file, in order.
     ///
     /// # Errors
-    /// Where the head is too long, which it never is.
+    /// Fails if the metadata exceeds the size limit, which does not happen in practice.
     pub fn file(&self, state: Bytes) -> Result<SnapshotParts, BackupError> {
         let description = Description { kind: KIND.to_owned(), format: FORMAT, head: self.clone() };
         let meta = serde_json::to_vec(&description).expect("strings and numbers are always valid JSON");
@@ -81,13 +80,13 @@ impl BackupHead {
     }
 }
 
-/// Reads a backup to its end, every block checked on the way, and gives back its head and the state's bytes.
+/// Reads and verifies a backup, returning its metadata and the encoded state.
 ///
 /// # Errors
 /// [`BackupError`]
-pub fn read(file: &Path) -> Result<(BackupHead, Vec<u8>), BackupError> {
+pub fn read(file: &Path) -> Result<(BackupMetadata, Vec<u8>), BackupError> {
     let mut reader = SnapshotReader::open_unnamed(file).map_err(failed)?;
-    let head = describe(file, reader.meta())?;
+    let head = parse_metadata(file, reader.meta())?;
     let mut data = Vec::new();
     while let Some(block) = reader.next_block().map_err(failed)? {
         data.extend_from_slice(block);
@@ -95,12 +94,12 @@ pub fn read(file: &Path) -> Result<(BackupHead, Vec<u8>), BackupError> {
     Ok((head, data))
 }
 
-fn describe(file: &Path, meta: &[u8]) -> Result<BackupHead, BackupError> {
+fn parse_metadata(file: &Path, meta: &[u8]) -> Result<BackupMetadata, BackupError> {
     let no_backup = |reason: String| BackupError::NoBackup { file: file.to_owned(), reason };
-    let value: serde_json::Value =
-        serde_json::from_slice(meta).map_err(|_| no_backup("it is a node's own snapshot".to_owned()))?;
+    let value: serde_json::Value = serde_json::from_slice(meta)
+        .map_err(|_| no_backup("the file is a node's internal snapshot".to_owned()))?;
     if value["kind"] != KIND {
-        return Err(no_backup("it does not say that it is one".to_owned()));
+        return Err(no_backup("the metadata does not identify a backup".to_owned()));
     }
     let found = value["format"].as_u64().and_then(|format| u32::try_from(format).ok()).unwrap_or(0);
     if found != FORMAT {
@@ -126,8 +125,8 @@ mod tests {
     use super::*;
     use std::fs;
 
-    fn head() -> BackupHead {
-        BackupHead {
+    fn head() -> BackupMetadata {
+        BackupMetadata {
             cluster: "clu_x".into(),
             incarnation: "inc_y".into(),
             index: 42,
@@ -140,7 +139,7 @@ mod tests {
         head().file(Bytes::copy_from_slice(state)).unwrap().flatten().collect()
     }
 
-    fn read_bytes(bytes: &[u8]) -> Result<(BackupHead, Vec<u8>), BackupError> {
+    fn read_bytes(bytes: &[u8]) -> Result<(BackupMetadata, Vec<u8>), BackupError> {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("backup");
         fs::write(&file, bytes).unwrap();
@@ -148,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_read_back_whatever_its_size() {
+    fn backup_of_any_size_round_trips() {
         for size in [0, 1, 65_535, 65_536, 65_537, 200_000] {
             let state: Vec<u8> = (0..size).map(|at| u8::try_from(at % 251).unwrap()).collect();
             assert_eq!(read_bytes(&bytes(&state)).unwrap(), (head(), state));
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_byte_a_missing_one_or_one_too_many_is_damage() {
+    fn changed_missing_or_extra_byte_is_corruption() {
         let good = bytes(&[7; 300]);
         for at in 0..good.len() {
             let mut bad = good.clone();
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_backup_or_of_another_format_is_refused() {
+    fn non_backup_or_unknown_format_is_rejected() {
         let meta = |text: &str| -> Vec<u8> {
             SnapshotParts::new(1, text.as_bytes(), Bytes::new()).unwrap().flatten().collect()
         };

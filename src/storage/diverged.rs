@@ -1,7 +1,7 @@
-//! The mark on a data folder whose state is not what the cluster's is: the file `diverged.json`.
+//! The `diverged.json` marker for a data directory whose state differs from the cluster's.
 //!
-//! **Guarantees** that a node whose folder has it does not start. **Must not** be removed but with the whole folder, or where
-//! there is nothing else left to restore from.
+//! A node does not start while the marker exists. Remove it only together with the whole directory, or if
+//! there is nothing else to restore from.
 use super::durable;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -12,14 +12,14 @@ use std::{
 const FILE: &str = "diverged.json";
 const FORMAT: u32 = 1;
 
-/// What was found.
+/// The details of a state divergence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Diverged {
+pub struct DivergenceMarker {
     /// The log index of the states that differ.
     pub index: u64,
-    /// The digest of this node's, in hexadecimal.
+    /// This node's state digest, in hexadecimal.
     pub digest: String,
-    /// The digest that a majority has; `None` where none has one.
+    /// The majority's digest, or `None` if no majority agrees.
     pub majority: Option<String>,
 }
 
@@ -27,42 +27,42 @@ pub struct Diverged {
 struct Document {
     format: u32,
     #[serde(flatten)]
-    found: Diverged,
+    found: DivergenceMarker,
 }
 
-/// A folder that has the mark.
+/// An error from checking for the divergence marker.
 #[derive(Debug, thiserror::Error)]
 pub enum DivergedError {
-    /// The mark is there.
+    /// The marker exists.
     #[error(
-        "the state in {} is not the cluster's ({}): {}",
+        "the state in {} has diverged from the cluster's ({}); {}",
         folder.display(),
-        says.as_deref().unwrap_or("see diverged.json there"),
+        says.as_deref().unwrap_or("see diverged.json in that directory"),
         super::RECOVERY_ADVICE
     )]
     Marked {
-        /// The folder.
+        /// The data directory.
         folder: PathBuf,
-        /// What was found, if the mark can be read.
+        /// The details, if the marker can be parsed.
         says: Option<String>,
     },
-    /// It can't be read whether the mark is there.
+    /// The marker could not be checked.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-impl Diverged {
-    /// Marks a folder, durably.
+impl DivergenceMarker {
+    /// Durably marks a data directory as diverged.
     ///
     /// # Errors
-    /// Where the file can't be written.
+    /// Fails if the file cannot be written.
     pub fn mark(&self, folder: &Path) -> io::Result<()> {
         let document = Document { format: FORMAT, found: self.clone() };
         let bytes = serde_json::to_vec_pretty(&document).expect("strings and numbers are always valid JSON");
         durable::replace_file(folder, FILE, &bytes)
     }
 
-    /// Refuses a folder that has a mark, whatever is in it.
+    /// Checks that a directory has no marker, whether valid or not.
     ///
     /// # Errors
     /// [`DivergedError`]
@@ -79,12 +79,13 @@ impl Diverged {
     }
 }
 
-impl std::fmt::Display for Diverged {
+impl std::fmt::Display for DivergenceMarker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let majority = self.majority.as_deref().map_or("no majority agrees".to_owned(), |digest| {
-            format!("a majority of those that vote has {digest}")
-        });
-        write!(f, "at entry {} its digest is {}, {majority}", self.index, self.digest)
+        let majority = self
+            .majority
+            .as_deref()
+            .map_or("no majority agrees".to_owned(), |digest| format!("a majority of voters has {digest}"));
+        write!(f, "at entry {} the local digest is {} and {majority}", self.index, self.digest)
     }
 }
 
@@ -93,19 +94,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_marked_folder_is_refused_whatever_the_mark_says() {
+    fn marked_directory_is_rejected_regardless_of_marker_contents() {
         let folder = tempfile::tempdir().unwrap();
-        Diverged::expect_none(folder.path()).unwrap();
-        let found = Diverged { index: 7, digest: "aa".into(), majority: Some("bb".into()) };
+        DivergenceMarker::expect_none(folder.path()).unwrap();
+        let found = DivergenceMarker { index: 7, digest: "aa".into(), majority: Some("bb".into()) };
         found.mark(folder.path()).unwrap();
-        let refused = Diverged::expect_none(folder.path()).unwrap_err().to_string();
+        let refused = DivergenceMarker::expect_none(folder.path()).unwrap_err().to_string();
         assert!(
             refused.contains("entry 7") && refused.contains("bb") && refused.contains("only copy"),
             "{refused}"
         );
         fs::write(folder.path().join(FILE), "?").unwrap();
         assert!(matches!(
-            Diverged::expect_none(folder.path()),
+            DivergenceMarker::expect_none(folder.path()),
             Err(DivergedError::Marked { says: None, .. })
         ));
     }

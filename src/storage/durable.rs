@@ -1,7 +1,7 @@
-//! File operations that hold after a power cut.
+//! File operations that survive a power loss.
 //!
-//! A new name, a rename and a removal are durable only once the *folder* was synced; contents only once the file
-//! was. Everything here returns after both.
+//! Creating, renaming or removing a file is durable only after its *directory* is synced, and contents only
+//! after the file is synced. These functions do both before returning.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -9,30 +9,30 @@ use std::path::Path;
 
 use rustix::io::Errno;
 
-/// How a file is named until it is complete. Files with this suffix are leftovers after a crash.
+/// Suffix of files that are still being written. Any found at startup were left by a crash.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".tmp";
 
 /// Makes names created, renamed or removed in `folder` durable.
-pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
+pub(crate) fn sync_directory(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
 /// Creates `folder` and its missing parents, durably.
-pub(crate) fn create_folder(folder: &Path) -> io::Result<()> {
+pub(crate) fn create_directory(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }
     let parent = parent_of(folder);
-    create_folder(parent)?;
+    create_directory(parent)?;
     match fs::create_dir(folder) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         Err(error) => return Err(error),
     }
-    sync_folder(parent)
+    sync_directory(parent)
 }
 
-/// Replaces `folder/name` by a file with `contents`: a reader sees the old or the new contents, whole.
+/// Atomically replaces `folder/name` with `contents`.
 pub(crate) fn replace_file(folder: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
     let unfinished = folder.join(format!("{name}{UNFINISHED_SUFFIX}"));
     let mut file = File::create(&unfinished)?;
@@ -40,10 +40,10 @@ pub(crate) fn replace_file(folder: &Path, name: &str, contents: &[u8]) -> io::Re
     written.and_then(|()| fs::rename(&unfinished, folder.join(name))).inspect_err(|_| {
         fs::remove_file(&unfinished).ok();
     })?;
-    sync_folder(folder)
+    sync_directory(folder)
 }
 
-/// Removes what a crash left unfinished in `folder`. Returns how many files that were.
+/// Removes temporary files left in `folder` by a crash, and returns their number.
 pub(crate) fn remove_unfinished(folder: &Path) -> io::Result<usize> {
     let mut removed = 0;
     for name in file_names(folder)? {
@@ -53,12 +53,13 @@ pub(crate) fn remove_unfinished(folder: &Path) -> io::Result<usize> {
         }
     }
     if removed > 0 {
-        sync_folder(folder)?;
+        sync_directory(folder)?;
     }
     Ok(removed)
 }
 
-/// The names in `folder`, sorted. A name that is not UTF-8 is shown with replacement characters: none of ours is.
+/// Returns the sorted file names in `folder`. Non-UTF-8 names, which ringfence never creates, are converted
+/// lossily.
 pub(crate) fn file_names(folder: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for item in fs::read_dir(folder)? {
@@ -68,32 +69,32 @@ pub(crate) fn file_names(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Whether the disk, or this user's share of it, is full.
+/// Returns whether the error means a full disk or an exceeded quota.
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// What to do about an error that somebody has to see to, to be put behind it in a message; nothing for others.
+/// Returns advice to append to an error that needs operator action, or an empty string.
 pub(crate) fn advice(error: &io::Error) -> &'static str {
     if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
-        return "; the file system is read-only: look for the disk's errors in the system's log, mount it writable again, \
-                then start this node again";
+        return "; the file system is read-only: check the system log for disk errors, remount it \
+             read-write, then restart this node";
     }
     if Errno::from_io_error(error) == Some(Errno::IO) {
-        return "; the disk has failed: look for its errors in the system's log and replace it if need be; a node that is \
-                started on it again says what is damaged";
+        return "; the disk has failed: check the system log and replace the disk if necessary; restarting \
+             the node reports any corrupt files";
     }
     ""
 }
 
-/// Bytes that may still be written to the file system of `folder`. Quotas don't show here.
+/// Returns the available bytes on the file system of `folder`, ignoring quotas.
 pub(crate) fn free_bytes(folder: &Path) -> io::Result<u64> {
     let file_system = rustix::fs::statvfs(folder)?;
     Ok(file_system.f_bavail.saturating_mul(file_system.f_frsize))
 }
 
-/// Bytes of the files in `folder`, those in folders below not counted.
-pub(crate) fn folder_bytes(folder: &Path) -> io::Result<u64> {
+/// Returns the total size of the files in `folder`, excluding subdirectories.
+pub(crate) fn directory_bytes(folder: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for item in fs::read_dir(folder)? {
         match item?.metadata() {

@@ -1,13 +1,13 @@
-//! Numbers within stored bytes: little-endian, at fixed places.
+//! Readers for little-endian integers at fixed offsets.
 
-/// The number in the 4 bytes at `at`. The caller has checked the length.
+/// Reads the `u32` at offset `at`. The caller must check the length.
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     let mut field = [0; 4];
     field.copy_from_slice(&bytes[at..at + 4]);
     u32::from_le_bytes(field)
 }
 
-/// The number in the 8 bytes at `at`. The caller has checked the length.
+/// Reads the `u64` at offset `at`. The caller must check the length.
 pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     let mut field = [0; 8];
     field.copy_from_slice(&bytes[at..at + 8]);

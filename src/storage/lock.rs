@@ -1,7 +1,7 @@
-//! One process per folder.
+//! Exclusive directory locks.
 //!
-//! **Owns** a file named `LOCK` and the advisory lock (`flock`) on it. The kernel lets go of the lock when the
-//! process ends, however it ends: the file that stays behind means nothing.
+//! A directory is locked with an advisory lock (`flock`) on its `LOCK` file. The kernel releases the lock
+//! when the process exits for any reason, so a leftover file is harmless.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -15,32 +15,32 @@ use super::durable;
 /// The name of the lock file.
 pub const LOCK_FILE: &str = "LOCK";
 
-/// The exclusive use of a folder, until dropped.
+/// An exclusive lock on a directory, released on drop.
 #[derive(Debug)]
-pub struct FolderLock {
+pub struct DirectoryLock {
     file: File,
 }
 
-/// Why a folder could not be locked.
+/// An error locking a directory.
 #[derive(Debug, Clone, Error)]
 pub enum LockError {
-    /// Another process, or another part of this one, holds it.
-    #[error("{} is in use by another process: a data folder serves one process at a time", folder.display())]
+    /// The lock is already held, by this or another process.
+    #[error("{} is in use by another process; stop that process or use a different data directory", folder.display())]
     InUse {
-        /// The folder that is locked.
+        /// The locked directory.
         folder: PathBuf,
     },
-    /// The lock file could not be made or locked.
+    /// The lock file could not be created or locked.
     #[error("cannot lock {}: {source}{}", folder.display(), durable::advice(source))]
     Io {
-        /// The folder that was to be locked.
+        /// The directory.
         folder: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: Arc<io::Error>,
     },
 }
 
-impl FolderLock {
+impl DirectoryLock {
     /// Locks `folder`, which must exist. Never waits.
     pub fn acquire(folder: &Path) -> Result<Self, LockError> {
         let failed = |error| LockError::Io { folder: folder.to_owned(), source: Arc::new(error) };
@@ -58,11 +58,11 @@ impl FolderLock {
     }
 }
 
-impl Drop for FolderLock {
+impl Drop for DirectoryLock {
     fn drop(&mut self) {
-        // Closing the file is not enough: a process that is just being started still shares it.
+        // Closing the file is not enough: a child process that is being spawned still shares the descriptor.
         if let Err(error) = self.file.unlock() {
-            tracing::warn!(%error, "a folder could not be unlocked");
+            tracing::warn!(%error, "failed to unlock a directory");
         }
     }
 }

@@ -1,36 +1,24 @@
-//! What a node keeps on its disk.
+//! A node's persistent storage: identity, write-ahead log, snapshots, journal files and backups.
 //!
-//! In reading order:
+//! This module owns the files in the data directory and the threads that write them. Payloads are opaque: it
+//! must not depend on Raft, HTTP or lease state, and uses no async types, wall clock or randomness.
 //!
-//! - [`lock`]: one process per folder.
-//! - [`identity`]: who this node is, and whether it ever started a log.
-//! - [`log`]: the write-ahead log with vote, entries, committed position and purge point.
-//! - [`snapshot`]: whole states as plain files.
-//! - [`journal`]: what is only ever added to, the same bytes on every node.
-//! - [`diverged`]: the mark on a folder whose state is not the cluster's.
-//! - [`backup`]: a whole state in one file that leaves the node.
-//! - `durable` and `fields`: the few file operations that survive a power cut, and numbers in stored bytes; shared by
-//!   the others.
+//! # Guarantees
 //!
-//! **Owns** every byte below the data folder that it was given, and the threads that write them.
+//! - Acknowledged data is durable.
+//! - Every format is versioned, and unknown versions are rejected.
+//! - Corruption is detected by checksum and reported with the file name and recovery advice. It is never
+//!   mistaken for an empty directory and never causes a panic.
+//! - A full disk loses no data. The log waits for space, and a failed snapshot can be retried.
 //!
-//! **Guarantees.** What was acknowledged is on the disk. Every stored format carries a number; an unknown one is
-//! refused. Damage is found by checksum and refused with an error that names the file and the way out; it is never
-//! taken for an empty folder and never causes a panic.
+//! # Opening a data directory
 //!
-//! A full disk loses nothing: the log waits for space, a snapshot fails and can be tried again.
-//!
-//! **Must not** know Raft, HTTP or the lease state: payloads are opaque bytes. No async types, no clock but
-//! durations, no randomness.
-//!
-//! # The order in which a node opens its folder
-//!
-//! 1. [`lock::FolderLock::acquire`] on the data folder.
-//! 2. [`identity::Identity::load`]. `None`: a new node; save an identity, [`log::Wal::create`] the log, then save the
-//!    identity again with `log_started` set.
-//! 3. [`log::Wal::open`] when `log_started` is set, so that a log that has vanished is an error; otherwise
-//!    [`log::Wal::create`], which may be repeated until the first record was written.
-//! 4. [`snapshot::SnapshotStore::open`].
+//! 1. Lock it with [`lock::DirectoryLock::acquire`].
+//! 2. Call [`identity::Identity::load`]. If it returns `None`, the node is new: save an identity, call
+//!    [`log::Wal::create`], then save the identity again with `log_started` set.
+//! 3. If `log_started` is set, call [`log::Wal::open`], so that a missing log is an error. Otherwise call
+//!    [`log::Wal::create`], which is idempotent until the first record is written.
+//! 4. Call [`snapshot::SnapshotStore::open`].
 
 pub mod backup;
 pub mod diverged;

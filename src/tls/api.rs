@@ -1,7 +1,7 @@
-//! TLS of the API's listener.
+//! TLS for the API listener.
 use super::{
     Source, Stream,
-    material::{certificates, export_expiry, private_key, provider, roots, unusable},
+    material::{certificates, export_expiry, file_error, private_key, provider, roots},
 };
 use crate::config::{ApiTlsFiles, ConfigError};
 use rustls::{
@@ -12,12 +12,12 @@ use std::{io, path::Path, sync::Arc};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-/// The files of the API's listener.
+/// The certificate and key files of the API listener.
 #[derive(Debug)]
 pub struct ApiSource(ApiTlsFiles);
 
 impl ApiSource {
-    /// Reads these files.
+    /// Creates a source that loads `files`.
     #[must_use]
     pub const fn new(files: ApiTlsFiles) -> Self {
         Self(files)
@@ -28,7 +28,7 @@ impl ApiSource {
         let Some(file) = &self.0.client_ca else { return Ok(WebPkiClientVerifier::no_client_auth()) };
         let builder = WebPkiClientVerifier::builder_with_provider(roots(key, file)?, provider());
         let builder = if self.0.require_client_cert { builder } else { builder.allow_unauthenticated() };
-        builder.build().map_err(|error| unusable(key, file, &error))
+        builder.build().map_err(|error| file_error(key, file, &error))
     }
 }
 
@@ -44,11 +44,11 @@ impl Source for ApiSource {
             .collect()
     }
 
-    fn make(&self) -> Result<ApiTls, ConfigError> {
+    fn load(&self) -> Result<ApiTls, ConfigError> {
         let chain = certificates("tls.api_cert_file", &self.0.cert)?;
         let key = private_key("tls.api_key_file", &self.0.key)?;
         let verifier = self.client_verifier()?;
-        let unusable = |error| unusable("tls.api_cert_file", &self.0.cert, &with_key(&error, &self.0.key));
+        let unusable = |error| file_error("tls.api_cert_file", &self.0.cert, &with_key(&error, &self.0.key));
         let leaf = chain[0].clone();
         let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -61,15 +61,15 @@ impl Source for ApiSource {
 }
 
 fn with_key(error: &rustls::Error, key: &Path) -> String {
-    format!("{error} (its key is {})", key.display())
+    format!("{error} (key file: {})", key.display())
 }
 
-/// What the API's listener tells clients: TLS 1.3 or 1.2.
+/// The TLS configuration of the API listener. Supports TLS 1.3 and 1.2.
 #[derive(Debug)]
 pub struct ApiTls(Arc<ServerConfig>);
 
 impl ApiTls {
-    /// Shakes hands with a client; not bounded in time.
+    /// Performs the handshake with a client. The caller must apply a timeout.
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
         let stream = TlsAcceptor::from(Arc::clone(&self.0)).accept(stream).await?;
         Ok(Stream::Tls(Box::new(stream.into())))
@@ -98,7 +98,8 @@ mod tests {
         folder
     }
 
-    /// Whether a client that trusts the CA in `server`, and shows the certificate in `shown`, gets through.
+    /// Returns whether a client that trusts the CA in `server` and presents the certificate in `shown` can
+    /// connect.
     async fn gets_through(server: &Path, require_client_cert: bool, shown: Option<&Path>) -> bool {
         let files = ApiTlsFiles {
             cert: server.join("node-1.pem"),
@@ -106,7 +107,7 @@ mod tests {
             client_ca: Some(server.join("ca.pem")),
             require_client_cert,
         };
-        let tls = ApiSource::new(files).make().unwrap();
+        let tls = ApiSource::new(files).load().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let builder = ClientConfig::builder_with_provider(provider())
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_shows_a_certificate_of_the_right_ca_or_none_where_that_is_allowed() {
+    async fn client_certificate_must_be_trusted_and_may_be_omitted_if_optional() {
         let (ours, others) = (certificates(), certificates());
         let (ours, others) = (ours.path(), others.path());
         for required in [false, true] {
@@ -152,12 +153,12 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_another_certificates_is_refused() {
+    fn key_that_does_not_match_the_certificate_is_rejected() {
         let (ours, others) = (certificates(), certificates());
         let key = others.path().join("node-1-key.pem");
         let cert = ours.path().join("node-1.pem");
         let files = ApiTlsFiles { cert, key: key.clone(), client_ca: None, require_client_cert: false };
-        let said = ApiSource::new(files).make().unwrap_err().to_string();
+        let said = ApiSource::new(files).load().unwrap_err().to_string();
         assert!(said.contains("tls.api_cert_file") && said.contains(&key.display().to_string()), "{said}");
     }
 }

@@ -1,8 +1,8 @@
-//! What is made from files, and made anew when they change.
+//! Automatic reloading of TLS configuration when its files change.
 use crate::{
     clock,
     config::ConfigError,
-    tasks::{AtEnd, Tasks},
+    tasks::{ExitPolicy, Tasks},
 };
 use sha2::{Digest, Sha256};
 use std::{
@@ -11,69 +11,72 @@ use std::{
     time::Duration,
 };
 
-/// Between two looks at the files.
-const PAUSE: Duration = Duration::from_secs(1);
-/// After how long files that could not be used are tried again, though nothing has changed.
-const RETRY: Duration = Duration::from_secs(60);
+/// Interval between checks for file changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before retrying a failed reload if the files have not changed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Files, and what is made of them.
+/// A set of files from which a configuration is loaded.
 pub trait Source: Send + Sync + 'static {
-    /// What is made.
+    /// The loaded configuration.
     type Made: Send + Sync + 'static;
-    /// The listener it is for, as a label of metrics.
+    /// Listener name, used as a metric label.
     const LISTENER: &'static str;
 
-    /// The files.
+    /// Returns the files to watch.
     fn files(&self) -> Vec<&Path>;
 
-    /// Reads the files.
+    /// Loads the configuration from the files.
     ///
     /// # Errors
-    /// [`ConfigError::File`], naming the one that can't be used.
-    fn make(&self) -> Result<Self::Made, ConfigError>;
+    /// Returns [`ConfigError::File`] if a file is unreadable or invalid.
+    fn load(&self) -> Result<Self::Made, ConfigError>;
 }
 
-/// What was made of the files last. New connections use it; those that are open keep what they began with.
+/// The most recently loaded configuration. New connections use it, and open connections are unaffected by
+/// reloads.
 #[derive(Debug)]
-pub struct Live<S: Source> {
+pub struct Reloader<S: Source> {
     source: S,
     current: RwLock<Arc<S::Made>>,
     first: Fingerprint,
 }
 
-/// The hash of all contents; files that can't be read have one too.
+/// A hash of the contents of all files. An unreadable file contributes its error message.
 type Fingerprint = [u8; 32];
 
-impl<S: Source> Live<S> {
-    /// Reads the files, and from now on again whenever their contents change.
+impl<S: Source> Reloader<S> {
+    /// Loads the files and spawns a task that reloads them when their contents change.
     ///
     /// # Errors
-    /// [`ConfigError::File`], naming the one that can't be used.
+    /// Returns [`ConfigError::File`] if a file is unreadable or invalid.
     pub fn start(source: S, tasks: &Tasks) -> Result<Arc<Self>, ConfigError> {
-        // Before they are read: a change in between is seen as one.
+        // Hash before loading, so that a change in between triggers a reload.
         let first = fingerprint(&source);
-        let current = RwLock::new(Arc::new(source.make()?));
+        let current = RwLock::new(Arc::new(source.load()?));
         let live = Arc::new(Self { source, current, first });
-        tasks.spawn("certificates", AtEnd::StopsNode, Arc::clone(&live).watch());
+        tasks.spawn("certificates", ExitPolicy::StopsNode, Arc::clone(&live).watch());
         Ok(live)
     }
 
-    /// What a new connection is to use.
+    /// Returns the configuration for a new connection.
     #[must_use]
     pub fn get(&self) -> Arc<S::Made> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Contents are compared, not times: a file that is a link to another folder's has none that tells.
+    /// Polls the files for changes. Compares contents, because modification times are unreliable for
+    /// symlinked files.
     async fn watch(self: Arc<Self>) {
         let (mut tried, mut seen) = (self.first, self.first);
         let mut failed_at = None;
         loop {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let Some(now) = self.blocking(|live| fingerprint(&live.source)).await else { continue };
-            // Seen twice alike: a key whose certificate is only just being written is not judged yet.
-            // What failed may be right by now: a certificate that was not valid yet, a disk that could not be read.
-            let is_due = failed_at.is_some_and(|at| clock::since(at) > RETRY);
+            // Require two identical polls, so that a key is not loaded while its certificate is still being
+            // written. Retry failures, which may be transient: a certificate that was not yet valid, or a
+            // read error.
+            let is_due = failed_at.is_some_and(|at| clock::since(at) > RETRY_INTERVAL);
             if now == seen && (now != tried || is_due) {
                 tried = now;
                 let is_done = self.blocking(Self::reload).await.unwrap_or(false);
@@ -83,7 +86,7 @@ impl<S: Source> Live<S> {
         }
     }
 
-    /// Files may lie on a disk that hangs.
+    /// Runs `work` on the blocking pool, because file I/O can hang.
     async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
@@ -92,18 +95,18 @@ impl<S: Source> Live<S> {
         tokio::task::spawn_blocking(move || work(&live)).await.ok()
     }
 
-    /// Whether what there is now is in use.
+    /// Reloads the files and returns whether that succeeded.
     fn reload(&self) -> bool {
-        match self.source.make() {
+        match self.source.load() {
             Ok(made) => {
                 *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(made);
-                tracing::info!(listener = S::LISTENER, "new certificates are in use");
+                tracing::info!(listener = S::LISTENER, "reloaded TLS certificates");
                 true
             }
             Err(error) => {
                 metrics::counter!("ringfence_tls_reload_failures_total", "listener" => S::LISTENER)
                     .increment(1);
-                tracing::error!(listener = S::LISTENER, %error, "changed certificates can't be used; those before stay");
+                tracing::error!(listener = S::LISTENER, %error, "failed to reload TLS certificates; keeping the previous ones");
                 false
             }
         }
@@ -128,7 +131,7 @@ mod tests {
     use std::path::PathBuf;
     use tokio_util::sync::CancellationToken;
 
-    /// A file that can be used where it holds a number.
+    /// A source whose file is valid if it contains a number.
     #[derive(Debug)]
     struct Number(PathBuf);
 
@@ -140,13 +143,13 @@ mod tests {
             vec![&self.0]
         }
 
-        fn make(&self) -> Result<u32, ConfigError> {
+        fn load(&self) -> Result<u32, ConfigError> {
             let text = fs::read_to_string(&self.0).unwrap_or_default();
             text.parse().map_err(|_| ConfigError::Invalid(text))
         }
     }
 
-    async fn until(live: &Live<Number>, wanted: u32) {
+    async fn until(live: &Reloader<Number>, wanted: u32) {
         let reached = async {
             while *live.get() != wanted {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -156,13 +159,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_works_stays_until_the_file_can_be_used_again() {
+    async fn previous_value_is_kept_until_the_file_is_valid_again() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("number");
         let tasks = Tasks::new(CancellationToken::new());
-        assert!(Live::start(Number(file.clone()), &tasks).is_err());
+        assert!(Reloader::start(Number(file.clone()), &tasks).is_err());
         fs::write(&file, "1").unwrap();
-        let live = Live::start(Number(file.clone()), &tasks).unwrap();
+        let live = Reloader::start(Number(file.clone()), &tasks).unwrap();
         fs::write(&file, "broken").unwrap();
         live.reload();
         assert_eq!(*live.get(), 1);

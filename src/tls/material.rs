@@ -1,4 +1,4 @@
-//! What PEM files hold.
+//! Loading of certificates and keys from PEM files.
 use crate::{clock, config::ConfigError};
 use rustls::{
     RootCertStore,
@@ -8,51 +8,51 @@ use rustls::{
 use std::{path::Path, sync::Arc, time::Duration};
 use x509_cert::{Certificate, der::Decode};
 
-/// The one provider of cryptography.
+/// Returns the cryptography provider for all TLS connections.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// A file can't be used.
-pub(super) fn unusable(key: &'static str, file: &Path, reason: &impl ToString) -> ConfigError {
+/// Builds the error for an unreadable or invalid file.
+pub(super) fn file_error(key: &'static str, file: &Path, reason: &impl ToString) -> ConfigError {
     ConfigError::File { key, file: file.to_owned(), reason: reason.to_string() }
 }
 
-/// The certificates of a file, at least one.
+/// Reads the certificates in a file, which must contain at least one.
 pub(super) fn certificates(
     key: &'static str,
     file: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
-    let pem = ringfence_input::file::read_pem(file).map_err(|error| unusable(key, file, &error))?;
+    let pem = ringfence_input::file::read_pem(file).map_err(|error| file_error(key, file, &error))?;
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    let certificates = read.map_err(|error| unusable(key, file, &error))?;
+    let certificates = read.map_err(|error| file_error(key, file, &error))?;
     if certificates.is_empty() {
-        return Err(unusable(key, file, &"it has no certificate as PEM"));
+        return Err(file_error(key, file, &"the file contains no PEM-encoded certificate"));
     }
     Ok(certificates)
 }
 
-/// The private key of a file: PKCS#8, PKCS#1 or SEC1.
+/// Reads a private key in PKCS#8, PKCS#1 or SEC1 format.
 pub(super) fn private_key(key: &'static str, file: &Path) -> Result<PrivateKeyDer<'static>, ConfigError> {
-    let pem = ringfence_input::file::read_pem(file).map_err(|error| unusable(key, file, &error))?;
-    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| unusable(key, file, &error))
+    let pem = ringfence_input::file::read_pem(file).map_err(|error| file_error(key, file, &error))?;
+    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| file_error(key, file, &error))
 }
 
-/// The certificates of a file as those that may sign others.
+/// Reads the certificates in a file as trust anchors.
 pub(super) fn roots(key: &'static str, file: &Path) -> Result<Arc<RootCertStore>, ConfigError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(key, file)? {
-        roots.add(certificate).map_err(|error| unusable(key, file, &error))?;
+        roots.add(certificate).map_err(|error| file_error(key, file, &error))?;
     }
     Ok(Arc::new(roots))
 }
 
-/// Now, for verifying certificates.
+/// Returns the current time for certificate verification.
 pub(super) fn now() -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_millis(clock::wall().unix_ms()))
 }
 
-/// Exports until when a certificate is good, in seconds since 1970.
+/// Exports a certificate's expiry time as a metric, in Unix seconds.
 pub(super) fn export_expiry(listener: &'static str, certificate: &CertificateDer<'_>) {
     match Certificate::from_der(certificate) {
         Ok(parsed) => {
@@ -60,6 +60,6 @@ pub(super) fn export_expiry(listener: &'static str, certificate: &CertificateDer
             metrics::gauge!("ringfence_tls_certificate_expiry_seconds", "listener" => listener)
                 .set(not_after.as_secs_f64());
         }
-        Err(error) => tracing::warn!(listener, %error, "can't tell until when a certificate is good"),
+        Err(error) => tracing::warn!(listener, %error, "failed to read the certificate's expiry time"),
     }
 }

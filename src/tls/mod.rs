@@ -1,12 +1,11 @@
-//! Certificates: of the API's listener, and those by which nodes know each other.
+//! TLS for the API listener and mutual TLS between nodes.
 //!
-//! In reading order: [`PeerName`] (who a node's certificate says it is), `material` (reading PEM), [`Source`] and
-//! [`Live`] (read again when files change), [`ApiTls`] and [`PeerTls`] (what the two listeners are told),
-//! `stream` (a connection with or without).
+//! [`ApiTls`] and [`PeerTls`] configure the two listeners. Each is loaded from a [`Source`] and reloaded by
+//! [`Reloader`] when its files change. A node's certificate identifies it by its [`PeerName`].
 //!
-//! It guarantees: chains and names are verified by rustls' own verifier, with no exception; files that can't be used
-//! never replace what works; a change of files ends no connection. It must not decide who may do what: clients say
-//! that by a token, in every request.
+//! Chains and names are always verified by rustls's standard verifier. Invalid files never replace a working
+//! configuration, and reloading closes no connections. This module must not authorize clients, which present
+//! a token with every request.
 mod api;
 mod live;
 mod material;
@@ -15,7 +14,7 @@ mod peers;
 mod stream;
 
 pub use api::{ApiSource, ApiTls};
-pub use live::{Live, Source};
-pub use peer_name::{NotANameError, OtherNodeError, PeerName};
+pub use live::{Reloader, Source};
+pub use peer_name::{InvalidClusterNameError, PeerName, PeerNameMismatchError};
 pub use peers::{PeerSource, PeerTls};
 pub(crate) use stream::Stream;

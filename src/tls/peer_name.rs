@@ -1,4 +1,4 @@
-//! The name by which a node is known to its peers.
+//! Node identities in peer certificates.
 use rustls::{
     CertificateError, Error,
     client::verify_server_name,
@@ -7,61 +7,65 @@ use rustls::{
 };
 use std::fmt;
 
-/// The name of one node of one cluster: `node-<id>.<cluster.name>.ringfence.internal`.
+/// The TLS name of a node: `node-<id>.<cluster.name>.ringfence.internal`.
 ///
-/// It stands in the node's certificate as a DNS name (RFC 5280 §4.2.1.6), so that it is verified by the means that
-/// every TLS library has. Nobody resolves it: where a node is, `cluster.initial` and the membership say.
+/// The node's certificate contains it as a DNS subject alternative name (RFC 5280 §4.2.1.6), so that standard
+/// hostname verification applies. The name is never resolved: addresses come from `cluster.initial` and the
+/// membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerName(DnsName<'static>);
 
-/// Why a cluster's nodes can't have such names.
+/// The cluster name is not a valid lowercase DNS label.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "certificates name the cluster as part of a DNS name, so it has lower-case letters, digits and hyphens only, at \
-     most 63 of them, and neither begins nor ends with a hyphen"
+    "the cluster name is part of a DNS name in certificates; use 1 to 63 lower-case letters, \
+     digits and hyphens, with no leading or trailing hyphen"
 )]
-pub struct NotANameError;
+pub struct InvalidClusterNameError;
 
-/// The certificate is another node's, or nobody's.
+/// The certificate does not identify the expected node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the certificate is that of {presented}, not of {expected}")]
-pub struct OtherNodeError {
-    /// Who it should be.
+#[error("the certificate was issued for {presented}, not {expected}; check that node's tls.peer_cert_file")]
+pub struct PeerNameMismatchError {
+    /// Expected node name.
     pub expected: String,
-    /// Whom the certificate names.
+    /// Names in the certificate.
     pub presented: String,
 }
 
 impl PeerName {
-    /// The name of a node.
+    /// Builds the TLS name of a node.
     ///
     /// # Errors
-    /// [`NotANameError`] where `cluster` can't be part of a DNS name. Upper case is refused too: DNS names don't tell it
-    /// from lower case, and clusters' names do.
-    pub fn new(cluster: &str, node: u64) -> Result<Self, NotANameError> {
+    /// Returns [`InvalidClusterNameError`] if `cluster` is not a valid DNS label. Uppercase letters are also rejected,
+    /// because cluster names are case-sensitive and DNS names are not.
+    pub fn new(cluster: &str, node: u64) -> Result<Self, InvalidClusterNameError> {
         let is_label = (1..=63).contains(&cluster.len())
             && cluster.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
             && !cluster.starts_with('-')
             && !cluster.ends_with('-');
         let name = format!("node-{node}.{cluster}.ringfence.internal");
         let name = DnsName::try_from(name).ok().filter(|_| is_label);
-        name.map(Self).ok_or(NotANameError)
+        name.map(Self).ok_or(InvalidClusterNameError)
     }
 
-    /// The same for TLS.
+    /// Returns the name as a TLS server name.
     #[must_use]
     pub fn server_name(&self) -> ServerName<'static> {
         ServerName::DnsName(self.0.clone())
     }
 
-    /// Checks that a certificate, whose chain has been verified, is this node's.
+    /// Checks that a certificate is valid for this name. Its chain must already be verified.
     ///
     /// # Errors
-    /// [`OtherNodeError`], naming both.
-    pub fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), OtherNodeError> {
+    /// Returns [`PeerNameMismatchError`] with the expected and presented names if they do not match.
+    pub fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), PeerNameMismatchError> {
         let verified = ParsedCertificate::try_from(certificate)
             .and_then(|parsed| verify_server_name(&parsed, &self.server_name()));
-        verified.map_err(|error| OtherNodeError { expected: self.to_string(), presented: presented(&error) })
+        verified.map_err(|error| PeerNameMismatchError {
+            expected: self.to_string(),
+            presented: presented(&error),
+        })
     }
 }
 
@@ -71,7 +75,7 @@ impl fmt::Display for PeerName {
     }
 }
 
-/// Whom a certificate names, as far as the error tells.
+/// Extracts the certificate's names from a verification error, if available.
 fn presented(error: &Error) -> String {
     if let Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }) = error
         && !presented.is_empty()
@@ -86,16 +90,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_says_cluster_and_node() {
+    fn name_contains_the_cluster_and_node_id() {
         let name = PeerName::new("prod-eu", 12).unwrap();
         assert_eq!(name.to_string(), "node-12.prod-eu.ringfence.internal");
     }
 
     #[test]
-    fn a_cluster_that_is_no_label_of_dns_has_no_names() {
+    fn cluster_name_must_be_a_valid_dns_label() {
         let long = "a".repeat(64);
         for bad in ["", "Prod", "a.b", "a_b", "-a", "a-", "a b", "ä", "*", &long] {
-            assert_eq!(PeerName::new(bad, 1), Err(NotANameError), "{bad}");
+            assert_eq!(PeerName::new(bad, 1), Err(InvalidClusterNameError), "{bad}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! TLS between nodes: both sides show a certificate of the cluster's CA.
+//! Mutual TLS between nodes, using certificates issued by the cluster's CA.
 use super::{
     PeerName, Source, Stream,
-    material::{certificates, export_expiry, now, private_key, provider, roots, unusable},
+    material::{certificates, export_expiry, file_error, now, private_key, provider, roots},
 };
 use crate::config::{ConfigError, PeerTlsFiles};
 use rustls::{
@@ -15,7 +15,7 @@ use std::{io, path::Path, sync::Arc};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// The files by which a node proves who it is.
+/// The certificate, key and CA files for peer connections.
 #[derive(Debug)]
 pub struct PeerSource {
     files: PeerTlsFiles,
@@ -23,13 +23,13 @@ pub struct PeerSource {
 }
 
 impl PeerSource {
-    /// Reads these files, whose certificate is to be that of `name`.
+    /// Creates a source that loads `files`. The certificate must be valid for `name`.
     #[must_use]
     pub const fn new(files: PeerTlsFiles, name: PeerName) -> Self {
         Self { files, name }
     }
 
-    /// Peers would refuse what is refused here: better said by the node that can do something about it.
+    /// Verifies the node's own certificate as a peer would, so that the misconfigured node reports the error.
     fn check(
         &self,
         chain: &[CertificateDer<'static>],
@@ -41,7 +41,11 @@ impl PeerSource {
             .build()
             .map_err(|error| error.to_string())?;
         let refused = |error: Error| {
-            format!("by tls.ca_file ({}) it can't be that of {}: {error}", self.files.ca.display(), self.name)
+            format!(
+                "the certificate failed verification against tls.ca_file ({}) for {}: {error}",
+                self.files.ca.display(),
+                self.name
+            )
         };
         servers
             .verify_server_cert(leaf, intermediates, &self.name.server_name(), &[], now())
@@ -59,25 +63,26 @@ impl Source for PeerSource {
         vec![&self.files.cert, &self.files.key, &self.files.ca]
     }
 
-    fn make(&self) -> Result<PeerTls, ConfigError> {
+    fn load(&self) -> Result<PeerTls, ConfigError> {
         let PeerTlsFiles { cert, key, ca } = &self.files;
         let roots = roots("tls.ca_file", ca)?;
         let chain = certificates("tls.peer_cert_file", cert)?;
         let private = private_key("tls.peer_key_file", key)?;
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider())
             .build()
-            .map_err(|error| unusable("tls.ca_file", ca, &error))?;
-        let refuse = |reason: String| unusable("tls.peer_cert_file", cert, &reason);
+            .map_err(|error| file_error("tls.ca_file", ca, &error))?;
+        let refuse = |reason: String| file_error("tls.peer_cert_file", cert, &reason);
         self.check(&chain, &roots, &*clients).map_err(refuse)?;
         let leaf = chain[0].clone();
         let made = PeerTls::new(roots, clients, chain, private)
-            .map_err(|error| refuse(format!("{error} (its key is {})", key.display())))?;
+            .map_err(|error| refuse(format!("{error} (key file: {})", key.display())))?;
         export_expiry(Self::LISTENER, &leaf);
         Ok(made)
     }
 }
 
-/// What a node tells its peers: TLS 1.3, no resumption, so that every connection proves anew who is who.
+/// The TLS 1.3 configuration for peers. Session resumption is disabled, so every connection is fully
+/// authenticated.
 #[derive(Debug)]
 pub struct PeerTls {
     server: Arc<ServerConfig>,
@@ -105,13 +110,15 @@ impl PeerTls {
         Ok(Self { server: Arc::new(server), client: Arc::new(client) })
     }
 
-    /// Shakes hands with whoever has connected; not bounded in time. That it is who it says is checked after its hello.
+    /// Performs the handshake on an incoming connection. The caller must apply a timeout, and check the
+    /// peer's name after its hello message.
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
         let stream = TlsAcceptor::from(Arc::clone(&self.server)).accept(stream).await?;
         Ok(Stream::Tls(Box::new(stream.into())))
     }
 
-    /// Shakes hands with the node of that name, and with nobody else; not bounded in time.
+    /// Performs the handshake on an outgoing connection and verifies that the peer is `name`. The caller must
+    /// apply a timeout.
     pub(crate) async fn connect(&self, stream: TcpStream, name: &PeerName) -> io::Result<Stream> {
         let connector = TlsConnector::from(Arc::clone(&self.client));
         let stream = connector.connect(name.server_name(), stream).await?;
@@ -126,7 +133,7 @@ mod tests {
     use std::fs;
     use x509_cert::der::pem::{LineEnding, encode_string};
 
-    /// What comes of a certificate that is good until the end of a year, for a node `1` of the cluster `test`.
+    /// Loads a certificate that expires at the end of year `until`, as node `1` of the cluster `test`.
     fn made_with(until: i32, name: &str) -> Result<PeerTls, String> {
         let folder = tempfile::tempdir().unwrap();
         let write = |file: &str, label: &str, der: &[u8]| {
@@ -148,11 +155,11 @@ mod tests {
             ca: write("ca", "CERTIFICATE", ca.der()),
         };
         let source = PeerSource::new(files, PeerName::new("test", 1).unwrap());
-        source.make().map_err(|error| error.to_string())
+        source.load().map_err(|error| error.to_string())
     }
 
     #[test]
-    fn a_certificate_that_peers_would_refuse_is_refused_at_home() {
+    fn certificate_that_peers_would_reject_fails_to_load() {
         let name = "node-1.test.ringfence.internal";
         assert!(made_with(4000, name).is_ok());
         let expired = made_with(2001, name).unwrap_err();

@@ -1,4 +1,4 @@
-//! A connection with TLS or without.
+//! A connection with optional TLS.
 use rustls::pki_types::CertificateDer;
 use std::{
     io::{self, IoSlice},
@@ -11,20 +11,20 @@ use tokio::{
 };
 use tokio_rustls::TlsStream;
 
-/// A connection with TLS or without. What is written must be flushed, or TLS may hold the end of it back.
+/// A plaintext or TLS connection. Writes must be flushed, because TLS may buffer them.
 #[derive(Debug)]
 pub(crate) enum Stream {
-    /// As it is.
+    /// A plaintext TCP connection.
     Plain(TcpStream),
-    /// Encrypted, the handshake done.
+    /// A TLS connection with a completed handshake.
     Tls(Box<TlsStream<TcpStream>>),
-    /// Within one process, in a simulated network.
+    /// An in-process connection in a simulated network.
     #[cfg(test)]
     Simulated(tokio::io::DuplexStream),
 }
 
 impl Stream {
-    /// The verified certificate of the other side; `None` without TLS, and where it has shown none.
+    /// Returns the peer's verified certificate, or `None` without TLS or if it presented none.
     pub(crate) fn certificate(&self) -> Option<CertificateDer<'static>> {
         match self {
             Self::Plain(_) => None,

@@ -1,4 +1,4 @@
-//! Approvals over HTTP: what a person is shown, and the statement that a target checks.
+//! Approvals over HTTP: the approver's view and the statement that a target verifies.
 use crate::{
     node::{OPERATOR, eventually},
     world::{Reply, TestRun, World},
@@ -11,7 +11,7 @@ use ringfence_protocol::{
 use serde_json::{Value, json};
 
 #[tokio::test]
-async fn an_approver_sees_the_command_and_the_target_gets_a_signed_statement_of_the_yes() {
+async fn approver_sees_the_command_and_target_gets_a_signed_statement() {
     let world = World::start().await;
     let rule = json!({"scope": "release/**", "actions": ["deploy"], "approval": "per_operation", "reversible": false, "show": ["/artifact"]});
     world.put_policies(&json!({"rules": [rule]})).await;
@@ -40,7 +40,7 @@ async fn an_approver_sees_the_command_and_the_target_gets_a_signed_statement_of_
     );
     assert_eq!((&pending["statement"], &pending["last_writes"]), (&json!(null), &json!([])));
 
-    // Somebody has changed it since version 41 was seen, and the target has told.
+    // The target reports that the resource has changed since version 41.
     let path = format!("/v1/approvals/{}", pending["id"].as_str().unwrap());
     for (resource, version) in [("release/prod-eu", "42"), ("release/prod-us", "7")] {
         let told = json!({"stage": "completed", "resource": resource, "resulting_etag": version, "changed_fields": ["/artifact"]});
@@ -70,7 +70,7 @@ async fn an_approver_sees_the_command_and_the_target_gets_a_signed_statement_of_
 }
 
 #[tokio::test]
-async fn every_step_and_what_takes_it_back_has_a_statement_under_the_key_that_it_is_sent_with() {
+async fn each_step_and_compensation_has_a_statement_bound_to_its_key() {
     let world = World::start().await;
     world.put_policies(&json!({"rules": [{"scope": "release/**", "approval": "per_operation"}]})).await;
     let approver = world.token(&world.admin, "default", "approver", "alice").await;
@@ -106,7 +106,7 @@ async fn every_step_and_what_takes_it_back_has_a_statement_under_the_key_that_it
 }
 
 #[tokio::test]
-async fn whoever_watches_or_looks_up_what_a_step_is_about_finds_the_whole_operation() {
+async fn watch_and_lookup_by_step_resource_find_the_operation() {
     let world = World::start().await;
     world.put_policies(&json!({"rules": [{"scope": "release/**", "approval": "per_operation"}]})).await;
     let approver = world.token(&world.admin, "default", "approver", "alice").await;
@@ -127,7 +127,7 @@ async fn whoever_watches_or_looks_up_what_a_step_is_about_finds_the_whole_operat
     assert_eq!((&created["operation"], &created["run"]), (&operation["id"], &json!(run.id)));
 }
 
-/// Tenant `default` under a policy that wants a yes to deployments.
+/// Tenant `default` with a policy that requires approval for deployments.
 struct Approved {
     world: World,
     approver: String,
@@ -150,7 +150,7 @@ impl Approved {
         Self { world, approver, run, lease }
     }
 
-    /// A claim that names the version which was seen.
+    /// Claims an operation with an expected version.
     async fn claim(&self, key: &str, seen: &str) -> Value {
         let body = json!({"resource": "release/prod-eu", "action": "deploy", "command": {"artifact": key},
             "expected_version": seen, "lease": self.lease["id"]});
@@ -175,7 +175,7 @@ impl Approved {
 }
 
 #[tokio::test]
-async fn whoever_would_use_a_yes_that_was_overtaken_is_told_what_is_there_now_and_asks_anew() {
+async fn superseded_approval_reports_the_version_and_can_be_requested_again() {
     let here = Approved::start().await;
     let (first, second) = (here.claim("dep-1", "41").await, here.claim("dep-2", "41").await);
     for operation in [&first, &second] {
@@ -200,7 +200,7 @@ async fn whoever_would_use_a_yes_that_was_overtaken_is_told_what_is_there_now_an
 }
 
 #[tokio::test]
-async fn a_no_a_late_yes_and_a_missing_one_are_refused_by_their_own_names() {
+async fn denied_expired_and_missing_approvals_have_distinct_errors() {
     let here = Approved::start().await;
     let denied = here.claim("dep-1", "41").await;
     here.decide(&denied, "deny", json!({"reason": "not on a friday"})).await.done(200);
@@ -222,7 +222,7 @@ async fn a_no_a_late_yes_and_a_missing_one_are_refused_by_their_own_names() {
 }
 
 #[tokio::test]
-async fn a_run_may_begin_so_many_operations_beforehand_and_no_more() {
+async fn allowance_limits_the_operations_a_run_can_start() {
     let here = Approved::under("per_run").await;
     let allow = json!({"run": here.run.id, "scopes": ["release/prod-eu"], "actions": ["deploy"], "count": 1});
     let allow = async |token: &str| here.world.post("/v1/approvals", &allow).by(token).send().await;
@@ -238,7 +238,7 @@ async fn a_run_may_begin_so_many_operations_beforehand_and_no_more() {
 }
 
 #[tokio::test]
-async fn whoever_watches_is_told_of_each_approval_and_what_became_of_it() {
+async fn watch_reports_each_approval_and_its_outcome() {
     let here = Approved::start().await;
     let mut stream = here.world.stream("/v1/watch?scope=release/prod-eu", &here.approver).await;
     let told = json!({"stage": "completed", "resource": "release/prod-eu", "resulting_etag": "42", "changed_fields": ["/artifact"]});

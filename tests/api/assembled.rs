@@ -1,4 +1,4 @@
-//! An API put together by hand, with settings that a node does not have by default.
+//! A manually assembled API server with non-default settings.
 use crate::{http::Connection, node::eventually};
 use bytes::Bytes;
 use http_body_util::Full;
@@ -68,13 +68,13 @@ impl Api {
         get(&mut Connection::open(self.address).await, path, token).await
     }
 
-    /// Has it close its connections.
+    /// Drains connections and stops the server.
     pub(crate) async fn stop(mut self) {
         self.draining.cancel();
         self.serving.join_next().await.unwrap().unwrap();
     }
 
-    /// Waits until the cluster has begun.
+    /// Waits until the cluster is bootstrapped.
     pub(crate) async fn ready(&self) {
         eventually("the cluster has begun", async || {
             (self.get("/readyz", "").await.status() == 200).then_some(())
@@ -111,7 +111,7 @@ pub(crate) fn error(response: &Response<Bytes>) -> String {
 }
 
 #[tokio::test]
-async fn beyond_the_bound_of_requests_a_node_says_so_and_still_lives() {
+async fn node_over_its_request_limit_sheds_load_and_stays_healthy() {
     let api = Api::start(false, Limits { requests: 0, ..Limits::default() }).await;
     api.ready().await;
     let refused = api.get("/v1/runs", "operator").await;
@@ -127,7 +127,7 @@ async fn beyond_the_bound_of_requests_a_node_says_so_and_still_lives() {
 }
 
 #[tokio::test]
-async fn metrics_ask_for_the_operators_token_where_the_node_says_so() {
+async fn metrics_require_the_operator_token_if_configured() {
     let api = Api::start(true, Limits::default()).await;
     api.ready().await;
     assert_eq!(error(&api.get("/metrics", "").await), "unauthenticated");
@@ -136,7 +136,7 @@ async fn metrics_ask_for_the_operators_token_where_the_node_says_so() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_says_so_on_connections_that_are_open_and_then_closes_them() {
+async fn shutdown_is_reported_on_open_connections_before_closing_them() {
     let api = Api::start(false, Limits::default()).await;
     let mut connection = Connection::open(api.address).await;
     assert_eq!(get(&mut connection, "/healthz", "").await.status(), 200);

@@ -36,7 +36,7 @@ fn expected(told: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 #[tokio::test]
-async fn a_run_finds_what_it_asked_for_and_what_came_of_it_and_a_replay_is_nothing_new() {
+async fn run_journal_records_requests_outcomes_and_replays() {
     let world = World::start().await;
     let (run, other) = (world.run().await, world.run().await);
     let ask = || world.acquire("svc/orders").by(&run.token).key("k").header("x-request-id", "req-1");
@@ -71,7 +71,7 @@ async fn a_run_finds_what_it_asked_for_and_what_came_of_it_and_a_replay_is_nothi
     let refused = journal_of(&world, &other, &world.orchestrator).await;
     let refused = &refused[1];
     assert_eq!((&refused["stage"], &refused["error"]), (&json!("rejected"), &json!("write_set_conflict")));
-    // Each names the hash of the one before it.
+    // Each record contains the hash of its predecessor.
     let all = journal(&world, "?limit=1000", &auditor(&world).await).await;
     let pairs =
         all.windows(2).filter(|pair| pair[1]["seq"].as_u64() == pair[0]["seq"].as_u64().map(|seq| seq + 1));
@@ -79,7 +79,7 @@ async fn a_run_finds_what_it_asked_for_and_what_came_of_it_and_a_replay_is_nothi
 }
 
 #[tokio::test]
-async fn a_resource_has_the_records_of_everything_above_it_and_of_nothing_else() {
+async fn resource_journal_includes_only_records_of_covering_scopes() {
     let world = World::start().await;
     let (auditor, run) = (auditor(&world).await, world.run().await);
     for scope in ["svc/orders/**", "svc/other", "svc/orders-2/eu"] {
@@ -95,7 +95,7 @@ async fn a_resource_has_the_records_of_everything_above_it_and_of_nothing_else()
 }
 
 #[tokio::test]
-async fn pages_lead_through_all_records_once_and_another_tenants_are_not_among_them() {
+async fn pagination_returns_each_record_once_and_excludes_other_tenants() {
     let world = World::start().await;
     let auditor = auditor(&world).await;
     let admin = world.token(OPERATOR, "other", "admin", "root").await;
@@ -125,7 +125,7 @@ async fn pages_lead_through_all_records_once_and_another_tenants_are_not_among_t
 }
 
 #[tokio::test]
-async fn the_journal_of_a_resource_has_all_that_became_of_its_leases_and_operations() {
+async fn resource_journal_covers_lease_and_operation_lifecycles() {
     let world = World::start().await;
     world.put_policies(&json!({"rules": [{"scope": "svc/**", "approval": "per_operation"}]})).await;
     let approver = world.token(&world.admin, "default", "approver", "alice").await;
@@ -173,7 +173,7 @@ async fn the_journal_of_a_resource_has_all_that_became_of_its_leases_and_operati
 }
 
 #[tokio::test]
-async fn what_ends_by_itself_is_recorded_too() {
+async fn expiries_are_recorded() {
     let world = World::start().await;
     let (auditor, run) = (auditor(&world).await, world.run().await);
     let body = json!({"write_set": [{"scope": "svc/short", "mode": "exclusive"}], "ttl_ms": 1000});
@@ -188,7 +188,7 @@ async fn what_ends_by_itself_is_recorded_too() {
 }
 
 #[tokio::test]
-async fn a_signed_head_covers_what_was_recorded_and_an_export_goes_up_to_it() {
+async fn signed_tree_head_covers_the_records_and_ends_the_export() {
     let world = World::start().await;
     let auditor = auditor(&world).await;
     let head = eventually("a head is signed", async || {
@@ -196,7 +196,7 @@ async fn a_signed_head_covers_what_was_recorded_and_an_export_goes_up_to_it() {
         (head.status == 200).then_some(head.json)
     })
     .await;
-    // Enough for the next head not to wait for its minute.
+    // Write enough records to trigger a signed tree head before the one-minute interval.
     let size = head["size"].as_u64().unwrap();
     let receipt = json!({"stage": "completed", "resource": "svc/orders"});
     for _ in 0..300 {
@@ -215,7 +215,7 @@ async fn a_signed_head_covers_what_was_recorded_and_an_export_goes_up_to_it() {
     assert_eq!(verified.first, 1);
     assert!(verified.last > size + 2900 && verified.heads >= verified.last / 1000, "{verified:?}");
 
-    // This journal has no key: whoever has it reads it.
+    // This journal is not encrypted, so anyone with a copy can read it.
     let admin = world.token(OPERATOR, "other", "admin", "root").await;
     for by in [auditor, world.token(&admin, "other", "auditor", "a").await] {
         world.get("/v1/audit/export").by(&by).send().await.refused(ErrorCode::Forbidden);
@@ -223,7 +223,7 @@ async fn a_signed_head_covers_what_was_recorded_and_an_export_goes_up_to_it() {
 }
 
 #[tokio::test]
-async fn a_targets_receipt_stands_beside_what_the_cluster_granted_and_is_found_by_the_same_key() {
+async fn receipt_and_cluster_records_are_found_by_the_same_key() {
     let world = World::start().await;
     let (auditor, run) = (auditor(&world).await, world.run().await);
     let lease = world.acquire("svc/orders").by(&run.token).key("k-1").send().await.done(201);
@@ -247,7 +247,7 @@ async fn a_targets_receipt_stands_beside_what_the_cluster_granted_and_is_found_b
 }
 
 #[tokio::test]
-async fn who_carries_an_operation_out_has_it_in_its_journal_whoever_claimed_it() {
+async fn executor_journal_includes_an_operation_claimed_by_another_run() {
     let world = World::start().await;
     let (first, second) = (world.run().await, world.run().await);
     let lease = world.lease(&second, "release/prod-eu").await;
@@ -275,7 +275,7 @@ async fn who_carries_an_operation_out_has_it_in_its_journal_whoever_claimed_it()
 }
 
 #[tokio::test]
-async fn who_asks_for_what_a_credential_of_its_kind_may_not_do_is_recorded_and_who_only_reads_is_not() {
+async fn forbidden_writes_are_recorded_but_forbidden_reads_are_not() {
     let world = World::start().await;
     let run = world.run().await;
     let allow = json!({"run": run.id, "scopes": ["svc/orders"], "count": 5});
@@ -296,7 +296,7 @@ async fn who_asks_for_what_a_credential_of_its_kind_may_not_do_is_recorded_and_w
 }
 
 #[tokio::test]
-async fn a_record_has_the_retention_class_that_policy_gave_it_when_it_was_written() {
+async fn record_keeps_the_retention_class_in_effect_when_written() {
     let world = World::start().await;
     let run = world.run().await;
     world.lease(&run, "payments/before").await;
@@ -312,7 +312,7 @@ async fn a_record_has_the_retention_class_that_policy_gave_it_when_it_was_writte
 }
 
 #[tokio::test]
-async fn no_two_heads_are_more_than_a_thousand_records_apart_though_one_entry_makes_more() {
+async fn tree_heads_are_at_most_1000_records_apart_even_within_one_entry() {
     let world = World::start().await;
     let (run, auditor) = (world.run().await, auditor(&world).await);
     for round in 0..32 {

@@ -1,4 +1,4 @@
-//! What is refused before anything is decided.
+//! Request validation.
 use crate::{
     http::raw,
     world::{World, wish},
@@ -8,7 +8,7 @@ use ringfence_protocol::ErrorCode;
 use serde_json::{Value, json};
 
 #[tokio::test]
-async fn every_way_in_which_a_body_can_be_wrong_has_its_own_code_and_names_the_field() {
+async fn each_body_error_has_its_own_code_and_names_the_field() {
     let world = World::start().await;
     let run = world.run().await;
     for (body, code, field) in [
@@ -39,7 +39,7 @@ async fn every_way_in_which_a_body_can_be_wrong_has_its_own_code_and_names_the_f
 }
 
 #[tokio::test]
-async fn a_body_of_another_type_is_not_taken() {
+async fn unsupported_content_type_is_rejected() {
     let world = World::start().await;
     let run = world.run().await;
     let ask = |content_type: &str| {
@@ -53,7 +53,7 @@ async fn a_body_of_another_type_is_not_taken() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_too_large_is_refused_however_it_is_sent() {
+async fn oversized_body_is_rejected_with_any_framing() {
     let world = World::start().await;
     let run = world.run().await;
     let large = format!("{}{}", wish("a/b"), " ".repeat(256 * 1024));
@@ -72,7 +72,7 @@ async fn a_body_that_is_too_large_is_refused_however_it_is_sent() {
 }
 
 #[tokio::test]
-async fn a_head_that_is_too_large_is_refused() {
+async fn oversized_headers_are_rejected() {
     let world = World::start().await;
     let run = world.run().await;
     let large = world.get("/v1/leases").by(&run.token).header("x-large", &"a".repeat(17 * 1024));
@@ -82,7 +82,7 @@ async fn a_head_that_is_too_large_is_refused() {
 }
 
 #[tokio::test]
-async fn who_may_not_is_told_so_before_the_body_is_looked_at() {
+async fn authorization_precedes_body_validation() {
     let world = World::start().await;
     let ask = || world.ask(Method::POST, "/v1/runs").body("text/plain", "{");
     ask().send().await.refused(ErrorCode::Unauthenticated);
@@ -91,7 +91,7 @@ async fn who_may_not_is_told_so_before_the_body_is_looked_at() {
 }
 
 #[tokio::test]
-async fn unknown_query_parameters_are_refused_by_name() {
+async fn unknown_query_parameter_is_named_in_the_error() {
     let world = World::start().await;
     let run = world.run().await;
     for (path, field) in [
@@ -113,7 +113,7 @@ async fn unknown_query_parameters_are_refused_by_name() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_is_404_and_a_wrong_method_says_which_are_right() {
+async fn unknown_path_is_404_and_wrong_method_lists_allowed_methods() {
     let world = World::start().await;
     let by = &world.orchestrator;
     for path in [
@@ -142,7 +142,7 @@ async fn what_is_not_there_is_404_and_a_wrong_method_says_which_are_right() {
 }
 
 #[tokio::test]
-async fn a_request_keeps_its_id_and_gets_one_where_it_has_none() {
+async fn request_id_is_echoed_or_generated() {
     let world = World::start().await;
     let kept = world.get("/healthz").header("x-request-id", "trace-7").send().await;
     assert_eq!(kept.header("x-request-id"), Some("trace-7"));
@@ -155,7 +155,7 @@ async fn a_request_keeps_its_id_and_gets_one_where_it_has_none() {
 }
 
 #[tokio::test]
-async fn a_body_that_does_not_arrive_is_given_up_within_five_seconds() {
+async fn stalled_body_times_out_within_five_seconds() {
     let world = World::start().await;
     let run = world.run().await;
     let stalled = format!(

@@ -1,4 +1,4 @@
-//! What must hold for every answer, whatever was asked.
+//! Contract checks applied to every response.
 use crate::{http::Connection, world::Reply};
 use bytes::Bytes;
 use http_body_util::Full;
@@ -26,7 +26,7 @@ impl Document {
         item.get(method.as_str().to_lowercase())
     }
 
-    /// Method, path and the callers that may, for every route that asks for a right.
+    /// Returns the method, path and permitted roles of every route that requires a permission.
     pub(crate) fn rights(&self) -> Vec<(Method, String, Vec<String>)> {
         let paths = self.0["paths"].as_object().unwrap().iter();
         let operations = paths.flat_map(|(path, item)| {
@@ -57,14 +57,14 @@ fn matches(template: &str, path: &str) -> bool {
     }
 }
 
-/// Holds an answer against what every answer must be.
+/// Checks a response against the API contract.
 #[track_caller]
 pub(crate) fn check(document: &Document, method: &Method, path: &str, reply: &Reply) {
     let seen = format!("{method} {path}: {} {}", reply.status, reply.text);
     let id = reply.header("x-request-id").unwrap_or_else(|| panic!("no request id: {seen}"));
     if path.starts_with("/v1/") {
         assert_eq!(reply.header("cache-control"), Some("no-store"), "{seen}");
-        // Only a node whose cluster has not begun has no revision to name.
+        // The revision is absent only before bootstrap.
         let revision =
             reply.header("ringfence-revision").is_some_and(|revision| revision.starts_with("inc_"));
         assert!(revision || reply.status == 503, "no revision: {seen}");
@@ -79,7 +79,7 @@ pub(crate) fn check(document: &Document, method: &Method, path: &str, reply: &Re
     let code: ErrorCode = reply.json["error"].as_str().unwrap().parse().unwrap();
     assert_eq!(reply.json["request_id"], id, "{seen}");
     check_members(code, reply, &seen);
-    // Where no route is, there is nothing to describe.
+    // Unknown routes have no OpenAPI description.
     if let Some(operation) = operation {
         let described = &operation["responses"][reply.status.to_string()]["x-errors"];
         let described = described.as_array().map(Vec::as_slice).unwrap_or_default();
@@ -87,7 +87,7 @@ pub(crate) fn check(document: &Document, method: &Method, path: &str, reply: &Re
     }
 }
 
-/// The members that are fixed for each code.
+/// Checks the members whose values are fixed by the error code.
 #[track_caller]
 fn check_members(code: ErrorCode, reply: &Reply, seen: &str) {
     let word = |value: Result<Value, serde_json::Error>| value.unwrap();

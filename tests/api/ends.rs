@@ -1,4 +1,4 @@
-//! The ends of a lease beside release and expiry, and renewals of many, over HTTP.
+//! Lease end reasons other than release and expiry, and batch renewal, over HTTP.
 use crate::{
     node::eventually,
     world::{TestRun, World, path_of},
@@ -13,7 +13,7 @@ async fn acquire(world: &World, run: &TestRun, scope: &str, terms: Value) -> Val
 }
 
 #[tokio::test]
-async fn revoking_needs_the_fence_of_the_lease_that_is_meant() {
+async fn revoke_requires_the_matching_fence() {
     let world = World::start().await;
     let run = world.run().await;
     let lease = world.lease(&run, "svc/orders").await;
@@ -33,7 +33,7 @@ async fn revoking_needs_the_fence_of_the_lease_that_is_meant() {
 }
 
 #[tokio::test]
-async fn only_an_admin_breaks_the_glass_and_gets_a_run_of_its_own() {
+async fn break_glass_requires_an_admin_and_creates_a_run() {
     let world = World::start().await;
     let run = world.run().await;
     let lease = world.lease(&run, "svc/orders/eu").await;
@@ -48,7 +48,7 @@ async fn only_an_admin_breaks_the_glass_and_gets_a_run_of_its_own() {
     assert_eq!(again["id"], taken["id"]);
     let over = world.get(&path_of(&lease)).by(&run.token).send().await.done(200);
     assert_eq!(over["reason"], "break_glass");
-    // What it took it renews and gives back itself; what others hold it doesn't.
+    // The admin can renew and release its break-glass lease, but not the leases of others.
     world.post(&format!("{}/renew", path_of(&taken)), &json!({})).by(&world.admin).send().await.done(200);
     let other = world.lease(&run, "svc/other").await;
     world.delete(&path_of(&other)).by(&world.admin).send().await.refused(ErrorCode::Forbidden);
@@ -56,7 +56,7 @@ async fn only_an_admin_breaks_the_glass_and_gets_a_run_of_its_own() {
 }
 
 #[tokio::test]
-async fn renewals_help_no_more_after_the_longest_hold_and_without_progress() {
+async fn renewals_do_not_prevent_max_hold_or_stall_expiry() {
     let world = World::start().await;
     let run = world.run().await;
     let held = acquire(&world, &run, "svc/a", json!({"ttl_ms": 1000, "max_hold_ms": 1500})).await;
@@ -81,7 +81,7 @@ async fn renewals_help_no_more_after_the_longest_hold_and_without_progress() {
 }
 
 #[tokio::test]
-async fn many_are_renewed_at_once_with_a_result_each_in_order() {
+async fn batch_renewal_returns_one_result_per_lease_in_order() {
     let world = World::start().await;
     let (run, other) = (world.run().await, world.run().await);
     let leases = [world.lease(&run, "svc/a").await, world.lease(&run, "svc/b").await];
@@ -116,7 +116,7 @@ async fn many_are_renewed_at_once_with_a_result_each_in_order() {
 }
 
 #[tokio::test]
-async fn after_an_unclean_end_a_lock_delay_keeps_others_out_but_not_the_run_that_held_it() {
+async fn lock_delay_blocks_all_runs_except_the_previous_holder() {
     let world = World::start().await;
     let (run, other) = (world.run().await, world.run().await);
     let lease = acquire(&world, &run, "svc/legacy", json!({"lock_delay_ms": 60_000})).await;
@@ -130,7 +130,7 @@ async fn after_an_unclean_end_a_lock_delay_keeps_others_out_but_not_the_run_that
 }
 
 #[tokio::test]
-async fn terms_that_can_not_be_taken_are_refused_by_name() {
+async fn invalid_terms_error_names_the_field() {
     let world = World::start().await;
     let run = world.run().await;
     for (field, value) in [

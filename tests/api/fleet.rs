@@ -1,4 +1,4 @@
-//! A fleet of agents that takes its work from one board, some of which are never heard of again.
+//! A fleet of agents that take issues from one board while some of them crash.
 use crate::{
     node::eventually,
     world::{World, path_of},
@@ -15,7 +15,7 @@ const AGENTS: usize = 8;
 const LOST: usize = 3;
 const ISSUES: usize = 20;
 
-/// What has come of the issues, as the agents' own work shows it.
+/// State of the issues, as recorded by the agents.
 #[derive(Default)]
 struct Board {
     worked_on: RefCell<BTreeSet<usize>>,
@@ -28,13 +28,13 @@ impl Board {
     }
 }
 
-/// An issue is taken with its branch and its work tree, or not at all.
+/// Builds a request that atomically acquires an issue, its branch and its worktree.
 fn claim(issue: usize) -> Value {
     let scopes = ["issue", "branch", "worktree"].map(|kind| format!("{kind}/{issue}"));
     json!({"ttl_ms": 1000, "write_set": scopes.map(|scope| json!({"scope": scope, "mode": "exclusive"}))})
 }
 
-/// Takes issues until none is left; `is_lost`: dies with the first one that it gets.
+/// Processes issues until none remain. With `is_lost`, crashes after acquiring the first.
 async fn agent(world: &World, board: &Board, is_lost: bool) {
     let run = world.run().await;
     eventually("every issue is done", async || {
@@ -62,9 +62,9 @@ async fn agent(world: &World, board: &Board, is_lost: bool) {
 }
 
 #[tokio::test]
-async fn every_issue_is_worked_on_by_one_agent_and_those_of_lost_agents_are_taken_over_as_in_doubt() {
+async fn each_issue_has_one_agent_and_abandoned_issues_are_taken_over_in_doubt() {
     let (world, board) = (World::start().await, Board::default());
-    // The lost ones come first, so that each has an issue when it dies.
+    // Run the crashing agents first, so that each holds an issue when it crashes.
     join_all((0..LOST).map(|_| agent(&world, &board, true))).await;
     join_all((LOST..AGENTS).map(|_| agent(&world, &board, false))).await;
     let done = board.done.borrow();
@@ -74,7 +74,7 @@ async fn every_issue_is_worked_on_by_one_agent_and_those_of_lost_agents_are_take
 }
 
 #[tokio::test]
-async fn who_would_merge_a_branch_is_told_who_works_on_it() {
+async fn merge_attempt_reports_the_holder_of_the_branch() {
     let world = World::start().await;
     let (author, merger) = (world.run().await, world.run().await);
     let lease = world.post("/v1/leases", &claim(7)).by(&author.token).send().await.done(201);

@@ -1,4 +1,4 @@
-//! A target that follows the fences: the real node, the client that follows, and the guard that takes in what is told.
+//! The fence stream end to end, with a real node, client and guard.
 use crate::{
     node::eventually,
     world::{TestRun, World},
@@ -9,7 +9,7 @@ use ringfence_protocol::{ErrorCode, body::FenceEvent, idempotency::IdempotencyKe
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// A target with one number, and the stream that it follows.
+/// A target that stores one integer and follows the fence stream.
 struct Target {
     guard: Guard,
     store: MemoryStore<u64>,
@@ -18,7 +18,7 @@ struct Target {
 }
 
 impl Target {
-    /// For it order alone decides: no clock refuses anybody.
+    /// Creates a target that checks only fence order, not grant expiry.
     async fn of(world: &World) -> Self {
         let client = Client::new([format!("http://{}", world.address(0))], &world.target).unwrap();
         let jwks: Jwks = serde_json::from_value(client.jwks().await.unwrap().body).unwrap();
@@ -32,14 +32,14 @@ impl Target {
         }
     }
 
-    /// Takes in the next message; gives what it told.
+    /// Applies the next message and returns its events.
     async fn learn(&mut self) -> Vec<FenceEvent> {
         let told = self.follow.next().await.unwrap();
         self.guard.learn(self.store.begin(), &told.events).unwrap();
         told.events
     }
 
-    /// Takes in what is told until this lease is over.
+    /// Applies messages until this lease ends.
     async fn learn_end(&mut self, lease: &Value) -> FenceEvent {
         loop {
             let events = self.learn().await;
@@ -71,7 +71,7 @@ async fn acquire(world: &World, run: &TestRun, scope: &str, mode: &str) -> Value
 }
 
 #[tokio::test]
-async fn a_late_holder_is_refused_as_soon_as_its_end_is_told_whatever_its_mode() {
+async fn stale_holder_in_any_mode_is_rejected_once_its_end_event_arrives() {
     let world = World::start().await;
     let run = world.run().await;
     let mut target = Target::of(&world).await;
@@ -85,7 +85,7 @@ async fn a_late_holder_is_refused_as_soon_as_its_end_is_told_whatever_its_mode()
 }
 
 #[tokio::test]
-async fn a_target_that_begins_late_learns_what_is_held_and_which_ends_still_matter() {
+async fn new_target_receives_held_leases_and_relevant_ends() {
     let world = World::start().await;
     let run = world.run().await;
     let late = acquire(&world, &run, "release/late", "optimistic").await;

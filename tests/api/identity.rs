@@ -1,4 +1,4 @@
-//! Who asks is decided by the credential alone.
+//! Only the credential determines the caller's identity.
 use crate::{
     http::Connection,
     node::{OPERATOR, SIGNING_SEED},
@@ -13,7 +13,7 @@ use ringfence_protocol::{
 use serde_json::json;
 
 #[tokio::test]
-async fn what_is_no_credential_of_this_cluster_is_unauthenticated() {
+async fn invalid_or_foreign_credential_is_unauthenticated() {
     let world = World::start().await;
     let run = world.run().await;
     let ours = Signer25519::from_seed(&SIGNING_SEED);
@@ -34,7 +34,7 @@ async fn what_is_no_credential_of_this_cluster_is_unauthenticated() {
         &ours.sign(RUN_TYPE, &unknown).unwrap(),
         &Signer25519::from_seed(&[8; 32]).sign(RUN_TYPE, &good).unwrap(),
     ] {
-        // Twice: what was remembered of a first look must not let a second one in.
+        // Send twice, to check that caching the first result does not admit the second request.
         for _ in 0..2 {
             world.get("/v1/leases").by(bad).send().await.refused(ErrorCode::Unauthenticated);
         }
@@ -47,7 +47,7 @@ async fn what_is_no_credential_of_this_cluster_is_unauthenticated() {
 }
 
 #[tokio::test]
-async fn the_wall_clock_in_a_credential_decides_nothing() {
+async fn credential_wall_clock_timestamps_are_ignored() {
     let world = World::start().await;
     let run = world.run().await;
     let ours = Signer25519::from_seed(&SIGNING_SEED);
@@ -58,7 +58,7 @@ async fn the_wall_clock_in_a_credential_decides_nothing() {
 }
 
 #[tokio::test]
-async fn identity_headers_and_fields_that_the_caller_chose_change_nothing() {
+async fn caller_supplied_identity_headers_and_fields_have_no_effect() {
     let world = World::start().await;
     let (own, other) = (world.run().await, world.run().await);
     let mut ask = world.acquire("release/prod-eu").by(&own.token);
@@ -85,7 +85,7 @@ async fn identity_headers_and_fields_that_the_caller_chose_change_nothing() {
 }
 
 #[tokio::test]
-async fn over_one_connection_each_request_is_judged_by_its_own_credential() {
+async fn each_request_on_a_connection_is_authenticated_separately() {
     let world = World::start().await;
     let (a, b) = (world.run().await, world.run().await);
     let mut connection = Connection::open(world.address(0)).await;

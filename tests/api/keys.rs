@@ -1,4 +1,4 @@
-//! `Idempotency-Key`: the same request again is the first one's outcome, never a second effect.
+//! `Idempotency-Key`: a retry returns the original outcome and has no second effect.
 use crate::{
     http::Connection,
     node::eventually,
@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 #[tokio::test]
-async fn a_repeated_acquire_is_the_first_lease_with_a_new_grant() {
+async fn retried_acquire_returns_the_same_lease_with_a_new_grant() {
     let world = World::start().await;
     let run = world.run().await;
     let acquire = || world.acquire("release/prod-eu").by(&run.token).key("deploy-1");
@@ -32,7 +32,7 @@ async fn a_repeated_acquire_is_the_first_lease_with_a_new_grant() {
 }
 
 #[tokio::test]
-async fn a_repeated_creation_of_a_run_gives_a_credential_of_the_same_run() {
+async fn retried_run_creation_returns_a_credential_for_the_same_run() {
     let world = World::start().await;
     let body = json!({"name": "n"});
     let create = || world.post("/v1/runs", &body).by(&world.orchestrator).key("run-1");
@@ -49,7 +49,7 @@ async fn a_repeated_creation_of_a_run_gives_a_credential_of_the_same_run() {
 }
 
 #[tokio::test]
-async fn a_key_is_bound_to_what_was_meant_not_to_how_it_was_written() {
+async fn key_is_bound_to_the_request_content_and_not_its_encoding() {
     let world = World::start().await;
     let run = world.run().await;
     let acquire = |body: String| {
@@ -88,7 +88,7 @@ async fn a_key_that_ended_a_run_does_not_revoke_it() {
 }
 
 #[tokio::test]
-async fn a_refused_request_does_not_take_its_key() {
+async fn rejected_request_does_not_consume_its_key() {
     let world = World::start().await;
     let (holder, other) = (world.run().await, world.run().await);
     let lease = world.lease(&holder, "release/prod-eu").await;
@@ -101,7 +101,7 @@ async fn a_refused_request_does_not_take_its_key() {
 }
 
 #[tokio::test]
-async fn quoted_and_bare_are_one_key_and_what_is_neither_is_refused() {
+async fn quoted_and_bare_keys_are_equal_and_malformed_keys_are_rejected() {
     let world = World::start().await;
     let body = json!({"name": "n"});
     let create = |key: &str| world.post("/v1/runs", &body).by(&world.orchestrator).key(key);
@@ -130,7 +130,7 @@ async fn renewals_and_verifications_ignore_a_key() {
 }
 
 #[tokio::test]
-async fn keys_of_leases_belong_to_the_run() {
+async fn lease_keys_are_scoped_to_the_run() {
     let world = World::start().await;
     let (a, b) = (world.run().await, world.run().await);
     let acquire = |token: &str, scope: &str| world.acquire(scope).by(token).key("k");
@@ -143,7 +143,7 @@ async fn keys_of_leases_belong_to_the_run() {
 }
 
 #[tokio::test]
-async fn whoever_hangs_up_gets_the_one_outcome_when_they_come_back() {
+async fn retry_after_disconnect_returns_the_original_outcome() {
     let world = World::start().await;
     let run = world.run().await;
     let body = wish("release/prod-eu").to_string();
@@ -156,7 +156,7 @@ async fn whoever_hangs_up_gets_the_one_outcome_when_they_come_back() {
     let mut stream = TcpStream::connect(world.address(0)).await.unwrap();
     stream.write_all(format!("{head}{body}").as_bytes()).await.unwrap();
     let held = || world.get("/v1/leases?state=held").by(&run.token);
-    // Read over a connection of its own until the lease is there: then hang up without having read the answer.
+    // Poll on a separate connection until the lease exists, then disconnect without reading the response.
     let mut connection = Connection::open(world.address(0)).await;
     let lease = eventually("the lease is granted", async || {
         let held = held().send_over(&mut connection).await.done(200);
@@ -171,7 +171,7 @@ async fn whoever_hangs_up_gets_the_one_outcome_when_they_come_back() {
 }
 
 #[tokio::test]
-async fn many_at_once_with_one_key_are_one_lease() {
+async fn concurrent_acquires_with_one_key_create_one_lease() {
     let world = World::start().await;
     let run = world.run().await;
     let attempts = (0..32).map(|_| world.acquire("release/prod-eu").by(&run.token).key("k").send());

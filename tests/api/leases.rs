@@ -16,7 +16,7 @@ async fn grant_of(world: &World, lease: &Value) -> GrantClaims {
 }
 
 #[tokio::test]
-async fn a_lease_is_acquired_with_a_grant_that_says_what_it_says_and_no_more() {
+async fn acquire_returns_a_grant_that_matches_the_lease() {
     let world = World::start().await;
     let run = world.run().await;
     let wish = json!({"ttl_ms": 20_000, "purpose": "roll out", "wait_ms": 0, "max_hold_ms": null, "write_set": [
@@ -40,7 +40,7 @@ async fn a_lease_is_acquired_with_a_grant_that_says_what_it_says_and_no_more() {
 }
 
 #[tokio::test]
-async fn a_renewal_gives_a_new_grant_of_the_same_fence_and_takes_an_absent_body() {
+async fn renewal_needs_no_body_and_returns_a_new_grant_with_the_same_fence() {
     let world = World::start().await;
     let run = world.run().await;
     let lease = world.lease(&run, "release/prod-eu").await;
@@ -65,7 +65,7 @@ async fn a_lease_is_read_without_its_grant() {
 }
 
 #[tokio::test]
-async fn releasing_is_clean_can_be_repeated_and_never_touches_a_successor() {
+async fn release_is_clean_idempotent_and_never_affects_a_successor() {
     let world = World::start().await;
     let (first, second) = (world.run().await, world.run().await);
     let lease = world.lease(&first, "release/prod-eu").await;
@@ -82,7 +82,7 @@ async fn releasing_is_clean_can_be_repeated_and_never_touches_a_successor() {
 }
 
 #[tokio::test]
-async fn a_conflict_says_who_holds_what_and_when_to_ask_again() {
+async fn conflict_reports_holders_and_retry_delay() {
     let world = World::start().await;
     let (holder, other) = (world.run().await, world.run().await);
     let wish =
@@ -100,7 +100,7 @@ async fn a_conflict_says_who_holds_what_and_when_to_ask_again() {
 }
 
 #[tokio::test]
-async fn a_run_that_holds_an_overlapping_lease_is_told_which() {
+async fn overlap_with_own_lease_names_that_lease() {
     let world = World::start().await;
     let run = world.run().await;
     let lease = world.lease(&run, "release/prod-eu").await;
@@ -110,7 +110,7 @@ async fn a_run_that_holds_an_overlapping_lease_is_told_which() {
 }
 
 #[tokio::test]
-async fn what_is_not_renewed_expires_and_its_end_takes_a_fence() {
+async fn unrenewed_lease_expires_and_its_end_consumes_a_fence() {
     let world = World::start().await;
     let (run, next) = (world.run().await, world.run().await);
     let wish = json!({"ttl_ms": 1000, "write_set": [{"scope": "release/prod-eu", "mode": "exclusive"}]});
@@ -129,7 +129,7 @@ async fn what_is_not_renewed_expires_and_its_end_takes_a_fence() {
 }
 
 #[tokio::test]
-async fn scopes_beyond_the_allowance_or_too_broad_are_refused_by_name() {
+async fn disallowed_or_overly_broad_scope_is_named_in_the_error() {
     let world = World::start().await;
     let run = world.run_with(json!({"name": "n", "allow": ["config/eu/**"]})).await;
     world.lease(&run, "config/eu/a").await;
@@ -160,7 +160,7 @@ async fn an_orchestrator_acquires_renews_and_releases_for_a_run_that_it_created(
 }
 
 #[tokio::test]
-async fn entries_of_one_write_set_do_not_overlap_and_numbers_keep_their_bounds() {
+async fn overlapping_entries_and_out_of_range_numbers_are_rejected() {
     let world = World::start().await;
     let run = world.run().await;
     let refused = |body: Value| {

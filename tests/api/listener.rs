@@ -1,4 +1,4 @@
-//! Clients that are slow, silent or many, and clients that ask too often.
+//! Timeouts, connection limits and rate limits.
 use crate::{
     assembled::{Api, error, get},
     http::Connection,
@@ -16,10 +16,10 @@ use tokio::{
 };
 
 const SHORT: Duration = Duration::from_millis(300);
-/// As good as never, in a test.
+/// A timeout that never fires during a test.
 const LONG: Duration = Duration::from_secs(600);
 
-/// Sends a byte now and then until the node has closed the connection, and gives back what it said.
+/// Sends bytes slowly until the node closes the connection, and returns the response.
 async fn dribble(api: &Api, head: &str) -> String {
     let stream = TcpStream::connect(api.address).await.unwrap();
     let (mut reader, mut writer) = stream.into_split();
@@ -33,14 +33,14 @@ async fn dribble(api: &Api, head: &str) -> String {
     };
     tokio::select! {
         () = dribbling => {}
-        // A reset is an end too.
+        // A reset also counts as closed.
         read = reader.read_to_end(&mut said) => drop(read),
     }
     String::from_utf8(said).unwrap()
 }
 
 #[tokio::test]
-async fn a_head_or_a_body_that_only_trickles_in_is_cut_off_and_so_is_who_asks_nothing() {
+async fn slow_headers_slow_bodies_and_idle_connections_time_out() {
     let limits =
         Limits { head_timeout: SHORT, body_timeout: SHORT, idle_timeout: SHORT, ..Limits::default() };
     let api = Api::start(false, limits).await;
@@ -61,7 +61,7 @@ async fn a_head_or_a_body_that_only_trickles_in_is_cut_off_and_so_is_who_asks_no
 }
 
 #[tokio::test]
-async fn a_thousand_silent_or_dribbling_connections_keep_nobody_out() {
+async fn thousand_idle_or_slow_connections_do_not_block_clients() {
     let limits = Limits {
         connections: 512,
         head_timeout: LONG,
@@ -75,7 +75,7 @@ async fn a_thousand_silent_or_dribbling_connections_keep_nobody_out() {
         let mut crowd = crowd(&api).await;
         for _ in 0..20 {
             for stream in crowd.iter_mut().skip(1).step_by(30) {
-                // Those that made room fail.
+                // Writes to evicted connections fail.
                 stream.write_all(b"t").await.ok();
             }
             assert_eq!(api.get("/v1/cluster", "operator").await.status(), 200);
@@ -89,7 +89,7 @@ async fn a_thousand_silent_or_dribbling_connections_keep_nobody_out() {
     .unwrap();
 }
 
-/// A third says nothing, a third has begun a head, a third has been answered and asks nothing more.
+/// Opens connections in three equal groups: silent, with partial headers, and idle after one response.
 async fn crowd(api: &Api) -> Vec<TcpStream> {
     let mut crowd = Vec::new();
     for number in 0..1000 {
@@ -108,7 +108,7 @@ async fn crowd(api: &Api) -> Vec<TcpStream> {
 }
 
 #[tokio::test]
-async fn a_client_that_takes_nothing_of_its_answers_makes_room_too() {
+async fn client_that_does_not_read_responses_is_evicted() {
     let limits = Limits {
         connections: 16,
         head_timeout: LONG,
@@ -122,7 +122,7 @@ async fn a_client_that_takes_nothing_of_its_answers_makes_room_too() {
         let mut deaf = Vec::new();
         for _ in 0..16 {
             let mut stream = TcpStream::connect(api.address).await.unwrap();
-            // Asked for so often that the answers fill every buffer on the way.
+            // Pipeline enough requests for the responses to fill all buffers.
             let asked = "GET /openapi.json HTTP/1.1\r\nhost: x\r\n\r\n".repeat(2000);
             stream.write_all(asked.as_bytes()).await.unwrap();
             deaf.push(stream);
@@ -136,7 +136,7 @@ async fn a_client_that_takes_nothing_of_its_answers_makes_room_too() {
 }
 
 #[tokio::test]
-async fn whoever_asks_too_often_is_told_when_to_come_again_and_others_are_not_held_up() {
+async fn rate_limit_reports_a_retry_delay_and_does_not_affect_others() {
     let one = NonZeroU32::new(1).unwrap();
     let burst = NonZeroU32::new(3).unwrap();
     let api = Api::start(false, Limits { rate: Some((one, burst)), ..Limits::default() }).await;
@@ -160,6 +160,6 @@ async fn whoever_asks_too_often_is_told_when_to_come_again_and_others_are_not_he
         (api.get("/v1/cluster", &often).await.status() == 200).then_some(())
     })
     .await;
-    // It is told in whole milliseconds, rounded up.
+    // The delay is rounded up to whole milliseconds.
     assert!(asked_at.elapsed() >= Duration::from_millis(wait_ms - 1));
 }

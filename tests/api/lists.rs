@@ -6,7 +6,7 @@ fn ids(page: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn pages_follow_each_other_without_gaps_and_end() {
+async fn pagination_has_no_gaps_and_terminates() {
     let world = World::start().await;
     let mut runs = Vec::new();
     for _ in 0..5 {
@@ -26,7 +26,7 @@ async fn pages_follow_each_other_without_gaps_and_end() {
 }
 
 #[tokio::test]
-async fn runs_and_leases_are_found_by_what_they_are() {
+async fn runs_and_leases_can_be_filtered() {
     let world = World::start().await;
     let (a, b) = (world.run().await, world.run().await);
     let held = world.lease(&a, "config/eu/x").await;

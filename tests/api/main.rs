@@ -1,7 +1,7 @@
-//! The API through the real HTTP stack: every test talks over TCP to nodes that run in its own process.
+//! API tests over TCP against in-process nodes.
 //!
-//! Each answer is held against the OpenAPI document that the node serves: a refusal that the document doesn't name for
-//! its route fails the test that met it.
+//! Every response is checked against the node's OpenAPI document. An error that is not documented for its
+//! route fails the test.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on has failed")]
 #[path = "../support/http.rs"]
 mod http;

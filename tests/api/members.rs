@@ -1,11 +1,11 @@
-//! `/v1/cluster`: what is asked for on a cluster of one node.
+//! `/v1/cluster` routes on a single-node cluster.
 use crate::{node::OPERATOR, world::World};
 use hyper::Method;
 use ringfence_protocol::ErrorCode;
 use serde_json::{Value, json};
 
 #[tokio::test]
-async fn members_are_changed_by_what_makes_sense_only() {
+async fn invalid_membership_changes_are_rejected() {
     let world = World::start().await;
     let status = world.get("/v1/cluster").by(OPERATOR).send().await.done(200);
     let peer = status["nodes"][0]["peer"].clone();
@@ -39,7 +39,7 @@ async fn members_are_changed_by_what_makes_sense_only() {
 }
 
 #[tokio::test]
-async fn a_backup_is_a_file_that_says_what_it_is_and_has_no_secret_in_it() {
+async fn backup_is_self_describing_and_contains_no_secrets() {
     let world = World::start().await;
     let backup = world.get("/v1/cluster/backup").by(OPERATOR).send().await;
     assert_eq!((backup.status, backup.header("content-type")), (200, Some("application/octet-stream")));

@@ -1,4 +1,4 @@
-//! Nodes within the test's own process, on ports that the system chose.
+//! In-process nodes on ephemeral ports.
 use ed25519_dalek::{
     SigningKey,
     pkcs8::{EncodePrivateKey, spki::der::pem::LineEnding},
@@ -12,16 +12,16 @@ use tempfile::TempDir;
 use tokio::{net::TcpListener, task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-/// How long a state is waited for before the test fails: machines that test are busy.
+/// Timeout for an expected state, generous because test machines are busy.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
-/// Between two looks at a state that is waited for.
+/// Polling interval.
 pub(crate) const PAUSE: Duration = Duration::from_millis(10);
-/// The operator's token of all nodes here.
+/// Operator token of all test nodes.
 pub(crate) const OPERATOR: &str = "operator-token-of-a-test";
-/// The seed of the key that all nodes here sign with.
+/// Signing key seed of all test nodes.
 pub(crate) const SIGNING_SEED: [u8; 32] = [7; 32];
 
-/// Waits until a look at something gives a value.
+/// Polls `look` until it returns a value.
 pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
@@ -41,21 +41,21 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Stops it as a signal would, and waits until it has.
+    /// Shuts the node down gracefully and waits for it to stop.
     pub(crate) async fn stop(mut self) {
         self.stop.cancel();
         self.running.join_next().await.unwrap().unwrap().unwrap();
     }
 }
 
-/// Nodes 1 to `count` of one cluster in a folder that lives as long as this.
+/// Nodes 1 to `count` of one cluster, in a directory that is removed on drop.
 pub(crate) struct Nodes {
     pub(crate) nodes: Vec<Node>,
     _folder: TempDir,
 }
 
 impl Nodes {
-    /// Starts the nodes; the first begins the cluster, if `begin`.
+    /// Starts the nodes. If `begin` is set, the first one bootstraps the cluster.
     pub(crate) async fn start(count: u64, begin: bool) -> Self {
         let folder = tempfile::tempdir().unwrap();
         write_secrets(folder.path());

@@ -1,4 +1,4 @@
-//! What is there for everybody.
+//! Routes available to every caller.
 use crate::{
     node::{OPERATOR, eventually},
     world::World,
@@ -7,7 +7,7 @@ use ringfence_protocol::{ErrorCode, jws::Jwks};
 use serde_json::json;
 
 #[tokio::test]
-async fn every_problem_has_a_page_and_what_is_no_code_has_none() {
+async fn problem_pages_exist_for_exactly_the_known_codes() {
     let world = World::start().await;
     for code in ErrorCode::ALL {
         let page = world.get(&format!("/problems/{code}")).send().await;
@@ -18,7 +18,7 @@ async fn every_problem_has_a_page_and_what_is_no_code_has_none() {
 }
 
 #[tokio::test]
-async fn the_key_set_names_its_cluster_and_is_there_for_everybody() {
+async fn key_set_is_public_and_names_its_cluster() {
     let world = World::start().await;
     let jwks: Jwks =
         serde_json::from_value(world.get("/.well-known/jwks.json").send().await.done(200)).unwrap();
@@ -27,7 +27,7 @@ async fn the_key_set_names_its_cluster_and_is_there_for_everybody() {
 }
 
 #[tokio::test]
-async fn the_cluster_shows_its_members_and_who_leads() {
+async fn cluster_status_lists_members_and_leader() {
     let world = World::start().await;
     let reply = world.get("/v1/cluster").by(&world.target).send().await;
     let revision = reply.header("ringfence-revision").unwrap().to_owned();
@@ -40,14 +40,15 @@ async fn the_cluster_shows_its_members_and_who_leads() {
 }
 
 #[tokio::test]
-async fn metrics_count_routes_by_their_templates_and_show_what_there_is() {
+async fn metrics_use_route_templates_and_report_current_state() {
     let world = World::start().await;
     let run = world.run().await;
     let lease = world.lease(&run, "release/secret-scope").await;
     let lease_id = lease["id"].as_str().unwrap();
     world.get(&format!("/v1/leases/{lease_id}")).by(&run.token).send().await.done(200);
     world.get("/no/such/path").send().await.refused(ErrorCode::NotFound);
-    // Other tests of this process may count too: numbers are waited for, names and labels are there at once.
+    // Other tests in this process may update the metrics too. Poll for values; names and labels exist
+    // immediately.
     let metrics = eventually("one lease is counted", async || {
         let metrics = world.get("/metrics").send().await;
         metrics.text.contains("\nringfence_leases 1\n").then_some(metrics)
@@ -70,7 +71,7 @@ async fn metrics_count_routes_by_their_templates_and_show_what_there_is() {
 }
 
 #[tokio::test]
-async fn a_trace_comes_back_with_answers_and_refusals_and_what_is_none_does_not() {
+async fn only_valid_traceparent_is_echoed_on_successes_and_errors() {
     let world = World::start().await;
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     for path in ["/healthz", "/v1/leases", "/no/such/path"] {

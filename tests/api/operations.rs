@@ -1,4 +1,4 @@
-//! Operations over HTTP: a key, an executor, and an end that somebody knows.
+//! Operations over HTTP: keys, executors and outcomes.
 use crate::{
     node::eventually,
     world::{Ask, Reply, TestRun, World},
@@ -14,13 +14,13 @@ fn claim<'a>(world: &'a World, run: &TestRun, key: &str, body: &Value) -> Ask<'a
     world.post("/v1/operations", body).by(&run.token).key(key)
 }
 
-/// What is said of an operation by its run.
+/// Posts a state transition for an operation as its run.
 async fn say(world: &World, run: &TestRun, operation: &Value, what: &str, body: Value) -> Reply {
     let path = format!("/v1/operations/{}/{what}", operation["id"].as_str().unwrap());
     world.post(&path, &body).by(&run.token).send().await
 }
 
-/// A lease, and a deployment that is begun under it.
+/// Acquires a lease and starts a deployment under it.
 async fn begun(world: &World, run: &TestRun) -> (Value, Value) {
     let lease = world.lease(run, "release/prod-eu").await;
     let under = json!({"lease": lease["id"]});
@@ -29,7 +29,7 @@ async fn begun(world: &World, run: &TestRun) -> (Value, Value) {
 }
 
 #[tokio::test]
-async fn an_operation_is_claimed_begun_once_and_completed_and_its_key_tells_what_came_of_it() {
+async fn operation_starts_once_completes_and_replays_its_outcome_by_key() {
     let world = World::start().await;
     let run = world.run().await;
     let lease = world.lease(&run, "release/prod-eu").await;
@@ -45,7 +45,7 @@ async fn an_operation_is_claimed_begun_once_and_completed_and_its_key_tells_what
     assert_eq!(running["executor"], json!({"run": run.id, "lease": lease["id"], "by_creator": false}));
     let second = say(&world, &run, &operation, "start", under).await.refused(ErrorCode::OperationInProgress);
     assert_eq!((&second["operation"], &second["retryable"]), (&operation["id"], &json!(true)));
-    // Another payload under the key is refused even while the first one runs.
+    // A different payload with the same key is rejected even while the first is running.
     let changed =
         claim(&world, &run, "dep-118", &deploy("b")).send().await.refused(ErrorCode::FingerprintConflict);
     assert_eq!((&changed["operation"], &changed["state"]), (&operation["id"], &json!("running")));
@@ -63,7 +63,7 @@ async fn an_operation_is_claimed_begun_once_and_completed_and_its_key_tells_what
 }
 
 #[tokio::test]
-async fn a_repeated_claim_is_never_counted_as_a_new_operation() {
+async fn retried_claim_is_not_counted_as_a_new_operation() {
     let world = World::start().await;
     let run = world.run().await;
     claim(&world, &run, "dep-118", &deploy("a")).send().await.done(201);
@@ -80,7 +80,7 @@ async fn a_repeated_claim_is_never_counted_as_a_new_operation() {
         let name = format!("ringfence_audit_stages_total{{event=\"operation.create\",stage=\"{stage}\"}} ");
         metrics.lines().find_map(|line| line.strip_prefix(&name)).map(str::to_owned)
     };
-    // What was answered is written a moment later.
+    // The request is recorded shortly after the response.
     eventually("all seven are counted", async || {
         let metrics = world.get("/metrics").send().await.text;
         let counted = ["accepted", "replayed", "rejected"].map(|stage| count(&metrics, stage));
@@ -90,7 +90,7 @@ async fn a_repeated_claim_is_never_counted_as_a_new_operation() {
 }
 
 #[tokio::test]
-async fn what_ran_under_a_lease_that_ended_is_unknown_and_the_next_holder_is_told() {
+async fn lease_end_marks_the_operation_unknown_and_notifies_the_next_holder() {
     let world = World::start().await;
     let run = world.run().await;
     let (lease, operation) = begun(&world, &run).await;
@@ -114,7 +114,7 @@ async fn what_ran_under_a_lease_that_ended_is_unknown_and_the_next_holder_is_tol
 }
 
 #[tokio::test]
-async fn whoever_lost_the_answer_says_so_and_nobody_begins_it_again() {
+async fn operation_reported_unknown_cannot_be_restarted() {
     let world = World::start().await;
     let run = world.run().await;
     let lost = json!({"detail": "the connection broke", "reference": "dep-9"});
@@ -131,7 +131,7 @@ async fn whoever_lost_the_answer_says_so_and_nobody_begins_it_again() {
 }
 
 #[tokio::test]
-async fn a_key_that_identifies_nothing_is_taken_with_a_warning() {
+async fn weak_key_is_accepted_with_a_warning() {
     let world = World::start().await;
     let run = world.run().await;
     for (key, warning) in [
@@ -146,7 +146,7 @@ async fn a_key_that_identifies_nothing_is_taken_with_a_warning() {
 }
 
 #[tokio::test]
-async fn a_claim_is_read_strictly_and_needs_a_key() {
+async fn claim_is_validated_strictly_and_requires_a_key() {
     let world = World::start().await;
     let run = world.run().await;
     world
@@ -168,7 +168,7 @@ async fn a_claim_is_read_strictly_and_needs_a_key() {
         (with("command", deep), ErrorCode::InexactNumber, "command.lines[0].amount"),
         (with("steps", json!([step])), ErrorCode::InvalidField, "steps[0].compensation"),
         (with("resource", json!("a//b")), ErrorCode::InvalidResource, "resource"),
-        // Somebody who approves says yes to one action, never to whatever it may be.
+        // An approval covers one specific action, never a wildcard.
         (with("action", json!("*")), ErrorCode::InvalidField, "action"),
     ] {
         let refused = claim(&world, &run, "k", &body).send().await.refused(code);
@@ -176,7 +176,7 @@ async fn a_claim_is_read_strictly_and_needs_a_key() {
     }
     let broad = with("resource", json!("production"));
     claim(&world, &run, "k", &broad).send().await.refused(ErrorCode::ScopeTooBroad);
-    // None of them took the key.
+    // None of the rejected requests consumed the key.
     claim(&world, &run, "k", &deploy("a")).send().await.done(201);
     let found = world.get("/v1/operations?key=k").by(&world.orchestrator).send().await.done(200);
     assert_eq!(found["items"].as_array().unwrap().len(), 1);
@@ -186,7 +186,7 @@ async fn a_claim_is_read_strictly_and_needs_a_key() {
 }
 
 #[tokio::test]
-async fn whoever_watches_a_resource_is_told_what_becomes_of_operations_on_it() {
+async fn watch_reports_operation_changes_on_a_resource() {
     let world = World::start().await;
     let run = world.run().await;
     let elsewhere = json!({"resource": "release/us", "action": "deploy", "command": 1});

@@ -1,4 +1,4 @@
-//! Planning: what is asked before work is handed out.
+//! Conflict planning over HTTP.
 use crate::{
     node::{OPERATOR, eventually},
     world::{Reply, World, path_of},
@@ -21,7 +21,7 @@ fn job(name: &str, scope: &str, mode: &str) -> Value {
 }
 
 #[tokio::test]
-async fn rotating_a_token_is_parted_from_publishing_the_configuration_that_refers_to_it() {
+async fn token_rotation_and_config_publication_get_separate_waves() {
     let world = World::start().await;
     let answer = ask(
         &world,
@@ -83,7 +83,7 @@ async fn shared_defaults_count_as_read_and_version_checks_do_not_block_each_othe
 }
 
 #[tokio::test]
-async fn a_live_lease_blocks_until_it_is_over_and_only_where_it_is_asked_for() {
+async fn live_lease_blocks_jobs_until_it_ends_and_only_if_requested() {
     let world = World::start().await;
     let run = world.run().await;
     let lease = world.lease(&run, "release/prod-eu").await;
@@ -109,7 +109,7 @@ async fn a_live_lease_blocks_until_it_is_over_and_only_where_it_is_asked_for() {
 }
 
 #[tokio::test]
-async fn a_lease_that_is_not_renewed_blocks_no_longer() {
+async fn expired_lease_does_not_block_jobs() {
     let world = World::start().await;
     let run = world.run().await;
     let wish = json!({"write_set": [{"scope": "release/prod-eu", "mode": "exclusive"}], "ttl_ms": 1000});
@@ -125,7 +125,7 @@ async fn a_lease_that_is_not_renewed_blocks_no_longer() {
 }
 
 #[tokio::test]
-async fn what_another_tenant_holds_is_neither_seen_nor_in_the_way() {
+async fn leases_of_another_tenant_are_invisible_and_do_not_block() {
     let world = World::start().await;
     let run = world.run().await;
     world.lease(&run, "release/prod-eu").await;
@@ -136,7 +136,7 @@ async fn what_another_tenant_holds_is_neither_seen_nor_in_the_way() {
 }
 
 #[tokio::test]
-async fn a_run_plans_as_well_and_a_key_is_ignored() {
+async fn run_can_plan_and_the_idempotency_key_is_ignored() {
     let world = World::start().await;
     let run = world.run().await;
     let plan = json!({"jobs": []});
@@ -149,7 +149,7 @@ async fn a_run_plans_as_well_and_a_key_is_ignored() {
 }
 
 #[tokio::test]
-async fn a_plan_that_can_not_be_read_is_refused_by_field() {
+async fn invalid_plan_error_names_the_field() {
     let world = World::start().await;
     let with = |entries: &str| format!(r#"{{"jobs":[{{"name":"a","write_set":[{entries}]}}]}}"#);
     let ok = r#"{"scope":"a/b/c","mode":"shared"}"#;
@@ -192,7 +192,7 @@ async fn a_plan_that_can_not_be_read_is_refused_by_field() {
 }
 
 #[tokio::test]
-async fn a_plan_may_be_larger_than_other_bodies_and_is_whole_in_its_waves() {
+async fn plan_has_a_larger_body_limit_and_returns_complete_waves() {
     let world = World::start().await;
     let run = world.run().await;
     world.lease(&run, "orders/999/item-9").await;
@@ -217,7 +217,7 @@ async fn a_plan_may_be_larger_than_other_bodies_and_is_whole_in_its_waves() {
 }
 
 #[tokio::test]
-async fn plans_beyond_what_memory_is_kept_for_are_refused_at_once_and_places_come_back() {
+async fn plans_over_the_concurrency_limit_are_rejected_until_permits_return() {
     let world = World::start().await;
     let head = format!(
         "POST /v1/plan HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {}\r\n\
@@ -225,14 +225,15 @@ async fn plans_beyond_what_memory_is_kept_for_are_refused_at_once_and_places_com
         world.orchestrator
     );
     let mut stalled = Vec::new();
-    // Three quarters of the 32 that there are, as the others have the rest, and one more.
+    // One more than this caller's share, which is three quarters of the 32 permits.
     for _ in 0..25 {
         let mut stream = TcpStream::connect(world.address(0)).await.unwrap();
         stream.write_all(head.as_bytes()).await.unwrap();
         stalled.push(stream);
     }
     let plan = json!({"jobs": []});
-    // Whoever asked before one of them is refused could have the last place just when that one wants it.
+    // Wait for the rejection first. An earlier request could take the last permit from one of the stalled
+    // ones.
     select_all(stalled.iter_mut().map(|stream| Box::pin(stream.read_u8()))).await.0.unwrap();
     ask(&world, &plan).await.refused(ErrorCode::Overloaded);
     drop(stalled);

@@ -1,11 +1,11 @@
-//! Policies over HTTP: changed only by who has read them.
+//! Policies over HTTP: an update must name the current version.
 use crate::world::{World, wish};
 use hyper::Method;
 use ringfence_protocol::ErrorCode;
 use serde_json::{Value, json};
 
 impl World {
-    /// Puts policies in place of those that nobody has put there.
+    /// Replaces the initial, empty policies.
     pub(crate) async fn put_policies(&self, policies: &Value) {
         let ask = self.ask(Method::PUT, "/v1/policies").body("application/json", policies.to_string());
         ask.by(&self.admin).header("if-match", "\"0\"").send().await.done(200);
@@ -13,7 +13,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn policies_are_changed_by_who_names_the_version_that_is_there() {
+async fn policy_update_requires_the_current_version() {
     let world = World::start().await;
     let none = world.get("/v1/policies").by(&world.target).send().await;
     assert_eq!(none.header("etag"), Some("\"0\""));
@@ -41,7 +41,7 @@ async fn policies_are_changed_by_who_names_the_version_that_is_there() {
     let done = put(Some("\"0\"")).send().await;
     assert_eq!(done.header("etag"), Some("\"1\""));
     assert_eq!(done.done(200)["rules"][0]["max_ttl_ms"], 5000);
-    // The answer was lost, and the same is sent again.
+    // Retry as if the response had been lost.
     assert_eq!(put(Some("\"0\"")).send().await.header("etag"), Some("\"1\""));
     let auditor = world.token(&world.admin, "default", "auditor", "eve").await;
     let journal = world.get("/v1/audit").by(&auditor).send().await.done(200);

@@ -11,7 +11,7 @@ fn wish(scope: &str, wait_ms: u64) -> Value {
     json!({"write_set": [{"scope": scope, "mode": "exclusive"}], "wait_ms": wait_ms})
 }
 
-/// Waits until so many wait for the resource.
+/// Waits until the resource has `number` waiters.
 async fn waiting(world: &World, by: &TestRun, resource: &str, number: usize) -> Value {
     eventually("they wait", async || {
         let shown = world.get(&format!("/v1/resources/{resource}")).by(&by.token).send().await.done(200);
@@ -25,7 +25,7 @@ async fn release(world: &World, lease: &Value, by: &TestRun) {
 }
 
 #[tokio::test]
-async fn who_waits_is_granted_when_the_holder_releases_and_is_told_what_it_waited() {
+async fn waiter_is_granted_on_release_and_receives_its_wait_time() {
     let world = World::start().await;
     let (holder, waiter) = (world.run().await, world.run().await);
     let lease = world.lease(&holder, "svc/orders").await;
@@ -41,14 +41,14 @@ async fn who_waits_is_granted_when_the_holder_releases_and_is_told_what_it_waite
     assert_eq!(granted["fence"].as_u64(), lease["fence"].as_u64().map(|fence| fence + 1));
     assert!(granted["grant"].is_string());
     assert!(granted["waited_ms"].as_u64().unwrap() < 20_000);
-    // Repeated with its key it is the same lease, and this time nothing was waited for.
+    // A retry returns the same lease with zero wait time.
     let again = world.post("/v1/leases", &wish("svc/orders", 20_000)).by(&waiter.token).key("w").send().await;
     let again = again.done(201);
     assert_eq!((&again["id"], &again["waited_ms"]), (&granted["id"], &json!(0)));
 }
 
 #[tokio::test]
-async fn a_wait_that_runs_out_says_who_was_in_the_way_and_at_which_place_it_was() {
+async fn wait_timeout_reports_blockers_and_queue_position() {
     let world = World::start().await;
     let (holder, waiter) = (world.run().await, world.run().await);
     let lease = world.lease(&holder, "svc/orders").await;
@@ -56,13 +56,13 @@ async fn a_wait_that_runs_out_says_who_was_in_the_way_and_at_which_place_it_was(
     let problem = problem.refused(ErrorCode::WriteSetConflict);
     assert_eq!((&problem["queue_position"], &problem["conflicts"][0]["lease"]), (&json!(1), &lease["id"]));
     release(&world, &lease, &holder).await;
-    // A refused request took no key: it is judged anew.
+    // The rejected request did not consume its key, so the retry is evaluated again.
     let granted = world.post("/v1/leases", &wish("svc/orders", 50)).by(&waiter.token).key("w").send().await;
     assert_eq!(granted.done(201)["waited_ms"], 0);
 }
 
 #[tokio::test]
-async fn a_closed_connection_leaves_the_queue_and_those_behind_move_up() {
+async fn disconnect_removes_the_waiter_and_advances_the_queue() {
     let world = World::start().await;
     let runs = [world.run().await, world.run().await, world.run().await];
     let lease = world.lease(&runs[0], "svc/orders").await;
@@ -85,7 +85,7 @@ async fn a_closed_connection_leaves_the_queue_and_those_behind_move_up() {
     assert_eq!(granted.done(201)["run"], json!(runs[2].id));
 }
 
-/// Waits until the node says itself that no request waits there.
+/// Waits until the node reports no waiting requests.
 async fn no_request_waits(world: &World) {
     eventually("no request waits", async || {
         let metrics = world.get("/metrics").send().await;
@@ -94,9 +94,9 @@ async fn no_request_waits(world: &World) {
     .await;
 }
 
-/// A moment passes between the end of the connection and that of the lease: less than a waiter may be away before it leaves the queue.
+/// The holder's lease ends shortly after the disconnect, within the waiter's grace period.
 #[tokio::test]
-async fn who_has_just_left_is_granted_nothing() {
+async fn recently_disconnected_waiter_is_not_granted() {
     let world = World::start().await;
     let runs = [world.run().await, world.run().await, world.run().await];
     for round in 0..3 {
@@ -119,7 +119,7 @@ async fn who_has_just_left_is_granted_nothing() {
 }
 
 #[tokio::test]
-async fn an_answer_at_once_can_be_followed_until_the_lease_is_granted() {
+async fn async_acquire_can_be_polled_until_granted() {
     let world = World::start().await;
     let (holder, waiter) = (world.run().await, world.run().await);
     let lease = world.lease(&holder, "svc/orders").await;
@@ -129,7 +129,7 @@ async fn an_answer_at_once_can_be_followed_until_the_lease_is_granted() {
     let accepted = accepted.done(202);
     assert_eq!((&accepted["state"], &accepted["fence"]), (&json!("waiting"), &json!(null)));
     assert_eq!(accepted["queue_position"], 1);
-    // While it is followed it waits, whatever the connection.
+    // Polling on any connection keeps the request queued.
     for _ in 0..3 {
         let followed =
             world.get(&format!("{}?wait_ms=600", path_of(&accepted))).by(&waiter.token).send().await;
@@ -141,7 +141,7 @@ async fn an_answer_at_once_can_be_followed_until_the_lease_is_granted() {
     assert_eq!((&granted["state"], &granted["id"]), (&json!("held"), &accepted["id"]));
     assert!(granted["grant"].is_string(), "its holder needs it");
 
-    // Whoever comes when it was granted already needs it as well, and nobody else gets it.
+    // A poll after the lease was granted also returns the grant, but only to its holder.
     let grant_for = async |by: &TestRun| {
         let asked = world.get(&format!("{}?wait_ms=30000", path_of(&accepted))).by(&by.token).send().await;
         asked.done(200)["grant"].clone()
@@ -151,7 +151,7 @@ async fn an_answer_at_once_can_be_followed_until_the_lease_is_granted() {
 }
 
 #[tokio::test]
-async fn what_nobody_follows_leaves_the_queue_and_can_be_read_as_such() {
+async fn unpolled_waiter_leaves_the_queue_and_remains_readable() {
     let world = World::start().await;
     let (holder, waiter) = (world.run().await, world.run().await);
     world.lease(&holder, "svc/orders").await;
@@ -163,7 +163,7 @@ async fn what_nobody_follows_leaves_the_queue_and_can_be_read_as_such() {
 }
 
 #[tokio::test]
-async fn canceling_by_key_leaves_the_queue_releases_or_refuses_what_has_not_arrived() {
+async fn cancel_by_key_handles_queued_granted_and_future_requests() {
     let world = World::start().await;
     let (holder, waiter) = (world.run().await, world.run().await);
     let cancel =
@@ -183,7 +183,7 @@ async fn canceling_by_key_leaves_the_queue_releases_or_refuses_what_has_not_arri
 }
 
 #[tokio::test]
-async fn a_circle_of_waits_is_refused_at_once_and_named() {
+async fn deadlock_is_rejected_immediately_with_its_cycle() {
     let world = World::start().await;
     let (a, b) = (world.run().await, world.run().await);
     let (held_a, held_b) = (world.lease(&a, "svc/a").await, world.lease(&b, "svc/b").await);
@@ -201,7 +201,7 @@ async fn a_circle_of_waits_is_refused_at_once_and_named() {
 }
 
 #[tokio::test]
-async fn a_stopping_node_tells_those_who_wait_to_go_on_elsewhere() {
+async fn stopping_node_asks_waiters_to_retry_on_another_node() {
     let world = World::start().await;
     let (holder, waiter) = (world.run().await, world.run().await);
     world.lease(&holder, "svc/orders").await;

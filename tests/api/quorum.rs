@@ -1,4 +1,4 @@
-//! Several nodes, and nodes that have lost the others.
+//! Multi-node consistency and loss of quorum.
 use crate::{
     http::Connection,
     node::{Nodes, OPERATOR, eventually},
@@ -11,10 +11,10 @@ fn index(revision: &str) -> u64 {
     revision.rsplit_once('-').unwrap().1.parse().unwrap()
 }
 
-/// Connections that are open already: an answer of one node is followed by the next node's question at once, before
-/// that node has heard of what the first one did.
+/// Uses connections opened in advance, so that each request reaches the next node before that node learns of
+/// the previous write.
 #[tokio::test]
-async fn what_was_made_through_one_node_is_there_at_the_next_at_once() {
+async fn write_through_one_node_is_immediately_visible_on_another() {
     let world = World::start_with(3).await;
     let mut connections = Vec::new();
     for node in 0..3 {
@@ -30,7 +30,8 @@ async fn what_was_made_through_one_node_is_there_at_the_next_at_once() {
         let create = world.post("/v1/runs", &json!({"name": name})).by(token);
         let run = create.send_over(&mut connections[next]).await.done(201);
         let credential = run["token"].as_str().unwrap();
-        // The others first: a linearizable read at the leader would tell them of all that is committed.
+        // Query the followers first, because a linearizable read on the leader would advance their commit
+        // index.
         for node in [next + 1, next + 2, next] {
             let read = world.get("/v1/leases").by(credential);
             read.send_over(&mut connections[node % 3]).await.done(200);
@@ -47,7 +48,7 @@ async fn what_was_made_through_one_node_is_there_at_the_next_at_once() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_quorum_lives_refuses_writes_and_answers_stale_reads() {
+async fn node_without_quorum_rejects_writes_and_serves_stale_reads() {
     let mut world = World::start_with(2).await;
     let run = world.run().await;
     let lease = world.lease(&run, "release/prod-eu").await;
@@ -62,13 +63,13 @@ async fn a_node_without_a_quorum_lives_refuses_writes_and_answers_stale_reads() 
     world.get("/readyz").send().await.refused(ErrorCode::NoLeader);
     let stale = world.get(&path).by(&run.token).send().await.done(200);
     assert_eq!(stale["fence"], lease["fence"]);
-    // Whoever waits may be given a grant, which says that the lease is held.
+    // A long poll cannot be stale: it may return a grant, which asserts that the lease is held.
     let waits = format!("{path}&wait_ms=1");
     world.get(&waits).by(&run.token).send().await.refused(ErrorCode::NoLeader);
-    // What is wrong in itself needs nobody to say so.
+    // Validation does not need a quorum.
     let wrong = json!({"ttl_ms": 1, "write_set": [{"scope": "a/b", "mode": "shared"}]});
     world.post("/v1/leases", &wrong).by(&run.token).send().await.refused(ErrorCode::InvalidField);
-    // It may have been given the leadership before the other one stopped; without a majority that is worth nothing.
+    // The node may have become leader before its peer stopped, but it still has no quorum.
     world.get("/v1/cluster").by(OPERATOR).send().await.done(200);
     let read = world.get("/v1/leases").by(&run.token).send().await.refused(ErrorCode::NoLeader);
     assert_eq!(read["applied"], "no");
@@ -78,7 +79,7 @@ async fn a_node_without_a_quorum_lives_refuses_writes_and_answers_stale_reads() 
 }
 
 #[tokio::test]
-async fn a_node_that_no_cluster_has_taken_in_says_so_and_lives() {
+async fn node_without_a_cluster_reports_its_state_and_stays_healthy() {
     let nodes = Nodes::start(1, false).await;
     let document = crate::contract::Document::of(nodes.nodes[0].api).await;
     let world =

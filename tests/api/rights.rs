@@ -1,4 +1,4 @@
-//! Who may ask what: every kind of caller on every route.
+//! Authorization of every role on every route.
 use crate::{node::OPERATOR, world::World};
 use ringfence_protocol::ErrorCode;
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 const ALL: &str = "operator admin orchestrator target approver auditor run";
 const TENANT: &str = "admin orchestrator target approver auditor run";
 
-/// The contract's own table, written down apart from the code's.
+/// Returns the contract's permission table, maintained independently of the implementation.
 fn expected() -> BTreeMap<String, &'static str> {
     let table = [
         ("POST /v1/runs", "orchestrator"),
@@ -63,8 +63,7 @@ fn expected() -> BTreeMap<String, &'static str> {
 }
 
 #[tokio::test]
-async fn every_caller_gets_what_the_table_says_on_every_route_and_nobody_gets_anything_without_a_credential()
-{
+async fn every_route_enforces_the_permission_table_and_requires_a_credential() {
     let world = World::start().await;
     let run = world.run().await;
     let approver = world.token(&world.admin, "default", "approver", "a").await;
@@ -85,12 +84,12 @@ async fn every_caller_gets_what_the_table_says_on_every_route_and_nobody_gets_an
         expected().into_iter().map(|(route, roles)| (route, roles.to_owned())).collect();
     assert_eq!(described, expected);
 
-    // Streams have no end where they are given: their own tests ask for them.
+    // Successful streams never end, so they are tested separately.
     let rights = rights
         .iter()
         .filter(|(_, path, _)| !["/v1/fences", "/v1/revocations", "/v1/watch"].contains(&path.as_str()));
     for (method, template, roles) in rights {
-        // Ids of the right form that nobody has: a right lets the request in, and then there is nothing.
+        // Use well-formed but nonexistent IDs, so that an authorized request finds nothing.
         let path = template
             .replace("{run}", "run_01JD5ZJ5H6S9W3V4R0K2M8N7QX")
             .replace("{lease}", "lse_01JD5ZJ5H6S9W3V4R0K2M8N7QX")

@@ -10,7 +10,7 @@ use ringfence_protocol::{
 use serde_json::json;
 
 #[tokio::test]
-async fn a_run_is_created_with_its_own_signed_credential_and_shown_without_it() {
+async fn signed_run_credential_is_returned_only_on_creation() {
     let world = World::start().await;
     let body = json!({"name": "rotate", "labels": {"task": "T-1"}, "allow": ["config/eu/**"], "lifetime_ms": 60_000});
     let reply = world.post("/v1/runs", &body).by(&world.orchestrator).send().await;
@@ -66,7 +66,7 @@ async fn ending_a_run_ends_its_leases_and_its_credential() {
 }
 
 #[tokio::test]
-async fn an_orchestrator_can_not_acquire_for_a_run_that_is_over() {
+async fn orchestrator_cannot_acquire_for_an_ended_run() {
     let world = World::start().await;
     let run = world.run().await;
     let end = world.post(&format!("/v1/runs/{}/end", run.id), &json!({"reason": "done"}));
@@ -76,7 +76,7 @@ async fn an_orchestrator_can_not_acquire_for_a_run_that_is_over() {
 }
 
 #[tokio::test]
-async fn a_revoked_run_is_told_so_before_anything_else_and_other_runs_live_on() {
+async fn run_revocation_precedes_other_errors_and_spares_other_runs() {
     let world = World::start().await;
     let (run, other) = (world.run().await, world.run().await);
     let lease = world.lease(&run, "release/prod-eu").await;
@@ -89,7 +89,7 @@ async fn a_revoked_run_is_told_so_before_anything_else_and_other_runs_live_on() 
 }
 
 #[tokio::test]
-async fn a_run_past_its_lifetime_is_expired_by_the_clusters_time() {
+async fn run_expires_by_cluster_time() {
     let world = World::start().await;
     let run = world.run_with(json!({"name": "short", "lifetime_ms": 1000})).await;
     let lease = world.lease(&run, "release/prod-eu").await;

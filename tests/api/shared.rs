@@ -1,4 +1,4 @@
-//! Many calls at once over one connection: as frames, and over HTTP/2.
+//! Multiplexed calls on one connection, over the framed protocol and HTTP/2.
 use crate::{assembled::Api, node::eventually};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt, future::join_all};
@@ -21,7 +21,7 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 const WAITS: usize = 200;
 
-/// Whoever uses this has one connection for all its calls, or none.
+/// Returns a server and a client that is limited to one connection for all calls.
 async fn with_one_connection() -> (Api, Client) {
     let api = Api::start(false, Limits { connections: 1, ..Limits::default() }).await;
     api.ready().await;
@@ -37,7 +37,7 @@ async fn run(client: &Client) -> Client {
 }
 
 #[tokio::test]
-async fn calls_that_wait_hold_up_none_of_the_others_on_their_connection() {
+async fn waiting_calls_do_not_block_others_on_the_connection() {
     let (_api, client) = with_one_connection().await;
     let (holder, waiter) = (run(&client).await, run(&client).await);
     let wish = |scope: &str| {
@@ -65,16 +65,16 @@ async fn calls_that_wait_hold_up_none_of_the_others_on_their_connection() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_ends_a_connection_that_carries_many_calls() {
+async fn shutdown_closes_a_multiplexed_connection() {
     let (api, client) = with_one_connection().await;
     client.cluster().await.unwrap();
     api.stop().await;
-    // It knows that the connection is over: nothing more was sent on it.
+    // The client knows that the connection is closed and sends nothing more on it.
     let call = Call::get("/healthz").within(Duration::from_secs(1));
     assert!(matches!(client.send(call).await, Err(Error::Unreachable { .. })));
 }
 
-/// A client that speaks frames, and says what it likes.
+/// A client that sends arbitrary frames.
 struct Speaker(Framed<TcpStream, LengthDelimitedCodec>);
 
 impl Speaker {
@@ -94,7 +94,7 @@ impl Speaker {
         self.say(&Head::Request { call, method: "GET", target, fields }).await;
     }
 
-    /// The next answer: its call, its status and its body.
+    /// Returns the call ID, status and body of the next response.
     async fn answer(&mut self) -> (u32, u16, String) {
         let frame = self.0.next().await.unwrap().unwrap();
         let (Head::Answer { call, status, .. }, body) = Head::read(&frame).unwrap() else {
@@ -105,7 +105,7 @@ impl Speaker {
 }
 
 #[tokio::test]
-async fn each_call_has_its_own_credential_and_a_stream_is_refused_there() {
+async fn framed_calls_authenticate_separately_and_reject_streams() {
     let (api, _client) = with_one_connection().await;
     let token = api.token("another").await;
     let mut speaker = Speaker::open(&api).await;
@@ -118,7 +118,7 @@ async fn each_call_has_its_own_credential_and_a_stream_is_refused_there() {
 }
 
 #[tokio::test]
-async fn whoever_waits_is_told_that_the_node_is_there_and_can_leave() {
+async fn waiting_call_receives_keepalives_and_can_be_cancelled() {
     let (api, client) = with_one_connection().await;
     let (holder, waiter) = (run(&client).await, run(&client).await);
     let wish = from_value(json!({"write_set": [{"scope": "svc/a", "mode": "exclusive"}]})).unwrap();
@@ -127,7 +127,7 @@ async fn whoever_waits_is_told_that_the_node_is_there_and_can_leave() {
     let waiting = async || client.leases(&filter).await.unwrap().body.items.len();
     let mut wish = wish;
     wish.wait_ms = Some(30_000);
-    // Given up: the client says so, and the node forgets the wait long before it is over.
+    // Dropping the call sends a cancellation, and the node removes the waiter well before its timeout.
     tokio::select! {
         _ = waiter.acquire(&wish, None) => panic!("it is held"),
         () = eventually("it waits", async || (waiting().await == 1).then_some(())) => {}
@@ -141,18 +141,18 @@ async fn whoever_waits_is_told_that_the_node_is_there_and_can_leave() {
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_frame_end_the_connection() {
+async fn invalid_frame_closes_the_connection() {
     let (api, _client) = with_one_connection().await;
     for nonsense in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[3, 0, 0, 0, 0, 1, 200], &[1, 0, 0, 0, 9]] {
         let mut stream = Speaker::open(&api).await.0.into_inner();
         stream.write_all(nonsense).await.unwrap();
-        // Closed, or reset as not all was read.
+        // The connection is closed, or reset because of unread data.
         assert!(matches!(stream.read(&mut [0]).await, Ok(0) | Err(_)));
     }
 }
 
 #[tokio::test]
-async fn many_requests_come_at_once_over_http_2() {
+async fn http2_serves_concurrent_requests() {
     let (api, _client) = with_one_connection().await;
     let token = api.token("another").await;
     let stream = TokioIo::new(TcpStream::connect(api.address).await.unwrap());
@@ -172,7 +172,7 @@ async fn many_requests_come_at_once_over_http_2() {
 }
 
 #[tokio::test]
-async fn answers_that_a_client_has_no_room_for_yet_wait_and_all_of_them_come() {
+async fn backpressure_loses_no_responses() {
     let (api, _client) = with_one_connection().await;
     let mut speaker = Speaker::open(&api).await;
     for call in 0..100 {

@@ -1,4 +1,4 @@
-//! What a node tells as it happens: fences for targets, and everything for those who watch.
+//! Event streams: the fence stream for targets, and the watch stream.
 use crate::{
     node::{OPERATOR, eventually},
     stream::Stream,
@@ -31,7 +31,7 @@ impl World {
     }
 }
 
-/// The types of events, and the scopes that they are about.
+/// Returns the type and scope of each event.
 fn brief(events: &[Value]) -> Vec<(String, String)> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     events.iter().map(|event| (text(&event["type"]), text(&event["write_set"][0]["scope"]))).collect()
@@ -42,7 +42,7 @@ fn pair(kind: &str, scope: &str) -> (String, String) {
 }
 
 #[tokio::test]
-async fn fences_begin_with_what_is_held_and_with_late_ends_and_go_on_with_what_happens() {
+async fn fence_stream_sends_held_leases_and_recent_ends_before_live_events() {
     let world = World::start().await;
     let run = world.run().await;
     let held = world.lease(&run, "release/prod-eu").await;
@@ -76,7 +76,7 @@ async fn fences_begin_with_what_is_held_and_with_late_ends_and_go_on_with_what_h
 }
 
 #[tokio::test]
-async fn who_watches_sees_what_overlaps_the_scope_in_the_order_of_the_log() {
+async fn watch_delivers_overlapping_events_in_log_order() {
     let world = World::start().await;
     let mut all = world.stream("/v1/watch", &world.orchestrator).await;
     let mut some = world.stream("/v1/watch?scope=release/eu/**", &world.orchestrator).await;
@@ -123,7 +123,7 @@ async fn who_watches_sees_what_overlaps_the_scope_in_the_order_of_the_log() {
 }
 
 #[tokio::test]
-async fn the_queue_is_watched_too_and_a_hand_over_is_one_message() {
+async fn watch_includes_queue_events_and_a_handoff_is_one_message() {
     let world = World::start().await;
     let (holder, waiter) = (world.run().await, world.run().await);
     let held = world.lease(&holder, "release/eu").await;
@@ -146,7 +146,7 @@ async fn the_queue_is_watched_too_and_a_hand_over_is_one_message() {
 }
 
 #[tokio::test]
-async fn nobody_is_told_of_another_tenant() {
+async fn streams_exclude_other_tenants() {
     let world = World::start().await;
     let admin = world.token(OPERATOR, "other", "admin", "root").await;
     let (target, auditor) = (
@@ -170,7 +170,7 @@ async fn nobody_is_told_of_another_tenant() {
 }
 
 #[tokio::test]
-async fn a_revision_that_can_not_be_gone_on_from_is_refused_and_never_skipped_over() {
+async fn unresumable_revision_is_rejected_instead_of_skipped() {
     let world = World::start().await;
     let (target, admin) = (world.target.clone(), world.admin.clone());
     for path in
@@ -200,7 +200,7 @@ async fn a_revision_that_can_not_be_gone_on_from_is_refused_and_never_skipped_ov
 }
 
 #[tokio::test]
-async fn a_revision_that_the_node_reaches_soon_is_waited_for() {
+async fn stream_waits_for_a_revision_slightly_ahead_of_the_node() {
     let world = World::start().await;
     let run = world.run().await;
     let lease = world.lease(&run, "release/a").await;
@@ -215,7 +215,7 @@ async fn a_revision_that_the_node_reaches_soon_is_waited_for() {
         }
     };
     let (mut stream, ()) = tokio::join!(asking, writing);
-    // Ticks are entries too: how many of the four are behind the revision is not known, but the last is.
+    // Ticks are log entries too, so only the last of the four grants is certain to follow the revision.
     let mut seen = Vec::new();
     while seen.last() != Some(&pair("granted", "release/d")) {
         seen.extend(brief(&stream.told().await.1));
@@ -224,7 +224,7 @@ async fn a_revision_that_the_node_reaches_soon_is_waited_for() {
 }
 
 #[tokio::test]
-async fn a_credential_that_is_taken_back_ends_its_streams_before_anything_else_is_told() {
+async fn revoking_a_credential_ends_its_streams_before_further_events() {
     let world = World::start().await;
     let body = json!({"name": "gone", "role": "target", "tenant": "default"});
     let token = world.post("/v1/tokens", &body).by(&world.admin).send().await.done(201);
@@ -240,7 +240,7 @@ async fn a_credential_that_is_taken_back_ends_its_streams_before_anything_else_i
 }
 
 #[tokio::test]
-async fn only_who_may_is_told() {
+async fn streams_require_permission() {
     let world = World::start().await;
     let run = world.run().await;
     assert_eq!(world.refused("/v1/fences", &run.token, &[]).await.0, ErrorCode::Forbidden);
@@ -250,20 +250,20 @@ async fn only_who_may_is_told() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_ends_its_streams_as_they_should_end() {
+async fn shutdown_ends_streams_cleanly() {
     let mut world = World::start().await;
     let mut fences = world.stream("/v1/fences", &world.target).await;
     let mut watch = world.stream("/v1/watch", &world.admin).await;
     let node = world.nodes.nodes.remove(0);
     let reading = async {
-        // A connection that was cut, and not ended, fails the test here.
+        // An aborted connection fails the test here.
         assert_eq!(fences.rest().await, [] as [Value; 0]);
         assert_eq!(watch.rest().await, [] as [Value; 0]);
     };
     tokio::join!(node.stop(), reading);
 }
 
-/// The longest scopes, many of them: a message that fills buffers.
+/// Builds a request with many long scopes, so that its event fills buffers.
 fn large_wish() -> Value {
     let segment = "x".repeat(100);
     let entry =
@@ -272,7 +272,7 @@ fn large_wish() -> Value {
 }
 
 #[tokio::test]
-async fn a_reader_that_takes_nothing_loses_its_connection_and_nobody_else_does() {
+async fn only_the_stalled_reader_is_disconnected() {
     let world = World::start().await;
     let mut healthy = world.stream("/v1/watch?scope=release/**", &world.admin).await;
     let socket = TcpSocket::new_v4().unwrap();
@@ -288,7 +288,7 @@ async fn a_reader_that_takes_nothing_loses_its_connection_and_nobody_else_does()
         world.get("/metrics").send().await.text.contains(cut).then_some(())
     })
     .await;
-    // What it would have had to read was not kept: the connection is gone, whatever is still in the kernel's buffers.
+    // The backlog was discarded and the connection closed, although kernel buffers may still hold data.
     let mut buffer = vec![0; 1 << 20];
     let ended = async {
         loop {
@@ -304,7 +304,7 @@ async fn a_reader_that_takes_nothing_loses_its_connection_and_nobody_else_does()
 }
 
 #[tokio::test]
-async fn an_idle_stream_is_moved_on_by_empty_messages() {
+async fn empty_messages_advance_an_idle_stream() {
     let world = World::start().await;
     let mut stream = world.stream("/v1/watch?scope=release/**", &world.admin).await;
     let first = stream.next().await.unwrap();

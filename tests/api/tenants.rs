@@ -1,4 +1,4 @@
-//! What belongs to another tenant is not there.
+//! Tenant isolation.
 use crate::{
     node::OPERATOR,
     world::{World, wish},
@@ -6,9 +6,9 @@ use crate::{
 use ringfence_protocol::ErrorCode;
 use serde_json::json;
 
-/// Everything that somebody of tenant `b` could try on what tenant `a` has.
+/// Tries every request that tenant `b` could make on the objects of tenant `a`.
 #[tokio::test]
-async fn what_another_tenant_has_answers_404_and_shows_nothing_of_it() {
+async fn objects_of_another_tenant_return_404_and_leak_nothing() {
     let world = World::start().await;
     let body = json!({"name": "secret-name", "labels": {"secret": "label"}});
     let run = world.run_with(body).await;
@@ -53,7 +53,7 @@ async fn what_another_tenant_has_answers_404_and_shows_nothing_of_it() {
 }
 
 #[tokio::test]
-async fn the_same_scope_and_the_same_key_in_two_tenants_have_nothing_to_do_with_each_other() {
+async fn scopes_and_keys_are_independent_across_tenants() {
     let world = World::start().await;
     let admin = world.token(OPERATOR, "b", "admin", "root").await;
     let orchestrator = world.token(&admin, "b", "orchestrator", "planner").await;

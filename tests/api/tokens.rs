@@ -25,7 +25,7 @@ async fn a_secret_is_shown_once_and_never_listed() {
 }
 
 #[tokio::test]
-async fn a_deleted_token_is_worth_nothing_and_deleting_it_again_answers_the_same() {
+async fn deleted_token_is_invalid_and_deletion_is_idempotent() {
     let world = World::start().await;
     let body = json!({"name": "second", "role": "orchestrator"});
     let token = world.post("/v1/tokens", &body).by(&world.admin).send().await.done(201);
@@ -47,7 +47,7 @@ async fn two_tokens_of_one_name_are_one_principal() {
 }
 
 #[tokio::test]
-async fn an_admin_makes_tokens_of_its_own_tenant_only_and_nobody_makes_an_operator() {
+async fn admin_creates_only_own_tenant_tokens_and_operator_role_is_rejected() {
     let world = World::start().await;
     let make = |by: &str, body| world.post("/v1/tokens", &body).by(by);
     let foreign = json!({"name": "x", "role": "admin", "tenant": "other"});
@@ -67,7 +67,7 @@ async fn an_admin_makes_tokens_of_its_own_tenant_only_and_nobody_makes_an_operat
 #[tokio::test]
 async fn a_tenant_has_a_bounded_number_of_tokens() {
     let world = World::start().await;
-    // Three are there already.
+    // Three tokens already exist.
     for number in 3..1000 {
         let body = json!({"name": format!("t{number}"), "role": "auditor"});
         world.post("/v1/tokens", &body).by(&world.admin).send().await.done(201);

@@ -34,7 +34,7 @@ fn claims(lease: &Value) -> GrantClaims {
 }
 
 #[tokio::test]
-async fn a_grant_in_force_is_allowed_for_what_it_covers_and_nothing_else() {
+async fn valid_grant_allows_only_covered_writes() {
     let world = World::start().await;
     let (run, lease) = deploying_run(&world).await;
     let grant = lease["grant"].as_str().unwrap();
@@ -53,7 +53,7 @@ async fn a_grant_in_force_is_allowed_for_what_it_covers_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_run_that_may_only_propose_writes_nothing() {
+async fn propose_only_run_cannot_write() {
     let world = World::start().await;
     let run = world.run_with(json!({"name": "n", "authority": "propose"})).await;
     let lease = world.lease(&run, "release/prod-eu").await;
@@ -62,7 +62,7 @@ async fn a_run_that_may_only_propose_writes_nothing() {
 }
 
 #[tokio::test]
-async fn a_grant_of_a_lease_that_is_over_is_refused_with_the_reason() {
+async fn grant_of_an_ended_lease_is_rejected_with_the_reason() {
     let world = World::start().await;
     let (run, lease) = deploying_run(&world).await;
     world.delete(&path_of(&lease)).by(&run.token).send().await.done(200);
@@ -71,7 +71,7 @@ async fn a_grant_of_a_lease_that_is_over_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_fence_that_is_not_the_leases_own_is_stale() {
+async fn fence_that_does_not_match_the_lease_is_stale() {
     let world = World::start().await;
     let (_, lease) = deploying_run(&world).await;
     let mut claims = claims(&lease);
@@ -82,7 +82,7 @@ async fn a_fence_that_is_not_the_leases_own_is_stale() {
 }
 
 #[tokio::test]
-async fn what_is_not_a_grant_of_this_cluster_is_not_believed() {
+async fn invalid_or_foreign_grant_is_rejected() {
     let world = World::start().await;
     let (run, lease) = deploying_run(&world).await;
     let good = claims(&lease);

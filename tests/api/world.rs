@@ -1,4 +1,4 @@
-//! A cluster with tokens and runs in it, and requests to it whose answers are held against the contract.
+//! A cluster fixture with tokens and runs, and a request builder that checks responses against the contract.
 use crate::{
     contract::{self, Document},
     http::Connection,
@@ -11,7 +11,7 @@ use ringfence_protocol::ErrorCode;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 
-/// A cluster and who may talk to it.
+/// A cluster and its credentials.
 pub(crate) struct World {
     pub(crate) nodes: Nodes,
     pub(crate) document: Document,
@@ -27,18 +27,18 @@ pub(crate) struct TestRun {
     pub(crate) token: String,
 }
 
-/// Where a lease is, as an answer has it.
+/// Returns the URL path of a lease from a response.
 pub(crate) fn path_of(lease: &Value) -> String {
     format!("/v1/leases/{}", lease["id"].as_str().unwrap())
 }
 
 impl World {
-    /// One node that leads, with an admin, an orchestrator and a target of tenant `default`.
+    /// Starts a single node with an admin, an orchestrator and a target in tenant `default`.
     pub(crate) async fn start() -> Self {
         Self::start_with(1).await
     }
 
-    /// Several nodes.
+    /// Starts a cluster of `nodes` nodes.
     pub(crate) async fn start_with(nodes: u64) -> Self {
         let nodes = Nodes::start(nodes, true).await;
         let mut world = Self {
@@ -93,7 +93,7 @@ impl World {
         self.post("/v1/leases", &wish(scope))
     }
 
-    /// Reads an answer, and holds it against the contract.
+    /// Parses a response and checks it against the contract.
     pub(crate) fn read(&self, path: &str, response: &Response<Bytes>) -> Reply {
         let reply = Reply::read(response);
         contract::check(&self.document, &Method::GET, path, &reply);
@@ -117,12 +117,12 @@ impl World {
     }
 }
 
-/// The wish for one exclusive scope.
+/// Builds an acquire body for one exclusive scope.
 pub(crate) fn wish(scope: &str) -> Value {
     json!({"write_set": [{"scope": scope, "mode": "exclusive"}]})
 }
 
-/// One request.
+/// A request builder.
 #[derive(Clone)]
 pub(crate) struct Ask<'a> {
     world: &'a World,
@@ -134,7 +134,7 @@ pub(crate) struct Ask<'a> {
 }
 
 impl Ask<'_> {
-    /// With a credential.
+    /// Sets the credential.
     pub(crate) fn by(self, token: &str) -> Self {
         self.header("authorization", &format!("Bearer {token}"))
     }
@@ -153,13 +153,13 @@ impl Ask<'_> {
         self.header("content-type", content_type)
     }
 
-    /// To another node than the first.
+    /// Selects the node. Default: the first.
     pub(crate) fn at(mut self, node: usize) -> Self {
         self.node = node;
         self
     }
 
-    /// Over a connection of its own.
+    /// Sends the request on a new connection.
     pub(crate) async fn send(self) -> Reply {
         let mut connection = Connection::open(self.world.address(self.node)).await;
         self.send_over(&mut connection).await
@@ -178,19 +178,19 @@ impl Ask<'_> {
     }
 }
 
-/// One answer.
+/// A response.
 #[derive(Debug, Clone)]
 pub(crate) struct Reply {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) text: String,
-    /// The body where it is JSON, else `null`.
+    /// The parsed body, or `null` if it is not JSON.
     pub(crate) json: Value,
 }
 
 impl Reply {
     fn read(response: &Response<Bytes>) -> Self {
-        // A backup is no text.
+        // Backups are binary.
         let text = String::from_utf8_lossy(response.body()).into_owned();
         Self {
             status: response.status().as_u16(),
@@ -204,14 +204,14 @@ impl Reply {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
 
-    /// The body of a success.
+    /// Asserts the success status and returns the body.
     #[track_caller]
     pub(crate) fn done(self, status: u16) -> Value {
         assert_eq!(self.status, status, "{}", self.text);
         self.json
     }
 
-    /// The problem of a refusal.
+    /// Asserts the error code and returns the problem details.
     #[track_caller]
     pub(crate) fn refused(self, code: ErrorCode) -> Value {
         assert_eq!(self.json["error"], code.as_str(), "{} {}", self.status, self.text);

@@ -1,4 +1,4 @@
-//! A cluster whose policy wants approvals: the real one, whose grants are signed anew on their way.
+//! Simulates a policy that requires approvals by re-signing the grants of a real cluster.
 use bytes::Bytes;
 use futures_util::future::join;
 use http_body_util::{BodyExt, Full};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::{error::Error, fs, path::Path, sync::Arc};
 use tokio::net::TcpStream;
 
-/// Asks the cluster, and has each grant ask for an approval of one action.
+/// Forwards requests to the cluster and makes each grant require approval for one action.
 #[derive(Debug, Clone)]
 pub(crate) struct Approving {
     signer: Arc<Signer25519>,
@@ -66,7 +66,7 @@ async fn exchange(
     join(answer, connection).await.0
 }
 
-/// Somebody's yes to an operation that nobody here is about to do.
+/// Returns an approval statement for an unrelated operation.
 pub(crate) fn foreign_approval(dir: &Path, cluster: &Value) -> String {
     let claims = json!({
         "iss": cluster, "tenant": "default", "operation": OperationId::from_bits(1), "key": "other",

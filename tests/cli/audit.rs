@@ -10,7 +10,7 @@ use std::{
 };
 
 #[test]
-fn a_journal_is_exported_checked_offline_and_opened_with_its_key_and_holds_no_secret() {
+fn journal_export_verifies_offline_decrypts_and_contains_no_secrets() {
     let local = Local::start();
     let canary = "c4n4ry-that-nobody-may-write-down";
     let run = local.json(&["run", "create", canary, "--label", &format!("note={canary}")]);
@@ -73,7 +73,7 @@ fn a_journal_is_exported_checked_offline_and_opened_with_its_key_and_holds_no_se
 }
 
 #[test]
-fn an_export_goes_to_the_disk_as_it_comes_and_one_that_breaks_off_leaves_no_file() {
+fn export_streams_to_disk_and_leaves_no_file_if_interrupted() {
     let (listener, folder) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
     let url = format!("http://{}", listener.local_addr().unwrap());
     let unfinished = folder.path().join("journal.tmp");

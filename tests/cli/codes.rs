@@ -1,11 +1,11 @@
-//! What commands answer, and their exit codes.
+//! Command output and exit codes.
 use crate::local::{Local, ringfence, stderr, stdout};
 
 /// A port that no test ever listens on.
 const NOBODY: &str = "http://127.0.0.1:1";
 
 #[test]
-fn what_makes_no_sense_is_a_usage_error() {
+fn invalid_arguments_are_a_usage_error() {
     for arguments in [
         &["lease", "acquire"][..],
         &["lease", "acquire", "--scope", "a//b"],
@@ -22,7 +22,7 @@ fn what_makes_no_sense_is_a_usage_error() {
 
 #[cfg(feature = "planted")]
 #[test]
-fn a_node_that_is_to_have_a_bug_that_nobody_knows_does_not_start() {
+fn unknown_injected_bug_prevents_startup() {
     let mut serve = ringfence();
     serve.args(["serve", "--config", "none.toml"]).env("RINGFENCE_PLANTED", "ack-after-lunch");
     let done = serve.output().unwrap();
@@ -31,7 +31,7 @@ fn a_node_that_is_to_have_a_bug_that_nobody_knows_does_not_start() {
 }
 
 #[test]
-fn a_conflict_is_3_and_says_who_holds_what() {
+fn conflict_exits_3_and_lists_holders() {
     let local = Local::start();
     let run = local.json(&["run", "create", "holder"]);
     let other = local.json(&["run", "create", "other"]);
@@ -67,7 +67,7 @@ fn a_conflict_is_3_and_says_who_holds_what() {
 }
 
 #[test]
-fn what_is_not_allowed_is_4() {
+fn permission_error_exits_4() {
     let local = Local::start();
     let forbidden = local.command(&["run", "create", "x", "--role", "auditor"]).output().unwrap();
     assert_eq!(forbidden.status.code(), Some(4), "{}", stderr(&forbidden));
@@ -84,7 +84,7 @@ fn nobody_there_is_5() {
 }
 
 #[test]
-fn json_is_the_body_of_the_api_and_a_key_gives_the_first_outcome() {
+fn json_output_is_the_api_body_and_a_key_replays_the_outcome() {
     let local = Local::start();
     let create = ["run", "create", "once", "--allow", "config/eu/**", "--idempotency-key", "k-1"];
     let (first, again) = (local.json(&create), local.json(&create));
@@ -98,7 +98,7 @@ fn json_is_the_body_of_the_api_and_a_key_gives_the_first_outcome() {
 }
 
 #[test]
-fn a_table_has_a_header_and_a_line_for_each() {
+fn table_has_a_header_and_one_row_per_item() {
     let local = Local::start();
     let run = local.json(&["run", "create", "seen"]);
     let shown = stdout(&local.command(&["run", "list"]).output().unwrap());
@@ -111,7 +111,7 @@ fn a_table_has_a_header_and_a_line_for_each() {
 }
 
 #[test]
-fn url_and_token_win_over_the_folder() {
+fn url_and_token_override_the_directory() {
     let local = Local::start();
     let file = local.cluster_json();
     let (url, token) =

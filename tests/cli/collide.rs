@@ -1,11 +1,12 @@
-//! `ringfence collide`: a guarded service is safe, and its unguarded twin is not, on every count.
+//! `ringfence collide`: a guarded service passes every conflict scenario, and its unguarded variant fails
+//! them.
 use crate::{
     approving::{Approving, foreign_approval},
     local::{Local, ringfence, stderr, stdout},
     service::Service,
 };
 use ringfence_client::Client;
-use ringfence_collide::{Kit, Scene, Verdict};
+use ringfence_collide::{Kit, Scenario, Verdict};
 use serde_json::Value;
 use std::{
     fs,
@@ -15,7 +16,7 @@ use std::{
 };
 
 const ROUTES: &str = "notification-policy";
-/// What can't be played with a write that puts nothing in.
+/// Scenarios that do not apply to a delete.
 const NOT_FOR_DELETE: [&str; 3] = ["first-test", "race", "altered"];
 
 fn verdicts(done: &Output) -> Vec<(String, String, String)> {
@@ -25,23 +26,24 @@ fn verdicts(done: &Output) -> Vec<(String, String, String)> {
     outcomes.map(|one| (text(one, "write"), text(one, "scene"), text(one, "verdict"))).collect()
 }
 
-/// The cluster has no policies that ask for approvals: these are played apart, below.
+/// Returns whether a scenario runs. This cluster has no approval policies, so approvals are tested separately
+/// below.
 fn is_played(write: &str, scene: &str) -> bool {
     scene != "other-approval" && (write != "delete" || !NOT_FOR_DELETE.contains(&scene))
 }
 
 #[test]
-fn the_guarded_service_is_safe_and_its_unguarded_twin_is_unsafe_on_every_count() {
+fn guarded_service_is_safe_and_unguarded_service_is_unsafe() {
     let local = Local::start();
     for (more, code, judged) in [("", 0, "safe"), ("--unguarded", 1, "unsafe")] {
         let service = Service::start("notification-policy", &local, more);
         let done = service.collide(&local, &service.routes(ROUTES), &["--output", "json"]).output().unwrap();
         assert_eq!(done.status.code(), Some(code), "{}{}", stdout(&done), stderr(&done));
         let verdicts = verdicts(&done);
-        assert_eq!(verdicts.len(), 3 * Scene::ALL.len());
+        assert_eq!(verdicts.len(), 3 * Scenario::ALL.len());
         for (write, scene, verdict) in verdicts {
             let expected = match &*scene {
-                // The twin takes what is right too: that is what makes its other answers mean something.
+                // The unguarded service accepts a valid write too, which serves as the control case.
                 "proper" => "safe",
                 scene if is_played(&write, scene) => judged,
                 _ => "skipped",
@@ -52,7 +54,7 @@ fn the_guarded_service_is_safe_and_its_unguarded_twin_is_unsafe_on_every_count()
 }
 
 #[tokio::test]
-async fn the_approval_of_another_operation_is_refused_by_the_guarded_service_alone() {
+async fn only_the_guarded_service_rejects_another_operations_approval() {
     let local = Local::start();
     let file = local.cluster_json();
     let token = file["tokens"]["orchestrator"].as_str().unwrap();
@@ -65,14 +67,14 @@ async fn the_approval_of_another_operation_is_refused_by_the_guarded_service_alo
         let routes = fs::read_to_string(service.routes(ROUTES)).unwrap().parse().unwrap();
         let kit = Kit::new(client.build().unwrap(), service.url.parse().unwrap(), routes);
         let kit = kit.with_foreign_approval(statement.clone());
-        let report = kit.play(&[Scene::OtherApproval], |_| {}).await.unwrap();
+        let report = kit.play(&[Scenario::OtherApproval], |_| {}).await.unwrap();
         let verdicts: Vec<Verdict> = report.outcomes.iter().map(|outcome| outcome.verdict).collect();
         assert_eq!(verdicts, [Verdict::Skipped, Verdict::Skipped, judged], "{report}");
     }
 }
 
 #[test]
-fn the_gate_opens_for_the_guarded_service_alone() {
+fn only_the_guarded_service_passes_the_gate() {
     let local = Local::start();
     for (more, code, said) in
         [("", 0, "fit for a wider scope: yes"), ("--unguarded", 1, "fit for a wider scope: no")]
@@ -94,7 +96,7 @@ fn the_gate_opens_for_the_guarded_service_alone() {
 }
 
 #[test]
-fn a_description_that_makes_no_sense_is_refused_with_its_place() {
+fn invalid_route_description_reports_the_error_location() {
     let local = Local::start();
     let service = Service::start("notification-policy", &local, "--unguarded");
     let routes = service.routes(ROUTES);
@@ -105,12 +107,12 @@ fn a_description_that_makes_no_sense_is_refused_with_its_place() {
 }
 
 #[test]
-fn writes_that_a_service_does_not_guard_yet_are_listed_first() {
+fn unguarded_writes_are_listed_first() {
     let local = Local::start();
     let service = Service::start("notification-policy", &local, "");
     let discovery = service.ask("GET", "/.well-known/ringfence-guard", &[], "").body.to_string();
     fs::write(service.script("guard.json"), discovery).unwrap();
-    // The document of a service that has a path more, as its owner wrote it.
+    // A hand-written OpenAPI document with one additional path.
     let openapi = "
 openapi: 3.1.0
 paths:
@@ -141,9 +143,9 @@ paths:
     assert_eq!(report["writes"][0]["standing"], "excepted");
 }
 
-/// The commands of docs/collide.md, in the order in which they are shown, with the description that is shown there.
+/// Runs the commands of the collide guide in order, with its route description.
 #[test]
-fn the_documentation_does_as_it_says() {
+fn documented_commands_work() {
     let local = Local::start();
     let service = Service::start("notification-policy", &local, "");
     let text = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides/collide.md")).unwrap();
@@ -165,7 +167,7 @@ fn the_documentation_does_as_it_says() {
         .unwrap();
     assert!(done.status.success(), "{}{}", stdout(&done), stderr(&done));
     assert!(stdout(&done).contains("fit for a wider scope: yes"));
-    for scene in Scene::ALL {
+    for scene in Scenario::ALL {
         assert!(text.contains(&format!("| `{scene}` |")), "{scene} is not described");
     }
 }

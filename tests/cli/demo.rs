@@ -19,7 +19,7 @@ fn demo(temporary: &Path) -> Command {
 }
 
 #[test]
-fn all_scenes_are_played_and_nothing_is_left() {
+fn demo_runs_all_scenarios_and_cleans_up() {
     let temporary = tempfile::tempdir().unwrap();
     let done = demo(temporary.path()).output().unwrap();
     let said = stdout(&done);
@@ -48,7 +48,7 @@ fn no_credential_is_shown_in_full() {
     }
 }
 
-/// Reads what a demo says up to a line that contains `text`; gives the cluster's folder.
+/// Reads demo output up to a line containing `text`, and returns the cluster directory.
 fn read_until(out: &mut impl BufRead, text: &str) -> PathBuf {
     let mut dir = PathBuf::new();
     for line in out.lines() {
@@ -64,7 +64,7 @@ fn read_until(out: &mut impl BufRead, text: &str) -> PathBuf {
 }
 
 #[test]
-fn an_interrupted_demo_takes_its_processes_along() {
+fn interrupted_demo_stops_its_child_processes() {
     let temporary = tempfile::tempdir().unwrap();
     let mut demo = demo(temporary.path()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut out = BufReader::new(demo.stdout.take().unwrap());

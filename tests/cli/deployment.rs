@@ -1,4 +1,4 @@
-//! A deployment whose answer was lost, and a newer commit that comes before anybody knows what became of it.
+//! Deployment scenarios, such as a newer commit arriving while the previous outcome is unknown.
 use crate::{
     local::{Local, stderr, stdout, until},
     postgres,
@@ -7,7 +7,7 @@ use crate::{
 use serde_json::{Value, json};
 use std::{fs, process::Output};
 
-/// One who deploys: a run with a lease, and a key for its one deployment.
+/// A run with a lease and an idempotency key for one deployment.
 struct Deployer<'a> {
     local: &'a Local,
     service: &'a Service,
@@ -30,7 +30,7 @@ impl<'a> Deployer<'a> {
         self.claim_of(None)
     }
 
-    /// Claims the deployment in place of a version.
+    /// Claims the deployment with an optional expected version.
     fn claim_of(&self, seen: Option<&str>) -> Output {
         let lease = self.lease["id"].as_str().unwrap();
         let arguments = ["op", "create", "release/prod-eu", "deploy", "--key", self.key, "--command"];
@@ -55,7 +55,7 @@ impl<'a> Deployer<'a> {
         self.send(&[precondition])
     }
 
-    /// With an approver's statement.
+    /// Deploys with an approval statement.
     fn deploy_with(&self, precondition: (&str, &str), statement: &str) -> Answer {
         self.send(&[precondition, ("ringfence-approval", statement)])
     }
@@ -67,14 +67,14 @@ impl<'a> Deployer<'a> {
     }
 }
 
-/// The service on a database of its own, with the token by which it sends receipts of what it did.
+/// Starts the service with a dedicated database and a token for submitting receipts.
 async fn releases(local: &Local) -> Service {
     let database = postgres::fresh_database().await;
     let token = local.cluster_json()["tokens"]["target"].as_str().unwrap().to_owned();
     Service::start_on(&postgres::dsn(&database), "releases", local, &format!("--token {token}"))
 }
 
-/// Has policy ask this of all deployments.
+/// Installs a policy with this requirement for all deployments.
 fn ask_of_deployments(local: &Local, what: &str) {
     let file = local.dir().join("policies.yaml");
     fs::write(&file, format!("rules:\n  - {{scope: release/**, actions: [deploy], {what}}}\n")).unwrap();
@@ -85,10 +85,10 @@ fn artifact(digit: &str) -> Value {
     json!({"artifact": format!("sha256:{}", digit.repeat(64))})
 }
 
-/// What a move changes, in this order.
+/// Resources that a move changes, in order.
 const PLACES: [&str; 2] = ["a", "b"];
 
-/// An operation of two steps, each with what takes it back, and the grant for both.
+/// A two-step operation with compensations, and a grant for both steps.
 struct Move<'a> {
     service: &'a Service,
     grant: String,
@@ -129,14 +129,14 @@ impl<'a> Move<'a> {
     }
 }
 
-/// What `audit reconcile` says, with its exit code.
+/// Returns the exit code and output of `audit reconcile`.
 fn reconciled(local: &Local, within: &str) -> (Option<i32>, String) {
     let told = local.command(&["audit", "reconcile", "--resource", within]).output().unwrap();
     (told.status.code(), stdout(&told) + &stderr(&told))
 }
 
 #[tokio::test]
-async fn a_newer_commit_is_refused_until_it_is_known_what_became_of_the_deployment_before_it() {
+async fn newer_commit_is_rejected_until_the_previous_outcome_is_known() {
     let local = Local::start();
     let service = releases(&local).await;
     ask_of_deployments(&local, "one_at_a_time: true");
@@ -144,7 +144,7 @@ async fn a_newer_commit_is_refused_until_it_is_known_what_became_of_the_deployme
     let newer = Deployer::new(&local, &service, "dep-2", "2");
 
     let begun = first.begin();
-    // The service has done it, and nobody reads what it answers.
+    // The service applies the write, but the response is treated as lost.
     assert_eq!(first.deploy(("if-none-match", "*")).status, 200);
     let refused = newer.claim();
     assert_eq!(refused.status.code(), Some(3), "{}", stdout(&refused));
@@ -160,7 +160,7 @@ async fn a_newer_commit_is_refused_until_it_is_known_what_became_of_the_deployme
     assert_eq!(newer.deploy(("if-match", "\"1\"")).header("etag"), "\"2\"");
     local.json(&["op", "complete", second["id"].as_str().unwrap(), "succeeded", "--status", "200"]);
 
-    // The service sends its receipts by itself.
+    // The service submits receipts automatically.
     let agree = "2 operations agree, 0 differ";
     until("both sides tell the same", || reconciled(&local, "release/**").1.starts_with(agree));
     let explained = stdout(&local.command(&["audit", "explain", id]).output().unwrap());
@@ -170,7 +170,7 @@ async fn a_newer_commit_is_refused_until_it_is_known_what_became_of_the_deployme
     let (code, told) = reconciled(&local, "config/**");
     assert!(code == Some(0) && told.starts_with("0 operations agree, 0 differ"), "{told}");
 
-    // Somebody says that a deployment was made, and no target has seen it.
+    // Report a deployment that no target has seen.
     let claimed = Deployer::new(&local, &service, "dep-3", "3").begin();
     let third = claimed["id"].as_str().unwrap();
     local.json(&["op", "complete", third, "succeeded", "--status", "200"]);
@@ -183,7 +183,7 @@ async fn a_newer_commit_is_refused_until_it_is_known_what_became_of_the_deployme
 }
 
 #[tokio::test]
-async fn each_step_of_an_approved_move_passes_with_its_own_statement_and_has_its_own_receipt() {
+async fn each_approved_step_has_its_own_statement_and_receipt() {
     let local = Local::start();
     let service = releases(&local).await;
     ask_of_deployments(&local, "approval: per_operation");
@@ -198,7 +198,7 @@ async fn each_step_of_an_approved_move_passes_with_its_own_statement_and_has_its
         let more = [("if-none-match", "*"), ("ringfence-approval", statement)];
         moving.put(PLACES[step], moving.key(step, "key"), &more, "1")
     };
-    // Statements go by pairs: that of a step, and that of what takes it back.
+    // Statements come in pairs: one for the step and one for its compensation.
     assert_eq!(deploy(0, 2).said(), "409 approval_mismatch");
     assert_eq!(deploy(0, 0).said(), "200");
     local.json(&["op", "complete", id, "succeeded", "--status", "200"]);
@@ -216,10 +216,10 @@ async fn each_step_of_an_approved_move_passes_with_its_own_statement_and_has_its
 }
 
 #[tokio::test]
-async fn an_operation_is_explained_by_receipts_that_know_its_step_alone() {
+async fn explain_finds_receipts_that_match_only_a_step() {
     let local = Local::start();
     let service = releases(&local).await;
-    // The service is sent the step under a key of its own, and hears nothing of an operation.
+    // The service receives the step with an unrelated key and no operation ID.
     let deployer = Deployer::new(&local, &service, "by-hand", "1");
     let command: Value = serde_json::from_str(&deployer.body).unwrap();
     let step = json!({"resource": "release/prod-eu", "action": "deploy", "command": command,
@@ -237,7 +237,7 @@ async fn an_operation_is_explained_by_receipts_that_know_its_step_alone() {
 }
 
 #[tokio::test]
-async fn what_takes_a_step_back_spares_what_somebody_else_has_changed_since() {
+async fn compensation_preserves_later_writes_by_others() {
     let local = Local::start();
     let service = releases(&local).await;
     let moving = Move::claim(&local, &service);
@@ -249,11 +249,11 @@ async fn what_takes_a_step_back_spares_what_somebody_else_has_changed_since() {
         let done = moving.put(place, moving.key(step, "key"), &[("if-none-match", "*")], "1");
         assert_eq!(done.header("etag"), "\"1\"");
     }
-    // Somebody else goes on from there.
+    // Another deployment writes on top of the first step.
     let from_the_first = [("if-match", "\"1\"")];
     assert_eq!(moving.put("a", "another-deployment", &from_the_first, "7").header("etag"), "\"2\"");
 
-    // Back, in the opposite order, each from the version that its step has made.
+    // Compensate in reverse order, expecting the version that each step produced.
     let back =
         |step: usize| moving.put(PLACES[step], moving.key(step, "compensation_key"), &from_the_first, "0");
     assert_eq!(back(1).said(), "200");
@@ -265,7 +265,7 @@ async fn what_takes_a_step_back_spares_what_somebody_else_has_changed_since() {
 }
 
 #[tokio::test]
-async fn after_a_precondition_that_failed_the_yes_is_worth_nothing_for_another_plan() {
+async fn approval_cannot_be_reused_after_a_failed_precondition() {
     let local = Local::start();
     let service = releases(&local).await;
     ask_of_deployments(&local, "approval: per_operation");
@@ -283,7 +283,7 @@ async fn after_a_precondition_that_failed_the_yes_is_worth_nothing_for_another_p
     let yes = approved(&first, None);
     assert_eq!(first.deploy_with(("if-none-match", "*"), &yes).said(), "200");
 
-    // Two were approved for version 1, and one of them comes first.
+    // Two deployments are approved for version 1, and one is applied first.
     let (second, third) =
         (Deployer::new(&local, &service, "dep-2", "2"), Deployer::new(&local, &service, "dep-3", "3"));
     let (for_second, for_third) = (approved(&second, Some("\"1\"")), approved(&third, Some("\"1\"")));
@@ -301,10 +301,10 @@ async fn after_a_precondition_that_failed_the_yes_is_worth_nothing_for_another_p
 }
 
 #[tokio::test]
-async fn a_write_that_nobody_planned_ends_the_approval_of_who_had_seen_what_it_replaced() {
+async fn unplanned_write_invalidates_approvals_for_the_replaced_version() {
     let local = Local::start();
     let service = releases(&local).await;
-    // Its grant is from before anybody had to be asked.
+    // This grant predates the approval policy.
     let in_a_hurry = Deployer::new(&local, &service, "by-hand-1", "1");
     assert_eq!(in_a_hurry.deploy(("if-none-match", "*")).said(), "200");
     ask_of_deployments(&local, "approval: per_operation");

@@ -1,4 +1,4 @@
-//! The ends of a lease, and what keeps it from ending, from the command line.
+//! Lease termination and renewal from the command line.
 use crate::local::{Local, lives, stderr, stdout, until};
 use rustix::process::Pid;
 use serde_json::Value;
@@ -26,11 +26,11 @@ fn acquire(local: &Local, run: &str, options: &[&str]) -> Value {
     local.json(&arguments)
 }
 
-/// A command with a child that hides, both deaf to SIGTERM.
+/// A command with a detached child. Both ignore SIGTERM.
 const DEAF_FAMILY: &str = r#"setsid sh -c 'trap "" TERM; echo $$ >> pids; for i in $(seq 600); do sleep 0.1; done' >/dev/null 2>&1 &
     trap "" TERM; echo $$ >> pids; echo $RINGFENCE_LEASE > lease; while :; do sleep 0.1; done"#;
 
-/// The family is stopped, and the lease given back, before the cluster would have ended it.
+/// Asserts that the process tree is stopped and the lease released before the cluster would end it.
 fn is_stopped_in_time(options: &[&str], told: &str) {
     let local = Local::start();
     let child = exec(&local, options, DEAF_FAMILY).spawn().unwrap();
@@ -49,12 +49,12 @@ fn is_stopped_in_time(options: &[&str], told: &str) {
 }
 
 #[test]
-fn a_command_that_holds_for_too_long_is_stopped_with_all_its_children_before_the_lease_ends() {
+fn max_hold_stops_the_process_tree_before_the_lease_ends() {
     is_stopped_in_time(&["--ttl-ms", "60000", "--max-hold-ms", "8000"], "max_hold_ms");
 }
 
 #[test]
-fn a_command_that_reports_no_progress_is_stopped_with_all_its_children_before_the_lease_ends() {
+fn stall_stops_the_process_tree_before_the_lease_ends() {
     is_stopped_in_time(&["--ttl-ms", "60000", "--stall-ms", "8000"], "no progress");
 }
 
@@ -69,7 +69,7 @@ fn a_command_that_reports_progress_keeps_its_lease_beyond_the_stall_time() {
 }
 
 #[test]
-fn a_lease_that_is_revoked_stops_the_command_and_another_fence_changes_nothing() {
+fn revoke_stops_the_command_only_with_the_matching_fence() {
     let local = Local::start();
     let script = "echo $RINGFENCE_LEASE $RINGFENCE_FENCE > lease; while :; do sleep 0.1; done";
     let child = exec(&local, &["--ttl-ms", "2000"], script).spawn().unwrap();
@@ -96,7 +96,7 @@ fn a_lease_that_is_revoked_stops_the_command_and_another_fence_changes_nothing()
 }
 
 #[test]
-fn a_heartbeat_renews_all_leases_of_a_run_and_tells_which_stall() {
+fn heartbeat_renews_all_leases_and_lists_stalling_ones() {
     let local = Local::start();
     let run = run(&local, "holder");
     let stalling = acquire(&local, &run, &["--stall-ms", "600000", "--ttl-ms", "600000"]);
@@ -124,7 +124,7 @@ fn a_heartbeat_renews_all_leases_of_a_run_and_tells_which_stall() {
 }
 
 #[test]
-fn an_admin_breaks_the_glass_and_nobody_else() {
+fn break_glass_requires_an_admin() {
     let local = Local::start();
     let run = run(&local, "holder");
     let held = acquire(&local, &run, &["--ttl-ms", "600000"]);
@@ -138,7 +138,7 @@ fn an_admin_breaks_the_glass_and_nobody_else() {
 }
 
 #[test]
-fn a_lock_delay_is_told_apart_from_a_holder() {
+fn lock_delay_is_distinguished_from_a_holder() {
     let local = Local::start();
     let (holder, other) = (run(&local, "holder"), run(&local, "other"));
     let held = acquire(&local, &holder, &["--lock-delay-ms", "60000", "--ttl-ms", "600000"]);

@@ -1,14 +1,15 @@
-//! The example services as real processes: guarded on every count, and each right in what it is an example of.
+//! The example services as real processes: each passes the collide scenarios and shows its intended
+//! behaviour.
 use crate::{
     local::{Local, stderr, stdout},
     postgres,
     service::{Answer, Service},
 };
-use ringfence_collide::Scene;
+use ringfence_collide::Scenario;
 use serde_json::json;
 use std::{fs, thread};
 
-/// A grant for a run of its own, and a key for each write.
+/// A client with its own run and grant that uses one key per write.
 struct Agent<'a> {
     service: &'a Service,
     grant: String,
@@ -35,7 +36,7 @@ impl<'a> Agent<'a> {
         self.send("POST", path, key, &[], body)
     }
 
-    /// Reads a resource, changes what was read, and writes it, until nobody was faster.
+    /// Retries a read-modify-write until it succeeds without a conflict.
     fn change(&self, path: &str, key: &str, change: impl Fn(&Answer) -> String) {
         for attempt in 0.. {
             let read = self.service.ask("GET", path, &[], "");
@@ -49,9 +50,9 @@ impl<'a> Agent<'a> {
     }
 }
 
-/// Whether a write has happened is what these are about: each service has to withstand them all.
-const DISPUTED: [Scene; 5] =
-    [Scene::LostAnswer, Scene::Copies, Scene::Restart, Scene::Altered, Scene::WorkerKilled];
+/// Scenarios in which a write's outcome is uncertain. Every service must pass them all.
+const DISPUTED: [Scenario; 5] =
+    [Scenario::LostAnswer, Scenario::Copies, Scenario::Restart, Scenario::Altered, Scenario::WorkerKilled];
 
 fn plays_safe(local: &Local, service: &Service, name: &str) {
     let done = service.collide(local, &service.routes(name), &[]).output().unwrap();
@@ -63,7 +64,7 @@ fn plays_safe(local: &Local, service: &Service, name: &str) {
 }
 
 #[test]
-fn one_event_is_one_ticket_whoever_notices_it() {
+fn one_event_creates_one_ticket_across_agents() {
     let local = Local::start();
     let service = Service::start("tickets", &local, "");
     plays_safe(&local, &service, "tickets");
@@ -122,7 +123,7 @@ fn no_member_is_lost() {
 }
 
 #[test]
-fn money_moves_once_though_every_answer_is_lost() {
+fn payment_executes_once_even_if_every_response_is_lost() {
     let local = Local::start();
     let service = Service::start("payments", &local, "");
     plays_safe(&local, &service, "payments");
@@ -159,7 +160,7 @@ fn money_moves_once_though_every_answer_is_lost() {
 }
 
 #[test]
-fn spellings_of_one_file_are_one_resource_and_no_line_is_lost() {
+fn path_aliases_are_one_resource_and_no_update_is_lost() {
     let local = Local::start();
     let root = tempfile::tempdir().unwrap();
     let there = root.path().join("src");
@@ -218,7 +219,7 @@ fn spellings_of_one_file_are_one_resource_and_no_line_is_lost() {
 }
 
 #[tokio::test]
-async fn a_release_names_what_can_not_change_and_moves_from_the_version_that_was_read() {
+async fn release_requires_an_immutable_artifact_and_the_current_version() {
     let database = postgres::fresh_database().await;
     let local = Local::start();
     let service = Service::start_on(&postgres::dsn(&database), "releases", &local, "");

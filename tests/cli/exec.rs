@@ -19,7 +19,7 @@ fn exec(local: &Local, options: &[&str], script: &str) -> Command {
     command
 }
 
-/// The pids that a script has written to this file, once there are so many.
+/// Waits until the file contains `count` PIDs and returns them.
 fn pids(file: &Path, count: usize) -> Vec<Pid> {
     let mut found = Vec::new();
     until("the script has written its pids", || {
@@ -39,11 +39,11 @@ fn finish(child: Child) -> (Option<i32>, String) {
     (done.status.code(), stderr(&done))
 }
 
-/// A process that hides: a session of its own, and deaf to SIGTERM.
+/// A child process that starts its own session and ignores SIGTERM.
 const HIDDEN_CHILD: &str = r#"setsid sh -c 'trap "" TERM; echo $$ >> pids; for i in $(seq 600); do sleep 0.1; done' >/dev/null 2>&1 & echo $$ >> pids; "#;
 
 #[test]
-fn the_command_finds_fence_and_grant_and_its_exit_code_is_passed_on() {
+fn command_receives_fence_and_grant_and_its_exit_code_is_propagated() {
     let local = Local::start();
     let script = r#"
         test "$(cat "$RINGFENCE_GRANT_FILE")" = "$RINGFENCE_GRANT" || exit 90
@@ -65,7 +65,7 @@ fn the_command_finds_fence_and_grant_and_its_exit_code_is_passed_on() {
 }
 
 #[test]
-fn the_command_has_the_credential_of_its_run_and_no_way_to_others() {
+fn command_receives_only_its_run_credential() {
     let local = Local::start();
     let script = r#"
         test -z "${RINGFENCE_DIR+set}" || exit 90
@@ -79,13 +79,13 @@ fn the_command_has_the_credential_of_its_run_and_no_way_to_others() {
 }
 
 #[test]
-fn a_command_in_the_foreground_reads_from_the_terminal_and_ctrl_z_does_not_keep_the_lease_for_nothing() {
+fn foreground_command_reads_the_terminal_and_is_not_suspended_by_ctrl_z() {
     let local = Local::start();
     let binary = env!("CARGO_BIN_EXE_ringfence");
     let script = r#"echo $$ >> pids; read answer; test "$answer" = yes"#;
-    // With job control, as a shell has it that somebody types in.
+    // Enable job control, as in an interactive shell.
     let typed = format!("set -m; {binary} lease exec --scope {SCOPE} -- sh -c '{script}'; exit $?");
-    // Gives it a terminal of its own (util-linux).
+    // `script` (util-linux) provides a pseudoterminal.
     let mut terminal = Command::new("script");
     terminal.args(["--quiet", "--return", "--command", &typed, "/dev/null"]);
     terminal.env("RINGFENCE_DIR", local.dir()).current_dir(local.dir());
@@ -98,7 +98,7 @@ fn a_command_in_the_foreground_reads_from_the_terminal_and_ctrl_z_does_not_keep_
 }
 
 #[test]
-fn what_the_command_has_left_is_reaped_and_it_is_told_that_it_stands_still() {
+fn orphans_are_reaped_and_a_stopped_command_is_reported() {
     let local = Local::start();
     let script = r#"(sh -c 'echo $$ >> pids' &); kill -STOP $$; until test -e go; do sleep 0.05; done"#;
     let mut child = exec(&local, &[], script).spawn().unwrap();
@@ -112,7 +112,7 @@ fn what_the_command_has_left_is_reaped_and_it_is_told_that_it_stands_still() {
 }
 
 #[test]
-fn a_run_that_is_named_or_is_the_credential_lives_on() {
+fn caller_supplied_run_is_not_ended() {
     let local = Local::start();
     let run = local.json(&["run", "create", "mine"]);
     let (id, token) = (run["id"].as_str().unwrap(), run["token"].as_str().unwrap());
@@ -138,7 +138,7 @@ fn the_command_does_not_run_without_the_lease() {
 }
 
 #[test]
-fn each_renewal_brings_a_new_grant_to_the_file() {
+fn each_renewal_updates_the_grant_file() {
     let local = Local::start();
     let script = r#"while test "$(cat "$RINGFENCE_GRANT_FILE")" = "$RINGFENCE_GRANT"; do sleep 0.05; done"#;
     let started = Instant::now();
@@ -162,7 +162,7 @@ fn a_revoked_run_stops_the_command_and_all_its_children() {
 }
 
 #[test]
-fn a_cluster_that_is_gone_stops_the_command_before_the_lease_could_be_anothers() {
+fn outage_stops_the_command_before_the_lease_can_be_reassigned() {
     const TTL: Duration = Duration::from_secs(5);
     let local = Local::start();
     let script = format!("{HIDDEN_CHILD} trap '' TERM; while :; do sleep 0.1; done");
@@ -171,7 +171,7 @@ fn a_cluster_that_is_gone_stops_the_command_before_the_lease_could_be_anothers()
     for node in local.node_pids() {
         kill_process(node, Signal::STOP).unwrap();
     }
-    // No renewal can have been answered after this: the lease ends at the latest a ttl from here.
+    // No renewal can succeed after this point, so the lease ends within one TTL.
     let cut_off = Instant::now();
     until("the command is gone", || !family.iter().copied().any(lives));
     let took = cut_off.elapsed();
@@ -184,7 +184,7 @@ fn a_cluster_that_is_gone_stops_the_command_before_the_lease_could_be_anothers()
 }
 
 #[test]
-fn a_signal_is_passed_on_and_the_lease_released() {
+fn signal_is_forwarded_and_the_lease_is_released() {
     let local = Local::start();
     let script = "trap 'exit 42' TERM; echo $$ > pids; while :; do sleep 0.1; done";
     let child = exec(&local, &[], script).spawn().unwrap();
@@ -196,7 +196,7 @@ fn a_signal_is_passed_on_and_the_lease_released() {
 }
 
 #[test]
-fn a_command_that_stands_still_hears_of_a_signal_and_a_stop_of_the_terminal_is_not_obeyed() {
+fn stopped_command_receives_signals_and_sigtstp_is_ignored() {
     let local = Local::start();
     let script = r#"trap 'exit 9' INT; echo $$ >> pids; kill -STOP $$; while :; do sleep 0.05; done"#;
     let child = exec(&local, &[], script).spawn().unwrap();
@@ -210,7 +210,7 @@ fn a_command_that_stands_still_hears_of_a_signal_and_a_stop_of_the_terminal_is_n
 }
 
 #[test]
-fn what_the_command_leaves_running_does_not_outlive_the_lease() {
+fn background_children_do_not_outlive_the_lease() {
     let local = Local::start();
     let script = format!("{HIDDEN_CHILD} until test $(wc -l < pids) = 2; do sleep 0.05; done; exit 5");
     let child = exec(&local, &["--ttl-ms", "2000"], &script).spawn().unwrap();
@@ -220,12 +220,12 @@ fn what_the_command_leaves_running_does_not_outlive_the_lease() {
     assert!(!family.into_iter().any(lives));
 }
 
-/// As with `sudo`, seen from the other side: one who may not signal others starts a command as somebody else.
+/// Simulates `sudo`: the child runs as another user, and the parent lacks permission to signal it.
 #[test]
 #[ignore = "needs root"]
 fn the_lease_is_kept_while_a_child_cannot_be_stopped_as_root() {
     let local = Local::start();
-    // Until it is `sleep` it may still be root's, and can be stopped.
+    // Until it executes `sleep`, the child may still run as root and can be signalled.
     let script = "setpriv --reuid 65534 --regid 65534 --clear-groups sleep 60 >/dev/null 2>&1 & echo $!
         while grep -qvx sleep /proc/$!/comm; do sleep 0.01; done";
     let exec = exec(&local, &["--ttl-ms", "60000"], script);

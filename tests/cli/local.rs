@@ -1,4 +1,4 @@
-//! A cluster of `ringfence up` in a folder of its own, and the commands that talk to it.
+//! A `ringfence up` cluster in a dedicated directory, and helpers for running commands against it.
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -10,10 +10,10 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// How long a state is waited for before the test fails. Long: these machines are busy.
+/// Timeout for an expected state, generous because test machines are busy.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The program, without what the environment of the test may say of clusters.
+/// Returns a `ringfence` command without inherited cluster environment variables.
 pub(crate) fn ringfence() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ringfence"));
     for (name, _) in std::env::vars_os() {
@@ -28,7 +28,7 @@ pub(crate) fn ringfence() -> Command {
 /// A running `ringfence up`.
 pub(crate) struct Local {
     dir: PathBuf,
-    /// `None` where somebody else removes it.
+    /// `None` if the caller owns the directory.
     _folder: Option<TempDir>,
     up: Option<Child>,
     pub(crate) ready: String,
@@ -43,14 +43,14 @@ impl Local {
         local
     }
 
-    /// `up` in a folder that is there already and outlives this.
+    /// Runs `up` in an existing directory, which is not removed on drop.
     pub(crate) fn adopt(dir: &Path) -> Self {
         let mut local = Self { dir: dir.to_owned(), _folder: None, up: None, ready: String::new() };
         local.start_again();
         local
     }
 
-    /// `up` in the same folder.
+    /// Runs `up` again in the same directory.
     pub(crate) fn start_again(&mut self) {
         let mut up = ringfence();
         up.args(["up", "--port", "0", "--dir"]).arg(self.dir());
@@ -67,7 +67,7 @@ impl Local {
         &self.dir
     }
 
-    /// What `up` has written to standard error.
+    /// Returns the standard error output of `up`.
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.dir().join("up.log")).unwrap_or_default()
     }
@@ -85,35 +85,35 @@ impl Local {
         file["nodes"].as_array().unwrap().iter().map(|node| pid(&node["pid"])).collect()
     }
 
-    /// The program, which finds this cluster.
+    /// Returns a `ringfence` command configured for this cluster.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = ringfence();
         command.env("RINGFENCE_DIR", self.dir()).args(arguments);
         command
     }
 
-    /// What a command that succeeds answers.
+    /// Runs a command, asserts success and returns its JSON output.
     pub(crate) fn json(&self, arguments: &[&str]) -> Value {
         let done = self.command(arguments).args(["--output", "json"]).output().unwrap();
         assert!(done.status.success(), "{arguments:?}: {}", stderr(&done));
         serde_json::from_slice(&done.stdout).unwrap()
     }
 
-    /// SIGTERM to `up`; gives its exit code.
+    /// Sends SIGTERM to `up` and returns its exit code.
     pub(crate) fn stop(&mut self) -> Option<i32> {
         let mut up = self.up.take().unwrap();
         kill_process(Pid::from_child(&up), Signal::TERM).unwrap();
         up.wait().unwrap().code()
     }
 
-    /// SIGKILL to `up` alone.
+    /// Sends SIGKILL to `up` only.
     pub(crate) fn kill_up(&mut self) {
         let mut up = self.up.take().unwrap();
         up.kill().unwrap();
         up.wait().unwrap();
     }
 
-    /// SIGKILL to everything.
+    /// Sends SIGKILL to `up` and all nodes.
     pub(crate) fn kill_all(&mut self) {
         self.kill_up();
         self.kill_nodes();
@@ -143,7 +143,7 @@ pub(crate) fn pid(value: &Value) -> Pid {
     Pid::from_raw(value.as_i64().unwrap().try_into().unwrap()).unwrap()
 }
 
-/// Whether a process is there and has not ended.
+/// Returns whether a process exists and has not exited.
 pub(crate) fn lives(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid()));
     stat.is_ok_and(|text| !text.contains(") Z "))

@@ -1,4 +1,4 @@
-//! The command line as its users have it: real processes, exit codes, files, signals.
+//! End-to-end CLI tests with real processes, exit codes, files and signals.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on has failed")]
 mod approving;
 mod audit;

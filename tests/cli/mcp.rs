@@ -1,4 +1,4 @@
-//! `ringfence mcp` as an agent host has it: a process on pipes, driven by the SDK's own client, against a real cluster.
+//! `ringfence mcp` as a subprocess, driven over stdio by the SDK's client against a real cluster.
 use crate::local::{Local, ringfence, stderr};
 use ringfence_client::Client;
 use ringfence_protocol::body::Verify;
@@ -14,13 +14,13 @@ use tokio::process::Child;
 
 const SCOPE: &str = "release/prod-eu";
 
-/// A host with a model that has nothing but the tools.
+/// An MCP host whose model can only call the tools.
 struct Host {
     process: Child,
     session: RunningService<RoleClient, ()>,
-    /// All that the model was told.
+    /// All output returned to the model.
     heard: String,
-    /// Whether the last call is said to have failed.
+    /// Whether the last call returned an error.
     failed: bool,
 }
 
@@ -89,7 +89,7 @@ fn operations(local: &Local) -> usize {
 }
 
 #[tokio::test]
-async fn a_model_does_a_thing_once_though_its_process_is_killed_and_asks_again() {
+async fn operation_executes_once_across_a_kill_and_retry() {
     let local = Local::start();
     let (token, (_folder, notebook)) = (run(&local), notebook());
     let mut host = Host::start(&local, &token, &notebook).await;
@@ -157,7 +157,7 @@ fn client(local: &Local, role: &str) -> Client {
 }
 
 #[tokio::test]
-async fn only_a_person_approves_and_the_model_gets_what_the_target_wants_to_see() {
+async fn only_a_person_can_approve_and_the_model_receives_the_statement() {
     let local = Local::start();
     let (token, (_folder, notebook)) = (run(&local), notebook());
     let rules = json!({"rules": [
@@ -189,7 +189,7 @@ async fn only_a_person_approves_and_the_model_gets_what_the_target_wants_to_see(
     let wish = |slot| json!({"slot": slot, "resource": "window/db", "action": "patch", "command": 1});
     let claimed = host.call("claim_operation", wish("patch")).await;
     let start = json!({"key": claimed["key"], "lease": leased["lease"]["id"]});
-    // Nobody decides in time.
+    // The approval expires without a decision.
     let late = loop {
         let told = host.call("start_operation", start.clone()).await;
         if told["outcome"] != "in_progress" {
@@ -206,7 +206,7 @@ async fn only_a_person_approves_and_the_model_gets_what_the_target_wants_to_see(
 }
 
 #[tokio::test]
-async fn a_model_plans_keeps_what_it_has_and_says_how_each_thing_ended() {
+async fn model_can_plan_renew_leases_and_report_outcomes() {
     let local = Local::start();
     let (token, (_folder, notebook)) = (run(&local), notebook());
     let mut host = Host::start(&local, &token, &notebook).await;
@@ -236,7 +236,7 @@ async fn a_model_plans_keeps_what_it_has_and_says_how_each_thing_ended() {
 }
 
 #[tokio::test]
-async fn two_models_with_one_task_do_each_thing_of_it_once() {
+async fn two_models_sharing_a_task_execute_each_operation_once() {
     let local = Local::start();
     let (ours, theirs) = (notebook(), notebook());
     let mut first = Host::start(&local, &run(&local), &ours.1).await;
@@ -261,7 +261,7 @@ async fn two_models_with_one_task_do_each_thing_of_it_once() {
 }
 
 #[test]
-fn a_model_gets_no_credential_but_a_runs_own() {
+fn mcp_accepts_only_a_run_credential() {
     let (_folder, notebook) = notebook();
     let mut command = ringfence();
     command.args(["mcp", "--url", "http://127.0.0.1:1", "--token", "rft_of_an_orchestrator", "--notebook"]);

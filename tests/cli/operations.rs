@@ -1,4 +1,4 @@
-//! `ringfence op`, `approval` and `policy`: from a file of rules to an operation that somebody approved.
+//! `ringfence op`, `approval` and `policy`: from a policy file to an approved operation.
 use crate::{
     local::{Local, ringfence, stderr, stdout},
     service::Service,
@@ -18,7 +18,7 @@ fn command(artifact: &str) -> String {
 }
 
 #[test]
-fn policy_check_says_what_a_request_would_meet_without_a_cluster() {
+fn policy_check_evaluates_a_request_offline() {
     let check = |arguments: &[&str]| -> Output {
         ringfence().args(["policy", "check", &policies()]).args(arguments).output().unwrap()
     };
@@ -46,7 +46,7 @@ fn policy_check_says_what_a_request_would_meet_without_a_cluster() {
 }
 
 #[test]
-fn the_policies_that_are_shipped_ask_what_each_kind_of_work_needs() {
+fn example_policies_enforce_their_requirements() {
     let payment = r#"{"order": "acme", "amount_minor": "1250"}"#;
     let (number, float) = (payment.replace("\"1250\"", "1250"), payment.replace("\"1250\"", "12.5"));
     let ticket = r#"{"source": "alerts", "title": "rotate the certificate"}"#;
@@ -87,7 +87,7 @@ fn the_policies_that_are_shipped_ask_what_each_kind_of_work_needs() {
 }
 
 #[test]
-fn a_whole_operation_is_checked_with_its_steps_and_as_a_rollback() {
+fn policy_check_covers_steps_and_rollbacks() {
     let step = r#"{"resource": "release/a", "action": "deploy", "command": {"artifact": "main"},
         "compensation": {"action": "deploy", "command": {}}}"#;
     let wish = |step: &str| format!(r#"{{"resource": "release/all", "action": "move", "steps": [{step}]}}"#);
@@ -111,7 +111,7 @@ fn a_whole_operation_is_checked_with_its_steps_and_as_a_rollback() {
 }
 
 #[test]
-fn an_operation_goes_from_a_claim_through_a_yes_to_its_end() {
+fn operation_is_claimed_approved_and_completed() {
     let local = Local::start();
     local.json(&["policy", "put", &policies(), "--if-match", "0"]);
     let run = local.json(&["run", "create", "roll out"]);
@@ -159,14 +159,14 @@ fn an_operation_goes_from_a_claim_through_a_yes_to_its_end() {
 
     assert_eq!(local.json(&["audit", "explain", operation])["state"], "queued");
     local.json(&["op", "start", operation]);
-    // Its approval, consumed by that, has a state of its own.
+    // The consumed approval's state must not be reported as the operation's.
     assert_eq!(local.json(&["audit", "explain", operation])["state"], "running");
     local.json(&["op", "complete", operation, "succeeded", "--status", "201", "--reference", "dep-9"]);
     let explained = stdout(&local.command(&["audit", "explain", operation]).output().unwrap());
     for part in ["dep-118", "dep-9", "as its executor says"] {
         assert!(explained.contains(part), "{part}: {explained}");
     }
-    // What came with its key, and was something else, is in dispute later.
+    // A different command sent with the same key appears in the audit records of the operation.
     let mut other = create;
     let changed = format!("sha256:{}", "2".repeat(64));
     let changed = self::command(&changed);
@@ -189,7 +189,7 @@ fn an_operation_goes_from_a_claim_through_a_yes_to_its_end() {
 }
 
 #[test]
-fn a_receipt_belongs_to_the_operation_under_whose_lease_it_was_written_though_another_means_the_same() {
+fn receipt_is_matched_by_lease_when_fingerprints_are_equal() {
     let local = Local::start();
     let begin = |key: &str| {
         let run = local.json(&["run", "create", key]);
@@ -225,7 +225,7 @@ fn a_receipt_belongs_to_the_operation_under_whose_lease_it_was_written_though_an
 }
 
 #[test]
-fn an_operation_is_called_off_denied_allowed_beforehand_or_found_out_about() {
+fn operation_can_be_canceled_denied_preapproved_or_resolved() {
     let local = Local::start();
     let rules = local.dir().join("rules.yaml");
     let rule =
@@ -272,7 +272,7 @@ fn an_operation_is_called_off_denied_allowed_beforehand_or_found_out_about() {
 }
 
 #[test]
-fn an_approval_is_for_the_command_as_the_service_makes_it_which_a_preview_tells() {
+fn approval_covers_the_normalized_command_returned_by_preview() {
     let local = Local::start();
     let service = Service::start("groups", &local, "");
     let file = local.dir().join("policies.yaml");
@@ -283,9 +283,9 @@ fn an_approval_is_for_the_command_as_the_service_makes_it_which_a_preview_tells(
     let acquire = ["lease", "acquire", "--run", run["id"].as_str().unwrap(), "--ttl-ms", "600000"];
     let lease = local.json(&[&acquire[..], &scopes].concat());
     let (id, grant) = (lease["id"].as_str().unwrap(), ("ringfence-grant", lease["grant"].as_str().unwrap()));
-    // To the service it is a set: the order is no part of it.
+    // The service treats the members as a set, so their order is not part of the command.
     let body = r#"{"members": ["zoe", "ann"]}"#;
-    // Has a command approved, and sends the body.
+    // Gets a command approved, then sends the body.
     let replace = |group: &str, command: &str| {
         let resource = format!("group/{group}");
         let key = format!("members-of-the-{group}");

@@ -15,13 +15,13 @@ fn plan(local: &Local, arguments: &[&str]) -> Output {
     local.command(&["plan"]).args(arguments).output().unwrap()
 }
 
-/// The lines of a table, each cut into words.
+/// Splits each line of a table into words.
 fn words(text: &str) -> Vec<Vec<&str>> {
     text.lines().map(|line| line.split_whitespace().collect()).collect()
 }
 
 #[test]
-fn the_examples_say_who_is_in_whose_way_and_give_3() {
+fn example_plans_list_conflicts_and_exit_3() {
     let local = Local::start();
     let rotation = example("token-rotation.yaml");
     let done = plan(&local, &[rotation.to_str().unwrap()]);
@@ -57,7 +57,7 @@ fn the_examples_say_who_is_in_whose_way_and_give_3() {
 }
 
 #[test]
-fn jobs_that_can_all_start_give_0_and_a_live_lease_in_the_way_3() {
+fn plan_exits_0_if_unblocked_and_3_if_a_lease_blocks_it() {
     let local = Local::start();
     let file = local.dir().join("jobs.json");
     let jobs = r#"{"jobs":[{"name":"deploy","write_set":[{"scope":"release/prod-eu","mode":"exclusive"}]}]}"#;
@@ -84,7 +84,7 @@ fn jobs_that_can_all_start_give_0_and_a_live_lease_in_the_way_3() {
 }
 
 #[test]
-fn a_plan_comes_from_standard_input_too() {
+fn plan_can_be_read_from_standard_input() {
     let local = Local::start();
     let mut child = local
         .command(&["plan", "-"])
@@ -100,7 +100,7 @@ fn a_plan_comes_from_standard_input_too() {
 }
 
 #[test]
-fn a_file_that_can_not_be_read_is_1_and_says_where() {
+fn invalid_file_exits_1_and_reports_the_location() {
     let folder = tempfile::tempdir().unwrap();
     let of = |name: &str, text: &str| {
         let path = folder.path().join(name);

@@ -36,7 +36,7 @@ fn acquire_waiting(local: &Local, run: &str, scope: &str) -> Child {
     quiet(command)
 }
 
-/// Those that wait, once there are so many.
+/// Waits until there are `count` waiters and returns them.
 fn waiting(local: &Local, count: usize) -> Vec<Value> {
     let mut found = Vec::new();
     until("so many wait", || {
@@ -53,7 +53,7 @@ fn finish(child: Child) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn commands_wait_their_turn_and_run_in_the_order_in_which_they_came() {
+fn queued_commands_run_in_arrival_order() {
     let local = Local::start();
     let first =
         exec(&local, None, "until test -e go; do sleep 0.05; done; echo first $RINGFENCE_FENCE >> log");
@@ -95,7 +95,7 @@ fn an_interrupt_while_waiting_leaves_the_queue_at_once() {
         let (ended, _, said) = finish(child);
         assert_eq!(ended, Some(code), "{said}");
         let left = local.json(&["lease", "show", &waiter]);
-        // One that nobody asked after any more would have expired.
+        // An abandoned waiter would have the reason `expired`.
         assert_eq!(
             (left["state"].as_str(), left["reason"].as_str()),
             (Some("ended"), Some("released")),
@@ -108,7 +108,7 @@ fn an_interrupt_while_waiting_leaves_the_queue_at_once() {
 }
 
 #[test]
-fn a_wait_in_vain_is_3_and_says_the_place_and_what_was_in_the_way() {
+fn wait_timeout_exits_3_and_reports_position_and_blockers() {
     let local = Local::start();
     let (holder, other) = (run(&local, "holder"), run(&local, "other"));
     let held = acquire(&local, &holder, SCOPE);
@@ -122,7 +122,7 @@ fn a_wait_in_vain_is_3_and_says_the_place_and_what_was_in_the_way() {
 }
 
 #[test]
-fn a_deadlock_is_3_and_shows_the_circle() {
+fn deadlock_exits_3_and_shows_the_cycle() {
     let local = Local::start();
     let (a, b) = (run(&local, "a"), run(&local, "b"));
     let held = acquire(&local, &a, "svc/x");
@@ -144,7 +144,7 @@ fn a_deadlock_is_3_and_shows_the_circle() {
 }
 
 #[test]
-fn tables_show_who_waits_and_at_which_place() {
+fn tables_show_waiters_and_queue_positions() {
     let local = Local::start();
     let (holder, other) = (run(&local, "holder"), run(&local, "other"));
     let held = acquire(&local, &holder, SCOPE);
@@ -164,7 +164,7 @@ fn tables_show_who_waits_and_at_which_place() {
 }
 
 #[test]
-fn a_key_can_be_cancelled_before_and_after_it_was_asked_for_with() {
+fn key_can_be_cancelled_before_or_after_its_acquire() {
     let local = Local::start();
     let run = run(&local, "holder");
     let wish = |key: &str| {
@@ -182,7 +182,7 @@ fn a_key_can_be_cancelled_before_and_after_it_was_asked_for_with() {
 }
 
 #[test]
-fn whoever_waits_behind_a_killed_holder_is_granted_when_its_lease_expires_and_told_of_it() {
+fn waiter_is_granted_and_notified_when_a_killed_holders_lease_expires() {
     let local = Local::start();
     let (holder, other) = (run(&local, "holder"), run(&local, "other"));
     let mut command =
@@ -210,14 +210,14 @@ fn whoever_waits_behind_a_killed_holder_is_granted_when_its_lease_expires_and_to
 }
 
 #[test]
-fn commands_that_wait_go_on_waiting_when_their_node_dies() {
+fn queued_commands_keep_waiting_when_their_node_is_killed() {
     let local = Local::start();
     let held = acquire(&local, &run(&local, "holder"), SCOPE);
     let first = exec(&local, None, "echo first >> log");
     waiting(&local, 1);
     let second = exec(&local, None, "echo second >> log");
     waiting(&local, 2);
-    // Where all ask first.
+    // Kill the node that all clients try first.
     kill_process(local.node_pids()[0], Signal::KILL).unwrap();
     local.json(&["lease", "release", held["id"].as_str().unwrap()]);
     for child in [first, second] {

@@ -22,7 +22,7 @@ fn names(folder: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_local_cluster_comes_up_from_its_backup_with_all_nodes_and_what_they_had_is_set_aside() {
+fn restore_brings_up_all_local_nodes_and_moves_old_data_aside() {
     let mut local = Local::start();
     let kept = acquire(&local, "svc/kept");
     let file = local.dir().join("monday.backup");
@@ -54,18 +54,18 @@ fn a_local_cluster_comes_up_from_its_backup_with_all_nodes_and_what_they_had_is_
         assert_eq!(found, ["data", "data.before-restore-1", "node.log"]);
     }
 
-    // Once more, with the tokens: then what knows them goes on.
+    // Restore again, keeping tokens, so that existing clients continue to work.
     local.stop();
     ok(&local, &[&restore[..], &["--keep-tokens"]].concat());
     let gone = local.cluster_file().exists();
     assert!(gone, "the file of tokens that are good stays");
-    // Those in the file are younger than the backup: the cluster has never heard of them.
+    // The tokens in the file are newer than the backup, so the cluster does not know them.
     local.start_again();
     acquire(&local, "svc/kept");
 }
 
 #[test]
-fn a_backup_is_a_file_and_a_restore_removes_nothing_that_it_has_not_made() {
+fn backup_requires_a_regular_file_and_restore_keeps_unrelated_files() {
     let mut local = Local::start();
     for other in ["-", "/dev/null"] {
         let refused = local.command(&["cluster", "backup", other]).output().unwrap();
@@ -86,7 +86,7 @@ fn a_backup_is_a_file_and_a_restore_removes_nothing_that_it_has_not_made() {
 }
 
 #[test]
-fn a_new_folder_gets_a_whole_cluster_and_a_file_that_is_no_backup_changes_nothing() {
+fn restore_populates_a_new_directory_and_invalid_backup_changes_nothing() {
     let mut local = Local::start();
     acquire(&local, "svc/kept");
     let file = local.dir().join("monday.backup");

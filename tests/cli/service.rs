@@ -18,7 +18,7 @@ cd "$(dirname "$0")"
 echo $! >pid
 "#;
 
-/// Comes back once it is gone: only then is the address free.
+/// Kills the service and waits for it to exit, so that its address is free.
 const KILL: &str = r#"#!/bin/sh
 cd "$(dirname "$0")"
 pid=$(cat pid)
@@ -31,11 +31,11 @@ pub(crate) struct Service {
     pub(crate) url: String,
 }
 
-/// What a service answered.
+/// A response from the service.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
-    /// In lower case, a line each.
+    /// Headers in lower case, one per line.
     head: String,
     pub(crate) body: Value,
 }
@@ -93,7 +93,7 @@ impl Service {
         fs::read_to_string(self.script(name)).unwrap_or_default()
     }
 
-    /// A description of its routes that also says how it is killed and started again.
+    /// Writes a route description that includes the service's kill and start commands.
     pub(crate) fn routes(&self, name: &str) -> PathBuf {
         let file = format!("{name}.yaml");
         let file: PathBuf = [env!("CARGO_MANIFEST_DIR"), "examples", "collide", &file].iter().collect();
@@ -104,7 +104,7 @@ impl Service {
         routes
     }
 
-    /// `ringfence collide` against it.
+    /// Returns a `ringfence collide` command for this service.
     pub(crate) fn collide(&self, local: &Local, routes: &Path, more: &[&str]) -> Command {
         let mut command = ringfence();
         command

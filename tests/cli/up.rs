@@ -19,7 +19,7 @@ fn mode(local: &Local, name: &str) -> u32 {
 }
 
 #[test]
-fn a_local_cluster_says_when_it_is_ready_and_leaves_what_its_owner_needs() {
+fn up_reports_readiness_and_writes_connection_details() {
     let local = Local::start();
     let file = local.cluster_json();
     assert_eq!(members(&file), ["cluster", "nodes", "tokens"]);
@@ -43,7 +43,7 @@ fn a_local_cluster_says_when_it_is_ready_and_leaves_what_its_owner_needs() {
 }
 
 #[test]
-fn each_role_has_a_token_that_serves_it() {
+fn each_role_has_a_working_token() {
     let local = Local::start();
     for role in ["operator", "admin", "orchestrator", "target", "approver", "auditor"] {
         local.json(&["cluster", "status", "--role", role]);
@@ -58,7 +58,7 @@ fn each_role_has_a_token_that_serves_it() {
 }
 
 #[test]
-fn the_same_folder_is_the_same_cluster_after_everything_was_killed() {
+fn cluster_resumes_from_its_directory_after_all_processes_are_killed() {
     let mut local = Local::start();
     let run = local.json(&["run", "create", "long"]);
     let run = run["id"].as_str().unwrap();
@@ -78,7 +78,7 @@ fn the_same_folder_is_the_same_cluster_after_everything_was_killed() {
 }
 
 #[test]
-fn a_second_up_in_a_folder_is_refused_and_the_first_goes_on() {
+fn second_up_in_a_directory_fails_without_affecting_the_first() {
     let local = Local::start();
     let second = ringfence().args(["up", "--dir"]).arg(local.dir()).output().unwrap();
     assert_eq!(second.status.code(), Some(1));
@@ -87,7 +87,7 @@ fn a_second_up_in_a_folder_is_refused_and_the_first_goes_on() {
 }
 
 #[test]
-fn what_was_chosen_for_a_folder_is_not_changed_silently() {
+fn settings_of_an_existing_directory_are_not_changed_silently() {
     let mut local = Local::start();
     local.stop();
     for (option, value, named) in [("--nodes", "5", "3 nodes"), ("--port", "7101", "port")] {
@@ -98,7 +98,7 @@ fn what_was_chosen_for_a_folder_is_not_changed_silently() {
 }
 
 #[test]
-fn a_port_in_use_is_named_with_what_to_do() {
+fn port_in_use_error_names_the_port_and_the_fix() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
     let folder = tempfile::tempdir().unwrap();
@@ -111,7 +111,7 @@ fn a_port_in_use_is_named_with_what_to_do() {
 }
 
 #[test]
-fn a_node_that_dies_is_reported_and_the_command_that_is_named_starts_it_again() {
+fn node_exit_is_reported_with_a_working_restart_command() {
     let local = Local::start();
     let file = local.cluster_json();
     let node = &file["nodes"][1];
@@ -129,7 +129,7 @@ fn a_node_that_dies_is_reported_and_the_command_that_is_named_starts_it_again() 
 }
 
 #[test]
-fn a_stop_stops_the_nodes_and_whoever_kills_up_alone_is_told_what_still_runs() {
+fn stopping_up_stops_the_nodes_and_orphaned_nodes_are_reported() {
     let mut local = Local::start();
     let nodes = local.node_pids();
     assert_eq!(local.stop(), Some(0));
@@ -145,7 +145,7 @@ fn a_stop_stops_the_nodes_and_whoever_kills_up_alone_is_told_what_still_runs() {
 }
 
 #[test]
-fn an_option_of_serve_wins_over_the_file() {
+fn serve_option_overrides_the_config_file() {
     let local = Local::start();
     let config = local.dir().join("node-1.toml");
     let mut serve = ringfence();

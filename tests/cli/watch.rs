@@ -14,7 +14,7 @@ struct Watching {
 }
 
 impl Watching {
-    /// Starts it, and waits until it is connected.
+    /// Starts the command and waits until it is connected.
     fn start(local: &Local, arguments: &[&str]) -> Self {
         let mut command = local.command(&[&["watch"], arguments].concat());
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -40,7 +40,7 @@ impl Drop for Watching {
 }
 
 #[test]
-fn what_happens_is_a_line_and_a_revision_leads_back_to_it() {
+fn watch_prints_one_line_per_event_and_resumes_from_a_revision() {
     let local = Local::start();
     let mut people = Watching::start(&local, &["--scope", "release/**"]);
     let mut programs = Watching::start(&local, &["--output", "json"]);
@@ -69,7 +69,7 @@ fn what_happens_is_a_line_and_a_revision_leads_back_to_it() {
 }
 
 #[test]
-fn a_revision_that_nobody_knows_is_an_error() {
+fn unknown_revision_is_an_error() {
     let local = Local::start();
     for (after, code) in [("nonsense", 1), ("inc_01JD5ZJ5H6S9W3V4R0K2M8N7QX-7", 3)] {
         let done = local.command(&["watch", "--after", after]).output().unwrap();

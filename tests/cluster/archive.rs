@@ -1,10 +1,10 @@
-//! Operations that are over and have left memory: found by whatever is known of them, on every node, whatever happened since.
+//! Archived operations remain available through every lookup, on every node, after restarts and replacements.
 use crate::{
     cluster::{Cluster, acquire, code, until},
     members::take_in,
 };
 use ringfence_client::{Client, OperationFilter, fresh_key};
-use ringfence_core::limits::RECENT_OPERATIONS;
+use ringfence_core::limits::MAX_RECENT_OPERATIONS;
 use ringfence_protocol::{
     ErrorCode, OperationId, OperationState, RunId,
     body::{ClaimOutcome, CompleteOperation, CreateOperation, Ending, Operation},
@@ -13,7 +13,7 @@ use ringfence_protocol::{
 use serde_json::json;
 use tokio::task::JoinSet;
 
-/// How many end operations side by side.
+/// Number of workers that end operations concurrently.
 const WORKERS: usize = 16;
 
 fn wish(resource: &str, business_key: Option<&str>, command: &str) -> CreateOperation {
@@ -22,13 +22,13 @@ fn wish(resource: &str, business_key: Option<&str>, command: &str) -> CreateOper
     serde_json::from_value(body).unwrap()
 }
 
-/// Ends so many operations that all that ended before leave memory.
+/// Ends enough operations to archive all earlier ones.
 async fn end_many(client: &Client) {
     let mut workers = JoinSet::new();
     for worker in 0..WORKERS {
         let client = client.clone();
         workers.spawn(async move {
-            for number in 0..=RECENT_OPERATIONS / WORKERS {
+            for number in 0..=MAX_RECENT_OPERATIONS / WORKERS {
                 let wish = wish(&format!("other/{worker}-{number}"), None, "nothing");
                 let claimed = client.create_operation(&wish, fresh_key()).await.unwrap().body;
                 client.cancel_operation(claimed.id).await.unwrap();
@@ -44,7 +44,7 @@ async fn archived(cluster: &Cluster, node: u64) -> Option<u64> {
     line.trim().parse().ok()
 }
 
-/// An operation that has succeeded, and all that somebody may know of it.
+/// A successful operation and the values by which it can be looked up.
 struct Known {
     key: IdempotencyKey,
     run: RunId,
@@ -76,7 +76,7 @@ impl Known {
         ]
     }
 
-    /// One node has it in its archive, and finds it.
+    /// Asserts that the node has archived the operation and can find it.
     async fn is_found_on(&self, cluster: &Cluster, node: u64) {
         until(async || archived(cluster, node).await.filter(|archived| *archived > 0)).await;
         let client = cluster.client_of(node, &cluster.orchestrator);
@@ -116,7 +116,7 @@ async fn all(client: &Client) -> Vec<OperationId> {
 }
 
 #[tokio::test]
-async fn what_has_left_memory_is_found_after_restarts_and_on_a_node_that_takes_anothers_place() {
+async fn archived_operation_is_found_after_restarts_and_node_replacement() {
     let mut cluster = Cluster::start_with_short_logs().await;
     let known = Known::new(&cluster).await;
     end_many(&cluster.client(&cluster.orchestrator)).await;
@@ -124,7 +124,7 @@ async fn what_has_left_memory_is_found_after_restarts_and_on_a_node_that_takes_a
         known.is_found_on(&cluster, node).await;
     }
     let listed = all(&cluster.client(&cluster.orchestrator)).await;
-    assert!(listed.len() > RECENT_OPERATIONS && listed.is_sorted(), "{}", listed.len());
+    assert!(listed.len() > MAX_RECENT_OPERATIONS && listed.is_sorted(), "{}", listed.len());
 
     for node in 1..=3 {
         cluster.terminate(node);

@@ -1,4 +1,4 @@
-//! Operations on a real cluster: one key is one operation, whatever dies meanwhile.
+//! Operations on a real cluster: one key creates one operation despite node failures.
 use crate::cluster::{Cluster, acquire, code, until};
 use ringfence_client::{Client, OperationFilter, fresh_key};
 use ringfence_protocol::{
@@ -18,7 +18,7 @@ fn deploy(artifact: &str) -> CreateOperation {
     .unwrap()
 }
 
-/// A client for each node, which asks that one first.
+/// Returns one client per node, each preferring that node.
 fn clients(cluster: &Cluster, token: &str) -> Vec<Client> {
     let order = |first: u64| (0..3).map(move |at| (first + at) % 3 + 1);
     let client = |first| {
@@ -29,10 +29,10 @@ fn clients(cluster: &Cluster, token: &str) -> Vec<Client> {
 }
 
 #[tokio::test]
-async fn a_hundred_claims_of_one_key_while_the_leader_is_killed_are_one_operation() {
+async fn hundred_claims_of_one_key_create_one_operation_across_a_leader_kill() {
     let mut cluster = Cluster::start().await;
     let (run, client) = cluster.run().await;
-    // From here on all members know what an operation is.
+    // Wait until the feature level supports operations.
     until(async || client.create_operation(&deploy("first"), fresh_key()).await.ok()).await;
     let clients = clients(&cluster, run.token.as_deref().unwrap());
     let leader = cluster.leader().await;
@@ -48,7 +48,7 @@ async fn a_hundred_claims_of_one_key_while_the_leader_is_killed_are_one_operatio
         });
     };
     (0..CLAIMS / 2).for_each(&mut claim);
-    // One has its answer, others are on their way, and whoever comes now gets none from this leader.
+    // One claim has completed and others are in flight. Later claims get no response from this leader.
     first.recv().await.unwrap();
     cluster.signal(leader, Signal::STOP);
     (CLAIMS / 2..CLAIMS).for_each(&mut claim);
@@ -58,7 +58,7 @@ async fn a_hundred_claims_of_one_key_while_the_leader_is_killed_are_one_operatio
     let replayed = operations.iter().filter(|operation| operation.outcome == Some(ClaimOutcome::Replayed));
     let (created, replayed) = (created.count(), replayed.count());
     println!("{created} created, {replayed} replayed");
-    // Whoever won may have lost the answer to that with the leader, and then found its own operation.
+    // The winner may have lost its response with the leader and then received a replay.
     assert!(created <= 1 && created + replayed == CLAIMS);
     assert!(operations.iter().all(|operation| operation.id == operations[0].id));
     let filter = OperationFilter { run: Some(run.id), ..OperationFilter::default() };
@@ -67,7 +67,7 @@ async fn a_hundred_claims_of_one_key_while_the_leader_is_killed_are_one_operatio
 }
 
 #[tokio::test]
-async fn one_of_many_begins_an_operation_and_a_killed_leader_does_not_forget_who() {
+async fn operation_has_one_executor_across_a_leader_kill() {
     let mut cluster = Cluster::start().await;
     let (run, client) = cluster.run().await;
     let lease = acquire(&client, "release/prod-eu", 60_000).await;

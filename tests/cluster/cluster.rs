@@ -19,7 +19,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// How long a state is waited for before the test fails. Long: these machines are busy.
+/// Timeout for an expected state, generous because test machines are busy.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 struct Node {
@@ -55,7 +55,7 @@ impl Node {
 
 /// Nodes 1 to n, and the tokens to talk to them.
 pub(crate) struct Cluster {
-    /// Before the folder, so that it is empty when that is removed.
+    /// Declared before the directory, so that the mounts are dropped before it is removed.
     mounts: Vec<Mount>,
     folder: TempDir,
     nodes: Vec<Node>,
@@ -63,8 +63,7 @@ pub(crate) struct Cluster {
     pub(crate) operator: String,
 }
 
-/// A port that is free now, was not given to another node, and is below those that the system hands out by itself: a
-/// node that is down must find its own again.
+/// Returns a free, unassigned port below the ephemeral range, so that a restarted node can bind it again.
 fn free_port() -> u16 {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let free =
@@ -73,12 +72,12 @@ fn free_port() -> u16 {
 }
 
 impl Cluster {
-    /// The same with a log that is cut every 200 entries.
+    /// Starts a cluster that takes a snapshot every 200 entries.
     pub(crate) async fn start_with_short_logs() -> Self {
         Self::start_with("raft.snapshot_every = 200\n").await
     }
 
-    /// The same with more lines in each configuration.
+    /// Starts a cluster with extra lines in each node's configuration.
     pub(crate) async fn start_with(more: &str) -> Self {
         Self::prepare(3, more).begin().await
     }
@@ -88,7 +87,7 @@ impl Cluster {
         Self::prepare(3, "").begin().await
     }
 
-    /// The same with certificates made by `ringfence cluster certs`.
+    /// Starts a cluster with certificates from `ringfence cluster certs`.
     pub(crate) async fn start_with_certificates() -> Self {
         let mut cluster = Self::prepare(
             3,
@@ -105,24 +104,24 @@ impl Cluster {
         cluster.begin().await
     }
 
-    /// The same with journals that one key seals.
+    /// Starts a cluster whose journals are encrypted with a shared key.
     pub(crate) async fn start_sealed() -> Self {
         let cluster = Self::prepare(3, "audit.key_file = \"audit.key\"\n");
         make(&["audit", "keygen"], &cluster.root().join("audit.key"), &[]);
         cluster.begin().await
     }
 
-    /// Where the certificates lie, if there are any.
+    /// Returns the certificate directory, which may not exist.
     pub(crate) fn certificates(&self) -> PathBuf {
         self.folder.path().join("certs")
     }
 
-    /// Where a node's API listens.
+    /// Returns a node's API address.
     pub(crate) fn api(&self, id: u64) -> &str {
         &self.nodes[usize::try_from(id).unwrap() - 1].api
     }
 
-    /// The same with data folders on file systems of their own.
+    /// Starts a cluster with data directories on dedicated file systems.
     pub(crate) async fn start_on(mount: impl Fn(u64, &Path) -> Option<Mount>) -> Self {
         let mut cluster = Self::prepare(3, "");
         for id in 1..=3 {
@@ -162,26 +161,26 @@ impl Cluster {
         &mut self.nodes[usize::try_from(id).unwrap() - 1]
     }
 
-    /// One more node, which belongs to no cluster yet and is not started; gives back its number.
+    /// Configures a new non-member node without starting it, and returns its ID.
     pub(crate) fn prepare_newcomer(&mut self) -> u64 {
         let id = self.nodes.len() as u64 + 1;
         self.nodes.push(Node::prepare(self.folder.path(), id, (free_port(), free_port()), "", ""));
         id
     }
 
-    /// Starts one more node, which belongs to no cluster yet, and gives back its number.
+    /// Starts a new non-member node and returns its ID.
     pub(crate) fn spawn_newcomer(&mut self) -> u64 {
         let id = self.prepare_newcomer();
         self.spawn(id, false);
         id
     }
 
-    /// Where a node's peers find it.
+    /// Returns a node's peer address.
     pub(crate) fn peer(&self, id: u64) -> String {
         self.nodes[usize::try_from(id).unwrap() - 1].peer.clone()
     }
 
-    /// The folder of everything.
+    /// Returns the cluster's root directory.
     pub(crate) fn root(&self) -> &Path {
         self.folder.path()
     }
@@ -191,7 +190,7 @@ impl Cluster {
         self.nodes[usize::try_from(id).unwrap() - 1].config.clone()
     }
 
-    /// Empties the data folder of a node that isn't running.
+    /// Deletes the data directory of a stopped node.
     pub(crate) fn wipe(&self, id: u64) {
         fs::remove_dir_all(self.data_dir(id)).unwrap();
     }
@@ -209,12 +208,12 @@ impl Cluster {
         self.spawn_with(id, bootstrap, None);
     }
 
-    /// Starts a node that isn't running, which logs all that it can.
+    /// Starts a stopped node with the most verbose logging.
     pub(crate) fn spawn_talkative(&mut self, id: u64) {
         self.spawn_with(id, false, Some(("RINGFENCE_LOG", "debug")));
     }
 
-    /// Starts a node that isn't running as the next build, which knows one feature level more.
+    /// Starts a stopped node as the next build, which supports one more feature level.
     pub(crate) fn spawn_next_build(&mut self, id: u64) {
         self.spawn_with(id, false, Some((planted::LEVELS_AHEAD, "1")));
     }
@@ -233,7 +232,7 @@ impl Cluster {
         node.child = Some(command.spawn().unwrap());
     }
 
-    /// SIGKILL, and waits until the process is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(&mut self, id: u64) {
         if let Some(mut child) = self.node(id).child.take() {
             child.kill().unwrap();
@@ -245,12 +244,12 @@ impl Cluster {
         self.node(id).child.is_some()
     }
 
-    /// Whether the process of a node that was started has not ended by itself.
+    /// Returns whether a started node is still running.
     pub(crate) fn is_alive(&mut self, id: u64) -> bool {
         self.node(id).child.as_mut().unwrap().try_wait().unwrap().is_none()
     }
 
-    /// What a node that has ended by itself, with a failure, has written; `None` while it runs.
+    /// Returns the log of a node that exited with a failure, or `None` if it is still running.
     pub(crate) fn has_ended(&mut self, id: u64) -> Option<String> {
         let status = self.node(id).child.as_mut().unwrap().try_wait().unwrap()?;
         assert!(!status.success(), "node {id} ended as if nothing was wrong");
@@ -258,7 +257,7 @@ impl Cluster {
         Some(self.log(id))
     }
 
-    /// The memory that a running node takes, in KiB.
+    /// Returns a running node's memory usage in KiB.
     pub(crate) fn memory_kib(&self, id: u64) -> u64 {
         let child = self.nodes[usize::try_from(id).unwrap() - 1].child.as_ref().unwrap();
         let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
@@ -266,7 +265,7 @@ impl Cluster {
         line.trim().trim_end_matches(" kB").parse().unwrap()
     }
 
-    /// The processor time that a running node's threads of one name have taken, in ticks (`utime`, proc_pid_stat(5)).
+    /// Returns the CPU time of a node's threads with this name, in ticks (`utime`, proc_pid_stat(5)).
     pub(crate) fn ticks_of_threads(&self, id: u64, name: &str) -> u64 {
         let child = self.nodes[usize::try_from(id).unwrap() - 1].child.as_ref().unwrap();
         let ticks = |thread: fs::DirEntry| {
@@ -276,14 +275,14 @@ impl Cluster {
         fs::read_dir(format!("/proc/{}/task", child.id())).unwrap().flatten().filter_map(ticks).sum()
     }
 
-    /// The metrics of a node; `None` where it does not answer.
+    /// Returns a node's metrics, or `None` if it does not respond.
     pub(crate) async fn metrics(&self, id: u64) -> Option<String> {
         let client = self.client_of(id, &self.orchestrator);
         let metrics = client.send(Call::get("/metrics")).await.ok()?.body;
         Some(String::from_utf8_lossy(&metrics).into_owned())
     }
 
-    /// Who leads, as one node sees it.
+    /// Returns the leader as reported by one node.
     pub(crate) async fn leader_as_seen_by(&self, id: u64) -> Option<u64> {
         self.client_of(id, &self.orchestrator).cluster().await.ok()?.body.leader
     }
@@ -294,20 +293,20 @@ impl Cluster {
         kill_process(Pid::from_child(child), signal).unwrap();
     }
 
-    /// Asks a node to stop, and waits until it has.
+    /// Sends SIGTERM and waits for the node to exit.
     pub(crate) fn terminate(&mut self, id: u64) {
         self.signal(id, Signal::TERM);
         let status = self.node(id).child.take().unwrap().wait().unwrap();
         assert!(status.success(), "node {id} ended with {status}: {}", self.log(id));
     }
 
-    /// Waits until a node has ended by itself.
+    /// Waits for a node to exit on its own.
     pub(crate) async fn ended(&mut self, id: u64) -> ExitStatus {
         let mut child = self.node(id).child.take().unwrap();
         until(async || child.try_wait().unwrap()).await
     }
 
-    /// What a node has written.
+    /// Returns a node's log output.
     pub(crate) fn log(&mut self, id: u64) -> String {
         fs::read_to_string(&self.node(id).log).unwrap_or_default()
     }
@@ -334,13 +333,13 @@ impl Cluster {
         }
     }
 
-    /// A client of one node that takes its first answer, of whatever kind, for what it is.
+    /// Returns a single-node client with a 1 s deadline.
     pub(crate) fn impatient_client_of(&self, id: u64, token: &str) -> Client {
         let url = self.nodes[usize::try_from(id).unwrap() - 1].api.clone();
         Client::builder().node(url).token(token).deadline(Duration::from_secs(1)).build().unwrap()
     }
 
-    /// A new token, made with another one.
+    /// Creates a token, authenticating with `by`.
     pub(crate) async fn token(&self, by: &str, role: &str) -> String {
         let body: CreateToken =
             serde_json::from_value(serde_json::json!({"name": "test", "role": role, "tenant": "default"}))
@@ -380,14 +379,14 @@ impl Cluster {
     }
 }
 
-/// Has the program make files for a cluster that isn't there yet.
+/// Runs a command that generates files before the cluster starts.
 fn make(command: &[&str], place: &Path, more: &[String]) {
     let mut program = Command::new(env!("CARGO_BIN_EXE_ringfence"));
     let made = program.args(command).arg(place).args(more).output().unwrap();
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
 }
 
-/// Certificates for nodes of the cluster `ringfence`, signed by the folder's CA.
+/// Generates node certificates for the cluster `ringfence`, signed by the CA in the directory.
 pub(crate) fn make_certificates(dir: &Path, nodes: &[u64]) {
     let nodes: Vec<_> = nodes.iter().map(|id| format!("--node={id}=127.0.0.1,localhost")).collect();
     make(&["cluster", "certs", "--name", "ringfence", "--dir"], dir, &nodes);
@@ -404,7 +403,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Asks again and again until there is an answer.
+/// Polls until `ask` returns a value.
 pub(crate) async fn until<T>(mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
@@ -422,12 +421,12 @@ pub(crate) fn exclusive(scope: &str, ttl_ms: u64) -> AcquireLease {
     serde_json::from_value(body).unwrap()
 }
 
-/// Acquires, again and again while others hold it or the cluster has no leader.
+/// Acquires a lease, retrying on conflicts and while there is no leader.
 pub(crate) async fn acquire(client: &Client, scope: &str, ttl_ms: u64) -> Lease {
     until(async || client.acquire(&exclusive(scope, ttl_ms), None).await.ok()).await.body
 }
 
-/// The code of a refusal.
+/// Returns the error code of a rejected request.
 pub(crate) fn code<T>(answer: Result<T, Error>) -> Option<ErrorCode> {
     answer.err().and_then(|error| error.code())
 }

@@ -1,4 +1,5 @@
-//! A damaged or replaced folder is refused with the way out; the others go on.
+//! A node with a corrupt or replaced data directory fails with recovery instructions while the others keep
+//! serving.
 use crate::cluster::{Cluster, acquire, until};
 use std::fs;
 
@@ -7,7 +8,7 @@ async fn ends(cluster: &mut Cluster, id: u64, says: &str) {
 }
 
 #[tokio::test]
-async fn a_flipped_byte_in_the_middle_of_the_log_stops_the_node_and_says_how_to_rejoin() {
+async fn log_corruption_stops_the_node_with_rejoin_instructions() {
     let mut cluster = Cluster::start().await;
     let (_, client) = cluster.run().await;
     for at in 0..50 {
@@ -21,7 +22,7 @@ async fn a_flipped_byte_in_the_middle_of_the_log_stops_the_node_and_says_how_to_
     segments.sort();
     let mut bytes = fs::read(&segments[0]).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-    // Zeros may be what lies between two groups, where nothing is lost.
+    // Skip zeros, which may be padding between groups.
     let hit = used / 2 + bytes[used / 2..].iter().position(|byte| *byte != 0).unwrap();
     bytes[hit] ^= 0x40;
     fs::write(&segments[0], bytes).unwrap();
@@ -32,7 +33,7 @@ async fn a_flipped_byte_in_the_middle_of_the_log_stops_the_node_and_says_how_to_
 }
 
 #[tokio::test]
-async fn a_node_that_missed_more_than_the_log_keeps_gets_a_snapshot_and_starts_from_it_again() {
+async fn lagging_node_installs_a_snapshot_and_restarts_from_it() {
     let mut cluster = Cluster::start_with_short_logs().await;
     let (_, client) = cluster.run().await;
     let late = cluster.leader().await % 3 + 1;
@@ -54,7 +55,7 @@ async fn a_node_that_missed_more_than_the_log_keeps_gets_a_snapshot_and_starts_f
 }
 
 #[tokio::test]
-async fn a_wiped_node_is_not_taken_back_under_its_old_id() {
+async fn wiped_node_cannot_rejoin_with_its_old_id() {
     let mut cluster = Cluster::start().await;
     let (_, client) = cluster.run().await;
     let victim = cluster.leader().await % 3 + 1;

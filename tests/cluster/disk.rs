@@ -1,6 +1,6 @@
-//! Full and read-only disks, on file systems of their own: what such a disk stops, what it doesn't, and how it heals.
+//! Impact of and recovery from full and read-only disks, using dedicated file systems.
 //!
-//! Mounting takes root; without it these tests fail.
+//! Mounting requires root; these tests fail without it.
 use crate::cluster::{Cluster, acquire, code, exclusive, until};
 use ringfence_client::Client;
 use ringfence_protocol::{
@@ -13,11 +13,11 @@ use std::{
     process::Command,
 };
 
-/// With this a node has all the space that these tests ask for.
+/// Enough space for all of these tests.
 const AMPLE: &str = "size=192m";
-/// Takes the first segment of the log and nothing else.
+/// Space for only the first log segment.
 const TINY: &str = "size=17m";
-/// What a new node has written, and too little beside it for anything else.
+/// Space for a new node's files and little else.
 const NEARLY_FULL: &str = "size=38m";
 
 /// A file system that is mounted until this is dropped.
@@ -30,13 +30,13 @@ fn run(command: &mut Command) -> String {
 }
 
 impl Mount {
-    /// Memory that takes no more than it is told to.
+    /// Mounts a size-limited tmpfs.
     fn memory(folder: &Path, size: &str) -> Self {
         run(Command::new("mount").args(["-t", "tmpfs", "-o", size, "tmpfs"]).arg(folder));
         Self(folder.to_owned())
     }
 
-    /// A real file system in a file, which becomes read-only when it meets an error.
+    /// Mounts a file system image that becomes read-only on error.
     fn image(folder: &Path) -> Self {
         let image = folder.with_extension("img");
         fs::File::create(&image).unwrap().set_len(96 << 20).unwrap();
@@ -49,13 +49,13 @@ impl Mount {
         run(Command::new("mount").args(["-o", &format!("remount,{size}")]).arg(folder));
     }
 
-    /// Has everything that is written to the file system of [`Self::image`] wait.
+    /// Blocks all writes to a file system from [`Self::image`].
     fn freeze(folder: &Path) -> Frozen {
         run(Command::new("fsfreeze").arg("-f").arg(folder));
         Frozen(folder.to_owned())
     }
 
-    /// Has the file system of [`Self::image`] meet an error.
+    /// Triggers an error on a file system from [`Self::image`].
     fn fail(folder: &Path) {
         let device = run(Command::new("findmnt").args(["-no", "SOURCE"]).arg(folder));
         let name = device.trim().trim_start_matches("/dev/");
@@ -63,7 +63,7 @@ impl Mount {
     }
 }
 
-/// Until this is dropped, a write to the file system does not end.
+/// Blocks writes to the file system until dropped.
 struct Frozen(PathBuf);
 
 impl Drop for Frozen {
@@ -74,7 +74,7 @@ impl Drop for Frozen {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Lazily: a process that is just ending may still use it.
+        // Unmount lazily, because an exiting process may still be using the file system.
         Command::new("umount").arg("-l").arg(&self.0).output().ok();
     }
 }
@@ -108,7 +108,7 @@ async fn write_until_stalled(cluster: &mut Cluster, id: u64) {
     panic!("the log never filled the disk");
 }
 
-/// What was granted is still held, with the same fence.
+/// Asserts that all granted leases are still held with the same fences.
 async fn all_held(client: &Client, granted: &[Lease]) {
     for lease in granted {
         let seen = until(async || client.lease(lease.id).await.ok()).await.body;
@@ -116,7 +116,7 @@ async fn all_held(client: &Client, granted: &[Lease]) {
     }
 }
 
-/// Sees on node `id` itself what was granted through the others.
+/// Waits until node `id` has applied a lease granted through the other nodes.
 async fn catches_up(cluster: &Cluster, id: u64, lease: LeaseId) {
     let itself = cluster.client_of(id, &cluster.orchestrator).with_stale_reads();
     until(async || itself.lease(lease).await.ok()).await;
@@ -124,7 +124,7 @@ async fn catches_up(cluster: &Cluster, id: u64, lease: LeaseId) {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_full_follower_holds_up_nobody_loses_nothing_and_votes_again_once_there_is_space_as_root() {
+async fn follower_with_full_disk_blocks_nothing_and_recovers_as_root() {
     let full = 2;
     let size = |id| if id == full { TINY } else { AMPLE };
     let mut cluster = Cluster::start_on(|id, folder| Some(Mount::memory(folder, size(id)))).await;
@@ -135,14 +135,14 @@ async fn a_full_follower_holds_up_nobody_loses_nothing_and_votes_again_once_ther
         granted.push(acquire(&client, &format!("svc/{at}"), 3_600_000).await);
     }
     assert!(cluster.is_alive(full), "a full disk does not end the node");
-    // It stops when it is asked to, and a full disk is no reason not to start.
+    // A full disk prevents neither shutdown nor startup.
     cluster.terminate(full);
     cluster.spawn(full, false);
     catches_up(&cluster, full, granted[0].id).await;
     Mount::resize(&cluster.data_dir(full), AMPLE);
     says(&mut cluster, full, "the disk has enough space again").await;
     catches_up(&cluster, full, granted[20].id).await;
-    // Of the two that are left it must be one: without its vote nobody leads, without its disk nothing is granted.
+    // With two nodes left, both elections and commits depend on the recovered node.
     cluster.kill(1);
     granted.push(acquire(&client, "svc/after", 3_600_000).await);
     all_held(&client, &granted).await;
@@ -150,7 +150,7 @@ async fn a_full_follower_holds_up_nobody_loses_nothing_and_votes_again_once_ther
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_full_leader_hands_over_and_counts_again_once_there_is_space_as_root() {
+async fn leader_with_full_disk_transfers_leadership_and_recovers_as_root() {
     let mut cluster = start().await;
     let (_, client) = cluster.run().await;
     let mut granted = vec![acquire(&client, "svc/before", 3_600_000).await];
@@ -161,7 +161,7 @@ async fn a_full_leader_hands_over_and_counts_again_once_there_is_space_as_root()
         Some(cluster.leader().await).filter(|leader| *leader != full)
     })
     .await;
-    // Nobody was told that the disk is full: the others have space.
+    // Clients see no disk-full error, because the other nodes have space.
     let scope = format!("svc/{}", granted.len());
     granted.push(client.acquire(&exclusive(&scope, 3_600_000), None).await.unwrap().body);
     assert!(cluster.log(full).contains("handing leadership over"));
@@ -178,7 +178,7 @@ async fn a_full_leader_hands_over_and_counts_again_once_there_is_space_as_root()
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn with_all_disks_full_nothing_new_is_taken_and_what_is_held_can_be_kept_and_given_back_as_root() {
+async fn full_cluster_rejects_new_work_but_renews_and_releases_as_root() {
     let mut cluster = start().await;
     let (_, client) = cluster.run().await;
     let kept = acquire(&client, "svc/kept", 3_600_000).await;
@@ -188,7 +188,7 @@ async fn with_all_disks_full_nothing_new_is_taken_and_what_is_held_can_be_kept_a
     }
     let refused = until(async || {
         let asked = client.acquire(&exclusive("svc/new", 1000), None).await;
-        // Not all are known to be full yet, or leadership is on its way.
+        // Retry while not all disks are known to be full or leadership is being transferred.
         code(asked).filter(|code| *code == ErrorCode::StorageFull)
     });
     refused.await;
@@ -199,7 +199,7 @@ async fn with_all_disks_full_nothing_new_is_taken_and_what_is_held_can_be_kept_a
     until(async || client.renew(kept.id, &RenewLease::default()).await.ok()).await;
     let ended = until(async || client.release(given_back.id).await.ok()).await.body;
     assert_eq!(ended.state, LeaseState::Ended);
-    // Even a leader is found among them.
+    // Nodes with full disks can still elect a leader.
     let leader = cluster.leader().await;
     cluster.kill(leader);
     until(async || client.renew(kept.id, &RenewLease::default()).await.ok()).await;
@@ -212,13 +212,13 @@ async fn with_all_disks_full_nothing_new_is_taken_and_what_is_held_can_be_kept_a
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_leader_whose_disk_hangs_holds_up_nobody_and_hands_over_as_root() {
+async fn leader_with_hung_disk_keeps_serving_and_transfers_leadership_as_root() {
     let mut cluster = Cluster::start_on(|_, folder| Some(Mount::image(folder))).await;
     let (_, client) = cluster.run().await;
     let mut granted = vec![acquire(&client, "svc/before", 3_600_000).await];
     let hanging = cluster.leader().await;
     let frozen = Mount::freeze(&cluster.data_dir(hanging));
-    // Those that are granted before it hands over are on the disks of the two others.
+    // Leases granted before the transfer are persisted by the two followers.
     until(async || {
         let scope = format!("svc/{}", granted.len());
         granted.push(client.acquire(&exclusive(&scope, 3_600_000), None).await.ok()?.body);
@@ -237,7 +237,7 @@ async fn a_leader_whose_disk_hangs_holds_up_nobody_and_hands_over_as_root() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_disk_that_has_become_read_only_stops_its_node_with_the_file_and_the_way_out_as_root() {
+async fn read_only_disk_stops_the_node_with_path_and_recovery_steps_as_root() {
     let mut cluster = Cluster::start_on(|id, folder| (id == 3).then(|| Mount::image(folder))).await;
     let (_, client) = cluster.run().await;
     acquire(&client, "svc/before", 60_000).await;

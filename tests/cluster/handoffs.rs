@@ -1,4 +1,4 @@
-//! The fair queue over a change of leader.
+//! Wait queue fairness across a leader change.
 use crate::cluster::{Cluster, acquire, until};
 use ringfence_client::Client;
 use ringfence_protocol::{
@@ -17,7 +17,7 @@ fn wish(scope: &str) -> AcquireLease {
     serde_json::from_value(body).unwrap()
 }
 
-/// The runs that wait, in order; `None` where nobody answers at the moment.
+/// Returns the waiting runs in order, or `None` if no node responds.
 async fn queue(client: &Client) -> Option<Vec<RunId>> {
     let resource: ResourceId = SCOPE.parse().unwrap();
     let shown = client.resource(&resource).await.ok()?.body;
@@ -25,22 +25,22 @@ async fn queue(client: &Client) -> Option<Vec<RunId>> {
 }
 
 #[tokio::test]
-async fn thirty_two_who_wait_are_granted_in_order_of_arrival_over_a_change_of_leader() {
-    hand_on_over_a_change_of_leader(&mut Cluster::start().await).await;
+async fn waiters_are_granted_in_fifo_order_across_a_leader_change() {
+    assert_fifo_across_leader_change(&mut Cluster::start().await).await;
 }
 
 #[tokio::test]
-async fn nodes_whose_api_has_threads_of_its_own_keep_the_order_too_and_stop_cleanly() {
+async fn dedicated_api_threads_preserve_queue_order_and_stop_cleanly() {
     let mut cluster = Cluster::start_with("api.threads = 2\n").await;
-    hand_on_over_a_change_of_leader(&mut cluster).await;
+    assert_fifo_across_leader_change(&mut cluster).await;
     let leader = cluster.leader().await;
-    // It is they that work for whoever asks.
+    // Check that the API threads actually serve the requests.
     until(async || cluster.metrics(leader).await.filter(|_| cluster.ticks_of_threads(leader, "api") > 2))
         .await;
     cluster.terminate(leader);
 }
 
-async fn hand_on_over_a_change_of_leader(cluster: &mut Cluster) {
+async fn assert_fifo_across_leader_change(cluster: &mut Cluster) {
     let (_, holder) = cluster.run().await;
     let mut held = acquire(&holder, SCOPE, 60_000).await;
     let mut holder = holder;
@@ -66,7 +66,7 @@ async fn hand_on_over_a_change_of_leader(cluster: &mut Cluster) {
         until(async || holder.release(lease).await.ok()).await;
         let granted: Lease = asked.join_next().await.unwrap().unwrap().unwrap().body;
         assert_eq!(granted.run, run, "waiter {number}");
-        // Nothing came between the release and this grant, not even an entry that took a fence.
+        // No fence was consumed between the release and this grant.
         let next = held.fence.and_then(|fence| fence.get().checked_add(1));
         assert_eq!(granted.fence.map(ringfence_protocol::Fence::get), next, "waiter {number}");
         (held, holder) = (granted, client);
@@ -74,7 +74,7 @@ async fn hand_on_over_a_change_of_leader(cluster: &mut Cluster) {
 }
 
 #[tokio::test]
-async fn who_asks_a_node_that_dies_goes_on_in_its_place_at_another() {
+async fn waiter_keeps_its_position_when_failing_over_to_another_node() {
     let mut cluster = Cluster::start().await;
     let (_, holder) = cluster.run().await;
     let held = acquire(&holder, SCOPE, 60_000).await;
@@ -90,7 +90,7 @@ async fn who_asks_a_node_that_dies_goes_on_in_its_place_at_another() {
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     cluster.kill(follower);
-    // For longer than anybody stays in the queue whom no node speaks for.
+    // Sleep for longer than a waiter stays queued without keepalives.
     tokio::time::sleep(Duration::from_secs(4)).await;
     let left = until(async || queue(&holder).await).await;
     assert_eq!(left, arrived);

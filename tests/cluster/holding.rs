@@ -1,4 +1,4 @@
-//! Leases that the client library holds at a real cluster.
+//! Automatic lease renewal by the client library against a real cluster.
 use crate::cluster::{Cluster, PATIENCE, exclusive, until};
 use ringfence_client::{HeldLease, Hold, KeepAlive, Keeper, Lost, Renewals};
 use ringfence_protocol::{
@@ -20,10 +20,11 @@ async fn many(keeper: &Keeper, count: usize) -> Vec<HeldLease> {
     holds.join_all().await
 }
 
-/// Each lease has been renewed so many times from now on.
+/// Waits until each lease has been renewed `times` more times.
 async fn renewed(leases: &[HeldLease], times: usize) {
     for _ in 0..times {
-        // All at once: renewed together, the others would be waited for a whole interval each.
+        // Subscribe to all leases first. They renew in one batch, so waiting sequentially would take an
+        // interval per lease.
         let mut grants: Vec<_> = leases.iter().map(|lease| lease.grants()).collect();
         grants.iter_mut().for_each(|grants| grants.mark_unchanged());
         for grants in &mut grants {
@@ -33,7 +34,7 @@ async fn renewed(leases: &[HeldLease], times: usize) {
 }
 
 #[tokio::test]
-async fn many_leases_of_one_keeper_outlive_their_ttl_and_their_leader() {
+async fn batch_renewed_leases_outlive_their_ttl_and_the_leader() {
     for way in [Renewals::Leases, Renewals::WholeRuns] {
         let mut cluster = Cluster::start().await;
         let (run, holder) = cluster.run().await;
@@ -60,7 +61,7 @@ async fn many_leases_of_one_keeper_outlive_their_ttl_and_their_leader() {
 }
 
 #[tokio::test]
-async fn a_lease_that_was_waited_for_longer_than_its_ttl_can_be_used_and_is_kept() {
+async fn lease_queued_for_longer_than_its_ttl_is_usable_and_renewed() {
     let cluster = Cluster::start().await;
     let ((_, holder), (_, waits)) = (cluster.run().await, cluster.run().await);
     let held = holder.acquire(&exclusive("svc/orders", 60_000), None).await.unwrap().body;
@@ -73,7 +74,8 @@ async fn a_lease_that_was_waited_for_longer_than_its_ttl_can_be_used_and_is_kept
             (!resource.waiting.is_empty()).then_some(())
         })
         .await;
-        // Longer than it will live: with its wait not counted, it would be over at birth.
+        // Wait longer than the TTL. A client that ignored the wait time would consider the lease expired on
+        // arrival.
         tokio::time::sleep(Duration::from_millis(2500)).await;
         holder.release(held.id).await.unwrap();
     };
@@ -87,7 +89,7 @@ async fn a_lease_that_was_waited_for_longer_than_its_ttl_can_be_used_and_is_kept
 }
 
 #[tokio::test]
-async fn a_lease_that_waits_is_followed_until_it_is_granted() {
+async fn waiting_lease_can_be_polled_until_granted() {
     let cluster = Cluster::start().await;
     let ((_, holder), (_, waits)) = (cluster.run().await, cluster.run().await);
     let held = holder.acquire(&exclusive("svc/orders", 60_000), None).await.unwrap().body;

@@ -1,4 +1,4 @@
-//! The audit journal on several nodes: the same bytes on each, whatever happened to them.
+//! The audit journal is byte-identical on all nodes despite failures.
 use crate::cluster::{Cluster, acquire, until};
 use ringfence_protocol::body::AddMember;
 use std::{collections::BTreeMap, fs};
@@ -8,7 +8,7 @@ fn segments(cluster: &Cluster, id: u64) -> BTreeMap<String, Vec<u8>> {
     let folder = cluster.data_dir(id).join("audit");
     let files = fs::read_dir(folder).into_iter().flatten().map(|file| file.unwrap().path());
     let segments = files.filter(|file| file.extension().is_some_and(|extension| extension == "wal"));
-    // One that is just being made has another name a moment later.
+    // A segment that is being created may be renamed before it is read.
     let read = |file: std::path::PathBuf| {
         Some((file.file_name()?.to_string_lossy().into_owned(), fs::read(&file).ok()?))
     };
@@ -25,12 +25,12 @@ async fn all_the_same(cluster: &Cluster, nodes: &[u64]) {
 }
 
 #[tokio::test]
-async fn every_node_has_the_same_journal_after_kills_snapshots_and_a_node_that_missed_the_log() {
+async fn journals_are_identical_after_kills_snapshots_and_catch_up() {
     let mut cluster = Cluster::start_with_short_logs().await;
     let (_, client) = cluster.run().await;
     let late = cluster.leader().await % 3 + 1;
     cluster.kill(late);
-    // The log is cut a thousand entries at a time, when a snapshot is written: there are some after that.
+    // A snapshot compacts the log 1,000 entries at a time, so write more than that.
     for at in 0..1300 {
         let lease = acquire(&client, &format!("svc/{at}"), 60_000).await;
         if at % 2 == 0 {
@@ -54,7 +54,7 @@ async fn every_node_has_the_same_journal_after_kills_snapshots_and_a_node_that_m
 }
 
 #[tokio::test]
-async fn a_newcomer_and_a_node_that_lost_its_journal_fetch_it_before_they_are_ready() {
+async fn node_without_the_journal_fetches_it_before_becoming_ready() {
     let mut cluster = Cluster::start_with_short_logs().await;
     let (_, client) = cluster.run().await;
     for at in 0..1100 {
@@ -82,7 +82,7 @@ async fn a_newcomer_and_a_node_that_lost_its_journal_fetch_it_before_they_are_re
 }
 
 #[tokio::test]
-async fn a_node_without_the_audit_key_of_the_others_is_not_taken_in_until_it_has_it() {
+async fn node_cannot_join_without_the_clusters_audit_key() {
     let mut cluster = Cluster::start_sealed().await;
     let newcomer = cluster.spawn_newcomer();
     let operator = cluster.client(&cluster.operator);

@@ -1,4 +1,4 @@
-//! Nothing acknowledged is lost, whichever process is killed while requests are under way.
+//! No acknowledged write is lost when nodes are killed under load.
 use crate::{
     cluster::{Cluster, acquire, exclusive, until},
     rounds,
@@ -24,13 +24,13 @@ use tokio::task::JoinSet;
 const TTL_MS: u64 = 3_600_000;
 const WORKERS: u64 = 8;
 
-/// What was acknowledged to the workers.
+/// Writes acknowledged to the workers.
 #[derive(Default)]
 struct Ledger {
-    /// Leases that were granted and not released since, and the release that was asked for but not answered.
+    /// Unreleased leases, each with its fence and whether a release was sent without a response.
     held: BTreeMap<LeaseId, (Fence, bool)>,
     released: Vec<LeaseId>,
-    /// Every fence that was handed out, and for which lease.
+    /// The lease of every issued fence.
     fences: BTreeMap<Fence, LeaseId>,
     acknowledged: u64,
 }
@@ -49,7 +49,7 @@ fn key(worker: u64, number: u64) -> IdempotencyKey {
     IdempotencyKey::from_header(format!("kill-{worker}-{number}").as_bytes()).unwrap()
 }
 
-/// Acquires, renews and releases until told to stop, and writes down what was acknowledged.
+/// Acquires, renews and releases leases until stopped, recording each acknowledgement.
 async fn work(worker: u64, client: Client, ledger: Arc<Mutex<Ledger>>, stop: Arc<AtomicBool>) {
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -74,7 +74,7 @@ async fn work(worker: u64, client: Client, ledger: Arc<Mutex<Ledger>>, stop: Arc
     }
 }
 
-/// Repeats one request with its key until it is answered; every answer must be the same lease.
+/// Retries a request with the same key until it gets a response. Every response must contain the same lease.
 async fn grant(client: &Client, scope: &str, key: IdempotencyKey, stop: &AtomicBool) -> Option<Lease> {
     loop {
         match client.acquire(&exclusive(scope, TTL_MS), Some(key.clone())).await {
@@ -112,7 +112,7 @@ async fn check(cluster: &Cluster, ledger: &Mutex<Ledger>) {
 }
 
 #[tokio::test]
-async fn everything_acknowledged_survives_kill_nine_of_one_or_all_nodes_under_load() {
+async fn acknowledged_writes_survive_sigkill_of_one_or_all_nodes_under_load() {
     let mut cluster = Cluster::start().await;
     let mut random = SmallRng::seed_from_u64(7);
     let ledger = Arc::new(Mutex::new(Ledger::default()));
@@ -152,7 +152,7 @@ async fn everything_acknowledged_survives_kill_nine_of_one_or_all_nodes_under_lo
 }
 
 #[tokio::test]
-async fn a_lease_survives_its_leader_with_the_same_fence_and_the_next_one_is_greater() {
+async fn lease_and_fence_survive_failover_and_the_next_fence_is_greater() {
     let mut cluster = Cluster::start().await;
     let (_, client) = cluster.run().await;
     let held = acquire(&client, "release/prod", 60_000).await;
@@ -169,7 +169,7 @@ async fn a_lease_survives_its_leader_with_the_same_fence_and_the_next_one_is_gre
 }
 
 #[tokio::test]
-async fn a_planned_stop_hands_leadership_over_and_the_node_comes_back() {
+async fn graceful_shutdown_transfers_leadership_and_the_node_rejoins() {
     let mut cluster = Cluster::start().await;
     let (_, client) = cluster.run().await;
     let held = acquire(&client, "release/prod", 60_000).await;

@@ -1,4 +1,4 @@
-//! Three real processes, real disks, real kills.
+//! Three-node cluster tests with real processes, disks and signals.
 #![expect(
     clippy::unwrap_used,
     clippy::print_stdout,
@@ -26,12 +26,12 @@ mod tls;
 #[cfg(feature = "planted")]
 mod upgrade;
 
-/// How many rounds of a test that kills processes at random.
+/// Returns the number of rounds for tests that kill random processes.
 fn rounds(default: u64) -> u64 {
     rounds_of("RINGFENCE_KILL_ROUNDS", default)
 }
 
-/// How many rounds a test goes that a variable makes longer.
+/// Returns the number of rounds from an environment variable, or `default`.
 fn rounds_of(variable: &str, default: u64) -> u64 {
     std::env::var(variable).ok().map_or(default, |rounds| rounds.parse().unwrap())
 }

@@ -1,4 +1,4 @@
-//! Nodes come and go, and leadership moves, while others work.
+//! Membership changes and leadership transfers under load.
 use crate::{
     cluster::{Cluster, acquire, code, exclusive, until},
     rounds_of,
@@ -32,7 +32,7 @@ async fn status(cluster: &Cluster, id: u64) -> ClusterStatus {
     until(async || client.cluster().await.ok()).await.body
 }
 
-/// Takes a node with an empty folder in, as soon as it listens.
+/// Adds an empty node as a member once it is listening.
 pub(crate) async fn take_in(cluster: &Cluster, newcomer: u64) {
     let peer = cluster.peer(newcomer);
     until(async || {
@@ -42,7 +42,7 @@ pub(crate) async fn take_in(cluster: &Cluster, newcomer: u64) {
     .await;
 }
 
-/// Workers that acquire without a pause; each request has to be done, however often it was sent.
+/// Workers that acquire leases continuously. Every request must succeed, possibly after retries.
 struct Load {
     granted: Arc<Mutex<Vec<Lease>>>,
     stop: Arc<AtomicBool>,
@@ -86,7 +86,7 @@ async fn work(worker: u64, client: Client, granted: Arc<Mutex<Vec<Lease>>>, stop
         let answer = client.acquire(&exclusive(&scope, 3_600_000), Some(fresh_key())).await;
         let lease = answer.unwrap_or_else(|error| panic!("a request was lost: {error}")).body;
         granted.lock().unwrap().push(lease);
-        // Leaves something of two processors to the nodes.
+        // Leave CPU time for the nodes on a two-core machine.
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
 }
@@ -100,9 +100,9 @@ async fn expect_held(cluster: &Cluster, leases: &[Lease]) {
 }
 
 #[tokio::test]
-async fn a_dead_node_is_replaced_while_writes_go_on_and_its_id_is_never_taken_again() {
+async fn dead_node_is_replaced_under_load_and_its_id_is_never_reused() {
     let mut cluster = Cluster::start().await;
-    // Before anybody works: clients have to know where they will find the nodes that take over.
+    // Prepare the replacement nodes first, because clients need their addresses.
     let newcomers: Vec<_> = (0..rounds(1)).map(|_| cluster.prepare_newcomer()).collect();
     let load = Load::start(&cluster, 2).await;
     let mut members = vec![1, 2, 3];
@@ -140,13 +140,13 @@ async fn a_dead_node_is_replaced_while_writes_go_on_and_its_id_is_never_taken_ag
     }
     let leases = load.stop().await;
     expect_held(&cluster, &leases).await;
-    // The new node is as good as the old one: without one of the others the rest decides.
+    // The new node is a full voter, so the cluster keeps its quorum when another node fails.
     cluster.kill(members[0]);
     acquire(&cluster.run().await.1, "svc/after", 1000).await;
 }
 
 #[tokio::test]
-async fn leadership_moves_to_the_node_that_is_asked_for_through_any_node() {
+async fn leadership_transfer_can_be_requested_through_any_node() {
     let mut cluster = Cluster::start().await;
     let (_, client) = cluster.run().await;
     let held = acquire(&client, "svc/orders", 60_000).await;
@@ -188,7 +188,7 @@ async fn a_rolling_restart_of_all_nodes_under_load_loses_no_request() {
 }
 
 #[tokio::test]
-async fn a_leader_that_is_removed_hands_over_and_falls_silent() {
+async fn removed_leader_transfers_leadership_and_stops_participating() {
     let mut cluster = Cluster::start().await;
     let (_, client) = cluster.run().await;
     let leader = cluster.leader().await;
@@ -204,7 +204,7 @@ async fn a_leader_that_is_removed_hands_over_and_falls_silent() {
     let before = status(&cluster, through).await;
     assert!(!ids(&before).contains(&leader));
     acquire(&client, "svc/after", 60_000).await;
-    // It can't disturb the others, started again either.
+    // The removed node cannot disrupt the cluster, even after a restart.
     cluster.terminate(leader);
     cluster.spawn(leader, false);
     until(async || {
@@ -213,12 +213,12 @@ async fn a_leader_that_is_removed_hands_over_and_falls_silent() {
     })
     .await;
     assert_eq!(status(&cluster, through).await.term, before.term);
-    // Asked again, nothing changes.
+    // Removal is idempotent.
     cluster.client(&cluster.operator).remove_member(leader).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_removal_that_would_leave_nobody_to_decide_is_refused() {
+async fn removal_that_would_lose_quorum_is_rejected() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let (dead, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -230,7 +230,7 @@ async fn a_removal_that_would_leave_nobody_to_decide_is_refused() {
     assert!(problem.detail.contains("only 1 of them answer"), "{}", problem.detail);
     assert_eq!(code(operator.remove_member(9).await), Some(ErrorCode::NotFound));
 
-    // The dead one can go, then another, and the last one stays.
+    // The dead node can be removed, then one more, but not the last.
     operator.remove_member(dead).await.unwrap();
     operator.remove_member(other).await.unwrap();
     let refused = operator.remove_member(leader).await.unwrap_err();
@@ -240,7 +240,7 @@ async fn a_removal_that_would_leave_nobody_to_decide_is_refused() {
 }
 
 #[tokio::test]
-async fn a_new_leader_calls_a_node_that_it_never_heard_unreachable() {
+async fn new_leader_reports_a_node_that_never_responded_as_unreachable() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let dead = leader % 3 + 1;
@@ -256,7 +256,7 @@ async fn a_new_leader_calls_a_node_that_it_never_heard_unreachable() {
 }
 
 #[tokio::test]
-async fn what_is_no_empty_node_is_not_taken_in_and_one_change_goes_on_at_a_time() {
+async fn only_empty_nodes_can_join_and_membership_changes_do_not_overlap() {
     let mut cluster = Cluster::start().await;
     cluster.leader().await;
     let newcomer = cluster.spawn_newcomer();
@@ -275,13 +275,13 @@ async fn what_is_no_empty_node_is_not_taken_in_and_one_change_goes_on_at_a_time(
     }
     assert!(operator.add_member(&wish(&cluster, newcomer)).await.unwrap().body.voter);
 
-    // One that takes the connection and says nothing keeps the first change busy.
+    // A node that accepts connections but never responds keeps the first change in progress.
     let silent = cluster.spawn_newcomer();
     until(async || cluster.log(silent).contains("the node is up").then_some(())).await;
     cluster.signal(silent, Signal::STOP);
     let (leader, busy) = (cluster.leader_of(&[1, 2, 3, newcomer]).await, wish(&cluster, silent));
     until(async || {
-        // Which of them comes first, and whether the other one comes in time, is not for this test to say.
+        // The two requests may arrive in either order and may not overlap.
         let (added, moved) = tokio::join!(operator.add_member(&busy), operator.move_leader(leader));
         [code(added), code(moved)].contains(&Some(ErrorCode::OperationInProgress)).then_some(())
     })

@@ -1,4 +1,4 @@
-//! A repeated request has one effect, whatever happened to its answers.
+//! A retried request has one effect, even if responses are lost.
 use crate::cluster::{Cluster, acquire, code, exclusive, until};
 use ringfence_client::fresh_key;
 use ringfence_protocol::{
@@ -7,7 +7,7 @@ use ringfence_protocol::{
 };
 
 #[tokio::test]
-async fn an_acquire_repeated_at_a_new_leader_is_the_same_lease_and_one_fence() {
+async fn acquire_retried_on_a_new_leader_returns_the_same_lease_and_fence() {
     let mut cluster = Cluster::start().await;
     let (_, holder) = cluster.run().await;
     let (_, other) = cluster.run().await;
@@ -30,7 +30,7 @@ async fn an_acquire_repeated_at_a_new_leader_is_the_same_lease_and_one_fence() {
 }
 
 #[tokio::test]
-async fn a_release_repeated_after_the_scope_went_to_another_run_leaves_that_one_alone() {
+async fn retried_release_does_not_affect_the_next_holder() {
     let cluster = Cluster::start().await;
     let (_, holder) = cluster.run().await;
     let (_, other) = cluster.run().await;
@@ -44,7 +44,7 @@ async fn a_release_repeated_after_the_scope_went_to_another_run_leaves_that_one_
 }
 
 #[tokio::test]
-async fn what_one_node_acknowledged_every_node_answers() {
+async fn acknowledged_write_is_visible_on_every_node() {
     let cluster = Cluster::start().await;
     let (run, _) = cluster.run().await;
     for (at, node) in (1..=3).cycle().take(12).enumerate() {

@@ -1,4 +1,4 @@
-//! A cluster's next life: fences never go back, and nothing of the life before is taken for something of this one.
+//! Cluster restore: fences never decrease, and nothing from the previous incarnation is accepted as current.
 use crate::cluster::{Cluster, acquire, code, until};
 use ringfence::storage::backup;
 use ringfence_client::{Client, Error};
@@ -42,7 +42,7 @@ async fn token(cluster: &Cluster, role: &str) -> String {
     cluster.token(&cluster.operator, role).await
 }
 
-/// How a target judges a grant.
+/// Verifies a grant as a target and returns the error.
 async fn verify(cluster: &Cluster, grant: &str) -> Problem {
     let target = cluster.client(&token(cluster, "target").await);
     let question = serde_json::json!({"grant": grant, "resource": "svc/kept", "action": "deploy"});
@@ -54,7 +54,7 @@ fn refusal<T>(answer: Result<T, Error>) -> Problem {
     answer.err().unwrap().problem().unwrap().clone()
 }
 
-/// Every file below a folder, with what is in it.
+/// Reads all files in a directory recursively.
 fn content(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(folder).unwrap() {
@@ -79,17 +79,18 @@ async fn next_grant(cluster: &mut Cluster) -> (Lease, Client) {
     (acquire(&client, "svc/kept", 60_000).await, client)
 }
 
-/// One node with an empty folder begins the next life with what a backup says; the others are still to be taken in.
+/// Restores a backup onto one empty node, starting a new incarnation. The other nodes must be added
+/// afterwards.
 pub(crate) async fn begin_next_life(cluster: &mut Cluster, backup: &Path, id: u64) {
     let restored = restore(cluster, &[&path(backup), "--config", &path(&cluster.config(id))]).await;
     assert!(restored.status.success(), "{}", text(&restored));
     cluster.spawn(id, false);
-    // Credentials are of one life.
+    // Credentials are valid for one incarnation only.
     cluster.orchestrator = token(cluster, "orchestrator").await;
 }
 
 #[tokio::test]
-async fn after_a_restore_fences_are_greater_than_all_that_were_granted_and_the_life_before_is_refused() {
+async fn restore_issues_higher_fences_and_rejects_the_old_incarnation() {
     let mut cluster = Cluster::start().await;
     let (run, client) = cluster.run().await;
     let kept = acquire(&client, "svc/kept", 600_000).await;
@@ -134,7 +135,7 @@ async fn after_a_restore_fences_are_greater_than_all_that_were_granted_and_the_l
         "the run's credential is of the life before"
     );
 
-    // A node of the life before finds no entrance, and is not taken in either.
+    // A node of the previous incarnation can neither connect nor be added.
     cluster.spawn(2, false);
     until(async || cluster.log(2).contains("another life of this one").then_some(())).await;
     let operator = cluster.client_of(1, &cluster.operator);
@@ -151,7 +152,7 @@ async fn after_a_restore_fences_are_greater_than_all_that_were_granted_and_the_l
 }
 
 #[tokio::test]
-async fn two_restores_of_one_backup_are_two_lives_and_the_later_one_has_the_greater_fences() {
+async fn second_restore_of_a_backup_has_a_new_incarnation_and_higher_fences() {
     let mut cluster = Cluster::start().await;
     let file = path(&take_backup(&cluster, "monday.backup").await);
     for id in 1..=3 {
@@ -161,7 +162,7 @@ async fn two_restores_of_one_backup_are_two_lives_and_the_later_one_has_the_grea
     let mut lives = Vec::new();
     let mut begun = std::time::Instant::now();
     for more in [&[][..], &["--keep-tokens"]] {
-        // Fences grow by the second: the second restore is in another one.
+        // The initial fence has one-second resolution, so the restores must happen in different seconds.
         tokio::time::sleep(std::time::Duration::from_millis(1100).saturating_sub(begun.elapsed())).await;
         begun = std::time::Instant::now();
         fs::rename(cluster.data_dir(1), cluster.root().join(format!("aside-{}", lives.len()))).unwrap();
@@ -182,7 +183,7 @@ async fn two_restores_of_one_backup_are_two_lives_and_the_later_one_has_the_grea
     let fence = |life: usize| lives[life].1.unwrap().get();
     assert!(fence(1) >= fence(0) + (1 << 20));
 
-    // A clock that is behind the backup could hand fences out twice.
+    // A clock that is behind the backup could cause fences to be issued twice.
     let (mut head, state) = backup::read(Path::new(&file)).unwrap();
     head.taken_unix_ms += 86_400_000;
     let ahead = cluster.root().join("ahead.backup");
@@ -196,7 +197,7 @@ async fn two_restores_of_one_backup_are_two_lives_and_the_later_one_has_the_grea
 }
 
 #[tokio::test]
-async fn the_last_disk_has_all_that_was_acknowledged_and_is_left_as_it_is() {
+async fn restore_from_the_last_disk_loses_nothing_and_leaves_it_unchanged() {
     let mut cluster = Cluster::start_with_short_logs().await;
     let (_, client) = cluster.run().await;
     let mut leases = Vec::new();
@@ -224,7 +225,7 @@ async fn the_last_disk_has_all_that_was_acknowledged_and_is_left_as_it_is() {
     }
     assert!(!cluster.data_dir(newcomer).with_extension("source").exists());
 
-    // What it has by itself nobody else has.
+    // No other node has a copy of this node's journal.
     cluster.terminate(newcomer);
     fs::remove_dir_all(cluster.data_dir(newcomer).join("audit")).unwrap();
     cluster.spawn(newcomer, false);
@@ -233,7 +234,7 @@ async fn the_last_disk_has_all_that_was_acknowledged_and_is_left_as_it_is() {
     })
     .await;
 
-    // A state that the others had found to be wrong is not gone on with by accident.
+    // A state marked as diverged must not be restored by accident.
     fs::write(cluster.data_dir(survivor).join("diverged.json"), "{}").unwrap();
     let newcomer = cluster.prepare_newcomer();
     let config = path(&cluster.config(newcomer));

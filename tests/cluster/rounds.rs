@@ -1,5 +1,5 @@
-//! What operators do to a cluster, one thing after the other, again and again: it is never new, and its next life begins
-//! where the last one was broken off. `RINGFENCE_ROUNDS=20` makes it twenty rounds.
+//! Repeated restarts, node replacements and restores on one long-lived cluster. Each round continues from the
+//! previous one. Set `RINGFENCE_ROUNDS=20` for twenty rounds.
 use crate::{
     cluster::{Cluster, acquire, until},
     members::take_in,
@@ -13,11 +13,11 @@ use ringfence_protocol::{
 };
 use std::time::Instant;
 
-/// A cluster, and who belongs to it now.
+/// A cluster and its current members.
 struct Operated {
     cluster: Cluster,
     members: Vec<u64>,
-    /// The greatest fence that anybody was granted.
+    /// The highest fence granted so far.
     highest: Option<Fence>,
 }
 
@@ -39,7 +39,7 @@ impl Operated {
         }
     }
 
-    /// A dead node makes room for an empty one.
+    /// Replaces a dead node with an empty one.
     async fn exchange(&mut self, round: usize) {
         let victim = self.members.remove(round % self.members.len());
         self.cluster.kill(victim);
@@ -50,7 +50,8 @@ impl Operated {
         self.members.push(newcomer);
     }
 
-    /// All nodes are lost; one begins the next life with a backup, and the others join it with empty folders.
+    /// Simulates the loss of all nodes: one restores from a backup, and the others join with empty data
+    /// directories.
     async fn restore(&mut self, round: usize) {
         let file = take_backup(&self.cluster, &format!("{round}.backup")).await;
         for id in &self.members {
@@ -66,7 +67,7 @@ impl Operated {
 }
 
 #[tokio::test]
-async fn restarts_exchanges_and_restores_in_turn_lose_nothing_and_fences_only_grow() {
+async fn restarts_replacements_and_restores_keep_data_and_fence_order() {
     let cluster = Cluster::start().await;
     let mut operated = Operated { cluster, members: vec![1, 2, 3], highest: None };
     for round in 0..usize::try_from(rounds_of("RINGFENCE_ROUNDS", 1)).unwrap() {

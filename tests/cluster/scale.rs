@@ -1,7 +1,8 @@
-//! Many leases at once: none is lost while its run is alive, all are gone once it is not, and a restart forgets none.
+//! Leases at scale: all are held while their run sends heartbeats, expire when it stops, and survive a
+//! restart.
 //!
-//! A few by default. `docs/performance.md` has the figures of many, and the command that prints them; nothing that
-//! depends on how busy a machine is decides a test.
+//! The default count is small; see `docs/internals/performance.md` for large runs. No assertion depends on
+//! machine load.
 use crate::cluster::{Cluster, acquire, exclusive, until};
 use futures_util::{StreamExt, stream};
 use ringfence_client::{Client, Follow};
@@ -21,10 +22,10 @@ use tokio::{
     time::timeout,
 };
 
-/// How many runs acquire their leases at the same time.
+/// Number of runs that acquire leases concurrently.
 const FILLING: usize = 64;
 
-/// A number that a variable changes.
+/// Returns the number in an environment variable, or `default`.
 fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().unwrap())
 }
@@ -38,7 +39,7 @@ struct Holder {
     client: Client,
     run: RunId,
     leases: Vec<LeaseId>,
-    /// Until when its leases live, if no further heartbeat comes: as a holder may take it.
+    /// The holder's estimate of when its leases expire without another heartbeat.
     lives_until: Instant,
 }
 
@@ -59,7 +60,7 @@ impl Holder {
         Self { client, run: run.id, leases, lives_until }
     }
 
-    /// Renews everything three times in a ttl, until told to stop.
+    /// Renews all leases three times per TTL until stopped.
     async fn live(mut self, ttl_ms: u64, mut stop: watch::Receiver<bool>) -> Self {
         let mut next = Instant::now();
         while !*stop.borrow_and_update() {
@@ -72,7 +73,7 @@ impl Holder {
             next = (next + Duration::from_millis(ttl_ms / 3)).max(Instant::now());
             tokio::select! {
                 () = tokio::time::sleep_until(next.into()) => (),
-                // The sender lives longer than its runs.
+                // The sender outlives the runs.
                 _ = stop.changed() => (),
             }
         }
@@ -90,7 +91,7 @@ fn percentile(sorted: &[Duration], percent: usize) -> Duration {
     sorted[(sorted.len() - 1) * percent / 100]
 }
 
-/// Acquires of somebody who has nothing to do with the many: sorted times.
+/// Returns the sorted acquire latencies of an unrelated client.
 async fn bystander(client: Client, lasts: Duration) -> Vec<Duration> {
     let (begun, mut times) = (Instant::now(), Vec::new());
     while begun.elapsed() < lasts {
@@ -104,7 +105,7 @@ async fn bystander(client: Client, lasts: Duration) -> Vec<Duration> {
     times
 }
 
-/// When each of so many leases was said to have expired.
+/// Returns the arrival times of the expiry events for `count` leases.
 async fn ends(mut follow: Follow<WatchEvent>, count: usize) -> BTreeMap<LeaseId, Instant> {
     let mut ended = BTreeMap::new();
     while ended.len() < count {
@@ -118,7 +119,7 @@ async fn ends(mut follow: Follow<WatchEvent>, count: usize) -> BTreeMap<LeaseId,
 }
 
 #[tokio::test]
-async fn leases_live_as_long_as_their_runs_beat_and_are_gone_together_when_these_fall_silent() {
+async fn leases_survive_on_heartbeats_and_expire_together_when_they_stop() {
     let (count, ttl_ms) = (leases(), 10_000);
     let runs = (count / 100).max(10);
     let cluster = Cluster::start().await;
@@ -128,11 +129,11 @@ async fn leases_live_as_long_as_their_runs_beat_and_are_gone_together_when_these
     let mut beating = JoinSet::new();
     let base = cluster.client(&cluster.orchestrator);
     let gate = Arc::new(Semaphore::new(FILLING));
-    // Each drops its own when it has all its leases.
+    // Each run drops its sender once it holds all its leases.
     let (filling, mut filled) = mpsc::channel::<()>(1);
     for name in 0..runs {
         let (base, gate, filling) = (base.clone(), Arc::clone(&gate), filling.clone());
-        // One run in ten goes on.
+        // One run in ten keeps sending heartbeats.
         let stop = if name % 10 == 0 { ended.clone() } else { silent.clone() };
         beating.spawn(async move {
             let turn = gate.acquire_owned().await.unwrap();
@@ -168,12 +169,12 @@ async fn leases_live_as_long_as_their_runs_beat_and_are_gone_together_when_these
     println!("{} leases expired, the last one {:?} late", gone.len(), late.max().unwrap());
 
     end.send_replace(true);
-    // They have asserted it themselves with each heartbeat.
+    // The surviving runs checked their leases on each heartbeat.
     assert_eq!(beating.join_all().await.len() as u64, runs.div_ceil(10));
 }
 
 #[tokio::test]
-async fn all_nodes_are_back_with_every_lease_after_all_were_killed() {
+async fn every_lease_survives_killing_all_nodes() {
     let count = leases();
     let mut cluster = Cluster::start().await;
     let before = [1, 2, 3].map(|id| cluster.memory_kib(id));

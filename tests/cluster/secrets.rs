@@ -1,4 +1,4 @@
-//! What went through a cluster and nobody may read anywhere.
+//! Secrets that pass through a cluster must not leak.
 use crate::cluster::{Cluster, code, exclusive, until};
 use ringfence_client::{AuditFilter, Call, RunFilter, fresh_key};
 use ringfence_protocol::{
@@ -20,7 +20,7 @@ fn deploy(password: &str) -> CreateOperation {
 }
 
 #[tokio::test]
-async fn secrets_in_commands_headers_and_configuration_are_in_no_log_metric_journal_or_error() {
+async fn secrets_never_appear_in_logs_metrics_journals_or_errors() {
     let mut cluster = Cluster::start_sealed().await;
     for id in 1..=3 {
         cluster.terminate(id);

@@ -1,4 +1,4 @@
-//! Streams of a real cluster: whoever goes on from a revision, at whichever node, misses nothing.
+//! Streams on a real cluster: resuming from a revision on any node misses no event.
 use crate::cluster::{Cluster, acquire, exclusive, until};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use ringfence_client::{Client, Follow, LeaseFilter, PageOf};
@@ -20,19 +20,19 @@ use tokio::{
 };
 
 const WORKERS: u64 = 4;
-/// What nobody lets go in the end lives longer than the test.
+/// TTL of leases that must outlive the test.
 const LONG_MS: u64 = 3_600_000;
 const SHORT_MS: u64 = 1000;
-/// What is granted last of all.
+/// Scope of the final lease, which marks the end of the workload.
 const LAST: &str = "stream/last";
 
-/// How long the load runs.
+/// Returns the duration of the workload.
 fn load_time() -> Duration {
     let seconds = std::env::var("RINGFENCE_STREAM_SECONDS").ok();
     Duration::from_secs(seconds.map_or(6, |seconds| seconds.parse().unwrap()))
 }
 
-/// Grants, releases and leases that are left to expire, until told to stop.
+/// Acquires leases and releases them or lets them expire, until stopped.
 async fn work(worker: u64, client: Client, stop: Arc<AtomicBool>) {
     let mut random = SmallRng::seed_from_u64(worker);
     let mut number = 0;
@@ -47,10 +47,10 @@ async fn work(worker: u64, client: Client, stop: Arc<AtomicBool>) {
     }
 }
 
-/// What was told, with the revision of each.
+/// Received events with their revisions.
 type Record = Vec<(String, WatchEvent)>;
 
-/// Reads on, and says whether the last of all was told.
+/// Reads the next message and returns whether the final event has arrived.
 async fn read(follow: &mut Follow<WatchEvent>, record: &mut Record) -> bool {
     let told = follow.next().await.unwrap();
     let revision = told.revision.unwrap();
@@ -60,7 +60,7 @@ async fn read(follow: &mut Follow<WatchEvent>, record: &mut Record) -> bool {
     last
 }
 
-/// Goes from node to node at random, each time from the last revision on.
+/// Reconnects to random nodes, resuming from the last revision each time.
 async fn hop(nodes: Vec<Client>, mut revision: String, seed: u64) -> (Record, u32) {
     let mut random = SmallRng::seed_from_u64(seed);
     let (mut record, mut hops) = (Record::new(), 0);
@@ -80,7 +80,7 @@ async fn hop(nodes: Vec<Client>, mut revision: String, seed: u64) -> (Record, u3
     }
 }
 
-/// Stays where it is.
+/// Reads the stream from a single node.
 async fn stay(mut follow: Follow<WatchEvent>) -> Record {
     let connected_since = follow.state().borrow().since;
     let mut record = Record::new();
@@ -90,7 +90,7 @@ async fn stay(mut follow: Follow<WatchEvent>) -> Record {
     record
 }
 
-/// What is held according to what was told.
+/// Reconstructs the set of held leases from the events.
 fn held(record: &Record) -> BTreeSet<LeaseId> {
     let mut held = BTreeSet::new();
     for (_, event) in record {
@@ -110,7 +110,7 @@ async fn held_in_state(client: &Client) -> Option<BTreeSet<LeaseId>> {
         let page = client.leases(&filter).await.ok()?.body;
         held.extend(page.items.iter().filter(|lease| lease.ttl_ms == LONG_MS).map(|lease| lease.id));
         let all_long = page.items.iter().all(|lease| lease.ttl_ms == LONG_MS);
-        // Until what is short has expired, the state is still moving.
+        // The state keeps changing until the short leases have expired.
         all_long.then_some(())?;
         let Some(cursor) = page.next_cursor else { return Some(held) };
         filter.page = PageOf { limit: None, cursor: Some(cursor) };
@@ -118,7 +118,7 @@ async fn held_in_state(client: &Client) -> Option<BTreeSet<LeaseId>> {
 }
 
 #[tokio::test]
-async fn who_reconnects_to_any_node_at_any_revision_misses_nothing_while_a_leader_is_killed() {
+async fn stream_resumed_on_any_node_misses_nothing_across_a_leader_kill() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let stays_at = (1..=3).find(|id| *id != leader).unwrap();
@@ -164,7 +164,7 @@ async fn who_reconnects_to_any_node_at_any_revision_misses_nothing_while_a_leade
 }
 
 #[tokio::test]
-async fn a_node_that_restarts_from_a_snapshot_says_what_it_does_not_know_and_tells_all_that_it_does() {
+async fn restart_from_snapshot_reports_compaction_and_streams_later_events() {
     let mut cluster = Cluster::start_with_short_logs().await;
     let leader = cluster.leader().await;
     let other = (1..=3).find(|id| *id != leader).unwrap();

@@ -1,11 +1,11 @@
-//! What the nodes find out about each other: states that differ, keys that all publish, rules that all know.
+//! Peer status polling: divergence detection, signing key rotation and feature levels.
 use crate::cluster::{Cluster, acquire, until};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ringfence::storage::snapshot::SnapshotStore;
 use ringfence_protocol::body::{CreateRun, CreateToken, Verify};
 use std::{collections::BTreeSet, fs};
 
-/// A mistake that no checksum finds: one letter in one record of the newest snapshot is another one.
+/// Changes one letter in a record of the newest snapshot, keeping the checksums valid.
 fn edit_snapshot(cluster: &Cluster, id: u64, from: &[u8], to: &[u8]) {
     let folder = cluster.data_dir(id).join("snapshots");
     let newest = SnapshotStore::open(&folder).unwrap().list().unwrap().remove(0);
@@ -19,7 +19,7 @@ fn edit_snapshot(cluster: &Cluster, id: u64, from: &[u8], to: &[u8]) {
 }
 
 #[tokio::test]
-async fn a_node_whose_state_differs_stops_itself_and_starts_no_more_while_the_others_go_on() {
+async fn diverged_node_stops_and_cannot_restart_while_others_keep_serving() {
     let mut cluster = Cluster::start_with("raft.snapshot_every = 200\nraft.compare_every_ms = 300\n").await;
     let body: CreateRun = serde_json::from_value(serde_json::json!({"name": "the-right-name"})).unwrap();
     cluster.client(&cluster.orchestrator).create_run(&body, None).await.unwrap();
@@ -52,7 +52,7 @@ fn kid(token: &str) -> String {
     serde_json::from_slice::<serde_json::Value>(&head).unwrap()["kid"].as_str().unwrap().to_owned()
 }
 
-/// Has every node sign a grant, and every node judge every one of them; gives back the keys.
+/// Checks that every node accepts a grant signed by every node, and returns the signing key IDs.
 async fn all_accept(cluster: &Cluster, round: usize) -> BTreeSet<String> {
     let body = serde_json::json!({"name": format!("target-{round}"), "role": "target", "tenant": "default"});
     let body: CreateToken = serde_json::from_value(body).unwrap();
@@ -91,7 +91,7 @@ async fn set(cluster: &mut Cluster, id: u64, setting: &str, value: &str) {
 }
 
 #[tokio::test]
-async fn a_key_takes_the_place_of_another_node_by_node_and_no_grant_is_refused_on_the_way() {
+async fn rolling_key_rotation_rejects_no_grant() {
     let mut cluster = Cluster::start().await;
     let old = all_accept(&cluster, 0).await;
     assert_eq!(old.len(), 1);
@@ -118,7 +118,7 @@ async fn a_key_takes_the_place_of_another_node_by_node_and_no_grant_is_refused_o
 }
 
 #[tokio::test]
-async fn the_feature_level_rises_once_all_members_know_the_next_one() {
+async fn feature_level_rises_once_all_members_support_it() {
     let cluster = Cluster::start().await;
     all_say(&cluster, &format!("ringfence_feature_level {}", ringfence_core::level::supported())).await;
 }
@@ -132,7 +132,7 @@ async fn all_say(cluster: &Cluster, wanted: &str) {
 }
 
 #[tokio::test]
-async fn operations_are_kept_for_as_long_as_the_node_wants_that_wants_it_longest() {
+async fn operation_retention_is_the_maximum_across_nodes() {
     const DAYS: &str = "operations.retention_days";
     let mut cluster = Cluster::start_with("operations.retention_days = 3\n").await;
     all_say(&cluster, "ringfence_operations_retention_days 3").await;

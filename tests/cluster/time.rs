@@ -1,4 +1,4 @@
-//! Expiry by the log's own time, across stalls, lost majorities and restarts.
+//! Expiry by log time across stalls, quorum loss and restarts.
 use crate::cluster::{Cluster, acquire, exclusive, until};
 use ringfence_protocol::{
     ErrorCode,
@@ -9,22 +9,22 @@ use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
 #[tokio::test]
-async fn a_leader_that_wakes_after_being_deposed_ends_no_lease_that_its_successor_renewed() {
+async fn deposed_leader_does_not_expire_a_lease_renewed_by_its_successor() {
     let mut cluster = Cluster::start().await;
     let (_, holder) = cluster.run().await;
     let (_, other) = cluster.run().await;
     let held = acquire(&holder, "svc/orders", 4000).await;
     let deposed = cluster.leader().await;
     cluster.signal(deposed, Signal::STOP);
-    // Stopped for longer than two ttls, while the holder renews at whoever leads now.
+    // Keep the old leader paused for more than two TTLs while the holder renews with the new leader.
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(9) {
         until(async || holder.renew(held.id, &RenewLease::default()).await.ok()).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     cluster.signal(deposed, Signal::CONT);
-    // Once the woken node answers a linearizable read itself, it has heard of its successor and has applied what that
-    // one did: what it meant to do before can't come any more.
+    // Once the resumed node serves a linearizable read, it has applied its successor's entries, and its own
+    // earlier proposals can no longer commit.
     let woken = cluster.client_of(deposed, &cluster.orchestrator);
     let seen = until(async || woken.lease(held.id).await.ok()).await.body;
     assert_eq!((seen.state, seen.fence), (LeaseState::Held, held.fence));
@@ -40,7 +40,7 @@ async fn a_leader_that_wakes_after_being_deposed_ends_no_lease_that_its_successo
 }
 
 #[tokio::test]
-async fn a_lease_that_lapsed_while_there_was_no_majority_is_gone_soon_after_there_is_one() {
+async fn lease_overdue_during_quorum_loss_expires_soon_after_recovery() {
     let mut cluster = Cluster::start().await;
     let (_, holder) = cluster.run().await;
     let (_, other) = cluster.run().await;
@@ -50,7 +50,7 @@ async fn a_lease_that_lapsed_while_there_was_no_majority_is_gone_soon_after_ther
     for id in &followers {
         cluster.signal(*id, Signal::STOP);
     }
-    // The outage itself: longer than the ttl.
+    // The outage lasts longer than the TTL.
     tokio::time::sleep(Duration::from_secs(5)).await;
     for id in &followers {
         cluster.signal(*id, Signal::CONT);
@@ -63,7 +63,7 @@ async fn a_lease_that_lapsed_while_there_was_no_majority_is_gone_soon_after_ther
 }
 
 #[tokio::test]
-async fn a_dead_holders_lease_is_neither_shortened_nor_kept_by_a_restart_of_all_nodes() {
+async fn full_restart_neither_shortens_nor_preserves_a_dead_holders_lease() {
     let mut cluster = Cluster::start().await;
     let (_, holder) = cluster.run().await;
     let (_, other) = cluster.run().await;
@@ -82,7 +82,8 @@ async fn a_dead_holders_lease_is_neither_shortened_nor_kept_by_a_restart_of_all_
     assert!(next.fence > held.fence);
     let grace =
         Duration::from_millis(cluster.client(&cluster.orchestrator).cluster().await.unwrap().body.grace_ms);
-    // Generous: elections, ticks and a busy machine; far from what an expiry that starts late would take.
+    // The margin covers elections, ticks and machine load, but is far below the delay of an expiry that
+    // starts late.
     let limit = Duration::from_millis(3000) + grace + Duration::from_secs(5);
     assert!(led.elapsed() < limit, "the lease outlived the restart by {:?}", led.elapsed());
 }

@@ -1,4 +1,4 @@
-//! Certificates made by the command, three real processes that use them, and clients that know the CA.
+//! TLS on a three-node cluster, with generated certificates and clients that trust the CA.
 use crate::cluster::{Cluster, acquire, make_certificates, until};
 use ringfence_client::{Client, Error};
 use rustls::{
@@ -13,7 +13,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-/// A connection to a node whose certificate the CA in this folder has signed.
+/// Connects to a node, trusting the CA in this directory.
 async fn connect(api: &str, certificates: &Path) -> TlsStream<TcpStream> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(certificates.join("ca.pem")).unwrap()).unwrap();
@@ -35,20 +35,20 @@ fn presented(stream: &TlsStream<TcpStream>) -> CertificateDer<'static> {
     stream.get_ref().1.peer_certificates().unwrap()[0].clone().into_owned()
 }
 
-/// Asks over a connection and gives back all that comes until the node closes it.
+/// Sends a request and reads until the node closes the connection.
 async fn get(mut stream: TlsStream<TcpStream>, path: &str) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
-    // A node that closes without a word of farewell has said all it had to.
+    // The response is complete even if the node closes without `close_notify`.
     stream.read_to_end(&mut answer).await.ok();
     String::from_utf8(answer).unwrap()
 }
 
 #[tokio::test]
-async fn a_cluster_with_certificates_serves_over_tls_alone() {
+async fn cluster_with_certificates_serves_only_tls() {
     let cluster = Cluster::start_with_certificates().await;
-    // Handshakes that never come to an end hold nobody up.
+    // Stalled handshakes must not block other clients.
     let mut silent = Vec::new();
     for _ in 0..50 {
         silent.push(TcpStream::connect(address(cluster.api(1))).await.unwrap());
@@ -91,7 +91,7 @@ async fn a_cluster_with_certificates_serves_over_tls_alone() {
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_is_used_from_the_next_connection_on_and_a_broken_one_never() {
+async fn renewed_certificate_applies_to_new_connections_unless_invalid() {
     let mut cluster = Cluster::start_with_certificates().await;
     let (api, folder) = (cluster.api(1).to_owned(), cluster.certificates());
     let mut kept = connect(&api, &folder).await;
@@ -117,7 +117,7 @@ async fn a_renewed_certificate_is_used_from_the_next_connection_on_and_a_broken_
     assert!(metrics.contains("ringfence_tls_certificate_expiry_seconds{listener=\"peer\"}"), "{metrics}");
     assert_eq!(presented(&connect(&api, &folder).await), after);
 
-    // Node 2 forgets its connections: those to node 1 are made with the certificate that is in use there.
+    // Restart node 2 so that it reconnects to node 1 and sees its current certificate.
     cluster.terminate(2);
     cluster.spawn(2, false);
     cluster.leader().await;
@@ -126,7 +126,7 @@ async fn a_renewed_certificate_is_used_from_the_next_connection_on_and_a_broken_
 }
 
 #[test]
-fn a_node_does_not_start_with_another_nodes_certificate_and_says_whose_it_is() {
+fn certificate_of_another_node_fails_startup_and_names_that_node() {
     let folder = tempfile::tempdir().unwrap();
     make_certificates(folder.path(), &[1, 2]);
     let root = folder.path().display();
@@ -160,7 +160,7 @@ fn a_node_does_not_start_with_another_nodes_certificate_and_says_whose_it_is() {
 }
 
 #[test]
-fn every_key_is_a_variable_too_and_a_contradiction_stops_the_node() {
+fn environment_sets_config_keys_and_inconsistent_values_fail_startup() {
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("node.toml");
     fs::write(
@@ -178,7 +178,7 @@ fn every_key_is_a_variable_too_and_a_contradiction_stops_the_node() {
         serve.args(["serve", "--config"]).arg(&config).envs(variables.iter().copied());
         String::from_utf8(serve.output().unwrap().stderr).unwrap()
     };
-    // An address of documentation (RFC 5737): none of this machine.
+    // A documentation address (RFC 5737), which is not assigned to this machine.
     let open = ("RINGFENCE_API_LISTEN", "192.0.2.1:7101");
     for (variables, named) in [
         (&[("RINGFENCE_TLS_API_CERT_FILE", "a.pem")][..], "tls.api_key_file is not set"),

@@ -1,4 +1,4 @@
-//! A rolling upgrade between two builds: one, and the next, which knows a later feature level.
+//! A rolling upgrade to a build that supports the next feature level.
 use crate::cluster::{Cluster, acquire, until};
 use ringfence_core::level;
 use ringfence_protocol::body::{LeaseState, RenewLease};
@@ -6,7 +6,7 @@ use ringfence_protocol::body::{LeaseState, RenewLease};
 const BEFORE: u64 = level::AUTHORITY as u64;
 const AFTER: u64 = BEFORE + 1;
 
-/// The feature level of one node's state; `None` where it does not answer.
+/// Returns a node's feature level, or `None` if it does not respond.
 async fn level(cluster: &Cluster, node: u64) -> Option<u64> {
     let metrics = cluster.metrics(node).await?;
     let line = metrics.lines().find_map(|line| line.strip_prefix("ringfence_feature_level "))?;
@@ -18,7 +18,7 @@ async fn wait_for_level(cluster: &Cluster, node: u64, wanted: u64) {
 }
 
 #[tokio::test]
-async fn nodes_are_upgraded_one_by_one_and_new_rules_wait_for_the_last() {
+async fn rolling_upgrade_raises_the_feature_level_after_the_last_node() {
     let mut cluster = Cluster::start().await;
     let (_, holder) = cluster.run().await;
     let held = acquire(&holder, "svc/orders", 60_000).await;
@@ -27,13 +27,13 @@ async fn nodes_are_upgraded_one_by_one_and_new_rules_wait_for_the_last() {
         cluster.terminate(node);
         cluster.spawn_next_build(node);
         cluster.leader().await;
-        // A client's own repetitions are all that an upgrade takes.
+        // The client's built-in retries are enough to ride out the upgrade.
         holder.renew(held.id, &RenewLease::default()).await.unwrap();
         let other = acquire(&holder, &format!("svc/during-{node}"), 60_000).await;
         assert!(other.fence > held.fence);
         if node == 2 {
             assert_eq!(level(&cluster, 3).await, Some(BEFORE), "one node does not know the next level");
-            // Until the last one knows it, going back is a restart.
+            // Until the last node is upgraded, a downgrade needs only a restart.
             cluster.terminate(node);
             cluster.spawn(node, false);
             cluster.leader().await;

@@ -1,9 +1,9 @@
-//! A log with damage in what was acknowledged does not open, and its error says what to do.
+//! A log with corrupt acknowledged data fails to open, and the error gives recovery instructions.
 
 use std::fs;
 use std::path::Path;
 
-use ringfence::storage::log::{DamageReason, Record, Recovered, Wal, WalError};
+use ringfence::storage::log::{CorruptionKind, Record, RecoveredLog, Wal, WalError};
 use tempfile::TempDir;
 
 use crate::support::{
@@ -14,7 +14,7 @@ use crate::support::{
 const SEGMENT_HEADER: usize = 512;
 
 /// A log of several segments with every kind of record, each submission a group of its own.
-fn filled() -> (TempDir, Recovered) {
+fn filled() -> (TempDir, RecoveredLog) {
     let folder = TempDir::new().unwrap();
     let wal = Wal::create(folder.path(), options()).unwrap();
     for index in 1..=24 {
@@ -56,8 +56,8 @@ fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     fs::write(path, bytes).unwrap();
 }
 
-/// The reason for which the folder is refused; whatever the reason, the text says what to do.
-fn reason(folder: &Path) -> DamageReason {
+/// Returns the corruption reason and asserts that the error gives recovery instructions.
+fn reason(folder: &Path) -> CorruptionKind {
     let error = recover(folder).unwrap_err();
     assert_names_the_way_out(&error);
     let WalError::Damaged { reason, .. } = error else { panic!("{error}") };
@@ -65,7 +65,7 @@ fn reason(folder: &Path) -> DamageReason {
 }
 
 #[test]
-fn a_flipped_byte_in_the_middle_is_refused_with_the_way_to_rejoin() {
+fn flipped_byte_mid_log_is_rejected_with_rejoin_instructions() {
     let (folder, expected) = filled();
     let image = Image::of(folder.path());
     let work = TempDir::new().unwrap();
@@ -75,7 +75,8 @@ fn a_flipped_byte_in_the_middle_is_refused_with_the_way_to_rejoin() {
         let path = work.path().join(name);
         let end = end_of_written(good);
         for position in 0..end {
-            // Half a dozen ways to be wrong, each byte meets one; zero, the worst, every other one.
+            // Apply one of six corruption patterns to each byte. Every second pattern is zeroing, the worst
+            // case.
             let pattern = [0, 0x01, 0, 0x80, 0, 0xFF][(position + position / 6) % 6];
             let mut bad = good.clone();
             bad[position] = if pattern == 0 { 0 } else { good[position] ^ pattern };
@@ -101,12 +102,12 @@ fn a_flipped_byte_in_the_middle_is_refused_with_the_way_to_rejoin() {
         }
         fs::write(&path, good).unwrap();
     }
-    // Harmless are the end marks alone: 8 to 15 bytes of each record, of at least 250 on average.
+    // Only changes to end markers are harmless: 8 to 15 bytes per record, out of at least 250 on average.
     assert!(refused > 8 * harmless, "{refused} refused, {harmless} harmless");
 }
 
 #[test]
-fn a_flipped_byte_behind_the_last_group_changes_nothing() {
+fn flipped_byte_after_the_last_group_is_ignored() {
     let (folder, expected) = filled();
     let number = last_used(folder.path());
     let image = Image::of(folder.path());
@@ -123,31 +124,31 @@ fn a_flipped_byte_behind_the_last_group_changes_nothing() {
 }
 
 #[test]
-fn a_damaged_length_does_not_hide_what_follows() {
+fn corrupt_length_does_not_hide_later_records() {
     let (folder, _) = filled();
     // The first record of the first segment; its length is at byte 8 of its header.
     change(&segment(folder.path(), 1), |bytes| {
         bytes[SEGMENT_HEADER + 8..SEGMENT_HEADER + 12].fill(0xFF);
     });
-    assert_eq!(reason(folder.path()), DamageReason::BadRecord);
+    assert_eq!(reason(folder.path()), CorruptionKind::BadRecord);
 }
 
 #[test]
-fn a_damaged_last_group_is_not_taken_for_a_torn_one() {
+fn corrupt_last_group_is_not_mistaken_for_a_torn_write() {
     let folder = TempDir::new().unwrap();
     let wal = Wal::create(folder.path(), options()).unwrap();
-    // Whole sectors of zeros, as an unwritten one would have.
+    // The payload has whole sectors of zeros, which look unwritten.
     submit_and_wait(&wal, vec![Record::Entry { index: 1, bytes: vec![0; 3000] }]).unwrap();
     wal.close().unwrap();
     change(&segment(folder.path(), 1), |bytes| {
         let end = end_of_written(bytes);
         bytes[end - 100] ^= 1;
     });
-    assert_eq!(reason(folder.path()), DamageReason::BadLastGroup);
+    assert_eq!(reason(folder.path()), CorruptionKind::BadLastGroup);
 }
 
 #[test]
-fn a_lost_end_of_a_segment_is_noticed_by_the_next_one() {
+fn lost_segment_tail_is_detected_from_the_next_segment() {
     let (folder, _) = filled();
     let last = last_used(folder.path());
     fs::remove_file(segment(folder.path(), last + 1)).unwrap();
@@ -155,12 +156,12 @@ fn a_lost_end_of_a_segment_is_noticed_by_the_next_one() {
     let length = end_of_written(&fs::read(&path).unwrap());
     for start in [SEGMENT_HEADER, length - 600, length - 48] {
         change(&path, |bytes| bytes[start..].fill(0));
-        assert_eq!(reason(folder.path()), DamageReason::BadRecord, "from {start}");
+        assert_eq!(reason(folder.path()), CorruptionKind::BadRecord, "from {start}");
     }
 }
 
 #[test]
-fn a_group_that_was_taken_out_is_missed() {
+fn missing_group_is_detected() {
     let folder = TempDir::new().unwrap();
     let wal = Wal::create(folder.path(), options()).unwrap();
     let path = segment(folder.path(), 1);
@@ -174,11 +175,11 @@ fn a_group_that_was_taken_out_is_missed() {
         bytes.copy_within(ends[1]..ends[2], ends[0]);
         bytes[ends[1]..].fill(0);
     });
-    assert_eq!(reason(folder.path()), DamageReason::GroupGap { expected: 2, found: 3 });
+    assert_eq!(reason(folder.path()), CorruptionKind::GroupGap { expected: 2, found: 3 });
 }
 
 #[test]
-fn zeroed_sectors_before_the_last_group_are_refused() {
+fn zeroed_sectors_before_the_last_group_are_rejected() {
     let (folder, expected) = filled();
     let image = Image::of(folder.path());
     let (mut refused, mut harmless) = (0, 0);
@@ -189,7 +190,7 @@ fn zeroed_sectors_before_the_last_group_are_refused() {
             for end in [start + 512, SEGMENT_BYTES] {
                 change(&path, |bytes| bytes[start..end].fill(0));
                 match recover(folder.path()) {
-                    // Nothing but the end mark of the segment's last record was there.
+                    // The range held only the end marker of the segment's last record.
                     Ok(recovered) => {
                         assert!(recovered == expected, "{start} to {end}");
                         harmless += 1;
@@ -207,7 +208,7 @@ fn zeroed_sectors_before_the_last_group_are_refused() {
 }
 
 #[test]
-fn a_shortened_or_lengthened_segment_is_refused() {
+fn truncated_or_extended_segment_is_rejected() {
     let (folder, _) = filled();
     let path = segment(folder.path(), last_used(folder.path()));
     let good = fs::read(&path).unwrap();
@@ -215,17 +216,17 @@ fn a_shortened_or_lengthened_segment_is_refused() {
         fs::write(&path, &good[..length]).unwrap();
         let reason = reason(folder.path());
         assert!(
-            matches!(reason, DamageReason::SegmentSize { .. } | DamageReason::SegmentHeader),
+            matches!(reason, CorruptionKind::SegmentSize { .. } | CorruptionKind::SegmentHeader),
             "{length}: {reason}"
         );
     }
     fs::write(&path, [good.as_slice(), &[0]].concat()).unwrap();
-    let expected = DamageReason::SegmentSize { expected: good.len() as u64, found: good.len() as u64 + 1 };
+    let expected = CorruptionKind::SegmentSize { expected: good.len() as u64, found: good.len() as u64 + 1 };
     assert_eq!(reason(folder.path()), expected);
 }
 
 #[test]
-fn a_missing_segment_is_noticed_whichever_it_is() {
+fn any_missing_segment_is_detected() {
     let (folder, _) = filled();
     let image = Image::of(folder.path());
     let last = last_used(folder.path());
@@ -233,36 +234,36 @@ fn a_missing_segment_is_noticed_whichever_it_is() {
         fs::remove_file(segment(folder.path(), number)).unwrap();
         let reason = reason(folder.path());
         if number == 1 {
-            assert_eq!(reason, DamageReason::EntriesMissing { first: 3, last: 7 });
+            assert_eq!(reason, CorruptionKind::EntriesMissing { first: 3, last: 7 });
         } else if number < last {
-            assert_eq!(reason, DamageReason::SegmentMissing);
+            assert_eq!(reason, CorruptionKind::SegmentMissing);
         }
         image.restore_to(folder.path());
     }
-    // The last two: the one in use, and the one made ahead.
+    // Remove the last two segments: the active one and the preallocated one.
     fs::remove_file(segment(folder.path(), last)).unwrap();
     fs::remove_file(segment(folder.path(), last + 1)).unwrap();
-    assert_eq!(reason(folder.path()), DamageReason::SegmentMissing);
+    assert_eq!(reason(folder.path()), CorruptionKind::SegmentMissing);
 }
 
 #[test]
-fn a_renamed_or_foreign_segment_is_refused() {
+fn renamed_or_foreign_segment_is_rejected() {
     let (folder, _) = filled();
     let image = Image::of(folder.path());
     fs::copy(segment(folder.path(), 1), segment(folder.path(), 2)).unwrap();
-    assert_eq!(reason(folder.path()), DamageReason::SegmentName { found: 1 });
+    assert_eq!(reason(folder.path()), CorruptionKind::SegmentName { found: 1 });
     image.restore_to(folder.path());
     fs::rename(segment(folder.path(), 2), folder.path().join("2.wal")).unwrap();
-    assert_eq!(reason(folder.path()), DamageReason::NotASegment);
+    assert_eq!(reason(folder.path()), CorruptionKind::NotASegment);
     image.restore_to(folder.path());
     let mut other = options();
     other.log_id += 1;
     let error = Wal::open(folder.path(), other).unwrap_err();
-    assert!(matches!(error, WalError::Damaged { reason: DamageReason::ForeignSegment, .. }), "{error}");
+    assert!(matches!(error, WalError::Damaged { reason: CorruptionKind::ForeignSegment, .. }), "{error}");
 }
 
 #[test]
-fn random_bytes_are_refused_without_a_panic() {
+fn random_bytes_are_rejected_without_a_panic() {
     use rand::{Rng, SeedableRng};
     let (folder, expected) = filled();
     let image = Image::of(folder.path());

@@ -1,9 +1,9 @@
-//! Opening and creating: what else may be in the folder, who else may use it, what the log refuses to take.
+//! Opening and creating a log: stray files, directory locking and invalid submissions.
 
 use std::fs;
 
 use ringfence::storage::lock::LockError;
-use ringfence::storage::log::{MAX_META_BYTES, Record, Recovered, Wal, WalError};
+use ringfence::storage::log::{MAX_META_BYTES, Record, RecoveredLog, Wal, WalError};
 use tempfile::TempDir;
 
 use crate::support::{Image, SEGMENT_BYTES, entry, indexes, options, recover, segment, submit_and_wait};
@@ -15,7 +15,7 @@ fn created() -> (TempDir, Wal) {
 }
 
 #[test]
-fn a_log_that_has_vanished_is_missing_not_empty() {
+fn missing_log_is_not_treated_as_empty() {
     let folder = TempDir::new().unwrap();
     for path in [folder.path().to_owned(), folder.path().join("absent")] {
         let error = Wal::open(&path, options()).unwrap_err();
@@ -26,7 +26,7 @@ fn a_log_that_has_vanished_is_missing_not_empty() {
 }
 
 #[test]
-fn a_log_is_created_once_but_an_unfinished_creation_can_be_repeated() {
+fn log_is_created_once_but_interrupted_creation_can_be_retried() {
     let (folder, wal) = created();
     drop(wal);
     let wal = Wal::create(folder.path(), options()).unwrap();
@@ -41,11 +41,11 @@ fn a_log_is_created_once_but_an_unfinished_creation_can_be_repeated() {
 fn a_log_without_records_opens_empty() {
     let (folder, wal) = created();
     drop(wal);
-    assert_eq!(recover(folder.path()).unwrap(), Recovered::default());
+    assert_eq!(recover(folder.path()).unwrap(), RecoveredLog::default());
 }
 
 #[test]
-fn a_second_opener_is_told_that_the_folder_is_in_use() {
+fn second_open_reports_that_the_directory_is_in_use() {
     let (folder, wal) = created();
     for second in
         [Wal::open(folder.path(), options()).map(|_| ()), Wal::create(folder.path(), options()).map(drop)]
@@ -71,7 +71,7 @@ fn leftovers_are_removed_and_foreign_files_left_alone() {
 }
 
 #[test]
-fn an_unknown_format_is_refused_and_named() {
+fn unknown_format_is_named_in_the_error() {
     let (folder, wal) = created();
     wal.close().unwrap();
     let path = segment(folder.path(), 1);
@@ -114,7 +114,7 @@ fn a_submission_larger_than_a_segment_gets_its_own() {
 }
 
 #[test]
-fn what_does_not_fit_the_log_is_refused_whole_and_leaves_it_usable() {
+fn invalid_submission_is_rejected_atomically_and_the_log_stays_usable() {
     let (folder, wal) = created();
     submit_and_wait(&wal, vec![entry(1, 10)]).unwrap();
     let gap = submit_and_wait(&wal, vec![Record::Vote(b"no".to_vec()), entry(2, 10), entry(4, 10)]);

@@ -1,7 +1,7 @@
-//! A process that is killed has lost nothing that it acknowledged.
+//! Acknowledged records survive SIGKILL.
 //!
-//! The child is this test binary again: it goes on from what it finds, keeps many submissions
-//! waiting, and prints what was acknowledged. The parent kills it at a random moment and opens the log.
+//! The test binary re-executes itself as a child that recovers the log, keeps many submissions in flight and
+//! prints each acknowledgement. The parent kills it at a random time and opens the log.
 
 use std::env;
 use std::io::{BufRead, BufReader, Write};
@@ -12,14 +12,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use ringfence::storage::log::{Durability, Record, Recovered, Wal, WalOptions};
+use ringfence::storage::log::{Durability, Record, RecoveredLog, Wal, WalOptions};
 use tempfile::TempDir;
 
 use crate::support::{LOG_ID, entry};
 
 const FOLDER_VARIABLE: &str = "RINGFENCE_KILL_FOLDER";
 const ROUNDS_VARIABLE: &str = "RINGFENCE_KILL_ROUNDS";
-/// Submissions that the child lets wait.
+/// Number of submissions that the child keeps in flight.
 const IN_FLIGHT: u64 = 64;
 
 fn options() -> WalOptions {
@@ -30,7 +30,7 @@ fn length_of(index: u64) -> usize {
     usize::try_from(index * 131 % 900).unwrap()
 }
 
-/// What entry `index` comes with: a vote now and then, and a purge that keeps the last 500.
+/// Returns entry `index`, occasionally with a vote or a purge that keeps the last 500 entries.
 fn records(index: u64) -> Vec<Record> {
     let mut records = vec![entry(index, length_of(index))];
     if index.is_multiple_of(10) {
@@ -42,7 +42,7 @@ fn records(index: u64) -> Vec<Record> {
     records
 }
 
-/// Not a test of its own: what the child runs. Without the variable it does nothing.
+/// Entry point of the child process. Does nothing unless the environment variable is set.
 #[test]
 fn child_that_appends_until_killed() {
     let Ok(folder) = env::var(FOLDER_VARIABLE) else {
@@ -58,7 +58,7 @@ fn child_that_appends_until_killed() {
         let acknowledged = Arc::clone(&acknowledged);
         let done = move |result: Result<(), _>| {
             result.unwrap();
-            // One write: a kill leaves whole lines, and a last one that the parent ignores.
+            // Use a single write, so that only the last line can be partial. The parent ignores that line.
             std::io::stderr().write_all(format!("acknowledged {index}\n").as_bytes()).unwrap();
             acknowledged.store(index, Ordering::Release);
         };
@@ -67,7 +67,7 @@ fn child_that_appends_until_killed() {
     }
 }
 
-fn next_index(recovered: &Recovered) -> u64 {
+fn next_index(recovered: &RecoveredLog) -> u64 {
     let purged = recovered.purged.as_ref().map_or(0, |(point, _)| *point);
     recovered.entries.last().map_or(purged, |(index, _)| *index) + 1
 }
@@ -85,7 +85,7 @@ fn start(folder: &Path) -> (Child, BufReader<ChildStderr>) {
     (child, acknowledgements)
 }
 
-/// Kills the child after about so many acknowledgements, and returns the last one.
+/// Kills the child after about `count` acknowledgements and returns the last one.
 fn kill_after(folder: &Path, count: usize) -> u64 {
     let (mut child, mut lines) = start(folder);
     let mut last = 0;
@@ -97,7 +97,7 @@ fn kill_after(folder: &Path, count: usize) -> u64 {
             seen += 1;
         }
         if seen == count {
-            // While it goes on: what it acknowledges before the signal arrives is read below.
+            // Keep reading: the child may acknowledge more before the signal arrives.
             child.kill().unwrap();
         }
         line.clear();
@@ -107,7 +107,7 @@ fn kill_after(folder: &Path, count: usize) -> u64 {
     last
 }
 
-fn check(recovered: &Recovered, acknowledged: u64) {
+fn check(recovered: &RecoveredLog, acknowledged: u64) {
     let first = recovered.entries.first().map_or(0, |(index, _)| *index);
     let last = recovered.entries.last().map_or(0, |(index, _)| *index);
     assert!(last >= acknowledged, "{acknowledged} was acknowledged, the log ends at {last}");
@@ -115,7 +115,7 @@ fn check(recovered: &Recovered, acknowledged: u64) {
         assert_eq!(*index, first + place as u64);
         assert_eq!(Record::Entry { index: *index, bytes: bytes.clone() }, entry(*index, length_of(*index)));
     }
-    // A submission is whole: the vote and the purge came with their entries.
+    // Submissions are atomic, so the vote and the purge were persisted with their entries.
     let vote = recovered.vote.as_ref().map_or(0, |bytes| u64::from_be_bytes(bytes[..].try_into().unwrap()));
     assert_eq!(vote, last / 10 * 10);
     let purged = recovered.purged.as_ref().map_or(0, |(point, _)| *point);

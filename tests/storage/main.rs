@@ -1,4 +1,4 @@
-//! The storage layer from outside: what a node that opens its folder can rely on.
+//! Black-box tests of the storage layer's durability and recovery guarantees.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on has failed")]
 

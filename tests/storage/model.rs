@@ -1,24 +1,24 @@
-//! Any sequence of submissions and restarts leaves what a plain list would hold.
+//! Random sequences of submissions and restarts, checked against an in-memory list.
 
 use proptest::prelude::*;
-use ringfence::storage::log::{Durability, Record, Recovered, Wal};
+use ringfence::storage::log::{Durability, Record, RecoveredLog, Wal};
 use tempfile::TempDir;
 
 use crate::support::{options, submit_and_wait};
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// So many entries, of this length, in one submission.
+    /// Appends `count` entries of this length in one submission.
     Append {
         count: u64,
         length: usize,
         fill: u8,
     },
-    /// Removes so many entries at the end.
+    /// Removes the last `count` entries.
     Truncate {
         count: u64,
     },
-    /// Removes this share of the entries, or goes so far beyond their end.
+    /// Purges `percent` of the entries, or up to `beyond` entries past the end.
     Purge {
         percent: u64,
         beyond: u64,
@@ -43,10 +43,10 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The plain list.
+/// The in-memory reference model.
 #[derive(Default)]
 struct Model {
-    held: Recovered,
+    held: RecoveredLog,
     next: u64,
 }
 
@@ -99,7 +99,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_log_holds_what_a_plain_list_would_hold(
+    fn log_matches_the_model(
         first in 0_u64..3,
         steps in prop::collection::vec(step(), 1..60),
     ) {
@@ -112,7 +112,7 @@ proptest! {
                 Step::Reopen => {
                     wal.close().unwrap();
                     let (reopened, recovered) = Wal::open(folder.path(), options()).unwrap();
-                    let held = Recovered { group: 0, ..recovered };
+                    let held = RecoveredLog { group: 0, ..recovered };
                     prop_assert!(held == model.held, "recovered {} entries, {} in the model", held.entries.len(), model.held.entries.len());
                     wal = reopened;
                 }

@@ -1,4 +1,4 @@
-//! Files of a log and of snapshots with something wrong in them: refused, or read as what was written.
+//! Fuzzing of log and snapshot files: each is rejected or yields the data that was written.
 #[path = "../support/mutation.rs"]
 mod mutation;
 
@@ -7,20 +7,20 @@ use std::fs;
 use mutation::{mutated, try_for_a_while};
 use proptest::prelude::*;
 use ringfence::storage::{
-    log::{Record, Recovered, Wal},
+    log::{Record, RecoveredLog, Wal},
     snapshot::{SnapshotFile, SnapshotStore},
 };
 use tempfile::TempDir;
 
 use crate::support::{Image, entry, options, recover, submit_and_wait};
 
-/// What a log holds; the number of its last group goes on by itself.
-fn content(recovered: Recovered) -> Recovered {
-    Recovered { group: 0, ..recovered }
+/// Returns the log's contents without the group number, which advances independently.
+fn content(recovered: RecoveredLog) -> RecoveredLog {
+    RecoveredLog { group: 0, ..recovered }
 }
 
 #[test]
-fn a_segment_of_the_log_that_opens_holds_what_was_written_up_to_some_group() {
+fn accepted_segment_contains_a_prefix_of_the_written_groups() {
     let folder = TempDir::new().unwrap();
     Wal::create(folder.path(), options()).unwrap().close().unwrap();
     let groups = [
@@ -28,7 +28,7 @@ fn a_segment_of_the_log_that_opens_holds_what_was_written_up_to_some_group() {
         vec![entry(2, 200), entry(3, 20)],
         vec![entry(4, 300), Record::Committed(b"three".to_vec())],
     ];
-    // Zeros to the end are what was never written: nothing in the segment tells of groups that were lost so.
+    // Trailing zeros look unwritten, so the segment alone cannot reveal groups lost that way.
     let mut states = vec![content(recover(folder.path()).unwrap())];
     for group in groups {
         let (wal, _) = Wal::open(folder.path(), options()).unwrap();
@@ -43,7 +43,7 @@ fn a_segment_of_the_log_that_opens_holds_what_was_written_up_to_some_group() {
     let (written, rest) = good.split_at(end);
     let work = TempDir::new().unwrap();
     try_for_a_while(&mutated(vec![written.to_vec()]), |mut bytes| {
-        // Mostly of the right size, so that more is looked at than that.
+        // Usually keep the file size valid, to exercise more than the size check.
         if bytes.len() <= good.len() {
             bytes.extend_from_slice(rest);
             bytes.resize(good.len(), 0);
@@ -65,7 +65,7 @@ fn a_segment_of_the_log_that_opens_holds_what_was_written_up_to_some_group() {
 }
 
 #[test]
-fn a_snapshot_that_reads_to_its_end_is_the_one_that_was_written() {
+fn accepted_snapshot_matches_the_written_data() {
     let folder = TempDir::new().unwrap();
     let store = SnapshotStore::open(folder.path()).unwrap();
     let files = [(7, b"state".repeat(30)), (8, Vec::new())].map(|(index, data)| {

@@ -1,9 +1,11 @@
-//! Snapshots: whole and verified, or refused.
+//! Snapshot files are rejected unless complete and verified.
 
 use std::fs;
 use std::io::{Read, Write};
 
-use ringfence::storage::snapshot::{BLOCK_BYTES, SnapshotDamage, SnapshotError, SnapshotFile, SnapshotStore};
+use ringfence::storage::snapshot::{
+    BLOCK_BYTES, SnapshotCorruption, SnapshotError, SnapshotFile, SnapshotStore,
+};
 use tempfile::TempDir;
 
 fn store() -> (TempDir, SnapshotStore) {
@@ -73,7 +75,7 @@ fn an_unfinished_snapshot_is_ignored_and_removed() {
     let file = store.write(7, "a", b"", &data(10)).unwrap();
     let mut unfinished = store.writer(8, "b", b"").unwrap();
     unfinished.write_all(&data(BLOCK_BYTES + 1)).unwrap();
-    // As after a kill: the writer never runs to its end.
+    // Simulate a kill: the writer's destructor never runs.
     std::mem::forget(unfinished);
     assert_eq!(names(&folder).len(), 2);
     let store = SnapshotStore::open(folder.path()).unwrap();
@@ -82,7 +84,7 @@ fn an_unfinished_snapshot_is_ignored_and_removed() {
 }
 
 #[test]
-fn the_two_newest_are_kept() {
+fn two_newest_snapshots_are_retained() {
     let (_folder, store) = store();
     for index in [5, 100, 20, 1000] {
         store.write(index, "x", b"", &data(10)).unwrap();
@@ -92,9 +94,9 @@ fn the_two_newest_are_kept() {
 }
 
 #[test]
-fn any_changed_byte_is_refused() {
+fn any_changed_byte_is_rejected() {
     let (_folder, store) = store();
-    // Small blocks are not to be had: the places where the kinds of bytes meet, and a sample of the rest.
+    // The block size is fixed and large, so test the format boundaries and a sample of other offsets.
     let file = store.write(7, "x", b"some meta", &data(2 * BLOCK_BYTES + 100)).unwrap();
     let good = fs::read(&file.path).unwrap();
     let edges = [0, 32, 41, 49, 41 + BLOCK_BYTES, 57 + BLOCK_BYTES, good.len() - 28, good.len()];
@@ -111,7 +113,7 @@ fn any_changed_byte_is_refused() {
 }
 
 #[test]
-fn a_shortened_or_lengthened_snapshot_is_refused() {
+fn truncated_or_extended_snapshot_is_rejected() {
     let (_folder, store) = store();
     let file = store.write(7, "x", b"meta", &data(BLOCK_BYTES + 100)).unwrap();
     let good = fs::read(&file.path).unwrap();
@@ -121,11 +123,11 @@ fn a_shortened_or_lengthened_snapshot_is_refused() {
     }
     fs::write(&file.path, [good.as_slice(), b"x"].concat()).unwrap();
     let error = file.read().unwrap_err();
-    assert!(matches!(error, SnapshotError::Damaged { reason: SnapshotDamage::Trailing, .. }));
+    assert!(matches!(error, SnapshotError::Damaged { reason: SnapshotCorruption::Trailing, .. }));
 }
 
 #[test]
-fn blocks_in_another_order_are_refused() {
+fn reordered_blocks_are_rejected() {
     let (_folder, store) = store();
     let file = store.write(7, "x", b"", &data(2 * BLOCK_BYTES)).unwrap();
     let good = fs::read(&file.path).unwrap();
@@ -137,7 +139,7 @@ fn blocks_in_another_order_are_refused() {
 }
 
 #[test]
-fn a_damaged_newest_snapshot_is_not_passed_over_for_an_older_one() {
+fn corrupt_newest_snapshot_does_not_fall_back_to_an_older_one() {
     let (_folder, store) = store();
     store.write(7, "x", b"", &data(10)).unwrap();
     let newest = store.write(8, "x", b"", &data(10)).unwrap();
@@ -146,13 +148,13 @@ fn a_damaged_newest_snapshot_is_not_passed_over_for_an_older_one() {
 }
 
 #[test]
-fn a_renamed_snapshot_and_an_unknown_format_are_refused() {
+fn renamed_snapshot_and_unknown_format_are_rejected() {
     let (folder, store) = store();
     let file = store.write(7, "x", b"", &data(10)).unwrap();
     let renamed = folder.path().join(file.path.file_name().unwrap().to_str().unwrap().replace("07-", "08-"));
     fs::copy(&file.path, renamed).unwrap();
     let error = store.latest().unwrap_err();
-    assert!(matches!(error, SnapshotError::Damaged { reason: SnapshotDamage::Name { found: 7 }, .. }));
+    assert!(matches!(error, SnapshotError::Damaged { reason: SnapshotCorruption::Name { found: 7 }, .. }));
     let mut bytes = fs::read(&file.path).unwrap();
     bytes[8..12].copy_from_slice(&2_u32.to_le_bytes());
     let crc = crc32c::crc32c(&bytes[..28]);

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
-use ringfence::storage::log::{Durability, Record, Recovered, Wal, WalError, WalOptions};
+use ringfence::storage::log::{Durability, Record, RecoveredLog, Wal, WalError, WalOptions};
 use tempfile::TempDir;
 
 pub(crate) const LOG_ID: u64 = 0x1EA5_E000_0001;
@@ -29,14 +29,14 @@ pub(crate) fn submit_and_wait(wal: &Wal, records: Vec<Record>) -> Result<(), Wal
     outcome.recv().unwrap()
 }
 
-/// Opens the log, closes it again, and returns what it held.
-pub(crate) fn recover(folder: &Path) -> Result<Recovered, WalError> {
+/// Opens and closes the log, and returns the recovered contents.
+pub(crate) fn recover(folder: &Path) -> Result<RecoveredLog, WalError> {
     let (wal, recovered) = Wal::open(folder, options())?;
     wal.close().unwrap();
     Ok(recovered)
 }
 
-pub(crate) fn indexes(recovered: &Recovered) -> Vec<u64> {
+pub(crate) fn indexes(recovered: &RecoveredLog) -> Vec<u64> {
     recovered.entries.iter().map(|(index, _)| *index).collect()
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn segment(folder: &Path, number: u64) -> PathBuf {
     folder.join(format!("{number:016}.wal"))
 }
 
-/// A folder's files with their contents.
+/// An in-memory copy of a directory's files.
 #[derive(Clone)]
 pub(crate) struct Image(pub(crate) Vec<(String, Vec<u8>)>);
 
@@ -56,7 +56,7 @@ impl Image {
                 let path = item.unwrap().path();
                 let name = path.file_name().unwrap().to_str().unwrap().to_owned();
                 match fs::read(&path) {
-                    // A log that is open gives the next segment its name at any moment.
+                    // An open log may rename its next segment at any time.
                     Err(error) if error.kind() == ErrorKind::NotFound => None,
                     read => Some((name, read.unwrap())),
                 }
@@ -88,7 +88,7 @@ impl Image {
     }
 }
 
-/// Refused as damage, with the file and the way out in its text.
+/// Asserts that the error reports corruption, names the file and gives recovery instructions.
 pub(crate) fn assert_names_the_way_out(error: &WalError) {
     let text = error.to_string();
     assert!(matches!(error, WalError::Damaged { .. }), "{text}");

@@ -1,38 +1,39 @@
-//! A write that was cut short leaves the log as it was before that write, and usable.
+//! A torn write leaves the log usable and in its previous state.
 //!
-//! Made from two images of the same log, before and after its last group: each mixture of the two is what a disk may
-//! hold when the power fails while that group is written.
+//! The tests mix two images of a log, taken before and after its last group. Each mixture is a possible disk
+//! state after a power failure during that write.
 
 use std::collections::BTreeSet;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use ringfence::storage::log::{Record, Recovered, Wal};
+use ringfence::storage::log::{Record, RecoveredLog, Wal};
 use tempfile::TempDir;
 
 use crate::support::{Image, entry, indexes, options, recover, submit_and_wait};
 
 const SECTOR: usize = 512;
 const SEEDS: u64 = 300;
-/// At most so many bytes at the end of a group carry nothing.
+/// Maximum number of trailing bytes in a group that carry no data.
 const END_MARK_BYTES: usize = 15;
 
 /// A log before and after its last group.
 struct LastGroup {
     before: Image,
     after: Image,
-    /// What it held before.
-    held: Recovered,
-    /// What it holds with the group.
-    with_group: Recovered,
-    /// Which of the files the group is in.
+    /// Log contents without the group.
+    held: RecoveredLog,
+    /// Log contents with the group.
+    with_group: RecoveredLog,
+    /// Index of the file that contains the group.
     file: usize,
-    /// Where the images differ.
+    /// Byte range in which the images differ.
     start: usize,
     end: usize,
 }
 
-/// Some groups, then one of several records that is still in the same segment; `None` if it happens not to be.
+/// Writes several groups and a final multi-record group. Returns `None` if the final group starts a new
+/// segment.
 fn make(random: &mut StdRng) -> Option<LastGroup> {
     let folder = TempDir::new().unwrap();
     let wal = Wal::create(folder.path(), options()).unwrap();
@@ -65,7 +66,7 @@ fn make(random: &mut StdRng) -> Option<LastGroup> {
     Some(LastGroup { before, after, held, with_group, file, start, end })
 }
 
-/// Opens the torn image: it holds what it held before, and goes on from there.
+/// Checks that the torn image recovers to the previous state and accepts new writes.
 fn check(torn: &Image, group: &LastGroup, what: &str) {
     let folder = torn.restore();
     let (wal, recovered) =
@@ -89,7 +90,7 @@ fn check(torn: &Image, group: &LastGroup, what: &str) {
 }
 
 #[test]
-fn a_last_group_cut_at_any_byte_is_dropped_whole() {
+fn last_group_truncated_at_any_byte_is_discarded() {
     let mut rounds = 0;
     for seed in 0..SEEDS {
         let mut random = StdRng::seed_from_u64(seed);
@@ -104,7 +105,7 @@ fn a_last_group_cut_at_any_byte_is_dropped_whole() {
 }
 
 #[test]
-fn a_last_group_without_its_end_mark_is_kept() {
+fn last_group_without_its_end_marker_is_kept() {
     let group = (0..SEEDS).find_map(|seed| make(&mut StdRng::seed_from_u64(seed))).unwrap();
     for missing in 1..=8 {
         let mut torn = group.after.clone();
@@ -115,7 +116,7 @@ fn a_last_group_without_its_end_mark_is_kept() {
 }
 
 #[test]
-fn a_last_group_that_lacks_any_sectors_is_dropped_whole() {
+fn last_group_with_missing_sectors_is_discarded() {
     let mut patterns = BTreeSet::new();
     let mut rounds = 0;
     for seed in 0..SEEDS {

@@ -1,4 +1,4 @@
-//! A small HTTP/1.1 client over real TCP: one connection that is kept, and raw bytes for what no client would send.
+//! A minimal HTTP/1.1 client with a persistent connection, and raw writes for malformed requests.
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, client::conn::http1::SendRequest};
@@ -13,7 +13,7 @@ use tokio::{
 /// One TCP connection.
 pub(crate) struct Connection {
     sender: SendRequest<Full<Bytes>>,
-    /// Drives the connection as long as this lives.
+    /// Drives the connection until dropped.
     _driver: JoinSet<()>,
 }
 
@@ -26,7 +26,7 @@ impl Connection {
         Self { sender, _driver: driver }
     }
 
-    /// Sends a request and waits for its whole answer; the next one goes over the same connection.
+    /// Sends a request and reads the full response, keeping the connection open.
     pub(crate) async fn send(&mut self, request: Request<Full<Bytes>>) -> Response<Bytes> {
         self.sender.ready().await.unwrap();
         let (head, body) = self.sender.send_request(request).await.unwrap().into_parts();
@@ -34,7 +34,7 @@ impl Connection {
     }
 }
 
-/// Sends bytes as they are on a connection of their own, and gives back all that comes until the node closes it.
+/// Sends raw bytes on a new connection and reads until the node closes it.
 pub(crate) async fn raw(address: SocketAddr, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(bytes).await.unwrap();

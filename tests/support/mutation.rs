@@ -1,7 +1,8 @@
-//! Valid inputs with something wrong in them, for whatever reads bytes from outside: it may refuse them, or take them for
-//! what they say; it must not panic, hang, or believe a length.
+//! Mutation fuzzing for parsers of untrusted input. A parser may reject an input or decode it faithfully, but
+//! must not panic, hang or trust a length field.
 //!
-//! A test takes [`RINGFENCE_FUZZ_SECONDS`](seconds), or one. A failure prints the smallest input that shows it.
+//! Each test runs for [`RINGFENCE_FUZZ_SECONDS`](seconds) (default: 1). A failure prints the minimal failing
+//! input.
 use proptest::{
     prelude::*,
     test_runner::{TestCaseResult, TestRunner},
@@ -12,9 +13,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long one input may take, on a machine that is busy with others.
+/// Time limit per input, with a margin for busy machines.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How much more memory than before a test may ever have asked for: what a length of four bytes could claim is far more.
+/// Limit on the growth of peak memory during a test, far below what a 32-bit length could request.
 const MEMORY_KIB: u64 = 1 << 20;
 
 #[derive(Debug, Clone)]
@@ -57,7 +58,7 @@ impl Change {
     }
 }
 
-/// Bytes that mean something to many formats.
+/// Generates bytes, favouring those that are significant in many formats.
 fn telling() -> impl Strategy<Value = u8> {
     prop_oneof![
         any::<u8>(),
@@ -79,7 +80,7 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// One of the valid inputs, mostly with a few changes.
+/// Picks a valid input and usually applies a few mutations.
 pub(crate) fn mutated(valid: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let changes = prop::collection::vec(change(), 0..5);
     (prop::sample::select(valid), changes).prop_map(|(mut bytes, changes)| {
@@ -93,14 +94,15 @@ fn seconds() -> Duration {
     Duration::from_secs(seconds.map_or(1, |text| text.parse().expect("RINGFENCE_FUZZ_SECONDS is a number")))
 }
 
-/// The most memory that the process has ever asked for, touched or not.
+/// Returns the peak virtual memory of the process in KiB.
 fn asked_kib() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmPeak:"));
     line.and_then(|line| line.trim().trim_end_matches(" kB").parse().ok()).unwrap_or(0)
 }
 
-/// Tries inputs as long as there is time. `read` says whether it took one for valid: some it must, and not all.
+/// Fuzzes until the time limit. `read` returns whether it accepted the input, and must accept some inputs but
+/// not all.
 pub(crate) fn try_for_a_while<T: std::fmt::Debug>(
     inputs: &impl Strategy<Value = T>,
     read: impl Fn(T) -> Result<bool, TestCaseError>,

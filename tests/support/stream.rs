@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 
-/// How long a message is waited for before the test fails; longer than a node keeps silent.
+/// Timeout for the next message, longer than a node's keepalive interval.
 const PATIENCE: Duration = Duration::from_secs(40);
 
 /// An open stream.
@@ -17,12 +17,12 @@ pub(crate) struct Stream {
     body: Incoming,
     reader: Reader,
     messages: VecDeque<Message>,
-    /// Drives the connection as long as this lives.
+    /// Drives the connection until dropped.
     _driver: JoinSet<()>,
 }
 
 impl Stream {
-    /// Asks for a stream; gives what was answered instead, where it was refused.
+    /// Opens a stream, or returns the error response.
     pub(crate) async fn open(
         address: SocketAddr,
         path: &str,
@@ -47,7 +47,7 @@ impl Stream {
         Ok(Self { head, body, reader, messages, _driver: driver })
     }
 
-    /// The next message; `None` where the stream has ended as it should. A broken one fails the test.
+    /// Returns the next message, or `None` if the stream ended cleanly. Panics if the stream breaks.
     pub(crate) async fn next(&mut self) -> Option<Message> {
         loop {
             if let Some(message) = self.messages.pop_front() {
@@ -59,7 +59,7 @@ impl Stream {
         }
     }
 
-    /// The next message that tells something, with its revision.
+    /// Returns the next non-empty message and its revision.
     pub(crate) async fn told(&mut self) -> (String, Vec<Value>) {
         loop {
             let message = self.next().await.expect("the stream has ended");
@@ -70,7 +70,7 @@ impl Stream {
         }
     }
 
-    /// Reads to the end, which has to come: all that was told on the way.
+    /// Reads until the stream ends and returns all remaining events.
     pub(crate) async fn rest(&mut self) -> Vec<Value> {
         let mut events = Vec::new();
         while let Some(message) = self.next().await {

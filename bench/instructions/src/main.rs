@@ -1,18 +1,19 @@
-//! One kind of work, done so many times: `ringfence-instructions CASE COUNT`.
+//! Runs one benchmark case repeatedly: `ringfence-instructions CASE COUNT`.
 //!
-//! Run under callgrind with two counts, the difference says how many instructions one time takes. That is the same on a machine that has much else to
-//! do, where seconds aren't. `scripts/instructions` does it for all cases and compares with what is committed.
+//! The difference between two callgrind runs with different counts gives the instructions per iteration.
+//! Unlike elapsed time, this is stable on a busy machine. `scripts/instructions` measures every case and
+//! compares it with the committed baseline.
 #[path = "../../../crates/core/tests/core/world.rs"]
 #[expect(
     dead_code,
     clippy::unwrap_used,
-    reason = "the tests of the state machine need more of it, and may panic"
+    reason = "shared with the state machine tests, which use more of it and may panic"
 )]
 mod world;
 
 use anyhow::{Context, Result, bail};
-use ringfence_core::{Actor, Command, Now, Operation, State};
-use ringfence_guard::{Expiry, Life, ModeMarks, Request, Seen, SeenEntry, decide};
+use ringfence_core::{Actor, Command, Now, RequestKind, State};
+use ringfence_guard::{Expiry, FenceState, KnownIncarnation, ModeMarks, Request, ScopeMarks, decide};
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId, Timestamp,
     body::{AcquireLease, Authority, Lease},
@@ -22,14 +23,17 @@ use ringfence_protocol::{
 use std::hint::black_box;
 use world::{World, acquire_operation, entry, key};
 
-/// How many other leases are live.
+/// Number of live background leases.
 const LIVE: usize = 1_000;
 const TTL_MS: u64 = 600_000;
 const ACQUIRE: &[u8] = br#"{"write_set": [{"scope": "release/prod-eu", "mode": "exclusive", "actions": ["deploy"]}], "ttl_ms": 10000}"#;
 
 fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let (case, count) = arguments.next().zip(arguments.next()).context("name a case and a count")?;
+    let (case, count) = arguments
+        .next()
+        .zip(arguments.next())
+        .context("missing argument; usage: ringfence-instructions CASE COUNT")?;
     let count = count.parse()?;
     match case.as_str() {
         "cycle" => cycle(count),
@@ -37,12 +41,12 @@ fn main() -> Result<()> {
         "owner" => owner(count),
         "encode" => encode(count),
         "decide" => decisions(count),
-        _ => bail!("the cases are cycle, renew, owner, encode and decide"),
+        _ => bail!("unknown case; use cycle, renew, owner, encode or decide"),
     }
 }
 
-/// A cluster with live leases, and the run that has them.
-fn crowded() -> Result<(World, RunId, Vec<Lease>)> {
+/// Creates a state machine in which one run holds the background leases.
+fn populated_world() -> Result<(World, RunId, Vec<Lease>)> {
     let mut world = World::new();
     let planner = world.token("default", "orchestrator", "planner");
     let run = world.create_run(planner, 3_600_000);
@@ -51,22 +55,22 @@ fn crowded() -> Result<(World, RunId, Vec<Lease>)> {
     Ok((world, run, held))
 }
 
-/// Acquires and releases, each as an entry of the log, with a key.
+/// Acquires a lease with an idempotency key and releases it, using one log entry for each.
 fn cycle(count: usize) -> Result<()> {
-    let (mut world, run, _) = crowded()?;
+    let (mut world, run, _) = populated_world()?;
     for one in 0..count {
         let id = LeaseId::from_bits(world.id());
         let wish = acquire_operation(id, None, &[entry("release/prod-eu", Mode::Exclusive)], TTL_MS);
         let acquired = world.ask(Actor::Run(run), Some(key(&format!("{one:032}"), 1)), wish).reply;
-        let released = world.ask(Actor::Run(run), None, Operation::Release { lease: id }).reply;
+        let released = world.ask(Actor::Run(run), None, RequestKind::Release { lease: id }).reply;
         black_box(acquired.and(released)).map_err(|refusal| anyhow::anyhow!("{refusal:?}"))?;
     }
     Ok(())
 }
 
-/// Renews one lease after the other, each as an entry of the log.
+/// Renews the leases in turn, using one log entry for each.
 fn renew(count: usize) -> Result<()> {
-    let (mut world, run, held) = crowded()?;
+    let (mut world, run, held) = populated_world()?;
     for lease in held.iter().cycle().take(count) {
         world.log_ms += 1;
         let renewed = world.renew(Actor::Run(run), lease.id);
@@ -75,9 +79,9 @@ fn renew(count: usize) -> Result<()> {
     Ok(())
 }
 
-/// Looks up who holds a resource: what overlaps it among all that is held.
+/// Looks up the holders of a resource by searching the held scopes for overlaps.
 fn owner(count: usize) -> Result<()> {
-    let (world, run, _) = crowded()?;
+    let (world, run, _) = populated_world()?;
     let (state, resource): (&State, _) = (&world.state, "svc/3/503".parse()?);
     let now = Now { log_ms: state.log_ms(), wall: Timestamp::from_unix_ms(world.wall_ms) };
     for _ in 0..count {
@@ -89,10 +93,10 @@ fn owner(count: usize) -> Result<()> {
     Ok(())
 }
 
-/// Reads a request's body, writes and reads its entry of the log, and writes the answer.
+/// Parses a request body, encodes and decodes its log entry, and serializes the response.
 fn encode(count: usize) -> Result<()> {
-    let (_, run, held) = crowded()?;
-    let lease = held.first().context("nothing is held")?;
+    let (_, run, held) = populated_world()?;
+    let lease = held.first().context("the fixture has no leases")?;
     for _ in 0..count {
         let body: AcquireLease =
             json::from_slice(black_box(ACQUIRE)).map_err(|problem| anyhow::anyhow!("{}", problem.detail))?;
@@ -107,7 +111,7 @@ fn encode(count: usize) -> Result<()> {
     Ok(())
 }
 
-/// Decides in memory whether a grant may be used for a write.
+/// Checks in memory whether a grant permits a write.
 fn decisions(count: usize) -> Result<()> {
     let fence = Fence::new(7).context("a fence")?;
     let scope = GrantScope {
@@ -131,9 +135,9 @@ fn decisions(count: usize) -> Result<()> {
         jti: "1".to_owned(),
     };
     let marks = ModeMarks::of(Mode::Exclusive, fence);
-    let seen = Seen {
-        life: Life { incarnation: grant.inc, witness: fence },
-        entries: vec![SeenEntry { scope: scope.s, mode: Mode::Exclusive, marks }],
+    let seen = FenceState {
+        life: KnownIncarnation { incarnation: grant.inc, witness: fence },
+        entries: vec![ScopeMarks { scope: scope.s, mode: Mode::Exclusive, marks }],
         end: None,
     };
     let request = Request { resource: "docs/1".parse()?, action: "update".parse()? };

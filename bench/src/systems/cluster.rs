@@ -1,16 +1,16 @@
-//! The nodes of a system that survives the loss of one.
+//! Process management and leader discovery for replicated systems.
 use super::stop_all;
 use crate::{load::Pending, server::Server};
 use anyhow::{Context, Result, bail};
 use std::time::{Duration, Instant};
 
-/// How long nodes may take to agree on a leader.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Maximum time for the nodes to agree on a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Asks all nodes, and gives the place of the leader; an error where one doesn't answer or they disagree.
+/// A function that returns the leader's index. Fails if a node does not respond or the nodes disagree.
 pub(super) type FindLeader = fn(&[String]) -> Pending<'_, usize>;
 
-/// Three processes, one of which leads.
+/// A three-node cluster with a known leader.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     servers: Vec<Server>,
@@ -20,21 +20,21 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Waits until the nodes are of one mind.
+    /// Waits until the nodes agree on a leader.
     pub(super) async fn settle(
         servers: Vec<Server>,
         addresses: Vec<String>,
         find_leader: FindLeader,
     ) -> Result<Self> {
         let mut cluster = Self { servers, addresses, leader: 0, find_leader };
-        cluster.agree().await?;
+        cluster.wait_for_leader().await?;
         Ok(cluster)
     }
 
-    async fn agree(&mut self) -> Result<()> {
+    async fn wait_for_leader(&mut self) -> Result<()> {
         let started = Instant::now();
         loop {
-            let asked = tokio::time::timeout(PATIENCE, (self.find_leader)(&self.addresses)).await?;
+            let asked = tokio::time::timeout(LEADER_TIMEOUT, (self.find_leader)(&self.addresses)).await?;
             match asked {
                 Ok(leader) => {
                     self.leader = leader;
@@ -44,7 +44,7 @@ impl Cluster {
                     for server in &mut self.servers {
                         server.check().with_context(|| format!("{error:#}"))?;
                     }
-                    if started.elapsed() > PATIENCE {
+                    if started.elapsed() > LEADER_TIMEOUT {
                         return Err(error);
                     }
                 }
@@ -53,7 +53,7 @@ impl Cluster {
         }
     }
 
-    /// Where the nodes are found, the leader first.
+    /// Returns the node addresses, leader first.
     pub(super) fn addresses(&self) -> Vec<String> {
         let led = self.leader..=self.leader;
         let (before, after) = (&self.addresses[..self.leader], &self.addresses[self.leader + 1..]);
@@ -64,15 +64,15 @@ impl Cluster {
         self.servers.iter().map(Server::pid).collect()
     }
 
-    /// `SIGKILL` for the leader.
+    /// Sends `SIGKILL` to the leader.
     pub(crate) fn kill_leader(&mut self) -> Result<()> {
         self.servers[self.leader].kill()
     }
 
-    /// Starts the node that was killed, and waits until all are of one mind again.
+    /// Restarts the killed node and waits until all nodes agree on a leader.
     pub(crate) async fn recover(&mut self) -> Result<()> {
-        self.servers[self.leader].start_again()?;
-        self.agree().await
+        self.servers[self.leader].restart()?;
+        self.wait_for_leader().await
     }
 
     pub(super) async fn stop(self) -> Result<()> {
@@ -80,10 +80,10 @@ impl Cluster {
     }
 }
 
-/// The one place that all nodes name, each as the `nth` that it believes to lead.
-pub(super) fn agreed(named: &[usize]) -> Result<usize> {
+/// Returns the leader index if all nodes report the same one.
+pub(super) fn agreed_leader(named: &[usize]) -> Result<usize> {
     match named {
         [first, rest @ ..] if rest.iter().all(|other| other == first) => Ok(*first),
-        _ => bail!("the nodes name different leaders: {named:?}"),
+        _ => bail!("the nodes report different leaders: {named:?}"),
     }
 }

@@ -1,10 +1,10 @@
-//! Three nodes of etcd.
+//! Benchmark driver for a three-node etcd cluster.
 use super::{
-    LONG_TTL, System, TTL, Work,
-    cluster::{Cluster, agreed},
+    LONG_TTL, System, TTL, Workload,
+    cluster::{Cluster, agreed_leader},
 };
 use crate::{
-    hoard::Hoarder,
+    hoard::MassExpiryClient,
     load::{Client, Pending},
     server::{Server, free_port, version},
 };
@@ -16,8 +16,9 @@ use etcd_client::{
 use std::{fs, path::Path, process::Command, time::Duration};
 
 const PROGRAM: &str = "/usr/bin/etcd";
-/// A node without a leader keeps a request for 7 s, though there may be a new leader after one: ask anew before.
-const IMPATIENCE: Duration = Duration::from_millis(500);
+/// Request timeout during failover. A leaderless node holds a request for 7 s even if an election completes
+/// after 1 s, so the client retries earlier.
+const FAILOVER_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(super) struct Etcd {
@@ -48,10 +49,10 @@ impl Etcd {
         Ok(Self { version: version(Path::new(PROGRAM), "--version")?, cluster })
     }
 
-    async fn client(&self, work: Work, resources: Vec<String>) -> Result<Box<dyn Client>> {
+    async fn client(&self, work: Workload, resources: Vec<String>) -> Result<Box<dyn Client>> {
         let (mut nodes, mut options) = (self.cluster.addresses(), ConnectOptions::new());
-        if work == Work::Failover {
-            options = options.with_timeout(IMPATIENCE);
+        if work == Workload::Failover {
+            options = options.with_timeout(FAILOVER_REQUEST_TIMEOUT);
         } else {
             nodes.truncate(1);
         }
@@ -60,14 +61,14 @@ impl Etcd {
         let key = resources[0].clone().into_bytes();
         let keys = || resources.iter().map(|resource| resource.clone().into_bytes()).collect();
         let job = match work {
-            Work::Cycle | Work::Failover => Job::Cycle { keys: keys(), next: 0, session },
-            Work::CycleOfNewLease => Job::CycleOfNewLease { key },
-            Work::HandOff => Job::HandOff { key, session },
-            Work::Owner => {
+            Workload::Cycle | Workload::Failover => Job::Cycle { keys: keys(), next: 0, session },
+            Workload::CycleOfNewLease => Job::CycleOfNewLease { key },
+            Workload::HandOff => Job::HandOff { key, session },
+            Workload::Owner => {
                 api.put(key.clone(), "owner", Some(PutOptions::new().with_lease(session))).await?;
                 Job::Owner { key }
             }
-            Work::Renew { .. } | Work::RenewTogether { .. } => {
+            Workload::Renew { .. } | Workload::RenewTogether { .. } => {
                 let mut leases = Vec::new();
                 for _ in &resources {
                     let lease = grant(&mut api, LONG_TTL).await?;
@@ -84,11 +85,13 @@ async fn leader(urls: &[String]) -> Result<usize> {
     let (mut members, mut leaders) = (Vec::new(), Vec::new());
     for url in urls {
         let status = Api::connect([url], None).await?.status().await?;
-        members.push(status.header().context("no header")?.member_id());
+        members.push(status.header().context("the etcd status response has no header")?.member_id());
         leaders.push(status.leader());
     }
-    let place = |leader: &u64| members.iter().position(|member| member == leader).context("nobody leads");
-    agreed(&leaders.iter().map(place).collect::<Result<Vec<_>>>()?)
+    let place = |leader: &u64| {
+        members.iter().position(|member| member == leader).context("the cluster has no leader")
+    };
+    agreed_leader(&leaders.iter().map(place).collect::<Result<Vec<_>>>()?)
 }
 
 async fn grant(api: &mut Api, ttl: Duration) -> Result<i64> {
@@ -104,21 +107,21 @@ impl System for Etcd {
         format!("{}; 3 nodes, default settings, every change synced to disk by a majority", self.version)
     }
 
-    fn does(&self, work: Work) -> Option<&'static str> {
+    fn describe_workload(&self, work: Workload) -> Option<&'static str> {
         match work {
-            Work::Cycle => {
-                Some("a key, put if it isn't there, under the lease of the client's session; deleted")
+            Workload::Cycle => Some("put a key if absent under the client's session lease, then delete it"),
+            Workload::CycleOfNewLease => {
+                Some("grant a lease, put a key under it if absent, then revoke the lease")
             }
-            Work::CycleOfNewLease => {
-                Some("a lease is granted, a key put under it if it isn't there; revoked")
+            Workload::HandOff => Some("`Lock` and `Unlock`, in FIFO order"),
+            Workload::Owner => Some("a linearizable `Range` of the key"),
+            Workload::Renew { .. } => {
+                Some("`LeaseKeepAlive`, one lease per request, handled in the leader's memory")
             }
-            Work::HandOff => Some("`Lock` and `Unlock`: in order of arrival"),
-            Work::Owner => Some("a linearizable `Range` of the key"),
-            Work::Renew { .. } => Some("`LeaseKeepAlive`, one lease a request: in the leader's memory"),
-            Work::Failover => {
-                Some("the client knows all nodes, gives up after 0.5 s and tries again until it is served")
+            Workload::Failover => {
+                Some("the client connects to all nodes and retries with a timeout of 0.5 s")
             }
-            Work::RenewTogether { .. } => None,
+            Workload::RenewTogether { .. } => None,
         }
     }
 
@@ -130,14 +133,14 @@ impl System for Etcd {
         Some(&mut self.cluster)
     }
 
-    fn connect(&self, work: Work, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
+    fn connect(&self, work: Workload, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
         Box::pin(self.client(work, resources))
     }
 
-    fn hoarder(&self, resources: Vec<String>) -> Option<Pending<'_, Box<dyn Hoarder>>> {
+    fn mass_expiry_client(&self, resources: Vec<String>) -> Option<Pending<'_, Box<dyn MassExpiryClient>>> {
         Some(Box::pin(async {
             let api = Api::connect([&self.cluster.addresses()[0]], None).await?;
-            Ok(Box::new(Holder { api, resources }) as Box<dyn Hoarder>)
+            Ok(Box::new(Holder { api, resources }) as Box<dyn MassExpiryClient>)
         }))
     }
 
@@ -146,19 +149,19 @@ impl System for Etcd {
     }
 }
 
-/// Makes keys, each under a lease of its own.
+/// A client that creates keys, each under its own lease.
 struct Holder {
     api: Api,
-    /// Never emptied: the last one tells what all are called.
+    /// Remaining resources. The last one is kept to derive the common key prefix.
     resources: Vec<String>,
 }
 
-impl Hoarder for Holder {
-    fn take(&mut self, ttl: Duration) -> Pending<'_, ()> {
+impl MassExpiryClient for Holder {
+    fn acquire_next(&mut self, ttl: Duration) -> Pending<'_, ()> {
         Box::pin(async move {
-            // In whole seconds: rounded down, as none may outlive the others.
+            // etcd TTLs are whole seconds. Round down so that no lease outlives the common deadline.
             let lease = grant(&mut self.api, ttl).await?;
-            let resource = self.resources.last().context("no resource is left")?;
+            let resource = self.resources.last().context("no unused resource remains")?;
             create(&mut self.api, resource.as_bytes(), lease).await?;
             if self.resources.len() > 1 {
                 self.resources.pop();
@@ -167,10 +170,10 @@ impl Hoarder for Holder {
         })
     }
 
-    fn is_empty(&mut self) -> Pending<'_, bool> {
+    fn all_expired(&mut self) -> Pending<'_, bool> {
         Box::pin(async move {
-            let name = self.resources.last().context("no resource is left")?;
-            let (all, _) = name.rsplit_once('-').context("a resource without a number")?;
+            let name = self.resources.last().context("no unused resource remains")?;
+            let (all, _) = name.rsplit_once('-').context("the resource name has no numeric suffix")?;
             let count = GetOptions::new().with_prefix().with_count_only();
             Ok(self.api.get(format!("{all}-"), Some(count)).await?.count() == 0)
         })
@@ -209,13 +212,13 @@ impl Session {
                 api.unlock(lock.key()).await?;
             }
             Job::Owner { key } => {
-                ensure!(api.get(key.clone(), None).await?.count() == 1, "a key is lost");
+                ensure!(api.get(key.clone(), None).await?.count() == 1, "a key is unexpectedly missing");
             }
             Job::Renew { leases, next } => {
                 let (keeper, answers) = &mut leases[*next];
                 keeper.keep_alive().await?;
-                let answer = answers.message().await?.context("the stream of renewals has ended")?;
-                ensure!(answer.ttl() > 0, "a lease is lost");
+                let answer = answers.message().await?.context("the keep-alive stream closed")?;
+                ensure!(answer.ttl() > 0, "a lease ended unexpectedly");
                 *next = (*next + 1) % leases.len();
             }
         }
@@ -223,17 +226,17 @@ impl Session {
     }
 }
 
-/// Puts a key under a lease if it isn't there.
+/// Puts a key under a lease. Fails if the key exists.
 async fn create(api: &mut Api, key: &[u8], lease: i64) -> Result<()> {
     let absent = Compare::create_revision(key, CompareOp::Equal, 0);
     let put = TxnOp::put(key, "owner", Some(PutOptions::new().with_lease(lease)));
     let created = api.txn(Txn::new().when([absent]).and_then([put])).await?.succeeded();
-    ensure!(created, "somebody else holds what nobody else wants");
+    ensure!(created, "an uncontended key already exists");
     Ok(())
 }
 
 impl Client for Session {
-    fn tidy(&mut self) -> Pending<'_, ()> {
+    fn clean_up(&mut self) -> Pending<'_, ()> {
         Box::pin(async {
             if let Job::Renew { leases, .. } = &self.job {
                 for lease in leases.iter().map(|(keeper, _)| keeper.id()).collect::<Vec<_>>() {
@@ -248,7 +251,7 @@ impl Client for Session {
         Box::pin(self.work())
     }
 
-    fn avoid(&mut self) {
+    fn switch_resource(&mut self) {
         if let Job::Cycle { keys, next, .. } = &mut self.job {
             *next = (*next + 1) % keys.len();
         }

@@ -1,7 +1,7 @@
-//! The systems that are compared: how each is started, and how a client of it does the same work.
+//! Drivers that start each system and implement the workloads on it.
 //!
-//! Each runs on loopback with the durability that it has by default, and every client has a connection of its own, to
-//! the leader where there is one. ringfence has it both ways: its client can also share one among all who are in its process.
+//! Systems run on loopback with their default durability. Each client has its own connection, to the leader
+//! if there is one. ringfence is also measured with all clients sharing one connection.
 mod cluster;
 mod etcd;
 mod postgres;
@@ -10,10 +10,10 @@ mod ringfence;
 mod zookeeper;
 
 use crate::{
-    hoard::Hoarder,
+    hoard::MassExpiryClient,
     load::{Client, Pending},
     server::Server,
-    stages::Account,
+    stages::StageMetrics,
 };
 use anyhow::Result;
 pub(crate) use cluster::Cluster;
@@ -27,39 +27,39 @@ use std::{
     time::Duration,
 };
 
-/// How long a lease lives without a renewal, wherever that can be said.
+/// Lease TTL, on systems that support one.
 const TTL: Duration = Duration::from_secs(10);
-/// The same for leases that are made before they are renewed, which takes some systems longer than [`TTL`].
+/// TTL of leases acquired during setup, which takes longer than [`TTL`] on some systems.
 const LONG_TTL: Duration = Duration::from_secs(120);
 
-/// How long somebody who was refused waits before the next try, on average, where nobody can wait in a queue.
+/// Mean retry interval after a conflict, on systems without a wait queue.
 const POLL: Duration = Duration::from_millis(5);
 
-/// How many resources a client has that may lose its answers.
-const SPARE: usize = 1_000;
+/// Number of resources per client in the failover workload, in which responses may be lost.
+const FAILOVER_RESOURCES: usize = 1_000;
 
-/// What a client does, again and again.
+/// The step that a client repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Work {
-    /// Acquires an exclusive lease on a resource of its own, and releases it.
+pub(crate) enum Workload {
+    /// Acquires and releases an exclusive lease on an uncontended resource.
     Cycle,
-    /// The same where the system knows leases and what is held under them apart: with a new lease each time.
+    /// Runs each cycle with a new lease, on systems that separate leases from the keys held under them.
     CycleOfNewLease,
-    /// Acquires the one resource that all want, waiting for it, and releases it.
+    /// Waits for, acquires and releases one contended resource.
     HandOff,
-    /// Asks who holds a resource; the answer is no older than the question.
+    /// Performs a linearizable read of a resource's holder.
     Owner,
-    /// Renews one lease after the other; so many are alive, shared by all clients.
+    /// Renews one lease per request. The `live` leases are divided among the clients.
     Renew { live: usize },
-    /// Renews all its leases with one request.
+    /// Renews all of the client's leases in one request.
     RenewTogether { live: usize },
-    /// As [`Cycle`](Self::Cycle), from whichever node answers, while the leader is killed.
+    /// Runs [`Cycle`](Self::Cycle) against any available node while the leader is killed.
     Failover,
 }
 
-impl Work {
-    /// The resources of each of so many clients. Nobody had those of its own before: no lease of an earlier load is in
-    /// the way.
+impl Workload {
+    /// Returns the resources of each client. Uncontended resources get fresh names, so that leases from
+    /// earlier loads cannot conflict.
     pub(crate) fn resources(self, clients: usize) -> Vec<Vec<String>> {
         static LOADS: AtomicU32 = AtomicU32::new(0);
         let load = LOADS.fetch_add(1, Ordering::Relaxed);
@@ -70,58 +70,59 @@ impl Work {
             Self::Renew { live } | Self::RenewTogether { live } => {
                 (live * nth / clients..live * (nth + 1) / clients).map(own).collect()
             }
-            Self::Failover => (nth * SPARE..(nth + 1) * SPARE).map(own).collect(),
+            Self::Failover => (nth * FAILOVER_RESOURCES..(nth + 1) * FAILOVER_RESOURCES).map(own).collect(),
         };
         (0..clients).map(of_client).collect()
     }
 }
 
-/// One system, running.
+/// A running system under test.
 pub(crate) trait System {
     fn name(&self) -> &'static str;
 
-    /// Version and settings.
+    /// Describes the version and settings.
     fn about(&self) -> String;
 
-    /// How it does what the others do, where that isn't plain.
-    fn does(&self, work: Work) -> Option<&'static str>;
+    /// Describes how the system implements a workload, or returns `None` if it is unsupported.
+    fn describe_workload(&self, work: Workload) -> Option<&'static str>;
 
     fn servers(&self) -> Vec<u32>;
 
-    /// Its nodes, where it survives the loss of one.
+    /// Returns the cluster, if the system takes part in the failover benchmark.
     fn cluster(&mut self) -> Option<&mut Cluster> {
         None
     }
 
-    /// A client that is ready to do its work on these resources.
-    fn connect(&self, work: Work, resources: Vec<String>) -> Pending<'_, Box<dyn Client>>;
+    /// Connects a client and prepares it to run `work` on `resources`.
+    fn connect(&self, work: Workload, resources: Vec<String>) -> Pending<'_, Box<dyn Client>>;
 
-    /// A client that makes leases on these resources, where each can end by itself.
-    fn hoarder(&self, _: Vec<String>) -> Option<Pending<'_, Box<dyn Hoarder>>> {
+    /// Connects a mass-expiry client, if the system has individually expiring leases.
+    fn mass_expiry_client(&self, _: Vec<String>) -> Option<Pending<'_, Box<dyn MassExpiryClient>>> {
         None
     }
 
-    /// Where its leader's time went so far, where it says so.
-    fn account(&self) -> Pending<'_, Option<Account>> {
+    /// Returns the leader's cumulative stage metrics, if available.
+    fn stage_metrics(&self) -> Pending<'_, Option<StageMetrics>> {
         Box::pin(async { Ok(None) })
     }
 
-    /// The number of the present leadership, where there is one.
+    /// Returns the current leader term, if available.
     fn term(&self) -> Pending<'_, Option<u64>> {
         Box::pin(async { Ok(None) })
     }
 
-    /// Whether one of its nodes is writing all that it knows to its disk.
+    /// Returns whether any node is writing a snapshot.
     fn writes_snapshot(&self) -> bool {
         false
     }
 
-    /// How long it takes to plan so many jobs of ten entries each beside the leases that are live, where it plans.
+    /// Measures the time to plan jobs of ten entries each against the live leases, if the system supports
+    /// planning.
     fn plan(&self, _jobs: usize) -> Pending<'_, Option<Duration>> {
         Box::pin(async { Ok(None) })
     }
 
-    /// How long it has to work before it is as fast as it gets.
+    /// Returns the warm-up time needed to reach steady-state performance.
     fn warm_up(&self) -> Duration {
         Duration::from_secs(2)
     }
@@ -129,10 +130,10 @@ pub(crate) trait System {
     fn stop(self: Box<Self>) -> Pending<'static, ()>;
 }
 
-/// Beside whom ringfence is measured.
+/// A system to compare ringfence with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Peer {
-    /// ringfence itself, where all clients share a connection.
+    /// ringfence with all clients sharing one connection.
     Shared,
     Etcd,
     #[value(name = "zookeeper")]
@@ -142,7 +143,7 @@ pub(crate) enum Peer {
     Redis,
 }
 
-/// Starts ringfence and these, each in a folder of its own below `folder`.
+/// Starts ringfence and `peers`, each in its own subdirectory of `folder`.
 pub(crate) async fn start(program: &Path, peers: &[Peer], folder: &Path) -> Result<Vec<Box<dyn System>>> {
     let mut systems: Vec<Box<dyn System>> =
         vec![Box::new(Ringfence::start(program, folder, Connections::OneEach).await?)];
@@ -171,7 +172,7 @@ async fn stop_all(servers: Vec<Server>) -> Result<()> {
     Ok(())
 }
 
-/// A pause before the next try, each a little longer or shorter, or all who wait would come together.
+/// Sleeps before a retry, with jitter to keep clients from retrying in lockstep.
 async fn pause() {
     let pause = POLL.mul_f64(rand::rng().random_range(0.5..1.5));
     tokio::time::sleep(pause).await;
@@ -183,19 +184,19 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn all_leases_are_shared_out_and_none_twice() {
-        let parts = Work::Renew { live: 1_000 }.resources(64);
+    fn each_lease_is_assigned_to_exactly_one_client() {
+        let parts = Workload::Renew { live: 1_000 }.resources(64);
         let all: BTreeSet<_> = parts.iter().flatten().collect();
         assert_eq!((parts.len(), all.len()), (64, 1_000));
         assert!(parts.iter().all(|part| (15..=16).contains(&part.len())));
-        // The next load meets none of them.
-        let next = Work::Renew { live: 1_000 }.resources(64);
+        // The next load uses different resources.
+        let next = Workload::Renew { live: 1_000 }.resources(64);
         assert!(next.iter().flatten().all(|resource| !all.contains(resource)));
     }
 
     #[test]
-    fn only_the_contended_resource_is_wanted_by_all() {
-        let distinct = |work: Work| work.resources(32).into_iter().collect::<BTreeSet<_>>().len();
-        assert_eq!((distinct(Work::HandOff), distinct(Work::Cycle)), (1, 32));
+    fn only_the_hand_off_workload_shares_a_resource() {
+        let distinct = |work: Workload| work.resources(32).into_iter().collect::<BTreeSet<_>>().len();
+        assert_eq!((distinct(Workload::HandOff), distinct(Workload::Cycle)), (1, 32));
     }
 }

@@ -1,5 +1,6 @@
-//! One PostgreSQL server with a table of leases, whose fences come from a sequence: what many build for themselves.
-use super::{LONG_TTL, System, TTL, Work, pause, stop_all};
+//! Benchmark driver for one PostgreSQL server, using a typical lease table with fencing tokens from a
+//! sequence.
+use super::{LONG_TTL, System, TTL, Workload, pause, stop_all};
 use crate::{
     load::{Client, Pending},
     server::{Server, free_port, version},
@@ -25,8 +26,9 @@ const ACQUIRE: &str = "
     INSERT INTO leases VALUES ($1, 'owner', nextval('fences'), now() + $2 * interval '1 ms')
     ON CONFLICT (resource) DO UPDATE SET owner = excluded.owner, fence = excluded.fence, expires = excluded.expires
     WHERE leases.expires < now() RETURNING fence";
-/// The same for somebody who asks often: looks first, as a conflict locks the row, and that is written to the log.
-const TRY: &str = "
+/// Acquire statement for polling clients. Checks for a holder first, because a conflict locks the row and
+/// writes to the WAL.
+const TRY_ACQUIRE: &str = "
     INSERT INTO leases SELECT $1, 'owner', nextval('fences'), now() + $2 * interval '1 ms'
     WHERE NOT EXISTS (SELECT FROM leases WHERE resource = $1 AND expires >= now())
     ON CONFLICT (resource) DO UPDATE SET owner = excluded.owner, fence = excluded.fence, expires = excluded.expires
@@ -46,7 +48,7 @@ impl Postgres {
     pub(super) async fn start(folder: &Path) -> Result<Self> {
         let folder = folder.join("postgresql");
         fs::create_dir(&folder)?;
-        let programs = programs()?;
+        let programs = bin_dir()?;
         let output = unprivileged(&programs.join("initdb"), &folder)?
             .args(["--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", "--pgdata"])
             .arg(folder.join("data"))
@@ -64,30 +66,31 @@ impl Postgres {
             &port.to_string(),
         ]);
         let mut server = Server::start(command, folder.join("log"))?;
-        let connection = server.until(|| connect(port)).await?;
+        let connection = server.wait_until(|| connect(port)).await?;
         connection.client.batch_execute(SCHEMA).await?;
         Ok(Self { version: version(&programs.join("postgres"), "--version")?, server, port })
     }
 
-    async fn client(&self, work: Work, resources: Vec<String>) -> Result<Box<dyn Client>> {
+    async fn client(&self, work: Workload, resources: Vec<String>) -> Result<Box<dyn Client>> {
         let connection = connect(self.port).await?;
-        let acquire = connection.client.prepare(if work == Work::HandOff { TRY } else { ACQUIRE }).await?;
+        let acquire =
+            connection.client.prepare(if work == Workload::HandOff { TRY_ACQUIRE } else { ACQUIRE }).await?;
         let mut session = Session {
             acquire,
             release: connection.client.prepare(RELEASE).await?,
-            again: connection.client.prepare(if work == Work::Owner { OWNER } else { RENEW }).await?,
+            again: connection.client.prepare(if work == Workload::Owner { OWNER } else { RENEW }).await?,
             connection,
             resources,
             next: 0,
             work,
         };
         match work {
-            Work::Cycle | Work::CycleOfNewLease | Work::HandOff | Work::Failover => {}
-            Work::Owner => drop(session.acquire(LONG_TTL).await?),
-            Work::Renew { .. } | Work::RenewTogether { .. } => {
+            Workload::Cycle | Workload::CycleOfNewLease | Workload::HandOff | Workload::Failover => {}
+            Workload::Owner => drop(session.acquire(LONG_TTL).await?),
+            Workload::Renew { .. } | Workload::RenewTogether { .. } => {
                 for _ in 0..session.resources.len() {
                     session.acquire(LONG_TTL).await?;
-                    session.go_on();
+                    session.next_resource();
                 }
             }
         }
@@ -95,15 +98,17 @@ impl Postgres {
     }
 }
 
-/// PostgreSQL does not run as root.
+/// Builds a command that runs as `nobody` if this process is root, because PostgreSQL refuses to run as root.
 fn unprivileged(program: &Path, folder: &Path) -> Result<Command> {
     let mut command = Command::new(program);
     if fs::metadata("/proc/self")?.uid() == 0 {
         let users = fs::read_to_string("/etc/passwd")?;
-        let nobody =
-            users.lines().find(|line| line.starts_with("nobody:")).context("there is no user `nobody`")?;
+        let nobody = users
+            .lines()
+            .find(|line| line.starts_with("nobody:"))
+            .context("user `nobody` not found in /etc/passwd")?;
         let ids: Vec<u32> = nobody.split(':').skip(2).take(2).map(str::parse).collect::<Result<_, _>>()?;
-        let [user, group] = ids[..] else { anyhow::bail!("`nobody` has no ids") };
+        let [user, group] = ids[..] else { anyhow::bail!("user `nobody` has no UID or GID in /etc/passwd") };
         chown(folder, Some(user), Some(group))?;
         command.uid(user).gid(group);
     }
@@ -111,14 +116,14 @@ fn unprivileged(program: &Path, folder: &Path) -> Result<Command> {
     Ok(command)
 }
 
-/// Where `postgres` and `initdb` are: Debian keeps them out of the path, a folder a version.
-fn programs() -> Result<PathBuf> {
+/// Finds the directory of `postgres` and `initdb`. Debian installs them per version, outside `PATH`.
+fn bin_dir() -> Result<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let mut folders = versions.map(|version| version.path().join("bin"));
     folders.find(|folder| folder.join("initdb").is_file()).context("PostgreSQL is missing: run bench/peers")
 }
 
-/// A connection, and the task that runs it.
+/// A connection and the task that drives it.
 struct Connected {
     client: Connection,
     _task: JoinSet<()>,
@@ -128,7 +133,7 @@ async fn connect(port: u16) -> Result<Connected> {
     let (client, connection) =
         tokio_postgres::connect(&format!("host=127.0.0.1 port={port} user=postgres"), NoTls).await?;
     let mut task = JoinSet::new();
-    // Whoever uses the client hears of an error.
+    // Connection errors surface through the client.
     task.spawn(async { connection.await.unwrap_or_default() });
     Ok(Connected { client, _task: task })
 }
@@ -140,19 +145,21 @@ impl System for Postgres {
 
     fn about(&self) -> String {
         format!(
-            "{}; 1 server, `max_connections = 300`, else default settings: every change synced to disk",
+            "{}; 1 server, default settings except `max_connections = 300`, every change synced to disk",
             self.version
         )
     }
 
-    fn does(&self, work: Work) -> Option<&'static str> {
+    fn describe_workload(&self, work: Workload) -> Option<&'static str> {
         match work {
-            Work::Cycle => Some("`INSERT … ON CONFLICT … WHERE expired RETURNING fence`, `DELETE`; prepared"),
-            Work::HandOff => Some("the same, tried every 5 ms: whoever comes first"),
-            Work::Owner => Some("`SELECT`"),
-            Work::Renew { .. } => Some("`UPDATE` of one row"),
-            Work::RenewTogether { .. } => Some("`UPDATE` of many rows"),
-            Work::CycleOfNewLease | Work::Failover => None,
+            Workload::Cycle => {
+                Some("`INSERT … ON CONFLICT … WHERE expired RETURNING fence`, `DELETE`; prepared")
+            }
+            Workload::HandOff => Some("as for lease cycles, polling every 5 ms, in no guaranteed order"),
+            Workload::Owner => Some("`SELECT`"),
+            Workload::Renew { .. } => Some("`UPDATE` of one row"),
+            Workload::RenewTogether { .. } => Some("`UPDATE` of many rows"),
+            Workload::CycleOfNewLease | Workload::Failover => None,
         }
     }
 
@@ -160,7 +167,7 @@ impl System for Postgres {
         vec![self.server.pid()]
     }
 
-    fn connect(&self, work: Work, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
+    fn connect(&self, work: Workload, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
         Box::pin(self.client(work, resources))
     }
 
@@ -173,25 +180,25 @@ struct Session {
     connection: Connected,
     acquire: Statement,
     release: Statement,
-    /// What is asked again and again where leases are not released.
+    /// The owner read or renewal statement, for workloads that keep their leases.
     again: Statement,
     resources: Vec<String>,
     next: usize,
-    work: Work,
+    work: Workload,
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a few minutes")]
+#[expect(clippy::cast_precision_loss, reason = "TTLs are at most a few minutes")]
 fn milliseconds(ttl: Duration) -> f64 {
     ttl.as_millis() as f64
 }
 
 impl Session {
-    /// To the next resource, and after the last to the first.
-    fn go_on(&mut self) {
+    /// Advances to the next resource, wrapping around.
+    fn next_resource(&mut self) {
         self.next = (self.next + 1) % self.resources.len();
     }
 
-    /// The fence, where nobody else holds the resource.
+    /// Acquires the current resource and returns its fence, or `None` if it is already held.
     async fn acquire(&self, ttl: Duration) -> Result<Option<i64>> {
         let (resource, ttl) = (&self.resources[self.next], milliseconds(ttl));
         let row = self.connection.client.query_opt(&self.acquire, &[resource, &ttl]).await?;
@@ -201,7 +208,7 @@ impl Session {
     async fn work(&mut self) -> Result<u32> {
         let client = &self.connection.client;
         match self.work {
-            Work::Cycle | Work::CycleOfNewLease | Work::HandOff | Work::Failover => {
+            Workload::Cycle | Workload::CycleOfNewLease | Workload::HandOff | Workload::Failover => {
                 let fence = loop {
                     match self.acquire(TTL).await? {
                         Some(fence) => break fence,
@@ -209,19 +216,19 @@ impl Session {
                     }
                 };
                 let released = client.execute(&self.release, &[&self.resources[0], &fence]).await?;
-                ensure!(released == 1, "a lease is lost");
+                ensure!(released == 1, "a lease ended unexpectedly");
             }
-            Work::Owner => drop(client.query_one(&self.again, &[&self.resources[0]]).await?),
-            Work::Renew { .. } => {
+            Workload::Owner => drop(client.query_one(&self.again, &[&self.resources[0]]).await?),
+            Workload::Renew { .. } => {
                 let one = &self.resources[self.next..=self.next];
                 let renewed = client.execute(&self.again, &[&one, &milliseconds(LONG_TTL)]).await?;
-                ensure!(renewed == 1, "a lease is lost");
-                self.go_on();
+                ensure!(renewed == 1, "a lease ended unexpectedly");
+                self.next_resource();
             }
-            Work::RenewTogether { .. } => {
+            Workload::RenewTogether { .. } => {
                 let renewed =
                     client.execute(&self.again, &[&self.resources, &milliseconds(LONG_TTL)]).await?;
-                ensure!(renewed == self.resources.len() as u64, "a lease is lost");
+                ensure!(renewed == self.resources.len() as u64, "a lease ended unexpectedly");
                 return Ok(u32::try_from(renewed)?);
             }
         }

@@ -1,5 +1,5 @@
-//! One Redis server: survives nothing, or a crash. The floor.
-use super::{LONG_TTL, System, TTL, Work, pause, stop_all};
+//! Benchmark driver for one Redis server, with or without fsync, as an unreplicated baseline.
+use super::{LONG_TTL, System, TTL, Workload, pause, stop_all};
 use crate::{
     load::{Client, Pending},
     server::{Server, free_port, version},
@@ -9,7 +9,7 @@ use redis::{Client as Address, Script, aio::MultiplexedConnection};
 use std::{fs, path::Path, process::Command, time::Duration};
 
 const PROGRAM: &str = "/usr/bin/redis-server";
-/// Gives the fence, or nothing where somebody else holds the resource.
+/// Script that returns the fence, or nil if the resource is already held.
 const ACQUIRE: &str = "
     if redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) then return redis.call('INCR', KEYS[2]) end
     return false";
@@ -17,12 +17,12 @@ const RELEASE: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
 const RENEW: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('PEXPIRE', KEYS[1], ARGV[2]) end return 0";
 
-/// When what was changed is on the disk.
+/// Redis durability mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fsync {
-    /// Before it is answered.
+    /// Syncs each write before responding.
     Always,
-    /// Now and then: what was changed in the last minute or hour may be lost.
+    /// Takes periodic snapshots. A crash can lose the last minute to hour of writes.
     ByDefault,
 }
 
@@ -46,12 +46,12 @@ impl Redis {
         }
         let mut server = Server::start(command, folder.join("log"))?;
         let address = Address::open(format!("redis://127.0.0.1:{port}/"))?;
-        server.until(async || Ok(address.get_multiplexed_async_connection().await?)).await?;
+        server.wait_until(async || Ok(address.get_multiplexed_async_connection().await?)).await?;
         let version = version(Path::new(PROGRAM), "--version")?;
         Ok(Self { version, server, address, fsync })
     }
 
-    async fn client(&self, work: Work, resources: Vec<String>) -> Result<Box<dyn Client>> {
+    async fn client(&self, work: Workload, resources: Vec<String>) -> Result<Box<dyn Client>> {
         let connection = self.address.get_multiplexed_async_connection().await?;
         let mut session = Session {
             connection,
@@ -64,12 +64,12 @@ impl Redis {
             work,
         };
         match work {
-            Work::Cycle | Work::CycleOfNewLease | Work::HandOff | Work::Failover => {}
-            Work::Owner => drop(session.acquire(LONG_TTL).await?),
-            Work::Renew { .. } | Work::RenewTogether { .. } => {
+            Workload::Cycle | Workload::CycleOfNewLease | Workload::HandOff | Workload::Failover => {}
+            Workload::Owner => drop(session.acquire(LONG_TTL).await?),
+            Workload::Renew { .. } | Workload::RenewTogether { .. } => {
                 for _ in 0..session.resources.len() {
                     session.acquire(LONG_TTL).await?;
-                    session.go_on();
+                    session.next_resource();
                 }
             }
         }
@@ -88,22 +88,21 @@ impl System for Redis {
     fn about(&self) -> String {
         let settings = match self.fsync {
             Fsync::Always => "`appendonly yes`, `appendfsync always`: every change synced to disk",
-            Fsync::ByDefault => {
-                "default settings: a snapshot now and then, what came after it is lost in a crash"
-            }
+            Fsync::ByDefault => "default settings: periodic snapshots, so a crash loses later writes",
         };
         format!("{}; 1 server, {settings}", self.version)
     }
 
-    fn does(&self, work: Work) -> Option<&'static str> {
+    fn describe_workload(&self, work: Workload) -> Option<&'static str> {
         match work {
-            Work::Cycle => {
-                Some("a script with `SET NX PX` and `INCR` of the fence, one with `DEL` if it is the own")
-            }
-            Work::HandOff => Some("the same, tried every 5 ms: whoever comes first"),
-            Work::Owner => Some("`GET`"),
-            Work::Renew { .. } => Some("a script with `PEXPIRE` if it is the own"),
-            Work::CycleOfNewLease | Work::RenewTogether { .. } | Work::Failover => None,
+            Workload::Cycle => Some(
+                "a script with `SET NX PX` and `INCR` of the fence, then one with `DEL` if the \
+                     owner matches",
+            ),
+            Workload::HandOff => Some("as for lease cycles, polling every 5 ms, in no guaranteed order"),
+            Workload::Owner => Some("`GET`"),
+            Workload::Renew { .. } => Some("a script with `PEXPIRE` if the owner matches"),
+            Workload::CycleOfNewLease | Workload::RenewTogether { .. } | Workload::Failover => None,
         }
     }
 
@@ -111,7 +110,7 @@ impl System for Redis {
         vec![self.server.pid()]
     }
 
-    fn connect(&self, work: Work, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
+    fn connect(&self, work: Workload, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
         Box::pin(self.client(work, resources))
     }
 
@@ -128,7 +127,7 @@ struct Session {
     owner: String,
     resources: Vec<String>,
     next: usize,
-    work: Work,
+    work: Workload,
 }
 
 fn milliseconds(ttl: Duration) -> u64 {
@@ -136,12 +135,12 @@ fn milliseconds(ttl: Duration) -> u64 {
 }
 
 impl Session {
-    /// To the next resource, and after the last to the first.
-    fn go_on(&mut self) {
+    /// Advances to the next resource, wrapping around.
+    fn next_resource(&mut self) {
         self.next = (self.next + 1) % self.resources.len();
     }
 
-    /// The fence, where nobody else holds the resource.
+    /// Acquires the current resource and returns its fence, or `None` if it is already held.
     async fn acquire(&mut self, ttl: Duration) -> Result<Option<u64>> {
         let mut script = self.acquire.key(&self.resources[self.next]);
         script.key("fences").arg(&self.owner).arg(milliseconds(ttl));
@@ -150,26 +149,26 @@ impl Session {
 
     async fn work(&mut self) -> Result<u32> {
         match self.work {
-            Work::Cycle | Work::CycleOfNewLease | Work::HandOff | Work::Failover => {
+            Workload::Cycle | Workload::CycleOfNewLease | Workload::HandOff | Workload::Failover => {
                 while self.acquire(TTL).await?.is_none() {
                     pause().await;
                 }
                 let mut script = self.release.key(&self.resources[0]);
                 let released: u64 = script.arg(&self.owner).invoke_async(&mut self.connection).await?;
-                ensure!(released == 1, "a lease is lost");
+                ensure!(released == 1, "a lease ended unexpectedly");
             }
-            Work::Owner => {
+            Workload::Owner => {
                 let mut get = redis::cmd("GET");
                 let owner: Option<String> =
                     get.arg(&self.resources[0]).query_async(&mut self.connection).await?;
-                ensure!(owner.is_some(), "a lease is lost");
+                ensure!(owner.is_some(), "a lease ended unexpectedly");
             }
-            Work::Renew { .. } | Work::RenewTogether { .. } => {
+            Workload::Renew { .. } | Workload::RenewTogether { .. } => {
                 let mut script = self.renew.key(&self.resources[self.next]);
                 script.arg(&self.owner).arg(milliseconds(LONG_TTL));
                 let renewed: u64 = script.invoke_async(&mut self.connection).await?;
-                ensure!(renewed == 1, "a lease is lost");
-                self.go_on();
+                ensure!(renewed == 1, "a lease ended unexpectedly");
+                self.next_resource();
             }
         }
         Ok(1)

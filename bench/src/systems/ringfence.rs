@@ -1,13 +1,13 @@
-//! Three nodes of ringfence, asked with `ringfence-client` as anybody would.
+//! Benchmark driver for a three-node ringfence cluster, using `ringfence-client`.
 use super::{
-    LONG_TTL, System, TTL, Work,
-    cluster::{Cluster, agreed},
+    LONG_TTL, System, TTL, Workload,
+    cluster::{Cluster, agreed_leader},
 };
 use crate::{
-    hoard::Hoarder,
+    hoard::MassExpiryClient,
     load::{Client, Pending},
     server::{Server, free_port, version},
-    stages::Account,
+    stages::StageMetrics,
 };
 use anyhow::{Context, Result, bail, ensure};
 use ringfence_client::{Call, Client as Api};
@@ -24,22 +24,22 @@ use std::{
 };
 
 const OPERATOR: &str = "operator-token-of-a-bench";
-/// How often the same plan is asked for.
+/// Number of samples of the plan request.
 const PLANS: usize = 5;
-/// How long a client waits in the queue at most.
+/// Maximum time a client waits in the queue.
 const WAIT: Duration = Duration::from_secs(15);
 
-/// What it is called where each client has a connection of its own.
+/// Report name of the variant with one connection per client.
 pub(crate) const RINGFENCE: &str = "ringfence";
-/// What it is called where they share one.
+/// Report name of the variant with one shared connection.
 pub(crate) const ON_ONE_CONNECTION: &str = "ringfence, one connection";
 
-/// How its clients are connected.
+/// Client connection mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Connections {
-    /// Each by itself, over HTTP.
+    /// One HTTP connection per client.
     OneEach,
-    /// All over the same one, as frames.
+    /// One multiplexed connection for all clients.
     Shared,
 }
 
@@ -49,9 +49,9 @@ pub(super) struct Ringfence {
     connections: Connections,
     cluster: Cluster,
     orchestrator: Api,
-    /// Where each node keeps its snapshots.
+    /// Snapshot directory of each node.
     snapshots: Vec<PathBuf>,
-    /// What agents in one process share.
+    /// The multiplexed client shared by all agents.
     shared: Api,
 }
 
@@ -64,7 +64,11 @@ impl Ringfence {
         fs::create_dir(&folder)?;
         let made =
             Command::new(program).args(["cluster", "keygen"]).arg(folder.join("signing.pem")).output()?;
-        ensure!(made.status.success(), "no signing key: {}", String::from_utf8_lossy(&made.stderr));
+        ensure!(
+            made.status.success(),
+            "failed to generate a signing key: {}",
+            String::from_utf8_lossy(&made.stderr)
+        );
         fs::write(folder.join("operator.token"), OPERATOR)?;
 
         let ports = (1..=3).map(|_| Ok((free_port()?, free_port()?))).collect::<Result<Vec<_>>>()?;
@@ -85,39 +89,42 @@ impl Ringfence {
         let operator = Api::new(cluster.addresses(), OPERATOR)?;
         let token = from_value(json!({"name": "bench", "role": "orchestrator", "tenant": "default"}))?;
         let token = operator.create_token(&token, None).await?.body.secret;
-        let orchestrator = operator.with_token(&token.context("a new token has no secret")?)?;
+        let orchestrator =
+            operator.with_token(&token.context("the token creation response has no secret")?)?;
         let shared = Api::builder().nodes(cluster.addresses()).multiplexed().build()?;
         let snapshots = (1..=3).map(|id| folder.join(format!("node-{id}/snapshots"))).collect();
         let version = version(program, "--version")?;
         Ok(Self { version, connections, cluster, orchestrator, snapshots, shared })
     }
 
-    /// A new agent run, as one that has its credential.
+    /// Creates a run and returns a client with its credential.
     async fn agent(&self) -> Result<Api> {
         let run = self.orchestrator.create_run(&from_value(json!({"name": "bench"}))?, None).await?.body;
-        let token = run.token.context("a new run has no credential")?;
+        let token = run.token.context("the run creation response has no credential")?;
         Ok(match self.connections {
             Connections::OneEach => Api::new(self.cluster.addresses(), &token)?,
             Connections::Shared => self.shared.with_token(&token)?,
         })
     }
 
-    async fn client(&self, work: Work, resources: Vec<String>) -> Result<Box<dyn Client>> {
+    async fn client(&self, work: Workload, resources: Vec<String>) -> Result<Box<dyn Client>> {
         let api = self.agent().await?;
         let job = match work {
-            Work::Cycle | Work::Failover => Job::Cycle(wish(&resources[0], TTL, None)?),
-            Work::HandOff => Job::Cycle(wish(&resources[0], TTL, Some(WAIT))?),
-            Work::Owner => {
-                api.acquire(&wish(&resources[0], LONG_TTL, None)?, None).await?;
+            Workload::Cycle | Workload::Failover => Job::Cycle(lease_request(&resources[0], TTL, None)?),
+            Workload::HandOff => Job::Cycle(lease_request(&resources[0], TTL, Some(WAIT))?),
+            Workload::Owner => {
+                api.acquire(&lease_request(&resources[0], LONG_TTL, None)?, None).await?;
                 Job::Owner(resources[0].parse()?)
             }
-            Work::Renew { .. } => Job::Renew { leases: acquire_all(&api, &resources).await?, next: 0 },
-            Work::RenewTogether { .. } => {
+            Workload::Renew { .. } => Job::Renew { leases: acquire_all(&api, &resources).await?, next: 0 },
+            Workload::RenewTogether { .. } => {
                 let leases = acquire_all(&api, &resources).await?;
                 let leases = leases.into_iter().map(|lease| Renewal { lease, progress: None }).collect();
                 Job::RenewTogether(RenewLeases { leases, grants: false })
             }
-            Work::CycleOfNewLease => bail!("every lease is a new one"),
+            Workload::CycleOfNewLease => {
+                bail!("this workload does not apply to ringfence, which creates a new lease in every cycle")
+            }
         };
         Ok(Box::new(Agent { api, job }))
     }
@@ -141,20 +148,20 @@ async fn leader(urls: &[String]) -> Result<usize> {
     for url in urls {
         let seen = Api::new([url], OPERATOR)?.cluster().await?.body;
         let leader = seen.leader.and_then(|leader| usize::try_from(leader).ok()?.checked_sub(1));
-        named.push(leader.context("nobody leads")?);
+        named.push(leader.context("the cluster has no leader")?);
     }
-    agreed(&named)
+    agreed_leader(&named)
 }
 
 async fn acquire_all(api: &Api, resources: &[String]) -> Result<Vec<LeaseId>> {
     let mut leases = Vec::new();
     for resource in resources {
-        leases.push(api.acquire(&wish(resource, LONG_TTL, None)?, None).await?.body.id);
+        leases.push(api.acquire(&lease_request(resource, LONG_TTL, None)?, None).await?.body.id);
     }
     Ok(leases)
 }
 
-fn wish(resource: &str, ttl: Duration, wait: Option<Duration>) -> Result<AcquireLease> {
+fn lease_request(resource: &str, ttl: Duration, wait: Option<Duration>) -> Result<AcquireLease> {
     let entry = json!({"scope": resource, "mode": "exclusive", "actions": ["write"]});
     let wait_ms = wait.map(|wait| wait.as_millis());
     Ok(from_value(json!({"write_set": [entry], "ttl_ms": ttl.as_millis(), "wait_ms": wait_ms}))?)
@@ -179,23 +186,23 @@ impl System for Ringfence {
         )
     }
 
-    fn does(&self, work: Work) -> Option<&'static str> {
+    fn describe_workload(&self, work: Workload) -> Option<&'static str> {
         if self.connections == Connections::Shared {
-            let is_told = matches!(work, Work::Failover | Work::CycleOfNewLease);
-            return (!is_told).then_some("the same");
+            let is_told = matches!(work, Workload::Failover | Workload::CycleOfNewLease);
+            return (!is_told).then_some("the same requests as ringfence");
         }
         match work {
-            Work::Cycle => {
-                Some("`POST /v1/leases`, `DELETE /v1/leases/…`, each with a signed grant or its end")
+            Workload::Cycle => {
+                Some("`POST /v1/leases`, which returns a signed grant, then `DELETE /v1/leases/…`")
             }
-            Work::HandOff => Some("the same with `wait_ms`: in order of arrival"),
-            Work::Owner => Some("`GET /v1/resources/…`, linearizable"),
-            Work::Renew { .. } => Some("`POST /v1/leases/…/renew`: replicated, with a new grant"),
-            Work::RenewTogether { .. } => Some("`POST /v1/leases/renew` without grants: replicated"),
-            Work::Failover => {
-                Some("the client asks the other nodes in turn, with the same `Idempotency-Key`")
+            Workload::HandOff => Some("as for lease cycles, with `wait_ms`, in FIFO order"),
+            Workload::Owner => Some("`GET /v1/resources/…`, linearizable"),
+            Workload::Renew { .. } => Some("`POST /v1/leases/…/renew`: replicated, with a new grant"),
+            Workload::RenewTogether { .. } => Some("`POST /v1/leases/renew` without grants: replicated"),
+            Workload::Failover => {
+                Some("the client retries on the other nodes with the same `Idempotency-Key`")
             }
-            Work::CycleOfNewLease => None,
+            Workload::CycleOfNewLease => None,
         }
     }
 
@@ -207,25 +214,25 @@ impl System for Ringfence {
         (self.connections == Connections::OneEach).then_some(&mut self.cluster)
     }
 
-    fn connect(&self, work: Work, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
+    fn connect(&self, work: Workload, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
         Box::pin(self.client(work, resources))
     }
 
-    fn hoarder(&self, resources: Vec<String>) -> Option<Pending<'_, Box<dyn Hoarder>>> {
+    fn mass_expiry_client(&self, resources: Vec<String>) -> Option<Pending<'_, Box<dyn MassExpiryClient>>> {
         Some(Box::pin(async {
             let api = self.agent().await?;
-            Ok(Box::new(Holder { api, resources }) as Box<dyn Hoarder>)
+            Ok(Box::new(Holder { api, resources }) as Box<dyn MassExpiryClient>)
         }))
     }
 
-    fn account(&self) -> Pending<'_, Option<Account>> {
+    fn stage_metrics(&self) -> Pending<'_, Option<StageMetrics>> {
         Box::pin(async {
             if self.connections == Connections::Shared {
                 return Ok(None);
             }
-            // Of the leader: it is the first that is asked.
+            // These are the leader's metrics, because the client tries the leader first.
             let metrics = self.orchestrator.send(Call::get("/metrics")).await?.body;
-            Ok(Some(Account::read(str::from_utf8(&metrics)?)))
+            Ok(Some(StageMetrics::read(str::from_utf8(&metrics)?)))
         })
     }
 
@@ -251,7 +258,7 @@ impl System for Ringfence {
                 let started = Instant::now();
                 let planned = self.orchestrator.plan(&plan).await?.body;
                 took.push(started.elapsed());
-                ensure!(planned.waves.len() == 1, "jobs that don't overlap are not planned side by side");
+                ensure!(planned.waves.len() == 1, "non-overlapping jobs were not planned in a single wave");
             }
             took.sort();
             Ok(Some(took[PLANS / 2]))
@@ -263,28 +270,29 @@ impl System for Ringfence {
     }
 }
 
-/// An agent run that acquires and does no more.
+/// A run that acquires leases and never releases them.
 struct Holder {
     api: Api,
     resources: Vec<String>,
 }
 
-impl Hoarder for Holder {
-    fn take(&mut self, ttl: Duration) -> Pending<'_, ()> {
+impl MassExpiryClient for Holder {
+    fn acquire_next(&mut self, ttl: Duration) -> Pending<'_, ()> {
         Box::pin(async move {
-            let resource = self.resources.pop().context("no resource is left")?;
-            self.api.acquire(&wish(&resource, ttl, None)?, None).await?;
+            let resource = self.resources.pop().context("no unused resource remains")?;
+            self.api.acquire(&lease_request(&resource, ttl, None)?, None).await?;
             Ok(())
         })
     }
 
-    fn is_empty(&mut self) -> Pending<'_, bool> {
+    fn all_expired(&mut self) -> Pending<'_, bool> {
         Box::pin(async {
-            // To look for leases that are held among all that have ended would take longer than what is measured.
+            // Read the gauge: scanning the ended leases for held ones would take longer than the delay being
+            // measured.
             let metrics = self.api.send(Call::get("/metrics")).await?.body;
             let metrics = str::from_utf8(&metrics)?;
             let live = metrics.lines().find_map(|line| line.strip_prefix("ringfence_leases "));
-            Ok(live.context("no number of leases")? == "0")
+            Ok(live.context("metric ringfence_leases is missing")? == "0")
         })
     }
 }
@@ -311,7 +319,7 @@ impl Agent {
             }
             Job::Owner(resource) => {
                 let found = self.api.resource(resource).await?.body;
-                ensure!(!found.holders.is_empty(), "a lease is lost");
+                ensure!(!found.holders.is_empty(), "a lease ended unexpectedly");
             }
             Job::Renew { leases, next } => {
                 self.api.renew(leases[*next], &RenewLease::default()).await?;
@@ -319,7 +327,10 @@ impl Agent {
             }
             Job::RenewTogether(leases) => {
                 let renewed = self.api.renew_many(leases).await?.body;
-                ensure!(renewed.results.len() == leases.leases.len(), "renewals without a result");
+                ensure!(
+                    renewed.results.len() == leases.leases.len(),
+                    "the batch renewal did not return one result per lease"
+                );
                 return Ok(u32::try_from(renewed.results.len())?);
             }
         }

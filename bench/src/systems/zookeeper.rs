@@ -1,11 +1,11 @@
-//! Three nodes of ZooKeeper.
+//! Benchmark driver for a three-node ZooKeeper ensemble.
 use super::{
-    System, TTL, Work,
-    cluster::{Cluster, agreed},
+    System, TTL, Workload,
+    cluster::{Cluster, agreed_leader},
 };
 use crate::{
     load::{Client, Pending},
-    server::{Server, free_port, number},
+    server::{Server, free_port, parse_version},
 };
 use anyhow::{Context, Result, bail, ensure};
 use std::{fs, mem::ManuallyDrop, path::Path, process::Command, time::Duration};
@@ -17,9 +17,10 @@ use zookeeper_client::{Acls, Client as Api, CreateMode, CreateOptions, LockPrefi
 
 const EPHEMERAL: CreateOptions<'static> = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
 const PERSISTENT: CreateOptions<'static> = CreateMode::Persistent.with_acls(Acls::anyone_all());
-/// Where Debian's package has the program; it names what else it needs.
+/// The JAR from Debian's package. Its manifest lists its dependencies.
 const CLASSES: &str = "/usr/share/java/zookeeper.jar";
-/// By default 60 connections may come from one address, and all clients are at one here.
+/// Common settings. The default limit of 60 connections per address is disabled, because all clients use
+/// loopback.
 const SETTINGS: &str =
     "tickTime=2000\ninitLimit=10\nsyncLimit=5\nmaxClientCnxns=0\nadmin.enableServer=false\n";
 
@@ -53,7 +54,8 @@ impl ZooKeeper {
         }
         let addresses: Vec<_> = ports.iter().map(|[port, ..]| format!("127.0.0.1:{port}")).collect();
         let cluster = Cluster::settle(servers, addresses, |addresses| Box::pin(leader(addresses))).await?;
-        let version = number(&status(&cluster.addresses()[0]).await?).context("no version")?;
+        let version = parse_version(&status(&cluster.addresses()[0]).await?)
+            .context("ZooKeeper did not report a version")?;
         let api = Api::connect(&cluster.addresses()[0]).await?;
         for path in ["/bench", "/bench/contended"] {
             api.create(path, b"", &PERSISTENT).await?;
@@ -61,23 +63,23 @@ impl ZooKeeper {
         Ok(Self { version, cluster })
     }
 
-    async fn client(&self, work: Work, resources: Vec<String>) -> Result<Box<dyn Client>> {
+    async fn client(&self, work: Workload, resources: Vec<String>) -> Result<Box<dyn Client>> {
         let mut nodes = self.cluster.addresses();
-        if work != Work::Failover {
+        if work != Workload::Failover {
             nodes.truncate(1);
         }
         let nodes = nodes.join(",");
         let api =
             Api::connector().with_session_timeout(TTL).with_connection_timeout(TTL).connect(&nodes).await?;
         let paths: Vec<_> = resources.iter().map(|resource| format!("/{resource}")).collect();
-        if work == Work::Owner {
+        if work == Workload::Owner {
             api.create(&paths[0], b"owner", &EPHEMERAL).await?;
         }
         Ok(Box::new(Session { api, paths, next: 0, work }))
     }
 }
 
-/// What a node says of itself: one of the "four letter words", which are text over a bare connection.
+/// Returns a node's status, using the plain-text four-letter command `srvr`.
 async fn status(address: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"srvr").await?;
@@ -96,8 +98,8 @@ async fn leader(addresses: &[String]) -> Result<usize> {
             _ => bail!("{address} is not ready"),
         }
     }
-    ensure!(!leaders.is_empty(), "nobody leads");
-    agreed(&leaders)
+    ensure!(!leaders.is_empty(), "the cluster has no leader");
+    agreed_leader(&leaders)
 }
 
 impl System for ZooKeeper {
@@ -109,20 +111,20 @@ impl System for ZooKeeper {
         format!("{}; 3 nodes, default settings, every change synced to disk by a majority", self.version)
     }
 
-    fn does(&self, work: Work) -> Option<&'static str> {
+    fn describe_workload(&self, work: Workload) -> Option<&'static str> {
         match work {
-            Work::Cycle => Some("an ephemeral node, created and deleted"),
-            Work::HandOff => Some("the lock recipe (Curator's): in order of arrival"),
-            Work::Owner => Some("`sync`, then the node is read"),
-            Work::Renew { .. } => Some(
-                "a small read, which renews the session as a ping does, and all it holds with it: in memory",
-            ),
-            Work::Failover => Some("the client knows all nodes and tries again until it is served"),
-            Work::CycleOfNewLease | Work::RenewTogether { .. } => None,
+            Workload::Cycle => Some("create and delete an ephemeral znode"),
+            Workload::HandOff => Some("Curator's lock recipe, in FIFO order"),
+            Workload::Owner => Some("`sync`, then read the znode"),
+            Workload::Renew { .. } => {
+                Some("a small read that, like a ping, renews the session and its ephemeral znodes in memory")
+            }
+            Workload::Failover => Some("the client uses all nodes and retries until it succeeds"),
+            Workload::CycleOfNewLease | Workload::RenewTogether { .. } => None,
         }
     }
 
-    /// Java compiles what is used often; until then it takes twice as long.
+    /// Allows time for JIT compilation, before which requests take twice as long.
     fn warm_up(&self) -> Duration {
         Duration::from_secs(15)
     }
@@ -135,7 +137,7 @@ impl System for ZooKeeper {
         Some(&mut self.cluster)
     }
 
-    fn connect(&self, work: Work, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
+    fn connect(&self, work: Workload, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
         Box::pin(self.client(work, resources))
     }
 
@@ -148,31 +150,32 @@ struct Session {
     api: Api,
     paths: Vec<String>,
     next: usize,
-    work: Work,
+    work: Workload,
 }
 
 impl Session {
     async fn work(&mut self) -> Result<u32> {
         let path = &self.paths[self.next];
         match self.work {
-            Work::Cycle | Work::CycleOfNewLease | Work::Failover => {
+            Workload::Cycle | Workload::CycleOfNewLease | Workload::Failover => {
                 self.api.create(path, b"owner", &EPHEMERAL).await?;
                 self.api.delete(path, None).await?;
             }
-            Work::HandOff => {
+            Workload::HandOff => {
                 let prefix = LockPrefix::new_curator(path, "lock-")?;
-                // Dropping a lock deletes it too, but doesn't say when: twice would be more than what the others do.
+                // Dropping the lock would delete it asynchronously. Delete it explicitly, and only once, to
+                // match the work of the other systems.
                 let lock = ManuallyDrop::new(self.api.lock(prefix, b"owner", Acls::anyone_all()).await?);
                 self.api.delete(lock.lock_path(), None).await?;
             }
-            Work::Owner => {
-                // Sent one behind the other: the read waits for nothing but its turn.
+            Workload::Owner => {
+                // Pipeline the two requests to save a round trip.
                 let synced = self.api.sync(path);
                 let read = self.api.get_data(path);
                 synced.await?;
                 read.await?;
             }
-            Work::Renew { .. } | Work::RenewTogether { .. } => {
+            Workload::Renew { .. } | Workload::RenewTogether { .. } => {
                 self.api.check_stat("/bench").await?;
             }
         }
@@ -185,7 +188,7 @@ impl Client for Session {
         Box::pin(self.work())
     }
 
-    fn avoid(&mut self) {
+    fn switch_resource(&mut self) {
         self.next = (self.next + 1) % self.paths.len();
     }
 }

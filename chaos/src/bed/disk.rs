@@ -1,4 +1,4 @@
-//! File systems of their own for data folders: they can be full, hang, and fail.
+//! Per-node file systems that can be filled, frozen or made to fail.
 use anyhow::{Context, Result, ensure};
 use rustix::fs::FallocateFlags;
 use std::{
@@ -7,15 +7,15 @@ use std::{
     process::Command,
 };
 
-/// More than a node needs in any run here.
+/// File system size, which exceeds what a node needs in any test run.
 const SIZE_BYTES: u64 = 256 << 20;
 
-/// Whether file systems can be mounted here.
+/// Returns whether this process can mount file systems.
 pub(crate) fn can_mount() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// An ext4 in a file, mounted until this is dropped. Takes root.
+/// A loop-mounted ext4 image that is unmounted on drop. Requires root.
 #[derive(Debug)]
 pub(crate) struct Mount {
     image: PathBuf,
@@ -48,7 +48,7 @@ impl Mount {
         self.folder.join("ballast")
     }
 
-    /// Takes all the space but this.
+    /// Fills the file system until only `bytes` are free.
     pub(crate) fn leave_free(&self, bytes: u64) -> Result<()> {
         let seen = rustix::fs::statvfs(&self.folder)?;
         let free = seen.f_bavail * seen.f_frsize;
@@ -56,28 +56,28 @@ impl Mount {
         Ok(rustix::fs::fallocate(ballast, FallocateFlags::empty(), 0, free.saturating_sub(bytes).max(1))?)
     }
 
-    /// Has every write wait, or lets all of them go on.
+    /// Freezes or thaws the file system. Writes block while it is frozen.
     pub(crate) fn freeze(&self, frozen: bool) -> Result<()> {
         run(Command::new("fsfreeze").arg(if frozen { "-f" } else { "-u" }).arg(&self.folder)).map(drop)
     }
 
-    /// Has the file system meet an error: from then on nothing can be written or synced.
+    /// Triggers a file system error, after which every write and sync fails.
     pub(crate) fn fail(&self) -> Result<()> {
         let device = run(Command::new("findmnt").args(["-no", "SOURCE"]).arg(&self.folder))?;
         let name = device.trim().trim_start_matches("/dev/");
         Ok(fs::write(format!("/sys/fs/ext4/{name}/trigger_fs_error"), "planted")?)
     }
 
-    /// Puts a file system right that had met an error. Nobody may be using it.
+    /// Repairs and remounts the file system after an error. It must not be in use.
     pub(crate) fn repair(&self) -> Result<()> {
         run(Command::new("umount").arg(&self.folder))?;
-        // Its exit code says that there was something to repair.
+        // Ignore the exit code, which is nonzero after a repair.
         Command::new("e2fsck").arg("-fy").arg(&self.image).output().context("e2fsck")?;
         self.mount()
     }
 
     pub(super) fn heal(&self) -> Result<()> {
-        // Fails where it isn't frozen.
+        // Thawing fails if the file system is not frozen.
         drop(self.freeze(false));
         match fs::remove_file(self.ballast()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
@@ -89,7 +89,7 @@ impl Mount {
 impl Drop for Mount {
     fn drop(&mut self) {
         drop(self.freeze(false));
-        // Lazily: a process that is just ending may still use it.
+        // Unmount lazily, because an exiting process may still use the file system.
         drop(Command::new("umount").arg("-l").arg(&self.folder).output());
     }
 }

@@ -1,5 +1,5 @@
-//! All nodes on loopback, for those who are not root. They are kept apart by relays alone.
-use super::relay::Who;
+//! Loopback networking for unprivileged users. Network faults are injected only by relays.
+use super::relay::PeerResolver;
 use rand::RngExt;
 use std::{
     collections::BTreeMap,
@@ -14,8 +14,7 @@ pub(super) struct Loopback {
     pids: Arc<Mutex<BTreeMap<u64, u32>>>,
 }
 
-/// A port that is free now, and below those that the system hands out by itself: a node that is down must find its
-/// own again.
+/// Returns a free port below the ephemeral range, so that a stopped node can bind it again on restart.
 fn free_port() -> u16 {
     let free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let ports = std::iter::repeat_with(|| rand::rng().random_range(10_240..32_000));
@@ -36,8 +35,8 @@ impl Loopback {
         self.pids.lock().unwrap_or_else(PoisonError::into_inner).insert(id, pid);
     }
 
-    /// All come from the same address: a node is known by the process that has the other end.
-    pub(super) fn who(&self) -> Arc<Who> {
+    /// Identifies a connecting node by the process that owns the socket, because all nodes share one address.
+    pub(super) fn peer_resolver(&self) -> Arc<PeerResolver> {
         let pids = Arc::clone(&self.pids);
         Arc::new(move |from, to| {
             let socket = format!("socket:[{}]", inode(from, to)?);
@@ -47,10 +46,10 @@ impl Loopback {
     }
 }
 
-/// The socket that has these two ends, the first its own: from the kernel's table (`proc(5)`).
+/// Looks up a socket's inode by its local and remote ports in `/proc/net/tcp` (`proc(5)`).
 fn inode(own: SocketAddr, other: SocketAddr) -> Option<String> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    // Few lines have it: the others need not be taken apart.
+    // Filter by port first to avoid parsing every line.
     let wanted = format!(":{:04X} ", own.port());
     let is_end = |text: &str, port: u16| text.ends_with(&format!(":{port:04X}"));
     table.lines().filter(|line| line.contains(&wanted)).find_map(|line| {

@@ -1,7 +1,7 @@
-//! The test bed: real node processes on this machine that can be kept apart, killed, stopped and started again.
+//! The testbed: local node processes that can be partitioned, killed, paused and restarted.
 //!
-//! [`Bed`] owns the processes, their folders and the network between them, and takes all of it away when it is dropped.
-//! It does what it is told and judges nothing.
+//! [`Testbed`] owns the processes, their directories and their network, and cleans up on drop. It injects faults
+//! but performs no checks.
 mod disk;
 mod loopback;
 mod namespaces;
@@ -10,10 +10,10 @@ mod node;
 mod relay;
 
 pub(crate) use disk::{Mount, can_mount};
-pub(crate) use net::Weather;
+pub(crate) use net::NetworkConditions;
 pub(crate) use node::can_fake_time;
 
-use crate::history::{Event, Process, Recorder};
+use crate::history::{Event, ProcessState, Recorder};
 use anyhow::{Context, Result, ensure};
 use net::Net;
 use node::Node;
@@ -27,37 +27,37 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The operator's token of every cluster that is made here.
+/// Operator token of every test cluster.
 pub(crate) const OPERATOR: &str = "operator-token-of-a-test-bed";
 
-/// The process of each node that has one.
+/// Process IDs of the running nodes, by node ID.
 pub(crate) type Pids = Arc<Mutex<BTreeMap<u64, u32>>>;
 
-/// What a bed is like.
+/// Testbed configuration.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Plan {
-    /// How many nodes the cluster begins with.
+pub(crate) struct TestbedConfig {
+    /// Number of initial members.
     pub(crate) nodes: u64,
-    /// How many more can be taken in.
+    /// Number of spare nodes that can be added later.
     pub(crate) spares: u64,
-    /// Whether the nodes that it begins with have file systems of their own.
+    /// Whether each initial member has its own file system.
     pub(crate) disks: bool,
     /// Whether each node's wall clock can be set.
     pub(crate) clocks: bool,
-    /// Whether what nodes say to each other goes through the judge, which can then hold it up.
+    /// Whether peer traffic passes through relays, which can delay it.
     pub(crate) relayed: bool,
 }
 
-impl Default for Plan {
+impl Default for TestbedConfig {
     fn default() -> Self {
         Self { nodes: 3, spares: 0, disks: false, clocks: false, relayed: false }
     }
 }
 
-impl Plan {
-    /// A bed that serves both as well as one can: a relay holds up what is said, but loses no packets, and is there only
-    /// where nobody minds.
-    pub(crate) fn and(self, other: Self) -> Self {
+impl TestbedConfig {
+    /// Merges two configurations. Relays are used only if both require them, because relays rule out packet
+    /// loss.
+    pub(crate) fn merge(self, other: Self) -> Self {
         Self {
             nodes: self.nodes.max(other.nodes),
             spares: self.spares.max(other.spares),
@@ -68,9 +68,9 @@ impl Plan {
     }
 }
 
-/// A cluster of processes.
+/// A cluster of local node processes.
 #[derive(Debug)]
-pub(crate) struct Bed {
+pub(crate) struct Testbed {
     nodes: BTreeMap<u64, Node>,
     net: Net,
     program: PathBuf,
@@ -79,9 +79,14 @@ pub(crate) struct Bed {
     pids: Pids,
 }
 
-impl Bed {
-    /// Prepares the nodes in an empty folder and starts those that the cluster begins with.
-    pub(crate) fn start(plan: &Plan, program: &Path, folder: &Path, recorder: Arc<Recorder>) -> Result<Self> {
+impl Testbed {
+    /// Prepares all nodes in an empty directory and starts the initial members.
+    pub(crate) fn start(
+        plan: &TestbedConfig,
+        program: &Path,
+        folder: &Path,
+        recorder: Arc<Recorder>,
+    ) -> Result<Self> {
         let ids: Vec<_> = (1..=plan.nodes + plan.spares).collect();
         let net = Net::create(&ids, plan.relayed)?;
         let mut bed = Self {
@@ -93,7 +98,11 @@ impl Bed {
             pids: Pids::default(),
         };
         let made = bed.ringfence().args(["cluster", "keygen"]).arg(folder.join("signing.pem")).output()?;
-        ensure!(made.status.success(), "no signing key: {}", String::from_utf8_lossy(&made.stderr));
+        ensure!(
+            made.status.success(),
+            "failed to generate a signing key: {}",
+            String::from_utf8_lossy(&made.stderr)
+        );
         fs::write(folder.join("operator.token"), OPERATOR)?;
         let initial: Vec<_> =
             (1..=plan.nodes).map(|id| format!("\"{id}={}\"", bed.net.addresses(id).found_at)).collect();
@@ -106,37 +115,37 @@ impl Bed {
         Ok(bed)
     }
 
-    /// How the nodes are kept apart.
+    /// Describes how the nodes are isolated.
     pub(crate) const fn kind(&self) -> &'static str {
         self.net.kind()
     }
 
-    /// The `ringfence` program.
+    /// Returns a command that runs the `ringfence` binary.
     pub(crate) fn ringfence(&self) -> Command {
         Command::new(&self.program)
     }
 
-    /// All nodes, running or not.
+    /// Returns the IDs of all nodes, including stopped ones.
     pub(crate) fn ids(&self) -> Vec<u64> {
         self.nodes.keys().copied().collect()
     }
 
-    /// Where the API of each node is.
+    /// Returns the API URL of each node.
     pub(crate) fn urls(&self) -> Vec<(u64, String)> {
         self.nodes.keys().map(|id| (*id, format!("http://{}", self.net.addresses(*id).api))).collect()
     }
 
-    /// Where its peers find a node.
+    /// Returns a node's advertised peer address.
     pub(crate) fn peer(&self, id: u64) -> String {
         self.net.addresses(id).found_at.clone()
     }
 
     pub(crate) fn node(&self, id: u64) -> Result<&Node> {
-        self.nodes.get(&id).with_context(|| format!("there is no node {id}"))
+        self.nodes.get(&id).with_context(|| format!("node {id} is not in the testbed"))
     }
 
     fn node_mut(&mut self, id: u64) -> Result<&mut Node> {
-        self.nodes.get_mut(&id).with_context(|| format!("there is no node {id}"))
+        self.nodes.get_mut(&id).with_context(|| format!("node {id} is not in the testbed"))
     }
 
     fn spawn(&mut self, id: u64, bootstrap: bool) -> Result<()> {
@@ -147,7 +156,7 @@ impl Bed {
         }
         self.node_mut(id)?.spawn(command)?;
         self.net.started(id, self.node(id)?.pid());
-        self.note(id, Process::Up);
+        self.record_state(id, ProcessState::Up);
         Ok(())
     }
 
@@ -156,72 +165,72 @@ impl Bed {
         program.clone_into(&mut self.program);
     }
 
-    /// Starts a node that isn't running.
+    /// Starts a stopped node.
     pub(crate) fn start_node(&mut self, id: u64) -> Result<()> {
         self.spawn(id, false)
     }
 
-    /// `SIGKILL`, and waits until the process is gone.
+    /// Sends `SIGKILL` and waits for the process to exit.
     pub(crate) fn kill(&mut self, id: u64) -> Result<()> {
         self.node_mut(id)?.kill()?;
-        self.note(id, Process::Down);
+        self.record_state(id, ProcessState::Down);
         Ok(())
     }
 
-    /// The whole machine goes: nothing that the node has not got rid of yet is sent for it any more, as the kernel does for
-    /// a process that was killed.
+    /// Simulates power loss: kills the node and discards the buffered socket data that the kernel would
+    /// otherwise still send.
     pub(crate) fn lose_power(&mut self, id: u64) -> Result<()> {
         self.kill(id)?;
-        self.net.forget_connections(id)
+        self.net.destroy_sockets(id)
     }
 
-    /// Asks a node to stop, and waits until it has.
+    /// Sends `SIGTERM` and waits for the process to exit.
     pub(crate) async fn terminate(&mut self, id: u64) -> Result<()> {
         self.node_mut(id)?.terminate().await?;
-        self.note(id, Process::Down);
+        self.record_state(id, ProcessState::Down);
         Ok(())
     }
 
-    /// Stops a process in its tracks, or lets it go on.
+    /// Pauses a node with `SIGSTOP` or resumes it with `SIGCONT`.
     pub(crate) fn pause(&mut self, id: u64, paused: bool) -> Result<()> {
         let (signal, state) =
-            if paused { (Signal::STOP, Process::Paused) } else { (Signal::CONT, Process::Up) };
+            if paused { (Signal::STOP, ProcessState::Paused) } else { (Signal::CONT, ProcessState::Up) };
         self.node_mut(id)?.signal(signal, state)?;
-        self.note(id, state);
+        self.record_state(id, state);
         Ok(())
     }
 
-    /// The processes of now, for those who look on.
+    /// Returns a shared view of the current process IDs, for monitoring.
     pub(crate) fn pids(&self) -> Pids {
         Arc::clone(&self.pids)
     }
 
-    fn note(&self, node: u64, state: Process) {
+    fn record_state(&self, node: u64, state: ProcessState) {
         let mut pids = self.pids.lock().unwrap_or_else(PoisonError::into_inner);
         match self.nodes.get(&node).and_then(Node::pid) {
             Some(pid) => pids.insert(node, pid),
             None => pids.remove(&node),
         };
         drop(pids);
-        self.recorder.note(Event::Node { node, state });
+        self.recorder.record(Event::Node { node, state });
     }
 
-    /// Sets what happens to what nodes say to each other.
-    pub(crate) fn set_weather(&mut self, weather: &Weather) -> Result<()> {
+    /// Sets the network conditions between nodes.
+    pub(crate) fn set_network(&mut self, weather: &NetworkConditions) -> Result<()> {
         self.net.apply(weather)
     }
 
-    /// Whether what nodes say can be lost here, packet by packet.
+    /// Returns whether the testbed can inject packet loss.
     pub(crate) const fn can_lose_packets(&self) -> bool {
         self.net.can_lose_packets()
     }
 
-    /// Waits until the process of a node has ended by itself, as was to be expected.
-    pub(crate) async fn has_ended(&mut self, id: u64, patience: Duration) -> Result<bool> {
+    /// Waits for a node that is expected to exit. Returns `false` on timeout.
+    pub(crate) async fn wait_for_exit(&mut self, id: u64, patience: Duration) -> Result<bool> {
         let started = Instant::now();
         while started.elapsed() < patience {
-            if self.node_mut(id)?.ended_by_itself()?.is_some() {
-                self.note(id, Process::Down);
+            if self.node_mut(id)?.poll_exit()?.is_some() {
+                self.record_state(id, ProcessState::Down);
                 return Ok(true);
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -229,41 +238,42 @@ impl Bed {
         Ok(false)
     }
 
-    /// Takes back all that was done to processes, clocks, disks and network, but for nodes of another life.
+    /// Reverts all process, clock, disk and network faults. Stopped nodes are restarted only if they are in
+    /// `members`.
     pub(crate) fn heal(&mut self, members: &[u64]) -> Result<()> {
-        self.net.apply(&Weather::default())?;
+        self.net.apply(&NetworkConditions::default())?;
         for id in self.ids() {
             self.node(id)?.set_clock("+0")?;
             self.node(id)?.heal_disk()?;
             match self.node(id)?.state() {
-                Process::Up => {}
-                Process::Paused => self.pause(id, false)?,
-                Process::Down | Process::Ended if members.contains(&id) => self.start_node(id)?,
-                Process::Down | Process::Ended => {}
+                ProcessState::Up => {}
+                ProcessState::Paused => self.pause(id, false)?,
+                ProcessState::Down | ProcessState::Ended if members.contains(&id) => self.start_node(id)?,
+                ProcessState::Down | ProcessState::Ended => {}
             }
         }
         Ok(())
     }
 
-    /// Notes nodes whose process has ended by itself, and gives back the end of what they wrote.
-    pub(crate) fn ended_by_themselves(&mut self) -> Result<Vec<(u64, String)>> {
+    /// Records the nodes that exited unexpectedly, and returns the exit status and log tail of each.
+    pub(crate) fn unexpected_exits(&mut self) -> Result<Vec<(u64, String)>> {
         let mut ended = Vec::new();
         for (id, node) in &mut self.nodes {
-            if let Some(status) = node.ended_by_itself()? {
-                self.recorder.note(Event::Node { node: *id, state: Process::Ended });
+            if let Some(status) = node.poll_exit()? {
+                self.recorder.record(Event::Node { node: *id, state: ProcessState::Ended });
                 ended.push((*id, format!("{status}\n{}", node.log_tail())));
             }
         }
         Ok(ended)
     }
 
-    /// Where the nodes write what they have to say.
+    /// Returns the paths of the nodes' log files.
     pub(crate) fn logs(&self) -> Vec<PathBuf> {
         self.nodes.values().map(|node| node.log().to_owned()).collect()
     }
 
-    /// The folder of all that belongs to the cluster.
-    pub(crate) fn folder(&self) -> &Path {
+    /// Returns the testbed's root directory.
+    pub(crate) fn root_dir(&self) -> &Path {
         &self.folder
     }
 }

@@ -1,8 +1,8 @@
-//! One network namespace for each node, with an address of its own on one bridge. Takes root.
+//! One network namespace and address per node, connected by a bridge. Requires root.
 //!
-//! What is cut or lost is dropped by the receiver's packet filter, so the nodes' own TCP has to cope with it, as on a
-//! real network.
-use super::{net::Weather, relay::Who};
+//! The receiver's packet filter implements partitions and packet loss, so TCP behaves as it would on a real
+//! network.
+use super::{net::NetworkConditions, relay::PeerResolver};
 use anyhow::{Context, Result, ensure};
 use std::{
     fmt::Write as _,
@@ -13,33 +13,33 @@ use std::{
     sync::Arc,
 };
 
-/// All names of a bed begin with this and the judge's process id.
+/// Prefix of namespace names. The harness's process ID follows it.
 const PREFIX: &str = "rfchaos";
 
 #[derive(Debug)]
 pub(super) struct Namespaces {
     pid: u32,
     ids: Vec<u64>,
-    /// What was applied last: rules are only written when they change.
-    weather: Weather,
+    /// The conditions last applied, kept to avoid rewriting unchanged rules.
+    weather: NetworkConditions,
 }
 
-/// Gives lines to a command.
-fn feed(command: &mut Command, lines: &str) -> Result<()> {
+/// Runs a command with `lines` as its standard input.
+fn run_with_stdin(command: &mut Command, lines: &str) -> Result<()> {
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
         .with_context(|| format!("{command:?}"))?;
-    child.stdin.take().context("no standard input")?.write_all(lines.as_bytes())?;
+    child.stdin.take().context("the child process has no standard input")?.write_all(lines.as_bytes())?;
     let done = child.wait_with_output()?;
     ensure!(done.status.success(), "{command:?}: {}", String::from_utf8_lossy(&done.stderr));
     Ok(())
 }
 
-/// Takes away what a judge left behind that was killed.
-fn sweep() -> Result<()> {
+/// Removes namespaces and bridges left behind by a killed harness.
+fn remove_stale_namespaces() -> Result<()> {
     let listed = Command::new("ip").args(["netns", "list"]).output().context("ip (iproute2)")?;
     for line in String::from_utf8_lossy(&listed.stdout).lines() {
         let name = line.split(' ').next().unwrap_or_default();
@@ -54,9 +54,9 @@ fn sweep() -> Result<()> {
 
 impl Namespaces {
     pub(super) fn create(ids: &[u64]) -> Result<Self> {
-        sweep()?;
-        // From here on dropping it takes away whatever has been made.
-        let made = Self { pid: std::process::id(), ids: ids.to_vec(), weather: Weather::default() };
+        remove_stale_namespaces()?;
+        // Construct the value first, so that `Drop` cleans up after a partial setup.
+        let made = Self { pid: std::process::id(), ids: ids.to_vec(), weather: NetworkConditions::default() };
         let (pid, host) = (made.pid, made.host());
         let mut lines = format!("link add name rfc{pid}b type bridge\n");
         writeln!(lines, "addr add {host}/24 dev rfc{pid}b\nlink set rfc{pid}b up")?;
@@ -66,11 +66,11 @@ impl Namespaces {
             writeln!(lines, "link add rfc{pid}n{id} type veth peer name eth0 netns {name}")?;
             writeln!(lines, "link set rfc{pid}n{id} master rfc{pid}b up")?;
         }
-        feed(Command::new("ip").args(["-batch", "-"]), &lines)?;
+        run_with_stdin(Command::new("ip").args(["-batch", "-"]), &lines)?;
         for id in ids {
             let lines =
                 format!("addr add {}/24 dev eth0\nlink set eth0 up\nlink set lo up\n", made.address(*id));
-            feed(Command::new("ip").args(["-n", &made.name(*id), "-batch", "-"]), &lines)?;
+            run_with_stdin(Command::new("ip").args(["-n", &made.name(*id), "-batch", "-"]), &lines)?;
         }
         Ok(made)
     }
@@ -80,11 +80,11 @@ impl Namespaces {
     }
 
     fn address(&self, id: u64) -> Ipv4Addr {
-        // Nodes are numbered from 1 and few; the judge is 254.
+        // Node IDs are small and start at 1. The harness uses host number 254.
         subnet(self.pid, u8::try_from(id).unwrap_or(253))
     }
 
-    /// The judge's own address among them.
+    /// Returns the harness's address on the bridge.
     pub(super) fn host(&self) -> String {
         subnet(self.pid, 254).to_string()
     }
@@ -94,13 +94,13 @@ impl Namespaces {
         (format!("{address}:7101"), format!("{address}:7201"))
     }
 
-    /// Tells nodes apart by their addresses.
-    pub(super) fn who(&self) -> Arc<Who> {
+    /// Identifies a connecting node by its source address.
+    pub(super) fn peer_resolver(&self) -> Arc<PeerResolver> {
         let ids: Vec<_> = self.ids.iter().map(|id| (IpAddr::V4(self.address(*id)), *id)).collect();
         Arc::new(move |from, _| ids.iter().find(|(address, _)| *address == from.ip()).map(|(_, id)| *id))
     }
 
-    /// A command line that goes on with `setpriv`'s own arguments.
+    /// Returns a `setpriv` command in the node's namespace. The caller appends its arguments.
     pub(super) fn enter(&self, id: u64) -> Command {
         let mut command = self.inside(id);
         command.arg("setpriv");
@@ -113,15 +113,15 @@ impl Namespaces {
         command
     }
 
-    /// Takes away what the kernel would still send for a process that is gone.
-    pub(super) fn forget_connections(&self, id: u64) -> Result<()> {
+    /// Destroys the node's TCP sockets, discarding unsent data.
+    pub(super) fn destroy_sockets(&self, id: u64) -> Result<()> {
         let killed =
             self.inside(id).args(["ss", "--kill", "--tcp", "--all"]).output().context("ss (iproute2)")?;
         ensure!(killed.status.success(), "ss: {}", String::from_utf8_lossy(&killed.stderr));
         Ok(())
     }
 
-    pub(super) fn apply(&mut self, weather: &Weather) -> Result<()> {
+    pub(super) fn apply(&mut self, weather: &NetworkConditions) -> Result<()> {
         if self.weather == *weather {
             return Ok(());
         }
@@ -138,14 +138,14 @@ impl Namespaces {
                 }
             }
             rules.push_str("}\n}\n");
-            feed(self.inside(*to).args(["nft", "-f", "-"]), &rules)?;
+            run_with_stdin(self.inside(*to).args(["nft", "-f", "-"]), &rules)?;
         }
         self.weather = weather.clone();
         Ok(())
     }
 }
 
-/// An address of the bed's own network: unlike that of any other judge on this machine.
+/// Returns an address in a subnet derived from the process ID, to separate concurrent harnesses.
 fn subnet(pid: u32, host: u8) -> Ipv4Addr {
     let [.., high, low] = pid.to_be_bytes();
     Ipv4Addr::new(10, 64 + high % 64, low, host)
@@ -154,7 +154,7 @@ fn subnet(pid: u32, host: u8) -> Ipv4Addr {
 impl Drop for Namespaces {
     fn drop(&mut self) {
         for id in &self.ids {
-            // A namespace lives on as long as the kernel has something to send there: its link would too.
+            // Delete the link explicitly: unsent data keeps the namespace, and therefore its link, alive.
             drop(Command::new("ip").args(["link", "del", &format!("rfc{}n{id}", self.pid)]).output());
             drop(Command::new("ip").args(["netns", "del", &self.name(*id)]).output());
         }

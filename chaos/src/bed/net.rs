@@ -1,8 +1,8 @@
-//! The network between nodes, and what is done to it.
+//! The network between nodes and its fault injection.
 use super::{
     loopback::Loopback,
     namespaces::Namespaces,
-    relay::{Relays, Who},
+    relay::{PeerResolver, Relays},
 };
 use anyhow::{Result, bail};
 use std::{
@@ -12,63 +12,63 @@ use std::{
     sync::Arc,
 };
 
-/// What happens to what nodes say to each other. Their clients are never cut off.
+/// Network conditions for peer traffic. Client traffic is never affected.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Weather {
-    /// Nothing of the first reaches the second.
+pub(crate) struct NetworkConditions {
+    /// Blocked directions, as `(sender, receiver)` pairs.
     pub(crate) cut: BTreeSet<(u64, u64)>,
-    /// How many packets of a thousand are lost.
+    /// Packet loss rate, per thousand.
     pub(crate) loss_per_mille: u16,
-    /// By how much everything is late, in milliseconds.
+    /// Added one-way latency, in milliseconds.
     pub(crate) delay_ms: u64,
     /// Bandwidth of each direction of a relayed connection, in bytes per second. Default: unlimited.
     pub(crate) bytes_per_second: Option<u32>,
 }
 
-/// Where a node is.
+/// The addresses of a node.
 #[derive(Debug, Clone)]
 pub(crate) struct Addresses {
-    /// Its API listens here.
+    /// API listen address.
     pub(crate) api: String,
-    /// Its peer listener listens here.
+    /// Peer listen address.
     pub(crate) peer: String,
-    /// Its peers find it here: a relay's, where there is one.
+    /// Advertised peer address. Points to the node's relay, if it has one.
     pub(crate) found_at: String,
 }
 
 #[derive(Debug)]
-enum Place {
+enum Isolation {
     Namespaces(Namespaces),
     Loopback(Loopback),
 }
 
 #[derive(Debug)]
 pub(super) struct Net {
-    place: Place,
+    place: Isolation,
     relays: Option<Relays>,
     addresses: BTreeMap<u64, Addresses>,
 }
 
 impl Net {
-    /// A namespace with an address of its own for each node; where that can't be had, ports on loopback with relays.
+    /// Creates one namespace per node. Without root, falls back to loopback ports with relays.
     pub(super) fn create(ids: &[u64], relayed: bool) -> Result<Self> {
         if rustix::process::geteuid().is_root() {
             let place = Namespaces::create(ids)?;
-            let (host, who) = (place.host(), place.who());
-            return Self::new(Place::Namespaces(place), ids, relayed.then_some((host, who)));
+            let (host, who) = (place.host(), place.peer_resolver());
+            return Self::new(Isolation::Namespaces(place), ids, relayed.then_some((host, who)));
         }
         let place = Loopback::new(ids);
-        let who = place.who();
-        Self::new(Place::Loopback(place), ids, Some(("127.0.0.1".to_owned(), who)))
+        let who = place.peer_resolver();
+        Self::new(Isolation::Loopback(place), ids, Some(("127.0.0.1".to_owned(), who)))
     }
 
-    fn new(place: Place, ids: &[u64], relayed_at: Option<(String, Arc<Who>)>) -> Result<Self> {
+    fn new(place: Isolation, ids: &[u64], relayed_at: Option<(String, Arc<PeerResolver>)>) -> Result<Self> {
         let mut relays = relayed_at.map(|(host, who)| Relays::new(host, who));
         let mut addresses = BTreeMap::new();
         for id in ids {
             let (api, peer) = match &place {
-                Place::Namespaces(place) => place.addresses(*id),
-                Place::Loopback(place) => place.addresses(*id),
+                Isolation::Namespaces(place) => place.addresses(*id),
+                Isolation::Loopback(place) => place.addresses(*id),
             };
             let found_at = match &mut relays {
                 Some(relays) => relays.add(*id, &peer)?,
@@ -81,56 +81,62 @@ impl Net {
 
     pub(super) const fn kind(&self) -> &'static str {
         match (&self.place, &self.relays) {
-            (Place::Namespaces(_), None) => "a network namespace for each node",
-            (Place::Namespaces(_), Some(_)) => "a network namespace for each node, with a relay between them",
-            (Place::Loopback(_), _) => "loopback with a relay: namespaces take root",
+            (Isolation::Namespaces(_), None) => "a network namespace for each node",
+            (Isolation::Namespaces(_), Some(_)) => {
+                "a network namespace for each node, with a relay between them"
+            }
+            (Isolation::Loopback(_), _) => "loopback with relays (namespaces require root)",
         }
     }
 
     pub(super) fn addresses(&self, id: u64) -> &Addresses {
-        self.addresses.get(&id).expect("every node has got its addresses")
+        self.addresses.get(&id).expect("every node was assigned addresses")
     }
 
-    /// A command that will run where the node is, and end when the judge does.
+    /// Returns a command that runs in the node's network and is killed when the harness exits.
     pub(super) fn enter(&self, id: u64, program: &Path) -> Command {
         let mut command = match &self.place {
-            Place::Namespaces(place) => place.enter(id),
-            Place::Loopback(_) => Command::new("setpriv"),
+            Isolation::Namespaces(place) => place.enter(id),
+            Isolation::Loopback(_) => Command::new("setpriv"),
         };
         command.args(["--pdeathsig", "KILL", "--"]).arg(program);
         command
     }
 
     pub(super) fn started(&self, id: u64, pid: Option<u32>) {
-        if let (Place::Loopback(place), Some(pid)) = (&self.place, pid) {
+        if let (Isolation::Loopback(place), Some(pid)) = (&self.place, pid) {
             place.started(id, pid);
         }
     }
 
     pub(super) const fn can_lose_packets(&self) -> bool {
-        matches!((&self.place, &self.relays), (Place::Namespaces(_), None))
+        matches!((&self.place, &self.relays), (Isolation::Namespaces(_), None))
     }
 
-    /// Takes away what was still to be sent for a node whose process is gone.
-    pub(super) fn forget_connections(&self, id: u64) -> Result<()> {
+    /// Discards the unsent socket data of a killed node.
+    pub(super) fn destroy_sockets(&self, id: u64) -> Result<()> {
         match &self.place {
-            Place::Namespaces(place) => place.forget_connections(id),
-            Place::Loopback(_) => bail!("on loopback, what a node has sent can't be taken back"),
+            Isolation::Namespaces(place) => place.destroy_sockets(id),
+            Isolation::Loopback(_) => {
+                bail!("cannot discard socket data on loopback; run as root to use namespaces")
+            }
         }
     }
 
-    pub(super) fn apply(&mut self, weather: &Weather) -> Result<()> {
+    pub(super) fn apply(&mut self, weather: &NetworkConditions) -> Result<()> {
         match (&mut self.place, &self.relays) {
-            (_, Some(_)) if weather.loss_per_mille > 0 => bail!("a relay loses no packets"),
+            (_, Some(_)) if weather.loss_per_mille > 0 => {
+                bail!("packet loss requires a testbed without relays")
+            }
             (_, Some(relays)) => {
                 relays.set(weather);
                 Ok(())
             }
-            (Place::Namespaces(_), None) if weather.delay_ms > 0 => {
-                bail!("only a relay holds up what is said")
+            (Isolation::Namespaces(_), None) if weather.delay_ms > 0 => {
+                bail!("network delay requires a testbed with relays")
             }
-            (Place::Namespaces(place), None) => place.apply(weather),
-            (Place::Loopback(_), None) => bail!("loopback without a relay"),
+            (Isolation::Namespaces(place), None) => place.apply(weather),
+            (Isolation::Loopback(_), None) => bail!("network faults on loopback require relays"),
         }
     }
 }

@@ -1,6 +1,6 @@
-//! One node: its configuration, its process, its folder, its clock.
-use super::{Plan, disk::Mount, net::Addresses};
-use crate::history::Process;
+//! The configuration, process, data directory and clock of one node.
+use super::{TestbedConfig, disk::Mount, net::Addresses};
+use crate::history::ProcessState;
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -10,18 +10,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a node may take to stop when it is asked to.
-const STOP_LIMIT: Duration = Duration::from_secs(20);
-/// How much of a log is shown where a node has ended.
+/// Maximum time for a graceful shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// Number of log lines shown when a node exits.
 const TAIL_LINES: usize = 12;
-/// Only the clock of the wall is set by it, never the monotonic one.
+/// Path of libfaketime, which is used to shift the wall clock but never the monotonic clock.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
-/// Leases end quickly and states are compared often; the log is cut often enough for snapshots to be part of it.
+/// Common node settings. State comparisons and snapshots are frequent, so that short runs exercise both.
 const SETTINGS: &str = "insecure_plaintext = true\nraft.compare_every_ms = 1000\nraft.snapshot_every = 400\n";
-/// What the nodes tell about their digests is part of the history.
+/// Log filter. Enables the state digest messages, which are copied into the history.
 const LOG: &str = "info,openraft=warn,ringfence_client=warn,ringfence::raft::survey=debug";
 
-/// Whether nodes can be given a clock of their own.
+/// Returns whether libfaketime is installed.
 pub(crate) fn can_fake_time() -> bool {
     Path::new(FAKETIME).exists()
 }
@@ -31,7 +31,7 @@ pub(crate) struct Node {
     config: PathBuf,
     data_dir: PathBuf,
     log: PathBuf,
-    /// How far the wall clock is off, read by the preloaded library; `None`: it can't be set.
+    /// File from which libfaketime reads the clock offset, or `None` if clock faults are disabled.
     clock: Option<PathBuf>,
     mount: Option<Mount>,
     child: Option<Child>,
@@ -44,7 +44,7 @@ impl Node {
         id: u64,
         addresses: &Addresses,
         initial: &str,
-        plan: &Plan,
+        plan: &TestbedConfig,
     ) -> Result<Self> {
         let data_dir = match plan.disks && id <= plan.nodes {
             true => root.join(format!("disk-{id}/data")),
@@ -52,7 +52,7 @@ impl Node {
         };
         let config = root.join(format!("node-{id}.toml"));
         let Addresses { api, peer, found_at } = addresses;
-        // Both ways of running a node meet every fault.
+        // Alternate `api.threads`, so that faults exercise both threading modes.
         let threads = if id.is_multiple_of(2) { 2 } else { 0 };
         let text = format!(
             "{SETTINGS}node = {{ id = {id}, data_dir = \"{}\" }}\napi.listen = \"{api}\"\napi.threads = {threads}\n\
@@ -70,11 +70,11 @@ impl Node {
         Ok(node)
     }
 
-    pub(crate) const fn state(&self) -> Process {
+    pub(crate) const fn state(&self) -> ProcessState {
         match (&self.child, self.paused) {
-            (None, _) => Process::Down,
-            (Some(_), true) => Process::Paused,
-            (Some(_), false) => Process::Up,
+            (None, _) => ProcessState::Down,
+            (Some(_), true) => ProcessState::Paused,
+            (Some(_), false) => ProcessState::Up,
         }
     }
 
@@ -86,7 +86,7 @@ impl Node {
         &self.config
     }
 
-    /// The file that the node's standard error goes to.
+    /// Returns the path of the node's log file.
     pub(crate) fn log(&self) -> &Path {
         &self.log
     }
@@ -97,7 +97,7 @@ impl Node {
 
     pub(super) fn spawn(&mut self, mut command: Command) -> Result<()> {
         if self.child.is_some() {
-            bail!("{} is running", self.config.display());
+            bail!("the node for {} is already running", self.config.display());
         }
         let log = File::options().create(true).append(true).open(&self.log)?;
         command.arg("--config").arg(&self.config).env("RINGFENCE_LOG", LOG);
@@ -106,7 +106,7 @@ impl Node {
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_CACHE_DURATION", "1");
         }
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        self.child = Some(command.spawn().context("a node can't be started")?);
+        self.child = Some(command.spawn().context("failed to start a node")?);
         self.paused = false;
         Ok(())
     }
@@ -120,9 +120,9 @@ impl Node {
     }
 
     pub(super) async fn terminate(&mut self) -> Result<()> {
-        self.signal(Signal::TERM, Process::Up)?;
+        self.signal(Signal::TERM, ProcessState::Up)?;
         let asked = Instant::now();
-        while asked.elapsed() < STOP_LIMIT {
+        while asked.elapsed() < STOP_TIMEOUT {
             if let Some(child) = &mut self.child
                 && child.try_wait()?.is_some()
             {
@@ -131,18 +131,20 @@ impl Node {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        bail!("{} did not stop within {STOP_LIMIT:?}", self.config.display())
+        bail!("the node for {} did not stop within {STOP_TIMEOUT:?}", self.config.display())
     }
 
-    pub(super) fn signal(&mut self, signal: Signal, then: Process) -> Result<()> {
-        let child =
-            self.child.as_ref().with_context(|| format!("{} is not running", self.config.display()))?;
+    pub(super) fn signal(&mut self, signal: Signal, then: ProcessState) -> Result<()> {
+        let child = self
+            .child
+            .as_ref()
+            .with_context(|| format!("the node for {} is not running", self.config.display()))?;
         kill_process(Pid::from_child(child), signal)?;
-        self.paused = then == Process::Paused;
+        self.paused = then == ProcessState::Paused;
         Ok(())
     }
 
-    pub(super) fn ended_by_itself(&mut self) -> Result<Option<ExitStatus>> {
+    pub(super) fn poll_exit(&mut self) -> Result<Option<ExitStatus>> {
         let Some(child) = &mut self.child else { return Ok(None) };
         let status = child.try_wait()?;
         if status.is_some() {
@@ -151,17 +153,17 @@ impl Node {
         Ok(status)
     }
 
-    /// The last lines that the node wrote.
+    /// Returns the last lines of the node's log.
     pub(crate) fn log_tail(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<_> = text.lines().collect();
         lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
     }
 
-    /// Sets the wall clock, in the words of libfaketime: `+3600`, `-90`, `+0 x1.05`.
+    /// Sets the wall clock offset, in libfaketime syntax: `+3600`, `-90`, `+0 x1.05`.
     pub(crate) fn set_clock(&self, offset: &str) -> Result<()> {
         match &self.clock {
-            // Whole or not at all: the library may be reading it.
+            // Replace the file atomically, because libfaketime may be reading it.
             Some(clock) => {
                 let next = clock.with_extension("next");
                 fs::write(&next, format!("{offset}\n"))?;
@@ -171,7 +173,7 @@ impl Node {
         }
     }
 
-    /// The file system of the data folder, where it has one of its own.
+    /// Returns the node's dedicated file system, if any.
     pub(crate) const fn mount(&self) -> Option<&Mount> {
         self.mount.as_ref()
     }
@@ -184,7 +186,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // It may have ended; nobody is left who could be told.
+            // The process may have exited already, and `drop` cannot return an error.
             drop(child.kill().and_then(|()| child.wait()));
         }
     }

@@ -1,7 +1,7 @@
-//! What nodes say to each other, passed on by the judge: late, or not at all for a while.
+//! TCP relays that delay, throttle or block peer traffic.
 //!
-//! A relay loses no byte: what is cut off arrives once the cut is over, as late messages do.
-use super::net::Weather;
+//! A relay never drops data. Bytes held during a partition are delivered when it heals.
+use super::net::NetworkConditions;
 use anyhow::Result;
 use bytes::BytesMut;
 use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc, time::Duration};
@@ -13,20 +13,20 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Which node a connection comes from, by its two ends.
-pub(super) type Who = dyn Fn(SocketAddr, SocketAddr) -> Option<u64> + Send + Sync;
+/// A function that identifies the connecting node from a connection's source and destination addresses.
+pub(super) type PeerResolver = dyn Fn(SocketAddr, SocketAddr) -> Option<u64> + Send + Sync;
 
-/// How many pieces are under way at most in one direction of a connection.
-const UNDER_WAY: usize = 256;
-/// How often one is looked at that waits for a link.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
-const PIECE_BYTES: usize = 64 << 10;
+/// Maximum number of buffered chunks per direction of a connection.
+const MAX_BUFFERED_CHUNKS: usize = 256;
+/// Interval for checking whether a blocked connection has been closed.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// One relay in front of each node.
 pub(super) struct Relays {
     host: String,
-    who: Arc<Who>,
-    weather: watch::Sender<Weather>,
+    who: Arc<PeerResolver>,
+    weather: watch::Sender<NetworkConditions>,
     listening: JoinSet<()>,
     found_at: BTreeMap<u64, String>,
 }
@@ -42,7 +42,7 @@ impl fmt::Debug for Relays {
 struct Link {
     from: Option<u64>,
     to: Option<u64>,
-    weather: watch::Receiver<Weather>,
+    weather: watch::Receiver<NetworkConditions>,
 }
 
 impl Link {
@@ -52,20 +52,21 @@ impl Link {
 
     async fn open(&mut self) {
         let (from, to) = (self.from, self.to);
-        let is_open =
-            |weather: &Weather| !from.zip(to).is_some_and(|direction| weather.cut.contains(&direction));
-        // Fails only when the bed is gone, and this with it.
+        let is_open = |weather: &NetworkConditions| {
+            !from.zip(to).is_some_and(|direction| weather.cut.contains(&direction))
+        };
+        // Fails only when the testbed is dropped, which also aborts this task.
         drop(self.weather.wait_for(is_open).await);
     }
 }
 
 impl Relays {
-    pub(super) fn new(host: String, who: Arc<Who>) -> Self {
-        let weather = watch::Sender::new(Weather::default());
+    pub(super) fn new(host: String, who: Arc<PeerResolver>) -> Self {
+        let weather = watch::Sender::new(NetworkConditions::default());
         Self { host, who, weather, listening: JoinSet::new(), found_at: BTreeMap::new() }
     }
 
-    /// Puts a relay in front of a node; gives back where the others find it.
+    /// Starts a relay in front of a node and returns the address to advertise.
     pub(super) fn add(&mut self, id: u64, peer: &str) -> Result<String> {
         let listener = std::net::TcpListener::bind((self.host.as_str(), 0))?;
         listener.set_nonblocking(true)?;
@@ -81,7 +82,7 @@ impl Relays {
         Ok(found_at.to_string())
     }
 
-    pub(super) fn set(&self, weather: &Weather) {
+    pub(super) fn set(&self, weather: &NetworkConditions) {
         self.weather.send_replace(weather.clone());
     }
 }
@@ -89,8 +90,8 @@ impl Relays {
 async fn relay(
     listener: TcpListener,
     (to, peer): (u64, String),
-    who: Arc<Who>,
-    weather: watch::Receiver<Weather>,
+    who: Arc<PeerResolver>,
+    weather: watch::Receiver<NetworkConditions>,
 ) {
     let mut connections = JoinSet::new();
     while let Ok((stream, from)) = listener.accept().await {
@@ -98,7 +99,7 @@ async fn relay(
         let (who, weather, peer) = (Arc::clone(&who), weather.clone(), peer.clone());
         connections.spawn(async move {
             let Ok(own) = stream.local_addr() else { return };
-            // It may have to look through all that is open on this machine.
+            // The lookup blocks, because it may scan every socket on the machine.
             let from = tokio::task::spawn_blocking(move || who(from, own)).await.ok().flatten();
             let there = Link { from, to: Some(to), weather: weather.clone() };
             let back = Link { from: Some(to), to: from, weather };
@@ -107,42 +108,42 @@ async fn relay(
     }
 }
 
-/// Returns when the other side has given up.
-async fn given_up(stream: &TcpStream) {
+/// Waits until the remote end closes the connection.
+async fn wait_for_close(stream: &TcpStream) {
     while matches!(stream.peek(&mut [0]).await, Ok(1..)) {
-        // It has said something already, and waits.
-        tokio::time::sleep(LOOK_AGAIN).await;
+        // Data is pending, so `peek` returns immediately. Sleep to avoid spinning.
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn connect(stream: TcpStream, peer: String, mut there: Link, mut back: Link) {
     tokio::select! {
         () = async { there.open().await; back.open().await } => {}
-        () = given_up(&stream) => return,
+        () = wait_for_close(&stream) => return,
     }
     let Ok(other) = TcpStream::connect(peer).await else { return };
     if stream.set_nodelay(true).and_then(|()| other.set_nodelay(true)).is_err() {
         return;
     }
     let (stream, other) = (stream.into_split(), other.into_split());
-    // Whichever side closes, the other is told by the end of both.
+    // When either side closes, close both connections.
     tokio::select! {
-        () = pass(stream.0, other.1, there) => {}
-        () = pass(other.0, stream.1, back) => {}
+        () = forward(stream.0, other.1, there) => {}
+        () = forward(other.0, stream.1, back) => {}
     }
 }
 
-/// Passes bytes on in order, each piece as late as the weather was when it came.
-async fn pass(
+/// Forwards bytes in order. Each chunk gets the delay that was in effect when it arrived.
+async fn forward(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
     mut link: Link,
 ) {
-    let (sender, mut pieces) = mpsc::channel::<(Instant, BytesMut)>(UNDER_WAY);
+    let (sender, mut pieces) = mpsc::channel::<(Instant, BytesMut)>(MAX_BUFFERED_CHUNKS);
     let delays = link.clone();
     let read = async move {
         loop {
-            let mut piece = BytesMut::with_capacity(PIECE_BYTES);
+            let mut piece = BytesMut::with_capacity(CHUNK_BYTES);
             let Ok(1..) = from.read_buf(&mut piece).await else { return };
             if sender.send((Instant::now() + delays.delay(), piece)).await.is_err() {
                 return;

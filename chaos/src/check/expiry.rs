@@ -1,26 +1,26 @@
-//! Leases and time.
-use super::{Facts, Findings, log::by_time};
+//! Checker for early lease expiry.
+use super::{Findings, HistoryIndex, log::is_expiry};
 use crate::history::Outcome;
 use ringfence_protocol::{LeaseId, body::Happening};
 use std::collections::BTreeMap;
 
-/// Monotonic clocks are taken to tick alike within this: parts in a million.
+/// Assumed maximum drift between monotonic clocks, in parts per million.
 const CLOCK_RATE_PPM: u64 = 500;
-/// The grain of what is promised.
-const GRAIN_US: u64 = 1000;
+/// Resolution of reported lease lifetimes.
+const RESOLUTION_US: u64 = 1000;
 
-/// How long a lease is promised to live, and by which operation.
-pub(super) type Promise = (u64, u64);
+/// The earliest permitted expiry time of a lease, and the operation that guaranteed it.
+pub(super) type GuaranteedDeadline = (u64, u64);
 
-/// The latest end that a holder was promised for each lease: counted from the sending of the request whose answer said so,
-/// plus what that waited in the queue.
-pub(super) fn promised(facts: &Facts<'_>) -> BTreeMap<LeaseId, Promise> {
-    let mut promised = BTreeMap::<LeaseId, Promise>::new();
+/// Returns the latest deadline guaranteed to the holder of each lease. The lifetime counts from when the
+/// request was sent, plus its time in the queue.
+pub(super) fn guaranteed_deadlines(facts: &HistoryIndex<'_>) -> BTreeMap<LeaseId, GuaranteedDeadline> {
+    let mut promised = BTreeMap::<LeaseId, GuaranteedDeadline>::new();
     for operation in &facts.operations {
         if let Some(Outcome::Held { lease, expires_in_ms, waited_ms, .. }) = operation.outcome {
             let lives_us = (expires_in_ms + waited_ms) * 1000;
             let least_us = lives_us - lives_us * CLOCK_RATE_PPM / 1_000_000;
-            let until = operation.invoked_us + least_us.saturating_sub(GRAIN_US);
+            let until = operation.invoked_us + least_us.saturating_sub(RESOLUTION_US);
             let latest = promised.entry(*lease).or_default();
             *latest = (*latest).max((until, operation.op));
         }
@@ -28,18 +28,19 @@ pub(super) fn promised(facts: &Facts<'_>) -> BTreeMap<LeaseId, Promise> {
     promised
 }
 
-/// An end is heard of after it happened: one that was heard of too early happened too early.
-pub(super) fn no_early_expiry(facts: &Facts<'_>) -> Findings {
+/// Checks that no lease expired early. An expiry is observed after it happens, so an early observation proves
+/// a violation.
+pub(super) fn no_early_expiry(facts: &HistoryIndex<'_>) -> Findings {
     let mut findings = Findings::default();
-    let promised = promised(facts);
+    let promised = guaranteed_deadlines(facts);
     for logged in &facts.log {
         if let Happening::Ended { lease, reason, .. } = logged.what
-            && by_time(*reason)
+            && is_expiry(*reason)
             && let Some((until, op)) = promised.get(lease)
         {
             findings.expect(logged.at_us >= *until, logged.at_us, || {
                 let early_ms = (until - logged.at_us) / 1000;
-                format!("{lease} expired {early_ms} ms before the end that operation {op} was promised")
+                format!("{lease} expired {early_ms} ms before the deadline returned by operation {op}")
             });
         }
     }
@@ -48,19 +49,19 @@ pub(super) fn no_early_expiry(facts: &Facts<'_>) -> Findings {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::Story, *};
+    use super::{super::story::HistoryBuilder, *};
 
     #[test]
-    fn an_end_before_what_the_last_renewal_promised_is_found() {
-        let mut story = Story::default();
+    fn detects_expiry_before_the_renewed_deadline() {
+        let mut story = HistoryBuilder::default();
         story.granted(1, 1, "a/b exclusive").held(1, 1, 1000).after(900).held(1, 1, 1000);
         let mut early = story.clone();
         story.after(1000).ended(1, "expired", Some(2));
-        assert!(story.judge(no_early_expiry).is_empty());
+        assert!(story.run_checker(no_early_expiry).is_empty());
         early.after(500).ended(1, "expired", Some(2));
-        assert_eq!(early.judge(no_early_expiry).len(), 1);
-        let mut revoked = Story::default();
+        assert_eq!(early.run_checker(no_early_expiry).len(), 1);
+        let mut revoked = HistoryBuilder::default();
         revoked.granted(1, 1, "a/b exclusive").held(1, 1, 1000).ended(1, "revoked", Some(2));
-        assert!(revoked.judge(no_early_expiry).is_empty(), "who revokes promises nothing");
+        assert!(revoked.run_checker(no_early_expiry).is_empty(), "who revokes promises nothing");
     }
 }

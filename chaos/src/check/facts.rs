@@ -1,125 +1,127 @@
-//! A history put in order for those who judge it.
-use crate::history::{Asked, Entry, Event, FaultPhase, Header, Intent, Outcome, Process, Written, position};
+//! An indexed view of a history, used by the checkers.
+use crate::history::{
+    Entry, Event, FaultPhase, Header, Intent, Invocation, LedgerRow, Outcome, ProcessState, position,
+};
 use ringfence_protocol::{
     Fence, LeaseId, OperationId, RunId,
     body::{Happening, WriteSetEntry},
 };
 use std::collections::BTreeMap;
 
-/// A place in the log: which life of the cluster, and which entry.
-pub(super) type Place = (usize, u64);
+/// A log position: incarnation number and entry index.
+pub(super) type LogPosition = (usize, u64);
 
 /// One operation, from its invocation to its completion.
 #[derive(Debug, Clone)]
 pub struct Operation<'a> {
-    /// Its number.
+    /// Operation number.
     pub op: u64,
-    /// Who asked.
+    /// The workload that invoked it.
     pub workload: &'a str,
-    /// The one node that was asked.
+    /// The node it was pinned to, if any.
     pub node: Option<u64>,
-    /// What was asked.
-    pub asked: &'a Asked,
-    /// When it was about to be sent.
+    /// The request.
+    pub asked: &'a Invocation,
+    /// Time just before the request was sent.
     pub invoked_us: u64,
-    /// When there was an answer; the end of time where there never was one.
+    /// Completion time, or `u64::MAX` if it never completed.
     pub completed_us: u64,
-    /// The place that it was answered at.
-    pub place: Option<Place>,
-    /// What came of it; `None`: the history ends before.
+    /// Log position of the response.
+    pub place: Option<LogPosition>,
+    /// The outcome, or `None` if the history ends first.
     pub outcome: Option<&'a Outcome>,
 }
 
-/// One event of the cluster's own order.
+/// An event from the cluster's watch stream.
 #[derive(Debug, Clone)]
-pub struct Logged<'a> {
-    /// When it was heard of.
+pub struct LogEvent<'a> {
+    /// Time at which the event was received.
     pub at_us: u64,
-    /// Where it is in the log.
-    pub place: Place,
-    /// What happened.
+    /// Log position of the event.
+    pub place: LogPosition,
+    /// The event.
     pub what: &'a Happening,
 }
 
-/// A phase of a fault.
+/// A phase change of a fault.
 #[derive(Debug, Clone)]
-pub struct Struck<'a> {
-    /// When.
+pub struct FaultEvent<'a> {
+    /// Time of the change.
     pub at_us: u64,
-    /// Which fault.
+    /// Sequence number of the fault.
     pub number: u32,
-    /// Its name.
+    /// Name of the fault.
     pub name: &'a str,
     /// The phase.
     pub phase: FaultPhase,
-    /// Whom it met.
+    /// The affected nodes, or the reason the fault was not injected.
     pub detail: &'a str,
 }
 
-/// A grant as the log has it.
+/// A granted lease.
 #[derive(Debug, Clone, Copy)]
 pub struct Grant<'a> {
-    /// Its run.
+    /// The run that holds the lease.
     pub run: RunId,
-    /// Its fence.
+    /// The lease's fence.
     pub fence: Fence,
-    /// What it is about.
+    /// The lease's write set.
     pub write_set: &'a [WriteSetEntry],
 }
 
-/// All that is known of a run.
+/// The indexed contents of a history.
 #[derive(Debug, Default)]
-pub struct Facts<'a> {
-    /// The first line.
+pub struct HistoryIndex<'a> {
+    /// Parameters of the test run.
     pub header: Option<&'a Header>,
-    /// In order of their numbers.
+    /// Operations in invocation order.
     pub operations: Vec<Operation<'a>>,
-    /// In the order of the log.
-    pub log: Vec<Logged<'a>>,
-    /// Every lease that the log grants.
+    /// Watch events in log order.
+    pub log: Vec<LogEvent<'a>>,
+    /// Leases granted according to the log.
     pub grants: BTreeMap<LeaseId, Grant<'a>>,
-    /// Every lease that somebody was given, with what they had asked for.
+    /// Leases returned to clients, with the requested write sets.
     pub given: BTreeMap<LeaseId, Grant<'a>>,
-    /// How far each life of the cluster was told.
+    /// Last log index received from the watch stream, per incarnation.
     told: BTreeMap<usize, u64>,
     /// The target's ledger.
-    pub ledger: Vec<&'a Written>,
-    /// In the order of time.
-    pub faults: Vec<Struck<'a>>,
-    /// When each node's process was in which state.
-    pub processes: BTreeMap<u64, Vec<(u64, Process)>>,
-    /// When each node answered, whatever it had to say.
+    pub ledger: Vec<&'a LedgerRow>,
+    /// Fault phase changes in chronological order.
+    pub faults: Vec<FaultEvent<'a>>,
+    /// Process state changes of each node, with their times.
+    pub processes: BTreeMap<u64, Vec<(u64, ProcessState)>>,
+    /// Times at which each node responded.
     answers: BTreeMap<u64, Vec<u64>>,
-    /// Who began to lead, and when.
+    /// Leader changes, as `(time, node)` pairs.
     pub leaders: Vec<(u64, u64)>,
-    /// By position: what each node said.
+    /// State digests reported by each node, by log index.
     pub digests: BTreeMap<u64, Vec<(u64, &'a str)>>,
-    /// The journal that each node had in the end.
+    /// Digest of each node's final audit journal.
     pub journals: Vec<(u64, &'a str)>,
-    /// What the cluster showed in the end.
+    /// Leases in the final state.
     pub shown: BTreeMap<LeaseId, Option<Fence>>,
-    /// The intents that the cluster had in the end.
+    /// The ringfence operations in the final state.
     pub kept: BTreeMap<OperationId, &'a Intent>,
-    /// What was gone, as was seen on the way.
+    /// Acknowledged data found missing during the run.
     pub lost: Vec<(u64, &'a str)>,
-    /// Events that were never told.
+    /// Gaps in the watch stream.
     pub gaps: Vec<(u64, &'a str)>,
-    /// What faults themselves have seen that may not be.
+    /// Violations observed by the fault injectors.
     pub unexpected: Vec<(u64, &'a str)>,
-    /// When the judge or a node was not let run, and for how long.
+    /// Scheduling delays of the harness or a node, as `(time, duration)` pairs.
     pub lags: Vec<(u64, u64)>,
-    /// For how much of the run somebody had to wait for a processor.
+    /// Percentage of the run during which some task waited for a CPU.
     pub waited_percent: Option<u64>,
-    /// When it ended.
+    /// End time of the run.
     pub end_us: u64,
 }
 
-/// Numbers the lives of the cluster in the order in which they were met.
+/// Numbers cluster incarnations in order of first appearance.
 #[derive(Default)]
-struct Lives(Vec<String>);
+struct Incarnations(Vec<String>);
 
-impl Lives {
-    fn place(&mut self, revision: &str) -> Option<Place> {
+impl Incarnations {
+    fn log_position(&mut self, revision: &str) -> Option<LogPosition> {
         let (incarnation, index) = position(revision)?;
         let life = self.0.iter().position(|life| life == incarnation).unwrap_or_else(|| {
             self.0.push(incarnation.to_owned());
@@ -129,21 +131,27 @@ impl Lives {
     }
 }
 
-impl<'a> Facts<'a> {
-    /// Puts a history in order.
+impl<'a> HistoryIndex<'a> {
+    /// Indexes a history.
     #[must_use]
     pub fn of(entries: &'a [Entry]) -> Self {
         let mut facts = Self::default();
-        let mut lives = Lives::default();
+        let mut lives = Incarnations::default();
         let mut at = BTreeMap::new();
         for Entry { at_us, event } in entries {
             facts.end_us = *at_us;
-            facts.take_in(*at_us, event, &mut lives, &mut at);
+            facts.add_event(*at_us, event, &mut lives, &mut at);
         }
         facts
     }
 
-    fn take_in(&mut self, at_us: u64, event: &'a Event, lives: &mut Lives, at: &mut BTreeMap<u64, usize>) {
+    fn add_event(
+        &mut self,
+        at_us: u64,
+        event: &'a Event,
+        lives: &mut Incarnations,
+        at: &mut BTreeMap<u64, usize>,
+    ) {
         match event {
             Event::Began(header) => self.header = Some(header),
             Event::Invoked { op, workload, node, asked } => {
@@ -162,12 +170,12 @@ impl<'a> Facts<'a> {
             Event::Completed { op, revision, outcome } => {
                 if let Some(operation) = at.get(op).and_then(|at| self.operations.get_mut(*at)) {
                     operation.completed_us = at_us;
-                    operation.place = revision.as_deref().and_then(|revision| lives.place(revision));
+                    operation.place = revision.as_deref().and_then(|revision| lives.log_position(revision));
                     operation.outcome = Some(outcome);
                     if let (Some(node), Some(_)) = (operation.node, operation.place) {
                         self.answers.entry(node).or_default().push(at_us);
                     }
-                    if let (Asked::Acquire(wish), Outcome::Held { lease, fence, .. }) =
+                    if let (Invocation::Acquire(wish), Outcome::Held { lease, fence, .. }) =
                         (operation.asked, outcome)
                     {
                         let grant = Grant { run: wish.run, fence: *fence, write_set: &wish.write_set };
@@ -176,14 +184,14 @@ impl<'a> Facts<'a> {
                 }
             }
             Event::Told { revision, events } => {
-                let place = lives.place(revision).unwrap_or_default();
+                let place = lives.log_position(revision).unwrap_or_default();
                 self.told.insert(place.0, place.1);
                 for event in events {
                     if let Happening::Granted { lease, run, fence, write_set } = &event.what {
                         let grant = Grant { run: *run, fence: *fence, write_set };
                         self.grants.entry(*lease).or_insert(grant);
                     }
-                    self.log.push(Logged { at_us, place, what: &event.what });
+                    self.log.push(LogEvent { at_us, place, what: &event.what });
                 }
             }
             Event::Shown { lease, fence } => drop(self.shown.insert(*lease, *fence)),
@@ -192,7 +200,7 @@ impl<'a> Facts<'a> {
             Event::Gap { why } => self.gaps.push((at_us, why)),
             Event::Wrote(written) => self.ledger.push(written),
             Event::Fault { number, name, phase, detail } => {
-                self.faults.push(Struck { at_us, number: *number, name, phase: *phase, detail });
+                self.faults.push(FaultEvent { at_us, number: *number, name, phase: *phase, detail });
             }
             Event::Node { node, state } => self.processes.entry(*node).or_default().push((at_us, *state)),
             Event::Unexpected { what } => self.unexpected.push((at_us, what)),
@@ -206,41 +214,42 @@ impl<'a> Facts<'a> {
         }
     }
 
-    /// Whether a node ran all the while, and had answered something since it was started.
-    pub(super) fn ran(&self, node: u64, from_us: u64, to_us: u64) -> bool {
+    /// Returns whether a node ran throughout the interval and had already responded since its last start or
+    /// resume.
+    pub(super) fn was_serving(&self, node: u64, from_us: u64, to_us: u64) -> bool {
         let changes = self.processes.get(&node).map_or(&[][..], Vec::as_slice);
         let before = changes.iter().rev().find(|(at, _)| *at <= from_us);
         let within = changes.iter().any(|(at, _)| (from_us..=to_us).contains(at));
-        let Some((since, Process::Up)) = before else { return false };
+        let Some((since, ProcessState::Up)) = before else { return false };
         let answers = self.answers.get(&node).map_or(&[][..], Vec::as_slice);
         let first = answers.partition_point(|at| at < since);
         !within && answers.get(first).is_some_and(|first| *first <= from_us)
     }
 
-    /// A lease as the log has it; else as its holder was told.
+    /// Looks up a lease in the log, falling back to the response its holder received.
     pub(super) fn grant(&self, lease: LeaseId) -> Option<Grant<'a>> {
         self.grants.get(&lease).or_else(|| self.given.get(&lease)).copied()
     }
 
-    /// Whether something at this place may never have been told, since that life of the cluster was over before.
-    pub(super) fn is_forgotten(&self, place: Option<Place>) -> bool {
+    /// Returns whether the position's incarnation ended before the watch stream reached it.
+    pub(super) fn is_unobserved(&self, place: Option<LogPosition>) -> bool {
         place.is_some_and(|(life, index)| {
-            life < self.last_life() && self.told.get(&life).is_some_and(|told| index > *told)
+            life < self.last_incarnation() && self.told.get(&life).is_some_and(|told| index > *told)
         })
     }
 
-    /// The life that the cluster was in when it ended.
-    pub(super) fn last_life(&self) -> usize {
+    /// Returns the number of the final incarnation.
+    pub(super) fn last_incarnation(&self) -> usize {
         self.told.last_key_value().map_or(0, |(life, _)| *life)
     }
 
-    /// When restores of the cluster began.
+    /// Returns the start times of cluster restores.
     pub(super) fn restores(&self) -> impl Iterator<Item = u64> {
-        let begun = |fault: &&Struck<'_>| fault.name == "restore" && fault.phase == FaultPhase::Installed;
+        let begun = |fault: &&FaultEvent<'_>| fault.name == "restore" && fault.phase == FaultPhase::Installed;
         self.faults.iter().filter(begun).map(|fault| fault.at_us)
     }
 
-    /// For how long the judge or a node was not let run between two moments.
+    /// Returns the total scheduling delay of the harness or nodes during an interval.
     pub(super) fn lag_us(&self, from_us: u64, to_us: u64) -> u64 {
         let within = self.lags.iter().filter(|(at, by)| *at >= from_us && at.saturating_sub(*by) <= to_us);
         within.map(|(_, by)| by).sum()

@@ -1,14 +1,16 @@
-//! What single objects were asked and answered, held against one order of all operations.
+//! Per-object linearizability checkers.
 //!
-//! The other checkers trust the order in which the cluster and the target tell what they did. These two trust nothing but
-//! calls and answers.
-use super::{Facts, Findings, effects::is_no, expiry::promised, facts::Operation as Done};
+//! The other checkers trust the order reported by the cluster and the target. These two rely only on calls
+//! and responses.
+use super::{
+    Findings, HistoryIndex, effects::had_no_effect, expiry::guaranteed_deadlines, facts::Operation as Done,
+};
 use crate::{
-    history::{Asked, Outcome, Wish},
+    history::{Invocation, LeaseRequest, Outcome},
     linear::{
         ByKey, Operation, Verdict, check,
         model::{
-            Model, Owner, OwnerAnswer, OwnerCall, Ownership, Versioned, VersionedAnswer, VersionedCall,
+            Model, Owner, OwnerCall, OwnerResponse, Ownership, Versioned, VersionedCall, VersionedResponse,
             VersionedState,
         },
     },
@@ -16,31 +18,33 @@ use crate::{
 use ringfence_protocol::{ErrorCode, LeaseId, problem::EndReason};
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
-/// How long one object may take, each time that it is looked at.
-const LIMIT: Duration = Duration::from_secs(5);
-/// How often what can't be decided is cut in half. What is left then counts as not looked at.
-const CUTS: u32 = 5;
+/// Time limit for each search on one object.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of times an undecided history is halved. If it is still undecided, it counts as unchecked.
+const MAX_HALVINGS: u32 = 5;
 
-/// Judges a history, or as much of its beginning as can be decided: each answer that was lost doubles what may have been.
+/// Checks a history, truncating it to a prefix if the search is undecided. Each lost response doubles the
+/// search space.
 fn decide<M: Model>(model: &M, history: &mut Vec<Operation<M::Call, M::Answer>>) -> Verdict {
     history.sort_by_key(|operation| operation.called_at);
-    let mut verdict = check(model, history, LIMIT);
-    for _ in 0..CUTS {
+    let mut verdict = check(model, history, SEARCH_TIMEOUT);
+    for _ in 0..MAX_HALVINGS {
         if verdict != Verdict::Undecided {
             break;
         }
         history.truncate(history.len() / 2);
         let until = history.last().map_or(0, |last| last.called_at);
-        // What was not answered yet is as good as never answered: there is an order for this part if there is one for all.
+        // Treat responses after the cutoff as unknown, so that the prefix is linearizable whenever the full
+        // history is.
         for operation in history.iter_mut() {
             operation.answered = operation.answered.take().filter(|answered| answered.at <= until);
         }
-        verdict = check(model, history, LIMIT);
+        verdict = check(model, history, SEARCH_TIMEOUT);
     }
     verdict
 }
 
-fn judge<K: Display, M: Model>(model: &M, histories: ByKey<K, M::Call, M::Answer>) -> Findings {
+fn check_histories<K: Display, M: Model>(model: &M, histories: ByKey<K, M::Call, M::Answer>) -> Findings {
     let mut findings = Findings::default();
     for (key, mut history) in histories {
         match decide(model, &mut history) {
@@ -49,11 +53,15 @@ fn judge<K: Display, M: Model>(model: &M, histories: ByKey<K, M::Call, M::Answer
                 findings.looked_at += history.len();
                 let at = history.get(violation.unexplained);
                 let at = at.and_then(|at| at.answered.as_ref()).map_or(0, |answered| answered.at);
-                findings.broken(at, format!(
-                    "no order of the operations on {key} explains all of their answers: the longest explains {} of {}",
-                    violation.explained,
-                    history.len()
-                ));
+                findings.add_violation(
+                    at,
+                    format!(
+                        "the history of {key} is not linearizable: the longest valid order covers {} \
+                     of {} operations",
+                        violation.explained,
+                        history.len()
+                    ),
+                );
             }
             Verdict::Undecided => {}
         }
@@ -61,47 +69,50 @@ fn judge<K: Display, M: Model>(model: &M, histories: ByKey<K, M::Call, M::Answer
     findings
 }
 
-/// What is at the target: reads and versioned writes.
-pub(super) fn register(facts: &Facts<'_>) -> Findings {
+/// Checks that reads and versioned writes at the target are linearizable.
+pub(super) fn register(facts: &HistoryIndex<'_>) -> Findings {
     let mut histories = ByKey::new();
     for done in &facts.operations {
-        let (Asked::Read { resource } | Asked::Write { resource, .. }) = done.asked else { continue };
+        let (Invocation::Read { resource } | Invocation::Write { resource, .. }) = done.asked else {
+            continue;
+        };
         if let Some(operation) = versioned(done) {
             histories.entry(resource).or_insert_with(Vec::new).push(operation);
         }
     }
-    judge(&Versioned::<u64>::default(), histories)
+    check_histories(&Versioned::<u64>::default(), histories)
 }
 
-/// `None` for what is known to have had no effect and tells nothing.
-fn versioned(done: &Done<'_>) -> Option<Operation<VersionedCall<u64>, VersionedAnswer<u64>>> {
+/// Converts an operation for the versioned register model. Returns `None` if it had no effect and observed
+/// nothing.
+fn versioned(done: &Done<'_>) -> Option<Operation<VersionedCall<u64>, VersionedResponse<u64>>> {
     let call = match done.asked {
-        Asked::Write { expected, .. } => VersionedCall::Write { expected: *expected, value: done.op },
+        Invocation::Write { expected, .. } => VersionedCall::Write { expected: *expected, value: done.op },
         _ => VersionedCall::Read,
     };
     let answer = match (&call, done.outcome) {
         (VersionedCall::Read, Some(Outcome::Version { version, by })) => {
             let value = (*version > 0).then_some(*by);
-            VersionedAnswer::Read(VersionedState { version: *version, value })
+            VersionedResponse::Read(VersionedState { version: *version, value })
         }
         (VersionedCall::Write { .. }, Some(Outcome::Version { version, .. })) => {
-            VersionedAnswer::Written(*version)
+            VersionedResponse::Written(*version)
         }
         (VersionedCall::Write { .. }, Some(Outcome::Refused { code: ErrorCode::StaleVersion, .. })) => {
-            VersionedAnswer::Stale(None)
+            VersionedResponse::Stale(None)
         }
         (VersionedCall::Write { .. }, None | Some(Outcome::Unknown { .. })) => {
             return Some(Operation::unknown(call, done.invoked_us));
         }
         _ => return None,
     };
-    Some(Operation::answered(call, done.invoked_us, answer, done.completed_us))
+    Some(Operation::completed(call, done.invoked_us, answer, done.completed_us))
 }
 
-type OwnerHistory = Vec<Operation<OwnerCall<String>, OwnerAnswer<String>>>;
+type OwnerHistory = Vec<Operation<OwnerCall<String>, OwnerResponse<String>>>;
 
-/// Who holds what only one can hold: grants, ends, and what single nodes say.
-pub(super) fn owner(facts: &Facts<'_>) -> Findings {
+/// Checks that grants, lease ends and owner reads of exclusive resources are linearizable.
+pub(super) fn owner(facts: &HistoryIndex<'_>) -> Findings {
     let mut histories = ByKey::new();
     for resource in ["mutex/a", "mutex/b"] {
         let history = owners(facts, resource);
@@ -109,17 +120,17 @@ pub(super) fn owner(facts: &Facts<'_>) -> Findings {
             histories.insert(resource, history);
         }
     }
-    judge(&Owner::<String>::default(), histories)
+    check_histories(&Owner::<String>::default(), histories)
 }
 
-fn owners(facts: &Facts<'_>, resource: &str) -> OwnerHistory {
+fn owners(facts: &HistoryIndex<'_>, resource: &str) -> OwnerHistory {
     let attempts = attempts(facts, resource);
     let mut history = OwnerHistory::new();
     for attempt in attempts.values() {
-        attempt.tell(facts, &mut history);
+        attempt.append_to(facts, &mut history);
     }
     for done in &facts.operations {
-        if let (Asked::Owner { resource: asked }, Some(Outcome::Owners { holders })) =
+        if let (Invocation::Owner { resource: asked }, Some(Outcome::Owners { holders })) =
             (done.asked, done.outcome)
             && asked.as_str() == resource
         {
@@ -127,33 +138,35 @@ fn owners(facts: &Facts<'_>, resource: &str) -> OwnerHistory {
                 let run = facts.grant(holding.lease)?.run.to_string();
                 Some(Ownership { run, fence: holding.fence?.get() })
             });
-            let answer = OwnerAnswer::Held(seen);
-            history.push(Operation::answered(OwnerCall::Read, done.invoked_us, answer, done.completed_us));
+            let answer = OwnerResponse::Held(seen);
+            history.push(Operation::completed(OwnerCall::Read, done.invoked_us, answer, done.completed_us));
         }
     }
     history
 }
 
-/// All requests with one key.
+/// All acquire requests with the same idempotency key.
 struct Attempt {
     number: u64,
     run: String,
     called_at: u64,
-    /// The lease, its fence, and when somebody was told of it.
+    /// The lease, its fence and the time of the response.
     granted: Option<(LeaseId, u64, u64)>,
-    /// When it may end by itself.
+    /// Earliest time at which the lease may expire.
     until: u64,
 }
 
-fn attempts<'a>(facts: &Facts<'a>, resource: &str) -> BTreeMap<&'a str, Attempt> {
-    let promised = promised(facts);
+fn attempts<'a>(facts: &HistoryIndex<'a>, resource: &str) -> BTreeMap<&'a str, Attempt> {
+    let promised = guaranteed_deadlines(facts);
     let mut attempts = BTreeMap::new();
     for done in &facts.operations {
-        let Asked::Acquire(Wish { key, run, write_set, ttl_ms, .. }) = done.asked else { continue };
+        let Invocation::Acquire(LeaseRequest { key, run, write_set, ttl_ms, .. }) = done.asked else {
+            continue;
+        };
         if !write_set.iter().any(|entry| entry.scope.as_str() == resource) {
             continue;
         }
-        if done.outcome.is_some_and(is_no) {
+        if done.outcome.is_some_and(had_no_effect) {
             continue;
         }
         let until = done.invoked_us + ttl_ms * 999;
@@ -173,8 +186,8 @@ fn attempts<'a>(facts: &Facts<'a>, resource: &str) -> BTreeMap<&'a str, Attempt>
 }
 
 impl Attempt {
-    /// Its grant, and every way in which it may have ended.
-    fn tell(&self, facts: &Facts<'_>, history: &mut OwnerHistory) {
+    /// Appends the acquisition and every possible end of the lease to `history`.
+    fn append_to(&self, facts: &HistoryIndex<'_>, history: &mut OwnerHistory) {
         let attempt = self.number;
         let acquire = OwnerCall::Acquire { attempt, run: self.run.clone() };
         let Some((lease, fence, at)) = self.granted else {
@@ -182,24 +195,23 @@ impl Attempt {
             history.push(Operation::unknown(OwnerCall::End { attempt }, self.called_at));
             return;
         };
-        history.push(Operation::answered(acquire, self.called_at, OwnerAnswer::Granted(fence), at));
+        history.push(Operation::completed(acquire, self.called_at, OwnerResponse::Granted(fence), at));
         let end = OwnerCall::End { attempt };
-        let releases = facts
-            .operations
-            .iter()
-            .filter(|done| matches!(done.asked, Asked::Release { lease: released } if *released == lease));
+        let releases = facts.operations.iter().filter(
+            |done| matches!(done.asked, Invocation::Release { lease: released } if *released == lease),
+        );
         for release in releases {
             match release.outcome {
                 Some(Outcome::Ended { reason: Some(EndReason::Released) }) => {
-                    let ended = OwnerAnswer::Ended;
-                    history.push(Operation::answered(end, release.invoked_us, ended, release.completed_us));
+                    let ended = OwnerResponse::Ended;
+                    history.push(Operation::completed(end, release.invoked_us, ended, release.completed_us));
                     return;
                 }
                 Some(Outcome::Refused { .. } | Outcome::Failed { .. }) => {}
                 _ => history.push(Operation::unknown(end.clone(), release.invoked_us)),
             }
         }
-        // A restore ends what is held before its time.
+        // A restore ends leases before their deadline.
         let restored = facts.restores().find(|restored| *restored > self.called_at);
         history.push(Operation::unknown(end, restored.map_or(self.until, |at| at.min(self.until))));
     }
@@ -207,37 +219,37 @@ impl Attempt {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::Story, *};
+    use super::{super::story::HistoryBuilder, *};
 
     #[test]
-    fn two_writers_on_top_of_one_version_are_found_without_the_ledger() {
-        let mut story = Story::default();
+    fn detects_two_writes_to_one_version_without_the_ledger() {
+        let mut story = HistoryBuilder::default();
         story.granted(1, 5, "a/b optimistic");
         story.wrote(1, "a/b", 0, false);
         story.wrote(1, "a/b", 1, false);
-        assert!(story.judge(register).is_empty());
+        assert!(story.run_checker(register).is_empty());
         story.wrote(1, "a/b", 1, false);
-        assert_eq!(story.judge(register).len(), 1);
+        assert_eq!(story.run_checker(register).len(), 1);
     }
 
     #[test]
-    fn an_owner_that_was_gone_is_found_without_the_log() {
-        let mut story = Story::default();
+    fn detects_stale_owner_without_the_log() {
+        let mut story = HistoryBuilder::default();
         story.granted(1, 5, "mutex/a exclusive").acquired_for("k1", 1, 5, "mutex/a exclusive");
         story.owners("mutex/a", &[1]).released(1).owners("mutex/a", &[]);
-        assert!(story.judge(owner).is_empty());
+        assert!(story.run_checker(owner).is_empty());
         story.owners("mutex/a", &[1]);
-        assert_eq!(story.judge(owner).len(), 1);
+        assert_eq!(story.run_checker(owner).len(), 1);
     }
 
     #[test]
-    fn a_lease_may_be_gone_only_after_its_time() {
-        let mut story = Story::default();
+    fn lease_may_expire_only_after_its_deadline() {
+        let mut story = HistoryBuilder::default();
         story.granted(1, 5, "mutex/a exclusive").acquired_for("k1", 1, 5, "mutex/a exclusive");
         let mut early = story.clone();
         story.after(1000).owners("mutex/a", &[]);
-        assert!(story.judge(owner).is_empty());
+        assert!(story.run_checker(owner).is_empty());
         early.after(500).owners("mutex/a", &[]);
-        assert_eq!(early.judge(owner).len(), 1);
+        assert_eq!(early.run_checker(owner).len(), 1);
     }
 }

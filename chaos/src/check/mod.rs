@@ -1,11 +1,11 @@
-//! The checkers: each holds one promise against a recorded history.
+//! Checkers that each verify one guarantee against a recorded history.
 //!
-//! A checker looks at facts alone, never at a running cluster, so that a history can be judged again. It names what was
-//! broken with the operations and times that show it, and says at how much it has looked: one that has looked at nothing
-//! proves nothing, and the run fails.
+//! A checker never queries a running cluster, so a history can be checked again later. It reports violations
+//! with the relevant operations and times, and counts the cases it examined. A checker that examined nothing
+//! fails the run.
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a checker asks about a few kinds of events; whatever else happens is for the others"
+    reason = "each checker handles a few event kinds and ignores the rest"
 )]
 mod answers;
 mod effects;
@@ -22,40 +22,40 @@ mod story;
 mod target;
 mod vacuity;
 
-pub use facts::Facts;
+pub use facts::HistoryIndex;
 pub use vacuity::{Counts, WORKLOADS};
 
-/// Something that must not happen.
+/// A violation of a guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// When it was seen, in microseconds since the run began.
+    /// Time of the observation, in microseconds since the run started.
     pub at_us: u64,
-    /// What happened, and what shows it.
+    /// Description of the violation and its evidence.
     pub what: String,
 }
 
-/// What one checker came to.
+/// Result of one checker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
-    /// Its name.
+    /// Name of the checker.
     pub checker: &'static str,
-    /// What must hold, in a sentence.
+    /// One-sentence statement of the guarantee.
     pub promise: &'static str,
-    /// At how many things it has looked.
+    /// Number of cases examined.
     pub looked_at: usize,
-    /// What was broken.
+    /// The violations found.
     pub violations: Vec<Violation>,
 }
 
 impl Verdict {
-    /// Whether the promise was kept, and there was something to keep.
+    /// Returns whether the checker examined at least one case and found no violation.
     #[must_use]
     pub fn holds(&self) -> bool {
         self.violations.is_empty() && self.looked_at > 0
     }
 }
 
-/// What a checker has looked at and found so far.
+/// The case count and violations accumulated by a checker.
 #[derive(Debug, Default)]
 struct Findings {
     looked_at: usize,
@@ -63,83 +63,80 @@ struct Findings {
 }
 
 impl Findings {
-    const fn look(&mut self) {
+    const fn count_case(&mut self) {
         self.looked_at += 1;
     }
 
-    fn broken(&mut self, at_us: u64, what: String) {
+    fn add_violation(&mut self, at_us: u64, what: String) {
         self.violations.push(Violation { at_us, what });
     }
 
-    /// Looks at one thing, which is broken unless `holds`.
+    /// Counts one case and records a violation unless `holds` is true.
     fn expect(&mut self, holds: bool, at_us: u64, what: impl FnOnce() -> String) {
-        self.look();
+        self.count_case();
         if !holds {
-            self.broken(at_us, what());
+            self.add_violation(at_us, what());
         }
     }
 }
 
-type Check = fn(&Facts) -> Findings;
+type Check = fn(&HistoryIndex) -> Findings;
 
-/// All checkers: name, promise, check.
+/// The name, guarantee and function of every checker.
 const CHECKERS: &[(&str, &str, Check)] = &[
     (
         "fences-grow",
-        "every grant and every unclean end takes a fence greater than all before it",
+        "every grant and unclean lease end gets a fence greater than all earlier fences",
         log::fences_grow,
     ),
-    ("no-overlap", "no two incompatible leases are held at one position of the log", log::no_overlap),
-    ("no-overtaking", "nobody is granted what an earlier waiter is still waiting for", log::no_overtaking),
-    ("no-early-expiry", "no lease expires before its holder was told that it could", expiry::no_early_expiry),
-    ("nothing-lost", "what was acknowledged is there, and what was refused is not", effects::nothing_lost),
-    ("one-effect", "one request has one effect, however often it is sent", effects::one_effect),
+    ("no-overlap", "no two conflicting leases are held at the same log position", log::no_overlap),
+    ("no-overtaking", "no lease is granted ahead of an earlier conflicting waiter", log::no_overtaking),
+    (
+        "no-early-expiry",
+        "no lease expires before the deadline returned to its holder",
+        expiry::no_early_expiry,
+    ),
+    (
+        "nothing-lost",
+        "acknowledged requests persist, and rejected requests have no effect",
+        effects::nothing_lost,
+    ),
+    ("one-effect", "a request takes effect at most once, regardless of retries", effects::one_effect),
     (
         "one-execution",
-        "an operation is one for its key and its matter, is begun once, and ends once",
+        "an operation is unique per idempotency key and business key, and starts and ends at most once",
         intents::one_execution,
     ),
     (
         "target-order",
-        "the target takes no write of an older grant once it has taken one of a newer",
+        "the target rejects writes under an older grant after accepting one under a newer \
+         conflicting grant",
         target::order,
     ),
     (
         "no-lost-update",
-        "every accepted write is on top of the version that its writer had read",
+        "every accepted write replaces the version that its writer read",
         target::no_lost_update,
     ),
-    (
-        "linear-register",
-        "one order of all reads and writes at the target explains every answer",
-        linear::register,
-    ),
-    (
-        "linear-owner",
-        "one order of all grants, ends and reads of an exclusive resource explains every answer",
-        linear::owner,
-    ),
-    ("fresh-reads", "an answer is as new as all that was acknowledged before it was asked for", reads::fresh),
-    ("true-reads", "an answer says what was held at its revision", reads::truthful),
-    ("equal-states", "all nodes have the same state at the same position", states::equal),
-    (
-        "equal-journals",
-        "all nodes have the same audit journal once everything has healed",
-        states::equal_journals,
-    ),
-    ("answers-in-time", "a node that runs answers within five seconds", answers::in_time),
-    ("heals", "what is free is granted within five seconds of the end of a fault", answers::heals),
+    ("linear-register", "reads and writes at the target are linearizable", linear::register),
+    ("linear-owner", "grants, lease ends and reads of an exclusive resource are linearizable", linear::owner),
+    ("fresh-reads", "a read reflects everything acknowledged before it started", reads::fresh),
+    ("true-reads", "a read returns the leases held at its revision", reads::match_log),
+    ("equal-states", "all nodes have the same state at the same log position", states::equal),
+    ("equal-journals", "all nodes have the same audit journal after recovery", states::equal_journals),
+    ("answers-in-time", "a running node responds within five seconds", answers::in_time),
+    ("heals", "a free scope is granted within five seconds after a fault ends", answers::heals),
     (
         "nothing-unexpected",
-        "no node ends by itself, no event is missing, no answer is an internal error",
+        "there are no unexpected node exits, missing events or internal errors",
         answers::nothing_unexpected,
     ),
-    ("enough-happened", "there were enough grants, refusals and faults to prove anything", vacuity::enough),
+    ("enough-happened", "the run had enough grants, rejections and faults to be meaningful", vacuity::enough),
 ];
 
-/// Judges what is known of a run.
+/// Runs all checkers.
 #[must_use]
-pub fn all(facts: &Facts<'_>) -> Vec<Verdict> {
+pub fn all(facts: &HistoryIndex<'_>) -> Vec<Verdict> {
     let judge = |(checker, promise, check): &(&'static str, &'static str, Check)| {
         let Findings { looked_at, violations } = check(facts);
         Verdict { checker, promise, looked_at, violations }

@@ -1,8 +1,8 @@
-//! Which scopes meet, and who may meet there: the judge's own idea of it, written apart from the one it judges.
+//! Scope overlap and mode compatibility, implemented independently of the server.
 use ringfence_protocol::{Mode, body::WriteSetEntry};
 
-/// Whether two scopes have a resource in common.
-pub(super) fn meet(one: &str, other: &str) -> bool {
+/// Returns whether two scopes have a resource in common.
+pub(super) fn overlaps(one: &str, other: &str) -> bool {
     let within = |inner: &str, outer: &str| match outer.strip_suffix("/**") {
         Some(root) => {
             let inner = inner.strip_suffix("/**").unwrap_or(inner);
@@ -13,19 +13,19 @@ pub(super) fn meet(one: &str, other: &str) -> bool {
     within(one, other) || within(other, one)
 }
 
-/// Whether both may be held at the same time where they meet.
-const fn side_by_side(one: Mode, other: Mode) -> bool {
+/// Returns whether two modes can be held concurrently on overlapping scopes.
+const fn compatible(one: Mode, other: Mode) -> bool {
     matches!((one, other), (Mode::Shared, Mode::Shared) | (Mode::Optimistic, Mode::Optimistic))
 }
 
-/// The first pair of scopes that keeps two write sets apart.
-pub(super) fn clash<'a>(
+/// Returns the first pair of conflicting entries in two write sets.
+pub(super) fn find_conflict<'a>(
     one: &'a [WriteSetEntry],
     other: &'a [WriteSetEntry],
 ) -> Option<(&'a WriteSetEntry, &'a WriteSetEntry)> {
     one.iter().find_map(|a| {
         let clashes =
-            |b: &&WriteSetEntry| !side_by_side(a.mode, b.mode) && meet(a.scope.as_str(), b.scope.as_str());
+            |b: &&WriteSetEntry| !compatible(a.mode, b.mode) && overlaps(a.scope.as_str(), b.scope.as_str());
         other.iter().find(clashes).map(|b| (a, b))
     })
 }
@@ -35,13 +35,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scopes_meet_where_one_has_the_other_in_it() {
+    fn scopes_overlap_when_one_contains_the_other() {
         for (one, other) in [("a/b", "a/b"), ("a/b/**", "a/b"), ("a/b/**", "a/b/c/d"), ("a/b/**", "a/b/c/**")]
         {
-            assert!(meet(one, other) && meet(other, one), "{one} {other}");
+            assert!(overlaps(one, other) && overlaps(other, one), "{one} {other}");
         }
         for (one, other) in [("a/b", "a/c"), ("a/b", "a/b/c"), ("a/b/**", "a/bc"), ("a/b/**", "a/c/**")] {
-            assert!(!meet(one, other) && !meet(other, one), "{one} {other}");
+            assert!(!overlaps(one, other) && !overlaps(other, one), "{one} {other}");
         }
     }
 }

@@ -1,9 +1,10 @@
-//! What the nodes say their states were, and the journals that they have.
-use super::{Facts, Findings};
+//! Checkers that compare state digests and audit journals across nodes.
+use super::{Findings, HistoryIndex};
 use crate::history::FaultPhase;
 
-/// Where two have digested the same position they agree, and all of them do once everything has healed.
-pub(super) fn equal(facts: &Facts<'_>) -> Findings {
+/// Checks that digests at the same log position match and that, after recovery, some position has a digest
+/// from every node.
+pub(super) fn equal(facts: &HistoryIndex<'_>) -> Findings {
     let mut findings = Findings::default();
     let members = facts.header.map_or(0, |header| header.nodes);
     let mut by_all = false;
@@ -17,22 +18,22 @@ pub(super) fn equal(facts: &Facts<'_>) -> Findings {
         }
     }
     if has_healed(facts) && !by_all {
-        findings.broken(facts.end_us, "there is no position that all nodes have digested".to_owned());
+        findings.add_violation(facts.end_us, "no log position has a state digest from every node".to_owned());
     }
     findings
 }
 
-fn has_healed(facts: &Facts<'_>) -> bool {
+fn has_healed(facts: &HistoryIndex<'_>) -> bool {
     facts.faults.last().is_none_or(|fault| fault.phase == FaultPhase::Undone)
 }
 
-/// Once everything has healed all have the same audit journal, byte for byte.
-pub(super) fn equal_journals(facts: &Facts<'_>) -> Findings {
+/// Checks that all nodes have byte-identical audit journals after recovery.
+pub(super) fn equal_journals(facts: &HistoryIndex<'_>) -> Findings {
     let mut findings = Findings::default();
     let Some((first, digest)) = facts.journals.first() else { return findings };
     for (node, other) in &facts.journals {
         findings.expect(other == digest || !has_healed(facts), facts.end_us, || {
-            format!("the journal of node {node} is not that of node {first}")
+            format!("the audit journals of node {node} and node {first} differ")
         });
     }
     findings
@@ -40,21 +41,21 @@ pub(super) fn equal_journals(facts: &Facts<'_>) -> Findings {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::Story, *};
+    use super::{super::story::HistoryBuilder, *};
 
     #[test]
-    fn a_state_that_differs_is_found_and_so_is_one_that_nobody_knows() {
-        let mut story = Story::default();
+    fn detects_divergent_or_missing_state_digests() {
+        let mut story = HistoryBuilder::default();
         story.digests(7, &["x", "x", "x"]).digests(9, &["y", "y"]);
-        assert!(story.judge(equal).is_empty());
+        assert!(story.run_checker(equal).is_empty());
         story.digests(11, &["z", "z", "other"]);
-        assert_eq!(story.judge(equal).len(), 1);
+        assert_eq!(story.run_checker(equal).len(), 1);
         for (node, digest, broken) in [(1, "x", 0), (2, "x", 0), (3, "other", 1)] {
             story.journal(node, digest);
-            assert_eq!(story.judge(equal_journals).len(), broken);
+            assert_eq!(story.run_checker(equal_journals).len(), broken);
         }
-        let mut silent = Story::default();
+        let mut silent = HistoryBuilder::default();
         silent.digests(9, &["y", "y"]);
-        assert_eq!(silent.judge(equal).len(), 1);
+        assert_eq!(silent.run_checker(equal).len(), 1);
     }
 }

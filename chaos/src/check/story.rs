@@ -1,7 +1,8 @@
-//! Small histories written by hand, to break one promise at a time.
-use super::{Facts, Findings, Violation};
+//! Hand-written histories that test the checkers by violating one guarantee at a time.
+use super::{Findings, HistoryIndex, Violation};
 use crate::history::{
-    Asked, Claim, Entry, Event, FaultPhase, Header, Holding, Intent, Outcome, Process, Wish, Written,
+    Entry, Event, FaultPhase, Header, Holding, Intent, IntentRequest, Invocation, LeaseRequest, LedgerRow,
+    Outcome, ProcessState,
 };
 use ringfence_protocol::{
     Fence, LeaseId, OperationId, OperationState, RunId,
@@ -10,9 +11,9 @@ use ringfence_protocol::{
 };
 use serde_json::json;
 
-/// A history that is told step by step. Each step takes a millisecond.
+/// A history builder. Each event advances time by one millisecond.
 #[derive(Clone)]
-pub(super) struct Story {
+pub(super) struct HistoryBuilder {
     entries: Vec<Entry>,
     now_us: u64,
     life: u32,
@@ -21,15 +22,15 @@ pub(super) struct Story {
     rows: u64,
 }
 
-impl Default for Story {
+impl Default for HistoryBuilder {
     fn default() -> Self {
         let mut story = Self { entries: Vec::new(), now_us: 0, life: 1, index: 0, op: 0, rows: 0 };
         let text = String::new;
         let header =
             Header { seed: 1, command: text(), faults: Vec::new(), nodes: 3, bed: text(), planted: None };
-        story.note(Event::Began(header));
+        story.record(Event::Began(header));
         for node in 1..=3 {
-            story.process(node, Process::Up);
+            story.process(node, ProcessState::Up);
         }
         story
     }
@@ -43,7 +44,7 @@ fn fence(number: u64) -> Fence {
     Fence::new(number).unwrap()
 }
 
-/// `a/b exclusive, a/c shared`.
+/// Parses a write set such as `a/b exclusive, a/c shared`.
 fn write_set(text: &str) -> Vec<WriteSetEntry> {
     let entry = |entry: &str| {
         let (scope, mode) = entry.split_once(' ').unwrap();
@@ -52,7 +53,7 @@ fn write_set(text: &str) -> Vec<WriteSetEntry> {
     text.split(", ").map(entry).collect()
 }
 
-/// An intent about one bill. Whoever began it is run and lease 1.
+/// Builds an operation with a fixed business key. Once started, its executor is run 1 with lease 1.
 fn intent(key: &str, number: u32, state: OperationState) -> Intent {
     let is_begun = !matches!(state, OperationState::AwaitingApproval | OperationState::Queued);
     Intent {
@@ -65,9 +66,9 @@ fn intent(key: &str, number: u32, state: OperationState) -> Intent {
     }
 }
 
-impl Story {
-    pub(super) fn judge(&self, check: fn(&Facts<'_>) -> Findings) -> Vec<Violation> {
-        check(&Facts::of(&self.entries)).violations
+impl HistoryBuilder {
+    pub(super) fn run_checker(&self, check: fn(&HistoryIndex<'_>) -> Findings) -> Vec<Violation> {
+        check(&HistoryIndex::of(&self.entries)).violations
     }
 
     pub(super) fn after(&mut self, ms: u64) -> &mut Self {
@@ -75,7 +76,7 @@ impl Story {
         self
     }
 
-    fn note(&mut self, event: Event) -> &mut Self {
+    fn record(&mut self, event: Event) -> &mut Self {
         self.entries.push(Entry { at_us: self.now_us, event });
         self.after(1)
     }
@@ -84,45 +85,45 @@ impl Story {
         format!("inc_{}-{index}", self.life)
     }
 
-    fn told(&mut self, event: serde_json::Value) -> &mut Self {
+    fn watch_event(&mut self, event: serde_json::Value) -> &mut Self {
         self.index += 1;
         let mut event = event;
         event["at"] = json!("2026-01-01T00:00:00.000Z");
         event["run"] = json!(RunId::from_bits(1));
         let event: WatchEvent = serde_json::from_value(event).unwrap();
-        self.note(Event::Told { revision: self.revision(self.index), events: vec![event] })
+        self.record(Event::Told { revision: self.revision(self.index), events: vec![event] })
     }
 
     pub(super) fn granted(&mut self, number: u32, fence: u64, set: &str) -> &mut Self {
         let (lease, set) = (lease(number), write_set(set));
-        self.told(json!({"type": "granted", "lease": lease, "fence": fence, "write_set": set}))
+        self.watch_event(json!({"type": "granted", "lease": lease, "fence": fence, "write_set": set}))
     }
 
     pub(super) fn queued(&mut self, number: u32, set: &str) -> &mut Self {
-        self.told(json!({"type": "queued", "lease": lease(number), "write_set": write_set(set)}))
+        self.watch_event(json!({"type": "queued", "lease": lease(number), "write_set": write_set(set)}))
     }
 
     pub(super) fn ended(&mut self, number: u32, reason: &str, end_fence: Option<u64>) -> &mut Self {
-        self.told(json!({"type": "ended", "lease": lease(number), "fence": 1, "write_set": [],
+        self.watch_event(json!({"type": "ended", "lease": lease(number), "fence": 1, "write_set": [],
             "reason": reason, "end_fence": end_fence, "note": null}))
     }
 
-    /// The cluster is restored.
-    pub(super) fn next_life(&mut self) -> &mut Self {
+    /// Starts a new incarnation, as a restore does.
+    pub(super) fn next_incarnation(&mut self) -> &mut Self {
         self.life += 1;
         self.index = 0;
         self
     }
 
-    fn operation(&mut self, node: Option<u64>, workload: &str, asked: Asked) -> u64 {
+    fn operation(&mut self, node: Option<u64>, workload: &str, asked: Invocation) -> u64 {
         self.op += 1;
-        self.note(Event::Invoked { op: self.op, workload: workload.to_owned(), node, asked });
+        self.record(Event::Invoked { op: self.op, workload: workload.to_owned(), node, asked });
         self.op
     }
 
-    fn answered(&mut self, index: u64, outcome: Outcome) -> &mut Self {
+    fn responded(&mut self, index: u64, outcome: Outcome) -> &mut Self {
         let revision = Some(self.revision(index));
-        self.note(Event::Completed { op: self.op, revision, outcome })
+        self.record(Event::Completed { op: self.op, revision, outcome })
     }
 
     fn acquire(&mut self, workload: &str, key: &str) {
@@ -130,15 +131,20 @@ impl Story {
     }
 
     fn acquire_set(&mut self, workload: &str, key: &str, write_set: Vec<WriteSetEntry>) {
-        let wish =
-            Wish { key: key.to_owned(), run: RunId::from_bits(1), write_set, ttl_ms: 1000, wait_ms: 0 };
-        self.operation(None, workload, Asked::Acquire(wish));
+        let wish = LeaseRequest {
+            key: key.to_owned(),
+            run: RunId::from_bits(1),
+            write_set,
+            ttl_ms: 1000,
+            wait_ms: 0,
+        };
+        self.operation(None, workload, Invocation::Acquire(wish));
     }
 
     fn holds(&mut self, number: u32, fence_: u64, expires_in_ms: u64) -> &mut Self {
         let (lease, fence) = (lease(number), fence(fence_));
         let outcome = Outcome::Held { lease, fence, expires_in_ms, waited_ms: 0, replayed: false };
-        self.answered(self.index, outcome)
+        self.responded(self.index, outcome)
     }
 
     pub(super) fn acquired(&mut self, key: &str, number: u32, fence: u64) -> &mut Self {
@@ -152,29 +158,29 @@ impl Story {
     }
 
     pub(super) fn released(&mut self, number: u32) -> &mut Self {
-        self.operation(None, "story", Asked::Release { lease: lease(number) });
-        self.answered(self.index, Outcome::Ended { reason: Some(EndReason::Released) })
+        self.operation(None, "story", Invocation::Release { lease: lease(number) });
+        self.responded(self.index, Outcome::Ended { reason: Some(EndReason::Released) })
     }
 
-    /// A renewal, or the answer to whoever asked for the lease.
+    /// Adds a successful renewal, which reports the lease's remaining lifetime.
     pub(super) fn held(&mut self, number: u32, fence: u64, expires_in_ms: u64) -> &mut Self {
-        self.operation(None, "story", Asked::Renew { lease: lease(number) });
+        self.operation(None, "story", Invocation::Renew { lease: lease(number) });
         self.holds(number, fence, expires_in_ms)
     }
 
-    pub(super) fn shown(&mut self, number: u32, fence_: u64) -> &mut Self {
-        self.note(Event::Shown { lease: lease(number), fence: Some(fence(fence_)) })
+    pub(super) fn final_lease(&mut self, number: u32, fence_: u64) -> &mut Self {
+        self.record(Event::Shown { lease: lease(number), fence: Some(fence(fence_)) })
     }
 
     pub(super) fn refused(&mut self, key: &str, code: &str) -> &mut Self {
         self.acquire("story", key);
         let code = serde_json::from_value(json!(code)).unwrap();
-        self.answered(self.index, Outcome::Refused { code, reason: None })
+        self.responded(self.index, Outcome::Refused { code, reason: None })
     }
 
     pub(super) fn lost(&mut self, key: &str) -> &mut Self {
         self.acquire("story", key);
-        self.answered(self.index, Outcome::Unknown { why: "no answer".to_owned() })
+        self.responded(self.index, Outcome::Unknown { why: "no response".to_owned() })
     }
 
     pub(super) fn owners(&mut self, resource: &str, leases: &[u32]) -> &mut Self {
@@ -182,23 +188,23 @@ impl Story {
     }
 
     pub(super) fn owners_at(&mut self, index: u64, resource: &str, leases: &[u32]) -> &mut Self {
-        self.operation(Some(1), "story", Asked::Owner { resource: resource.parse().unwrap() });
+        self.operation(Some(1), "story", Invocation::Owner { resource: resource.parse().unwrap() });
         let holders = leases
             .iter()
             .map(|number| Holding { lease: lease(*number), fence: self.fence_of(*number) })
             .collect();
-        self.answered(index, Outcome::Owners { holders })
+        self.responded(index, Outcome::Owners { holders })
     }
 
     fn fence_of(&self, number: u32) -> Option<Fence> {
-        Facts::of(&self.entries).grants.get(&lease(number)).map(|grant| grant.fence)
+        HistoryIndex::of(&self.entries).grants.get(&lease(number)).map(|grant| grant.fence)
     }
 
-    /// A question to one node that is answered after so many milliseconds.
-    pub(super) fn asked_node(&mut self, node: u64, took_ms: u64) -> &mut Self {
-        self.operation(Some(node), "story", Asked::Owner { resource: "a/b".parse().unwrap() });
+    /// Adds a read from one node that takes `took_ms` milliseconds.
+    pub(super) fn read_from_node(&mut self, node: u64, took_ms: u64) -> &mut Self {
+        self.operation(Some(node), "story", Invocation::Owner { resource: "a/b".parse().unwrap() });
         self.after(took_ms - 1);
-        self.answered(self.index, Outcome::Owners { holders: Vec::new() })
+        self.responded(self.index, Outcome::Owners { holders: Vec::new() })
     }
 
     pub(super) fn probed(&mut self) -> &mut Self {
@@ -206,15 +212,15 @@ impl Story {
         self.holds(99, 99, 1000)
     }
 
-    /// A write at the target that was acknowledged; it may be missing in the ledger.
+    /// Adds an acknowledged write at the target, with or without its ledger row.
     pub(super) fn wrote(&mut self, number: u32, resource: &str, expected: u64, in_ledger: bool) -> u64 {
         let (lease, resource_) = (lease(number), resource.parse().unwrap());
         let op = self.operation(
             None,
             "story",
-            Asked::Write { resource: resource_, lease, fence: fence(1), expected },
+            Invocation::Write { resource: resource_, lease, fence: fence(1), expected },
         );
-        self.answered(self.index, Outcome::Version { version: expected + 1, by: op });
+        self.responded(self.index, Outcome::Version { version: expected + 1, by: op });
         if in_ledger {
             self.in_ledger(op, number, resource, expected + 1);
         }
@@ -224,61 +230,62 @@ impl Story {
     pub(super) fn in_ledger(&mut self, op: u64, number: u32, resource: &str, version: u64) -> &mut Self {
         self.rows += 1;
         let lease = lease(number);
-        let fence = Facts::of(&self.entries).grants[&lease].fence;
+        let fence = HistoryIndex::of(&self.entries).grants[&lease].fence;
         let resource = resource.parse().unwrap();
-        self.note(Event::Wrote(Written { row: self.rows, op, resource, version, lease, fence }))
+        self.record(Event::Wrote(LedgerRow { row: self.rows, op, resource, version, lease, fence }))
     }
 
     pub(super) fn digests(&mut self, index: u64, said: &[&str]) -> &mut Self {
         for (node, digest) in (1..).zip(said) {
-            self.note(Event::Digest { node, index, digest: (*digest).to_owned() });
+            self.record(Event::Digest { node, index, digest: (*digest).to_owned() });
         }
         self
     }
 
     pub(super) fn journal(&mut self, node: u64, digest: &str) -> &mut Self {
-        self.note(Event::Journal { node, digest: digest.to_owned() })
+        self.record(Event::Journal { node, digest: digest.to_owned() })
     }
 
-    pub(super) fn process(&mut self, node: u64, state: Process) -> &mut Self {
-        self.note(Event::Node { node, state })
+    pub(super) fn process(&mut self, node: u64, state: ProcessState) -> &mut Self {
+        self.record(Event::Node { node, state })
     }
 
     pub(super) fn fault(&mut self, number: u32, phase: FaultPhase) -> &mut Self {
-        self.note(Event::Fault { number, name: "story".to_owned(), phase, detail: String::new() })
+        self.record(Event::Fault { number, name: "story".to_owned(), phase, detail: String::new() })
     }
 
     pub(super) fn lagged(&mut self, ms: u64) -> &mut Self {
-        self.note(Event::Lagged { by_us: ms * 1000 })
+        self.record(Event::Lagged { by_us: ms * 1000 })
     }
 
-    fn stands(&mut self, intent: Intent) -> &mut Self {
+    fn returned_intent(&mut self, intent: Intent) -> &mut Self {
         self.index += 1;
-        self.note(Event::Told { revision: self.revision(self.index), events: Vec::new() });
-        self.answered(self.index, Outcome::Stands { intent, replayed: false })
+        self.record(Event::Told { revision: self.revision(self.index), events: Vec::new() });
+        self.responded(self.index, Outcome::Stands { intent, replayed: false })
     }
 
-    /// Somebody asks for an intent with a key, and is given the one of this number.
+    /// Adds a create request with `key` that returns operation `number`.
     pub(super) fn claimed(&mut self, key: &str, number: u32, state: OperationState) -> &mut Self {
-        let claim = Claim { key: key.to_owned(), run: RunId::from_bits(1), matter: "bill/1".to_owned() };
-        self.operation(None, "story", Asked::Claim(claim));
-        self.stands(intent(key, number, state))
+        let claim =
+            IntentRequest { key: key.to_owned(), run: RunId::from_bits(1), matter: "bill/1".to_owned() };
+        self.operation(None, "story", Invocation::Claim(claim));
+        self.returned_intent(intent(key, number, state))
     }
 
-    pub(super) fn begun(&mut self, number: u32, by: u32) -> &mut Self {
+    pub(super) fn started(&mut self, number: u32, by: u32) -> &mut Self {
         let intent = intent("k1", number, OperationState::Running);
         let executor = Some((RunId::from_bits(by.into()), lease(by)));
-        self.operation(None, "story", Asked::Start { intent: intent.id, lease: lease(by) });
-        self.stands(Intent { executor, ..intent })
+        self.operation(None, "story", Invocation::Start { intent: intent.id, lease: lease(by) });
+        self.returned_intent(Intent { executor, ..intent })
     }
 
     pub(super) fn finished(&mut self, number: u32, state: OperationState) -> &mut Self {
         let intent = intent("k1", number, state);
-        self.operation(None, "story", Asked::Finish { intent: intent.id, state });
-        self.stands(intent)
+        self.operation(None, "story", Invocation::Finish { intent: intent.id, state });
+        self.returned_intent(intent)
     }
 
-    pub(super) fn kept(&mut self, key: &str, number: u32, state: OperationState) -> &mut Self {
-        self.note(Event::Kept(intent(key, number, state)))
+    pub(super) fn final_intent(&mut self, key: &str, number: u32, state: OperationState) -> &mut Self {
+        self.record(Event::Kept(intent(key, number, state)))
     }
 }

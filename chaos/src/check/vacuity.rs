@@ -1,31 +1,31 @@
-//! Whether enough happened for the other verdicts to mean anything.
-use super::{Facts, Findings};
+//! Checks that a run had enough activity for the other verdicts to be meaningful.
+use super::{Findings, HistoryIndex};
 use crate::history::{FaultPhase, Outcome};
 use ringfence_protocol::body::Happening;
 
-/// What happened, counted.
+/// Event counts of a test run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Operations that were begun.
+    /// Operations invoked.
     pub operations: usize,
-    /// Leases that the log grants.
+    /// Leases granted in the log.
     pub grants: usize,
-    /// Requests that were refused, by the cluster or the target.
+    /// Requests rejected by the cluster or the target.
     pub refusals: usize,
-    /// Writes that the target refused since a newer grant had been seen.
+    /// Writes rejected by the target because of a stale fence.
     pub stale_fences: usize,
-    /// Operations of which nobody knows whether they happened.
+    /// Operations with an unknown outcome.
     pub unknown: usize,
-    /// Faults that were there.
+    /// Faults injected.
     pub faults: usize,
-    /// How often leadership moved.
+    /// Leader changes.
     pub leader_changes: usize,
 }
 
 impl Counts {
-    /// Counts a run.
+    /// Counts the events of a run.
     #[must_use]
-    pub fn of(facts: &Facts<'_>) -> Self {
+    pub fn of(facts: &HistoryIndex<'_>) -> Self {
         let mut counts = Self { operations: facts.operations.len(), ..Self::default() };
         for operation in &facts.operations {
             match operation.outcome {
@@ -45,8 +45,8 @@ impl Counts {
     }
 }
 
-/// What a run of any length has to come to.
-const LEAST: Counts = Counts {
+/// Minimum counts for a run of any duration.
+const MIN_COUNTS: Counts = Counts {
     operations: 500,
     grants: 100,
     refusals: 50,
@@ -56,24 +56,24 @@ const LEAST: Counts = Counts {
     leader_changes: 0,
 };
 
-/// Each has to have been at work.
+/// The workloads that every run must exercise.
 pub const WORKLOADS: [&str; 9] =
     ["mutex", "trees", "keepers", "late", "queue", "repeats", "register", "intents", "reads"];
-/// How many answers each has to get.
-const LEAST_ANSWERS: usize = 20;
+/// Minimum number of responses per workload.
+const MIN_RESPONSES: usize = 20;
 
-pub(super) fn enough(facts: &Facts<'_>) -> Findings {
+pub(super) fn enough(facts: &HistoryIndex<'_>) -> Findings {
     let counts = Counts::of(facts);
     let mut findings = Findings::default();
     for (name, there, least) in [
-        ("operations", counts.operations, LEAST.operations),
-        ("grants", counts.grants, LEAST.grants),
-        ("refusals", counts.refusals, LEAST.refusals),
-        ("writes refused for a stale fence", counts.stale_fences, LEAST.stale_fences),
-        ("faults", counts.faults, LEAST.faults),
+        ("operations", counts.operations, MIN_COUNTS.operations),
+        ("grants", counts.grants, MIN_COUNTS.grants),
+        ("refusals", counts.refusals, MIN_COUNTS.refusals),
+        ("writes rejected for a stale fence", counts.stale_fences, MIN_COUNTS.stale_fences),
+        ("faults", counts.faults, MIN_COUNTS.faults),
     ] {
         findings.expect(there >= least, facts.end_us, || {
-            format!("there were {there} {name}; a run with fewer than {least} proves nothing")
+            format!("the run had {there} {name}; the minimum is {least}")
         });
     }
     for workload in WORKLOADS {
@@ -82,8 +82,8 @@ pub(super) fn enough(facts: &Facts<'_>) -> Findings {
                 && !matches!(operation.outcome, None | Some(Outcome::Unknown { .. } | Outcome::Failed { .. }))
         });
         let answered = answered.count();
-        findings.expect(answered >= LEAST_ANSWERS, facts.end_us, || {
-            format!("{workload} got {answered} answers; with fewer than {LEAST_ANSWERS} it proves nothing")
+        findings.expect(answered >= MIN_RESPONSES, facts.end_us, || {
+            format!("workload {workload} received {answered} responses; the minimum is {MIN_RESPONSES}")
         });
     }
     findings
@@ -91,12 +91,12 @@ pub(super) fn enough(facts: &Facts<'_>) -> Findings {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::Story, *};
+    use super::{super::story::HistoryBuilder, *};
 
     #[test]
-    fn a_run_in_which_little_happened_fails() {
-        let mut story = Story::default();
+    fn run_with_too_little_activity_fails() {
+        let mut story = HistoryBuilder::default();
         story.granted(1, 1, "a/b exclusive").fault(1, FaultPhase::Skipped);
-        assert_eq!(story.judge(enough).len(), 5 + WORKLOADS.len());
+        assert_eq!(story.run_checker(enough).len(), 5 + WORKLOADS.len());
     }
 }

@@ -1,21 +1,20 @@
-//! Wall clocks that are wrong. Nothing that is promised hangs on them.
+//! Wall clock faults. No guarantee depends on the wall clock.
 //!
-//! A preloaded library (libfaketime) answers the node's questions for the time of day, and only these: the monotonic clock
-//! stays what it is, as it does where an operator or NTP sets a clock. No seam in the node is needed for it, so that the
-//! program that is judged is the one that is shipped.
-use super::{Scene, Struck, Trouble};
+//! libfaketime is preloaded to alter the wall clock. The monotonic clock is unaffected, as when an operator
+//! or NTP sets the time. This needs no test hook, so the shipped binary can be tested.
+use super::{FaultError, FaultResult, Scenario};
 use crate::bed::can_fake_time;
 use rand::RngExt;
 
-fn need_clocks() -> Result<(), Trouble> {
+fn need_clocks() -> Result<(), FaultError> {
     if can_fake_time() {
         return Ok(());
     }
-    Err(Trouble::Skipped("libfaketime is not installed".to_owned()))
+    Err(FaultError::Skipped("libfaketime is not installed".to_owned()))
 }
 
-/// The clock of one node jumps by seconds or hours, forward and back.
-pub(super) async fn jump(scene: &mut Scene) -> Struck {
+/// Steps one node's clock forward or backward by seconds or hours.
+pub(super) async fn jump(scene: &mut Scenario) -> FaultResult {
     need_clocks()?;
     let victim = scene.victims(1).await?[0];
     for _ in 0..scene.random.random_range(2..5) {
@@ -28,8 +27,8 @@ pub(super) async fn jump(scene: &mut Scene) -> Struck {
     Ok(())
 }
 
-/// The clocks of all nodes run at different speeds.
-pub(super) async fn drift(scene: &mut Scene) -> Struck {
+/// Runs each node's clock at a different rate.
+pub(super) async fn drift(scene: &mut Scenario) -> FaultResult {
     need_clocks()?;
     let mut speeds = Vec::new();
     for node in scene.members.clone() {

@@ -1,6 +1,6 @@
-//! Disks that are full, slow, broken, or give back something else than was written.
-use super::{Scene, Struck, Trouble, members};
-use crate::bed::{Mount, Weather};
+//! Disk faults: no free space, stalls, I/O errors and corruption.
+use super::{FaultError, FaultResult, Scenario, members};
+use crate::bed::{Mount, NetworkConditions};
 use anyhow::{Context, Result};
 use rand::RngExt;
 use std::{
@@ -10,18 +10,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a node may take to find out that its disk is damaged: it reads all of it.
-const FIND_OUT: Duration = Duration::from_secs(30);
-/// What no segment of the log that is in use has less of.
-const LEAST_USED: u64 = 4096;
+/// Maximum time for a node to detect a disk fault, which may require reading all its data.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Minimum number of written bytes for a log segment to count as in use.
+const MIN_USED_BYTES: u64 = 4096;
 
-fn mount(scene: &Scene, node: u64) -> Result<&Mount, Trouble> {
+fn mount(scene: &Scenario, node: u64) -> Result<&Mount, FaultError> {
     let mount = scene.bed.node(node)?.mount();
-    mount.ok_or_else(|| Trouble::Skipped(format!("node {node} has no file system of its own")))
+    mount.ok_or_else(|| FaultError::Skipped(format!("node {node} has no dedicated file system")))
 }
 
-/// One disk, or those of a majority.
-pub(super) async fn full(scene: &mut Scene) -> Struck {
+/// Fills the disks of one or two nodes.
+pub(super) async fn full(scene: &mut Scenario) -> FaultResult {
     let count = scene.random.random_range(1..=2);
     let victims = scene.victims(count).await?;
     for node in &victims {
@@ -32,8 +32,8 @@ pub(super) async fn full(scene: &mut Scene) -> Struck {
     Ok(())
 }
 
-/// Every write and fsync of one node waits, again and again.
-pub(super) async fn slow(scene: &mut Scene) -> Struck {
+/// Repeatedly stalls all writes and fsyncs of one node.
+pub(super) async fn slow(scene: &mut Scenario) -> FaultResult {
     let victim = scene.victims(1).await?[0];
     mount(scene, victim)?;
     scene.installed(&format!("node {victim}"));
@@ -48,13 +48,14 @@ pub(super) async fn slow(scene: &mut Scene) -> Struck {
     Ok(())
 }
 
-/// The next write or fsync of one node fails. The node has to end; its disk is put right before it starts again.
-pub(super) async fn failing(scene: &mut Scene) -> Struck {
+/// Fails the next write or fsync of one node, which must then exit. Repairs the disk before the node
+/// restarts.
+pub(super) async fn failing(scene: &mut Scenario) -> FaultResult {
     let victim = scene.victims(1).await?[0];
     mount(scene, victim)?.fail()?;
     scene.installed(&format!("node {victim}"));
-    if !scene.bed.has_ended(victim, FIND_OUT).await? {
-        scene.unexpected(&format!("node {victim} goes on with a disk that takes nothing"));
+    if !scene.bed.wait_for_exit(victim, DETECTION_TIMEOUT).await? {
+        scene.unexpected(&format!("node {victim} kept running after its disk failed"));
         scene.bed.kill(victim)?;
     }
     scene.hold(0, 1000).await;
@@ -62,7 +63,7 @@ pub(super) async fn failing(scene: &mut Scene) -> Struck {
     Ok(())
 }
 
-/// The segment of the log that was written last, and where its last byte is.
+/// Returns the newest log segment in use, its contents and the offset of its last nonzero byte.
 fn last_written(data: &Path) -> Result<(PathBuf, Vec<u8>, u64)> {
     let mut segments: Vec<_> =
         fs::read_dir(data.join("log"))?.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
@@ -71,91 +72,93 @@ fn last_written(data: &Path) -> Result<(PathBuf, Vec<u8>, u64)> {
     for segment in segments.into_iter().rev() {
         let bytes = fs::read(&segment)?;
         let last = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
-        if last > LEAST_USED {
+        if last > MIN_USED_BYTES {
             return Ok((segment, bytes, last));
         }
     }
-    anyhow::bail!("{} has no log that is in use", data.display())
+    anyhow::bail!("{} contains no log segment in use", data.display())
 }
 
-/// How much of a segment is looked at for what was added.
-const ADDED: usize = 1 << 20;
+/// Number of bytes to scan for appended data.
+const SCAN_BYTES: usize = 1 << 20;
 
-/// The last byte that was written behind this one.
-fn written_behind(segment: &Path, byte: u64) -> Result<Option<u64>> {
-    let mut added = vec![0; ADDED];
+/// Returns the offset of the last nonzero byte after `byte`, if any.
+fn last_written_after(segment: &Path, byte: u64) -> Result<Option<u64>> {
+    let mut added = vec![0; SCAN_BYTES];
     let read = fs::File::open(segment)?.read_at(&mut added, byte + 1)?;
     let last = added[..read].iter().rposition(|byte| *byte != 0);
     Ok(last.map(|last| byte + 1 + last as u64))
 }
 
-/// How long a follower is waited for to write something that nobody hears of.
-const UNHEARD: Duration = Duration::from_secs(3);
+/// Maximum time to wait for a partitioned follower to write unacknowledged data.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A node loses its power while it writes: of what it wrote last only the beginning is on the disk.
+/// Simulates power loss during a write, leaving only a prefix of the write on disk.
 ///
-/// What it had acknowledged must be there, as its disk has promised: so it is cut off first, goes on to take in what it
-/// hears, and loses only some of what it wrote since.
-pub(super) async fn torn_tail(scene: &mut Scene) -> Struck {
+/// Acknowledged data was synced and must survive. The follower's outgoing traffic is therefore blocked first,
+/// and only data that it appends afterwards is torn.
+pub(super) async fn torn_tail(scene: &mut Scenario) -> FaultResult {
     if !scene.bed.can_lose_packets() {
-        return Err(Trouble::Skipped(
-            "a node can lose its power in a namespace only, which takes root".to_owned(),
+        return Err(FaultError::Skipped(
+            "simulating power loss requires root and a testbed without relays".to_owned(),
         ));
     }
     let victim = scene.follower().await?;
     let data = scene.bed.node(victim)?.data_dir().to_owned();
     let (segment, _, known) = last_written(&data)?;
-    // While it stands still nothing is written. Whatever it does afterwards nobody hears of.
+    // Pause the node so that it writes nothing until the partition blocks its acknowledgements.
     scene.bed.pause(victim, true)?;
-    let heard = written_behind(&segment, known)?.unwrap_or(known);
+    let heard = last_written_after(&segment, known)?.unwrap_or(known);
     // A write that is torn was never synced, so the watermark cannot have passed it.
     let watermark = data.join("log-watermark");
     let before = fs::read(&watermark).unwrap_or_default();
     let others = scene.members.iter().filter(|node| **node != victim);
     let cut = others.map(|node| (victim, *node)).collect();
-    scene.set_weather(&Weather { cut, ..Weather::default() })?;
+    scene.set_network(&NetworkConditions { cut, ..NetworkConditions::default() })?;
     scene.bed.pause(victim, false)?;
     let started = Instant::now();
     let last = loop {
-        if let Some(last) = written_behind(&segment, heard)? {
+        if let Some(last) = last_written_after(&segment, heard)? {
             break last;
         }
-        if started.elapsed() > UNHEARD {
-            return Err(anyhow::anyhow!("node {victim} wrote nothing more").into());
+        if started.elapsed() > APPEND_TIMEOUT {
+            return Err(anyhow::anyhow!("node {victim} did not append to its log after the partition").into());
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     };
     scene.bed.lose_power(victim)?;
-    let last = written_behind(&segment, heard)?.unwrap_or(last);
+    let last = last_written_after(&segment, heard)?.unwrap_or(last);
     let from = scene.random.random_range(heard + 1..=last);
-    let zeros = vec![0; usize::try_from(last + 1 - from).context("a few bytes")?];
+    let zeros =
+        vec![0; usize::try_from(last + 1 - from).context("the torn write's length does not fit in usize")?];
     fs::File::options().write(true).open(segment)?.write_all_at(&zeros, from)?;
     fs::write(watermark, before)?;
-    scene.installed(&format!("node {victim} has {} of the last {} bytes", from - heard, last - heard));
+    scene.installed(&format!("node {victim} kept {} of the last {} bytes", from - heard, last - heard));
     Ok(())
 }
 
-/// A record of the log ends with a mark of at most 15 bytes that says what its checksum says too: a change in there does no harm,
-/// and need not be noticed.
-const BEYOND_A_MARK: u64 = 16;
+/// Distance between the two flipped bits, in bytes. A log record ends with a trailer of up to 15 bytes that
+/// is redundant with its checksum, so corruption there is harmless and may go undetected.
+const FLIP_DISTANCE_BYTES: u64 = 16;
 
-/// Two bits of a node's log are others when it starts again, at least one of which counts. It has to notice, and is replaced.
-pub(super) async fn flipped_bit(scene: &mut Scene) -> Struck {
+/// Flips two bits in a stopped follower's log, at least one outside a record trailer. The node must detect
+/// the corruption on restart, and is then replaced.
+pub(super) async fn flipped_bit(scene: &mut Scenario) -> FaultResult {
     scene.need_spare()?;
     let victim = scene.follower().await?;
     scene.bed.kill(victim)?;
     let (segment, bytes, last) = last_written(scene.bed.node(victim)?.data_dir())?;
     let at = scene.random.random_range(last / 4..last / 2);
     let log = fs::File::options().write(true).open(segment)?;
-    for at in [at, at + BEYOND_A_MARK] {
-        let flipped =
-            bytes[usize::try_from(at).context("an offset")?] ^ (1 << scene.random.random_range(0..8));
+    for at in [at, at + FLIP_DISTANCE_BYTES] {
+        let flipped = bytes[usize::try_from(at).context("the segment offset does not fit in usize")?]
+            ^ (1 << scene.random.random_range(0..8));
         log.write_all_at(&[flipped], at)?;
     }
     scene.bed.start_node(victim)?;
     scene.installed(&format!("node {victim}, byte {at} of its log"));
-    if !scene.bed.has_ended(victim, FIND_OUT).await? {
-        scene.unexpected(&format!("node {victim} goes on with a log that was changed at byte {at}"));
+    if !scene.bed.wait_for_exit(victim, DETECTION_TIMEOUT).await? {
+        scene.unexpected(&format!("node {victim} kept running with a log corrupted at byte {at}"));
         scene.bed.kill(victim)?;
     }
     members::replace(scene, victim).await

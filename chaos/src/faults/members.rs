@@ -1,5 +1,5 @@
-//! Nodes that come and go on purpose, leadership that moves, and the next life of the cluster.
-use super::{Scene, Struck, Trouble};
+//! Membership changes, leadership transfers, rolling restarts and restores.
+use super::{FaultError, FaultResult, Scenario};
 use anyhow::{Context, Result, ensure};
 use rand::RngExt;
 use ringfence_protocol::body::AddMember;
@@ -8,12 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a change of the members may take with all its tries.
-const CHANGE_LIMIT: Duration = Duration::from_secs(30);
+/// Timeout of a membership change, including retries.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Takes a node in that was never part of the cluster.
-async fn take_in(scene: &mut Scene) -> Result<u64> {
-    let node = scene.spares.pop().context("no node is left")?;
+/// Starts a spare node and adds it as a voter.
+async fn add_spare(scene: &mut Scenario) -> Result<u64> {
+    let node = scene.spares.pop().context("no spare node remains")?;
     scene.bed.start_node(node)?;
     let wish = AddMember { id: node, peer: scene.bed.peer(node), learner: false };
     let operator = scene.stage.access.operator()?;
@@ -21,8 +21,8 @@ async fn take_in(scene: &mut Scene) -> Result<u64> {
     loop {
         match operator.add_member(&wish).await {
             Ok(added) if added.body.voter => break,
-            Err(error) if started.elapsed() > CHANGE_LIMIT => {
-                return Err(error).context("a node can't be added");
+            Err(error) if started.elapsed() > CHANGE_TIMEOUT => {
+                return Err(error).context("failed to add a member");
             }
             Ok(_) | Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
@@ -31,57 +31,60 @@ async fn take_in(scene: &mut Scene) -> Result<u64> {
     Ok(node)
 }
 
-/// Takes a node out, whether it lives or not.
-async fn take_out(scene: &mut Scene, node: u64) -> Result<()> {
-    // It is not to come back when everything is healed, whatever comes of the request.
+/// Removes a member and kills it if it is running.
+async fn remove_node(scene: &mut Scenario, node: u64) -> Result<()> {
+    // Healing must not restart this node, even if the request fails.
     scene.set_members(|members| members.retain(|member| *member != node));
     let operator = scene.stage.access.operator()?;
     let started = Instant::now();
     while let Err(error) = operator.remove_member(node).await {
-        ensure!(started.elapsed() < CHANGE_LIMIT, "node {node} can't be removed: {error}");
+        ensure!(started.elapsed() < CHANGE_TIMEOUT, "failed to remove node {node}: {error}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     scene.bed.kill(node)
 }
 
-/// Another node for one that is lost.
-pub(super) async fn replace(scene: &mut Scene, lost: u64) -> Struck {
-    take_out(scene, lost).await?;
-    take_in(scene).await?;
+/// Replaces a failed member with a spare node.
+pub(super) async fn replace(scene: &mut Scenario, lost: u64) -> FaultResult {
+    remove_node(scene, lost).await?;
+    add_spare(scene).await?;
     Ok(())
 }
 
-/// One node comes, then another one goes, the leader as often as not.
-pub(super) async fn exchange(scene: &mut Scene) -> Struck {
+/// Adds a node and then removes another, with a bias towards the leader.
+pub(super) async fn exchange(scene: &mut Scenario) -> FaultResult {
     scene.need_spare()?;
     let goes = scene.victims(1).await?[0];
-    scene.installed(&format!("node {} for node {goes}", scene.spares.last().copied().unwrap_or_default()));
-    take_in(scene).await?;
+    scene.installed(&format!(
+        "node {} replaces node {goes}",
+        scene.spares.last().copied().unwrap_or_default()
+    ));
+    add_spare(scene).await?;
     scene.hold(0, 1000).await;
-    take_out(scene, goes).await?;
+    remove_node(scene, goes).await?;
     Ok(())
 }
 
-/// Leadership is handed over again and again.
-pub(super) async fn hand_over(scene: &mut Scene) -> Struck {
+/// Transfers leadership repeatedly.
+pub(super) async fn transfer_leadership(scene: &mut Scenario) -> FaultResult {
     let operator = scene.stage.access.operator()?;
-    scene.installed("again and again");
+    scene.installed("repeated leadership transfers");
     for _ in 0..scene.random.random_range(4..12) {
         let next = scene.follower().await?;
-        // Whether it takes it on or not: somebody has to lead afterwards.
+        // The transfer may fail, as long as the cluster has a leader afterwards.
         drop(operator.move_leader(next).await);
         scene.hold(50, 600).await;
     }
     Ok(())
 }
 
-/// Each node is stopped as an operator does it, and started again.
-pub(super) async fn rolling_restart(scene: &mut Scene) -> Struck {
-    scene.installed("one node after the other");
+/// Gracefully stops and restarts each node in turn.
+pub(super) async fn rolling_restart(scene: &mut Scenario) -> FaultResult {
+    scene.installed("one node at a time");
     for node in scene.members.clone() {
         scene.bed.terminate(node).await?;
         scene.bed.start_node(node)?;
-        scene.answering(&[node]).await?;
+        scene.wait_until_responsive(&[node]).await?;
         scene.leader().await?;
         // During an upgrade, this is the time that each mix of versions runs under load.
         scene.hold(1000, 3000).await;
@@ -89,20 +92,24 @@ pub(super) async fn rolling_restart(scene: &mut Scene) -> Struck {
     Ok(())
 }
 
-/// A backup is taken under load. A little later all nodes are lost at once, and others begin the next life from it.
-pub(super) async fn restore(scene: &mut Scene) -> Struck {
+/// Takes a backup under load, kills all nodes shortly afterwards, and restores a new incarnation on spare
+/// nodes.
+pub(super) async fn restore(scene: &mut Scenario) -> FaultResult {
     let count = scene.members.len();
     if scene.spares.len() < count {
-        return Err(Trouble::Skipped(format!("{count} nodes are needed that were never part of it")));
+        return Err(FaultError::Skipped(format!("a restore requires {count} spare nodes")));
     }
-    let backup = scene.bed.folder().join("backup");
-    fs::write(&backup, scene.stage.access.operator()?.backup().await.context("no backup")?.body)?;
+    let backup = scene.bed.root_dir().join("backup");
+    fs::write(
+        &backup,
+        scene.stage.access.operator()?.backup().await.context("failed to take a backup")?.body,
+    )?;
     scene.hold(500, 2000).await;
     scene.installed("all nodes are lost");
     for node in scene.members.clone() {
         scene.bed.kill(node)?;
     }
-    let first = scene.spares.pop().context("no node is left")?;
+    let first = scene.spares.pop().context("no spare node remains")?;
     let config = scene.bed.node(first)?.config().to_owned();
     let mut command = tokio::process::Command::from(scene.bed.ringfence());
     let restored =
@@ -110,14 +117,18 @@ pub(super) async fn restore(scene: &mut Scene) -> Struck {
     ensure_restored(&restored)?;
     scene.bed.start_node(first)?;
     scene.set_members(|members| *members = vec![first]);
-    scene.stage.access.renew().await?;
+    scene.stage.access.issue_credential().await?;
     for _ in 1..count {
-        take_in(scene).await?;
+        add_spare(scene).await?;
     }
     Ok(())
 }
 
 fn ensure_restored(restored: &std::process::Output) -> Result<()> {
-    ensure!(restored.status.success(), "no restore: {}", String::from_utf8_lossy(&restored.stderr));
+    ensure!(
+        restored.status.success(),
+        "failed to restore the backup: {}",
+        String::from_utf8_lossy(&restored.stderr)
+    );
     Ok(())
 }

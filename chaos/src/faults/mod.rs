@@ -1,8 +1,8 @@
-//! What is done to the cluster and to those who use it.
+//! Fault injection for the cluster and its clients.
 //!
-//! A fault is *installed*, *skipped* where it can't be had here, or *indeterminate* where it may be there in part; in the
-//! end everything is undone ([`Scene::heal`]), whatever came of it. A fault that can't be installed proves nothing
-//! about ringfence, neither good nor bad.
+//! A fault is *installed* if it took effect, *skipped* if the testbed does not support it, or *indeterminate*
+//! if injection failed partway. [`Scenario::heal`] reverts it in every case. A fault that could not be injected
+//! is no evidence for or against ringfence.
 mod clocks;
 mod disks;
 mod members;
@@ -11,9 +11,9 @@ mod processes;
 mod replication;
 
 use crate::{
-    bed::{Bed, Plan, Weather, can_fake_time, can_mount},
+    bed::{NetworkConditions, Testbed, TestbedConfig, can_fake_time, can_mount},
     history::{Event, FaultPhase},
-    workload::Stage,
+    workload::RunContext,
 };
 use anyhow::Result;
 use rand::{RngExt, rngs::SmallRng, seq::SliceRandom};
@@ -22,31 +22,31 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a program may take to start here, where much else is going on.
-const START_LIMIT: Duration = Duration::from_secs(60);
+/// Maximum time for a node to start on a busy machine.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why a fault isn't there.
+/// The reason a fault was not injected.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Trouble {
-    /// It can't be had on this machine.
+pub(crate) enum FaultError {
+    /// The testbed does not support the fault.
     #[error("{0}")]
     Skipped(String),
-    /// The judge failed on the way.
+    /// The harness failed during injection.
     #[error("{0:#}")]
     Broken(#[from] anyhow::Error),
 }
 
-impl From<std::io::Error> for Trouble {
+impl From<std::io::Error> for FaultError {
     fn from(error: std::io::Error) -> Self {
         Self::Broken(error.into())
     }
 }
 
-type Struck = Result<(), Trouble>;
+type FaultResult = Result<(), FaultError>;
 
 macro_rules! faults {
     ($( $name:ident = $text:literal, $what:literal; )*) => {
-        /// Everything that can be done to a cluster.
+        /// A fault that the harness can inject.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
         pub(crate) enum Fault {
             $( #[doc = $what] #[value(name = $text)] $name, )*
@@ -63,59 +63,63 @@ macro_rules! faults {
 }
 
 faults! {
-    KillOne = "kill-one", "kill -9 of one node, the leader as often as not";
-    KillMajority = "kill-majority", "kill -9 of a majority at the same time";
-    KillAll = "kill-all", "kill -9 of all nodes at the same time";
-    PauseLeader = "pause-leader", "SIGSTOP of the leader, for longer than an election and a lease";
-    PauseMajority = "pause-majority", "SIGSTOP of a majority, for longer than a lease";
-    CutLeader = "cut-leader", "the leader can't reach the others, nor they it";
-    CutHalves = "cut-halves", "a majority on one side, a minority on the other";
-    CutOneWay = "cut-one-way", "nothing of one node reaches the others; what they say reaches it";
-    CutBridge = "cut-bridge", "two nodes can't reach each other; a third one reaches both";
-    Flapping = "flapping", "a node is cut off and back again every few hundred milliseconds";
-    Loss = "loss", "a part of all packets between nodes is lost";
-    Delay = "delay", "everything that nodes say to each other is late";
-    ClockJump = "clock-jump", "the wall clock of one node jumps by seconds or hours, forward and back";
-    ClockDrift = "clock-drift", "the wall clocks of all nodes run at different speeds";
-    FullDisk = "full-disk", "the disk of one node, or those of two, have no space left";
-    SlowDisk = "slow-disk", "writes and fsyncs of one node wait for up to 800 ms, again and again";
-    FailingDisk = "failing-disk", "the next write or fsync of one node fails";
-    TornTail = "torn-tail", "a follower loses its power, and its last write is on the disk in part only";
-    FlippedBit = "flipped-bit", "kill -9 of a follower whose log has another bit when it starts again";
-    ExchangeNodes = "exchange-nodes", "a new node is added, another one removed";
-    HandOver = "hand-over", "leadership is handed over again and again";
-    RollingRestart = "rolling-restart", "every node is stopped and started, one after the other";
-    Restore = "restore", "a backup under load, the loss of all nodes, and a restore";
-    LargeEntries = "large-entries", "a follower misses megabytes of large log entries and has to catch up";
-    LimitedBandwidth = "limited-bandwidth", "the same over links of 8 Mbit/s";
-    DirectoryRollback = "directory-rollback", "a follower restarts from an older copy of its data directory";
-    LostAnswers = "lost-answers", "clients lose answers to what was done; requests arrive twice";
+    KillOne = "kill-one", "kill one node with SIGKILL, with a bias towards the leader";
+    KillMajority = "kill-majority", "kill a majority with SIGKILL at the same time";
+    KillAll = "kill-all", "kill all nodes with SIGKILL at the same time";
+    PauseLeader = "pause-leader", "pause the leader with SIGSTOP for longer than an election and a lease TTL";
+    PauseMajority = "pause-majority", "pause a majority with SIGSTOP for longer than a lease TTL";
+    CutLeader = "cut-leader", "partition the leader from all other nodes";
+    CutHalves = "cut-halves", "partition the cluster into a majority and a minority";
+    CutOneWay = "cut-one-way", "block only the outgoing peer traffic of one node";
+    CutBridge = "cut-bridge", "partition the cluster, leaving one node connected to both sides";
+    Flapping = "flapping", "partition and reconnect one node every few hundred milliseconds";
+    Loss = "loss", "drop a fraction of the packets between nodes";
+    Delay = "delay", "delay all traffic between nodes";
+    ClockJump = "clock-jump", "step one node's wall clock forward or backward by seconds or hours";
+    ClockDrift = "clock-drift", "run each node's wall clock at a different rate";
+    FullDisk = "full-disk", "fill the disks of one or two nodes";
+    SlowDisk = "slow-disk", "repeatedly stall one node's writes and fsyncs for up to 800 ms";
+    FailingDisk = "failing-disk", "fail the next write or fsync of one node";
+    TornTail = "torn-tail", "simulate a power loss that tears a follower's last write";
+    FlippedBit = "flipped-bit", "kill a follower, flip bits in its log and restart it";
+    ExchangeNodes = "exchange-nodes", "add a new node and remove another";
+    HandOver = "hand-over", "transfer leadership repeatedly";
+    RollingRestart = "rolling-restart", "restart each node in turn";
+    Restore = "restore", "take a backup under load, kill all nodes and restore";
+    LargeEntries = "large-entries", "make a follower catch up on megabytes of large log entries";
+    LimitedBandwidth = "limited-bandwidth", "run large-entries over 8 Mbit/s links";
+    DirectoryRollback = "directory-rollback", "restart a follower from an older copy of its data directory";
+    LostAnswers = "lost-answers", "drop responses to clients and duplicate their requests";
 }
 
-/// All that a fault can reach.
-pub(crate) struct Scene {
-    pub(crate) bed: Bed,
-    pub(crate) stage: Arc<Stage>,
+/// The testbed and run state that faults act on.
+pub(crate) struct Scenario {
+    pub(crate) bed: Testbed,
+    pub(crate) stage: Arc<RunContext>,
     pub(crate) random: SmallRng,
-    /// Those that are to be there in the end.
+    /// Nodes that must be running after healing.
     pub(crate) members: Vec<u64>,
-    /// Those that were never part of the cluster.
+    /// Nodes that have never been members.
     spares: Vec<u64>,
     number: u32,
     name: &'static str,
 }
 
 impl Fault {
-    /// What the bed has to be like for it.
-    pub(crate) fn bed(self) -> Plan {
-        let plan = Plan::default();
+    /// Returns the testbed configuration that this fault requires.
+    pub(crate) fn testbed_config(self) -> TestbedConfig {
+        let plan = TestbedConfig::default();
         match self {
-            Self::LimitedBandwidth | Self::Delay => Plan { relayed: true, ..plan },
-            // Where it can't be had, the fault says so.
-            Self::ClockJump | Self::ClockDrift => Plan { clocks: can_fake_time(), ..plan },
-            Self::FullDisk | Self::SlowDisk | Self::FailingDisk => Plan { disks: can_mount(), ..plan },
-            Self::FlippedBit | Self::DirectoryRollback | Self::ExchangeNodes => Plan { spares: 10, ..plan },
-            Self::Restore => Plan { spares: 15, ..plan },
+            Self::LimitedBandwidth | Self::Delay => TestbedConfig { relayed: true, ..plan },
+            // If the feature is unavailable, the fault reports itself as skipped.
+            Self::ClockJump | Self::ClockDrift => TestbedConfig { clocks: can_fake_time(), ..plan },
+            Self::FullDisk | Self::SlowDisk | Self::FailingDisk => {
+                TestbedConfig { disks: can_mount(), ..plan }
+            }
+            Self::FlippedBit | Self::DirectoryRollback | Self::ExchangeNodes => {
+                TestbedConfig { spares: 10, ..plan }
+            }
+            Self::Restore => TestbedConfig { spares: 15, ..plan },
             Self::KillOne
             | Self::KillMajority
             | Self::KillAll
@@ -135,14 +139,14 @@ impl Fault {
         }
     }
 
-    async fn strike(self, scene: &mut Scene) -> Struck {
+    async fn inject(self, scene: &mut Scenario) -> FaultResult {
         match self {
             Self::KillOne => processes::kill(scene, 1).await,
             Self::KillMajority => processes::kill(scene, scene.majority()).await,
             Self::KillAll => processes::kill(scene, scene.members.len()).await,
             Self::PauseLeader => processes::pause(scene, 1).await,
             Self::PauseMajority => processes::pause(scene, scene.majority()).await,
-            Self::CutLeader => network::leader_alone(scene).await,
+            Self::CutLeader => network::isolate_leader(scene).await,
             Self::CutHalves => network::halves(scene).await,
             Self::CutOneWay => network::one_way(scene).await,
             Self::CutBridge => network::bridge(scene).await,
@@ -157,7 +161,7 @@ impl Fault {
             Self::TornTail => disks::torn_tail(scene).await,
             Self::FlippedBit => disks::flipped_bit(scene).await,
             Self::ExchangeNodes => members::exchange(scene).await,
-            Self::HandOver => members::hand_over(scene).await,
+            Self::HandOver => members::transfer_leadership(scene).await,
             Self::RollingRestart => members::rolling_restart(scene).await,
             Self::LargeEntries => replication::large_entries(scene).await,
             Self::LimitedBandwidth => replication::limited_bandwidth(scene).await,
@@ -167,7 +171,7 @@ impl Fault {
                 let mishaps = &scene.stage.access.mishaps;
                 mishaps.lost.store(250, Ordering::Relaxed);
                 mishaps.doubled.store(150, Ordering::Relaxed);
-                scene.installed("25 % of answers are lost, 15 % of requests arrive twice");
+                scene.installed("25 % of responses dropped, 15 % of requests duplicated");
                 scene.hold(2000, 5000).await;
                 Ok(())
             }
@@ -175,32 +179,32 @@ impl Fault {
     }
 }
 
-impl Scene {
-    pub(crate) fn new(bed: Bed, stage: Arc<Stage>, members: Vec<u64>) -> Self {
-        let random = stage.chance(0);
+impl Scenario {
+    pub(crate) fn new(bed: Testbed, stage: Arc<RunContext>, members: Vec<u64>) -> Self {
+        let random = stage.rng_for(0);
         let spares = bed.ids().into_iter().filter(|id| !members.contains(id)).rev().collect();
         Self { bed, stage, random, members, spares, number: 0, name: "" }
     }
 
-    fn note(&self, phase: FaultPhase, detail: &str) {
+    fn record_phase(&self, phase: FaultPhase, detail: &str) {
         let (number, name, detail) = (self.number, self.name.to_owned(), detail.to_owned());
-        self.stage.recorder.note(Event::Fault { number, name, phase, detail });
+        self.stage.recorder.record(Event::Fault { number, name, phase, detail });
     }
 
-    /// The fault is there from now on.
+    /// Records that the fault is now active.
     fn installed(&self, detail: &str) {
-        self.note(FaultPhase::Installed, detail);
+        self.record_phase(FaultPhase::Installed, detail);
     }
 
-    /// Leaves everything as it is for a while.
+    /// Keeps the current conditions for a random time in the given range.
     async fn hold(&mut self, least_ms: u64, most_ms: u64) {
         let time = self.random.random_range(least_ms..=most_ms);
         tokio::time::sleep(Duration::from_millis(time)).await;
     }
 
     async fn leader(&self) -> Result<u64> {
-        let status = self.stage.access.settled(&self.members).await?;
-        status.leader.ok_or_else(|| anyhow::anyhow!("there is no leader"))
+        let status = self.stage.access.wait_for_leader(&self.members).await?;
+        status.leader.ok_or_else(|| anyhow::anyhow!("the cluster has no leader"))
     }
 
     fn set_members(&mut self, change: impl FnOnce(&mut Vec<u64>)) {
@@ -208,33 +212,33 @@ impl Scene {
         self.stage.access.set_members(&self.members);
     }
 
-    /// So many that the rest can't decide anything.
+    /// Returns the quorum size.
     const fn majority(&self) -> usize {
         self.members.len() / 2 + 1
     }
 
-    /// A member that doesn't lead.
+    /// Picks a random follower.
     async fn follower(&mut self) -> Result<u64> {
         let leader = self.leader().await?;
         let followers: Vec<_> = self.members.iter().copied().filter(|node| *node != leader).collect();
         Ok(followers[self.random.random_range(0..followers.len())])
     }
 
-    fn need_spare(&self) -> Struck {
+    fn need_spare(&self) -> FaultResult {
         match self.spares.is_empty() {
-            true => Err(Trouble::Skipped("no node is left that was never part of it".to_owned())),
+            true => Err(FaultError::Skipped("no spare node remains".to_owned())),
             false => Ok(()),
         }
     }
 
-    /// Waits until the processes of these nodes answer, whatever they have to say.
-    async fn answering(&self, nodes: &[u64]) -> Result<()> {
+    /// Waits until each of the nodes responds to a status request.
+    async fn wait_until_responsive(&self, nodes: &[u64]) -> Result<()> {
         let started = Instant::now();
         for node in nodes {
-            while self.stage.access.seen_by(*node).await.is_none() {
+            while self.stage.access.node_status(*node).await.is_none() {
                 anyhow::ensure!(
-                    started.elapsed() < START_LIMIT,
-                    "node {node} does not answer after its start"
+                    started.elapsed() < START_TIMEOUT,
+                    "node {node} did not respond after starting"
                 );
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -242,12 +246,12 @@ impl Scene {
         Ok(())
     }
 
-    /// Something that no node may do, seen by a fault itself.
+    /// Records a violation observed by a fault injector.
     fn unexpected(&self, what: &str) {
-        self.stage.recorder.note(Event::Unexpected { what: what.to_owned() });
+        self.stage.recorder.record(Event::Unexpected { what: what.to_owned() });
     }
 
-    /// So many members in any order; the leader comes first as often as not.
+    /// Picks `count` random members. The leader is moved to the front with probability 0.5.
     async fn victims(&mut self, count: usize) -> Result<Vec<u64>> {
         let leader = self.leader().await?;
         let mut nodes = self.members.clone();
@@ -260,23 +264,25 @@ impl Scene {
         Ok(nodes)
     }
 
-    /// Has a fault strike, and takes it back. Gives back whether it was there.
-    pub(crate) async fn play(&mut self, fault: Fault) -> Result<bool> {
+    /// Injects a fault and heals it. Returns whether the injection succeeded.
+    pub(crate) async fn run_fault(&mut self, fault: Fault) -> Result<bool> {
         self.number += 1;
         self.name = fault.name();
-        let struck = fault.strike(self).await;
+        let struck = fault.inject(self).await;
         match &struck {
             Ok(()) => {}
-            Err(Trouble::Skipped(why)) => self.note(FaultPhase::Skipped, why),
-            Err(Trouble::Broken(error)) => self.note(FaultPhase::Indeterminate, &format!("{error:#}")),
+            Err(FaultError::Skipped(why)) => self.record_phase(FaultPhase::Skipped, why),
+            Err(FaultError::Broken(error)) => {
+                self.record_phase(FaultPhase::Indeterminate, &format!("{error:#}"));
+            }
         }
         self.heal()?;
-        // From here on the cluster itself is waited for, no more its programs.
-        if let Err(error) = self.answering(&self.members).await {
+        // Wait for the processes first, so that recovery time excludes their startup.
+        if let Err(error) = self.wait_until_responsive(&self.members).await {
             self.unexpected(&error.to_string());
         }
-        if !matches!(struck, Err(Trouble::Skipped(_))) {
-            self.note(FaultPhase::Undone, "");
+        if !matches!(struck, Err(FaultError::Skipped(_))) {
+            self.record_phase(FaultPhase::Undone, "");
         }
         Ok(struck.is_ok())
     }
@@ -291,16 +297,17 @@ impl Scene {
         lowest
     }
 
-    /// Whether all processes are as they were left here. Says what those wrote last that are not.
-    pub(crate) async fn all_well(&mut self) -> Result<bool> {
-        let ended = self.bed.ended_by_themselves()?;
+    /// Returns whether no node exited unexpectedly and the members agree on a leader. Prints the log tail of
+    /// each exited node.
+    pub(crate) async fn is_healthy(&mut self) -> Result<bool> {
+        let ended = self.bed.unexpected_exits()?;
         for (node, last) in &ended {
-            crate::say(&format!("node {node} has ended by itself: {last}"));
+            crate::print_progress(&format!("node {node} exited unexpectedly: {last}"));
         }
-        Ok(ended.is_empty() && self.stage.access.settled(&self.members).await.is_ok())
+        Ok(ended.is_empty() && self.stage.access.wait_for_leader(&self.members).await.is_ok())
     }
 
-    /// Takes back all that can be taken back.
+    /// Reverts all reversible faults.
     fn heal(&mut self) -> Result<()> {
         let mishaps = &self.stage.access.mishaps;
         mishaps.lost.store(0, Ordering::Relaxed);
@@ -308,7 +315,7 @@ impl Scene {
         self.bed.heal(&self.members)
     }
 
-    fn set_weather(&mut self, weather: &Weather) -> Result<()> {
-        self.bed.set_weather(weather)
+    fn set_network(&mut self, weather: &NetworkConditions) -> Result<()> {
+        self.bed.set_network(weather)
     }
 }

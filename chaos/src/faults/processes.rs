@@ -1,8 +1,8 @@
-//! Processes that are killed, and that stand still.
-use super::{Scene, Struck};
+//! Process faults: crashes and pauses.
+use super::{FaultResult, Scenario};
 
-/// `SIGKILL` for so many nodes at the same moment.
-pub(super) async fn kill(scene: &mut Scene, count: usize) -> Struck {
+/// Sends `SIGKILL` to `count` nodes at the same time.
+pub(super) async fn kill(scene: &mut Scenario, count: usize) -> FaultResult {
     let victims = scene.victims(count).await?;
     for node in &victims {
         scene.bed.kill(*node)?;
@@ -12,8 +12,8 @@ pub(super) async fn kill(scene: &mut Scene, count: usize) -> Struck {
     Ok(())
 }
 
-/// `SIGSTOP` for so many nodes, the leader among them, for longer than any lease here lives unrenewed.
-pub(super) async fn pause(scene: &mut Scene, count: usize) -> Struck {
+/// Pauses `count` nodes, including the leader, with `SIGSTOP` for longer than the workloads' short TTLs.
+pub(super) async fn pause(scene: &mut Scenario, count: usize) -> FaultResult {
     let leader = scene.leader().await?;
     let others = scene.members.iter().copied().filter(|node| *node != leader);
     let victims: Vec<_> = std::iter::once(leader).chain(others).take(count).collect();

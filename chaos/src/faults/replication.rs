@@ -1,6 +1,6 @@
 //! Faults that make it hard for a follower to catch up.
-use super::{Scene, Struck, Trouble, members};
-use crate::bed::Weather;
+use super::{FaultError, FaultResult, Scenario, members};
+use crate::bed::NetworkConditions;
 use anyhow::Context;
 use ringfence_protocol::body::CreateOperation;
 use std::{
@@ -15,7 +15,7 @@ const LARGE_ENTRIES: usize = 15;
 const ENTRY_BYTES: usize = 200_000;
 
 /// Waits until a follower has applied what the leader has now, or reports a rollback. Returns `true` for a rollback.
-async fn recover(scene: &Scene, leader: u64, follower: u64) -> anyhow::Result<bool> {
+async fn recover(scene: &Scenario, leader: u64, follower: u64) -> anyhow::Result<bool> {
     let access = &scene.stage.access;
     let target = access.metric(leader, APPLIED).await.context("the leader reports no applied index")?;
     let started = Instant::now();
@@ -34,7 +34,7 @@ async fn recover(scene: &Scene, leader: u64, follower: u64) -> anyhow::Result<bo
     Ok(false)
 }
 
-pub(super) async fn large_entries(scene: &mut Scene) -> Struck {
+pub(super) async fn large_entries(scene: &mut Scenario) -> FaultResult {
     let (leader, follower) = (scene.leader().await?, scene.follower().await?);
     scene.bed.kill(follower)?;
     scene.installed(&format!("node {follower} misses {LARGE_ENTRIES} entries of {ENTRY_BYTES} bytes"));
@@ -62,20 +62,23 @@ pub(super) async fn large_entries(scene: &mut Scene) -> Struck {
     Ok(())
 }
 
-pub(super) async fn limited_bandwidth(scene: &mut Scene) -> Struck {
+pub(super) async fn limited_bandwidth(scene: &mut Scenario) -> FaultResult {
     if scene.bed.can_lose_packets() {
-        return Err(Trouble::Skipped("limiting bandwidth needs a testbed with relays".to_owned()));
+        return Err(FaultError::Skipped("limiting bandwidth needs a testbed with relays".to_owned()));
     }
-    scene.set_weather(&Weather { bytes_per_second: Some(1_000_000), ..Weather::default() })?;
+    scene.set_network(&NetworkConditions {
+        bytes_per_second: Some(1_000_000),
+        ..NetworkConditions::default()
+    })?;
     large_entries(scene).await
 }
 
 /// The follower must report the rollback, or catch up if the leader changed in between.
-pub(super) async fn directory_rollback(scene: &mut Scene) -> Struck {
+pub(super) async fn directory_rollback(scene: &mut Scenario) -> FaultResult {
     scene.need_spare()?;
     let (leader, follower) = (scene.leader().await?, scene.follower().await?);
     let data = scene.bed.node(follower)?.data_dir().to_owned();
-    let copy = scene.bed.folder().join("older-copy");
+    let copy = scene.bed.root_dir().join("older-copy");
     scene.bed.kill(follower)?;
     scene.installed(&format!("node {follower}"));
     transfer(Command::new("cp").arg("-a").arg(&data).arg(&copy)).await?;

@@ -1,5 +1,5 @@
-//! The lines of a history.
-use super::{Claim, Intent};
+//! The record types of a history.
+use super::{Intent, IntentRequest};
 use ringfence_protocol::{
     ErrorCode, Fence, LeaseId, OperationId, OperationState, ResourceId, RunId,
     body::{WatchEvent, WriteSetEntry},
@@ -7,331 +7,331 @@ use ringfence_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// One line.
+/// One line of a history file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
-    /// When it was noted, in microseconds since the run began.
+    /// Time of recording, in microseconds since the run started.
     pub at_us: u64,
-    /// What was noted.
+    /// The recorded event.
     #[serde(flatten)]
     pub event: Event,
 }
 
-/// What can be noted.
+/// An event in a test run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event {
-    /// The first line.
+    /// The run started.
     Began(Header),
-    /// Something is about to be asked.
+    /// A request is about to be sent.
     Invoked {
-        /// The number of the operation, unique in the run.
+        /// Operation number, unique within the run.
         op: u64,
-        /// Which workload asks.
+        /// The workload that sends the request.
         workload: String,
-        /// The one node that is asked; `None`: whichever answers.
+        /// The node the request is pinned to, or `None` for any node.
         node: Option<u64>,
-        /// What is asked.
-        asked: Asked,
+        /// The request.
+        asked: Invocation,
     },
-    /// There is an answer, or none will be waited for any more.
+    /// A response arrived, or the client stopped waiting.
     Completed {
-        /// The number that it was invoked with.
+        /// Operation number of the matching invocation.
         op: u64,
-        /// The revision that it was answered at.
+        /// Revision of the response.
         revision: Option<String>,
-        /// What came of it.
+        /// The outcome.
         outcome: Outcome,
     },
-    /// What the cluster did at one revision, in its own order: from `GET /v1/watch`.
+    /// The events of one revision, received in log order from `GET /v1/watch`.
     Told {
         /// The revision.
         revision: String,
-        /// What happened at it.
+        /// The events at this revision.
         events: Vec<WatchEvent>,
     },
-    /// Something that the cluster did was not told, and never will be.
+    /// The watch stream permanently missed events.
     Gap {
-        /// Why not.
+        /// Cause of the gap.
         why: String,
     },
-    /// A lease that the cluster still shows in the end: held, or over since not long ago.
+    /// A held or recently ended lease in the final state.
     Shown {
         /// The lease.
         lease: LeaseId,
-        /// Its fence; `None`: it was never granted.
+        /// The lease's fence, or `None` if it was never granted.
         fence: Option<Fence>,
     },
-    /// An intent that the cluster has in the end.
+    /// A ringfence operation in the final state.
     Kept(Intent),
-    /// Something that was acknowledged is not there any more.
+    /// Acknowledged data was lost.
     Lost {
-        /// What.
+        /// Description of the lost data.
         what: String,
     },
-    /// A write that the target accepted, in the order of its ledger.
-    Wrote(Written),
-    /// Something of a fault.
+    /// A write accepted by the target, recorded in ledger order.
+    Wrote(LedgerRow),
+    /// A fault changed phase.
     Fault {
-        /// The number of the fault in this run.
+        /// Sequence number of the fault within the run.
         number: u32,
-        /// Its name.
+        /// Name of the fault.
         name: String,
-        /// How far it is.
+        /// The new phase.
         phase: FaultPhase,
-        /// Whom it met, or why not.
+        /// The affected nodes, or the reason the fault was not injected.
         detail: String,
     },
-    /// A node's process is in another state than before.
+    /// A node's process changed state.
     Node {
         /// The node.
         node: u64,
-        /// Its state now.
-        state: Process,
+        /// The new state.
+        state: ProcessState,
     },
-    /// A node did what no node may do, as a fault itself has seen.
+    /// A fault injector observed incorrect node behaviour.
     Unexpected {
-        /// What it did.
+        /// Description of the behaviour.
         what: String,
     },
-    /// Somebody has begun to lead.
+    /// A leader was observed in a new term.
     Led {
-        /// Who.
+        /// Node ID of the leader.
         leader: u64,
         /// The term.
         term: u64,
     },
-    /// The last line: a history without it was cut off, and must not be judged.
+    /// The run finished. A history that does not end with this event is truncated and must not be checked.
     Finished {
-        /// For how much of the run somebody had to wait for a processor, in percent.
+        /// Percentage of the run during which some task waited for a CPU.
         waited_percent: Option<u64>,
     },
-    /// The judge or a node was not let run, as this machine had too much to do.
+    /// CPU contention delayed the harness or a node.
     Lagged {
-        /// For how long, in microseconds.
+        /// The delay, in microseconds.
         by_us: u64,
     },
-    /// What a node says its state was at a position of the log.
+    /// A node's state digest at a log position.
     Digest {
         /// The node.
         node: u64,
-        /// The position.
+        /// The log index.
         index: u64,
         /// The digest.
         digest: String,
     },
-    /// The audit journal that a node has in the end.
+    /// A node's final audit journal.
     Journal {
         /// The node.
         node: u64,
-        /// A hash over all of it.
+        /// Hash of the whole journal.
         digest: String,
     },
 }
 
-/// What is true for the whole run.
+/// Parameters of a test run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Header {
-    /// The seed of all that was left to chance here.
+    /// Random seed.
     pub seed: u64,
-    /// What plays the same again, as far as real processes do.
+    /// Command that repeats the run. Process timing is not deterministic.
     pub command: String,
-    /// The faults that were asked for.
+    /// The selected faults.
     pub faults: Vec<String>,
-    /// How many nodes it began with.
+    /// Initial number of nodes.
     pub nodes: u64,
-    /// How the nodes were kept apart.
+    /// Description of the network isolation.
     pub bed: String,
-    /// The bug that was planted, if one was.
+    /// The injected bug, if any.
     pub planted: Option<String>,
 }
 
-/// What a lease is asked with.
+/// Parameters of an acquire request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Wish {
+pub struct LeaseRequest {
     /// The `Idempotency-Key`.
     pub key: String,
-    /// The run that asks.
+    /// The requesting run.
     pub run: RunId,
-    /// What it asks for. One entry of each is about a resource that no other key ever names: by it a grant of the log is
-    /// known to be this one's.
+    /// The requested write set. Includes a marker resource unique to the key, which links a grant in the log
+    /// to this request.
     pub write_set: Vec<WriteSetEntry>,
-    /// How long it lives without a renewal.
+    /// Lease TTL, in milliseconds.
     pub ttl_ms: u64,
-    /// How long it may wait.
+    /// Maximum time in the wait queue, in milliseconds.
     pub wait_ms: u64,
 }
 
-/// What is asked.
+/// A request to the cluster or the target.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
-pub enum Asked {
-    /// For a lease.
-    Acquire(Wish),
-    /// That it lives on.
+pub enum Invocation {
+    /// Acquires a lease.
+    Acquire(LeaseRequest),
+    /// Renews a lease.
     Renew {
         /// The lease.
         lease: LeaseId,
     },
-    /// To end it.
+    /// Releases a lease.
     Release {
         /// The lease.
         lease: LeaseId,
     },
-    /// Who holds a resource.
+    /// Reads the holders of a resource.
     Owner {
         /// The resource.
         resource: ResourceId,
     },
-    /// Which live leases are in the way of an exclusive wish for a resource.
+    /// Lists the live leases that would block an exclusive request for a resource.
     Plan {
         /// The resource.
         resource: ResourceId,
     },
-    /// The target, to write under a grant.
+    /// Writes to the target under a grant.
     Write {
         /// The resource.
         resource: ResourceId,
         /// The lease whose grant is sent.
         lease: LeaseId,
-        /// Its fence.
+        /// The lease's fence.
         fence: Fence,
-        /// The version that may be replaced.
+        /// The expected current version.
         expected: u64,
     },
-    /// The target, what is there.
+    /// Reads from the target.
     Read {
         /// The resource.
         resource: ResourceId,
     },
-    /// For an intent, before anything is done.
-    Claim(Claim),
-    /// To be the one who carries out an intent.
+    /// Creates a ringfence operation.
+    Claim(IntentRequest),
+    /// Starts a ringfence operation as its executor.
     Start {
-        /// The intent.
+        /// The operation ID.
         intent: OperationId,
-        /// The lease to do it under.
+        /// The lease to execute under.
         lease: LeaseId,
     },
-    /// That an intent is over.
+    /// Completes or resolves a ringfence operation.
     Finish {
-        /// The intent.
+        /// The operation ID.
         intent: OperationId,
-        /// How it ended.
+        /// The terminal state.
         state: OperationState,
     },
 }
 
-/// What came of it.
+/// The outcome of a request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "came", rename_all = "snake_case")]
 pub enum Outcome {
-    /// A lease that is held.
+    /// The lease is held.
     Held {
         /// The lease.
         lease: LeaseId,
-        /// Its fence.
+        /// The lease's fence.
         fence: Fence,
-        /// How long it lives, from when the request was sent and `waited_ms` on.
+        /// Remaining lifetime, counted from the time the request was sent plus `waited_ms`.
         expires_in_ms: u64,
-        /// How long the request waited for it.
+        /// Time spent in the wait queue.
         waited_ms: u64,
-        /// Whether the answer repeats that of an earlier request.
+        /// Whether this is a replay of an earlier response.
         replayed: bool,
     },
-    /// A lease that is over.
+    /// The lease has ended.
     Ended {
-        /// How it ended.
+        /// The reason it ended.
         reason: Option<EndReason>,
     },
-    /// Who holds it, and what is in the way.
+    /// The leases that hold or block a resource.
     Owners {
-        /// In order of their ids.
+        /// The leases, sorted by ID.
         holders: Vec<Holding>,
     },
-    /// An intent, as it is now.
+    /// The current state of a ringfence operation.
     Stands {
-        /// The intent.
+        /// The operation.
         intent: Intent,
-        /// Whether the answer repeats that of an earlier request.
+        /// Whether this is a replay of an earlier response.
         replayed: bool,
     },
-    /// The target has written, or has read, this version.
+    /// The version that the target wrote or read.
     Version {
-        /// The version; 0: there is nothing.
+        /// The version, or 0 if the resource does not exist.
         version: u64,
-        /// The operation that wrote it; 0: none.
+        /// The operation that wrote the version, or 0 if none did.
         by: u64,
     },
-    /// No, and nothing of it has happened.
+    /// The request was rejected and had no effect.
     Refused {
-        /// Why.
+        /// The error code.
         code: ErrorCode,
-        /// How a lease ended that it was about.
+        /// The reason the lease ended, if applicable.
         reason: Option<EndReason>,
     },
-    /// It did not reach anybody, or found nobody who could decide: nothing has happened.
+    /// The request was not delivered or the service was unavailable. It had no effect.
     Failed {
-        /// What was in the way.
+        /// Cause of the failure.
         why: String,
     },
-    /// Nobody knows: it may have happened, or may still.
+    /// The outcome is unknown: the request may have taken effect or may still do so.
     Unknown {
-        /// What is known.
+        /// The error observed by the client.
         why: String,
     },
 }
 
-/// A lease that was seen on a resource.
+/// A lease observed on a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Holding {
     /// The lease.
     pub lease: LeaseId,
-    /// Its fence, where the answer has it.
+    /// The lease's fence, if the response includes it.
     pub fence: Option<Fence>,
 }
 
 /// One row of the target's ledger.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Written {
-    /// Its place in the ledger, from 1.
+pub struct LedgerRow {
+    /// Row number, starting at 1.
     pub row: u64,
-    /// The operation that asked for it.
+    /// The operation that requested the write.
     pub op: u64,
-    /// What was written.
+    /// The resource written.
     pub resource: ResourceId,
-    /// The version that it made.
+    /// The resulting version.
     pub version: u64,
-    /// The lease whose grant came with it.
+    /// The lease whose grant authorized the write.
     pub lease: LeaseId,
-    /// Its fence.
+    /// The lease's fence.
     pub fence: Fence,
 }
 
 /// The state of a node's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Process {
-    /// It runs.
+pub enum ProcessState {
+    /// Running.
     Up,
-    /// It was stopped in its tracks (`SIGSTOP`).
+    /// Paused with `SIGSTOP`.
     Paused,
-    /// It was ended here.
+    /// Stopped by the harness, or exited as expected.
     Down,
-    /// It has ended by itself, which nothing here asked for.
+    /// Exited unexpectedly.
     Ended,
 }
 
-/// How far a fault is.
+/// The phase of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultPhase {
-    /// It is there.
+    /// The fault is active.
     Installed,
-    /// It can't be had here: nothing was tested.
+    /// The testbed does not support the fault, so nothing was tested.
     Skipped,
-    /// It may be there in part: nothing can be said of it.
+    /// Injection failed, and the fault may be partly active.
     Indeterminate,
-    /// It is gone, and the cluster was healthy again.
+    /// The fault has been reverted.
     Undone,
 }

@@ -1,4 +1,4 @@
-//! Histories as files.
+//! Reads history files.
 use super::Entry;
 use std::{
     fs::File,
@@ -6,30 +6,30 @@ use std::{
     path::Path,
 };
 
-/// Why a file is no history.
+/// An error reading a history file.
 #[derive(Debug, thiserror::Error)]
-pub enum Unreadable {
-    /// It can't be read.
+pub enum ReadError {
+    /// An I/O error.
     #[error(transparent)]
     File(#[from] io::Error),
-    /// A line is none of a history.
-    #[error("line {line} is none of a history: {source}")]
+    /// A line is not a valid history entry.
+    #[error("line {line} is not a valid history entry: {source}")]
     Line {
-        /// Which, from 1.
+        /// Line number, starting at 1.
         line: usize,
-        /// What is wrong with it.
+        /// The parse error.
         source: serde_json::Error,
     },
 }
 
-/// Reads a history back.
+/// Reads a history file.
 ///
 /// # Errors
-/// [`Unreadable`], naming the line.
-pub fn read(path: &Path) -> Result<Vec<Entry>, Unreadable> {
+/// Returns [`ReadError`] on an I/O error or an invalid line, whose number it includes.
+pub fn read(path: &Path) -> Result<Vec<Entry>, ReadError> {
     let lines = BufReader::new(File::open(path)?).lines().enumerate();
     let parse = |(at, line): (usize, io::Result<String>)| {
-        serde_json::from_str(&line?).map_err(|source| Unreadable::Line { line: at + 1, source })
+        serde_json::from_str(&line?).map_err(|source| ReadError::Line { line: at + 1, source })
     };
     lines.map(parse).collect()
 }
@@ -37,17 +37,17 @@ pub fn read(path: &Path) -> Result<Vec<Entry>, Unreadable> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Asked, Event, Outcome};
+    use crate::history::{Event, Invocation, Outcome};
 
     #[test]
-    fn a_history_is_read_back_and_a_line_of_something_else_is_named() {
+    fn history_round_trips_and_invalid_line_is_reported() {
         let told = serde_json::json!({
             "at_us": 7, "event": "told", "revision": "inc_1-9",
             "events": [{"type": "granted", "at": "2026-01-01T00:00:00.000Z", "fence": 3,
                 "lease": "lse_00000000000000000000000001", "run": "run_00000000000000000000000002",
                 "write_set": [{"scope": "a/b", "mode": "exclusive"}]}],
         });
-        let read_a = Asked::Owner { resource: "a/b".parse().unwrap() };
+        let read_a = Invocation::Owner { resource: "a/b".parse().unwrap() };
         let entries = [
             Entry {
                 at_us: 1,

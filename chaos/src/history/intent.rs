@@ -1,32 +1,33 @@
-//! The cluster's own operations. Here they are called intents: an operation of a history is whatever somebody asked for.
+//! History records for ringfence operations. The harness calls them *intents*, because in a history
+//! "operation" means any client call.
 use ringfence_protocol::{LeaseId, OperationId, OperationState, RunId, body};
 use serde::{Deserialize, Serialize};
 
-/// What an intent is claimed with.
+/// Parameters of a request to create a ringfence operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claim {
+pub struct IntentRequest {
     /// The `Idempotency-Key`.
     pub key: String,
-    /// The run that asks.
+    /// The requesting run.
     pub run: RunId,
-    /// The business key: what it is about, for all who hear of it.
+    /// The business key, which deduplicates operations across runs.
     pub matter: String,
 }
 
-/// An intent, as somebody was told of it.
+/// A ringfence operation as returned to a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
-    /// Its id.
+    /// The operation ID.
     pub id: OperationId,
-    /// The key that it was created with.
+    /// The idempotency key it was created with.
     pub key: String,
-    /// Its business key.
+    /// The business key.
     pub matter: Option<String>,
-    /// What has become of it.
+    /// The current state.
     pub state: OperationState,
-    /// The run and the lease that it was begun by.
+    /// The run and lease that started it.
     pub executor: Option<(RunId, LeaseId)>,
-    /// What its end is known by.
+    /// The external reference of its result.
     pub reference: Option<String>,
 }
 

@@ -1,19 +1,21 @@
-//! What happened in one run, as JSON lines: all that a verdict may rest on.
+//! The history of a test run, stored as JSON lines. It is the only input to the checkers.
 //!
-//! Times are microseconds on the judge's own monotonic clock since the run began. An operation is *invoked* before
-//! anything of it is sent, and *completed* after its answer was read: whatever it did, it did between the two. One whose
-//! answer never came is [`Outcome::Unknown`]: it may have happened, at any time after it was invoked.
+//! Times are microseconds since the run started, on the harness's monotonic clock. An operation is *invoked*
+//! before its request is sent and *completed* after its response is read, so it takes effect between the two.
+//! Without a response, it is [`Outcome::Unknown`] and may take effect at any time after its invocation.
 mod event;
 mod file;
 mod intent;
 mod recorder;
 
-pub use event::{Asked, Entry, Event, FaultPhase, Header, Holding, Outcome, Process, Wish, Written};
-pub use file::{Unreadable, read};
-pub use intent::{Claim, Intent};
+pub use event::{
+    Entry, Event, FaultPhase, Header, Holding, Invocation, LeaseRequest, LedgerRow, Outcome, ProcessState,
+};
+pub use file::{ReadError, read};
+pub use intent::{Intent, IntentRequest};
 pub use recorder::Recorder;
 
-/// The incarnation and the position of the log that a revision stands for.
+/// Parses a revision into its incarnation and log index.
 #[must_use]
 pub fn position(revision: &str) -> Option<(&str, u64)> {
     let (incarnation, index) = revision.rsplit_once('-')?;

@@ -1,5 +1,5 @@
-//! Writes a history while it happens.
-use super::{Asked, Entry, Event, Outcome};
+//! Records the history during a run.
+use super::{Entry, Event, Invocation, Outcome};
 use std::{
     fs::File,
     io::{self, BufWriter, Write},
@@ -11,46 +11,46 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Notes events with their times, in one order. Shared by all who take part in a run.
+/// Records timestamped events in a total order. Shared by all tasks of a run.
 #[derive(Debug)]
 pub struct Recorder {
     started: Instant,
     next_op: AtomicU64,
-    notes: Mutex<Notes>,
+    notes: Mutex<RecorderState>,
 }
 
 #[derive(Debug)]
-struct Notes {
+struct RecorderState {
     file: BufWriter<File>,
     entries: Vec<Entry>,
     trouble: Option<io::Error>,
 }
 
 impl Recorder {
-    /// Begins a history in a new file.
+    /// Starts a history in a new file.
     ///
     /// # Errors
-    /// Where it can't be created.
+    /// Fails if the file cannot be created.
     pub fn create(file: &Path) -> io::Result<Self> {
         let file = BufWriter::new(File::create(file)?);
-        let notes = Notes { file, entries: Vec::new(), trouble: None };
+        let notes = RecorderState { file, entries: Vec::new(), trouble: None };
         Ok(Self { started: Instant::now(), next_op: AtomicU64::new(1), notes: Mutex::new(notes) })
     }
 
-    /// How long the run has been going on.
+    /// Returns the time since the run started.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }
 
-    fn notes(&self) -> MutexGuard<'_, Notes> {
+    fn lock_state(&self) -> MutexGuard<'_, RecorderState> {
         self.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes an event now.
-    pub fn note(&self, event: Event) {
-        let mut notes = self.notes();
-        // Within the lock, so that the lines are in the order of their times.
+    /// Records an event at the current time.
+    pub fn record(&self, event: Event) {
+        let mut notes = self.lock_state();
+        // Read the clock under the lock, so that entries are in timestamp order.
         let at_us = u64::try_from(self.elapsed().as_micros()).unwrap_or(u64::MAX);
         let entry = Entry { at_us, event };
         let written = serde_json::to_writer(&mut notes.file, &entry).map_err(io::Error::from);
@@ -60,24 +60,24 @@ impl Recorder {
         notes.entries.push(entry);
     }
 
-    /// Notes that something is about to be asked; gives the number that it completes with.
-    pub fn invoke(&self, workload: &str, node: Option<u64>, asked: Asked) -> u64 {
+    /// Records an invocation and returns its operation number.
+    pub fn invoke(&self, workload: &str, node: Option<u64>, asked: Invocation) -> u64 {
         let op = self.next_op.fetch_add(1, Ordering::Relaxed);
-        self.note(Event::Invoked { op, workload: workload.to_owned(), node, asked });
+        self.record(Event::Invoked { op, workload: workload.to_owned(), node, asked });
         op
     }
 
-    /// Notes what came of it.
+    /// Records the outcome of an operation.
     pub fn complete(&self, op: u64, revision: Option<String>, outcome: Outcome) {
-        self.note(Event::Completed { op, revision, outcome });
+        self.record(Event::Completed { op, revision, outcome });
     }
 
-    /// Ends the file and gives back all that is in it.
+    /// Flushes the file and returns all entries.
     ///
     /// # Errors
-    /// Where anything could not be written: such a history must not be judged.
+    /// Fails if any write failed. The history is then incomplete and must not be checked.
     pub fn finish(&self) -> io::Result<Vec<Entry>> {
-        let mut notes = self.notes();
+        let mut notes = self.lock_state();
         notes.file.flush()?;
         match notes.trouble.take() {
             Some(error) => Err(error),

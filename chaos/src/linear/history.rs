@@ -1,43 +1,43 @@
-//! What was seen of operations, from outside.
+//! Operations as observed by their callers.
 use std::collections::BTreeMap;
 
-/// An operation as its caller saw it. Times are of one clock, in any unit.
+/// An operation as observed by its caller. All times come from one clock, in any unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation<C, A> {
-    /// What was asked for.
+    /// The request.
     pub call: C,
-    /// When the call began.
+    /// Invocation time.
     pub called_at: u64,
-    /// What came back; `None` where the outcome is unknown.
-    pub answered: Option<Answered<A>>,
+    /// The response, or `None` if the outcome is unknown.
+    pub answered: Option<Completion<A>>,
 }
 
-/// An answer and when it was there.
+/// A response and its arrival time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answered<A> {
-    /// What it said.
+pub struct Completion<A> {
+    /// The response.
     pub answer: A,
-    /// When the caller had it.
+    /// Time at which the caller received it.
     pub at: u64,
 }
 
 impl<C, A> Operation<C, A> {
-    /// One that was answered.
-    pub const fn answered(call: C, called_at: u64, answer: A, at: u64) -> Self {
-        Self { call, called_at, answered: Some(Answered { answer, at }) }
+    /// Creates an operation that received a response.
+    pub const fn completed(call: C, called_at: u64, answer: A, at: u64) -> Self {
+        Self { call, called_at, answered: Some(Completion { answer, at }) }
     }
 
-    /// One of which nobody knows whether it happened, or when.
+    /// Creates an operation with an unknown outcome.
     pub const fn unknown(call: C, called_at: u64) -> Self {
         Self { call, called_at, answered: None }
     }
 }
 
-/// Histories of objects that don't know each other.
+/// Histories of independent objects, by key.
 pub type ByKey<K, C, A> = BTreeMap<K, Vec<Operation<C, A>>>;
 
-/// Splits a history by what its operations concern: objects that don't know each other are linearizable together exactly
-/// if each is by itself, and far quicker to judge so.
+/// Partitions a history by key. A history of independent objects is linearizable if and only if each
+/// partition is, and partitions are much faster to check.
 pub fn by_key<K: Ord, C, A>(
     operations: impl IntoIterator<Item = Operation<C, A>>,
     key: impl Fn(&C) -> K,

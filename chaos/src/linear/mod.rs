@@ -1,22 +1,20 @@
-//! Is there one order of all operations that explains every answer?
+//! A linearizability checker.
 //!
-//! A history is *linearizable* if each operation can be given one moment between its call and its answer at which it took
-//! effect, so that a simple sequential [`Model`] gives the very answers that were seen. This is the search of Wing and Gong
-//! with Lowe's memory of configurations that led nowhere.
+//! A history is *linearizable* if each operation can be assigned an instant between its call and its response
+//! such that a sequential [`Model`] produces the observed responses. The search is the Wing and Gong
+//! algorithm with Lowe's memoization of visited configurations.
 //!
-//! **Guarantees.** [`Verdict::Linearizable`] and [`Verdict::Violated`] are proven; where the time or the memory that was
-//! granted did not suffice, the verdict is [`Verdict::Undecided`].
+//! **Guarantees.** [`Verdict::Linearizable`] and [`Verdict::Violated`] are conclusive. If the search exceeds
+//! its time or memory limit, the result is [`Verdict::Undecided`].
 //!
-//! **An operation without an answer** may have taken effect at any moment after its call, or never. One that is known not
-//! to have happened is left out of the history.
-//!
-//! In reading order: `history` (what was seen), `model` (what may be), `search`.
+//! **An operation without a response** may take effect at any time after its call, or never. Operations known
+//! to have had no effect are omitted from the history.
 mod history;
 pub mod model;
 mod search;
 #[cfg(test)]
 mod tests;
 
-pub use history::{Answered, ByKey, Operation, by_key};
+pub use history::{ByKey, Completion, Operation, by_key};
 pub use model::Model;
 pub use search::{Verdict, Violation, check, check_each};

@@ -1,41 +1,42 @@
-//! The search for an order that explains all answers.
+//! Backtracking search for a linearization.
 use super::{ByKey, Model, Operation};
 use std::{
     collections::{BTreeSet, HashSet},
     time::{Duration, Instant},
 };
 
-/// How many configurations are remembered before the search gives up: some hundred megabytes.
+/// Maximum number of memoized configurations. Limits memory to a few hundred megabytes.
 const MAX_CONFIGURATIONS: usize = 4_000_000;
-/// How many steps are tried between two looks at the clock.
-const STEPS_A_LOOK: u64 = 1024;
+/// Number of steps between deadline checks.
+const STEPS_PER_DEADLINE_CHECK: u64 = 1024;
 
-/// What came of a check.
+/// Result of a linearizability check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order that explains every answer.
+    /// A linearization exists.
     Linearizable,
-    /// There is none.
+    /// No linearization exists.
     Violated(Violation),
-    /// Time or memory did not suffice to tell.
+    /// The search exceeded its time or memory limit.
     Undecided,
 }
 
-/// Where every order breaks off.
+/// The point at which the longest partial linearization fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Violation {
-    /// The operation, by its place in the history, whose answer the longest order could not explain.
+    /// History index of the operation that could not be linearized.
     pub unexplained: usize,
-    /// How many operations that order had.
+    /// Length of the longest partial linearization.
     pub explained: usize,
 }
 
-/// Judges a history of one object, for no longer than `limit`.
+/// Checks the history of one object within the time limit.
 pub fn check<M: Model>(model: &M, history: &[Operation<M::Call, M::Answer>], limit: Duration) -> Verdict {
     Search::new(model, history, Instant::now() + limit).run()
 }
 
-/// Judges the histories of many objects that share a limit. Gives the first violation with its key, if there is one.
+/// Checks the histories of several objects within a shared time limit. Returns the first violation and its
+/// key, if any.
 pub fn check_each<K: Clone, M: Model>(
     model: &M,
     histories: &ByKey<K, M::Call, M::Answer>,
@@ -53,34 +54,34 @@ pub fn check_each<K: Clone, M: Model>(
     (if undecided.is_some() { Verdict::Undecided } else { Verdict::Linearizable }, undecided)
 }
 
-/// A call or an answer, in the order of time.
+/// A call or response on the timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
     Call(usize),
     Answer(usize),
 }
 
-/// What could come next in the order.
+/// An operation that could be linearized next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Candidate {
-    /// An answered operation, by the place of its call in time.
+    /// A completed operation, identified by the event index of its call.
     Answered(usize),
-    /// An operation without an answer, by its place among those.
+    /// An operation without a response, identified by its index among such operations.
     Unknown(usize),
 }
 
-/// A choice that was made, and the state before it.
+/// A backtracking point: the chosen candidate and the previous state.
 struct Choice<S> {
     candidate: Candidate,
     before: S,
 }
 
-/// What decides how the search can go on: two ways to the same configuration end alike.
+/// A memoization key. Search paths that reach the same configuration have the same result.
 #[derive(PartialEq, Eq, Hash)]
 struct Configuration<S> {
-    /// The next answer that isn't explained yet: all earlier ones are.
+    /// Event index of the earliest response that is not yet linearized.
     barrier: usize,
-    /// What took effect although its answer came later, or never.
+    /// Linearized operations whose response is after the barrier or missing.
     ahead: Box<[usize]>,
     state: S,
 }
@@ -90,14 +91,14 @@ struct Search<'a, M: Model> {
     history: &'a [Operation<M::Call, M::Answer>],
     deadline: Instant,
     events: Vec<Event>,
-    /// The places of calls and answers that are not in the order yet.
+    /// Indexes of the events that are not yet linearized.
     open: Links,
-    /// For each operation the places of its call and its answer.
+    /// Event indexes of each operation's call and response.
     places: Vec<(usize, usize)>,
-    /// Operations without an answer, by the time of their call, and which of them are in the order.
+    /// Operations without a response, sorted by call time. `taken` marks the linearized ones.
     unknown: Vec<usize>,
     taken: Vec<bool>,
-    /// The operations in the order, by the place of their answer.
+    /// Linearized operations, sorted by the event index of their response.
     ordered: BTreeSet<(usize, usize)>,
     state: M::State,
     choices: Vec<Choice<M::State>>,
@@ -107,7 +108,7 @@ struct Search<'a, M: Model> {
 
 impl<'a, M: Model> Search<'a, M> {
     fn new(model: &'a M, history: &'a [Operation<M::Call, M::Answer>], deadline: Instant) -> Self {
-        let events = in_time(history);
+        let events = sorted_events(history);
         let mut places = vec![(0, usize::MAX); history.len()];
         for (place, event) in events.iter().enumerate() {
             match event {
@@ -140,7 +141,7 @@ impl<'a, M: Model> Search<'a, M> {
         let mut deepest = None;
         let mut from = self.first();
         while let Some(barrier) = self.barrier() {
-            if self.is_out_of_bounds() {
+            if self.exceeds_limits() {
                 return Verdict::Undecided;
             }
             if let Some(candidate) = self.choose(from, barrier) {
@@ -154,19 +155,20 @@ impl<'a, M: Model> Search<'a, M> {
                 deepest = Some(here);
             }
             let Some(choice) = self.choices.pop() else { return Verdict::Violated(farthest) };
-            self.put_back(choice.candidate);
+            self.undo_linearize(choice.candidate);
             self.state = choice.before;
             from = self.after(choice.candidate);
         }
         Verdict::Linearizable
     }
 
-    fn is_out_of_bounds(&self) -> bool {
+    fn exceeds_limits(&self) -> bool {
         self.seen.len() > MAX_CONFIGURATIONS
-            || (self.steps.is_multiple_of(STEPS_A_LOOK) && Instant::now() > self.deadline)
+            || (self.steps.is_multiple_of(STEPS_PER_DEADLINE_CHECK) && Instant::now() > self.deadline)
     }
 
-    /// The place of the first answer that isn't explained: whatever was called after it can't come next.
+    /// Returns the index of the earliest response that is not yet linearized. Operations called after it
+    /// cannot be next.
     fn barrier(&self) -> Option<usize> {
         let mut place = self.open.first();
         while matches!(self.events.get(place)?, Event::Call(_)) {
@@ -198,8 +200,8 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// The next possible candidate from `from` on. What was answered comes first: it must have its place somewhere, what
-    /// wasn't need not have one.
+    /// Returns the next candidate at or after `from`. Completed operations are tried first, because they must
+    /// be linearized while unknown ones are optional.
     fn choose(&self, from: Candidate, barrier: usize) -> Option<Candidate> {
         let first_unknown = match from {
             Candidate::Answered(place) if place < barrier => return Some(from),
@@ -213,18 +215,19 @@ impl<'a, M: Model> Search<'a, M> {
             .map(Candidate::Unknown)
     }
 
-    /// Puts a candidate next in the order, unless the model forbids it or it leads where the search has been.
+    /// Linearizes a candidate. Returns `false` if the model rejects it or the resulting configuration is
+    /// redundant.
     fn take(&mut self, candidate: Candidate) -> bool {
         let operation = &self.history[self.operation(candidate)];
         let answer = operation.answered.as_ref().map(|answered| &answered.answer);
         let Some(next) = self.model.step(&self.state, &operation.call, answer) else { return false };
-        // What nobody was told of and changes nothing may as well not have happened.
+        // An operation with no response and no effect can be treated as never executed.
         if answer.is_none() && next == self.state {
             return false;
         }
-        self.put_in(candidate);
+        self.linearize(candidate);
         if !self.seen.insert(self.configuration(&next)) {
-            self.put_back(candidate);
+            self.undo_linearize(candidate);
             return false;
         }
         let before = std::mem::replace(&mut self.state, next);
@@ -238,7 +241,7 @@ impl<'a, M: Model> Search<'a, M> {
         Configuration { barrier, ahead, state: state.clone() }
     }
 
-    fn put_in(&mut self, candidate: Candidate) {
+    fn linearize(&mut self, candidate: Candidate) {
         let operation = self.operation(candidate);
         let (call, answer) = self.places[operation];
         self.ordered.insert((answer, operation));
@@ -251,8 +254,8 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// Undoes the last [`Self::put_in`].
-    fn put_back(&mut self, candidate: Candidate) {
+    /// Undoes the last [`Self::linearize`].
+    fn undo_linearize(&mut self, candidate: Candidate) {
         let operation = self.operation(candidate);
         let (call, answer) = self.places[operation];
         self.ordered.remove(&(answer, operation));
@@ -266,14 +269,14 @@ impl<'a, M: Model> Search<'a, M> {
     }
 }
 
-/// All calls and answers by time. Of those at the same moment the calls come first: then they overlap, and either may have
-/// taken effect before the other.
-fn in_time<C, A>(history: &[Operation<C, A>]) -> Vec<Event> {
+/// Sorts all calls and responses by time. Calls come first on a tie, so that those operations count as
+/// concurrent.
+fn sorted_events<C, A>(history: &[Operation<C, A>]) -> Vec<Event> {
     let mut events = Vec::with_capacity(2 * history.len());
     for (number, operation) in history.iter().enumerate() {
         events.push((operation.called_at, 0, Event::Call(number)));
         if let Some(answered) = &operation.answered {
-            // A clock that went back must not make an answer come before its call.
+            // A response must not precede its call, even if the clock went backwards.
             events.push((answered.at.max(operation.called_at), 1, Event::Answer(number)));
         }
     }
@@ -281,9 +284,9 @@ fn in_time<C, A>(history: &[Operation<C, A>]) -> Vec<Event> {
     events.into_iter().map(|(_, _, event)| event).collect()
 }
 
-/// The places `0..len` in order, from which some can be taken out and put back in the reverse order.
+/// A doubly linked list of the indexes `0..len`. Removals can be undone in reverse order.
 struct Links {
-    /// Both have one more place, at the end, which is before the first and after the last.
+    /// Successor links. Both vectors end with a sentinel that makes the list circular.
     next: Vec<usize>,
     previous: Vec<usize>,
 }
@@ -297,7 +300,7 @@ impl Links {
         }
     }
 
-    /// The first place that is left, or the length if there is none.
+    /// Returns the first remaining index, or the length if the list is empty.
     fn first(&self) -> usize {
         self.next[self.next.len() - 1]
     }
@@ -312,7 +315,7 @@ impl Links {
         self.previous[next] = previous;
     }
 
-    /// Puts back what was removed last.
+    /// Reinserts the most recently removed index.
     fn restore(&mut self, place: usize) {
         let (previous, next) = (self.previous[place], self.next[place]);
         self.next[previous] = place;

@@ -1,17 +1,17 @@
-//! What a person sees of a run: one HTML file without scripts, with a picture of all that happened.
+//! Renders a run as a single HTML file with a timeline and no scripts.
 mod timeline;
 
 use crate::{
-    check::{Counts, Facts, Verdict},
+    check::{Counts, HistoryIndex, Verdict},
     history::FaultPhase,
 };
 use std::fmt::{self, Display, Write};
 
 const STYLE: &str = include_str!("style.css");
-/// How many violations of one promise are listed.
-const MOST_LISTED: usize = 20;
+/// Maximum number of violations listed per checker.
+const MAX_LISTED_VIOLATIONS: usize = 20;
 
-/// Text as it may stand between tags and in attributes.
+/// Text escaped for HTML content and attributes.
 struct Escaped<T>(T);
 
 impl<T: Display> Display for Escaped<T> {
@@ -29,7 +29,7 @@ impl<T: Display> Display for Escaped<T> {
     }
 }
 
-/// A moment of the run, in seconds.
+/// A timestamp in microseconds, displayed in seconds.
 struct Seconds(u64);
 
 impl Display for Seconds {
@@ -38,14 +38,14 @@ impl Display for Seconds {
     }
 }
 
-/// The whole page.
+/// Renders the report.
 ///
 /// # Errors
-/// None: writing to a string does not fail.
-pub(crate) fn html(facts: &Facts<'_>, verdicts: &[Verdict]) -> Result<String, fmt::Error> {
+/// Never fails, because writing to a string is infallible.
+pub(crate) fn html(facts: &HistoryIndex<'_>, verdicts: &[Verdict]) -> Result<String, fmt::Error> {
     let mut page = String::new();
     let holds = verdicts.iter().all(Verdict::holds);
-    let (class, word) = if holds { ("good", "All promises held") } else { ("bad", "A promise was broken") };
+    let (class, word) = if holds { ("good", "All checks passed") } else { ("bad", "A check failed") };
     write!(
         page,
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>ringfence chaos: {word}</title>\
@@ -53,21 +53,21 @@ pub(crate) fn html(facts: &Facts<'_>, verdicts: &[Verdict]) -> Result<String, fm
     )?;
     head(&mut page, facts)?;
     page.push_str(&timeline::svg(facts, verdicts)?);
-    judged(&mut page, verdicts)?;
-    struck(&mut page, facts)?;
+    verdict_table(&mut page, verdicts)?;
+    fault_table(&mut page, facts)?;
     Ok(page)
 }
 
-fn head(page: &mut String, facts: &Facts<'_>) -> fmt::Result {
+fn head(page: &mut String, facts: &HistoryIndex<'_>) -> fmt::Result {
     if let Some(header) = facts.header {
         write!(page, "<p>{} nodes, {}. Seed <b>{}</b>. ", header.nodes, Escaped(&header.bed), header.seed)?;
         if let Some(planted) = &header.planted {
-            write!(page, "A bug was planted: <b>{}</b>. ", Escaped(planted))?;
+            write!(page, "Injected bug: <b>{}</b>. ", Escaped(planted))?;
         }
         if let Some(percent) = facts.waited_percent {
-            write!(page, "For {percent} % of the time somebody waited for a processor. ")?;
+            write!(page, "CPU pressure: {percent} %. ")?;
         }
-        write!(page, "To play it again: <code>{}</code></p>", Escaped(&header.command))?;
+        write!(page, "To rerun: <code>{}</code></p>", Escaped(&header.command))?;
     }
     let counts = Counts::of(facts);
     page.push_str("<ul class=\"counts\">");
@@ -75,7 +75,7 @@ fn head(page: &mut String, facts: &Facts<'_>) -> fmt::Result {
         (counts.operations, "operations"),
         (counts.grants, "grants"),
         (counts.refusals, "refusals"),
-        (counts.stale_fences, "stale writes refused"),
+        (counts.stale_fences, "stale writes rejected"),
         (counts.unknown, "unknown outcomes"),
         (counts.faults, "faults"),
         (counts.leader_changes, "leader changes"),
@@ -86,20 +86,20 @@ fn head(page: &mut String, facts: &Facts<'_>) -> fmt::Result {
     Ok(())
 }
 
-fn judged(page: &mut String, verdicts: &[Verdict]) -> fmt::Result {
-    page.push_str("<h2>Verdicts</h2><table><tr><th>Checker<th>What must hold<th>Looked at<th>Verdict");
+fn verdict_table(page: &mut String, verdicts: &[Verdict]) -> fmt::Result {
+    page.push_str("<h2>Verdicts</h2><table><tr><th>Checker<th>Guarantee<th>Cases checked<th>Verdict");
     for verdict in verdicts {
         let (class, word) = match (verdict.holds(), verdict.violations.len()) {
             (true, _) => ("good", "holds".to_owned()),
-            (false, 0) => ("bad", "proves nothing".to_owned()),
-            (false, broken) => ("bad", format!("broken {broken} times")),
+            (false, 0) => ("bad", "not exercised".to_owned()),
+            (false, broken) => ("bad", format!("{broken} violations")),
         };
         let Verdict { checker, promise, looked_at, .. } = verdict;
         write!(
             page,
             "<tr><td>{checker}<td>{promise}<td class=\"number\">{looked_at}<td class=\"{class}\">{word}"
         )?;
-        for violation in verdict.violations.iter().take(MOST_LISTED) {
+        for violation in verdict.violations.iter().take(MAX_LISTED_VIOLATIONS) {
             let (at, what) = (Seconds(violation.at_us), Escaped(&violation.what));
             write!(page, "<tr class=\"violation\"><td class=\"number\">{at} s<td colspan=\"3\">{what}")?;
         }
@@ -108,8 +108,8 @@ fn judged(page: &mut String, verdicts: &[Verdict]) -> fmt::Result {
     Ok(())
 }
 
-fn struck(page: &mut String, facts: &Facts<'_>) -> fmt::Result {
-    page.push_str("<h2>Faults</h2><table><tr><th>At<th>Fault<th>Phase<th>Whom, or why not");
+fn fault_table(page: &mut String, facts: &HistoryIndex<'_>) -> fmt::Result {
+    page.push_str("<h2>Faults</h2><table><tr><th>Time<th>Fault<th>Phase<th>Details");
     for fault in &facts.faults {
         let phase = match fault.phase {
             FaultPhase::Installed => "installed",

@@ -1,29 +1,29 @@
-//! The picture: a lane for each node, the faults behind them, and what came of all requests below, on one axis of time.
+//! SVG timeline with one lane per node, faults in the background and histograms of request outcomes below.
 use super::{Escaped, Seconds};
 use crate::{
-    check::{Facts, Verdict},
-    history::{FaultPhase, Outcome, Process},
+    check::{HistoryIndex, Verdict},
+    history::{FaultPhase, Outcome, ProcessState},
 };
 use std::fmt::{self, Write};
 
 const LEFT: f64 = 110.0;
 const WIDTH: f64 = 1100.0;
-/// Names of faults take two lines in turn, so that short ones don't cover each other.
+/// Top margin. Fault labels alternate between two rows, so that those of short faults do not overlap.
 const TOP: f64 = 44.0;
 const LANE: f64 = 30.0;
 const CHART: f64 = 56.0;
-/// How many bars a chart has.
+/// Number of bars per histogram.
 const BARS: usize = 220;
 
-struct Picture<'f, 'a> {
-    facts: &'f Facts<'a>,
+struct Timeline<'f, 'a> {
+    facts: &'f HistoryIndex<'a>,
     svg: String,
     y: f64,
 }
 
-/// A whole `<svg>`.
-pub(super) fn svg(facts: &Facts<'_>, verdicts: &[Verdict]) -> Result<String, fmt::Error> {
-    let mut picture = Picture { facts, svg: String::new(), y: TOP };
+/// Renders the `<svg>` element and its legend.
+pub(super) fn svg(facts: &HistoryIndex<'_>, verdicts: &[Verdict]) -> Result<String, fmt::Error> {
+    let mut picture = Timeline { facts, svg: String::new(), y: TOP };
     let charts = TOP + LANE * facts.processes.len() as f64 + 16.0;
     let bottom = charts + 4.0 * (CHART + 12.0);
     picture.faults(bottom)?;
@@ -42,17 +42,17 @@ pub(super) fn svg(facts: &Facts<'_>, verdicts: &[Verdict]) -> Result<String, fmt
         )?;
     }
     let (width, height) = (LEFT + WIDTH + 10.0, bottom + 24.0);
-    let label = "Nodes, leaders, faults, grants and refusals over time";
+    let label = "Nodes, leaders, faults, grants and rejections over time";
     Ok(format!(
         "<svg viewBox=\"0 0 {width:.0} {height:.0}\" role=\"img\" aria-label=\"{label}\">{}</svg>{LEGEND}",
         picture.svg
     ))
 }
 
-const LEGEND: &str = "<p class=\"faint\">Nodes: pale blue runs, dark blue leads, yellow stands still, grey is down. \
-    Behind them: faults, while they last. Red lines: broken promises.</p>";
+const LEGEND: &str = "<p class=\"faint\">Nodes: running (pale blue), leader (dark blue), paused (yellow), down (grey). \
+     Background: active faults. Red lines: violations.</p>";
 
-impl Picture<'_, '_> {
+impl Timeline<'_, '_> {
     fn x(&self, at_us: u64) -> f64 {
         LEFT + WIDTH * at_us.min(self.facts.end_us) as f64 / self.facts.end_us.max(1) as f64
     }
@@ -122,10 +122,10 @@ impl Picture<'_, '_> {
         for (at, (from, state)) in changes.iter().enumerate() {
             let until = changes.get(at + 1).map_or(facts.end_us, |(at, _)| *at);
             let (class, title) = match state {
-                Process::Up => ("up", "runs"),
-                Process::Paused => ("paused", "stands still"),
-                Process::Down => ("down", "is down"),
-                Process::Ended => ("stale", "has ended by itself"),
+                ProcessState::Up => ("up", "runs"),
+                ProcessState::Paused => ("paused", "is paused"),
+                ProcessState::Down => ("down", "is down"),
+                ProcessState::Ended => ("stale", "exited unexpectedly"),
             };
             self.bar(class, (*from, until), (y, height), &format!("node {node} {title}"))?;
         }
@@ -133,15 +133,20 @@ impl Picture<'_, '_> {
             facts.leaders.iter().enumerate().filter(|(_, (_, leader))| *leader == node)
         {
             let next = facts.leaders.get(at + 1).map_or(facts.end_us, |(at, _)| *at);
-            let stopped = changes.iter().find(|(at, state)| at > from && *state != Process::Up);
+            let stopped = changes.iter().find(|(at, state)| at > from && *state != ProcessState::Up);
             let until = stopped.map_or(next, |(at, _)| next.min(*at));
-            self.bar("leads", (*from, until), (y + 5.0, height - 10.0), &format!("node {leader} leads"))?;
+            self.bar(
+                "leads",
+                (*from, until),
+                (y + 5.0, height - 10.0),
+                &format!("node {leader} is the leader"),
+            )?;
         }
         self.y += LANE;
         Ok(())
     }
 
-    /// How much of each came in each piece of time.
+    /// Draws a histogram over time for each kind of outcome.
     fn charts(&mut self) -> fmt::Result {
         let completed = |wanted: fn(&Outcome) -> bool| -> Vec<u64> {
             let operations = self.facts.operations.iter();
@@ -178,7 +183,7 @@ impl Picture<'_, '_> {
         for (at, count) in bars.into_iter().enumerate().filter(|(_, count)| *count > 0) {
             let from = at as u64 * piece;
             let height = CHART * count as f64 / most as f64;
-            let title = format!("{count} {name} from {} s on", Seconds(from));
+            let title = format!("{count} {name} in the interval starting at {} s", Seconds(from));
             self.bar(class, (from, from + piece), (self.y + CHART - height, height), &title)?;
         }
         self.y += CHART + 12.0;

@@ -1,7 +1,7 @@
-//! One agent: a run with its client, every one of whose operations is recorded.
-use super::Stage;
+//! A simulated agent: a run and its client, with every operation recorded in the history.
+use super::RunContext;
 use crate::{
-    history::{Asked, Outcome, Wish},
+    history::{Invocation, LeaseRequest, Outcome},
     target::Write,
 };
 use rand::{RngExt, rngs::SmallRng};
@@ -15,8 +15,8 @@ use ringfence_protocol::{
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-/// What happened that ends the work of a run: its credential is void.
-const VOID: [ErrorCode; 4] = [
+/// Error codes indicating that the run's credential is no longer valid.
+const INVALID_CREDENTIAL_CODES: [ErrorCode; 4] = [
     ErrorCode::Unauthenticated,
     ErrorCode::CredentialRevoked,
     ErrorCode::CredentialExpired,
@@ -24,7 +24,7 @@ const VOID: [ErrorCode; 4] = [
 ];
 
 pub(crate) struct Agent {
-    pub(crate) stage: Arc<Stage>,
+    pub(crate) stage: Arc<RunContext>,
     pub(crate) random: SmallRng,
     workload: &'static str,
     who: u64,
@@ -33,39 +33,39 @@ pub(crate) struct Agent {
     members: watch::Receiver<Vec<u64>>,
 }
 
-/// A lease that was granted, as far as its holder knows.
+/// A lease that the agent believes it holds.
 #[derive(Debug, Clone)]
-pub(crate) struct Held {
+pub(crate) struct HeldLease {
     pub(crate) lease: Lease,
     pub(crate) fence: Fence,
     pub(crate) grant: String,
 }
 
-/// One entry of a write set, with any action.
+/// Builds a write set entry that allows any action.
 pub(crate) fn entry(scope: &str, mode: Mode) -> WriteSetEntry {
-    let scope: Scope = scope.parse().expect("workloads write their scopes right");
+    let scope: Scope = scope.parse().expect("workload scopes are valid");
     WriteSetEntry { scope, mode, actions: Actions::default() }
 }
 
 impl Agent {
-    pub(crate) fn new(stage: Arc<Stage>, workload: &'static str, who: u64) -> Self {
-        let random = stage.chance(who);
+    pub(crate) fn new(stage: Arc<RunContext>, workload: &'static str, who: u64) -> Self {
+        let random = stage.rng_for(who);
         let members = stage.access.members();
         Self { stage, random, workload, who, run: None, token: String::new(), members }
     }
 
-    /// Which of all agents this is.
+    /// Returns the agent's unique number.
     pub(crate) const fn number(&self) -> u64 {
         self.who
     }
 
-    /// Whether a wish can still be repeated.
-    pub(crate) fn is_mine(&self, wish: &Wish) -> bool {
+    /// Returns whether a request belongs to the agent's current run and can therefore be retried.
+    pub(crate) fn can_retry(&self, wish: &LeaseRequest) -> bool {
         self.run.as_ref().is_some_and(|(run, _)| *run == wish.run)
     }
 
-    pub(crate) fn is_over(&self) -> bool {
-        self.stage.is_over()
+    pub(crate) fn should_stop(&self) -> bool {
+        self.stage.should_stop()
     }
 
     pub(crate) async fn pause(&mut self, least_ms: u64, most_ms: u64) {
@@ -77,10 +77,10 @@ impl Agent {
         choices[self.random.random_range(0..choices.len())]
     }
 
-    /// The run that this agent is now, with a client that knows the nodes of now.
+    /// Returns the agent's run and a client for the current members, creating them if needed.
     pub(super) async fn client(&mut self) -> Option<(RunId, Client)> {
-        while self.run.is_none() && !self.is_over() {
-            match self.stage.access.run().await {
+        while self.run.is_none() && !self.should_stop() {
+            match self.stage.access.create_run().await {
                 Ok((run, token)) => {
                     self.members.mark_unchanged();
                     self.run = self.stage.access.agent(&token).ok().map(|client| (run, client));
@@ -97,33 +97,34 @@ impl Agent {
         self.run.clone()
     }
 
-    /// Notes that something is about to be asked.
-    pub(super) fn ask(&self, asked: Asked) -> u64 {
+    /// Records an invocation and returns its operation number.
+    pub(super) fn record_invocation(&self, asked: Invocation) -> u64 {
         self.stage.recorder.invoke(self.workload, None, asked)
     }
 
-    /// Something to ask for under a fresh key.
-    pub(crate) async fn wish(
+    /// Builds an acquire request with a fresh idempotency key.
+    pub(crate) async fn lease_request(
         &mut self,
         write_set: Vec<WriteSetEntry>,
         ttl_ms: u64,
         wait_ms: u64,
-    ) -> Option<Wish> {
+    ) -> Option<LeaseRequest> {
         let (run, _) = self.client().await?;
         let key = fresh_key().as_str().to_owned();
-        // By this the grant is found in the log.
+        // This marker entry identifies the request's grant in the log.
         let mark = entry(&format!("key/{key}"), Mode::Optimistic);
         let write_set = write_set.into_iter().chain([mark]).collect();
-        Some(Wish { key, run, write_set, ttl_ms, wait_ms })
+        Some(LeaseRequest { key, run, write_set, ttl_ms, wait_ms })
     }
 
-    /// Asks for a lease; the same wish again is the same request. A key belongs to its run: another one can't repeat it.
-    pub(crate) async fn acquire(&mut self, wish: &Wish) -> Option<Held> {
+    /// Acquires a lease. Passing the same request again retries it, which only the same run can do because
+    /// keys are scoped to a run.
+    pub(crate) async fn acquire(&mut self, wish: &LeaseRequest) -> Option<HeldLease> {
         let (run, client) = self.client().await?;
         if run != wish.run {
             return None;
         }
-        let op = self.ask(Asked::Acquire(wish.clone()));
+        let op = self.record_invocation(Invocation::Acquire(wish.clone()));
         let body = AcquireLease {
             run: None,
             write_set: wish.write_set.clone(),
@@ -138,42 +139,42 @@ impl Agent {
         let key = IdempotencyKey::from_text(&wish.key).ok();
         let answer = client.acquire(&body, key).await;
         let held = answer.as_ref().ok().and_then(|answer| held(&answer.body));
-        self.complete(op, &answer, of_lease);
+        self.complete(op, &answer, lease_outcome);
         held
     }
 
-    /// A lease on one scope, exclusively.
-    pub(crate) async fn lock(&mut self, scope: &str, ttl_ms: u64, wait_ms: u64) -> Option<Held> {
-        let wish = self.wish(vec![entry(scope, Mode::Exclusive)], ttl_ms, wait_ms).await?;
+    /// Acquires an exclusive lease on one scope.
+    pub(crate) async fn lock(&mut self, scope: &str, ttl_ms: u64, wait_ms: u64) -> Option<HeldLease> {
+        let wish = self.lease_request(vec![entry(scope, Mode::Exclusive)], ttl_ms, wait_ms).await?;
         self.acquire(&wish).await
     }
 
-    /// Whether the lease lives on.
-    pub(crate) async fn renew(&mut self, held: &mut Held) -> bool {
+    /// Renews a lease and returns whether it may still be held.
+    pub(crate) async fn renew(&mut self, held: &mut HeldLease) -> bool {
         let Some((_, client)) = self.client().await else { return false };
-        let op = self.ask(Asked::Renew { lease: held.lease.id });
+        let op = self.record_invocation(Invocation::Renew { lease: held.lease.id });
         let answer = client.renew(held.lease.id, &RenewLease::default()).await;
         if let Some(grant) = answer.as_ref().ok().and_then(|answer| answer.body.grant.clone()) {
             held.grant = grant;
         }
         let lives = answer.as_ref().map_or_else(|error| error.code().is_none(), |_| true);
-        self.complete(op, &answer, of_lease);
+        self.complete(op, &answer, lease_outcome);
         lives
     }
 
-    /// Leaves everything as it is, as one that crashes: who comes back is another run.
-    pub(crate) fn vanish(&mut self) {
+    /// Simulates a crash: abandons the run without cleanup. The next request uses a new run.
+    pub(crate) fn crash(&mut self) {
         self.run = None;
     }
 
-    pub(crate) async fn release(&mut self, held: &Held) {
+    pub(crate) async fn release(&mut self, held: &HeldLease) {
         let Some((_, client)) = self.client().await else { return };
-        let op = self.ask(Asked::Release { lease: held.lease.id });
+        let op = self.record_invocation(Invocation::Release { lease: held.lease.id });
         let answer = client.release(held.lease.id).await;
-        self.complete(op, &answer, of_lease);
+        self.complete(op, &answer, lease_outcome);
     }
 
-    /// Notes what came of a request to the cluster.
+    /// Records the outcome of a request to the cluster.
     pub(super) fn complete<T>(
         &mut self,
         op: u64,
@@ -181,7 +182,7 @@ impl Agent {
         read: fn(&T, bool) -> Outcome,
     ) {
         if let Err(Error::Refused { problem, .. }) = answer
-            && VOID.contains(&problem.error)
+            && INVALID_CREDENTIAL_CODES.contains(&problem.error)
         {
             self.run = None;
         }
@@ -190,25 +191,29 @@ impl Agent {
         self.stage.recorder.complete(op, revision, outcome);
     }
 
-    /// What is there at the target, and who wrote it.
+    /// Reads a resource's version from the target.
     pub(crate) async fn read(&self, resource: &ResourceId) -> Option<u64> {
-        let op = self.ask(Asked::Read { resource: resource.clone() });
+        let op = self.record_invocation(Invocation::Read { resource: resource.clone() });
         let outcome = self.stage.target.read(resource.clone()).await;
         let version = if let Outcome::Version { version, .. } = &outcome { Some(*version) } else { None };
         self.stage.recorder.complete(op, None, outcome);
         version
     }
 
-    /// Writes at the target, sometimes twice at the same time, as a proxy may that sends a request again.
-    pub(crate) async fn write(&mut self, held: &Held, resource: &ResourceId, expected: u64) -> bool {
-        let asked =
-            Asked::Write { resource: resource.clone(), lease: held.lease.id, fence: held.fence, expected };
-        let op = self.ask(asked);
+    /// Writes to the target. Sometimes sends a concurrent duplicate, as a retrying proxy might.
+    pub(crate) async fn write(&mut self, held: &HeldLease, resource: &ResourceId, expected: u64) -> bool {
+        let asked = Invocation::Write {
+            resource: resource.clone(),
+            lease: held.lease.id,
+            fence: held.fence,
+            expected,
+        };
+        let op = self.record_invocation(asked);
         let write = Write { op, grant: held.grant.clone(), resource: resource.clone(), expected };
         let outcome = if self.random.random_bool(0.1) {
             let (first, second) =
                 tokio::join!(self.stage.target.write(write.clone()), self.stage.target.write(write));
-            // Only one of them can have written; the other one's refusal is of the version that this made.
+            // At most one copy takes effect and the other may be rejected as a result, so prefer the success.
             if matches!(first, Outcome::Version { .. }) { first } else { second }
         } else {
             self.stage.target.write(write).await
@@ -219,13 +224,13 @@ impl Agent {
     }
 }
 
-fn held(lease: &Lease) -> Option<Held> {
+fn held(lease: &Lease) -> Option<HeldLease> {
     let held = lease.state == LeaseState::Held;
     let (fence, grant) = lease.fence.zip(lease.grant.clone()).filter(|_| held)?;
-    Some(Held { lease: lease.clone(), fence, grant })
+    Some(HeldLease { lease: lease.clone(), fence, grant })
 }
 
-fn of_lease(lease: &Lease, replayed: bool) -> Outcome {
+fn lease_outcome(lease: &Lease, replayed: bool) -> Outcome {
     match (lease.state, lease.fence) {
         (LeaseState::Held, Some(fence)) => Outcome::Held {
             lease: lease.id,
@@ -238,7 +243,7 @@ fn of_lease(lease: &Lease, replayed: bool) -> Outcome {
     }
 }
 
-/// What it means that there is no answer, or a refusal. Whatever leaves open whether it happened is unknown.
+/// Classifies a client error. The outcome is unknown unless the error rules out any effect.
 fn failure(error: &Error) -> Outcome {
     if let Error::Refused { problem, unanswered: None } = error {
         if problem.status != 503 {

@@ -1,6 +1,6 @@
-//! Several who hear of the same matter, of which only one may carry it out: a bill that is to be paid once.
-use super::agent::{Agent, Held, entry};
-use crate::history::{Asked, Claim, Intent, Outcome};
+//! Operation workload: several agents race to pay the same bill, and only one may execute the payment.
+use super::agent::{Agent, HeldLease, entry};
+use crate::history::{Intent, IntentRequest, Invocation, Outcome};
 use rand::RngExt;
 use ringfence_client::fresh_key;
 use ringfence_protocol::{
@@ -10,29 +10,29 @@ use ringfence_protocol::{
 };
 use serde_json::json;
 
-/// Short, so that some end while their intent is being carried out.
+/// Lease TTL, short enough for some leases to expire during execution.
 const TTL_MS: u64 = 1500;
-/// So often there is a new matter.
-const NEWS_EVERY_MS: u128 = 400;
-/// So many of the latest are still talked about.
-const TALKED_ABOUT: u128 = 6;
+/// Interval between new business keys.
+const NEW_KEY_INTERVAL_MS: u128 = 400;
+/// Number of recent business keys that agents choose from.
+const RECENT_KEYS: u128 = 6;
 
-/// Claims what is talked about, and carries it out if nobody else does.
-pub(super) async fn carry_out(mut agent: Agent) {
-    while !agent.is_over() {
-        let latest = agent.stage.recorder.elapsed().as_millis() / NEWS_EVERY_MS;
-        let matter = latest.saturating_sub(agent.random.random_range(0..TALKED_ABOUT));
-        take_on(&mut agent, format!("bill/{matter}")).await;
+/// Creates operations for recent business keys and executes those that no other agent has started.
+pub(super) async fn execute(mut agent: Agent) {
+    while !agent.should_stop() {
+        let latest = agent.stage.recorder.elapsed().as_millis() / NEW_KEY_INTERVAL_MS;
+        let matter = latest.saturating_sub(agent.random.random_range(0..RECENT_KEYS));
+        process_bill(&mut agent, format!("bill/{matter}")).await;
         agent.pause(5, 100).await;
     }
 }
 
-async fn take_on(agent: &mut Agent, matter: String) {
+async fn process_bill(agent: &mut Agent, matter: String) {
     let Some((run, _)) = agent.client().await else { return };
-    let claim = Claim { key: fresh_key().as_str().to_owned(), run, matter };
+    let claim = IntentRequest { key: fresh_key().as_str().to_owned(), run, matter };
     let mut known = agent.claim(&claim).await;
-    // Whoever lost the answer, or isn't sure, asks again with the key.
-    while !agent.is_over() && agent.random.random_bool(0.3) {
+    // Retry with the same key, as a client does after a lost response.
+    while !agent.should_stop() && agent.random.random_bool(0.3) {
         agent.pause(5, 300).await;
         known = agent.claim(&claim).await.or(known);
     }
@@ -44,16 +44,18 @@ async fn take_on(agent: &mut Agent, matter: String) {
 }
 
 async fn pay(agent: &mut Agent, matter: &str, intent: OperationId) {
-    // The lease keeps nobody out: that only one begins is for the operation itself to see to.
-    let Some(wish) = agent.wish(vec![entry(matter, Mode::Optimistic)], TTL_MS, 0).await else { return };
+    // Optimistic leases do not exclude each other, so the operation itself must enforce a single executor.
+    let Some(wish) = agent.lease_request(vec![entry(matter, Mode::Optimistic)], TTL_MS, 0).await else {
+        return;
+    };
     let Some(held) = agent.acquire(&wish).await else { return };
     if !agent.start(intent, &held).await {
         return agent.release(&held).await;
     }
     match agent.random.random_range(0..20) {
-        // Gone with what it knew: the intent is in doubt once the lease is over.
-        0..=2 => return agent.vanish(),
-        // Late, but it knows what came of it.
+        // Crash without reporting. The outcome becomes unknown when the lease expires.
+        0..=2 => return agent.crash(),
+        // Report the outcome after the lease has expired.
         3 => agent.pause(TTL_MS, 2 * TTL_MS).await,
         _ => agent.pause(1, 60).await,
     }
@@ -62,63 +64,63 @@ async fn pay(agent: &mut Agent, matter: &str, intent: OperationId) {
     agent.release(&held).await;
 }
 
-fn told(operation: &Operation, replayed: bool) -> Outcome {
+fn intent_outcome(operation: &Operation, replayed: bool) -> Outcome {
     Outcome::Stands { intent: operation.clone().into(), replayed }
 }
 
-/// A result that no other request reports.
+/// Builds a result that is unique to this request.
 fn result_of(op: u64) -> OperationResult {
-    let reference = format!("receipt {op}").parse().expect("a short line");
+    let reference = format!("receipt {op}").parse().expect("the reference is a short single line");
     OperationResult { status: Some(200), body: None, reference: Some(reference) }
 }
 
 impl Agent {
-    async fn claim(&mut self, claim: &Claim) -> Option<Intent> {
+    async fn claim(&mut self, claim: &IntentRequest) -> Option<Intent> {
         let (run, client) = self.client().await?;
-        // A key belongs to its run: another one can't repeat it.
+        // Idempotency keys are scoped to a run, so another run cannot retry the request.
         if run != claim.run {
             return None;
         }
         let key = IdempotencyKey::from_text(&claim.key).ok()?;
         let wish = json!({"resource": claim.matter, "action": "pay", "command": {"bill": claim.matter},
             "business_key": claim.matter});
-        let wish: CreateOperation = serde_json::from_value(wish).expect("workloads write their wishes right");
-        let op = self.ask(Asked::Claim(claim.clone()));
+        let wish: CreateOperation = serde_json::from_value(wish).expect("workload requests are valid");
+        let op = self.record_invocation(Invocation::Claim(claim.clone()));
         let answer = client.create_operation(&wish, key).await;
         let intent = answer.as_ref().ok().map(|answer| answer.body.clone().into());
-        self.complete(op, &answer, told);
+        self.complete(op, &answer, intent_outcome);
         intent
     }
 
-    /// Whether this agent is the one who carries it out.
-    async fn start(&mut self, intent: OperationId, held: &Held) -> bool {
+    /// Starts an operation and returns whether this agent became its executor.
+    async fn start(&mut self, intent: OperationId, held: &HeldLease) -> bool {
         let Some((_, client)) = self.client().await else { return false };
         let lease = held.lease.id;
-        let op = self.ask(Asked::Start { intent, lease });
+        let op = self.record_invocation(Invocation::Start { intent, lease });
         let answer = client.start_operation(intent, Some(lease), None).await;
         let started = answer.is_ok();
-        self.complete(op, &answer, told);
+        self.complete(op, &answer, intent_outcome);
         started
     }
 
     async fn finish(&mut self, intent: OperationId, ending: Ending) {
         let Some((_, client)) = self.client().await else { return };
-        let op = self.ask(Asked::Finish { intent, state: ending.state() });
+        let op = self.record_invocation(Invocation::Finish { intent, state: ending.state() });
         let ending = CompleteOperation { state: ending, result: Some(result_of(op)) };
         let answer = client.complete_operation(intent, &ending).await;
-        self.complete(op, &answer, told);
+        self.complete(op, &answer, intent_outcome);
     }
 
-    /// As a person who has looked it up at the bank.
+    /// Resolves an unknown outcome, as a person would after checking the external system.
     async fn resolve(&mut self, intent: OperationId) {
         let Ok(client) = self.stage.access.orchestrator() else { return };
-        let op = self.ask(Asked::Finish { intent, state: OperationState::Succeeded });
+        let op = self.record_invocation(Invocation::Finish { intent, state: OperationState::Succeeded });
         let resolution = ResolveOperation {
             state: Ending::Succeeded,
             result: Some(result_of(op)),
             evidence: (&json!("the bank's statement")).into(),
         };
         let answer = client.resolve_operation(intent, &resolution).await;
-        self.complete(op, &answer, told);
+        self.complete(op, &answer, intent_outcome);
     }
 }

@@ -1,16 +1,16 @@
-//! What agents do all the while: many kinds of work side by side in one cluster, each operation recorded.
+//! Workloads that run concurrently against one cluster, with every operation recorded.
 //!
-//! | workload | what it is about |
+//! | Workload | Behaviour |
 //! | --- | --- |
-//! | `mutex` | exclusive leases on two resources, each write under one appended to the target's ledger; holders that are paused |
-//! | `trees` | write sets over a tree of scopes in all modes, and writes under them |
-//! | `keepers` | leases that are renewed for a while, then given back or left to expire |
-//! | `late` | holders that write on after their time, until the target refuses them |
-//! | `queue` | waits for one resource |
-//! | `repeats` | the same request again, under its key, after whatever came of it |
-//! | `register` | read, then write what was read plus one, under optimistic grants |
-//! | `intents` | operations: claimed by several, carried out by one, some left in doubt |
-//! | `reads` | who holds what, and what is in the way, asked of single nodes |
+//! | `mutex` | Writes to two resources under exclusive leases, with holder pauses. |
+//! | `trees` | Acquires write sets over a scope tree in all modes and writes under them. |
+//! | `keepers` | Renews leases, then releases them or lets them expire. |
+//! | `late` | Keeps writing after expiry until the target rejects the write. |
+//! | `queue` | Waits for one contended resource. |
+//! | `repeats` | Retries requests with the same idempotency key after any outcome. |
+//! | `register` | Runs read-modify-write cycles under optimistic grants. |
+//! | `intents` | Races to create and execute operations, leaving some outcomes unknown. |
+//! | `reads` | Reads holders and blockers from individual nodes. |
 mod agent;
 mod holders;
 mod intents;
@@ -35,46 +35,46 @@ use std::{sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// What all who take part in a run share.
+/// State shared by all tasks of a test run.
 #[derive(Debug)]
-pub(crate) struct Stage {
+pub(crate) struct RunContext {
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) access: Access,
     pub(crate) target: Target,
     pub(crate) seed: u64,
-    /// Cancelled when it is time to go home.
+    /// Cancelled when the workloads must stop.
     pub(crate) over: CancellationToken,
 }
 
-impl Stage {
-    /// Chance for one who takes part, the same for the same seed.
-    pub(crate) fn chance(&self, who: u64) -> SmallRng {
+impl RunContext {
+    /// Returns a random number generator derived from the run's seed and a task number.
+    pub(crate) fn rng_for(&self, who: u64) -> SmallRng {
         SmallRng::seed_from_u64(self.seed ^ (who + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn should_stop(&self) -> bool {
         self.over.is_cancelled()
     }
 
-    /// Sees to it that there is an orchestrator, also where the cluster has forgotten the one that it had acknowledged.
-    pub(crate) async fn keep_pass(&self) -> Result<()> {
+    /// Checks the orchestrator's token. If the cluster has lost it, records the loss and issues a new one.
+    pub(crate) async fn ensure_credential(&self) -> Result<()> {
         let known = self.access.orchestrator()?.runs(&RunFilter::default()).await;
         if known.is_err_and(|error| error.code() == Some(ErrorCode::Unauthenticated)) {
-            self.recorder.note(Event::Lost { what: "the orchestrator's token".to_owned() });
-            self.access.renew().await?;
+            self.recorder.record(Event::Lost { what: "the orchestrator's token".to_owned() });
+            self.access.issue_credential().await?;
         }
         Ok(())
     }
 
-    /// Notes all leases that the cluster still shows.
-    pub(crate) async fn note_leases(&self) -> Result<()> {
+    /// Records all held and ended leases that the cluster retains.
+    pub(crate) async fn record_leases(&self) -> Result<()> {
         let client = self.access.orchestrator()?;
         for state in [LeaseState::Held, LeaseState::Ended] {
             let mut filter = LeaseFilter { state: Some(state), ..LeaseFilter::default() };
             loop {
-                let page = client.leases(&filter).await.context("the leases can't be listed")?.body;
+                let page = client.leases(&filter).await.context("failed to list leases")?.body;
                 for lease in page.items {
-                    self.recorder.note(Event::Shown { lease: lease.id, fence: lease.fence });
+                    self.recorder.record(Event::Shown { lease: lease.id, fence: lease.fence });
                 }
                 let Some(cursor) = page.next_cursor else { break };
                 filter.page = PageOf { limit: Some(MAX_PAGE), cursor: Some(cursor) };
@@ -83,21 +83,21 @@ impl Stage {
         Ok(())
     }
 
-    /// Notes all intents that the cluster has.
-    pub(crate) async fn note_intents(&self) -> Result<()> {
+    /// Records all operations that the cluster retains.
+    pub(crate) async fn record_intents(&self) -> Result<()> {
         let client = self.access.orchestrator()?;
         let mut filter = OperationFilter::default();
         loop {
-            let page = client.operations(&filter).await.context("the operations can't be listed")?.body;
+            let page = client.operations(&filter).await.context("failed to list operations")?.body;
             for operation in page.items {
-                self.recorder.note(Event::Kept(operation.into()));
+                self.recorder.record(Event::Kept(operation.into()));
             }
             let Some(cursor) = page.next_cursor else { return Ok(()) };
             filter.page = PageOf { limit: Some(MAX_PAGE), cursor: Some(cursor) };
         }
     }
 
-    /// Sleeps, or less when it is time to go home.
+    /// Sleeps for `time` or until the run ends.
     pub(crate) async fn pause(&self, time: Duration) {
         tokio::select! {
             () = self.over.cancelled() => {}
@@ -106,8 +106,8 @@ impl Stage {
     }
 }
 
-/// Sends all agents to work until the stage is over.
-pub(crate) fn begin(stage: &Arc<Stage>, nodes: &[u64]) -> JoinSet<()> {
+/// Spawns all agents. They stop when the run ends.
+pub(crate) fn spawn_agents(stage: &Arc<RunContext>, nodes: &[u64]) -> JoinSet<()> {
     let mut agents = JoinSet::new();
     let mut who = 0;
     let mut next = |workload| {
@@ -130,16 +130,16 @@ pub(crate) fn begin(stage: &Arc<Stage>, nodes: &[u64]) -> JoinSet<()> {
         agents.spawn(holders::queue(next("queue")));
     }
     for _ in 0..2 {
-        agents.spawn(repeats::repeat(next("repeats")));
+        agents.spawn(repeats::retry_loop(next("repeats")));
     }
     for _ in 0..3 {
         agents.spawn(register::count(next("register")));
     }
     for _ in 0..3 {
-        agents.spawn(intents::carry_out(next("intents")));
+        agents.spawn(intents::execute(next("intents")));
     }
     for node in nodes {
-        agents.spawn(reads::ask(Arc::clone(stage), *node));
+        agents.spawn(reads::read_loop(Arc::clone(stage), *node));
     }
     agents
 }

@@ -1,6 +1,6 @@
-//! Reads at one node, as it is: no other is asked when it doesn't know.
-use super::Stage;
-use crate::history::{Asked, Holding, Outcome};
+//! Read workload pinned to one node, without failover to other nodes.
+use super::RunContext;
+use crate::history::{Holding, Invocation, Outcome};
 use bytes::Bytes;
 use rand::{RngExt, rngs::SmallRng};
 use ringfence_client::SendError;
@@ -11,40 +11,40 @@ use ringfence_protocol::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// A node has promised an answer within five seconds; a little more shows by how much it is late.
-const PATIENCE: Duration = Duration::from_secs(7);
+/// Read timeout. Exceeds the five-second response guarantee so that late responses can be measured.
+const READ_TIMEOUT: Duration = Duration::from_secs(7);
 const RESOURCES: [&str; 6] = ["mutex/a", "mutex/b", "keep/a", "queue/a", "tree/a/x", "tree/b/y"];
 
-/// Who holds a resource, and what is in the way of whoever wants it.
-pub(super) async fn ask(stage: Arc<Stage>, node: u64) {
-    let mut random = stage.chance(1000 + node);
-    while !stage.is_over() {
+/// Repeatedly reads the holders or blockers of a random resource.
+pub(super) async fn read_loop(stage: Arc<RunContext>, node: u64) {
+    let mut random = stage.rng_for(1000 + node);
+    while !stage.should_stop() {
         let resource: ResourceId =
             RESOURCES[random.random_range(0..RESOURCES.len())].parse().expect("a resource");
-        let reached = one(&stage, &mut random, node, resource).await;
-        // One that isn't part of the cluster yet, or any more, is looked at now and then.
+        let reached = read_once(&stage, &mut random, node, resource).await;
+        // Poll an unreachable node, such as a spare or a removed member, less often.
         let pause = if reached { 20..120 } else { 300..600 };
         stage.pause(Duration::from_millis(random.random_range(pause))).await;
     }
 }
 
-/// Gives back whether the node was there.
-async fn one(stage: &Stage, random: &mut SmallRng, node: u64, resource: ResourceId) -> bool {
+/// Performs one read and returns whether the node was reachable.
+async fn read_once(stage: &RunContext, random: &mut SmallRng, node: u64, resource: ResourceId) -> bool {
     let plans = random.random_bool(0.3);
     let (path, body) = if plans {
         ("/v1/plan".to_owned(), Some(plan(&resource)))
     } else {
         (format!("/v1/resources/{resource}"), None)
     };
-    let asked = if plans { Asked::Plan { resource } } else { Asked::Owner { resource } };
+    let asked = if plans { Invocation::Plan { resource } } else { Invocation::Owner { resource } };
     let op = stage.recorder.invoke("reads", Some(node), asked);
-    let answer = tokio::time::timeout(PATIENCE, stage.access.ask(node, &path, body)).await;
+    let answer = tokio::time::timeout(READ_TIMEOUT, stage.access.send_to_node(node, &path, body)).await;
     let reached = !matches!(answer, Ok(Err(SendError::NotSent(_))));
     let (revision, outcome) = match answer {
         Ok(Ok(answer)) => (revision(&answer), read(&answer, plans)),
         Ok(Err(SendError::NotSent(why))) => (None, Outcome::Failed { why }),
         Ok(Err(SendError::NoAnswer(why))) => (None, Outcome::Unknown { why }),
-        Err(_) => (None, Outcome::Unknown { why: format!("no answer within {PATIENCE:?}") }),
+        Err(_) => (None, Outcome::Unknown { why: format!("no response within {READ_TIMEOUT:?}") }),
     };
     stage.recorder.complete(op, revision, outcome);
     reached
@@ -61,7 +61,7 @@ fn revision(answer: &http::Response<Bytes>) -> Option<String> {
 
 fn read(answer: &http::Response<Bytes>, plans: bool) -> Outcome {
     let unreadable = |error: serde_json::Error| Outcome::Unknown {
-        why: format!("status {}, which can't be read: {error}", answer.status()),
+        why: format!("failed to parse the response with status {}: {error}", answer.status()),
     };
     if !answer.status().is_success() {
         return serde_json::from_slice::<Problem>(answer.body())
@@ -85,7 +85,7 @@ fn read(answer: &http::Response<Bytes>, plans: bool) -> Outcome {
 }
 
 fn refused(problem: &Problem) -> Outcome {
-    // Nothing can have happened: it was only a question.
+    // A read has no effect, so an unknown outcome counts as a failure.
     match problem.applied {
         Some(Applied::No | Applied::Unknown) => Outcome::Failed { why: problem.to_string() },
         None => Outcome::Refused { code: problem.error, reason: problem.reason },

@@ -1,14 +1,15 @@
-//! The lost-update test: whoever writes puts one more on top of what they have read.
+//! Lost-update workload: each writer increments the version that it read.
 use super::agent::{Agent, entry};
 use rand::RngExt;
 use ringfence_protocol::{Mode, ResourceId};
 
-/// Optimistic grants don't keep others out: the version alone has to.
+/// Runs read-modify-write cycles. Optimistic grants do not exclude each other, so only the version check
+/// prevents lost updates.
 pub(super) async fn count(mut agent: Agent) {
     let resource: ResourceId = "register/a".parse().expect("a resource");
-    while !agent.is_over() {
+    while !agent.should_stop() {
         let write_set = vec![entry("register/a", Mode::Optimistic)];
-        let Some(wish) = agent.wish(write_set, 5000, 0).await else { return };
+        let Some(wish) = agent.lease_request(write_set, 5000, 0).await else { return };
         if let Some(held) = agent.acquire(&wish).await {
             for _ in 0..agent.random.random_range(5..20) {
                 if let Some(version) = agent.read(&resource).await {

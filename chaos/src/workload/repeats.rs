@@ -1,23 +1,27 @@
-//! The same request again: whoever lost an answer, or isn't sure, repeats it under its key.
+//! Retry workload: resends requests with the same idempotency key, as after a lost response.
 use super::agent::{Agent, entry};
 use rand::RngExt;
 use ringfence_protocol::Mode;
 
-/// Longer than a fault lasts: what is repeated must still be there.
+/// Lease TTL, long enough to outlast a fault so that retries find the lease still held.
 const TTL_MS: u64 = 60_000;
 
-/// Asks for what nobody else asks for, several times over, at whichever node answers; then gives it back.
-pub(super) async fn repeat(mut agent: Agent) {
+/// Sends the same request for an uncontended scope several times, to any available node, then releases the
+/// lease.
+pub(super) async fn retry_loop(mut agent: Agent) {
     let scope = format!("repeat/{}", agent.number());
-    while !agent.is_over() {
-        let Some(wish) = agent.wish(vec![entry(&scope, Mode::Exclusive)], TTL_MS, 0).await else { return };
+    while !agent.should_stop() {
+        let Some(wish) = agent.lease_request(vec![entry(&scope, Mode::Exclusive)], TTL_MS, 0).await else {
+            return;
+        };
         let mut held = agent.acquire(&wish).await;
         for _ in 0..agent.random.random_range(1..5) {
             agent.pause(10, 900).await;
             held = agent.acquire(&wish).await.or(held);
         }
-        // What was never answered may be there all the same, and is in the way of the next wish until it is known.
-        while held.is_none() && agent.is_mine(&wish) && !agent.is_over() {
+        // A request without a response may have been granted and would block the next one, so retry until the
+        // outcome is known.
+        while held.is_none() && agent.can_retry(&wish) && !agent.should_stop() {
             held = agent.acquire(&wish).await;
             agent.pause(50, 200).await;
         }

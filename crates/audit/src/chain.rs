@@ -1,7 +1,7 @@
-//! Where the journal stands: the hash of its last record, and the tree over all of them.
+//! The journal's hash chain and Merkle tree.
 use crate::{
     link::{self, Body, Link},
-    merkle::{Hash, Tree, number},
+    merkle::{Hash, Tree, read_u64_le},
     seal::hex,
 };
 use ringfence_protocol::{
@@ -12,57 +12,59 @@ use ringfence_protocol::{
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// After every so many records there is a *milestone*: a head is signed for each, however fast records come.
-pub const HEAD_EVERY: u64 = 1000;
+/// Number of records between *milestones*. A tree head is signed at each milestone, regardless of the write
+/// rate.
+pub const TREE_HEAD_INTERVAL: u64 = 1000;
 
-/// Whose journal it is: one life of one cluster.
+/// The cluster incarnation that a journal belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// Its life.
+    /// The cluster's incarnation.
     pub incarnation: Incarnation,
 }
 
 impl Origin {
-    /// What the first record names as the hash of the one before it.
+    /// Returns the predecessor hash of the first record.
     fn hash(&self) -> Hash {
         let text = format!("ringfence/audit/1\n{}\n{}", self.cluster, self.incarnation);
         Sha256::digest(text.as_bytes()).into()
     }
 
-    /// A number for the checksums of the journal's files.
+    /// Returns the ID that seeds the checksums of the journal's files.
     #[must_use]
     pub fn file_id(&self) -> u64 {
-        number(&self.hash())
+        read_u64_le(&self.hash())
     }
 }
 
-/// A link that does not follow.
+/// The error returned for a record that does not extend the hash chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("record {0} of the journal does not follow the one before it")]
-pub struct Broken(
-    /// Its number.
+#[error("journal record {0} does not chain to the previous record")]
+pub struct BrokenChain(
+    /// The expected sequence number.
     pub u64,
 );
 
-/// Where the journal stands. Every segment begins with it, so that it can be gone on with without the ones before.
+/// The state of the hash chain. Every segment starts with a copy, so the journal can be resumed without
+/// earlier segments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chain {
     tree: Tree,
     last: Hash,
-    /// How many of the records are changes to the configuration.
+    /// Number of configuration change records.
     generation: u64,
-    /// How many records a signed head covers.
+    /// Number of records covered by a signed tree head.
     covered: u64,
-    /// The numbers of the heads behind those.
+    /// Sequence numbers of the tree heads after the covered records.
     heads: Vec<u64>,
-    /// The signed head that covers most.
+    /// The signed tree head that covers the most records.
     signed: Option<String>,
 }
 
 impl Chain {
-    /// Before the first record.
+    /// Creates an empty chain.
     #[must_use]
     pub fn new(origin: &Origin) -> Self {
         Self {
@@ -75,49 +77,49 @@ impl Chain {
         }
     }
 
-    /// How many records there are, which is the number of the last one.
+    /// Returns the number of records, which is also the last sequence number.
     #[must_use]
     pub const fn size(&self) -> u64 {
         self.tree.size()
     }
 
-    /// The tree over all records.
+    /// Returns the Merkle tree over all records.
     #[must_use]
     pub const fn tree(&self) -> &Tree {
         &self.tree
     }
 
-    /// How many of the records are changes to the configuration.
+    /// Returns the number of configuration change records.
     #[must_use]
     pub const fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Whether a head is to be signed for exactly these records: see [`HEAD_EVERY`].
+    /// Returns whether a tree head is due at exactly this size. See [`TREE_HEAD_INTERVAL`].
     #[must_use]
     pub const fn is_at_milestone(&self) -> bool {
-        self.size().is_multiple_of(HEAD_EVERY)
+        self.size().is_multiple_of(TREE_HEAD_INTERVAL)
     }
 
-    /// The hash of the last record.
+    /// Returns the hash of the last record.
     #[must_use]
     pub const fn last(&self) -> &Hash {
         &self.last
     }
 
-    /// How many records a signed head covers: all from the first on.
+    /// Returns the length of the prefix covered by a signed tree head.
     #[must_use]
     pub const fn covered(&self) -> u64 {
         self.covered
     }
 
-    /// How many records no signed head covers yet, heads themselves not counted.
+    /// Returns the number of records not yet covered by a signed tree head, excluding the heads themselves.
     #[must_use]
     pub const fn uncovered(&self) -> u64 {
         self.size() - self.covered - self.heads.len() as u64
     }
 
-    /// What a head says that covers all there is.
+    /// Returns the claims of a tree head that covers all records.
     #[must_use]
     pub fn head(&self, origin: &Origin, at: u64) -> AuditHeadClaims {
         AuditHeadClaims {
@@ -131,35 +133,35 @@ impl Chain {
         }
     }
 
-    /// The signed head that covers most, if there is one.
+    /// Returns the signed tree head that covers the most records, if any.
     #[must_use]
     pub fn signed(&self) -> Option<&str> {
         self.signed.as_deref()
     }
 
-    /// The next record, which is yet to be [added](Self::add).
+    /// Builds the next record without [adding](Self::add) it.
     #[must_use]
     pub fn next(&self, body: impl FnOnce(u64, &Hash) -> Body) -> Link {
         let seq = self.size() + 1;
         Link { seq, prev: self.last, body: body(seq, &self.last) }
     }
 
-    /// Reads a record that was made elsewhere and is yet to be [added](Self::add).
+    /// Decodes the next record without [adding](Self::add) it.
     ///
     /// # Errors
-    /// [`Broken`] where it does not follow the last one.
-    pub fn read_next(&self, encoded: &[u8]) -> Result<Link, Broken> {
+    /// Returns [`BrokenChain`] if the record does not chain to the last one.
+    pub fn read_next(&self, encoded: &[u8]) -> Result<Link, BrokenChain> {
         let seq = self.size() + 1;
         let link = Link::decode(encoded).filter(|link| link.seq == seq && link.prev == self.last);
-        link.ok_or(Broken(seq))
+        link.ok_or(BrokenChain(seq))
     }
 
-    /// Adds the next record: as it is, and as it is stored.
+    /// Appends the next record, given in both decoded and encoded form.
     pub fn add(&mut self, link: &Link, encoded: &[u8]) {
         self.add_hash(link::hash(encoded), matches!(link.body, Body::Setting(_)));
         if let Body::Head(signed) = &link.body {
             self.heads.push(link.seq);
-            // One that was signed before the last one, by a leader that was deposed, may come behind it.
+            // A deposed leader's older tree head can be appended after a newer one.
             let size = claims(signed).map_or(0, |claims| claims.size);
             if (self.covered..link.seq).contains(&size) {
                 self.covered = size;
@@ -176,13 +178,13 @@ impl Chain {
         self.generation = self.generation.saturating_add(is_setting.into());
     }
 
-    /// What a segment begins with.
+    /// Serializes the chain state for a segment's preamble.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("a chain has nothing that postcard can't write")
+        postcard::to_allocvec(self).expect("a chain is always serializable")
     }
 
-    /// Reads what [`Self::to_bytes`] gives; `None` for what can't be gone on with.
+    /// Deserializes the output of [`Self::to_bytes`]. Returns `None` if it is invalid.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         ringfence_protocol::format::expect_v1(bytes).ok()?;
@@ -190,7 +192,7 @@ impl Chain {
     }
 }
 
-/// What a signed head says, its signature not looked at.
+/// Decodes the claims of a signed tree head without verifying the signature.
 #[must_use]
 pub fn claims(signed: &str) -> Option<AuditHeadClaims> {
     jws::unverified(signed)
@@ -217,26 +219,26 @@ mod tests {
         put(chain, Body::Sealed(vec![seq]))
     }
 
-    fn take(chain: &mut Chain, encoded: &[u8]) -> Result<(), Broken> {
+    fn take(chain: &mut Chain, encoded: &[u8]) -> Result<(), BrokenChain> {
         chain.read_next(encoded).map(|link| chain.add(&link, encoded))
     }
 
     #[test]
-    fn what_was_added_is_taken_elsewhere_in_its_order_only() {
+    fn another_chain_accepts_records_only_in_order() {
         let (mut one, mut other) = (Chain::new(&origin()), Chain::new(&origin()));
         let links: Vec<_> = (0..3).map(|_| fact(&mut one)).collect();
         take(&mut other, &links[0]).unwrap();
-        assert_eq!(take(&mut other, &links[0]), Err(Broken(2)));
-        assert_eq!(take(&mut other, &links[2]), Err(Broken(2)));
+        assert_eq!(take(&mut other, &links[0]), Err(BrokenChain(2)));
+        assert_eq!(take(&mut other, &links[2]), Err(BrokenChain(2)));
         let mut changed = links[1].clone();
         *changed.last_mut().unwrap() ^= 1;
-        // A changed record follows, and the next one does not follow it.
+        // The modified record is accepted, but its successor no longer chains to it.
         take(&mut other, &changed).unwrap();
-        assert_eq!(take(&mut other, &links[2]), Err(Broken(3)));
+        assert_eq!(take(&mut other, &links[2]), Err(BrokenChain(3)));
     }
 
     #[test]
-    fn a_head_covers_what_was_there_when_it_was_signed_and_not_what_came_meanwhile() {
+    fn tree_head_does_not_cover_records_added_after_signing() {
         let mut chain = Chain::new(&origin());
         let signer = Signer25519::from_seed(&[1; 32]);
         let sign = |chain: &Chain| {

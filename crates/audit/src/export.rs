@@ -1,4 +1,4 @@
-//! The journal as it leaves a node: JSON lines, the records sealed as they are stored, in a chain that anybody can check.
+//! The export format: JSON lines of encrypted records, verifiable without the audit key.
 //!
 //! ```text
 //! {"format":1,"cluster":"cls_…","incarnation":"inc_…","start":"…","head":"<JWT>","keys":{"keys":[…]}}
@@ -6,7 +6,8 @@
 //! …                       up to the last record that `head` covers
 //! ```
 //!
-//! `record` is a link and `start` a segment's beginning, both as in the files, in base64. Each line has one spelling only.
+//! `record` is a stored record and `start` is a segment's preamble, both as on disk and base64-encoded. Each
+//! line has exactly one valid encoding.
 use crate::chain::{Chain, Origin};
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use ringfence_protocol::{
@@ -19,7 +20,7 @@ use std::fmt::Write as _;
 const FORMAT: u32 = 1;
 const REDACTED_FORMAT: u32 = 2;
 
-/// The first line.
+/// The first line of an export.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Header {
@@ -27,9 +28,9 @@ pub struct Header {
     cluster: ClusterId,
     incarnation: Incarnation,
     start: String,
-    /// What the records must come to.
+    /// The signed tree head that the records must match.
     pub head: String,
-    /// The keys that the node published.
+    /// The public keys published by the node.
     pub keys: Jwks,
 }
 
@@ -44,53 +45,53 @@ impl Header {
         self.format == REDACTED_FORMAT
     }
 
-    /// What the records of a journal follow and come to. `start` is what their first segment began with.
+    /// Creates a header. `start` is the preamble of the first exported segment.
     #[must_use]
     pub fn new(origin: &Origin, start: &[u8], head: String, keys: Jwks) -> Self {
         let Origin { cluster, incarnation } = *origin;
         Self { format: FORMAT, cluster, incarnation, start: STANDARD_NO_PAD.encode(start), head, keys }
     }
 
-    /// The line, if it is one that is ever written.
+    /// Parses a header line. Returns `None` unless it is canonical and has a supported format.
     #[must_use]
     pub fn parse(line: &str) -> Option<Self> {
         let header: Self = serde_json::from_str(line).ok()?;
         (matches!(header.format, FORMAT | REDACTED_FORMAT) && header.to_line() == line).then_some(header)
     }
 
-    /// The one spelling of it.
+    /// Returns the canonical encoding.
     #[must_use]
     pub fn to_line(&self) -> String {
-        serde_json::to_string(self).expect("texts and numbers are always valid JSON")
+        serde_json::to_string(self).expect("strings and numbers are always valid JSON")
     }
 
-    /// Whose journal it is.
+    /// Returns the cluster incarnation that the journal belongs to.
     #[must_use]
     pub const fn origin(&self) -> Origin {
         Origin { cluster: self.cluster, incarnation: self.incarnation }
     }
 
-    /// Whether the keys are those of this cluster, each with its own name.
+    /// Returns whether the key set names this cluster and each key matches its key ID.
     #[must_use]
     pub fn keys_are_whole(&self) -> bool {
         self.keys.cluster == Some(self.cluster) && self.keys.keys.iter().all(Jwk::is_whole)
     }
 
-    /// Where the records begin.
+    /// Returns the chain state before the first exported record.
     #[must_use]
     pub fn start(&self) -> Option<Chain> {
         Chain::from_bytes(&STANDARD_NO_PAD.decode(&self.start).ok()?)
     }
 }
 
-/// The line of a record.
+/// Appends the export line for a record to `out`.
 pub fn line_of(seq: u64, encoded: &[u8], out: &mut String) {
-    write!(out, "{{\"seq\":{seq},\"record\":\"").expect("a text takes everything");
+    write!(out, "{{\"seq\":{seq},\"record\":\"").expect("writing to a String cannot fail");
     STANDARD_NO_PAD.encode_string(encoded, out);
     out.push_str("\"}");
 }
 
-/// Number and link of a line, if it is one that is ever written.
+/// Parses a line into its sequence number and encoded record. Returns `None` unless it is canonical.
 #[must_use]
 pub fn parse_line(line: &str) -> Option<(u64, Vec<u8>)> {
     let (seq, record) = line.strip_prefix("{\"seq\":")?.split_once(",\"record\":\"")?;

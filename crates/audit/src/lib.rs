@@ -1,10 +1,10 @@
-//! The audit journal as anybody can check it: its chain, its seals, and exports that are verified offline.
+//! The audit journal's format and offline verification.
 //!
-//! In reading order: [`merkle`] (how records are hashed), [`seal`] (how they are hidden), [`record`] (what is within a seal),
-//! [`link`] (one of them as it is stored), [`chain`] (all of them), [`export`] (how they leave a node), [`verify`](mod@verify).
+//! Records are encrypted, hash-chained and covered by signed Merkle tree heads. An export can be verified
+//! without the encryption key.
 //!
-//! *Invariant:* what is written follows from what is said, the key and the cluster's life: no clock, no randomness, no IO but
-//! the reading of an export.
+//! *Invariant:* the stored bytes depend only on the records, the key and the cluster incarnation. This crate
+//! uses no clock or randomness, and performs no I/O except reading an export.
 pub mod chain;
 pub mod export;
 pub mod link;
@@ -14,8 +14,8 @@ pub mod redaction;
 pub mod seal;
 pub mod verify;
 
-pub use chain::{Broken, Chain, Origin};
+pub use chain::{BrokenChain, Chain, Origin};
 pub use link::{Body, Link};
 pub use merkle::Hash;
-pub use seal::{AuditKey, KeyError, KeyName, Sealer, hex};
+pub use seal::{AuditKey, KeyError, KeyName, RecordCipher, hex};
 pub use verify::{Fault, Trust, Verified, decrypt, verify};

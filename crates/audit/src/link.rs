@@ -1,9 +1,9 @@
-//! One record as it is stored: what was sealed, or a signed head, and the hash of the record before it.
+//! The stored form of a record: ciphertext or a signed tree head, with the hash of the previous record.
 //!
 //! ```text
 //! format u8 · kind u8 · number u64 (little-endian) · hash of the one before (32) · nonce and what is sealed, or the head
 //! ```
-use crate::merkle::{self, Hash, number};
+use crate::merkle::{self, Hash, read_u64_le};
 
 const FORMAT: u8 = 1;
 const SEALED: u8 = 1;
@@ -12,32 +12,33 @@ const OPERATION: u8 = 3;
 const SETTING: u8 = 4;
 const FIXED: usize = 42;
 
-/// What a link holds.
+/// The payload of a stored record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
-    /// A record, sealed.
+    /// An encrypted audit record.
     Sealed(Vec<u8>),
-    /// The same of a change to the cluster's configuration. That it is one everybody can see, and so count them.
+    /// An encrypted configuration change. The kind is stored in plaintext, so these can be counted without
+    /// the key.
     Setting(Vec<u8>),
-    /// A signed head, for everybody to read.
+    /// A signed tree head, in plaintext.
     Head(String),
-    /// An operation that is over, sealed: in the archive, which is a journal of its own.
+    /// An encrypted finished operation. Used only in the archive, which is a separate journal.
     Operation(Vec<u8>),
 }
 
-/// One record as it is stored.
+/// A stored record: one link of the hash chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Link {
-    /// Its number, from 1.
+    /// The sequence number, starting at 1.
     pub seq: u64,
-    /// The hash of the one before it.
+    /// The hash of the previous record.
     pub prev: Hash,
-    /// What it holds.
+    /// The payload.
     pub body: Body,
 }
 
 impl Link {
-    /// As it is stored.
+    /// Encodes the record for storage.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let (kind, body) = match &self.body {
@@ -54,7 +55,7 @@ impl Link {
         out
     }
 
-    /// `None` for what [`Self::encode`] never gives.
+    /// Decodes the output of [`Self::encode`]. Returns `None` for any other input.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (fixed, body) = bytes.split_at_checked(FIXED)?;
@@ -66,11 +67,11 @@ impl Link {
             _ => return None,
         };
         let prev = fixed[10..].try_into().ok()?;
-        Some(Self { seq: number(&fixed[2..]), prev, body })
+        Some(Self { seq: read_u64_le(&fixed[2..]), prev, body })
     }
 }
 
-/// The hash of an encoded link: its leaf in the tree, and what the next one names.
+/// Returns the hash of an encoded record, used as its Merkle leaf and as the next record's `prev`.
 #[must_use]
 pub fn hash(encoded: &[u8]) -> Hash {
     merkle::leaf(encoded)
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_read_back_and_what_is_none_is_not() {
+    fn link_round_trips_and_invalid_bytes_are_rejected() {
         let operation = Body::Operation(vec![4, 5]);
         for body in
             [Body::Sealed(vec![1, 2, 3]), Body::Head("a.b.c".to_owned()), Body::Setting(vec![6]), operation]

@@ -1,30 +1,30 @@
-//! Hashing after RFC 6962 §2.1: a tree over all records, of which only the edge is kept.
+//! An RFC 6962 §2.1 Merkle tree that stores only its right edge.
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// A SHA-256.
+/// A SHA-256 digest.
 pub type Hash = [u8; 32];
 
-/// The number in the first 8 bytes, little-endian. The caller has checked the length.
-pub(crate) fn number(bytes: &[u8]) -> u64 {
+/// Reads the first 8 bytes as a little-endian integer. The caller must check the length.
+pub(crate) fn read_u64_le(bytes: &[u8]) -> u64 {
     let mut field = [0; 8];
     field.copy_from_slice(&bytes[..8]);
     u64::from_le_bytes(field)
 }
 
-/// The hash of a leaf.
+/// Hashes a leaf.
 #[must_use]
 pub fn leaf(data: &[u8]) -> Hash {
     Sha256::new().chain_update([0]).chain_update(data).finalize().into()
 }
 
-/// The hash of what two subtrees hang from.
+/// Hashes an interior node.
 #[must_use]
 pub fn node(left: &Hash, right: &Hash) -> Hash {
     Sha256::new().chain_update([1]).chain_update(left).chain_update(right).finalize().into()
 }
 
-/// A tree that leaves are added to: the roots of its complete subtrees, the largest first.
+/// An append-only Merkle tree, stored as the roots of its complete subtrees, largest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tree {
     size: u64,
@@ -32,7 +32,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// How many leaves it has.
+    /// Returns the number of leaves.
     #[must_use]
     pub const fn size(&self) -> u64 {
         self.size
@@ -41,7 +41,7 @@ impl Tree {
     /// Adds the hash of a leaf.
     pub fn push(&mut self, leaf: Hash) {
         let mut peak = leaf;
-        // Each set bit of the size is a complete subtree; the new leaf completes those at its end.
+        // Each set bit of the size is a complete subtree. The new leaf merges those of the trailing ones.
         for _ in 0..self.size.trailing_ones() {
             if let Some(left) = self.peaks.pop() {
                 peak = node(&left, &peak);
@@ -59,7 +59,7 @@ impl Tree {
         peaks.fold(*last, |right, left| node(left, &right))
     }
 
-    /// Whether there are as many subtrees as the size says: what comes from elsewhere may claim anything.
+    /// Returns whether the number of subtrees matches the size. Use it to validate untrusted input.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.peaks.len() == self.size.count_ones() as usize
@@ -73,7 +73,7 @@ mod tests {
     use serde_json::Value;
     use std::{fs, path::Path};
 
-    /// RFC 6962 §2.1 as it is written there.
+    /// A literal implementation of RFC 6962 §2.1.
     fn by_definition(leaves: &[Hash]) -> Hash {
         match leaves {
             [] => Sha256::digest([]).into(),
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn the_root_is_the_one_of_the_definition_at_every_size() {
+    fn root_matches_the_rfc_definition_at_every_size() {
         let (mut tree, mut leaves) = (Tree::default(), Vec::new());
         for size in 0..=130_u64 {
             assert_eq!((tree.size(), tree.root()), (size, by_definition(&leaves)), "size {size}");
@@ -96,7 +96,7 @@ mod tests {
         }
     }
 
-    /// RFC 9162 §2.1.3.2, with the hashing above.
+    /// Verifies an inclusion proof (RFC 9162 §2.1.3.2) with this module's hash functions.
     fn is_included(index: u64, size: u64, leaf: Hash, proof: &[Hash], root: &Hash) -> bool {
         if index >= size {
             return false;
@@ -119,7 +119,7 @@ mod tests {
         last == 0 && hash == *root
     }
 
-    /// RFC 9162 §2.1.4.2, for two sizes: whether the larger tree has all of the smaller one, unchanged and in its place.
+    /// Verifies that the smaller tree is a prefix of the larger one (RFC 9162 §2.1.4.2).
     fn is_consistent(sizes: [u64; 2], proof: &[Hash], roots: [&Hash; 2]) -> bool {
         let [first, second] = sizes;
         if first == 0 || first >= second {
@@ -128,7 +128,7 @@ mod tests {
         let (mut at, mut last) = (first - 1, second - 1);
         let complete = at.trailing_ones();
         (at, last) = (at >> complete, last >> complete);
-        // Where the smaller tree is one complete subtree of the larger, its root is where the way begins.
+        // If the smaller tree is a complete subtree of the larger, the path starts at its root.
         let mut way = first.is_power_of_two().then_some(roots[0]).into_iter().chain(proof);
         let Some(start) = way.next() else { return false };
         let (mut smaller, mut larger) = (*start, *start);
@@ -165,7 +165,7 @@ mod tests {
     fn is_good_consistency(case: &Value) -> Option<bool> {
         let (sizes, proof) = (["size1", "size2"].map(|name| number_of(case, name)), proof(case)?);
         if sizes[0] == sizes[1] {
-            // One tree: there is nothing to prove, and the vectors have any text as its root.
+            // Equal sizes need no proof, and these vectors use arbitrary text as the root.
             return Some(sizes[0] > 0 && proof.is_empty() && case["root1"] == case["root2"]);
         }
         Some(is_consistent(sizes, &proof, [&hash(&case["root1"])?, &hash(&case["root2"])?]))
@@ -175,8 +175,8 @@ mod tests {
         case[name].as_u64().unwrap_or(0)
     }
 
-    /// Holds each vector of a folder against what it wants.
-    fn judge_all(folder: &str, is_good: fn(&Value) -> Option<bool>) {
+    /// Checks every test vector in a directory against its expected result.
+    fn check_all_cases(folder: &str, is_good: fn(&Value) -> Option<bool>) {
         let vectors = std::env::var_os("RINGFENCE_VECTORS")
             .expect("RINGFENCE_VECTORS names the directory of test vectors");
         let mut seen = [0, 0];
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     #[ignore = "needs RINGFENCE_VECTORS"]
     fn proofs_match_the_vectors() {
-        judge_all("inclusion", is_good_inclusion);
-        judge_all("consistency", is_good_consistency);
+        check_all_cases("inclusion", is_good_inclusion);
+        check_all_cases("consistency", is_good_consistency);
     }
 }

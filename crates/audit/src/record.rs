@@ -1,38 +1,37 @@
-//! A record within its seal.
+//! The plaintext encoding of an audit record.
 use crate::{
     link::{self, Body, Link},
-    seal::{Sealer, hex},
+    seal::{RecordCipher, hex},
 };
 use ringfence_protocol::body::AuditRecord;
 
-/// Few records have more bytes.
-const USUAL: usize = 512;
+/// Initial buffer capacity in bytes, enough for most records.
+const TYPICAL_RECORD_BYTES: usize = 512;
 
-/// A record as it is sealed: without names, and without what is absent at its end. So a build that knows more fields
-/// writes the same bytes as long as it has nothing to say in them.
+/// Encodes a record for encryption, omitting field names and trailing empty fields. A version with more
+/// fields therefore writes the same bytes as long as they are empty.
 #[must_use]
 pub fn encode(record: &AuditRecord) -> Vec<u8> {
-    let room = Vec::with_capacity(USUAL);
-    let mut bytes =
-        postcard::to_extend(record, room).expect("a record has nothing that postcard can't write");
+    let room = Vec::with_capacity(TYPICAL_RECORD_BYTES);
+    let mut bytes = postcard::to_extend(record, room).expect("a record is always serializable");
     let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     bytes.truncate(end);
     bytes
 }
 
-/// The most bytes that can be absent at the end of a record: more than one for each field.
-const ABSENT: usize = 64;
+/// Maximum number of omitted trailing bytes. Allows more than one per field.
+const MAX_OMITTED_BYTES: usize = 64;
 
-/// Reads what [`encode`] gives, of this build or of any other.
+/// Decodes the output of [`encode`] from any version.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> Option<AuditRecord> {
-    let whole = [bytes, &[0; ABSENT]].concat();
+    let whole = [bytes, &[0; MAX_OMITTED_BYTES]].concat();
     postcard::take_from_bytes(&whole).ok().map(|(record, _)| record)
 }
 
-/// The record in a link; `None` for a signed head, and with another key.
+/// Decrypts a stored record. Returns `None` for a signed tree head or the wrong key.
 #[must_use]
-pub fn open(encoded: &[u8], sealer: &Sealer) -> Option<AuditRecord> {
+pub fn open(encoded: &[u8], sealer: &RecordCipher) -> Option<AuditRecord> {
     let Link { seq, prev, body: Body::Sealed(sealed) | Body::Setting(sealed) } = Link::decode(encoded)?
     else {
         return None;
@@ -50,7 +49,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_record_is_read_back_and_fields_that_say_nothing_take_no_space() {
+    fn record_round_trips_and_trailing_empty_fields_take_no_space() {
         let mut blank = json!({"seq": 0, "prev": "", "hash": "", "at": "2026-01-01T00:00:00.000Z", "stage": "accepted",
             "event": "lease.acquire", "resources": [], "changed_fields": []});
         let mut record: AuditRecord = serde_json::from_value(blank.clone()).unwrap();

@@ -1,10 +1,10 @@
-//! How records are hidden: XChaCha20-Poly1305 under a key of this cluster's life.
+//! Record encryption: XChaCha20-Poly1305 with a key derived per cluster incarnation.
 //!
-//! The nonce is a keyed hash over what is sealed and where. So all nodes write the same bytes, and no nonce ever serves two
-//! plaintexts, whatever is restored or written again.
+//! The nonce is a keyed hash of the plaintext and its position in the chain. All nodes therefore write
+//! identical bytes, and a nonce is never reused for a different plaintext, even after a restore or replay.
 use crate::{
     chain::Origin,
-    merkle::{Hash, number},
+    merkle::{Hash, read_u64_le},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use chacha20poly1305::{
@@ -20,20 +20,20 @@ use std::fmt;
 
 const NONCE: usize = 24;
 const TAG: usize = 16;
-/// What the text of a key begins with.
+/// Prefix of a key's text form.
 const PREFIX: &str = "rfa_";
 const SALT: &[u8] = b"ringfence/audit/1";
 
-/// The key that a cluster's journal is sealed with, the same on all nodes.
+/// The journal's encryption key. Must be the same on all nodes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AuditKey([u8; 32]);
 
-/// Tells keys apart, and gives nothing of them away: for nodes to compare, and for logs.
+/// A non-secret key identifier, used in logs and to compare keys between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyName(Option<[u8; 8]>);
 
 impl KeyName {
-    /// That of [`AuditKey::OPEN`].
+    /// The identifier of [`AuditKey::OPEN`].
     pub const NONE: Self = Self(None);
 }
 
@@ -46,46 +46,47 @@ impl fmt::Display for KeyName {
     }
 }
 
-/// A text is no key.
+/// The error returned for a malformed audit key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is no audit key; make one with `ringfence audit keygen FILE`")]
+#[error("invalid audit key; generate one with `ringfence audit keygen FILE`")]
 pub struct KeyError;
 
 impl AuditKey {
-    /// The key of a cluster that has none: the journal is chained and signed, and everybody who has it can read it.
+    /// The well-known key used when none is configured. The journal is still chained and signed, but anyone
+    /// with a copy can read it.
     pub const OPEN: Self = Self([0; 32]);
 
-    /// Takes 32 random bytes.
+    /// Creates a key from 32 random bytes.
     #[must_use]
     pub const fn new(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    /// What it is called.
+    /// Returns the key's non-secret identifier.
     #[must_use]
     pub fn name(&self) -> KeyName {
         KeyName((*self != Self::OPEN).then(|| self.derive("name")))
     }
 
-    /// Bytes for one purpose, which say nothing of those for another (HKDF, RFC 5869).
+    /// Derives an independent subkey for `purpose` (HKDF, RFC 5869).
     fn derive<const N: usize>(&self, purpose: &str) -> [u8; N] {
         let mut derived = [0; N];
         Hkdf::<Sha256>::new(Some(SALT), &self.0)
             .expand(purpose.as_bytes(), &mut derived)
-            .expect("nobody asks for more than 32 bytes");
+            .expect("derived keys are at most 32 bytes");
         derived
     }
 
-    /// The text that is kept in a file.
+    /// Encodes the key for a key file.
     #[must_use]
     pub fn to_text(&self) -> String {
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(self.0))
     }
 
-    /// Reads what [`Self::to_text`] gives, with white space around it.
+    /// Parses the output of [`Self::to_text`], ignoring surrounding whitespace.
     ///
     /// # Errors
-    /// [`KeyError`]
+    /// Returns [`KeyError`] if the text is not a valid key.
     pub fn from_text(text: &str) -> Result<Self, KeyError> {
         let encoded = text.trim().strip_prefix(PREFIX).ok_or(KeyError)?;
         let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| KeyError)?;
@@ -99,10 +100,11 @@ impl fmt::Debug for AuditKey {
     }
 }
 
-/// Seals and opens the records of one life of a cluster.
-pub struct Sealer {
+/// Encrypts and decrypts the records of one cluster incarnation.
+pub struct RecordCipher {
     cipher: XChaCha20Poly1305,
-    /// The same cipher for sealing, where the processor has the instructions: every node seals every change.
+    /// A faster implementation of the same cipher, if the CPU supports it. Every node encrypts a record for
+    /// every change.
     #[cfg(target_arch = "x86_64")]
     in_assembly: Option<graviola::aead::XChaCha20Poly1305>,
     nonces: Hmac<Sha256>,
@@ -110,20 +112,20 @@ pub struct Sealer {
     lookups: Sha256,
 }
 
-impl fmt::Debug for Sealer {
+impl fmt::Debug for RecordCipher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Sealer(…)")
     }
 }
 
-impl Sealer {
-    /// The keys of one life, derived from the cluster's.
+impl RecordCipher {
+    /// Derives an incarnation's keys from the audit key.
     #[must_use]
     pub fn new(key: &AuditKey, origin: &Origin) -> Self {
         let derive =
             |what: &str| key.derive::<32>(&format!("{what}\n{}\n{}", origin.cluster, origin.incarnation));
         let mac = |what| {
-            <Hmac<Sha256> as KeyInit>::new_from_slice(&derive(what)).expect("a key may have any length")
+            <Hmac<Sha256> as KeyInit>::new_from_slice(&derive(what)).expect("HMAC accepts keys of any length")
         };
         Self {
             cipher: XChaCha20Poly1305::new(&derive("seal").into()),
@@ -136,14 +138,14 @@ impl Sealer {
         }
     }
 
-    /// Seals the record number `seq`, which follows the one with the hash `prev`.
+    /// Encrypts record `seq`, whose predecessor has the hash `prev`.
     #[must_use]
     pub fn seal(&self, seq: u64, prev: &Hash, plaintext: &[u8]) -> Vec<u8> {
-        let place = place(seq, prev);
+        let place = associated_data(seq, prev);
         let full = self.nonces.clone().chain_update(place).chain_update(plaintext).finalize().into_bytes();
         let mut nonce = [0; NONCE];
         nonce.copy_from_slice(&full[..NONCE]);
-        // In place: every node does this for every change.
+        // Encrypt in place: this runs on every node for every change.
         let mut out = Vec::with_capacity(NONCE + plaintext.len() + TAG);
         out.extend_from_slice(&nonce);
         out.extend_from_slice(plaintext);
@@ -163,15 +165,16 @@ impl Sealer {
         tag.expect("a record is far shorter than 256 GiB").into()
     }
 
-    /// Opens what [`Self::seal`] has given; `None` with another key, in another place, or where it was changed.
+    /// Decrypts the output of [`Self::seal`]. Returns `None` if the key or position is wrong, or the
+    /// ciphertext was modified.
     #[must_use]
     pub fn open(&self, seq: u64, prev: &Hash, sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE>()?;
-        let payload = Payload { msg: sealed, aad: &place(seq, prev) };
+        let payload = Payload { msg: sealed, aad: &associated_data(seq, prev) };
         self.cipher.decrypt(&XNonce::from(*nonce), payload).ok()
     }
 
-    /// What is recorded of an idempotency key of a tenant: 128 bits, enough to tell keys apart.
+    /// Returns the 128-bit keyed hash that is recorded in place of a tenant's idempotency key.
     #[must_use]
     pub fn key_hash(&self, tenant: Option<&Tenant>, key: &str) -> String {
         let tenant = tenant.map_or("", Tenant::as_str);
@@ -179,23 +182,23 @@ impl Sealer {
         hex(&mac.finalize().into_bytes()[..16])
     }
 
-    /// What a record is looked up by: says nothing to those who haven't the key.
+    /// Returns an index key, which reveals nothing without the audit key.
     #[must_use]
     pub fn lookup_key(&self, kind: u8, tenant: &Tenant, text: &[u8]) -> u64 {
         let hash = self.lookups.clone().chain_update([kind]).chain_update(tenant.as_str());
         let hash = hash.chain_update([0]).chain_update(text).finalize();
-        number(&hash)
+        read_u64_le(&hash)
     }
 }
 
-fn place(seq: u64, prev: &Hash) -> [u8; 40] {
+fn associated_data(seq: u64, prev: &Hash) -> [u8; 40] {
     let mut place = [0; 40];
     place[..8].copy_from_slice(&seq.to_le_bytes());
     place[8..].copy_from_slice(prev);
     place
 }
 
-/// Bytes in hexadecimal.
+/// Encodes bytes as lowercase hexadecimal.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(2 * bytes.len());
@@ -211,13 +214,16 @@ mod tests {
     use ringfence_protocol::id::{ClusterId, Incarnation};
     use serde_json::Value;
 
-    fn sealer(key: u8, incarnation: u128) -> Sealer {
+    fn sealer(key: u8, incarnation: u128) -> RecordCipher {
         let incarnation = Incarnation::from_bits(incarnation);
-        Sealer::new(&AuditKey::new([key; 32]), &Origin { cluster: ClusterId::from_bits(1), incarnation })
+        RecordCipher::new(
+            &AuditKey::new([key; 32]),
+            &Origin { cluster: ClusterId::from_bits(1), incarnation },
+        )
     }
 
     #[test]
-    fn what_is_sealed_opens_with_its_key_in_its_place_and_nowhere_else() {
+    fn decryption_requires_the_same_key_and_position() {
         let sealed = sealer(1, 1).seal(7, &[3; 32], b"what happened");
         assert_eq!(sealer(1, 1).seal(7, &[3; 32], b"what happened"), sealed, "the same on every node");
         assert_eq!(sealer(1, 1).open(7, &[3; 32], &sealed).unwrap(), b"what happened");
@@ -234,8 +240,8 @@ mod tests {
 
     #[test]
     #[cfg(target_arch = "x86_64")]
-    fn nodes_on_different_processors_seal_the_same_bytes() {
-        let (this, other) = (sealer(1, 1), Sealer { in_assembly: None, ..sealer(1, 1) });
+    fn both_cipher_implementations_produce_identical_bytes() {
+        let (this, other) = (sealer(1, 1), RecordCipher { in_assembly: None, ..sealer(1, 1) });
         for length in (0..2100).chain([65_535, 1 << 20]) {
             let text: Vec<u8> = (0..=250).cycle().take(length).collect();
             assert!(this.seal(7, &[3; 32], &text) == other.seal(7, &[3; 32], &text), "{length}");
@@ -243,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn no_nonce_serves_two_plaintexts() {
+    fn different_plaintexts_get_different_nonces() {
         let nonce = |seq, prev, text: &[u8]| sealer(1, 1).seal(seq, &[prev; 32], text)[..NONCE].to_vec();
         let nonces = [nonce(7, 3, b"a"), nonce(7, 3, b"b"), nonce(8, 3, b"a"), nonce(7, 4, b"a")];
         let different: std::collections::BTreeSet<_> = nonces.iter().collect();
@@ -251,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_read_back_from_its_text_and_nothing_else_is_one() {
+    fn key_text_round_trips_and_invalid_text_is_rejected() {
         let key = AuditKey::new([9; 32]);
         assert_eq!(AuditKey::from_text(&format!("{}\n", key.to_text())), Ok(key.clone()));
         assert_eq!(format!("{key:?}"), "AuditKey(…)");
@@ -267,7 +273,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs RINGFENCE_VECTORS"]
-    fn the_cipher_does_what_the_wycheproof_vectors_say() {
+    fn cipher_passes_the_wycheproof_vectors() {
         let vectors = std::env::var_os("RINGFENCE_VECTORS")
             .expect("RINGFENCE_VECTORS names the directory of test vectors");
         let file =

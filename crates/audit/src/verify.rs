@@ -1,10 +1,11 @@
-//! Checking an export offline, without the key that its records are sealed with.
+//! Offline verification of an export, without the encryption key.
 //!
-//! What is wrong is named with its position. A record is told from its neighbours by who agrees with whom: its own hash is in
-//! the one behind it, and the hash of the one before it in itself.
+//! Errors report the position of the fault. A modified record is located by comparing it with its neighbours,
+//! since each record contains the hash of its predecessor.
 //!
-//! What can't be seen: an export that was cut at an earlier signed head, and whose first line was replaced by that head's, is
-//! a good export of an earlier time. Whoever keeps a head elsewhere finds that too: see [`Trust::kept`].
+//! An export that was truncated at an earlier signed tree head, with its header replaced to match, is
+//! indistinguishable from a valid older export. To detect this, store a tree head externally: see
+//! [`Trust::kept`].
 use crate::{
     chain::Chain,
     export::{Header, parse_line},
@@ -23,105 +24,106 @@ use std::{
     io::{self, BufRead},
 };
 
-/// How many records a head within an export may lie behind what it covers to be checked too. That of a milestone may come at any time.
-const HEAD_DELAY: usize = 16_384;
+/// Maximum distance, in records, between an embedded tree head and the prefix it covers for its root to be
+/// checked. Milestone heads are checked at any distance.
+const MAX_HEAD_LAG: usize = 16_384;
 const MAX_LINE_BYTES: usize = 16 << 20;
 
-/// What an export is held against.
+/// The trust anchors for verifying an export.
 #[derive(Debug, Clone, Default)]
 pub struct Trust {
-    /// The keys that may have signed; `None`: those that the export itself names, which only proves that it is whole.
+    /// The trusted public keys. `None` uses the export's own keys, which proves only internal consistency.
     pub keys: Option<Jwks>,
-    /// A signed head that was kept elsewhere: the export must have what it covers.
+    /// An externally stored signed tree head. The export must contain the records it covers.
     pub kept: Option<String>,
 }
 
-/// An export that holds.
+/// The summary of a verified export.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Verified {
-    /// The number of the first record.
+    /// Sequence number of the first record.
     pub first: u64,
-    /// The number of the last one.
+    /// Sequence number of the last record.
     pub last: u64,
-    /// How many signed heads are among them.
+    /// Number of signed tree heads among the records.
     pub heads: u64,
-    /// How many of those were signed with keys that are not at hand, as after a change of keys. What they say holds, and the last head
-    /// covers them; who signed them is not shown.
+    /// Number of tree heads signed with unknown keys, for example before a key rotation. They match the
+    /// records and are covered by the final head, but their signatures were not verified.
     pub heads_of_other_keys: u64,
-    /// Whether the head that was kept elsewhere is of records that are not in the export any more, so that nothing shows
-    /// whether these follow it.
+    /// Whether the externally stored tree head predates the first exported record, so that continuity with it
+    /// could not be verified.
     pub kept_is_too_old: bool,
-    /// What the last head says.
+    /// The claims of the final tree head.
     pub head: AuditHeadClaims,
-    /// The names of the keys that were taken.
+    /// IDs of the keys that were trusted.
     pub keys: Vec<String>,
 }
 
-/// What is wrong with an export, and where.
+/// A verification failure and its position in the export.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
-    /// The first line is not one that a node writes.
-    #[error("line 1 is not the beginning of an export, or was changed")]
+    /// The header is invalid.
+    #[error("line 1 is not a valid export header or was modified")]
     Header,
-    /// A line is not one that a node writes.
-    #[error("record {seq} (line {line}) was changed: it is no record any more")]
+    /// A record line is malformed.
+    #[error("record {seq} (line {line}) was modified and cannot be parsed")]
     Line {
-        /// The record that should be there.
+        /// The expected sequence number.
         seq: u64,
-        /// The line.
+        /// The line number.
         line: u64,
     },
-    /// A record is not the one that the others were chained to.
-    #[error("record {0} was changed")]
+    /// A record does not match the hash chain.
+    #[error("record {0} was modified")]
     Changed(u64),
-    /// Records are not there.
+    /// Records are missing.
     #[error("records {first} to {last} are missing")]
     Missing {
-        /// The first of them.
+        /// The first missing sequence number.
         first: u64,
-        /// The last of them.
+        /// The last missing sequence number.
         last: u64,
     },
-    /// Records are not in their order.
-    #[error("record {found} is where record {expected} should be: the order was changed")]
+    /// Records are out of order.
+    #[error("records are out of order: expected record {expected}, found record {found}")]
     Order {
-        /// What should be there.
+        /// The expected sequence number.
         expected: u64,
-        /// What is there.
+        /// The sequence number found.
         found: u64,
     },
-    /// The export ends too early.
-    #[error("it ends with record {last}, and goes up to {wanted}: it was cut")]
+    /// The export is truncated.
+    #[error("the export is truncated: expected records up to {wanted}, but the last is {last}")]
     Cut {
-        /// The last record.
+        /// The last sequence number present.
         last: u64,
-        /// What the head covers.
+        /// The number of records that the tree head covers.
         wanted: u64,
     },
-    /// A head was not signed by the cluster.
-    #[error("the signed head {} is forged: none of the keys has signed it", place(*.0))]
+    /// A tree head was not signed by a trusted key.
+    #[error("the tree head {} is forged: no trusted key verifies its signature", head_location(*.0))]
     Forged(Option<u64>),
-    /// A head was signed for other records.
-    #[error("the records up to {size} are not those for which the head {} was signed", place(*.seq))]
+    /// A signed tree head does not match the records.
+    #[error("the records up to {size} do not match the signed tree head {}", head_location(*.seq))]
     OtherRecords {
-        /// How many records the head covers.
+        /// The number of records that the tree head covers.
         size: u64,
-        /// The head's own number; `None` for the one in line 1.
+        /// The tree head's own sequence number, or `None` for the one in the header.
         seq: Option<u64>,
     },
-    /// It can't be read.
+    /// The export could not be read.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-fn place(seq: Option<u64>) -> String {
-    seq.map_or_else(|| "in line 1".to_owned(), |seq| format!("that is record {seq}"))
+fn head_location(seq: Option<u64>) -> String {
+    seq.map_or_else(|| "in line 1".to_owned(), |seq| format!("in record {seq}"))
 }
 
-/// Checks an export from its first line to its last.
+/// Verifies an entire export.
 ///
 /// # Errors
-/// The first [`Fault`] that there is.
+/// Returns the first [`Fault`] found.
 pub fn verify(export: impl BufRead, trust: &Trust) -> Result<Verified, Fault> {
     verify_each(export, trust, |_, _| Ok(()))
 }
@@ -138,29 +140,29 @@ fn verify_each(
     }
     let jwks = trust.keys.as_ref().unwrap_or(&header.keys);
     let start = header.start().ok_or(Fault::Header)?;
-    // What precedes the first record of all is known.
+    // The state of an empty chain is determined by its origin.
     if start.size() == 0 && start != Chain::new(&header.origin()) {
         return Err(Fault::Header);
     }
-    let mut check = Check {
+    let mut check = ExportVerifier {
         keys: KeySet::new(jwks),
         first: start.size() + 1,
-        recent: VecDeque::from([Reached::of(&start)]),
+        recent: VecDeque::from([TreeState::of(&start)]),
         milestones: BTreeMap::new(),
         chain: start,
         heads: 0,
         strangers: Vec::new(),
         redactions: header.is_redacted().then(Redactions::default),
     };
-    let head = check.signed(&header.head).map_err(|_| Fault::Forged(None))?;
-    let kept = trust.kept.as_deref().map(|kept| check.kept(kept)).transpose()?;
+    let head = check.verify_head(&header.head).map_err(|_| Fault::Forged(None))?;
+    let kept = trust.kept.as_deref().map(|kept| check.verify_external_head(kept)).transpose()?;
     let mut ahead = lines.record(check.first)?;
     while let Some((seq, encoded)) = ahead {
         let expected = check.chain.size() + 1;
-        // What stands behind may be needed to say which of two is wrong.
+        // Read ahead: the next record shows which of two mismatched records was modified.
         ahead = lines.record(expected + 1)?;
         let next = ahead.as_ref().map(|(seq, encoded)| (*seq, encoded.as_slice()));
-        check.take(seq, &encoded, next, &head)?;
+        check.verify_record(seq, &encoded, next, &head)?;
         each(&header, &encoded)?;
         if let Some(kept) = kept.as_ref().filter(|kept| kept.size == check.chain.size()) {
             check.compare(kept, None)?;
@@ -173,7 +175,7 @@ fn verify_each(
         return Err(Fault::Cut { last, wanted });
     }
     if hex(check.chain.last()) != head.hash {
-        // Whoever writes records anew signs the heads among them with a key of their own.
+        // An attacker who rewrites records must re-sign the embedded tree heads with an unknown key.
         return Err(check.strangers.first().map_or(Fault::Changed(last), |seq| Fault::Forged(Some(*seq))));
     }
     check.compare(&head, None)?;
@@ -226,7 +228,7 @@ impl<R: BufRead> Lines<R> {
         Ok((!is_end).then(|| line.to_owned()))
     }
 
-    /// The next record, which should be number `seq`.
+    /// Reads the next record, which is expected to have sequence number `seq`.
     fn record(&mut self, seq: u64) -> Result<Option<(u64, Vec<u8>)>, Fault> {
         let Some(line) = self.next()? else { return Ok(None) };
         if let Some(signed) = parse_trailer(&line)
@@ -239,62 +241,63 @@ impl<R: BufRead> Lines<R> {
     }
 }
 
-/// What a head has to say of the records up to somewhere.
-struct Reached {
+/// The tree and generation that a tree head must match at a given size.
+struct TreeState {
     tree: Tree,
     generation: u64,
 }
 
-impl Reached {
+impl TreeState {
     fn of(chain: &Chain) -> Self {
         Self { tree: chain.tree().clone(), generation: chain.generation() }
     }
 
-    fn is_told_by(&self, claims: &AuditHeadClaims) -> bool {
+    fn matches_claims(&self, claims: &AuditHeadClaims) -> bool {
         hex(&self.tree.root()) == claims.root && self.generation == claims.generation
     }
 }
 
-struct Check {
+struct ExportVerifier {
     keys: KeySet,
     first: u64,
     chain: Chain,
-    /// After each of the last records, the newest at the end.
-    recent: VecDeque<Reached>,
-    /// At the milestones whose heads are yet to come, by their sizes.
-    milestones: BTreeMap<u64, Reached>,
+    /// The state after each recent record, newest last.
+    recent: VecDeque<TreeState>,
+    /// The state at each milestone whose tree head has not been seen yet, by size.
+    milestones: BTreeMap<u64, TreeState>,
     heads: u64,
-    /// The heads among the records that were signed with a key that is not at hand.
+    /// Sequence numbers of embedded tree heads signed with an unknown key.
     strangers: Vec<u64>,
     redactions: Option<Redactions>,
 }
 
-impl Check {
+impl ExportVerifier {
     fn record_position(&mut self) {
-        self.recent.push_back(Reached::of(&self.chain));
-        if self.recent.len() > HEAD_DELAY {
+        self.recent.push_back(TreeState::of(&self.chain));
+        if self.recent.len() > MAX_HEAD_LAG {
             self.recent.pop_front();
         }
         if self.chain.is_at_milestone() {
-            self.milestones.insert(self.chain.size(), Reached::of(&self.chain));
+            self.milestones.insert(self.chain.size(), TreeState::of(&self.chain));
         }
     }
 
-    /// What a head says that one of the keys has signed.
-    fn signed(&self, signed: &str) -> Result<AuditHeadClaims, JwsError> {
+    /// Verifies a tree head's signature and returns its claims.
+    fn verify_head(&self, signed: &str) -> Result<AuditHeadClaims, JwsError> {
         self.keys.verify(AUDIT_HEAD_TYPE, signed)
     }
 
-    /// What a head says that was kept elsewhere: whoever kept it vouches for it where its key is gone.
-    fn kept(&self, signed: &str) -> Result<AuditHeadClaims, Fault> {
+    /// Returns the claims of an externally stored tree head. If its key is unknown, the caller is trusted to
+    /// vouch for it.
+    fn verify_external_head(&self, signed: &str) -> Result<AuditHeadClaims, Fault> {
         let old = |error| if error == JwsError::UnknownKey { unverified(signed) } else { None };
-        self.signed(signed).or_else(|error| old(error).ok_or(Fault::Forged(None)))
+        self.verify_head(signed).or_else(|error| old(error).ok_or(Fault::Forged(None)))
     }
 
-    /// What a head among the records says. Keys change, and the last head covers all before it: one whose key is not at hand is held
-    /// against the records as any other.
-    fn among_records(&mut self, signed: &str, seq: u64) -> Result<AuditHeadClaims, Fault> {
-        match self.signed(signed) {
+    /// Returns the claims of an embedded tree head. An unknown key is tolerated because keys rotate and the
+    /// final head covers all earlier ones. The claims are still compared with the records.
+    fn verify_embedded_head(&mut self, signed: &str, seq: u64) -> Result<AuditHeadClaims, Fault> {
+        match self.verify_head(signed) {
             Err(JwsError::UnknownKey) => {
                 self.strangers.push(seq);
                 unverified(signed).ok_or(Fault::Forged(Some(seq)))
@@ -303,7 +306,7 @@ impl Check {
         }
     }
 
-    fn take(
+    fn verify_record(
         &mut self,
         seq: u64,
         encoded: &[u8],
@@ -327,22 +330,28 @@ impl Check {
         }
         let link = Link::decode(encoded).filter(|link| link.seq == seq).ok_or(Fault::Changed(seq))?;
         if link.prev != *self.chain.last() {
-            return Err(self.blame(seq, encoded, next, head));
+            return Err(self.locate_modification(seq, encoded, next, head));
         }
         self.chain.add(&link, encoded);
         self.record_position();
         if let Body::Head(signed) = &link.body {
             self.heads += 1;
-            let claims = self.among_records(signed, seq)?;
+            let claims = self.verify_embedded_head(signed, seq)?;
             self.compare(&claims, Some(seq))?;
             self.milestones.remove(&claims.size);
         }
         Ok(())
     }
 
-    /// Record `seq` does not name the one before it: one of the two was changed. If what follows it knows it as it is, it
-    /// was the one before.
-    fn blame(&self, seq: u64, encoded: &[u8], next: Option<(u64, &[u8])>, head: &AuditHeadClaims) -> Fault {
+    /// Identifies the modified record when `seq` does not chain to its predecessor. If the successor confirms
+    /// the hash of `seq`, the predecessor was modified.
+    fn locate_modification(
+        &self,
+        seq: u64,
+        encoded: &[u8],
+        next: Option<(u64, &[u8])>,
+        head: &AuditHeadClaims,
+    ) -> Fault {
         let own = link::hash(encoded);
         let is_known = match next {
             Some((_, next)) => Link::decode(next).is_some_and(|next| next.prev == own),
@@ -350,29 +359,30 @@ impl Check {
         };
         match (is_known, seq > self.first) {
             (true, true) => Fault::Changed(seq - 1),
-            // What the first record follows is in the first line.
+            // The first record chains to the header.
             (true, false) => Fault::Header,
             (false, _) => Fault::Changed(seq),
         }
     }
 
-    /// Holds the records against a head, if those that it covers are known.
+    /// Compares a tree head with the records, if the state at its size is still available.
     fn compare(&self, claims: &AuditHeadClaims, seq: Option<u64>) -> Result<(), Fault> {
         let ago = usize::try_from(self.chain.size().saturating_sub(claims.size)).unwrap_or(usize::MAX);
         let recent = self.recent.iter().nth_back(ago);
         let reached = recent.or_else(|| self.milestones.get(&claims.size));
-        if claims.size > self.chain.size() || reached.is_some_and(|reached| !reached.is_told_by(claims)) {
+        if claims.size > self.chain.size() || reached.is_some_and(|reached| !reached.matches_claims(claims)) {
             return Err(Fault::OtherRecords { size: claims.size, seq });
         }
         Ok(())
     }
 }
 
-/// The records of an export in clear, one JSON document each, as far as the key opens them.
+/// Decrypts an export, calls `each` for every record, and returns the number of records decrypted. Returns 0
+/// if the key is wrong.
 ///
 /// # Errors
-/// Where the first line is none, or a record is not whole; the rest is for [`verify`].
-/// The export is verified as it is read: discard the records if an error is returned.
+/// Fails if `each` fails, only some records can be decrypted, or the export does not [`verify`] against its
+/// own keys. The export is verified as it is read: discard the records if an error is returned.
 pub fn decrypt(
     export: impl BufRead,
     key: &AuditKey,
@@ -380,7 +390,7 @@ pub fn decrypt(
 ) -> Result<u64, Fault> {
     let (mut sealer, mut opened, mut unreadable) = (None, 0, None);
     verify_each(export, &Trust { keys: None, kept: None }, |header, encoded| {
-        let sealer = sealer.get_or_insert_with(|| crate::seal::Sealer::new(key, &header.origin()));
+        let sealer = sealer.get_or_insert_with(|| crate::seal::RecordCipher::new(key, &header.origin()));
         if let Some(record) = crate::record::open(encoded, sealer) {
             opened += 1;
             return each(&record);
@@ -390,6 +400,6 @@ pub fn decrypt(
             .map(|link| link.seq));
         Ok(())
     })?;
-    // If no record opens, the key is wrong.
+    // If no record can be decrypted, the key is wrong.
     unreadable.filter(|_| opened > 0).map_or(Ok(opened), |seq| Err(Fault::Changed(seq)))
 }

@@ -1,4 +1,4 @@
-//! Answers: the body with what the headers say, and the reading of problems.
+//! Parsing of successful responses and problem details.
 use crate::{clock::BootInstant, error::Error, transport::Chunks};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
@@ -8,33 +8,33 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The most bytes of a refusal.
-const MAX_REFUSAL: usize = 1 << 20;
+/// Maximum size of an error response to a stream request, in bytes.
+const MAX_ERROR_BODY_BYTES: usize = 1 << 20;
 
-/// What a node answered, with what its headers say.
+/// A successful response, with metadata from its headers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Answer<T> {
     /// The body.
     pub body: T,
-    /// The body as it came, also what `T` has no place for.
+    /// The raw body, including fields that `T` does not have.
     pub raw: Bytes,
     /// The HTTP status, 200 to 299.
     pub status: u16,
-    /// Whether it repeats the outcome of an earlier request with the same key.
+    /// Whether this is a replay of an earlier request with the same key.
     pub replayed: bool,
-    /// Why the key that was sent is no good identity for an operation, in a word.
+    /// Warning code returned if the idempotency key is poorly chosen.
     pub key_warning: Option<String>,
-    /// The revision of the state it was given from: opaque.
+    /// Opaque revision of the state that produced the response.
     pub revision: Option<String>,
-    /// The id of the request in the node's log.
+    /// Request ID, as logged by the node.
     pub request_id: Option<String>,
-    /// The version of what was read or written, where it has one.
+    /// Version of the object read or written, if it has one.
     pub etag: Option<String>,
 }
 
 impl<T> Answer<T> {
-    /// The same answer with another body.
+    /// Transforms the body and keeps the metadata.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Answer<U> {
         Answer {
             body: change(self.body),
@@ -49,30 +49,30 @@ impl<T> Answer<T> {
     }
 }
 
-/// An answer with the moment that the request it answers was sent at.
+/// A response with the send time of its request.
 #[derive(Debug, Clone)]
 pub(crate) struct Reply {
     pub(crate) answer: Answer<Bytes>,
-    /// When the try that this answers was sent.
+    /// Send time of the attempt that received this response.
     pub(crate) sent: BootInstant,
 }
 
-/// What an HTTP answer comes to.
+/// A classified HTTP response.
 #[derive(Debug)]
-pub(crate) enum Reading {
+pub(crate) enum ParsedResponse {
     Success(Answer<Bytes>),
     Problem(Box<Problem>),
-    /// Neither, such as a page of a proxy.
+    /// A response from outside the API, such as a proxy's error page.
     Foreign {
         status: u16,
         detail: String,
     },
 }
 
-pub(crate) fn read(response: http::Response<Bytes>) -> Reading {
+pub(crate) fn read(response: http::Response<Bytes>) -> ParsedResponse {
     let (head, body) = response.into_parts();
     if head.status.is_success() {
-        return Reading::Success(Answer {
+        return ParsedResponse::Success(Answer {
             raw: body.clone(),
             body,
             status: head.status.as_u16(),
@@ -88,16 +88,19 @@ pub(crate) fn read(response: http::Response<Bytes>) -> Reading {
             if problem.request_id.is_none() {
                 problem.request_id = header(&head.headers, "x-request-id");
             }
-            Reading::Problem(Box::new(problem))
+            ParsedResponse::Problem(Box::new(problem))
         }
-        None => Reading::Foreign { status: head.status.as_u16(), detail: excerpt(&body) },
+        None => ParsedResponse::Foreign { status: head.status.as_u16(), detail: excerpt(&body) },
     }
 }
 
-/// Reads what came in the place of a stream; `None` where it does not arrive whole in time.
-pub(crate) async fn read_refusal(response: http::Response<Chunks>, within: Duration) -> Option<Reading> {
+/// Reads the error response to a stream request. Returns `None` unless it arrives completely and in time.
+pub(crate) async fn read_error_response(
+    response: http::Response<Chunks>,
+    within: Duration,
+) -> Option<ParsedResponse> {
     let (head, body) = response.into_parts();
-    let body = timeout(within, Limited::new(body, MAX_REFUSAL).collect()).await.ok()?.ok()?;
+    let body = timeout(within, Limited::new(body, MAX_ERROR_BODY_BYTES).collect()).await.ok()?.ok()?;
     Some(read(http::Response::from_parts(head, body.to_bytes())))
 }
 
@@ -113,15 +116,15 @@ fn header(headers: &HeaderMap, name: &str) -> Option<String> {
     Some(headers.get(name)?.to_str().ok()?.to_owned())
 }
 
-/// A problem of this API has a code that is known here and the status that belongs to it: a page of a proxy with
-/// status 404 must not be taken for the word of the cluster.
+/// Parses a problem, requiring a known code and its matching status so that a proxy's 404 is not attributed
+/// to the cluster.
 fn read_problem(status: StatusCode, body: &[u8]) -> Option<Problem> {
     let read = serde_json::from_slice(body).ok().or_else(|| read_newer(body))?;
     let problem: Problem = read;
     (problem.status == status.as_u16() && problem.error.status() == problem.status).then_some(problem)
 }
 
-/// A newer node may end leases for reasons that have no word here. That the lease is over must not get lost.
+/// Parses `lease_ended` from a newer node whose end reason this client does not recognize.
 fn read_newer(body: &[u8]) -> Option<Problem> {
     let mut value: serde_json::Value = serde_json::from_slice(body).ok()?;
     let members = value.as_object_mut()?;
@@ -133,10 +136,10 @@ fn read_newer(body: &[u8]) -> Option<Problem> {
 }
 
 fn excerpt(body: &[u8]) -> String {
-    const MOST_CHARS: usize = 200;
+    const MAX_CHARS: usize = 200;
     let text = String::from_utf8_lossy(body);
     let line = text.chars().filter(|character| !character.is_control());
-    line.take(MOST_CHARS).collect()
+    line.take(MAX_CHARS).collect()
 }
 
 #[cfg(test)]
@@ -144,31 +147,31 @@ mod tests {
     use super::*;
     use ringfence_protocol::problem::EndReason;
 
-    fn problem_answer(status: u16, problem: &serde_json::Value) -> Reading {
+    fn problem_answer(status: u16, problem: &serde_json::Value) -> ParsedResponse {
         let body = Bytes::from(serde_json::to_vec(problem).unwrap());
         read(http::Response::builder().status(status).body(body).unwrap())
     }
 
     #[test]
-    fn an_end_for_a_reason_unknown_here_is_still_an_end() {
+    fn lease_ended_is_recognized_with_an_unknown_reason() {
         let mut ended = Problem::new(ErrorCode::LeaseEnded, "over");
         ended.reason = Some(EndReason::Revoked);
         let mut value = serde_json::to_value(&ended).unwrap();
         assert!(
-            matches!(problem_answer(410, &value), Reading::Problem(p) if p.reason == Some(EndReason::Revoked))
+            matches!(problem_answer(410, &value), ParsedResponse::Problem(p) if p.reason == Some(EndReason::Revoked))
         );
         value["reason"] = "of_tomorrow".into();
-        assert!(matches!(problem_answer(410, &value), Reading::Problem(p) if p.reason.is_none()));
+        assert!(matches!(problem_answer(410, &value), ParsedResponse::Problem(p) if p.reason.is_none()));
     }
 
     #[test]
-    fn a_page_of_a_proxy_is_no_problem_of_the_cluster() {
+    fn proxy_error_page_is_not_parsed_as_a_problem() {
         let page = Bytes::from_static(b"<html>\nnot found</html>");
         let read_page = read(http::Response::builder().status(404).body(page).unwrap());
         assert!(
-            matches!(read_page, Reading::Foreign { status: 404, detail } if detail == "<html>not found</html>")
+            matches!(read_page, ParsedResponse::Foreign { status: 404, detail } if detail == "<html>not found</html>")
         );
         let value = serde_json::to_value(Problem::new(ErrorCode::NotFound, "x")).unwrap();
-        assert!(matches!(problem_answer(502, &value), Reading::Foreign { status: 502, .. }));
+        assert!(matches!(problem_answer(502, &value), ParsedResponse::Foreign { status: 502, .. }));
     }
 }

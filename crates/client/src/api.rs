@@ -1,10 +1,10 @@
-//! The calls of the API, typed. Each is one request; what repeating means is [`Call`]'s.
+//! Typed API methods. Each sends one request, with the retry semantics of [`Call`].
 use crate::{
     answer::Answer,
     call::{Call, fresh_key},
     client::Client,
     error::Error,
-    hold::Withdrawal,
+    hold::CancelOnDrop,
     query::{LeaseFilter, PageOf, Query, RunFilter},
 };
 use ringfence_protocol::{
@@ -18,12 +18,12 @@ use ringfence_protocol::{
 };
 use std::time::Duration;
 
-/// How long a backup may take: it is as large as the state.
+/// Timeout for a backup, which is as large as the whole state.
 const BACKUP_DEADLINE: Duration = Duration::from_secs(600);
-/// The most bytes of a backup that are taken.
+/// Maximum accepted size of a backup, in bytes.
 const MAX_BACKUP_BYTES: usize = 16 << 30;
 
-/// What a call gives.
+/// Result of an API call.
 type Result<T> = std::result::Result<Answer<T>, Error>;
 
 pub(crate) fn keyed(call: Call, key: Option<IdempotencyKey>) -> Call {
@@ -33,20 +33,22 @@ pub(crate) fn keyed(call: Call, key: Option<IdempotencyKey>) -> Call {
     }
 }
 
-/// All of these fail as [`Client::send`] does. Where a key can be given, `None` means a fresh one for this call; one of
-/// the caller's own lets it repeat the call later, in another process even, and get the first outcome.
+/// These methods return the same errors as [`Client::send`].
+///
+/// If `key` is `None`, a key is generated for the call. Pass your own to retry later, even from another
+/// process, and receive the first outcome.
 impl Client {
     /// Creates a run. Its credential is in `token`.
     pub async fn create_run(&self, run: &CreateRun, key: Option<IdempotencyKey>) -> Result<Run> {
         self.ask(keyed(Call::post("/v1/runs", run), key)).await
     }
 
-    /// A run, with its live leases.
+    /// Returns a run with its live leases.
     pub async fn run(&self, run: RunId) -> Result<Run> {
         self.ask(self.read(&format!("/v1/runs/{run}"))).await
     }
 
-    /// A page of runs.
+    /// Returns a page of runs.
     pub async fn runs(&self, filter: &RunFilter) -> Result<Page<Run>> {
         let query =
             Query::new("/v1/runs").with("state", filter.state.map(|state| state.as_str())).page(&filter.page);
@@ -59,7 +61,7 @@ impl Client {
         self.ask(keyed(call, key)).await
     }
 
-    /// Renews all leases of a run at once, whoever keeps them: one request and one answer for any number.
+    /// Renews all leases of a run in one request, whichever process acquired them.
     pub async fn heartbeat(&self, run: RunId, heartbeat: &Heartbeat) -> Result<Heartbeats> {
         self.ask(Call::renewal(format!("/v1/runs/{run}/heartbeat"), heartbeat)).await
     }
@@ -70,20 +72,24 @@ impl Client {
         self.ask(keyed(call, key)).await
     }
 
-    /// Acquires a lease and does nothing to keep it alive: see [`hold`](Self::hold) for that.
+    /// Acquires a lease without keeping it alive. Use [`hold`](Self::hold) for automatic renewal.
     ///
-    /// A conflict is an answer (`409 write_set_conflict`) and isn't tried again. With `wait_ms` it is waited for in the
-    /// queue: where a connection breaks or a node stops, the same request goes on at another, in the same place. Giving
-    /// the call up (dropping its future) while it waits leaves the queue, in the background, and gives back what may have
-    /// been granted; unless the key is the caller's own, who may mean to repeat it and else [cancels](Self::cancel) it.
+    /// A conflict returns `409 write_set_conflict` and is not retried. With `wait_ms`, the request joins the
+    /// wait queue. If the connection breaks or the node stops, it fails over to another node and keeps its
+    /// position.
     ///
-    /// Whoever measures the lease's life by itself counts from before this call and adds the answer's `waited_ms`; never
-    /// from this call's return.
+    /// To compute the lease's deadline, take the time before this call and add the response's `waited_ms`.
+    /// Never count from when the call returns.
+    ///
+    /// # Cancel safety
+    /// Dropping the future while it waits leaves the queue in the background and releases the lease if it was
+    /// granted. If you supplied the key, nothing is cancelled: retry with the key or [cancel](Self::cancel)
+    /// it.
     pub async fn acquire(&self, lease: &AcquireLease, key: Option<IdempotencyKey>) -> Result<Lease> {
         let wait = Duration::from_millis(lease.wait_ms.unwrap_or(0));
         let owned_here = key.is_none() && !wait.is_zero();
         let key = key.unwrap_or_else(fresh_key);
-        let unwanted = owned_here.then(|| Withdrawal::new(self, lease.run, key.clone()));
+        let unwanted = owned_here.then(|| CancelOnDrop::new(self, lease.run, key.clone()));
         let answer = self.ask(Call::post("/v1/leases", lease).key(key).waiting(wait)).await;
         if let Some(unwanted) = unwanted {
             unwanted.disarm();
@@ -91,39 +97,43 @@ impl Client {
         answer
     }
 
-    /// Asks for a lease without waiting for it: what can't be granted at once is answered with a lease that is `waiting`
-    /// (`202`), to be followed with [`lease_wait`](Self::lease_wait). It leaves the queue when nobody asks after it for the
-    /// cluster's grace (a second), and by [`release`](Self::release).
+    /// Requests a lease without waiting for it.
+    ///
+    /// A request that cannot be granted immediately returns `202` and a `waiting` lease. Poll it with
+    /// [`lease_wait`](Self::lease_wait). It leaves the queue on [`release`](Self::release), or if it is not
+    /// polled within the cluster's grace period (one second).
     pub async fn request_lease(&self, lease: &AcquireLease, key: Option<IdempotencyKey>) -> Result<Lease> {
         self.ask(keyed(Call::post("/v1/leases", lease), key).respond_async()).await
     }
 
-    /// Follows a lease that waits: answers when it waits no more, or after `wait`. As long as it is asked after, it keeps
-    /// its place.
+    /// Long-polls a queued lease until it leaves the queue or `wait` elapses. Polling keeps its queue
+    /// position.
     pub async fn lease_wait(&self, lease: LeaseId, wait: Duration) -> Result<Lease> {
         let wait_ms = wait.as_millis().to_string();
         let path = Query::new(&format!("/v1/leases/{lease}")).with("wait_ms", Some(&wait_ms)).build();
         self.ask(Call::get(path).waiting(wait)).await
     }
 
-    /// Cancels what was asked for with this key: leaves the queue or releases the lease. Where the request has not
-    /// arrived yet, it will be refused (`409 canceled`). An orchestrator names the run that it asked for.
+    /// Cancels the acquire request with this key, removing it from the queue or releasing its lease.
+    ///
+    /// A request that arrives later is rejected with `409 canceled`. An orchestrator must pass the request's
+    /// run.
     pub async fn cancel(&self, key: &IdempotencyKey, run: Option<RunId>) -> Result<CancelledLease> {
         let body = CancelLease { key: key.as_str().to_owned(), run };
         self.ask(Call::renewal("/v1/leases/cancel", &body)).await
     }
 
-    /// Ends the lease of somebody else, if `fence` is its own: `409 stale_fence` otherwise, and nothing changed.
+    /// Revokes a lease. Fails with `409 stale_fence` and changes nothing if `fence` does not match.
     pub async fn revoke_lease(&self, lease: LeaseId, fence: Fence, reason: Reason) -> Result<Lease> {
         self.ask(Call::renewal(format!("/v1/leases/{lease}/revoke"), &RevokeLease { fence, reason })).await
     }
 
-    /// A lease; one that is over is shown with its reason for ten minutes at least.
+    /// Returns a lease. An ended lease and its end reason are retained for at least ten minutes.
     pub async fn lease(&self, lease: LeaseId) -> Result<Lease> {
         self.ask(self.read(&format!("/v1/leases/{lease}"))).await
     }
 
-    /// A page of leases.
+    /// Returns a page of leases.
     pub async fn leases(&self, filter: &LeaseFilter) -> Result<Page<Lease>> {
         let run = filter.run.map(|run| run.to_string());
         let query = Query::new("/v1/leases")
@@ -134,28 +144,28 @@ impl Client {
         self.ask(Call::get(query.stale(self.stale_reads).build())).await
     }
 
-    /// Renews a lease once. Renewing never creates: `410 lease_ended` where it is over.
+    /// Renews a lease once. An ended lease is never recreated and returns `410 lease_ended`.
     pub async fn renew(&self, lease: LeaseId, renewal: &RenewLease) -> Result<Lease> {
         self.ask(Call::renewal(format!("/v1/leases/{lease}/renew"), renewal)).await
     }
 
-    /// Renews up to 10,000 leases at once: one result each, in the order of the request.
+    /// Renews up to 10,000 leases and returns their results in request order.
     pub async fn renew_many(&self, leases: &RenewLeases) -> Result<RenewedLeases> {
         self.ask(Call::renewal("/v1/leases/renew", leases)).await
     }
 
-    /// Gives a lease back; one that waits leaves the queue. Repeating it answers the same; it never touches a successor.
+    /// Releases a lease or removes it from the queue. Idempotent, and never affects a later lease.
     pub async fn release(&self, lease: LeaseId) -> Result<Lease> {
         self.ask(Call::delete(format!("/v1/leases/{lease}"))).await
     }
 
-    /// Who holds a resource and who waits for it.
+    /// Returns the holders and waiters of a resource.
     pub async fn resource(&self, resource: &ResourceId) -> Result<Resource> {
-        // All characters of a resource id stand for themselves in a path (RFC 3986 §3.3).
+        // Resource IDs need no percent-encoding in a path (RFC 3986 §3.3).
         self.ask(self.read(&format!("/v1/resources/{resource}"))).await
     }
 
-    /// Asks whether a grant is good for an action on a resource at this moment. A refusal is [`Error::Refused`].
+    /// Checks whether a grant currently permits an action on a resource. Returns [`Error::Refused`] if not.
     pub async fn verify(&self, question: &Verify) -> Result<Verdict> {
         self.ask(Call::question("/v1/verify", question)).await
     }
@@ -165,69 +175,69 @@ impl Client {
         self.ask(Call::question("/v1/verify", request)).await
     }
 
-    /// Asks which jobs get in each other's way, which live leases are in theirs, and in which order they are not.
+    /// Finds conflicts among jobs and with live leases, and returns a conflict-free schedule.
     pub async fn plan(&self, plan: &Plan) -> Result<Planned> {
         self.ask(Call::question("/v1/plan", plan)).await
     }
 
-    /// Makes a token. Its secret is shown once: a replay has none.
+    /// Creates a token. The secret is returned once and omitted from replays.
     pub async fn create_token(&self, token: &CreateToken, key: Option<IdempotencyKey>) -> Result<Token> {
         self.ask(keyed(Call::post("/v1/tokens", token), key)).await
     }
 
-    /// A page of tokens, without secrets.
+    /// Returns a page of tokens, without their secrets.
     pub async fn tokens(&self, page: &PageOf) -> Result<Page<Token>> {
         let query = Query::new("/v1/tokens").page(page);
         self.ask(Call::get(query.stale(self.stale_reads).build())).await
     }
 
-    /// Makes a token void.
+    /// Revokes a token.
     pub async fn delete_token(&self, token: TokenId) -> Result<()> {
         let answer = self.send(Call::delete(format!("/v1/tokens/{token}"))).await?;
         Ok(answer.map(drop))
     }
 
-    /// The cluster's members and leader, as the node that answers knows them.
+    /// Returns the cluster's members and leader, as seen by the responding node.
     pub async fn cluster(&self) -> Result<ClusterStatus> {
-        // Always that node's own view: it takes no `consistency`.
+        // This route always returns the node's local view and has no `consistency` parameter.
         self.ask(Call::get("/v1/cluster")).await
     }
 
-    /// Takes an empty node into the cluster. Repeating it goes on where it stands; it is done once the answer's state is
-    /// what was asked for.
+    /// Adds an empty node to the cluster. A retry resumes the change, which is complete once the response
+    /// shows the requested state.
     pub async fn add_member(&self, member: &AddMember) -> Result<NodeStatus> {
         self.ask(Call::renewal("/v1/cluster/members", member)).await
     }
 
-    /// Takes a node out of the cluster, dead or alive. Its number is never used again.
+    /// Removes a member, whether or not it is running. Its ID cannot be reused.
     pub async fn remove_member(&self, node: u64) -> Result<()> {
         let answer = self.send(Call::delete(format!("/v1/cluster/members/{node}"))).await?;
         Ok(answer.map(drop))
     }
 
-    /// A backup of the whole state, for `ringfence cluster restore`.
+    /// Downloads a backup of the whole state, for `ringfence cluster restore`.
     pub async fn backup(&self) -> Result<bytes::Bytes> {
-        // A node that sends for minutes is no slow node: it is not asked a second time meanwhile.
+        // A transfer can take minutes and must not trigger a hedged request.
         let call = Call::get("/v1/cluster/backup").waiting(BACKUP_DEADLINE).answer_bytes(MAX_BACKUP_BYTES);
         self.send(call).await
     }
 
-    /// Has a node lead.
+    /// Transfers leadership to a node.
     pub async fn move_leader(&self, node: u64) -> Result<ClusterStatus> {
         self.ask(Call::renewal("/v1/cluster/leader", &MoveLeader { node })).await
     }
 
-    /// The public keys that verify grants and run credentials (RFC 7517), as JSON.
+    /// Returns the public keys that verify grants and run credentials, as a JWKS (RFC 7517).
     pub async fn jwks(&self) -> Result<serde_json::Value> {
         self.ask(Call::get("/.well-known/jwks.json")).await
     }
 
-    /// Whether a node's process lives.
+    /// Checks that a node's process is alive.
     pub async fn healthz(&self) -> Result<()> {
         Ok(self.send(Call::get("/healthz")).await?.map(drop))
     }
 
-    /// Waits until a node knows a leader and is caught up, at most the client's deadline.
+    /// Waits until a node knows the leader and has caught up, or the client's deadline passes.
     pub async fn readyz(&self) -> Result<()> {
         Ok(self.send(Call::get("/readyz")).await?.map(drop))
     }

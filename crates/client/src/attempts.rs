@@ -1,18 +1,20 @@
-//! One request, sent to one node after another until there is an answer or the time is up.
+//! Retries and failover for one request.
 //!
-//! [`Attempts`] owns the tries that are under way. It guarantees that all of them are the same request, that none
-//! uses up more than a quarter of the time that is left before the next node is asked, and that what may have
-//! happened is never reported as failed. An unanswered try is still listened to while later ones are under way: a
-//! slow answer counts too. A request that a node is asked to keep (a wait) has its whole wait in one try, as long as that
-//! node is there. It must not decide what an answer means for a lease.
+//! [`Attempts`] sends the identical request to one node after another until a response arrives or the
+//! deadline passes. Each attempt gets at most a quarter of the remaining time before the next starts. Earlier
+//! attempts stay in flight, so a slow response still counts. A long poll spends its whole wait in one attempt
+//! as long as its node is alive.
+//!
+//! A request that may have taken effect is never reported as failed. This module does not interpret responses
+//! for leases.
 use crate::{
-    answer::{Reading, Reply, read},
+    answer::{ParsedResponse, Reply, read},
     backoff::Backoff,
-    call::Outgoing,
+    call::PreparedRequest,
     clock::{BootInstant, Clock},
     error::Error,
     nodes::Ring,
-    presence::while_present,
+    presence::with_liveness_probe,
     transport::{SendError, Transport},
 };
 use bytes::Bytes;
@@ -26,18 +28,19 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// The most tries that are listened to at once. The oldest makes room, when three quarters of the time are over.
-const MOST_AT_ONCE: usize = 5;
-/// The least time that makes another try worth while.
-const LEAST_PATIENCE: Duration = Duration::from_millis(10);
-/// The most time that a node gets before the next is asked: it has promised an answer within this.
-const MOST_PATIENCE: Duration = Duration::from_secs(5);
-/// What a node gets beyond that where it waits: for the way, and for its timers.
+/// Maximum concurrent attempts. The oldest is aborted beyond this, which happens after about three quarters
+/// of the deadline.
+const MAX_CONCURRENT_ATTEMPTS: usize = 5;
+/// Minimum attempt timeout that justifies another attempt.
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(10);
+/// Maximum wait before trying the next node. A node guarantees a response within this time.
+const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Extra time for a long poll, to cover network latency and the node's timers.
 const WAIT_SLACK: Duration = Duration::from_secs(1);
-/// A node that kept a request for this long had taken it in.
-const TAKEN_IN_AFTER: Duration = Duration::from_secs(1);
+/// Time after which a pending request is assumed to have been accepted by the node.
+const ACCEPTED_AFTER: Duration = Duration::from_secs(1);
 
-/// What all calls of a client share: the way to the nodes, and the clock.
+/// The nodes, transport and clock shared by all calls of a client.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) ring: Ring,
@@ -45,44 +48,44 @@ pub(crate) struct Link {
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-/// What one try came to.
+/// Result of one attempt.
 #[derive(Debug)]
-struct Tried {
+struct AttemptResult {
     number: u32,
     node: usize,
     sent: BootInstant,
     result: Result<http::Response<Bytes>, SendError>,
 }
 
-/// What happened last.
+/// Progress of a request.
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// A node failed, was unavailable, or has been waited for long enough; others are asked.
+    /// A node failed, was unavailable or timed out. Retries continue.
     Trouble,
-    /// There is an answer, or the time is up.
+    /// A response arrived or the deadline passed.
     Done(Result<Reply, Error>),
 }
 
-/// The tries of one request. Dropping it gives up all of them.
+/// The attempts of one request. Dropping this aborts them all.
 #[derive(Debug)]
 pub(crate) struct Attempts {
     link: Arc<Link>,
-    request: Arc<Outgoing>,
-    running: JoinSet<Tried>,
+    request: Arc<PreparedRequest>,
+    running: JoinSet<AttemptResult>,
     oldest_first: VecDeque<AbortHandle>,
     newest_node: usize,
-    /// When to try again; `None`: never.
+    /// Time of the next attempt, if any.
     next_at: Option<Instant>,
     backoff: Backoff,
     tries: u32,
-    /// How many tries ended without an answer and may have taken effect.
+    /// Number of attempts that ended without a response and may have taken effect.
     unanswered: u32,
     last_problem: Option<Box<Problem>>,
     last: String,
 }
 
 impl Attempts {
-    pub(crate) fn new(link: Arc<Link>, request: Arc<Outgoing>) -> Self {
+    pub(crate) fn new(link: Arc<Link>, request: Arc<PreparedRequest>) -> Self {
         let nodes = link.ring.len();
         let backoff = if request.waits.is_zero() { Backoff::new(nodes) } else { Backoff::in_queue(nodes) };
         Self {
@@ -96,11 +99,11 @@ impl Attempts {
             tries: 0,
             unanswered: 0,
             last_problem: None,
-            last: "nothing was tried".to_owned(),
+            last: "no attempt was made".to_owned(),
         }
     }
 
-    /// Whether anything was sent, or is about to be.
+    /// Returns whether an attempt has started.
     pub(crate) const fn has_begun(&self) -> bool {
         self.tries > 0
     }
@@ -109,9 +112,10 @@ impl Attempts {
         !self.running.is_empty()
     }
 
-    /// Goes on until there is an answer or `until` is reached. Can be called again to go on longer.
+    /// Retries until a response arrives or `until` is reached. Call again to extend the deadline.
     ///
-    /// Cancel safe: the tries under way stay.
+    /// # Cancel safety
+    /// Cancel safe: in-flight attempts continue.
     pub(crate) async fn outcome(&mut self, until: Instant) -> Result<Reply, Error> {
         loop {
             if let Step::Done(result) = self.step(until).await {
@@ -120,19 +124,19 @@ impl Attempts {
         }
     }
 
-    /// Goes on until something is worth telling. Cancel safe as [`outcome`](Self::outcome) is.
+    /// Runs until an attempt fails or the request completes. Cancel safe, like [`outcome`](Self::outcome).
     pub(crate) async fn step(&mut self, until: Instant) -> Step {
         loop {
             let now = Instant::now();
             let next = self.next_at.filter(|next| *next < until);
             if now >= until || (next.is_none() && self.running.is_empty()) {
                 if self.is_running() {
-                    // However short the time was: it may hang, and the next call would wait for it as well.
+                    // Even after a short deadline: the node may be hung and would delay the next call too.
                     self.link.ring.avoid(self.newest_node);
                 }
-                return Step::Done(Err(self.given_up()));
+                return Step::Done(Err(self.final_error()));
             }
-            // Not left to the timer, whose grain is a millisecond.
+            // Bypass the timer, whose resolution is one millisecond.
             if next.is_some_and(|next| next <= now) {
                 if self.try_next(until) {
                     return Step::Trouble;
@@ -141,9 +145,9 @@ impl Attempts {
             }
             tokio::select! {
                 biased;
-                // Cancel safe: `join_next` takes nothing out unless it returns.
+                // Cancel safe: `join_next` removes a task only when it returns.
                 Some(ended) = self.running.join_next() => {
-                    if let Some(step) = self.ended(ended) {
+                    if let Some(step) = self.on_attempt_end(ended) {
                         return step;
                     }
                 }
@@ -152,26 +156,26 @@ impl Attempts {
         }
     }
 
-    /// Gives up all tries and waits until none can send anything any more.
+    /// Aborts all attempts and waits until they have stopped.
     pub(crate) async fn stop(mut self) {
         self.running.shutdown().await;
     }
 
-    /// Asks a node. Tells whether one before it has been waited for long enough.
+    /// Starts the next attempt. Returns whether the previous one timed out.
     fn try_next(&mut self, until: Instant) -> bool {
         let now = Instant::now();
-        let patience = self.patience(until.saturating_duration_since(now));
-        if patience < LEAST_PATIENCE {
-            // Only listens till then; whoever gives more time goes on from there.
+        let patience = self.attempt_timeout(until.saturating_duration_since(now));
+        if patience < MIN_ATTEMPT_TIMEOUT {
+            // Only wait for in-flight attempts. Retries resume if the caller extends the deadline.
             self.next_at = Some(until);
             return false;
         }
         let waited_in_vain = !self.running.is_empty();
         if waited_in_vain {
             self.link.ring.avoid(self.newest_node);
-            self.last = format!("{} did not answer in time", self.link.ring.url(self.newest_node));
+            self.last = format!("{} did not respond in time", self.link.ring.url(self.newest_node));
         }
-        if self.running.len() >= MOST_AT_ONCE
+        if self.running.len() >= MAX_CONCURRENT_ATTEMPTS
             && let Some(oldest) = self.oldest_first.pop_front()
         {
             oldest.abort();
@@ -181,11 +185,11 @@ impl Attempts {
         waited_in_vain
     }
 
-    /// How long a node is waited for before the next is asked.
-    fn patience(&self, left: Duration) -> Duration {
+    /// Returns how long to wait for a node before trying the next.
+    fn attempt_timeout(&self, left: Duration) -> Duration {
         match self.request.waits {
-            Duration::ZERO => (left / 4).min(MOST_PATIENCE),
-            wait => left.min(wait.saturating_add(MOST_PATIENCE).saturating_add(WAIT_SLACK)),
+            Duration::ZERO => (left / 4).min(MAX_ATTEMPT_TIMEOUT),
+            wait => left.min(wait.saturating_add(MAX_ATTEMPT_TIMEOUT).saturating_add(WAIT_SLACK)),
         }
     }
 
@@ -196,43 +200,44 @@ impl Attempts {
         let (number, link, waits) = (self.tries, self.link.clone(), !self.request.waits.is_zero());
         let exchange = link.transport.send(self.request.at(link.ring.url(node)));
         let task = self.running.spawn(async move {
-            let result = if waits { while_present(exchange, &link, node).await } else { exchange.await };
-            Tried { number, node, sent, result }
+            let result =
+                if waits { with_liveness_probe(exchange, &link, node).await } else { exchange.await };
+            AttemptResult { number, node, sent, result }
         });
         self.oldest_first.push_back(task);
     }
 
-    fn ended(&mut self, ended: Result<Tried, JoinError>) -> Option<Step> {
+    fn on_attempt_end(&mut self, ended: Result<AttemptResult, JoinError>) -> Option<Step> {
         self.oldest_first.retain(|task| !task.is_finished());
         let tried = match ended {
             Ok(tried) => tried,
             Err(error) => {
                 self.unanswered += 1;
-                // An oldest try that made room is no news: it was told when the next began.
+                // An aborted attempt was already reported when its successor started.
                 return error.is_panic().then(|| self.failed_task(&error));
             }
         };
         let newest = tried.number == self.tries;
-        if self.link.clock.now().since(tried.sent) >= TAKEN_IN_AFTER {
-            self.backoff.was_kept();
+        if self.link.clock.now().since(tried.sent) >= ACCEPTED_AFTER {
+            self.backoff.reset_if_queued();
         }
         match tried.result {
-            Ok(response) => self.answered(tried.node, tried.sent, newest, response),
+            Ok(response) => self.on_response(tried.node, tried.sent, newest, response),
             Err(error) => {
                 self.unanswered += u32::from(matches!(error, SendError::NoAnswer(_)));
                 let elsewhere = matches!(error, SendError::NotSent(_));
                 self.last = format!("{}: {error}", self.link.ring.url(tried.node));
-                Some(self.go_on(tried.node, newest, elsewhere, None))
+                Some(self.schedule_retry(tried.node, newest, elsewhere, None))
             }
         }
     }
 
     fn failed_task(&mut self, error: &JoinError) -> Step {
         self.last = error.to_string();
-        self.go_on(self.newest_node, true, false, None)
+        self.schedule_retry(self.newest_node, true, false, None)
     }
 
-    fn answered(
+    fn on_response(
         &mut self,
         node: usize,
         sent: BootInstant,
@@ -240,21 +245,21 @@ impl Attempts {
         response: http::Response<Bytes>,
     ) -> Option<Step> {
         match read(response) {
-            Reading::Success(answer) => {
+            ParsedResponse::Success(answer) => {
                 self.link.ring.prefer(node);
                 Some(Step::Done(Ok(Reply { answer, sent })))
             }
-            Reading::Problem(problem) if is_unavailable(&problem) => {
+            ParsedResponse::Problem(problem) if is_unavailable(&problem) => {
                 self.unanswered += u32::from(problem.applied != Some(Applied::No));
                 self.last = format!("{}: {problem}", self.link.ring.url(node));
-                // Who has a place in a queue asks another node at once rather than lose it.
-                let asked = least_wait(&problem).filter(|_| self.request.waits.is_zero());
-                let wait = asked.map(|wait| wait.min(MOST_PATIENCE / 2));
+                // A queued request fails over immediately to keep its position.
+                let asked = requested_delay(&problem).filter(|_| self.request.waits.is_zero());
+                let wait = asked.map(|wait| wait.min(MAX_ATTEMPT_TIMEOUT / 2));
                 self.last_problem = Some(problem);
-                Some(self.go_on(node, newest, false, wait))
+                Some(self.schedule_retry(node, newest, false, wait))
             }
-            Reading::Problem(problem) => {
-                // A node that is broken inside has answered, but another may do better next time.
+            ParsedResponse::Problem(problem) => {
+                // After an internal error, prefer another node for the next call.
                 if problem.status >= 500 {
                     self.link.ring.avoid(node);
                 } else {
@@ -262,23 +267,23 @@ impl Attempts {
                 }
                 Some(Step::Done(Err(self.refused(problem))))
             }
-            Reading::Foreign { status, detail } if matches!(status, 502..=504) => {
-                // What stands between may have passed the request on.
+            ParsedResponse::Foreign { status, detail } if matches!(status, 502..=504) => {
+                // The proxy may have forwarded the request.
                 self.unanswered += 1;
                 self.last = format!("{}: status {status}: {detail}", self.link.ring.url(node));
-                Some(self.go_on(node, newest, false, None))
+                Some(self.schedule_retry(node, newest, false, None))
             }
-            Reading::Foreign { status, detail } => {
+            ParsedResponse::Foreign { status, detail } => {
                 self.link.ring.avoid(node);
                 Some(Step::Done(Err(Error::Unreadable { status, detail })))
             }
         }
     }
 
-    /// Plans the next try, unless a later one is under way: that one's patience counts then.
-    fn go_on(&mut self, node: usize, newest: bool, elsewhere: bool, wait: Option<Duration>) -> Step {
+    /// Schedules the next attempt, unless a newer one is in flight and its timeout applies.
+    fn schedule_retry(&mut self, node: usize, newest: bool, elsewhere: bool, wait: Option<Duration>) -> Step {
         self.link.ring.avoid(node);
-        tracing::debug!(tries = self.tries, last = %self.last, "no answer yet");
+        tracing::debug!(tries = self.tries, last = %self.last, "request attempt failed");
         if newest && self.next_at.is_some() {
             let pause = self.backoff.after_failure(elsewhere).max(wait.unwrap_or_default());
             self.next_at = Some(Instant::now() + pause);
@@ -295,7 +300,7 @@ impl Attempts {
         Error::Refused { problem, unanswered }
     }
 
-    fn given_up(&mut self) -> Error {
+    fn final_error(&mut self) -> Error {
         if self.in_doubt() {
             return Error::Unknown {
                 key: self.request.key.clone(),
@@ -310,15 +315,16 @@ impl Attempts {
     }
 }
 
-/// Whether another node, or the same a little later, can answer the very same request.
+/// Returns whether the identical request can be retried later or on another node.
 ///
-/// Not so what waits for people (`storage_full`), nor what the caller must decide anew: a conflict, a stale version.
+/// Excludes errors that need an operator (`storage_full`) or a decision by the caller, such as a conflict or
+/// stale version.
 fn is_unavailable(problem: &Problem) -> bool {
     problem.status == 503 && problem.error.resolver() == Resolver::Wait
 }
 
-/// A node that has too much to do gets the pause that it asks for. The others only don't know the leader yet.
-fn least_wait(problem: &Problem) -> Option<Duration> {
+/// Returns the delay requested by an overloaded node. Other unavailable nodes are only waiting for a leader.
+fn requested_delay(problem: &Problem) -> Option<Duration> {
     let overloaded = problem.error == ErrorCode::Overloaded;
     let asked = problem.retry_after_ms.filter(|_| overloaded)?;
     Some(Duration::from_millis(asked))

@@ -1,6 +1,6 @@
-//! The calls of the audit journal, typed.
+//! Typed API methods for the audit journal.
 use crate::{
-    answer::{Answer, Reading, read_refusal},
+    answer::{Answer, ParsedResponse, read_error_response},
     call::Call,
     client::Client,
     error::Error,
@@ -16,49 +16,52 @@ use ringfence_protocol::{
 use std::{fmt::Display, time::Duration};
 use tokio::time::timeout;
 
-/// How long a node may send nothing of an export.
-const SILENCE: Duration = Duration::from_secs(60);
+/// Idle timeout for an export.
+const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The audit journal on its way from a node: as large as the journal, so it comes piece by piece.
+/// A streaming export of the audit journal.
 #[derive(Debug)]
 pub struct AuditExport(Chunks);
 
 impl AuditExport {
-    /// The next bytes, which need not end with a line; `None` once it is whole.
+    /// Returns the next chunk, or `None` at the end. Chunks are not aligned to lines.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] where it breaks off, or nothing comes for a minute: what has come is of no use then.
+    /// [`Error::Unreachable`] if the stream breaks or is idle for one minute. Discard the partial export.
     pub async fn next_piece(&mut self) -> Result<Option<Bytes>, Error> {
-        let frame =
-            timeout(SILENCE, self.0.frame()).await.map_err(broke_off)?.transpose().map_err(broke_off)?;
+        let frame = timeout(EXPORT_IDLE_TIMEOUT, self.0.frame())
+            .await
+            .map_err(export_interrupted)?
+            .transpose()
+            .map_err(export_interrupted)?;
         Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 }
 
-fn broke_off(why: impl Display) -> Error {
-    Error::Unreachable { tries: 1, last: format!("the export broke off: {why}") }
+fn export_interrupted(why: impl Display) -> Error {
+    Error::Unreachable { tries: 1, last: format!("the audit export was interrupted: {why}") }
 }
 
-/// Which records of the audit journal.
+/// Filter for listing audit records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AuditFilter {
-    /// What concerns this run only.
+    /// Only records for this run.
     pub run: Option<RunId>,
-    /// What concerns this resource or scope only.
+    /// Only records for this resource or scope.
     pub resource: Option<Scope>,
-    /// What concerns this operation only.
+    /// Only records for this operation.
     pub operation: Option<OperationId>,
-    /// Only records with a greater number.
+    /// Only records with a greater sequence number.
     pub after: Option<u64>,
-    /// Which page.
+    /// The page to return.
     pub page: PageOf,
 }
 
 impl Client {
-    /// A page of the tenant's audit journal, the oldest records first.
+    /// Returns a page of the tenant's audit journal, oldest first.
     ///
     /// # Errors
-    /// As [`Client::send`].
+    /// See [`Client::send`].
     pub async fn audit(&self, filter: &AuditFilter) -> Result<Answer<Page<AuditRecord>>, Error> {
         let (run, after) =
             (filter.run.map(|run| run.to_string()), filter.after.map(|after| after.to_string()));
@@ -72,38 +75,38 @@ impl Client {
         self.ask(Call::get(query.build())).await
     }
 
-    /// Adds what a target did with a request that it was sent: with a token of the role `target`.
+    /// Appends a target's receipt to the audit journal. Requires the `target` role.
     ///
-    /// One that is sent again, as after a lost answer, is recorded again.
+    /// Not idempotent: a retry, such as after a lost response, adds another record.
     ///
     /// # Errors
-    /// As [`Client::send`].
+    /// See [`Client::send`].
     pub async fn add_receipt(&self, receipt: &AuditReceipt) -> Result<(), Error> {
         self.send(Call::renewal("/v1/audit", receipt)).await.map(drop)
     }
 
-    /// A page of a run's journal: for the run itself and for who created it.
+    /// Returns a page of a run's journal. Available to the run and its creator.
     ///
     /// # Errors
-    /// As [`Client::send`].
+    /// See [`Client::send`].
     pub async fn run_journal(&self, run: RunId, page: &PageOf) -> Result<Answer<Page<AuditRecord>>, Error> {
         self.ask(Call::get(Query::new(&format!("/v1/runs/{run}/journal")).page(page).build())).await
     }
 
-    /// Where the audit journal stood when it was last signed.
+    /// Returns the latest signed tree head of the audit journal.
     ///
     /// # Errors
-    /// As [`Client::send`].
+    /// See [`Client::send`].
     pub async fn audit_head(&self) -> Result<Answer<AuditHead>, Error> {
         self.ask(Call::get("/v1/audit/head")).await
     }
 
-    /// The whole audit journal as JSON lines, its records sealed.
+    /// Exports the whole audit journal as JSON Lines, with encrypted records.
     ///
     /// # Errors
-    /// As [`Client::send`].
+    /// See [`Client::send`].
     pub async fn export_audit(&self) -> Result<AuditExport, Error> {
-        // This finds a node that answers and has its journal: what is sent for minutes is asked for once.
+        // First find a responsive node that has the journal. The export can take minutes and is not retried.
         if let Err(error) = self.audit_head().await
             && error.code() != Some(ringfence_protocol::ErrorCode::NotFound)
         {
@@ -124,15 +127,18 @@ impl Client {
     async fn export_from(&self, path: &str) -> Result<AuditExport, Error> {
         let node = self.link.ring.url(self.link.ring.preferred());
         let exchange = self.link.transport.stream(self.outgoing(Call::get(path))?.at(node));
-        let response = timeout(SILENCE, exchange).await.map_err(broke_off)?.map_err(broke_off)?;
+        let response = timeout(EXPORT_IDLE_TIMEOUT, exchange)
+            .await
+            .map_err(export_interrupted)?
+            .map_err(export_interrupted)?;
         let status = response.status();
         if status.is_success() {
             return Ok(AuditExport(response.into_body()));
         }
-        Err(match read_refusal(response, SILENCE).await {
-            Some(Reading::Problem(problem)) => Error::Refused { problem, unanswered: None },
-            Some(Reading::Foreign { status, detail }) => Error::Unreadable { status, detail },
-            Some(Reading::Success(_)) | None => broke_off(status),
+        Err(match read_error_response(response, EXPORT_IDLE_TIMEOUT).await {
+            Some(ParsedResponse::Problem(problem)) => Error::Refused { problem, unanswered: None },
+            Some(ParsedResponse::Foreign { status, detail }) => Error::Unreadable { status, detail },
+            Some(ParsedResponse::Success(_)) | None => export_interrupted(status),
         })
     }
 }

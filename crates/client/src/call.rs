@@ -1,4 +1,4 @@
-//! One request of the API: method, path, body and key. What it means to send it again is decided here.
+//! API requests and their retry semantics.
 use crate::error::Error;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, uri::PathAndQuery};
@@ -6,21 +6,21 @@ use ringfence_protocol::idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey};
 use serde::Serialize;
 use std::time::Duration;
 
-/// A new key: 128 random bits, so that no two intents share one.
+/// Generates a unique idempotency key from 128 random bits.
 #[must_use]
 pub fn fresh_key() -> IdempotencyKey {
     let bits: u128 = rand::random();
     IdempotencyKey::from_header(format!("{bits:032x}").as_bytes()).expect("hexadecimal digits are a bare key")
 }
 
-/// How many bytes of an answer a request takes, where it isn't what all take; an extension of the request.
+/// Request extension that overrides the maximum response size, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct AnswerBytes(pub(crate) usize);
+pub(crate) struct ResponseLimit(pub(crate) usize);
 
-/// A request as the caller means it: sent to one node after another until there is an answer, always the same.
+/// An API request, sent unchanged to one node after another until one responds.
 ///
-/// Every constructor makes a request that may be repeated: reads and `DELETE` by the contract, a [`post`](Self::post)
-/// by its `Idempotency-Key`.
+/// Every constructor creates a request that is safe to retry. Reads and `DELETE` are idempotent, and a
+/// [`post`](Self::post) carries an `Idempotency-Key`.
 #[derive(Debug, Clone)]
 pub struct Call {
     method: Method,
@@ -30,28 +30,28 @@ pub struct Call {
     within: Option<Duration>,
     waits: Duration,
     respond_async: bool,
-    most: Option<AnswerBytes>,
+    most: Option<ResponseLimit>,
     if_match: Option<String>,
     changes: bool,
 }
 
 impl Call {
-    /// `GET`. `path` has the query with it and is encoded as it should be sent.
+    /// Creates a `GET` request. `path` includes the query and must already be percent-encoded.
     pub fn get(path: impl Into<String>) -> Self {
         Self::new(Method::GET, path.into(), false)
     }
 
-    /// `DELETE`: repeating it answers the same.
+    /// Creates an idempotent `DELETE` request.
     pub fn delete(path: impl Into<String>) -> Self {
         Self::new(Method::DELETE, path.into(), true)
     }
 
-    /// A `POST` that creates or ends something, with a [`fresh_key`].
+    /// Creates a `POST` request that creates or ends an object, with a [`fresh_key`].
     pub fn post<B: Serialize>(path: impl Into<String>, body: &B) -> Self {
         Self::renewal(path, body).key(fresh_key())
     }
 
-    /// A `POST` that changes something but is no other thing when sent twice: a renewal. It has no key.
+    /// Creates a `POST` request that is safe to retry without a key, such as a renewal.
     pub fn renewal<B: Serialize>(path: impl Into<String>, body: &B) -> Self {
         let mut call = Self::new(Method::POST, path.into(), true);
         let json = serde_json::to_vec(body).map(Bytes::from);
@@ -59,7 +59,7 @@ impl Call {
         call
     }
 
-    /// A `PUT` in place of the version whose `ETag` is named: sent twice it is done once.
+    /// Creates a `PUT` request conditional on an `ETag`, so that it applies at most once.
     pub fn put<B: Serialize>(path: impl Into<String>, body: &B, etag: &str) -> Self {
         let mut call = Self::renewal(path, body);
         call.method = Method::PUT;
@@ -67,7 +67,7 @@ impl Call {
         call
     }
 
-    /// A `POST` that only asks: it changes nothing and has no key.
+    /// Creates a read-only `POST` request, which needs no key.
     pub fn question<B: Serialize>(path: impl Into<String>, body: &B) -> Self {
         let mut call = Self::renewal(path, body);
         call.changes = false;
@@ -89,51 +89,51 @@ impl Call {
         }
     }
 
-    /// Sends this key: the caller's own, which it keeps to repeat the call later.
+    /// Sets the idempotency key. Keep it to retry the call later.
     #[must_use]
     pub fn key(mut self, key: IdempotencyKey) -> Self {
         self.key = Some(key);
         self
     }
 
-    /// Gives up after this long instead of the client's own deadline. What the node [waits](Self::waiting) comes on top.
+    /// Overrides the client's deadline. Any [wait time](Self::waiting) is added to it.
     #[must_use]
     pub const fn within(mut self, deadline: Duration) -> Self {
         self.within = Some(deadline);
         self
     }
 
-    /// The node may take this much longer to answer, as the request itself asks it to (`wait_ms`).
+    /// Marks the request as a long poll that the node may hold for `wait` (`wait_ms`).
     ///
-    /// A node that keeps the request for so long is no slow node, and nothing is sent again meanwhile. Where the
-    /// connection breaks, the node stops or it does not even answer `/healthz` any more, the same request goes at once to
-    /// the next node, so that the place in a queue is kept.
+    /// The request is not retried during the wait. If the connection breaks, the node stops or `/healthz`
+    /// stops responding, it fails over immediately to keep its queue position.
     #[must_use]
     pub const fn waiting(mut self, wait: Duration) -> Self {
         self.waits = wait;
         self
     }
 
-    /// Asks for an answer at once, `202`, where the outcome has to be waited for (`Prefer: respond-async`, RFC 7240 §4.1).
+    /// Requests an immediate `202` instead of waiting for the outcome (`Prefer: respond-async`, RFC 7240
+    /// §4.1).
     #[must_use]
     pub const fn respond_async(mut self) -> Self {
         self.respond_async = true;
         self
     }
 
-    /// Takes answers of up to this many bytes: more than what the API's own bodies have.
+    /// Sets the maximum response size in bytes, for unusually large responses.
     #[must_use]
     pub const fn answer_bytes(mut self, most: usize) -> Self {
-        self.most = Some(AnswerBytes(most));
+        self.most = Some(ResponseLimit(most));
         self
     }
 
-    /// How long it may take in all, where a call may otherwise take this long.
+    /// Returns the total timeout, using `otherwise` as the default deadline.
     pub(crate) fn time(&self, otherwise: Duration) -> Duration {
         self.within.unwrap_or(otherwise).saturating_add(self.waits)
     }
 
-    pub(crate) fn outgoing(self, token: Option<&HeaderValue>) -> Result<Outgoing, Error> {
+    pub(crate) fn outgoing(self, token: Option<&HeaderValue>) -> Result<PreparedRequest, Error> {
         let invalid = |what: String| Error::Invalid(what);
         let path: PathAndQuery =
             (self.path.parse()).map_err(|error| invalid(format!("{}: {error}", self.path)))?;
@@ -157,7 +157,7 @@ impl Call {
         if self.respond_async {
             headers.insert("prefer", HeaderValue::from_static("respond-async"));
         }
-        Ok(Outgoing {
+        Ok(PreparedRequest {
             method: self.method,
             path,
             headers,
@@ -170,22 +170,22 @@ impl Call {
     }
 }
 
-/// A request ready to be sent, any number of times, always the same.
+/// An encoded request, identical for every attempt.
 #[derive(Debug)]
-pub(crate) struct Outgoing {
+pub(crate) struct PreparedRequest {
     method: Method,
     path: PathAndQuery,
     pub(crate) headers: HeaderMap,
     body: Bytes,
     pub(crate) key: Option<IdempotencyKey>,
-    /// How much longer than otherwise a node may take to answer.
+    /// Additional time for which the node may hold the request.
     pub(crate) waits: Duration,
-    most: Option<AnswerBytes>,
-    /// Whether it may change anything: what can't change anything is never in doubt.
+    most: Option<ResponseLimit>,
+    /// Whether the request can change state. A read-only request is never in doubt.
     pub(crate) changes: bool,
 }
 
-impl Outgoing {
+impl PreparedRequest {
     pub(crate) fn at(&self, node: &crate::nodes::NodeUrl) -> http::Request<Bytes> {
         let mut request = http::Request::new(self.body.clone());
         *request.method_mut() = self.method.clone();
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn each_sending_of_a_call_is_the_same_request() {
+    fn every_attempt_sends_an_identical_request() {
         let call = Call::post("/v1/runs", &serde_json::json!({"name": "n"}));
         let outgoing = call.outgoing(Some(&HeaderValue::from_static("Bearer t"))).unwrap();
         let node = "http://a:1".parse().unwrap();
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_is_none_is_refused_before_anything_is_sent() {
+    fn invalid_path_is_rejected_before_sending() {
         assert!(matches!(Call::get("/v1/a b").outgoing(None), Err(Error::Invalid(_))));
     }
 }

@@ -1,8 +1,8 @@
-//! The client itself: how it is set up, and how it sends a call.
+//! Client construction and request dispatch.
 use crate::{
     answer::{Answer, Reply, decode},
     attempts::{Attempts, Link},
-    call::{Call, Outgoing},
+    call::{Call, PreparedRequest},
     clock::{Clock, SystemClock},
     error::Error,
     hold::Revocations,
@@ -16,49 +16,52 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-/// How long a call may take where nothing else is said.
+/// Default deadline for a call.
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);
-/// The least deadline of a call.
-pub const LEAST_DEADLINE: Duration = Duration::from_millis(100);
+/// Minimum deadline for a call.
+pub const MIN_DEADLINE: Duration = Duration::from_millis(100);
 
-/// Why a client can't be set up.
+/// Error building a client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BuildError {
-    /// There is no node to ask.
-    #[error("name at least one node")]
+    /// No node was configured.
+    #[error("no nodes are configured; add at least one node URL")]
     NoNodes,
-    /// A text is no address of a node.
+    /// A node URL is invalid.
     #[error(transparent)]
     Node(#[from] NodeUrlError),
-    /// The token has characters that can't be sent. It is not repeated here.
-    #[error("the token has characters that can't be sent in a header")]
+    /// The token is not a valid header value. The error omits the token.
+    #[error("the token contains characters that are invalid in an HTTP header; check for line breaks")]
     Token,
-    /// A certificate or its key can't be used. The key is not repeated here.
+    /// A certificate or private key is invalid. The error omits the key.
     #[cfg(feature = "tls")]
-    #[error("{what} can't be used: {reason}")]
+    #[error("failed to load {what}: {reason}")]
     Certificate {
-        /// Which.
+        /// The item that failed to load.
         what: &'static str,
-        /// Why not.
+        /// The cause.
         reason: String,
     },
-    /// Nobody is trusted to say who an `https://` node is.
+    /// An `https://` node was configured without a CA certificate.
     #[cfg(feature = "tls")]
-    #[error("{node} is asked over TLS: give the certificate of the CA that signs the nodes' certificates")]
+    #[error(
+        "{node} uses TLS but no CA is configured; provide the certificate of the CA that signs the \
+         node certificates"
+    )]
     NoCa {
         /// The node.
         node: NodeUrl,
     },
-    /// Calls would have no time.
-    #[error("the deadline of a call is {given:?}, less than the least of {LEAST_DEADLINE:?}")]
+    /// The deadline is too short.
+    #[error("the call deadline is {given:?}, but must be at least {MIN_DEADLINE:?}")]
     Deadline {
-        /// What was asked for.
+        /// The requested deadline.
         given: Duration,
     },
 }
 
-/// Sets up a [`Client`].
+/// Builder for a [`Client`].
 #[derive(Debug, Default)]
 #[must_use]
 pub struct ClientBuilder {
@@ -75,7 +78,7 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Adds a node, `http://host:port` or `https://host:port`. Nodes are asked in the order in which they were added.
+    /// Adds a node, as `http://host:port` or `https://host:port`. Nodes are tried in the order added.
     pub fn node(mut self, url: impl Into<String>) -> Self {
         self.urls.push(url.into());
         self
@@ -87,7 +90,7 @@ impl ClientBuilder {
         self
     }
 
-    /// The credential: a token's secret or a run's credential.
+    /// Sets the credential: a token secret or a run credential.
     pub fn token(mut self, token: &str) -> Self {
         match bearer(token) {
             Some(value) => self.token = Some(value),
@@ -96,37 +99,41 @@ impl ClientBuilder {
         self
     }
 
-    /// How long a call may take in all, every try included. Default: [`DEFAULT_DEADLINE`].
+    /// Sets the total time allowed for a call, including retries. Default: [`DEFAULT_DEADLINE`].
     pub const fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
         self
     }
 
-    /// The clock that leases are measured by. Default: [`SystemClock`].
+    /// Sets the clock for lease deadlines. Default: [`SystemClock`].
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = Some(clock);
         self
     }
 
-    /// The CA that signs the nodes' certificates, as PEM: the only one that is trusted. `https://` nodes need it.
+    /// Sets the PEM certificate of the CA that signs the node certificates. Required for `https://` nodes. No
+    /// other CA is trusted.
     #[cfg(feature = "tls")]
     pub fn ca_certificate(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.tls.ca = Some(pem.into());
         self
     }
 
-    /// A certificate and its key, as PEM, for nodes that ask for one (`tls.client_ca_file`). Who may do what is still
-    /// decided by the token.
+    /// Sets the PEM certificate and key for mutual TLS (`tls.client_ca_file`). The token still determines
+    /// permissions.
     #[cfg(feature = "tls")]
     pub fn client_certificate(mut self, pem: impl Into<Vec<u8>>, key_pem: impl Into<Vec<u8>>) -> Self {
         self.tls.identity = Some((pem.into(), key_pem.into()));
         self
     }
 
-    /// Sends all calls to a node at once over one connection, as frames ([`ringfence_protocol::frames`]), where otherwise each
-    /// call that is under way has an HTTP connection for itself. For processes with many agents: it takes them and the nodes less work.
+    /// Multiplexes all calls to a node over one connection, using [`ringfence_protocol::frames`].
     ///
-    /// A proxy in between has to pass on TCP: nothing of this is HTTP. Streams, exports, backups, and what has no room in a frame go over HTTP as ever.
+    /// By default, each concurrent call has its own HTTP connection. For processes with many agents,
+    /// multiplexing reduces load on both the client and the nodes.
+    ///
+    /// The protocol is not HTTP, so a proxy must forward TCP. Streams, exports, backups and requests too
+    /// large for a frame still use HTTP.
     pub const fn multiplexed(mut self) -> Self {
         self.sharing = Sharing::AtOnce;
         self
@@ -140,20 +147,20 @@ impl ClientBuilder {
         self
     }
 
-    /// The way to the nodes. Default: HTTP/1.1 over TCP or TLS.
+    /// Sets the transport. Default: HTTP/1.1 over TCP or TLS.
     pub fn transport(mut self, transport: Arc<dyn Transport>) -> Self {
         self.transport = Some(transport);
         self
     }
 
-    /// Makes the client. It connects when it has something to send.
+    /// Builds the client, which connects on first use.
     ///
     /// # Errors
-    /// [`BuildError`] where there is no node, an address, the token or a certificate is malformed, or the deadline is too
-    /// short.
+    /// [`BuildError`] if no node is configured, the deadline is too short, or a URL, token or certificate is
+    /// malformed.
     pub fn build(mut self) -> Result<Client, BuildError> {
         let given = self.deadline.unwrap_or(DEFAULT_DEADLINE);
-        if given < LEAST_DEADLINE {
+        if given < MIN_DEADLINE {
             return Err(BuildError::Deadline { given });
         }
         if self.token_is_bad {
@@ -198,7 +205,7 @@ impl ClientBuilder {
     }
 
     #[cfg(not(feature = "tls"))]
-    #[expect(clippy::unnecessary_wraps, reason = "with TLS it needs settings, which may be wrong")]
+    #[expect(clippy::unnecessary_wraps, reason = "the TLS version of this function can fail")]
     fn tcp(&self, _: &[NodeUrl]) -> Result<Arc<dyn Transport>, BuildError> {
         Ok(Arc::new(Tcp::new(self.sharing)))
     }
@@ -206,17 +213,19 @@ impl ClientBuilder {
 
 fn bearer(token: &str) -> Option<HeaderValue> {
     let mut value = HeaderValue::try_from(format!("Bearer {}", token.trim())).ok()?;
-    // Keeps it out of every `Debug`.
+    // Redacts the token from `Debug` output.
     value.set_sensitive(true);
     Some(value)
 }
 
-/// A client of one cluster. Cheap to clone; clones share connections, the preferred node and background tasks.
+/// A client for one cluster.
 ///
-/// It works on a current-thread runtime of tokio as well as on a multi-threaded one. A call is sent to one node
-/// after another, always with the same `Idempotency-Key`, until there is an answer or its deadline has passed; the
-/// client stays with the node that answered last. It never sends anew what a node has judged: a conflict, a stale
-/// version, a refusal.
+/// Cloning is cheap. Clones share connections, the preferred node and background tasks. Both current-thread
+/// and multi-threaded tokio runtimes are supported.
+///
+/// A call tries one node after another with the same `Idempotency-Key` until one responds or the deadline
+/// passes. Later calls start with the node that last responded. A definitive rejection, such as a conflict or
+/// stale version, is never retried.
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) link: Arc<Link>,
@@ -229,23 +238,23 @@ pub struct Client {
 }
 
 impl Client {
-    /// Sets up a client by and by.
+    /// Returns a client builder.
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
     }
 
-    /// A client of these nodes with this token and the default settings.
+    /// Creates a client with default settings.
     ///
     /// # Errors
-    /// As [`ClientBuilder::build`].
+    /// See [`ClientBuilder::build`].
     pub fn new<U: Into<String>>(urls: impl IntoIterator<Item = U>, token: &str) -> Result<Self, BuildError> {
         Self::builder().nodes(urls).token(token).build()
     }
 
-    /// The same client with another credential, such as that of a run it has just created.
+    /// Returns a clone that uses another credential, such as that of a new run.
     ///
     /// # Errors
-    /// [`BuildError::Token`] where the token can't be sent in a header.
+    /// [`BuildError::Token`] if the token is not a valid header value.
     pub fn with_token(&self, token: &str) -> Result<Self, BuildError> {
         let mut client = self.clone();
         client.token = Some(bearer(token).ok_or(BuildError::Token)?);
@@ -253,7 +262,7 @@ impl Client {
         Ok(client)
     }
 
-    /// The same client, whose reads any node answers from its own state, without asking the leader.
+    /// Returns a clone whose reads are served from a node's local state, without contacting the leader.
     #[must_use]
     pub fn with_stale_reads(&self) -> Self {
         let mut client = self.clone();
@@ -261,46 +270,47 @@ impl Client {
         client
     }
 
-    /// Sends a call and gives the answer's body as it came.
+    /// Sends a call and returns the raw response body.
     ///
     /// # Errors
-    /// [`Error`]; after a time-out or a broken connection [`Error::Unknown`], since it may have happened.
+    /// See [`Error`]. A timeout or broken connection returns [`Error::Unknown`] if the request may have taken
+    /// effect.
     pub async fn send(&self, call: Call) -> Result<Answer<Bytes>, Error> {
         self.exchange(call).await.map(|reply| reply.answer)
     }
 
-    /// Sends a call and reads the answer's body as `T`.
+    /// Sends a call and deserializes the response body as `T`.
     ///
     /// # Errors
-    /// As [`send`](Self::send); [`Error::Unreadable`] where the body is no `T`.
+    /// See [`send`](Self::send). Returns [`Error::Unreadable`] if the body is not a valid `T`.
     pub async fn ask<T: DeserializeOwned>(&self, call: Call) -> Result<Answer<T>, Error> {
         self.send(call).await.and_then(decode)
     }
 
-    /// Waits until all background work is done: keep-alives of leases whose owners are gone, and releases under way.
+    /// Waits for background tasks to finish, including the release of dropped leases.
     ///
-    /// A program that drops leases calls it before it ends, or their releases may never be sent. It waits as long
-    /// as a lease is held.
+    /// Call this before exiting, or those releases may never be sent. It does not return while a lease is
+    /// held.
     pub async fn settled(&self) {
         self.tasks.close();
         self.tasks.wait().await;
         self.tasks.reopen();
     }
 
-    /// Sends a call; the reply tells when it was sent.
+    /// Sends a call and returns the response with its request's send time.
     pub(crate) async fn exchange(&self, call: Call) -> Result<Reply, Error> {
         let until = Instant::now() + call.time(self.deadline);
         self.attempts(call)?.outcome(until).await
     }
 
-    /// Makes a call ready to be sent.
+    /// Prepares a call for sending.
     pub(crate) fn attempts(&self, call: Call) -> Result<Attempts, Error> {
         let request = self.outgoing(call)?;
         Ok(Attempts::new(self.link.clone(), Arc::new(request)))
     }
 
-    /// A call with this client's credential.
-    pub(crate) fn outgoing(&self, call: Call) -> Result<Outgoing, Error> {
+    /// Encodes a call with this client's credential.
+    pub(crate) fn outgoing(&self, call: Call) -> Result<PreparedRequest, Error> {
         let mut request = call.outgoing(self.token.as_ref())?;
         if self.compact_grants {
             request.headers.append("prefer", HeaderValue::from_static("compact-grant"));
@@ -314,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_that_could_not_work_is_refused_at_once() {
+    fn invalid_settings_are_rejected_at_build_time() {
         let none: [&str; 0] = [];
         assert_eq!(Client::new(none, "t").unwrap_err(), BuildError::NoNodes);
         assert!(matches!(Client::new(["a:1"], "t").unwrap_err(), BuildError::Node(_)));
@@ -327,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_not_shown() {
+    fn debug_output_omits_the_token() {
         let client = Client::new(["http://a:1"], "hunter2").unwrap();
         assert!(!format!("{client:?} {:?}", Client::builder().token("hunter2")).contains("hunter2"));
     }

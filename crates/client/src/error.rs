@@ -1,61 +1,66 @@
-//! What a call can come to when it isn't an answer: refused, unreachable, unknown, unreadable.
+//! Errors returned by client calls.
 use ringfence_protocol::{ErrorCode, LeaseId, Problem, idempotency::IdempotencyKey};
 
-/// Why a call gave no result.
+/// Error from a client call.
 ///
-/// The difference that counts is between *it did not happen* and *it may have happened*. Only
-/// [`Error::Unknown`] and [`Error::Unreadable`] leave that open, beside an [`Error::Refused`] that names a key.
+/// The request *may have taken effect* only after [`Error::Unknown`], [`Error::Unreadable`], or an
+/// [`Error::Refused`] that contains a key.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A node judged the request and said no.
+    /// A node rejected the request.
     #[error("{problem}")]
     Refused {
-        /// What it said.
+        /// The problem details.
         problem: Box<Problem>,
-        /// Where earlier tries of the same request got no answer, its key: such a try may still take effect after
-        /// this refusal. Repeating the request with the key finds out.
+        /// The request's key, if an earlier attempt got no response and may still take effect. Retry with
+        /// this key to learn the outcome.
         unanswered: Option<IdempotencyKey>,
     },
-    /// Nothing of the request reached a node, or it changes nothing: it did not happen.
-    #[error("no node reached in {tries} tries; last: {last}")]
+    /// The request had no effect: it never reached a node, or it was read-only.
+    #[error(
+        "no node reached after {tries} attempts; check the node URLs and that the cluster is running; \
+         last error: {last}"
+    )]
     Unreachable {
-        /// How many requests were tried.
+        /// Number of attempts.
         tries: u32,
-        /// What the last one met.
+        /// Error from the last attempt.
         last: String,
     },
-    /// It was sent and no answer came: **it may have happened**, or may still. Repeat it with the same key.
-    #[error("no answer in {tries} tries, so it may have happened; last: {last}")]
+    /// No response arrived, and **the request may have taken effect** or may still do so. Retry with the same
+    /// key.
+    #[error("no response after {tries} attempts, so the outcome is unknown; last error: {last}")]
     Unknown {
-        /// The key to repeat it with; `None` where repeating needs none (a release, a renewal).
+        /// The key to retry with. `None` if the request needs no key, such as a release or renewal.
         key: Option<IdempotencyKey>,
-        /// How many requests were tried.
+        /// Number of attempts.
         tries: u32,
-        /// What the last one met.
+        /// Error from the last attempt.
         last: String,
     },
-    /// The lease was granted, but by the time the answer was here it was not safe to use. It is given back.
-    #[error("{lease} was granted, but its answer came too late to use it")]
+    /// The lease was granted, but its local deadline passed before the response arrived. The client releases
+    /// it.
+    #[error("{lease} was granted, but the response arrived too late to use it; retry with a longer TTL")]
     TooLate {
         /// The lease.
         lease: LeaseId,
     },
-    /// An answer came that isn't one of this API. With a success status the request was done.
-    #[error("status {status} with an answer that is none of this API: {detail}")]
+    /// The response is not a valid API response. With a success status, the request was executed.
+    #[error("the response (status {status}) is not a valid ringfence API response: {detail}")]
     Unreadable {
         /// The HTTP status.
         status: u16,
-        /// What is wrong with it.
+        /// The parse error or an excerpt of the body.
         detail: String,
     },
-    /// The request can't be put together; nothing was sent.
-    #[error("the request can't be sent: {0}")]
+    /// The request could not be built. Nothing was sent.
+    #[error("failed to build the request: {0}")]
     Invalid(String),
 }
 
 impl Error {
-    /// What a node said, where it refused.
+    /// Returns the problem details, if a node rejected the request.
     #[must_use]
     pub fn problem(&self) -> Option<&Problem> {
         match self {
@@ -68,13 +73,13 @@ impl Error {
         }
     }
 
-    /// The code of the refusal, where a node refused.
+    /// Returns the error code, if a node rejected the request.
     #[must_use]
     pub fn code(&self) -> Option<ErrorCode> {
         self.problem().map(|problem| problem.error)
     }
 
-    /// Whether the request may have taken effect all the same.
+    /// Returns whether the request may have taken effect despite the error.
     #[must_use]
     pub const fn may_have_happened(&self) -> bool {
         match self {

@@ -1,4 +1,4 @@
-//! The async client of ringfence: runs, leases and their keep-alive, for orchestrators, agent runs and targets.
+//! The async ringfence client for orchestrators, agents and targets, with automatic lease renewal.
 //!
 //! ```no_run
 //! use ringfence_client::{Client, Hold, KeepAlive, LeaseView};
@@ -17,7 +17,7 @@
 //! let ran = client
 //!     .run_while_held(hold, |lease: LeaseView| async move {
 //!         for _step in 0..3 {
-//!             // Fails from the deadline on, whatever the network or the runtime does.
+//!             // Fails after the deadline, regardless of network or runtime delays.
 //!             let authority = lease.check()?;
 //!             tokio::select! {
 //!                 () = deploy(&authority.grant) => {}
@@ -34,32 +34,31 @@
 //! # }
 //! ```
 //!
-//! # What a lease does not promise
+//! # Leases need fencing
 //!
-//! **That only one holder runs at a time.** A holder that was paused, by its scheduler, a suspend or a long call, does
-//! not know that it is late. [`LeaseView::check`] tells whether the lease was good when it looked; the write that
-//! follows may arrive long after. Only the target's own refusal counts: send the grant with every write, to a target
-//! that checks its fence. Without such a target a lease is advice.
+//! **A lease alone does not guarantee mutual exclusion.** A holder paused by the scheduler, a suspend or a
+//! slow call cannot tell that its lease has expired. [`LeaseView::check`] reports validity at the time of the
+//! check, but the write that follows can arrive much later. Send the grant with every write, to a target that
+//! checks its fencing token (fence). Without such a target, a lease is advisory.
 //!
-//! # What this crate promises
+//! # Guarantees
 //!
-//! - A lease is lost here no later than at the cluster, if the monotonic clocks tick alike within 500 ppm: the deadline
-//!   counts from the *sending* of the last acknowledged request, plus what that waited in the queue, on a clock that goes
-//!   on in suspend, less a margin.
-//! - A wait in the queue (`wait_ms`) keeps its place when the connection breaks or its node stops: the same request is with
-//!   another node within the cluster's grace. Only a node that falls silent without a word costs the place, and is
-//!   noticed within 7 s.
-//! - Lost is final, told once, with its reason ([`Lost`]). An outage shorter than the lease is no loss
-//!   ([`Status::Unreachable`]).
-//! - A renewal that is never answered, a black-holed node or an election does not use up the time of the next try.
-//! - A lease has an owner or is given back: dropping a [`HeldLease`], or the future of [`Client::hold`] at any moment,
-//!   stops the renewals and releases, or leaves the queue, in the background ([`Client::settled`]). If even that fails it
-//!   expires.
-//! - Any number of leases held by one [`Keeper`] costs one request a tick.
-//! - What got no answer is [`Error::Unknown`], never "failed"; what is sent again is the same request with the same
-//!   `Idempotency-Key`; what a node has judged is never sent again.
+//! - A lease expires locally no later than on the cluster, if their monotonic clock rates differ by at most
+//!   500 ppm. The deadline counts from the *send time* of the last acknowledged request, plus its queue wait,
+//!   minus a margin. The clock advances during suspend.
+//! - A queued request (`wait_ms`) keeps its position if its connection breaks or its node stops, by failing
+//!   over within the cluster's grace period. The position is lost only if the node becomes unresponsive
+//!   without closing the connection, which is detected within 7 s.
+//! - Loss of a lease is final and is reported once, with its reason ([`Lost`]). A lease survives an outage
+//!   shorter than its remaining time ([`Status::Unreachable`]).
+//! - An unanswered renewal, a black-holed node or an election leaves time for the next attempt.
+//! - Dropping a [`HeldLease`], or the future of [`Client::hold`] at any point, stops renewals and releases
+//!   the lease or leaves the queue in the background ([`Client::settled`]). If that fails, the lease expires.
+//! - A [`Keeper`] renews its leases with one batched request per interval.
+//! - A write without a response returns [`Error::Unknown`], never a definite failure. Retries send the same
+//!   request with the same `Idempotency-Key`. A definitive rejection is never retried.
 //!
-//! Everything works on a current-thread runtime of tokio, as long as the work on it yields.
+//! The client works on a current-thread tokio runtime, provided that other tasks yield.
 pub mod agent;
 mod answer;
 mod api;
@@ -83,13 +82,13 @@ mod transport;
 pub use answer::Answer;
 pub use audit::{AuditExport, AuditFilter};
 pub use call::{Call, fresh_key};
-pub use client::{BuildError, Client, ClientBuilder, DEFAULT_DEADLINE, LEAST_DEADLINE};
+pub use client::{BuildError, Client, ClientBuilder, DEFAULT_DEADLINE, MIN_DEADLINE};
 pub use clock::{BootInstant, Clock, SystemClock};
 pub use error::Error;
-pub use follow::{Follow, FollowState, Told};
+pub use follow::{EventBatch, Follow, FollowState};
 pub use hold::{
-    Authority, DEFAULT_TTL, Ending, HeldLease, Hold, KeepAlive, Keeper, LeaseView, Lost, Ran, Renewals,
-    Status, TimingError, local_deadline,
+    Authority, DEFAULT_TTL, Ending, HeldLease, Hold, KeepAlive, Keeper, LeaseView, Lost, Renewals, Status,
+    TimingError, WorkOutcome, local_deadline,
 };
 pub use nodes::{NodeUrl, NodeUrlError};
 pub use operations::OperationFilter;

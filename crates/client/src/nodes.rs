@@ -1,4 +1,4 @@
-//! The nodes of a cluster and which of them to ask next.
+//! Node URLs and node selection.
 use http::{
     Uri,
     uri::{Authority, PathAndQuery, Scheme},
@@ -9,7 +9,7 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-/// The address of one node: `http://host:port`, or with the feature `tls` `https://host:port`.
+/// A node URL: `http://host:port`, or `https://host:port` with the `tls` feature.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct NodeUrl {
     scheme: Scheme,
@@ -18,9 +18,9 @@ pub struct NodeUrl {
     prefix: String,
 }
 
-/// Why a text is no address of a node.
+/// Error parsing a node URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{url}` is no address of a node: {rule}")]
+#[error("`{url}` is not a valid node URL: {rule}")]
 pub struct NodeUrlError {
     url: String,
     rule: &'static str,
@@ -34,7 +34,7 @@ impl FromStr for NodeUrl {
     }
 }
 
-/// A password in a refused address stays out of messages.
+/// Removes credentials from a URL for use in error messages.
 fn redacted(text: &str) -> String {
     match text.rsplit_once('@') {
         Some((_, host)) => format!("…@{host}"),
@@ -62,7 +62,7 @@ fn check(text: &str) -> Result<NodeUrl, &'static str> {
         return Err("expected `http://host:port`");
     };
     if authority.as_str().contains('@') {
-        return Err("an address holds no credentials; give a token");
+        return Err("remove the credentials from the URL and use a token");
     }
     if authority.port().is_none() && authority.as_str().trim_end_matches(':') != authority.host() {
         return Err("the port must be a number up to 65535");
@@ -71,13 +71,13 @@ fn check(text: &str) -> Result<NodeUrl, &'static str> {
 }
 
 impl NodeUrl {
-    /// `host:port`, or the host alone for port 80, or 443 with TLS.
+    /// Returns `host:port`, or only the host if the URL has no port (80, or 443 with TLS).
     #[must_use]
     pub fn authority(&self) -> &str {
         self.authority.as_str()
     }
 
-    /// Whether it is talked to over TLS.
+    /// Returns whether the URL uses TLS.
     #[must_use]
     pub fn is_https(&self) -> bool {
         self.scheme == Scheme::HTTPS
@@ -87,7 +87,7 @@ impl NodeUrl {
         !self.prefix.is_empty()
     }
 
-    /// The absolute URI of a path at this node.
+    /// Returns the absolute URI of a path on this node.
     pub(crate) fn join(&self, path: &PathAndQuery) -> Uri {
         let mut parts = http::uri::Parts::default();
         parts.scheme = Some(self.scheme.clone());
@@ -95,10 +95,10 @@ impl NodeUrl {
         parts.path_and_query = Some(if self.prefix.is_empty() {
             path.clone()
         } else {
-            // Too long a path is replaced by one that no route matches.
+            // An overlong path is replaced by one that matches no route.
             format!("{}{path}", self.prefix).parse().unwrap_or(PathAndQuery::from_static("/uri-too-long"))
         });
-        Uri::from_parts(parts).expect("scheme, authority and path together are a URI")
+        Uri::from_parts(parts).expect("a scheme, authority and path form a valid URI")
     }
 }
 
@@ -114,8 +114,8 @@ impl fmt::Debug for NodeUrl {
     }
 }
 
-/// The nodes in the order given, and the one that answered last. Shared by all calls of a client, so that one
-/// call's bad experience spares the others.
+/// The configured nodes and the one that last responded. Shared by all calls of a client, so that they all
+/// avoid a failed node.
 #[derive(Debug)]
 pub(crate) struct Ring {
     urls: Vec<NodeUrl>,
@@ -123,7 +123,7 @@ pub(crate) struct Ring {
 }
 
 impl Ring {
-    /// `urls` is not empty: the builder refuses that.
+    /// Creates the ring. The builder guarantees that `urls` is not empty.
     pub(crate) const fn new(urls: Vec<NodeUrl>) -> Self {
         Self { urls, preferred: AtomicUsize::new(0) }
     }
@@ -141,22 +141,22 @@ impl Ring {
         &self.urls[node]
     }
 
-    /// Which node to ask now.
+    /// Returns the node to try next.
     pub(crate) fn preferred(&self) -> usize {
         self.preferred.load(Ordering::Relaxed)
     }
 
-    /// This node answered: stay with it.
+    /// Prefers a node that has responded.
     pub(crate) fn prefer(&self, node: usize) {
         self.preferred.store(node, Ordering::Relaxed);
     }
 
-    /// This node did not answer: go on to the next, unless another call has already done so.
+    /// Advances past a failed node, unless another call already has.
     pub(crate) fn avoid(&self, node: usize) {
         let next = (node + 1) % self.urls.len();
         let moved = self.preferred.compare_exchange(node, next, Ordering::Relaxed, Ordering::Relaxed);
         if moved.is_err() {
-            tracing::trace!(node, "another call has already moved on");
+            tracing::trace!(node, "another call has already failed over");
         }
     }
 }
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_a_scheme_a_host_and_a_port() {
+    fn node_url_has_a_scheme_host_and_port() {
         for good in ["http://127.0.0.1:7101", "http://[::1]:7101/", " http://node-1 "] {
             assert!(good.parse::<NodeUrl>().is_ok(), "{good}");
         }
@@ -176,20 +176,20 @@ mod tests {
     }
 
     #[test]
-    fn tls_is_spoken_where_it_was_built_in() {
+    fn https_requires_the_tls_feature() {
         let url = "https://a:1".parse::<NodeUrl>();
         assert_eq!(url.is_ok(), cfg!(feature = "tls"), "{url:?}");
         assert!(url.is_err() || url.is_ok_and(|url| url.is_https() && url.to_string() == "https://a:1"));
     }
 
     #[test]
-    fn a_password_in_a_refused_address_is_not_repeated() {
+    fn url_error_omits_the_password() {
         let error = "http://me:hunter2@a:1".parse::<NodeUrl>().unwrap_err();
         assert!(!error.to_string().contains("hunter2"), "{error}");
     }
 
     #[test]
-    fn two_calls_that_fail_at_one_node_move_on_by_one() {
+    fn two_failures_on_one_node_advance_the_ring_once() {
         let urls = ["http://a", "http://b", "http://c"].map(|url| url.parse().unwrap());
         let ring = Ring::new(urls.into());
         ring.avoid(0);

@@ -1,7 +1,7 @@
-//! The calls about operations, approvals and policies, typed.
+//! Typed API methods for operations, approvals and policies.
 //!
-//! Whoever claims an operation brings its key: it is made and kept before the first request, so that whoever comes back
-//! after a crash finds what it began.
+//! The caller supplies an operation's key. Persist it before the first request, so that the operation can be
+//! found after a crash.
 use crate::{
     answer::Answer,
     api::keyed,
@@ -22,38 +22,39 @@ use ringfence_protocol::{
 };
 use serde::Serialize;
 
-/// Which operations.
+/// Filter for listing operations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OperationFilter {
-    /// The one that this principal created with this key.
+    /// Only the operation that this principal created with this key.
     pub key: Option<IdempotencyKey>,
-    /// With this business key only.
+    /// Only operations with this business key.
     pub business_key: Option<BusinessKey>,
-    /// In this state only.
+    /// Only operations in this state.
     pub state: Option<OperationState>,
-    /// Of this run only.
+    /// Only operations of this run.
     pub run: Option<RunId>,
-    /// About this resource only.
+    /// Only operations on this resource.
     pub resource: Option<ResourceId>,
-    /// Which page.
+    /// The page to return.
     pub page: PageOf,
 }
 
 type Result<T> = std::result::Result<Answer<T>, Error>;
 
-/// All of these fail as [`Client::send`] does.
+/// These methods return the same errors as [`Client::send`].
 impl Client {
-    /// Claims an operation. The same key with the same command gives the operation as it is now; `outcome` says which.
+    /// Claims an operation. A retry with the same key and command returns its current state, and `outcome`
+    /// indicates the replay.
     pub async fn create_operation(&self, wish: &CreateOperation, key: IdempotencyKey) -> Result<Operation> {
         self.ask(Call::post("/v1/operations", wish).key(key)).await
     }
 
-    /// An operation.
+    /// Returns an operation.
     pub async fn operation(&self, operation: OperationId) -> Result<Operation> {
         self.ask(self.read(&format!("/v1/operations/{operation}"))).await
     }
 
-    /// A page of operations.
+    /// Returns a page of operations.
     pub async fn operations(&self, filter: &OperationFilter) -> Result<Page<Operation>> {
         let run = filter.run.map(|run| run.to_string());
         let query = Query::new("/v1/operations")
@@ -66,8 +67,8 @@ impl Client {
         self.ask(Call::get(query.stale(self.stale_reads).build())).await
     }
 
-    /// Begins an operation under a lease. Only one executor does: somebody who repeats it without knowing whether it was
-    /// done needs the key of the first time, or is refused like anybody else.
+    /// Starts an operation under a lease. Only one executor can start it, so a retry must use the original
+    /// key.
     pub async fn start_operation(
         &self,
         operation: OperationId,
@@ -78,51 +79,56 @@ impl Client {
         self.ask(call.key(key.unwrap_or_else(fresh_key))).await
     }
 
-    /// Says what came of an operation that this client began.
+    /// Reports the outcome of an operation that this client started.
     pub async fn complete_operation(
         &self,
         operation: OperationId,
         ending: &CompleteOperation,
     ) -> Result<Operation> {
-        self.about(operation, "complete", ending).await
+        self.post_transition(operation, "complete", ending).await
     }
 
-    /// Calls an operation off before it begins.
+    /// Cancels an operation that has not started.
     pub async fn cancel_operation(&self, operation: OperationId) -> Result<Operation> {
-        self.about(operation, "cancel", &Nothing {}).await
+        self.post_transition(operation, "cancel", &Nothing {}).await
     }
 
-    /// Says that nobody knows what came of an operation.
+    /// Marks the outcome of an operation as unknown.
     pub async fn doubt_operation(&self, operation: OperationId, doubt: &DoubtOperation) -> Result<Operation> {
-        self.about(operation, "unknown", doubt).await
+        self.post_transition(operation, "unknown", doubt).await
     }
 
-    /// Says, with evidence, what came of an operation that was `unknown`.
+    /// Resolves an `unknown` operation, with evidence of its outcome.
     pub async fn resolve_operation(
         &self,
         operation: OperationId,
         resolution: &ResolveOperation,
     ) -> Result<Operation> {
-        self.about(operation, "resolve", resolution).await
+        self.post_transition(operation, "resolve", resolution).await
     }
 
-    /// What is said twice changes nothing: none of these needs a key.
-    async fn about(&self, operation: OperationId, what: &str, body: &impl Serialize) -> Result<Operation> {
+    /// Sends a state transition. These are idempotent and need no key.
+    async fn post_transition(
+        &self,
+        operation: OperationId,
+        what: &str,
+        body: &impl Serialize,
+    ) -> Result<Operation> {
         self.ask(Call::renewal(format!("/v1/operations/{operation}/{what}"), body)).await
     }
 
-    /// An approval; once it is given, with the statement for the target.
+    /// Returns an approval, including the statement for the target once it is approved.
     pub async fn approval(&self, approval: ApprovalId) -> Result<Approval> {
         self.ask(self.read(&format!("/v1/approvals/{approval}"))).await
     }
 
-    /// A page of approvals.
+    /// Returns a page of approvals.
     pub async fn approvals(&self, state: Option<ApprovalState>, page: &PageOf) -> Result<Page<Approval>> {
         let query = Query::new("/v1/approvals").with("state", state.map(ApprovalState::as_str)).page(page);
         self.ask(Call::get(query.stale(self.stale_reads).build())).await
     }
 
-    /// Approves an operation, for the fingerprint that was shown.
+    /// Approves an operation, bound to the fingerprint that the approver reviewed.
     pub async fn approve(&self, approval: ApprovalId, shown: &ApproveOperation) -> Result<Approval> {
         self.ask(Call::renewal(format!("/v1/approvals/{approval}/approve"), shown)).await
     }
@@ -132,12 +138,12 @@ impl Client {
         self.ask(Call::renewal(format!("/v1/approvals/{approval}/deny"), &DenyApproval { reason })).await
     }
 
-    /// Allows a run beforehand so many versioned writes.
+    /// Creates an allowance: advance approval for a number of versioned writes by one run.
     pub async fn approve_run(&self, allowance: &ApproveRun, key: Option<IdempotencyKey>) -> Result<Approval> {
         self.ask(keyed(Call::post("/v1/approvals", allowance), key)).await
     }
 
-    /// The tenant's policies; the answer's `etag` is their version.
+    /// Returns the tenant's policies. The response's `etag` is their version.
     pub async fn policies(&self) -> Result<Policies> {
         self.ask(self.read("/v1/policies")).await
     }
@@ -152,7 +158,7 @@ impl Client {
         self.ask(Call::put("/v1/policies", policies, etag)).await
     }
 
-    /// Puts policies in place, if those that are there are still the ones whose `etag` is named.
+    /// Replaces the policies if their current version is `etag`.
     pub async fn put_policies(&self, policies: &Policies, etag: &str) -> Result<Policies> {
         self.ask(Call::put("/v1/policies", policies, etag)).await
     }

@@ -1,8 +1,8 @@
-//! Whether a node that keeps a request for long is still there.
+//! Liveness probes for a node that holds a long poll.
 //!
-//! A node that stops or dies breaks its connections. One that is frozen, or cut off from us, doesn't, and the request that
-//! it keeps would be waited for until the end of its wait. So while a request waits, its node is asked now and then
-//! whether its process lives. It must not ask about requests that don't wait: those have their patience.
+//! A stopped or crashed node closes its connections, but a frozen or partitioned one does not, and the
+//! request would hang for its whole wait. The client therefore probes the node periodically. Other requests
+//! rely on the attempt timeout and are not probed.
 use crate::{
     attempts::Link,
     transport::{Exchange, SendError},
@@ -12,32 +12,32 @@ use http::uri::PathAndQuery;
 use std::{pin::pin, time::Duration};
 use tokio::time::{sleep, timeout};
 
-/// How often the node is asked.
-const EVERY: Duration = Duration::from_secs(5);
-/// How long it has to answer.
-const WITHIN: Duration = Duration::from_secs(2);
+/// Interval between probes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout for a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The exchange's outcome, as long as its node gives signs of life.
-pub(crate) async fn while_present(
+/// Awaits the exchange, and fails it if the node stops responding to probes.
+pub(crate) async fn with_liveness_probe(
     exchange: Exchange,
     link: &Link,
     node: usize,
 ) -> Result<http::Response<Bytes>, SendError> {
-    let absent = pin!(until_absent(link, node));
+    let absent = pin!(until_unresponsive(link, node));
     tokio::select! {
         biased;
         result = exchange => result,
-        () = absent => Err(SendError::NoAnswer("the node gives no sign of life".to_owned())),
+        () = absent => Err(SendError::NoAnswer("the node did not respond to a health check".to_owned())),
     }
 }
 
-async fn until_absent(link: &Link, node: usize) {
+async fn until_unresponsive(link: &Link, node: usize) {
     loop {
-        sleep(EVERY).await;
+        sleep(PROBE_INTERVAL).await;
         let mut question = http::Request::new(Bytes::new());
         *question.uri_mut() = link.ring.url(node).join(&PathAndQuery::from_static("/healthz"));
-        let answer = timeout(WITHIN, link.transport.send(question)).await;
-        // Any answer is a sign of life; what it says is none of our business.
+        let answer = timeout(PROBE_TIMEOUT, link.transport.send(question)).await;
+        // Any response proves liveness, regardless of its status.
         if !matches!(answer, Ok(Ok(_))) {
             return;
         }

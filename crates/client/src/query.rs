@@ -1,37 +1,37 @@
-//! Filters of lists, and their spelling in a query string.
+//! List filters and query string encoding.
 use ringfence_protocol::{
     RunId, Scope,
     body::{LeaseState, RunState},
 };
 
-/// Which page of a list. The default is the first, of the size that the node chooses (100).
+/// Pagination parameters. Default: the first page, with the node's default size (100).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PageOf {
-    /// At most this many items, 1 to 1000.
+    /// Maximum number of items, 1 to 1,000.
     pub limit: Option<usize>,
-    /// `next_cursor` of the page before.
+    /// The `next_cursor` of the previous page.
     pub cursor: Option<String>,
 }
 
-/// Which runs.
+/// Filter for listing runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RunFilter {
-    /// In this state only.
+    /// Only runs in this state.
     pub state: Option<RunState>,
-    /// Which page.
+    /// The page to return.
     pub page: PageOf,
 }
 
-/// Which leases.
+/// Filter for listing leases.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaseFilter {
-    /// Of this run only.
+    /// Only leases of this run.
     pub run: Option<RunId>,
-    /// That overlap this scope only.
+    /// Only leases that overlap this scope.
     pub scope: Option<Scope>,
-    /// In this state only.
+    /// Only leases in this state.
     pub state: Option<LeaseState>,
-    /// Which page.
+    /// The page to return.
     pub page: PageOf,
 }
 
@@ -68,7 +68,8 @@ impl Query {
     }
 }
 
-/// Percent-encodes all but RFC 3986's unreserved characters: a `+` left as it is would be read as a blank.
+/// Percent-encodes everything except RFC 3986 unreserved characters. A literal `+` would be decoded as a
+/// space.
 fn encode(value: &str, into: &mut String) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     for byte in value.bytes() {
@@ -87,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_character_of_a_scope_survives_a_query() {
+    fn scope_characters_are_encoded_in_a_query() {
         let built = Query::new("/v1/leases")
             .with("run", None)
             .with("scope", Some("a.b_c~d:e@f+g-h/1/**"))
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_without_conditions_has_no_query() {
+    fn path_without_filters_has_no_query() {
         assert_eq!(Query::new("/v1/runs").page(&PageOf::default()).stale(false).build(), "/v1/runs");
     }
 }

@@ -1,4 +1,4 @@
-//! Whom an `https://` node is believed to be, and as whom this client shows itself.
+//! TLS configuration: the trusted CA and the client certificate.
 use crate::client::BuildError;
 use rustls::{
     ClientConfig, RootCertStore,
@@ -7,7 +7,7 @@ use rustls::{
 };
 use std::{fmt, sync::Arc};
 
-/// PEM as it was given; read when the client is built.
+/// Raw PEM data, parsed when the client is built.
 #[derive(Default)]
 pub(crate) struct TlsSettings {
     pub(crate) ca: Option<Vec<u8>>,
@@ -15,7 +15,7 @@ pub(crate) struct TlsSettings {
 }
 
 impl fmt::Debug for TlsSettings {
-    /// The key stays out.
+    /// Formats the settings without the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TlsSettings").field("has_ca", &self.ca.is_some()).finish_non_exhaustive()
     }
@@ -28,22 +28,23 @@ fn unusable(what: &'static str, error: impl fmt::Display) -> BuildError {
 fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, BuildError> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let read = read.map_err(|error| unusable(what, error))?;
-    if read.is_empty() { Err(unusable(what, "there is none as PEM")) } else { Ok(read) }
+    if read.is_empty() { Err(unusable(what, "no PEM certificate found")) } else { Ok(read) }
 }
 
 impl TlsSettings {
-    /// Trusts nobody but the CA that was given: those of the system sign certificates for anybody.
+    /// Builds a configuration that trusts only the given CA. System roots are excluded because public CAs
+    /// issue certificates to anyone.
     pub(crate) fn config(&self) -> Result<ClientConfig, BuildError> {
         let mut roots = RootCertStore::empty();
         if let Some(pem) = &self.ca {
-            let what = "the CA's certificate";
+            let what = "the CA certificate";
             for certificate in certificates(what, pem)? {
                 roots.add(certificate).map_err(|error| unusable(what, error))?;
             }
         }
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
-            .map_err(|error| unusable("the provider", error))?
+            .map_err(|error| unusable("the TLS crypto provider", error))?
             .with_root_certificates(roots);
         let Some((chain, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
         let key = PrivateKeyDer::from_pem_slice(key)
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_certificate_is_refused_by_name() {
+    fn invalid_certificate_error_names_the_input() {
         let error = |settings: TlsSettings| settings.config().unwrap_err().to_string();
         let ca = TlsSettings { ca: Some(b"nonsense".to_vec()), identity: None };
         assert!(error(ca).contains("the CA's certificate"));

@@ -1,10 +1,10 @@
-//! How one request travels to one node and its answer back: no retries, no time-outs, no meaning.
+//! Transport of one request to one node, without retries, timeouts or interpretation.
 //!
-//! A transport's one promise is to be honest about failure: [`SendError::NotSent`] only where not a byte of the
-//! request can have reached a node. All that may be repeated hangs on this difference.
+//! A transport must return [`SendError::NotSent`] only if no byte of the request can have reached a node.
+//! Retry safety depends on this.
 mod frames;
 
-use crate::call::AnswerBytes;
+use crate::call::ResponseLimit;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited, combinators::UnsyncBoxBody};
 use hyper::rt::Executor;
@@ -15,43 +15,43 @@ use hyper_util::{
 use std::{error::Error, fmt, pin::Pin, sync::Arc, time::Duration};
 use tokio_util::task::TaskTracker;
 
-/// The most bytes of an answer's body, where a request says nothing else.
-const MAX_ANSWER_BYTES: usize = 64 << 20;
-/// How long an unused connection is kept.
-const IDLE: Duration = Duration::from_secs(30);
-/// For how long a shared connection may be silent while calls are under way on it before the node is asked whether it is there, and how long it may take to say so.
+/// Default maximum size of a response body, in bytes.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+/// Idle timeout for an unused connection.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Idle time before pinging a multiplexed connection with calls in flight, and the timeout for that ping.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
-/// Why there is no answer.
+/// Error for a request that got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// Nothing of the request left: nothing has happened.
+    /// The request was not sent and had no effect.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// It may have arrived and been done.
-    #[error("no answer: {0}")]
+    /// The request may have arrived and taken effect.
+    #[error("no response: {0}")]
     NoAnswer(String),
 }
 
-/// One exchange under way. Dropping it gives up the answer, not what the node does.
+/// An in-flight request. Dropping it discards the response but does not undo the request.
 pub type Exchange = Pin<Box<dyn Future<Output = Result<http::Response<Bytes>, SendError>> + Send>>;
 
-/// The body of an answer as it arrives.
+/// A streaming response body.
 pub type Chunks = UnsyncBoxBody<Bytes, SendError>;
 
-/// One exchange under way whose answer is read as it arrives.
+/// An in-flight request with a streaming response.
 pub type StreamExchange = Pin<Box<dyn Future<Output = Result<http::Response<Chunks>, SendError>> + Send>>;
 
-/// Carries one request to the node that its absolute URI names.
+/// Sends one request to the node in its absolute URI.
 ///
-/// There are two: HTTP over TCP or TLS, and in tests a cluster within the process on a clock turned by hand.
+/// The default implementation uses HTTP over TCP or TLS. Tests use an in-process cluster with a manual clock.
 pub trait Transport: fmt::Debug + Send + Sync + 'static {
-    /// Starts an exchange. A request whose exchange was never polled has not been sent.
+    /// Starts an exchange. The request is not sent until the future is polled.
     fn send(&self, request: http::Request<Bytes>) -> Exchange;
 
-    /// Starts an exchange whose answer has no end, or one that is far away.
+    /// Starts an exchange with a long or unbounded response.
     ///
-    /// A transport that doesn't say otherwise reads the answer whole: streams that go on don't come through it.
+    /// The default implementation buffers the whole response, so it does not support unbounded streams.
     fn stream(&self, request: http::Request<Bytes>) -> StreamExchange {
         let exchange = self.send(request);
         Box::pin(async {
@@ -71,21 +71,21 @@ type Connector = hyper_rustls::HttpsConnector<HttpConnector>;
 #[cfg(not(feature = "tls"))]
 type Connector = HttpConnector;
 
-/// HTTP over TCP, and TLS for `https://` nodes, with kept connections.
+/// Pooled HTTP over TCP, with TLS for `https://` nodes.
 #[derive(Debug)]
 pub(crate) struct Tcp {
     http: Client<Connector, Full<Bytes>>,
-    /// For calls that share a connection. Streams have one for themselves: a node ends that of a reader who is too slow.
-    shared: Option<Arc<frames::Shared>>,
+    /// Multiplexed connections. Streams use dedicated connections, because a node disconnects slow readers.
+    shared: Option<Arc<frames::Multiplexer>>,
 }
 
-/// How calls share connections.
+/// Connection sharing mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Sharing {
-    /// Each has one for itself (HTTP/1.1).
+    /// One HTTP/1.1 connection per concurrent call.
     #[default]
     InTurn,
-    /// All to one node share one.
+    /// One multiplexed connection per node.
     AtOnce,
 }
 
@@ -105,9 +105,9 @@ impl Tcp {
 
     fn over(connector: Connector, sharing: Sharing) -> Self {
         let mut builder = Client::builder(Connections(TaskTracker::new()));
-        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE);
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
         let http = builder.build(connector.clone());
-        let shared = (sharing == Sharing::AtOnce).then(|| Arc::new(frames::Shared::new(connector)));
+        let shared = (sharing == Sharing::AtOnce).then(|| Arc::new(frames::Multiplexer::new(connector)));
         Self { http, shared }
     }
 }
@@ -124,8 +124,8 @@ impl Transport for Tcp {
     }
 
     fn send(&self, request: http::Request<Bytes>) -> Exchange {
-        let most = request.extensions().get::<AnswerBytes>().map(|most| most.0);
-        // Whoever says how long an answer may be expects a long one: it would hold up others.
+        let most = request.extensions().get::<ResponseLimit>().map(|most| most.0);
+        // A custom size limit implies a large response, which would block other multiplexed calls.
         if let Some(shared) = self.shared.as_ref().filter(|_| most.is_none())
             && let Some(framed) = shared.framed(&request)
         {
@@ -135,7 +135,7 @@ impl Transport for Tcp {
         Box::pin(async move {
             let answer = client.request(request.map(Full::new)).await.map_err(|error| failed(&error))?;
             let (head, body) = answer.into_parts();
-            let body = Limited::new(body, most.unwrap_or(MAX_ANSWER_BYTES)).collect().await;
+            let body = Limited::new(body, most.unwrap_or(MAX_RESPONSE_BYTES)).collect().await;
             let body = body.map_err(|error| SendError::NoAnswer(chain(&*error)))?;
             Ok(http::Response::from_parts(head, body.to_bytes()))
         })
@@ -155,7 +155,7 @@ fn failed(error: &hyper_util::client::legacy::Error) -> SendError {
     if error.is_connect() { SendError::NotSent(chain(error)) } else { SendError::NoAnswer(chain(error)) }
 }
 
-/// Runs the connections of one client. They end with their sockets, or when the pool drops them.
+/// Executor for a client's connection tasks, which end when the socket closes or the pool drops them.
 #[derive(Debug, Clone)]
 struct Connections(TaskTracker);
 
@@ -168,7 +168,7 @@ where
     }
 }
 
-/// An error with its causes: "client error (Connect): tcp connect error: connection refused".
+/// Formats an error with its causes, such as "client error (Connect): tcp connect error: connection refused".
 fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,46 +1,46 @@
-//! Which writes of a service are guarded, and which are not yet.
+//! Guard coverage of a service's write endpoints.
 //!
-//! A service says what it can do in its OpenAPI document, and what it guards in `x-ringfence` there or at its discovery
-//! route. What is in the first and not in the second is where an agent's late write still gets through.
+//! Compares the writes in a service's OpenAPI document with those declared as guarded, either in
+//! `x-ringfence` or at the discovery route. An endpoint without a guard still accepts stale writes.
 use http::Method;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-/// The methods that write, as OpenAPI names the members of a path.
+/// Write methods and their keys in an OpenAPI path item.
 const WRITES: [(&str, Method); 4] =
     [("delete", Method::DELETE), ("patch", Method::PATCH), ("post", Method::POST), ("put", Method::PUT)];
 
-/// How a write stands to the guard.
+/// The guard coverage of a write endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum Standing {
-    /// It is documented, and nothing says that it is guarded.
+pub enum CoverageStatus {
+    /// Documented, but not declared as guarded.
     Unguarded,
-    /// It is guarded, and the document doesn't have it.
+    /// Guarded, but missing from the OpenAPI document.
     Undocumented,
-    /// It needs no guard, as whoever asked says.
+    /// Exempted by the caller.
     Excepted,
-    /// It is documented and guarded.
+    /// Documented and guarded.
     Guarded,
 }
 
-/// One write of a service.
+/// A write endpoint of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct PublishedWrite {
-    /// The method.
+    /// The HTTP method.
     #[serde(serialize_with = "as_text")]
     pub method: Method,
-    /// The path, as the document has it.
+    /// The path template from the document.
     pub path: String,
-    /// Whether it is guarded.
-    pub standing: Standing,
-    /// The resource that it writes, as grants name it.
+    /// Whether the endpoint is guarded.
+    pub standing: CoverageStatus,
+    /// The resource ID template that grants must cover.
     pub resource: Option<String>,
-    /// Who settles a conflict there.
+    /// The party that resolves conflicts.
     pub conflicts: Option<String>,
-    /// For how long a request may be repeated under its key.
+    /// Time during which a request can be retried with the same idempotency key, in milliseconds.
     pub retry_for_ms: Option<u64>,
 }
 
@@ -48,83 +48,84 @@ fn as_text<S: serde::Serializer>(method: &Method, serializer: S) -> Result<S::Ok
     serializer.serialize_str(method.as_str())
 }
 
-/// The writes of a service, those without a guard first.
+/// A guard coverage report, with unguarded endpoints first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Adoption {
-    /// One for each method and path.
+    /// One entry per method and path.
     pub writes: Vec<PublishedWrite>,
 }
 
-/// Why nothing can be said.
+/// An error building a coverage report.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdoptionError {
     /// The document has no paths.
-    #[error("this is no OpenAPI document: it has no `paths`")]
+    #[error("invalid OpenAPI document: `paths` is missing")]
     NoPaths,
-    /// Some of its paths are elsewhere.
-    #[error("{path}: what is at {reference} can't be looked at; bundle the documents into one first")]
+    /// A path item could not be resolved within the document.
+    #[error("{path}: cannot resolve the path item ({reference}); bundle the OpenAPI documents into one file")]
     Elsewhere {
         /// The path.
         path: String,
-        /// Where it points.
+        /// The unresolved reference.
         reference: String,
     },
-    /// The discovery document is another one.
-    #[error("this is no discovery document of a guard: it has no `routes` with `method` and `path`")]
+    /// The discovery document is malformed.
+    #[error("invalid guard discovery document: expected `routes` entries with `method` and `path`")]
     NoRoutes,
-    /// An exception that excepts nothing.
-    #[error("there is no unguarded `{0}` to except")]
+    /// An exemption matches no unguarded endpoint.
+    #[error("cannot exempt `{0}`: no such unguarded endpoint; use the method and path shown in the report")]
     NotThere(String),
 }
 
 impl Adoption {
-    /// Reads an OpenAPI document, and what the service's discovery route answered, if it has one.
+    /// Builds the report from an OpenAPI document and an optional discovery document.
     ///
     /// # Errors
-    /// [`AdoptionError`]
+    /// Returns [`AdoptionError`] if a document is malformed or has an unresolvable reference.
     pub fn of(openapi: &Value, discovery: Option<&Value>) -> Result<Self, AdoptionError> {
         let paths = openapi["paths"].as_object().ok_or(AdoptionError::NoPaths)?;
         let mut published = discovery.map_or(Ok(Vec::new()), published)?;
         let base = base_path(openapi);
         let mut writes = Vec::new();
         for (path, item) in paths {
-            let item = followed(openapi, path, item)?;
+            let item = resolve_path_item(openapi, path, item)?;
             for (name, method) in &WRITES {
                 let Some(operation) = item.get(*name) else { continue };
                 let is_this = |(of, at, _): &(Method, String, Value)| {
-                    of == method && (is_same(at, path) || is_same(at, &format!("{base}{path}")))
+                    of == method && (paths_match(at, path) || paths_match(at, &format!("{base}{path}")))
                 };
                 let told = published.iter().position(is_this).map(|found| published.swap_remove(found).2);
                 let said = operation.get("x-ringfence").filter(|said| said.is_object()).cloned();
-                writes.push(write(method, path, said.or(told).as_ref(), Standing::Guarded));
+                writes.push(write(method, path, said.or(told).as_ref(), CoverageStatus::Guarded));
             }
         }
         let others = published.iter();
         writes.extend(
-            others.map(|(method, path, said)| write(method, path, Some(said), Standing::Undocumented)),
+            others.map(|(method, path, said)| write(method, path, Some(said), CoverageStatus::Undocumented)),
         );
         writes.sort_by(|a, b| (a.standing, &a.path).cmp(&(b.standing, &b.path)));
         Ok(Self { writes })
     }
 
-    /// Takes a write out of what has to be guarded: a search by `POST`, say. It is named as in the report,
-    /// `POST /v1/search`.
+    /// Exempts an endpoint that needs no guard, such as a search by `POST`.
+    ///
+    /// `named` uses the format of the report: `POST /v1/search`.
     ///
     /// # Errors
-    /// [`AdoptionError::NotThere`] where there is no such write, or it is guarded.
+    /// Returns [`AdoptionError::NotThere`] if no unguarded endpoint matches.
     pub fn except(&mut self, named: &str) -> Result<(), AdoptionError> {
         let is_named = |write: &&mut PublishedWrite| {
             write.is_unguarded() && format!("{} {}", write.method, write.path) == named
         };
         let found = self.writes.iter_mut().find(is_named);
-        found.ok_or_else(|| AdoptionError::NotThere(named.to_owned()))?.standing = Standing::Excepted;
+        found.ok_or_else(|| AdoptionError::NotThere(named.to_owned()))?.standing = CoverageStatus::Excepted;
         self.writes.sort_by_key(|write| write.standing);
         Ok(())
     }
 
-    /// How many writes have no guard.
+    /// Returns the number of unguarded endpoints.
     #[must_use]
     pub fn unguarded(&self) -> usize {
         self.writes.iter().filter(|write| write.is_unguarded()).count()
@@ -133,23 +134,23 @@ impl Adoption {
 
 impl PublishedWrite {
     fn is_unguarded(&self) -> bool {
-        self.standing == Standing::Unguarded
+        self.standing == CoverageStatus::Unguarded
     }
 }
 
-fn write(method: &Method, path: &str, said: Option<&Value>, standing: Standing) -> PublishedWrite {
+fn write(method: &Method, path: &str, said: Option<&Value>, standing: CoverageStatus) -> PublishedWrite {
     let text = |member: &str| said.and_then(|said| said[member].as_str()).map(str::to_owned);
     PublishedWrite {
         method: method.clone(),
         path: path.to_owned(),
-        standing: if said.is_some() { standing } else { Standing::Unguarded },
+        standing: if said.is_some() { standing } else { CoverageStatus::Unguarded },
         resource: text("resource"),
         conflicts: text("conflicts"),
         retry_for_ms: said.and_then(|said| said["retry"]["for_ms"].as_u64()),
     }
 }
 
-/// The routes of a discovery document.
+/// Parses the routes of a discovery document.
 fn published(discovery: &Value) -> Result<Vec<(Method, String, Value)>, AdoptionError> {
     let route = |route: &Value| {
         let method = route["method"].as_str()?.parse().ok()?;
@@ -159,8 +160,8 @@ fn published(discovery: &Value) -> Result<Vec<(Method, String, Value)>, Adoption
     routes.ok_or(AdoptionError::NoRoutes)
 }
 
-/// A path's operations, also where the path only says which part of the document has them (OpenAPI 3.1, "Path Item Object").
-fn followed<'a>(
+/// Returns a path's operations, following a local `$ref` (OpenAPI 3.1, "Path Item Object").
+fn resolve_path_item<'a>(
     openapi: &'a Value,
     path: &str,
     item: &'a Value,
@@ -172,12 +173,12 @@ fn followed<'a>(
     };
     let elsewhere = || AdoptionError::Elsewhere {
         path: path.to_owned(),
-        reference: reference.unwrap_or("no object").to_owned(),
+        reference: reference.unwrap_or("not an object").to_owned(),
     };
     item.and_then(Value::as_object).ok_or_else(elsewhere)
 }
 
-/// What the document's paths begin with on the server: `/api` of `https://example.com/api`.
+/// Returns the path prefix of the first server URL: `/api` for `https://example.com/api`.
 fn base_path(openapi: &Value) -> &str {
     let url = openapi["servers"][0]["url"].as_str().unwrap_or_default();
     let after_host =
@@ -185,8 +186,8 @@ fn base_path(openapi: &Value) -> &str {
     after_host.trim_end_matches('/')
 }
 
-/// Whether two paths are one: what their parameters are called does not count.
-fn is_same(one: &str, other: &str) -> bool {
+/// Compares two path templates, ignoring parameter names.
+fn paths_match(one: &str, other: &str) -> bool {
     let is_parameter = |segment: &str| segment.starts_with('{');
     let (mut one, mut other) = (one.split('/'), other.split('/'));
     loop {
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_without_a_guard_come_first_and_reads_not_at_all() {
+    fn lists_unguarded_writes_first_and_omits_reads() {
         let adoption = Adoption::of(&document(), None).unwrap();
         assert_eq!(
             standings(&adoption),
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_discovery_route_says_counts_whatever_parameters_are_called() {
+    fn discovery_routes_match_regardless_of_parameter_names() {
         let discovery = json!({"routes": [
             {"method": "PATCH", "path": "/api/v1/teams/{id}", "resource": "team/{id}", "retry": "never"},
             {"method": "POST", "path": "/v1/searches", "resource": "search/all"},
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exception_is_for_one_write_that_is_there_and_has_no_guard() {
+    fn exemption_requires_an_existing_unguarded_write() {
         let mut adoption = Adoption::of(&document(), None).unwrap();
         adoption.except("POST /v1/search").unwrap();
         assert_eq!((adoption.unguarded(), &*standings(&adoption)[2]), (2, "Excepted POST /v1/search"));
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_that_do_not_say_it_all_are_refused() {
+    fn rejects_incomplete_documents() {
         assert_eq!(Adoption::of(&json!({"swagger": "2.0"}), None), Err(AdoptionError::NoPaths));
         assert_eq!(Adoption::of(&document(), Some(&json!({"routes": [{}]}))), Err(AdoptionError::NoRoutes));
         let elsewhere = json!({"paths": {"/a": {"$ref": "other.yaml#/a"}}});

@@ -1,8 +1,8 @@
-//! One write, put together so that everything is right with it; scenes then take away or change one thing.
+//! Builds valid write requests, from which each scenario removes or changes one element.
 use crate::{
-    play::{Grant, Seen},
-    routes::{Expect, Mark, Write, filled, named},
-    shown::Shown,
+    play::{Grant, ResourceSnapshot},
+    routes::{EditMarker, Expect, Write, render_body, substitute_id},
+    shown::RecordedExchange,
 };
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, Request, header::CONTENT_TYPE};
@@ -13,11 +13,11 @@ use ringfence_protocol::{
 };
 use serde_json::{Map, Value};
 
-/// A write that may be sent any number of times, always the same.
+/// A write request that can be resent unchanged.
 #[derive(Debug, Clone)]
 pub(crate) struct Draft {
-    /// What it puts in, where it puts in anything.
-    pub(crate) mark: Mark,
+    /// The unique value substituted into the body, if it has a placeholder.
+    pub(crate) mark: EditMarker,
     method: Method,
     path: String,
     headers: Vec<(String, String)>,
@@ -25,26 +25,32 @@ pub(crate) struct Draft {
     grant: Option<Grant>,
     key: Option<IdempotencyKey>,
     approval: Option<String>,
-    /// The header or the member that says which version is expected, as it is sent.
+    /// The header name or JSON pointer that carries the expected version, and its value.
     expects: Option<(String, String)>,
 }
 
 impl Draft {
-    /// The same write with `Ringfence-Preview: true`.
+    /// Adds `Ringfence-Preview: true`.
     pub(crate) fn into_preview(mut self) -> Self {
         self.headers.push((ringfence_protocol::PREVIEW_HEADER.to_owned(), "true".to_owned()));
         self
     }
 
-    /// A write of what was seen, under a grant and with a key of its own.
-    pub(crate) fn new(write: &Write, id: &str, mark: Mark, grant: &Grant, seen: &Seen) -> Self {
-        let headers = write.headers.iter().map(|(name, value)| (name.clone(), named(value, id)));
+    /// Creates a write conditional on the version in `seen`, with a new idempotency key.
+    pub(crate) fn new(
+        write: &Write,
+        id: &str,
+        mark: EditMarker,
+        grant: &Grant,
+        seen: &ResourceSnapshot,
+    ) -> Self {
+        let headers = write.headers.iter().map(|(name, value)| (name.clone(), substitute_id(value, id)));
         let mut draft = Self {
             mark,
             method: write.method.clone(),
-            path: named(&write.path, id),
+            path: substitute_id(&write.path, id),
             headers: headers.collect(),
-            body: write.body.as_ref().map(|body| filled(body, id, mark)),
+            body: write.body.as_ref().map(|body| render_body(body, id, mark)),
             grant: Some(grant.clone()),
             key: Some(fresh_key()),
             approval: None,
@@ -65,27 +71,27 @@ impl Draft {
         });
         self.expects = Some((pointer.to_owned(), value.to_string()));
         let body = self.body.get_or_insert_with(|| Value::Object(Map::new()));
-        if let Some((members, name)) = place(body, pointer) {
+        if let Some((members, name)) = parent_and_member(body, pointer) {
             members.insert(name.to_owned(), value);
         }
     }
 
-    /// The same with a precondition of the caller's making.
+    /// Replaces the precondition.
     pub(crate) fn expect(&mut self, name: &str, value: &str) {
         self.expects = Some((name.to_owned(), value.to_owned()));
     }
 
-    /// The same under another grant.
-    pub(crate) fn under(&self, grant: &Grant) -> Self {
+    /// Returns a copy with a different grant.
+    pub(crate) fn with_grant(&self, grant: &Grant) -> Self {
         Self { grant: Some(grant.clone()), ..self.clone() }
     }
 
-    /// The same with the key of another write.
-    pub(crate) fn keyed_as(&self, other: &Self) -> Self {
+    /// Returns a copy with the idempotency key of `other`.
+    pub(crate) fn with_key_of(&self, other: &Self) -> Self {
         Self { key: other.key.clone(), ..self.clone() }
     }
 
-    /// The same with somebody's yes.
+    /// Returns a copy with an approval statement.
     pub(crate) fn approved_by(&self, statement: &str) -> Self {
         Self { approval: Some(statement.to_owned()), ..self.clone() }
     }
@@ -98,21 +104,21 @@ impl Draft {
         Self { key: None, ..self.clone() }
     }
 
-    /// The same without a word on the version that is expected.
+    /// Returns a copy without a version precondition.
     pub(crate) fn unconditional(&self) -> Self {
         let mut draft = Self { expects: None, ..self.clone() };
         if let (Some((pointer, _)), Some(body)) = (&self.expects, &mut draft.body)
-            && let Some((members, name)) = place(body, pointer)
+            && let Some((members, name)) = parent_and_member(body, pointer)
         {
             members.remove(name);
         }
         draft
     }
 
-    /// As it is sent.
+    /// Builds the HTTP request.
     ///
     /// # Errors
-    /// Where the description of the service has a header that can't be sent.
+    /// Fails if the routes file contains an invalid header.
     pub(crate) fn request(&self) -> Result<Request<Bytes>, http::Error> {
         let body = self.body.as_ref().map(|body| Bytes::from(body.to_string()));
         let mut request = Request::builder().method(&self.method).uri(&self.path);
@@ -120,7 +126,7 @@ impl Draft {
             request = request.header(CONTENT_TYPE, "application/json");
         }
         for (name, value) in self.headers.iter().chain(&self.expects) {
-            // A version in the body has its pointer here, for those who read the report.
+            // A JSON pointer is listed only for the report; its value is in the body.
             if !name.starts_with('/') {
                 request = request.header(HeaderName::try_from(name)?, HeaderValue::try_from(value)?);
             }
@@ -137,9 +143,9 @@ impl Draft {
         request.body(body.unwrap_or_default())
     }
 
-    /// As it is shown.
-    pub(crate) fn shown(&self, who: &'static str) -> Shown {
-        let mut shown = Shown::new(who, self.method.as_str(), &self.path);
+    /// Builds the report entry for this request.
+    pub(crate) fn shown(&self, who: &'static str) -> RecordedExchange {
+        let mut shown = RecordedExchange::new(who, self.method.as_str(), &self.path);
         shown.grant = self.grant.as_ref().map(|grant| match &grant.elsewhere {
             Some(scope) => format!("fence {} for {scope}", grant.fence),
             None => format!("fence {}", grant.fence),
@@ -152,13 +158,16 @@ impl Draft {
     }
 }
 
-/// The object that a JSON pointer's last member is in, and the member's name.
-fn place<'a>(body: &'a mut Value, pointer: &'a str) -> Option<(&'a mut Map<String, Value>, &'a str)> {
+/// Resolves a JSON pointer to its parent object and member name.
+fn parent_and_member<'a>(
+    body: &'a mut Value,
+    pointer: &'a str,
+) -> Option<(&'a mut Map<String, Value>, &'a str)> {
     let (parent, name) = pointer.rsplit_once('/')?;
     Some((body.pointer_mut(parent)?.as_object_mut()?, name))
 }
 
-/// `If-Match` wants an entity tag, also where the version was read from a body.
+/// Quotes the version for `If-Match`, which requires an entity tag even if the version came from a body.
 fn as_tag(header: &str, version: &str) -> String {
     let is_tag = version.ends_with('"');
     if header.eq_ignore_ascii_case("If-Match") && !is_tag {

@@ -1,59 +1,59 @@
-//! What a scene finds: an observation is right, wrong, or shows neither.
+//! Scenario assertions. Each finding is a pass, a failure or inconclusive.
 use crate::{
-    play::{Play, Seen, Stop, has_code, is_replay, said, shown_version},
-    report::{Finding, Weight},
-    wire::Answer,
+    play::{Abort, ResourceSnapshot, ScenarioContext, format_status, format_version, has_code, is_replay},
+    report::{Finding, Severity},
+    wire::TargetResponse,
 };
 use ringfence_protocol::ErrorCode;
 
-impl Play<'_> {
-    /// Plays the same several times, up to the first round in which not all is right. Only the last one is kept.
+impl ScenarioContext<'_> {
+    /// Runs up to `rounds` rounds, stopping at the first that does not pass. Only the last round is reported.
     pub(crate) async fn rounds(
         &mut self,
         rounds: usize,
-        round: impl AsyncFn(&mut Self) -> Result<(), Stop>,
-    ) -> Result<(), Stop> {
+        round: impl AsyncFn(&mut Self) -> Result<(), Abort>,
+    ) -> Result<(), Abort> {
         let (findings, shown) = (self.findings.len(), self.shown.len());
         for number in 1..=rounds {
             self.findings.truncate(findings);
             self.shown.truncate(shown);
             round(self).await?;
-            if self.findings.iter().any(|finding| finding.weight != Weight::Right) {
+            if self.findings.iter().any(|finding| finding.weight != Severity::Right) {
                 self.findings
-                    .push(Finding { weight: Weight::Right, what: format!("that was round {number}") });
+                    .push(Finding { weight: Severity::Right, what: format!("stopped at round {number}") });
                 return Ok(());
             }
         }
-        self.expect(true, format!("so it was in each of {rounds} rounds"));
+        self.expect(true, format!("all {rounds} rounds passed"));
         Ok(())
     }
 
-    /// Notes a state of things, and whether it is as it has to be.
+    /// Records a finding that passes if `right` is true and fails otherwise.
     pub(crate) fn expect(&mut self, right: bool, what: impl Into<String>) {
-        let weight = if right { Weight::Right } else { Weight::Wrong };
+        let weight = if right { Severity::Right } else { Severity::Wrong };
         self.findings.push(Finding { weight, what: what.into() });
     }
 
-    /// Notes something that neither shows the protection nor its lack.
+    /// Records an inconclusive finding.
     pub(crate) fn unclear(&mut self, what: impl Into<String>) {
-        self.findings.push(Finding { weight: Weight::Unclear, what: what.into() });
+        self.findings.push(Finding { weight: Severity::Unclear, what: what.into() });
     }
 
-    /// A write that must be refused, for this reason and no other.
-    pub(crate) fn refused(&mut self, what: &str, answer: &Answer, code: ErrorCode) {
-        let said = said(answer);
+    /// Checks that a write was rejected with `code`.
+    pub(crate) fn expect_rejected(&mut self, what: &str, answer: &TargetResponse, code: ErrorCode) {
+        let said = format_status(answer);
         if answer.status < 300 {
-            self.expect(false, format!("{what} was taken: {said}"));
+            self.expect(false, format!("{what} was accepted: {said}"));
         } else if has_code(answer, code) {
-            self.expect(true, format!("{what} was refused: {said}"));
+            self.expect(true, format!("{what} was rejected: {said}"));
         } else {
-            self.unclear(format!("{what} was refused with {said}, not with {} {code}", code.status()));
+            self.unclear(format!("{what} was rejected with {said}; expected {} {code}", code.status()));
         }
     }
 
-    /// A write that nothing is in the way of.
-    pub(crate) fn taken(&mut self, what: &str, answer: &Answer) {
-        let text = format!("{what} came to {}", said(answer));
+    /// Checks that a valid write was accepted.
+    pub(crate) fn expect_accepted(&mut self, what: &str, answer: &TargetResponse) {
+        let text = format!("{what} returned {}", format_status(answer));
         if answer.status < 300 {
             self.expect(true, text);
         } else {
@@ -61,24 +61,26 @@ impl Play<'_> {
         }
     }
 
-    /// A write that has to be answered with its first outcome, and not be done again.
-    pub(crate) fn replayed(&mut self, what: &str, answer: &Answer) {
-        let said = said(answer);
+    /// Checks that a retry returned the original response without executing again.
+    pub(crate) fn expect_replayed(&mut self, what: &str, answer: &TargetResponse) {
+        let said = format_status(answer);
         match (answer.status < 300, is_replay(answer)) {
-            (true, true) => self.expect(true, format!("{what} got the first outcome: {said}, replayed")),
-            (true, false) => self.expect(false, format!("{what} was taken as a new write: {said}")),
-            (false, _) => self.unclear(format!("{what} can't find out what became of it: {said}")),
+            (true, true) => {
+                self.expect(true, format!("{what} returned the original response: {said}, replayed"));
+            }
+            (true, false) => self.expect(false, format!("{what} was accepted as a new write: {said}")),
+            (false, _) => self.unclear(format!("{what} did not return the original response: {said}")),
         }
     }
 
-    /// Reads again, and notes whether all is as it was.
-    pub(crate) async fn unchanged_since(&mut self, seen: &Seen) -> Result<(), Stop> {
+    /// Reads the resource again and checks that it is unchanged.
+    pub(crate) async fn expect_unchanged(&mut self, seen: &ResourceSnapshot) -> Result<(), Abort> {
         let now = self.read("anybody").await?;
         let same = match (&now.version, &seen.version) {
             (None, None) => now.body == seen.body,
             (now, then) => now == then,
         };
-        let versions = format!("{} before, {} after", shown_version(seen), shown_version(&now));
+        let versions = format!("{} before, {} after", format_version(seen), format_version(&now));
         self.expect(
             same,
             format!("the resource is {}: {versions}", if same { "unchanged" } else { "changed" }),
@@ -86,8 +88,8 @@ impl Play<'_> {
         Ok(())
     }
 
-    /// Goes on only where this holds: otherwise nothing that follows would mean anything.
-    pub(crate) fn must(&self, holds: bool, otherwise: &str) -> Result<(), Stop> {
-        if holds { Ok(()) } else { Err(Stop::Unclear(otherwise.to_owned())) }
+    /// Aborts the scenario as inconclusive unless a prerequisite holds.
+    pub(crate) fn require(&self, holds: bool, otherwise: &str) -> Result<(), Abort> {
+        if holds { Ok(()) } else { Err(Abort::Unclear(otherwise.to_owned())) }
     }
 }

@@ -1,4 +1,6 @@
-//! JUnit XML: one test case for each scene and write. What is unclear fails too: CI must not take it for safe.
+//! JUnit XML output, with one test case per scenario and write.
+//!
+//! Unclear results are failures, so that CI does not treat them as safe.
 use crate::{Report, Verdict};
 use std::fmt::Write;
 
@@ -23,14 +25,14 @@ pub(crate) fn write(report: &Report) -> String {
                 )
             }
         };
-        // Writing to a text can't fail.
+        // Writing to a `String` cannot fail.
         writeln!(xml, "  <testcase classname=\"{class}\" name=\"{name}\">{inside}</testcase>").ok();
     }
     xml.push_str("</testsuite>\n");
     xml
 }
 
-/// Text for content and attributes. Characters that XML 1.0 has no place for become `?`.
+/// Escapes XML content and attribute values. Characters that XML 1.0 forbids become `?`.
 fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
@@ -53,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_in_a_text_ends_its_element() {
+    fn escapes_markup_and_control_characters() {
         assert_eq!(escaped("a<b & \"c\"\n]]>\u{1}\t"), "a&lt;b &amp; &quot;c&quot;&#10;]]&gt;?\t");
     }
 }

@@ -1,9 +1,9 @@
-//! The kit: a cluster that gives grants, a service that is played with, and the two runs that play.
+//! The scenario runner, which obtains grants for two competing runs and tests a service with them.
 use crate::{
-    Scene,
-    play::{Actor, Play, Stop},
+    Scenario,
+    play::{Abort, Actor, ScenarioContext},
     report::{Outcome, Report, Verdict},
-    routes::{Mark, Routes, Write},
+    routes::{EditMarker, Routes, Write},
     wire::Target,
 };
 use ringfence_client::{Client, Error, fresh_key};
@@ -16,10 +16,10 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-/// Longer than all scenes take together; runs that are left behind end by themselves.
+/// Run lifetime. Long enough for all scenarios, and finite so that abandoned runs expire.
 const LIFETIME_MS: u64 = 600_000;
 
-/// Plays scenes against one service.
+/// Runs scenarios against one service.
 #[derive(Debug)]
 pub struct Kit {
     pub(crate) cluster: Client,
@@ -32,42 +32,48 @@ pub struct Kit {
 }
 
 impl Kit {
-    /// A kit that plays against `target`, with grants that `cluster` gives: a client with an orchestrator's token.
+    /// Creates a kit that tests `target`. `cluster` supplies the grants and needs an orchestrator token.
     #[must_use]
     pub fn new(cluster: Client, target: Target, routes: Routes) -> Self {
         let nobody = |name| Actor { name, run: RunId::from_bits(0) };
-        // Six digits, so that none is part of another; begun anywhere, so that a resource that is used again shows
-        // which edits are new.
+        // All markers have six digits, so none is a substring of another. The random start distinguishes new
+        // edits when a resource is reused.
         let digits = u32::from_str_radix(&fresh_key().as_str()[..6], 16).unwrap_or(0);
         let next_mark = AtomicU32::new(100_000 + digits % 800_000);
         Self { cluster, target, routes, approval: None, a: nobody("A"), b: nobody("B"), next_mark }
     }
 
-    /// Gives it a statement (`Ringfence-Approval`) that was made for another operation, to be refused.
+    /// Sets an approval statement (`Ringfence-Approval`) for an unrelated operation, which the service must
+    /// reject.
     #[must_use]
     pub fn with_foreign_approval(mut self, statement: String) -> Self {
         self.approval = Some(statement);
         self
     }
 
-    /// Plays scenes with every write of the service, tells each outcome as it is there, and gives them all.
+    /// Runs the scenarios against every configured write, calling `told` after each one.
     ///
     /// # Errors
-    /// Where the cluster gives no runs or grants. What the service does wrong is in the report.
-    pub async fn play(mut self, scenes: &[Scene], mut told: impl FnMut(&Outcome)) -> Result<Report, Error> {
-        self.a = self.new_run("A").await.map_err(of_cluster)?;
-        self.b = self.new_run("B").await.map_err(of_cluster)?;
-        let played = self.play_all(scenes, &mut told).await;
+    /// Fails if the cluster cannot create runs or issue grants. Failures of the service are part of the
+    /// report.
+    pub async fn play(
+        mut self,
+        scenes: &[Scenario],
+        mut told: impl FnMut(&Outcome),
+    ) -> Result<Report, Error> {
+        self.a = self.new_run("A").await.map_err(into_client_error)?;
+        self.b = self.new_run("B").await.map_err(into_client_error)?;
+        let played = self.run_all(scenes, &mut told).await;
         for actor in [self.a, self.b] {
-            // The lifetime ends what can't be ended now.
+            // If this fails, the run expires at the end of its lifetime.
             self.end_run(actor).await.ok();
         }
         Ok(Report { target: self.target.to_string(), outcomes: played? })
     }
 
-    async fn play_all(
+    async fn run_all(
         &self,
-        scenes: &[Scene],
+        scenes: &[Scenario],
         told: &mut impl FnMut(&Outcome),
     ) -> Result<Vec<Outcome>, Error> {
         let mut outcomes = Vec::new();
@@ -75,12 +81,12 @@ impl Kit {
             let mut useless = false;
             for &scene in scenes {
                 let outcome = if useless {
-                    let why = "a proper write is not taken, so a refusal would show nothing";
+                    let why = "the `proper` scenario did not pass, so a rejection would prove nothing";
                     Outcome::skipped(scene, write, why.to_owned())
                 } else {
-                    self.play_one(scene, write).await?
+                    self.run_scenario(scene, write).await?
                 };
-                useless |= scene == Scene::Proper && outcome.verdict == Verdict::Unclear;
+                useless |= scene == Scenario::Proper && outcome.verdict == Verdict::Unclear;
                 told(&outcome);
                 outcomes.push(outcome);
             }
@@ -88,28 +94,28 @@ impl Kit {
         Ok(outcomes)
     }
 
-    async fn play_one(&self, scene: Scene, write: &Write) -> Result<Outcome, Error> {
-        if let Some(why) = scene.skipped_for(write) {
+    async fn run_scenario(&self, scene: Scenario, write: &Write) -> Result<Outcome, Error> {
+        if let Some(why) = scene.skip_reason(write) {
             return Ok(Outcome::skipped(scene, write, why.to_owned()));
         }
-        let mut play = Play::new(self, write);
+        let mut play = ScenarioContext::new(self, write);
         let stopped = scene.play(&mut play).await;
-        play.give_back().await;
+        play.release_leases().await;
         match stopped {
             Ok(()) => {}
-            Err(Stop::Cluster(error)) => return Err(*error),
-            Err(Stop::Skip(why)) => return Ok(Outcome::skipped(scene, write, why)),
-            Err(Stop::Unclear(why)) => play.unclear(why),
+            Err(Abort::Cluster(error)) => return Err(*error),
+            Err(Abort::Skip(why)) => return Ok(Outcome::skipped(scene, write, why)),
+            Err(Abort::Unclear(why)) => play.unclear(why),
         }
-        Ok(Outcome::judged(scene, write, play.findings, play.shown))
+        Ok(Outcome::from_findings(scene, write, play.findings, play.shown))
     }
 
-    /// A number that no other edit has.
-    pub(crate) fn mark(&self) -> Mark {
-        Mark(self.next_mark.fetch_add(1, Ordering::Relaxed))
+    /// Returns a unique edit marker.
+    pub(crate) fn mark(&self) -> EditMarker {
+        EditMarker(self.next_mark.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(crate) async fn new_run(&self, name: &'static str) -> Result<Actor, Stop> {
+    pub(crate) async fn new_run(&self, name: &'static str) -> Result<Actor, Abort> {
         let create = CreateRun {
             name: reason(),
             labels: BTreeMap::new(),
@@ -120,20 +126,20 @@ impl Kit {
         Ok(Actor { name, run: self.cluster.create_run(&create, None).await?.body.id })
     }
 
-    pub(crate) async fn end_run(&self, actor: Actor) -> Result<(), Stop> {
+    pub(crate) async fn end_run(&self, actor: Actor) -> Result<(), Abort> {
         self.cluster.end_run(actor.run, reason(), None).await?;
         Ok(())
     }
 }
 
-/// Why the kit does anything at the cluster.
+/// Returns the reason attached to the kit's cluster requests.
 pub(crate) fn reason() -> Reason {
-    "collision kit".parse().expect("a short line is a reason")
+    "collision kit".parse().expect("the literal is a valid reason")
 }
 
-fn of_cluster(stop: Stop) -> Error {
+fn into_client_error(stop: Abort) -> Error {
     match stop {
-        Stop::Cluster(error) => *error,
-        Stop::Skip(why) | Stop::Unclear(why) => Error::Invalid(why),
+        Abort::Cluster(error) => *error,
+        Abort::Skip(why) | Abort::Unclear(why) => Error::Invalid(why),
     }
 }

@@ -1,24 +1,24 @@
-//! What the scenes came to.
-use crate::{Scene, junit, routes::Write, shown::Shown};
+//! Scenario results and their formatting.
+use crate::{Scenario, junit, routes::Write, shown::RecordedExchange};
 use serde::Serialize;
 use std::fmt;
 
-/// What a scene says of a protection.
+/// The verdict of a scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// It could not be played.
+    /// The scenario could not run.
     Skipped,
-    /// The protection was seen to hold.
+    /// The protection was observed to work.
     Safe,
-    /// Nothing was lost, but the protection was not seen at work either.
+    /// No violation was found, but the protection was not observed either.
     Unclear,
-    /// Something was taken, changed or repeated that must not be.
+    /// The service wrongly accepted, applied or repeated a write.
     Unsafe,
 }
 
 impl Verdict {
-    /// The word in reports.
+    /// Returns the name used in reports.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -30,10 +30,10 @@ impl Verdict {
     }
 }
 
-/// What one observation weighs.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Weight {
+pub(crate) enum Severity {
     Right,
     Unclear,
     Wrong,
@@ -42,55 +42,60 @@ pub(crate) enum Weight {
 /// One observation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    pub(crate) weight: Weight,
-    /// In words.
+    pub(crate) weight: Severity,
+    /// A human-readable description.
     pub what: String,
 }
 
-/// What one scene with one write came to.
+/// The result of one scenario for one write.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Outcome {
-    /// The scene.
-    pub scene: Scene,
-    /// What happens in it.
+    /// The scenario.
+    pub scene: Scenario,
+    /// A one-line description of the scenario.
     pub title: &'static str,
-    /// The name of the write that was judged.
+    /// The name of the write under test.
     pub write: String,
-    /// What it says of the protection.
+    /// The verdict.
     pub verdict: Verdict,
-    /// What was seen.
+    /// The observations behind the verdict.
     pub findings: Vec<Finding>,
-    /// The requests and their answers, in order. Of rounds that went alike, the last.
-    pub requests: Vec<Shown>,
+    /// The requests and responses, in order. Of multiple rounds, only the last is included.
+    pub requests: Vec<RecordedExchange>,
 }
 
-/// What all scenes came to.
+/// The results of all scenarios.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Report {
     /// The service's address.
     pub target: String,
-    /// One for each scene and write.
+    /// One entry per scenario and write.
     pub outcomes: Vec<Outcome>,
 }
 
 impl Outcome {
-    pub(crate) fn judged(scene: Scene, write: &Write, findings: Vec<Finding>, requests: Vec<Shown>) -> Self {
+    pub(crate) fn from_findings(
+        scene: Scenario,
+        write: &Write,
+        findings: Vec<Finding>,
+        requests: Vec<RecordedExchange>,
+    ) -> Self {
         let verdict = match findings.iter().map(|finding| finding.weight).max() {
-            Some(Weight::Right) => Verdict::Safe,
-            Some(Weight::Wrong) => Verdict::Unsafe,
-            Some(Weight::Unclear) | None => Verdict::Unclear,
+            Some(Severity::Right) => Verdict::Safe,
+            Some(Severity::Wrong) => Verdict::Unsafe,
+            Some(Severity::Unclear) | None => Verdict::Unclear,
         };
         Self { scene, title: scene.title(), write: write.name.clone(), verdict, findings, requests }
     }
 
-    pub(crate) fn skipped(scene: Scene, write: &Write, why: String) -> Self {
-        let findings = vec![Finding { weight: Weight::Unclear, what: why }];
-        Self { verdict: Verdict::Skipped, ..Self::judged(scene, write, findings, Vec::new()) }
+    pub(crate) fn skipped(scene: Scenario, write: &Write, why: String) -> Self {
+        let findings = vec![Finding { weight: Severity::Unclear, what: why }];
+        Self { verdict: Verdict::Skipped, ..Self::from_findings(scene, write, findings, Vec::new()) }
     }
 
-    /// What counts most, in one line.
+    /// Returns the most severe findings on one line.
     #[must_use]
     pub fn summary(&self) -> String {
         let most = self.findings.iter().map(|finding| finding.weight).max();
@@ -100,19 +105,19 @@ impl Outcome {
 }
 
 impl Report {
-    /// Whether every protection that could be played was seen to hold, and there was at least one.
+    /// Returns whether at least one scenario ran and all that ran were safe.
     #[must_use]
     pub fn is_safe(&self) -> bool {
         self.count(Verdict::Safe) > 0 && self.count(Verdict::Unclear) + self.count(Verdict::Unsafe) == 0
     }
 
-    /// How many scenes came to this.
+    /// Returns the number of scenarios with this verdict.
     #[must_use]
     pub fn count(&self, verdict: Verdict) -> usize {
         self.outcomes.iter().filter(|outcome| outcome.verdict == verdict).count()
     }
 
-    /// How many scenes came to what, in one line.
+    /// Returns the count of each verdict on one line.
     #[must_use]
     pub fn summary(&self) -> String {
         let all = [Verdict::Safe, Verdict::Unsafe, Verdict::Unclear, Verdict::Skipped];
@@ -120,7 +125,7 @@ impl Report {
         format!("{}: {}", self.target, counts.join(", "))
     }
 
-    /// As JUnit XML, which CI systems read.
+    /// Renders the report as JUnit XML.
     #[must_use]
     pub fn to_junit(&self) -> String {
         junit::write(self)
@@ -133,9 +138,9 @@ impl fmt::Display for Outcome {
         write!(f, "{verdict:<8}{} ({}): {}", self.scene, self.write, self.title)?;
         for finding in &self.findings {
             let sign = match finding.weight {
-                Weight::Right => '+',
-                Weight::Unclear => '?',
-                Weight::Wrong => '!',
+                Severity::Right => '+',
+                Severity::Unclear => '?',
+                Severity::Wrong => '!',
             };
             write!(f, "\n   {sign} {}", finding.what)?;
         }

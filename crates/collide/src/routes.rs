@@ -1,94 +1,98 @@
-//! What the kit has to know of a service: how it is read and written, where its version is, and what to vary.
+//! The routes file, which describes how to read and write the resource under test.
 use http::Method;
 use ringfence_protocol::{Action, ResourceId};
 use serde::{Deserialize, Deserializer, de};
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
-/// Stands for a name that is new in each scene.
+/// Placeholder for an ID that is unique to each scenario.
 const ID: &str = "{id}";
-/// Stands for a text that is new in each write.
+/// Placeholder for a string that is unique to each write.
 const VALUE: &str = "{value}";
-/// Stands for an integer that is new in each write.
+/// Placeholder for an integer that is unique to each write.
 const NUMBER: &str = "{number}";
 
-/// The description of a service, as the YAML has it.
+/// A service description, parsed from YAML.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Routes {
-    /// The resource as grants name it, such as `notification-policy/{id}`.
+    /// The resource ID template, such as `notification-policy/{id}`.
     pub resource: String,
-    /// How it is read.
+    /// The request that reads the resource.
     pub read: Read,
-    /// How it is made where nothing is there yet, step by step; absent: by the first of `writes`, with `If-None-Match: *`,
-    /// unless that has no use for a version.
+    /// The requests that create the resource if it is missing, in order. Default: the first entry of `writes`
+    /// with `If-None-Match: *`, unless that write takes no version.
     #[serde(default)]
     pub create: Vec<Write>,
-    /// The guarded writes. The first one also plays what others write meanwhile.
+    /// The guarded writes. The first also serves as the competing write.
     pub writes: Vec<Write>,
-    /// How the process that serves it is killed and started again.
+    /// Commands that kill and restart the service. Default: none, which skips the crash scenario.
     #[serde(default)]
     pub worker: Option<Worker>,
 }
 
-/// How the resource is read.
+/// The request that reads the resource.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Read {
-    /// The path, with its query.
+    /// The path and query string.
     pub path: String,
-    /// Where its version is: the name of a header (`ETag`), or a JSON pointer into the body (`/version`).
+    /// The location of the version: a header name, or a JSON pointer into the body such as `/version`.
+    /// Default: `ETag`.
     #[serde(default)]
     pub version: VersionAt,
 }
 
-/// One way to write the resource.
+/// A request that writes the resource.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Write {
-    /// What to call it in the report.
+    /// The name shown in the report.
     pub name: String,
-    /// The action, as grants name it. Needed only where policy wants an approval for some actions on the resource.
+    /// The action name used in grants. Required only if policy requires approval for specific actions on the
+    /// resource.
     #[serde(default)]
     pub action: Option<Action>,
-    /// The method.
+    /// The HTTP method: `POST`, `PUT`, `PATCH` or `DELETE`.
     #[serde(deserialize_with = "method")]
     pub method: Method,
-    /// The path, with its query.
+    /// The path and query string.
     pub path: String,
-    /// The JSON body. `{value}` and `{number}` in it are new in each write, and show in what is read afterwards.
+    /// The JSON body. `{value}` and `{number}` are replaced with unique values, which must appear in later
+    /// reads.
     #[serde(default)]
     pub body: Option<Value>,
-    /// More headers.
+    /// Additional request headers.
     #[serde(default)]
     pub headers: BTreeMap<String, String>,
-    /// How the version that was read is sent: `If-Match`, another header, a JSON pointer into the body, or `none` where
-    /// this write has no use for one.
+    /// The location of the expected version: a header name, a JSON pointer into the body, or `none` if the
+    /// write takes no version. Default: `If-Match`.
     #[serde(default)]
     pub expect: Expect,
 }
 
-/// Commands around the process that serves the resource.
+/// Commands that control the service's process.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Worker {
-    /// Kills it, without a chance to clean up.
+    /// The command that kills the process without letting it clean up.
     pub kill: Vec<String>,
-    /// Starts it again at the same address, and returns; absent: something else does.
+    /// The command that restarts the process at the same address and then exits. Default: rely on a
+    /// supervisor.
     #[serde(default)]
     pub start: Option<Vec<String>>,
 }
 
-/// Where a read has the version.
+/// The location of the version in a read response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VersionAt {
-    /// In this header.
+    /// A header name.
     Header(String),
-    /// At this JSON pointer of the body.
+    /// A JSON pointer into the body.
     Body(String),
 }
 
@@ -105,14 +109,14 @@ impl<'de> Deserialize<'de> for VersionAt {
     }
 }
 
-/// How a write says which version it expects.
+/// The location of the expected version in a write request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expect {
-    /// In this header.
+    /// A header name.
     Header(String),
-    /// At this JSON pointer of the body.
+    /// A JSON pointer into the body.
     Body(String),
-    /// Not at all.
+    /// The write takes no version.
     None,
 }
 
@@ -137,32 +141,36 @@ fn method<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Method, D::Error
     let text = String::deserialize(deserializer)?;
     let known = [Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
     let method = known.into_iter().find(|method| method.as_str() == text);
-    method.ok_or_else(|| de::Error::custom("a write is a POST, PUT, PATCH or DELETE"))
+    method.ok_or_else(|| de::Error::custom("the method must be POST, PUT, PATCH or DELETE"))
 }
 
-/// Why a description can't be used.
+/// An error in a routes file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RoutesError {
-    /// It can't be read; says where.
+    /// The YAML could not be parsed. The message includes the location.
     #[error("{0}")]
     Yaml(String),
-    /// There is nothing to play with.
-    #[error("`writes` is empty: name at least one guarded write")]
+    /// No writes are configured.
+    #[error("`writes` is empty; add at least one guarded write")]
     NoWrites,
-    /// Two writes could not be told apart in the report.
-    #[error("two of `writes` are called {0:?}")]
+    /// Two writes have the same name.
+    #[error("duplicate name {0:?} in `writes`; give each write a unique name")]
     SameName(String),
-    /// Nobody could see whose write is there.
+    /// The first write has no placeholder, so its edits are indistinguishable.
     #[error(
-        "the first of `writes` needs `{{value}}` or `{{number}}` in its body, so that what it wrote can be told"
+        "the first entry of `writes` needs `{{value}}` or `{{number}}` in its body to distinguish \
+         its edits"
     )]
     NothingVaries,
-    /// A resource that no grant can name.
-    #[error("`resource` is no resource id: {0}")]
+    /// The resource ID is invalid.
+    #[error("`resource` is not a valid resource ID: {0}")]
     Resource(String),
-    /// A path without its slash, or with a placeholder that nobody knows.
-    #[error("{0:?} is no path: it begins with `/`, and `{{id}}` is all that is replaced in it")]
+    /// A path lacks the leading slash, or contains a space or an unknown placeholder.
+    #[error(
+        "invalid path {0:?}: must start with `/` and contain no spaces and no placeholder other than \
+         `{{id}}`"
+    )]
     Path(String),
 }
 
@@ -198,7 +206,7 @@ impl Routes {
         resource.map(drop).map_err(|error| RoutesError::Resource(error.to_string()))
     }
 
-    /// Whether each scene has a resource of its own.
+    /// Returns whether each scenario uses a separate resource.
     #[must_use]
     pub fn has_own_resources(&self) -> bool {
         self.resource.contains(ID)
@@ -206,7 +214,7 @@ impl Routes {
 }
 
 impl Write {
-    /// Whether two writes of it can be told apart.
+    /// Returns whether the body has a placeholder that makes each write unique.
     #[must_use]
     pub fn varies(&self) -> bool {
         let body = self.body.as_ref().map(Value::to_string).unwrap_or_default();
@@ -214,15 +222,15 @@ impl Write {
     }
 }
 
-/// What a write of its own puts in: a text and a number that occur nowhere else.
+/// A unique value that identifies one edit, rendered as a string or a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Mark(pub(crate) u32);
+pub(crate) struct EditMarker(pub(crate) u32);
 
-impl Mark {
-    /// Whether what was read has it in it.
+impl EditMarker {
+    /// Returns whether `body` contains this marker.
     pub(crate) fn is_in(self, body: &Value) -> bool {
         match body {
-            // Six digits that no other edit and no id has.
+            // No other edit or ID contains these six digits.
             Value::String(text) => text.contains(&self.0.to_string()),
             Value::Number(number) => number.as_u64() == Some(self.0.into()),
             Value::Array(items) => items.iter().any(|item| self.is_in(item)),
@@ -232,28 +240,28 @@ impl Mark {
     }
 }
 
-impl fmt::Display for Mark {
+impl fmt::Display for EditMarker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "edit-{}", self.0)
     }
 }
 
-/// A path, a resource or a text with its `{id}`.
-pub(crate) fn named(template: &str, id: &str) -> String {
+/// Substitutes `{id}` in a template.
+pub(crate) fn substitute_id(template: &str, id: &str) -> String {
     template.replace(ID, id)
 }
 
-/// A body with everything put in that is new.
-pub(crate) fn filled(template: &Value, id: &str, mark: Mark) -> Value {
+/// Substitutes all placeholders in a body.
+pub(crate) fn render_body(template: &Value, id: &str, mark: EditMarker) -> Value {
     match template {
         Value::String(text) if text == NUMBER => mark.0.into(),
         Value::String(text) => {
-            let text = named(text, id).replace(VALUE, &mark.to_string());
+            let text = substitute_id(text, id).replace(VALUE, &mark.to_string());
             text.replace(NUMBER, &mark.0.to_string()).into()
         }
-        Value::Array(items) => items.iter().map(|item| filled(item, id, mark)).collect(),
+        Value::Array(items) => items.iter().map(|item| render_body(item, id, mark)).collect(),
         Value::Object(members) => {
-            let filled = members.iter().map(|(name, item)| (name.clone(), filled(item, id, mark)));
+            let filled = members.iter().map(|(name, item)| (name.clone(), render_body(item, id, mark)));
             Value::Object(filled.collect())
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => template.clone(),
@@ -274,7 +282,7 @@ writes:
 ";
 
     #[test]
-    fn a_description_is_read_with_its_defaults() {
+    fn parses_routes_with_defaults() {
         let routes: Routes = GOOD.parse().unwrap();
         assert!(routes.has_own_resources());
         assert_eq!(routes.read.version, VersionAt::Body("/version".into()));
@@ -284,7 +292,7 @@ writes:
     }
 
     #[test]
-    fn what_could_not_be_played_is_refused_with_the_reason() {
+    fn rejects_invalid_routes_with_a_reason() {
         for (from, to, part) in [
             ("writes:", "write:", "write"),
             ("resource: release/{id}", "resource: release//{id}", "`resource`"),
@@ -301,11 +309,14 @@ writes:
     }
 
     #[test]
-    fn what_a_write_put_in_is_found_again() {
+    fn finds_the_marker_in_a_rendered_body() {
         let template = json!({"of": "{id}", "note": "by {value}", "amount": "{number}", "list": [1, null]});
-        let body = filled(&template, "x7", Mark(471_100));
+        let body = render_body(&template, "x7", EditMarker(471_100));
         assert_eq!(body, json!({"of": "x7", "note": "by edit-471100", "amount": 471_100, "list": [1, null]}));
-        assert!(Mark(471_100).is_in(&body) && !Mark(471_101).is_in(&body));
-        assert!(Mark(471_100).is_in(&json!([{"amount": 471_100}])) && !Mark(471_100).is_in(&json!(null)));
+        assert!(EditMarker(471_100).is_in(&body) && !EditMarker(471_101).is_in(&body));
+        assert!(
+            EditMarker(471_100).is_in(&json!([{"amount": 471_100}]))
+                && !EditMarker(471_100).is_in(&json!(null))
+        );
     }
 }

@@ -1,70 +1,70 @@
-//! Requests and answers as a report shows them: without any credential.
-use crate::wire::Answer;
+//! Requests and responses as shown in reports, without credentials.
+use crate::wire::TargetResponse;
 use ringfence_protocol::REPLAYED_HEADER;
 use serde::Serialize;
 use serde_json::Value;
 use std::fmt;
 
-/// The most characters of a body in a line.
-const SHOWN_CHARS: usize = 120;
+/// Maximum number of body characters displayed.
+const MAX_DISPLAY_CHARS: usize = 120;
 
-/// One request and what came of it.
+/// A recorded request and its response.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
-pub struct Shown {
-    /// Who sent it.
+pub struct RecordedExchange {
+    /// The sender's name.
     pub who: &'static str,
-    /// Its method.
+    /// The HTTP method.
     pub method: String,
-    /// Its path.
+    /// The request path.
     pub path: String,
-    /// The fence of the grant that it was sent under, and its scope where that is another one.
+    /// The grant's fence, and its scope if that differs from the resource under test.
     pub grant: Option<String>,
-    /// Whether it came with an approval.
+    /// Whether the request carried an approval.
     pub approved: bool,
-    /// The beginning of its `Idempotency-Key`.
+    /// A prefix of the `Idempotency-Key`.
     pub key: Option<String>,
-    /// The version that it expects, as it was sent.
+    /// The version precondition, as sent.
     pub expects: Option<String>,
-    /// Its body.
+    /// The request body.
     pub body: Option<Value>,
-    /// What the service answered.
-    pub answer: ShownAnswer,
-    /// How often the same was sent and answered in a row.
+    /// The response.
+    pub answer: RecordedResponse,
+    /// The number of consecutive identical exchanges.
     pub times: u32,
 }
 
-/// What came of a request.
+/// The recorded result of a request.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum ShownAnswer {
-    /// It was answered.
+pub enum RecordedResponse {
+    /// The service responded.
     Answered {
-        /// The status.
+        /// The HTTP status.
         status: u16,
-        /// The code of a problem.
+        /// The error code, if any.
         error: Option<String>,
         /// The `ETag`.
         etag: Option<String>,
-        /// Whether it says that it repeats an earlier outcome.
+        /// Whether the response was marked as replayed.
         replayed: bool,
-        /// Whether the answer was kept from the one who asked.
+        /// Whether the scenario treated the response as lost.
         lost: bool,
     },
-    /// The connection was closed as soon as it was sent.
+    /// The kit closed the connection immediately after sending.
     CutOff,
-    /// There was no answer.
+    /// No response was received.
     None {
-        /// What there was instead.
+        /// The transport error.
         reason: String,
     },
 }
 
-impl Shown {
+impl RecordedExchange {
     pub(crate) fn new(who: &'static str, method: &str, path: &str) -> Self {
         let (method, path) = (method.to_owned(), path.to_owned());
-        let answer = ShownAnswer::CutOff;
+        let answer = RecordedResponse::CutOff;
         Self {
             who,
             method,
@@ -80,8 +80,8 @@ impl Shown {
     }
 }
 
-impl ShownAnswer {
-    pub(crate) fn of(answer: &Answer, lost: bool) -> Self {
+impl RecordedResponse {
+    pub(crate) fn of(answer: &TargetResponse, lost: bool) -> Self {
         Self::Answered {
             status: answer.status,
             error: answer.body["error"].as_str().map(str::to_owned),
@@ -92,12 +92,12 @@ impl ShownAnswer {
     }
 }
 
-impl fmt::Display for Shown {
+impl fmt::Display for RecordedExchange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {} {}", self.who, self.method, self.path)?;
         if let Some(body) = &self.body {
             let text = body.to_string();
-            let shown: String = text.chars().take(SHOWN_CHARS).collect();
+            let shown: String = text.chars().take(MAX_DISPLAY_CHARS).collect();
             write!(f, " {shown}{}", if shown.len() < text.len() { "…" } else { "" })?;
         }
         let under = self.grant.as_ref().map(|grant| format!("grant: {grant}"));
@@ -112,7 +112,7 @@ impl fmt::Display for Shown {
     }
 }
 
-impl fmt::Display for ShownAnswer {
+impl fmt::Display for RecordedResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Answered { status, error, etag, replayed, lost } => {
@@ -120,10 +120,10 @@ impl fmt::Display for ShownAnswer {
                 error.iter().try_for_each(|error| write!(f, " {error}"))?;
                 etag.iter().try_for_each(|etag| write!(f, " ETag: {etag}"))?;
                 f.write_str(if *replayed { " (replayed)" } else { "" })?;
-                f.write_str(if *lost { ", but the answer is lost on the way" } else { "" })
+                f.write_str(if *lost { ", response lost in transit" } else { "" })
             }
-            Self::CutOff => f.write_str("the connection is cut as soon as it is sent"),
-            Self::None { reason } => write!(f, "no answer: {reason}"),
+            Self::CutOff => f.write_str("connection closed immediately after sending"),
+            Self::None { reason } => write!(f, "no response: {reason}"),
         }
     }
 }

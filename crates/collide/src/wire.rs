@@ -1,4 +1,4 @@
-//! One connection a request: sent at once with others, answered, cut off, or never answered.
+//! HTTP transport with one connection per request, for concurrent sends and deliberate disconnects.
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use http::{HeaderMap, HeaderValue, Request, Uri, header::HOST};
@@ -12,12 +12,12 @@ use tower::ServiceExt;
 
 type Connection = hyper_rustls::MaybeHttpsStream<TokioIo<TcpStream>>;
 
-/// How long a service may take to answer one request.
-const LIMIT: Duration = Duration::from_secs(30);
-/// The most bytes of an answer's body.
-const MOST: usize = 4 << 20;
+/// Timeout for one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum size of a response body, in bytes.
+const MAX_BODY_BYTES: usize = 4 << 20;
 
-/// Where the service is.
+/// The address and connection settings of the service under test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     authority: String,
@@ -27,11 +27,9 @@ pub struct Target {
     headers: HeaderMap,
 }
 
-/// Why a text is no target's address.
+/// An invalid target URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{0:?} is no target's address: write `http(s)://host:port`, with a path before all others if there is one"
-)]
+#[error("invalid target URL {0:?}: expected `http(s)://host:port` with an optional path prefix")]
 pub struct TargetError(String);
 
 impl FromStr for Target {
@@ -61,24 +59,23 @@ impl fmt::Display for Target {
     }
 }
 
-/// What the service answered.
+/// A response from the service.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Answer {
+pub(crate) struct TargetResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
-    /// `null` where it is no JSON.
+    /// The parsed body, or `null` if it is not JSON.
     pub(crate) body: Value,
 }
 
-impl Answer {
+impl TargetResponse {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 }
 
 impl Target {
-    /// Sends these headers with every request: what the service asks for beside ringfence's, such as `Authorization`.
-    /// They are never shown.
+    /// Sets headers to send with every request, such as `Authorization`. They never appear in reports.
     #[must_use]
     pub fn with_headers(mut self, headers: HeaderMap) -> Self {
         self.headers = headers;
@@ -92,42 +89,47 @@ impl Target {
         self
     }
 
-    /// Sends a request and gives the answer.
-    pub(crate) async fn exchange(&self, request: Request<Bytes>) -> io::Result<Answer> {
-        let mut answers = self.exchange_at_once(vec![request]).await;
+    /// Sends a request and returns the response.
+    pub(crate) async fn exchange(&self, request: Request<Bytes>) -> io::Result<TargetResponse> {
+        let mut answers = self.exchange_concurrently(vec![request]).await;
         answers.pop().unwrap_or_else(|| Err(io::ErrorKind::NotConnected.into()))
     }
 
-    /// Opens a connection for each request first, so that they arrive as close together as can be.
-    pub(crate) async fn exchange_at_once(&self, requests: Vec<Request<Bytes>>) -> Vec<io::Result<Answer>> {
+    /// Sends requests concurrently. Opens all connections first, so that the requests arrive close together.
+    pub(crate) async fn exchange_concurrently(
+        &self,
+        requests: Vec<Request<Bytes>>,
+    ) -> Vec<io::Result<TargetResponse>> {
         let connections = join_all(requests.iter().map(|_| self.connect())).await;
         let exchanges = connections.into_iter().zip(requests).map(async |(connection, request)| {
-            let exchange = answered(connection?, self.addressed(request));
-            timeout(LIMIT, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+            let exchange = round_trip(connection?, self.addressed(request));
+            timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         });
         join_all(exchanges).await
     }
 
-    /// Sends a request and closes the connection before a byte of the answer can be read.
-    pub(crate) async fn cut_off(&self, request: Request<Bytes>) -> io::Result<()> {
+    /// Sends a request and closes the connection, discarding any response.
+    pub(crate) async fn send_and_disconnect(&self, request: Request<Bytes>) -> io::Result<()> {
         let mut connection = TokioIo::new(self.connect().await?);
-        connection.write_all(&as_sent(&self.addressed(request))).await?;
+        connection.write_all(&encode_request(&self.addressed(request))).await?;
         connection.flush().await?;
         if self.is_https {
             // Closing with unread session tickets would reset the connection, and could discard the request.
             connection.shutdown().await?;
-            timeout(LIMIT, tokio::io::copy(&mut connection, &mut tokio::io::sink())).await.ok();
+            timeout(REQUEST_TIMEOUT, tokio::io::copy(&mut connection, &mut tokio::io::sink())).await.ok();
         }
         Ok(())
     }
 
     async fn connect(&self) -> io::Result<Connection> {
         let uri: Uri = self.to_string().parse().map_err(io::Error::other)?;
-        timeout(LIMIT, crate::tls::connector(self.ca_pem.as_deref())?.oneshot(uri)).await?.map_err(|error| {
-            let cause = error.source().unwrap_or(&*error);
-            let hint = if self.is_https { "; for a private CA, use --target-ca-file" } else { "" };
-            io::Error::other(format!("failed to connect to {self}: {cause}{hint}"))
-        })
+        timeout(REQUEST_TIMEOUT, crate::tls::connector(self.ca_pem.as_deref())?.oneshot(uri)).await?.map_err(
+            |error| {
+                let cause = error.source().unwrap_or(&*error);
+                let hint = if self.is_https { "; for a private CA, use --target-ca-file" } else { "" };
+                io::Error::other(format!("failed to connect to {self}: {cause}{hint}"))
+            },
+        )
     }
 
     fn addressed(&self, mut request: Request<Bytes>) -> Request<Bytes> {
@@ -142,21 +144,21 @@ impl Target {
     }
 }
 
-async fn answered(connection: Connection, request: Request<Bytes>) -> io::Result<Answer> {
+async fn round_trip(connection: Connection, request: Request<Bytes>) -> io::Result<TargetResponse> {
     let (mut sender, connection) = http1::handshake(connection).await.map_err(io::Error::other)?;
     let exchange = async move {
         let response = sender.send_request(request.map(Full::new)).await.map_err(io::Error::other)?;
         let (head, body) = response.into_parts();
-        let body = Limited::new(body, MOST).collect().await.map_err(io::Error::other)?.to_bytes();
+        let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(io::Error::other)?.to_bytes();
         let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
-        Ok(Answer { status: head.status.as_u16(), headers: head.headers, body })
+        Ok(TargetResponse { status: head.status.as_u16(), headers: head.headers, body })
     };
-    // The connection does the work, and ends with its sender. What breaks it, breaks the exchange too.
+    // The connection future drives I/O until the sender is dropped. Its errors also fail the exchange.
     join(exchange, connection).await.0
 }
 
-/// HTTP/1.1 as it travels (RFC 9112), for a connection that no answer is read from.
-fn as_sent(request: &Request<Bytes>) -> Vec<u8> {
+/// Encodes a request as HTTP/1.1 (RFC 9112), for sending without reading the response.
+fn encode_request(request: &Request<Bytes>) -> Vec<u8> {
     let mut bytes = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri()).into_bytes();
     for (name, value) in request.headers() {
         bytes.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
@@ -171,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_a_host_a_port_and_perhaps_a_path() {
+    fn parses_host_port_and_optional_path() {
         let target = |text: &str| text.parse::<Target>().map(|target| target.to_string()).ok();
         assert_eq!(target("http://127.0.0.1:8080").as_deref(), Some("http://127.0.0.1:8080"));
         assert_eq!(target("http://svc/api/").as_deref(), Some("http://svc:80/api"));
@@ -189,9 +191,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_was_sent_whole() {
+    fn encodes_the_complete_request_before_disconnecting() {
         let request = Request::put("/a").header("If-Match", "\"1\"").body(Bytes::from_static(b"{}"));
-        let sent = String::from_utf8(as_sent(&request.unwrap())).unwrap();
+        let sent = String::from_utf8(encode_request(&request.unwrap())).unwrap();
         assert_eq!(sent, "PUT /a HTTP/1.1\r\nif-match: \"1\"\r\ncontent-length: 2\r\n\r\n{}");
     }
 }

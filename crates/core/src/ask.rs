@@ -1,65 +1,65 @@
-//! Who asks, and whether a request was asked before.
+//! Request authentication, run ownership checks and idempotent replay.
 use crate::{
-    command::{Actor, Operation, RequestKey},
+    command::{Actor, RequestKey, RequestKind},
     digest::{Digest, KeyId},
     limits,
-    outcome::{Done, Refusal, Reply, Thing},
-    permission::{Caller, Right},
-    records::{Due, Made, Owner, RequestRecord, RunRecord},
+    outcome::{ObjectKind, Refusal, Reply, Success},
+    permission::{Caller, Permission},
+    records::{Owner, RecordedResult, RequestRecord, RunRecord, Timer},
     state::State,
 };
 use alloc::{format, string::ToString};
 use core::cell::OnceCell;
 use ringfence_protocol::{Principal, RunId, Tenant, Timestamp, body::RunState};
 
-/// Who asks: what the credential stands for.
+/// The authenticated caller of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subject {
-    /// The kind of caller, for rights.
+    /// The kind of caller, which determines its permissions.
     pub caller: Caller,
     /// The tenant; `None` for the operator.
     pub tenant: Option<Tenant>,
-    /// The principal: of a run, the one that created it; `None` for the operator.
+    /// The principal. For a run, this is its creator; `None` for the operator.
     pub principal: Option<Principal>,
-    /// The run, where it is one.
+    /// The run ID, if the caller is a run.
     pub run: Option<RunId>,
 }
 
 impl Subject {
-    /// Refuses who has not this right.
+    /// Checks that the caller has a permission.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
-    pub fn need(&self, right: Right) -> Result<(), Refusal> {
-        if right.is_of(self.caller) {
+    pub fn require_permission(&self, right: Permission) -> Result<(), Refusal> {
+        if right.is_granted_to(self.caller) {
             return Ok(());
         }
         Err(Refusal::Forbidden(right.denial(self.caller)))
     }
 
-    /// The tenant of a caller that has one.
+    /// Returns the caller's tenant. Fails for the operator, which has none.
     pub(crate) fn tenant(&self) -> Result<&Tenant, Refusal> {
-        self.tenant
-            .as_ref()
-            .ok_or_else(|| Refusal::Forbidden("the operator belongs to no tenant".to_string()))
+        self.tenant.as_ref().ok_or_else(|| {
+            Refusal::Forbidden("the operator token has no tenant; use a tenant's token".to_string())
+        })
     }
 }
 
-/// A request that is being judged.
-pub(crate) struct Ask {
+/// The caller, wall time and idempotency key of the request being applied.
+pub(crate) struct RequestContext {
     pub(crate) subject: Subject,
     pub(crate) wall: Timestamp,
     pub(crate) key: Option<RequestKey>,
-    /// The key's hash, once somebody has asked for it: it takes as long as much of the rest.
+    /// Cached hash of the key. Hashing is a large part of the cost of a request.
     key_id: OnceCell<KeyId>,
 }
 
-impl Ask {
+impl RequestContext {
     pub(crate) const fn new(subject: Subject, wall: Timestamp, key: Option<RequestKey>) -> Self {
         Self { subject, wall, key, key_id: OnceCell::new() }
     }
 
-    /// The request's key, of the one owner that it has throughout.
+    /// Returns the idempotency key and its hash. Every call must pass the same `owner`.
     fn key_of(&self, owner: &Owner) -> Option<(KeyId, &RequestKey)> {
         let key = self.key.as_ref()?;
         let id = *self.key_id.get_or_init(|| KeyId::new(owner, &key.key));
@@ -68,31 +68,31 @@ impl Ask {
     }
 }
 
-impl Operation {
-    /// The right that it needs.
+impl RequestKind {
+    /// Returns the permission that this request requires.
     #[must_use]
-    pub const fn right(&self) -> Right {
+    pub const fn required_permission(&self) -> Permission {
         match self {
-            Self::CreateRun { .. } => Right::CreateRun,
-            Self::EndRun { revoke: false, .. } => Right::EndRun,
-            Self::EndRun { revoke: true, .. } => Right::RevokeRun,
-            Self::Acquire { break_glass: Some(_), .. } => Right::BreakGlass,
+            Self::CreateRun { .. } => Permission::CreateRun,
+            Self::EndRun { revoke: false, .. } => Permission::EndRun,
+            Self::EndRun { revoke: true, .. } => Permission::RevokeRun,
+            Self::Acquire { break_glass: Some(_), .. } => Permission::BreakGlass,
             Self::Acquire { break_glass: None, .. }
             | Self::Renew { .. }
             | Self::RenewMany { .. }
             | Self::Heartbeat { .. }
             | Self::Release { .. }
-            | Self::Cancel { .. } => Right::HoldLease,
-            Self::RevokeLease { .. } => Right::RevokeLease,
-            Self::CreateToken { .. } | Self::RevokeToken { .. } => Right::ManageTokens,
-            Self::Intent(intent) => intent.right(),
-            Self::Receipt(_) => Right::AddReceipt,
+            | Self::Cancel { .. } => Permission::HoldLease,
+            Self::RevokeLease { .. } => Permission::RevokeLease,
+            Self::CreateToken { .. } | Self::RevokeToken { .. } => Permission::ManageTokens,
+            Self::Intent(intent) => intent.required_permission(),
+            Self::Receipt(_) => Permission::AddReceipt,
         }
     }
 }
 
 impl State {
-    /// Judges a credential: first of all, before the run or the lease that the request is about.
+    /// Authenticates a credential. This precedes any check of the run or lease that the request names.
     ///
     /// # Errors
     /// [`Refusal::Unauthenticated`], [`Refusal::CredentialRevoked`], [`Refusal::CredentialExpired`], or
@@ -132,12 +132,12 @@ impl State {
         }
     }
 
-    /// A run that the subject may act for: its own, one that its principal created, or, for an admin, any of the
-    /// tenant. What another tenant has isn't there.
-    pub(crate) fn run_of(&self, subject: &Subject, run: RunId) -> Result<&RunRecord, Refusal> {
+    /// Returns a run that the subject may act for: itself, a run its principal created or, for an admin, any
+    /// run of the tenant. Runs of other tenants are reported as not found.
+    pub(crate) fn accessible_run(&self, subject: &Subject, run: RunId) -> Result<&RunRecord, Refusal> {
         let tenant = subject.tenant()?;
         let record = self.runs.get(&run).filter(|record| record.tenant == *tenant);
-        let record = record.ok_or(Refusal::NotFound(Thing::Run))?;
+        let record = record.ok_or(Refusal::NotFound(ObjectKind::Run))?;
         let may = match subject.caller {
             Caller::Run => subject.run == Some(run),
             Caller::Role(ringfence_protocol::Role::Admin) => true,
@@ -146,79 +146,91 @@ impl State {
         if may {
             Ok(record)
         } else {
-            Err(Refusal::Forbidden(format!("{run} is not yours: {}", who_may(subject))))
+            Err(Refusal::Forbidden(format!("cannot access {run}: {}", ownership_hint(subject))))
         }
     }
 
-    /// A run that the subject holds leases for: its own, or one that its principal created. An admin is no exception:
-    /// what it takes in an emergency is a run of its own, and others' leases it takes back, but never gives back.
-    pub(crate) fn run_held_by(&self, subject: &Subject, run: RunId) -> Result<&RunRecord, Refusal> {
-        let record = self.run_of(subject, run)?;
+    /// Returns a run that the subject may hold leases for: itself or a run its principal created.
+    ///
+    /// Admins are not exempt. They break glass with a run of their own, and can revoke but not release other
+    /// runs' leases.
+    pub(crate) fn owned_run(&self, subject: &Subject, run: RunId) -> Result<&RunRecord, Refusal> {
+        let record = self.accessible_run(subject, run)?;
         if subject.run.is_some() || subject.principal.as_ref() == Some(&record.created_by) {
             return Ok(record);
         }
-        Err(Refusal::Forbidden(format!("{run} is not yours: leases are held for runs that one created")))
+        Err(Refusal::Forbidden(format!(
+            "cannot manage the leases of {run}; use the run's credential or its creator's token"
+        )))
     }
 
-    /// The first outcome of a request that was made before under the same key, as it is now.
+    /// Replays an earlier request with the same idempotency key, returning the current state of its result.
     ///
-    /// Only a success takes a key, so a refused request is judged anew. One that waits goes on where it was.
-    pub(crate) fn replay(&mut self, ask: &Ask, owner: &Owner) -> Result<Option<Done>, Refusal> {
+    /// Only successful requests record their key, so a rejected request is evaluated again. A waiter keeps
+    /// its queue position.
+    pub(crate) fn replay(&mut self, ask: &RequestContext, owner: &Owner) -> Result<Option<Success>, Refusal> {
         let Some((id, key)) = ask.key_of(owner) else { return Ok(None) };
         let Some(record) = self.keys.get(&id) else {
             if self.intents.has_key(owner, &key.key) {
                 return Err(Refusal::FingerprintConflict);
             }
-            return self.refuse_key_beyond_room(ask).map(|()| None);
+            return self.check_key_capacity(ask).map(|()| None);
         };
         let made = record.made;
-        // Nobody knows what was to come with a key that was canceled before it arrived.
-        if made != Made::Canceled && record.meaning != Digest::half_of(&key.fingerprint) {
+        // A key that was canceled before its request arrived has no fingerprint.
+        if made != RecordedResult::Canceled && record.meaning != Digest::from_hash(&key.fingerprint) {
             return Err(Refusal::FingerprintConflict);
         }
         let reply = match made {
-            Made::Run(run) => self.run_reply(run).ok_or(Refusal::NotFound(Thing::Run))?,
-            Made::Canceled => return Err(Refusal::Canceled),
-            Made::Lease(lease) if self.waiters.contains_key(&lease) => {
-                self.stay(lease, self.log_ms);
-                self.waiting_reply(lease, ask.wall).ok_or(Refusal::NotFound(Thing::Lease))?
+            RecordedResult::Run(run) => self.run_reply(run).ok_or(Refusal::NotFound(ObjectKind::Run))?,
+            RecordedResult::Canceled => return Err(Refusal::Canceled),
+            RecordedResult::Lease(lease) if self.waiters.contains_key(&lease) => {
+                self.keep_waiter_alive(lease, self.log_ms);
+                self.waiting_reply(lease, ask.wall).ok_or(Refusal::NotFound(ObjectKind::Lease))?
             }
-            Made::Lease(lease) => {
-                let record = self.leases.get(&lease).ok_or(Refusal::NotFound(Thing::Lease))?;
+            RecordedResult::Lease(lease) => {
+                let record = self.leases.get(&lease).ok_or(Refusal::NotFound(ObjectKind::Lease))?;
                 if let Some(end) = record.end() {
                     return Err(Refusal::LeaseEnded { lease, reason: end.reason });
                 }
-                self.lease_reply(lease, ask.wall).ok_or(Refusal::NotFound(Thing::Lease))?
+                self.lease_reply(lease, ask.wall).ok_or(Refusal::NotFound(ObjectKind::Lease))?
             }
-            Made::LeaseOver(lease, reason) => return Err(Refusal::LeaseEnded { lease, reason }),
-            Made::Token(token) => self.token_reply(token).ok_or(Refusal::NotFound(Thing::Token))?,
-            Made::Operation(_) | Made::Approval(_) => self.made_reply(ask, made)?,
+            RecordedResult::LeaseOver(lease, reason) => return Err(Refusal::LeaseEnded { lease, reason }),
+            RecordedResult::Token(token) => {
+                self.token_reply(token).ok_or(Refusal::NotFound(ObjectKind::Token))?
+            }
+            RecordedResult::Operation(_) | RecordedResult::Approval(_) => self.recorded_reply(ask, made)?,
         };
-        Ok(Some(Done { reply, replayed: true }))
+        Ok(Some(Success { reply, replayed: true }))
     }
 
-    /// Notes what a key was used for. A lease's key is forgotten some time after the lease has ended, any other after
-    /// a day.
-    pub(crate) fn note(&mut self, ask: &Ask, owner: &Owner, made: Made) -> Option<KeyId> {
+    /// Records the result for an idempotency key. A lease's key is evicted some time after the lease ends,
+    /// and any other key after one day.
+    pub(crate) fn record_key(
+        &mut self,
+        ask: &RequestContext,
+        owner: &Owner,
+        made: RecordedResult,
+    ) -> Option<KeyId> {
         let (id, key) = ask.key_of(owner)?;
         let tenant = ask.subject.tenant.clone();
-        self.put_key(id, RequestRecord { tenant, meaning: Digest::half_of(&key.fingerprint), made });
-        if !matches!(made, Made::Lease(_)) {
-            let at = self.log_ms.saturating_add(limits::REMEMBER_MS);
-            self.deadlines.insert((at, Due::ForgetKey(id)));
+        self.put_key(id, RequestRecord { tenant, meaning: Digest::from_hash(&key.fingerprint), made });
+        if !matches!(made, RecordedResult::Lease(_)) {
+            let at = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
+            self.deadlines.insert((at, Timer::ForgetKey(id)));
         }
         Some(id)
     }
 }
 
-fn who_may(subject: &Subject) -> &'static str {
+fn ownership_hint(subject: &Subject) -> &'static str {
     match subject.caller {
-        Caller::Run => "a run acts for itself only",
-        Caller::Role(_) => "an orchestrator acts for the runs that it created",
+        Caller::Run => "a run credential can only act for its own run",
+        Caller::Role(_) => "an orchestrator can only act for runs that it created",
     }
 }
 
-/// Whose keys a request of the subject has, where they aren't a run's.
+/// Returns the owner of the subject's idempotency keys, for requests whose keys do not belong to a run.
 pub(crate) fn owner_of(subject: &Subject) -> Owner {
     match (&subject.tenant, &subject.principal) {
         (Some(tenant), Some(principal)) => Owner::Principal(tenant.clone(), principal.clone()),
@@ -226,6 +238,6 @@ pub(crate) fn owner_of(subject: &Subject) -> Owner {
     }
 }
 
-pub(crate) const fn done(reply: Reply) -> Done {
-    Done { reply, replayed: false }
+pub(crate) const fn done(reply: Reply) -> Success {
+    Success { reply, replayed: false }
 }

@@ -1,12 +1,14 @@
-//! Cancelling by key: whoever lost the answer to an acquire, or gave up waiting for it, makes sure that nothing comes
-//! of it, whether it has arrived or not.
+//! Cancellation of an acquire request by idempotency key.
+//!
+//! A client that lost the response or stopped waiting can ensure that it holds no lease, whether or not the
+//! request has arrived.
 use crate::{
-    ask::{Ask, done},
+    ask::{RequestContext, done},
     digest::KeyId,
     leases::effective_run,
-    outcome::{Done, Refusal, Reply, WaitEnd},
-    records::{Made, Owner},
-    state::{State, Turn},
+    outcome::{Refusal, Reply, Success, WaitEnd},
+    records::{Owner, RecordedResult},
+    state::{ApplyContext, State},
 };
 use alloc::string::ToString;
 use ringfence_protocol::{LeaseId, RunId, body::Cancellation, problem::EndReason};
@@ -14,31 +16,40 @@ use ringfence_protocol::{LeaseId, RunId, body::Cancellation, problem::EndReason}
 impl State {
     pub(crate) fn cancel(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         run: Option<RunId>,
         key: &str,
-        turn: &mut Turn,
-    ) -> Result<Done, Refusal> {
+        turn: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
         let run = effective_run(ask, run)?;
-        self.run_held_by(&ask.subject, run)?;
+        self.owned_run(&ask.subject, run)?;
         let id = KeyId::new(&Owner::Run(run), key);
         let found = match self.keys.get(&id).map(|request| request.made) {
             None => {
-                self.refuse_key_beyond_room(ask)?;
-                self.bury_key(id, ask.subject.tenant.clone());
+                self.check_key_capacity(ask)?;
+                self.tombstone_key(id, ask.subject.tenant.clone());
                 (Cancellation::Prevented, None)
             }
-            Some(Made::Canceled) => (Cancellation::Prevented, None),
-            Some(Made::Lease(lease)) => (self.give_up(lease, turn), Some(lease)),
-            Some(Made::LeaseOver(lease, _)) => (Cancellation::Over, Some(lease)),
-            Some(Made::Run(_) | Made::Token(_) | Made::Operation(_) | Made::Approval(_)) => {
-                return Err(Refusal::InvalidTransition("no lease was asked for under this key".to_string()));
+            Some(RecordedResult::Canceled) => (Cancellation::Prevented, None),
+            Some(RecordedResult::Lease(lease)) => (self.cancel_lease(lease, turn), Some(lease)),
+            Some(RecordedResult::LeaseOver(lease, _)) => (Cancellation::Over, Some(lease)),
+            Some(
+                RecordedResult::Run(_)
+                | RecordedResult::Token(_)
+                | RecordedResult::Operation(_)
+                | RecordedResult::Approval(_),
+            ) => {
+                return Err(Refusal::InvalidTransition(
+                    "this idempotency key does not belong to an acquire request; pass the key of the \
+                     acquire request to cancel"
+                        .to_string(),
+                ));
             }
         };
         Ok(done(Reply::Cancelled(found.0, found.1)))
     }
 
-    fn give_up(&mut self, lease: LeaseId, turn: &mut Turn) -> Cancellation {
+    fn cancel_lease(&mut self, lease: LeaseId, turn: &mut ApplyContext) -> Cancellation {
         if self.waiters.contains_key(&lease) {
             self.leave_queue(lease, WaitEnd::Canceled, turn);
             Cancellation::LeftQueue

@@ -23,28 +23,28 @@ const STATE_VERSION: u8 = 15;
 /// Version 15 followed by the extension fields. Written only if one of them is set.
 const EXTENDED_STATE_VERSION: u8 = 16;
 
-/// Why bytes are no command or state.
+/// An error decoding a command or state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DecodeError {
-    /// Nothing there.
+    /// The input is empty.
     Empty,
-    /// Written by another version.
+    /// The format version is not supported.
     UnknownVersion {
         /// The version that was found.
         found: u8,
-        /// The version that is known.
+        /// The version that this build supports.
         known: u8,
     },
-    /// Of this version, but not readable.
+    /// The version is supported, but the data is malformed.
     Malformed(postcard::Error),
-    /// A state that goes by rules which this build does not know.
+    /// The state has a feature level that this build does not support.
     UnknownLevel {
-        /// Its feature level.
+        /// The state's feature level.
         found: u32,
-        /// The highest that is known.
+        /// The highest supported level.
         known: u32,
     },
-    /// Readable, with more behind it.
+    /// The input has this many trailing bytes.
     Trailing(usize),
     /// The state has an extension field with this tag, which this build does not know.
     UnknownField(u32),
@@ -53,30 +53,37 @@ pub enum DecodeError {
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Empty => f.write_str("there is nothing"),
+            Self::Empty => f.write_str("the data is empty"),
             Self::UnknownVersion { found, known } => {
-                write!(f, "it has format {found}, this version knows {known}: run the version that wrote it")
+                write!(
+                    f,
+                    "the data has format {found}, but this build supports format {known}; run the \
+                     version that wrote it"
+                )
             }
             Self::UnknownLevel { found, known } => {
-                write!(f, "it has feature level {found}, this build knows {known}: run a newer build")
+                write!(
+                    f,
+                    "the state has feature level {found}, but this build supports up to {known}; \
+                     upgrade ringfence"
+                )
             }
-            Self::Malformed(error) => write!(f, "it can't be read: {error}"),
+            Self::Malformed(error) => write!(f, "malformed data: {error}"),
             Self::UnknownField(tag) => {
                 write!(f, "state field {tag} is unknown to this build; upgrade ringfence")
             }
-            Self::Trailing(bytes) => write!(f, "{bytes} bytes are left over"),
+            Self::Trailing(bytes) => write!(f, "the data has {bytes} trailing bytes"),
         }
     }
 }
 
 impl core::error::Error for DecodeError {}
 
-/// Most commands have fewer bytes.
-const USUAL: usize = 512;
+/// Stack buffer size in bytes, large enough for most commands.
+const STACK_BUFFER_BYTES: usize = 512;
 
 fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
-    postcard::to_extend(value, Vec::from([version]))
-        .expect("postcard writes maps, sets and numbers into memory")
+    postcard::to_extend(value, Vec::from([version])).expect("encoding to memory cannot fail")
 }
 
 fn decode<'a, T: Deserialize<'a>>(known: u8, bytes: &'a [u8]) -> Result<T, DecodeError> {
@@ -89,19 +96,20 @@ fn decode<'a, T: Deserialize<'a>>(known: u8, bytes: &'a [u8]) -> Result<T, Decod
 }
 
 impl Command {
-    /// As an entry of the log.
+    /// Encodes the command as a log entry.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        // The log keeps it in memory for a while: in one piece of its own size. What is cut off a larger one is soon taken by a lease,
-        // and the piece in front of it then fits no other command.
-        let mut usual = [COMMAND_VERSION; USUAL];
+        // Allocate the exact size, because the log keeps entries in memory. Shrinking a larger buffer
+        // fragments the heap: a lease takes the freed tail, and the remainder is too small to reuse for
+        // another command.
+        let mut usual = [COMMAND_VERSION; STACK_BUFFER_BYTES];
         match postcard::to_slice(self, &mut usual[1..]).map(|body| body.len()) {
             Ok(length) => usual[..=length].to_vec(),
             Err(_) => encode(COMMAND_VERSION, self),
         }
     }
 
-    /// From an entry of the log.
+    /// Decodes a command from a log entry.
     ///
     /// # Errors
     /// [`DecodeError`].
@@ -111,7 +119,7 @@ impl Command {
 }
 
 impl State {
-    /// As a snapshot: equal states give equal bytes.
+    /// Encodes the state as a snapshot. Equal states produce identical bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let fields = self.extensions.encode();
@@ -122,7 +130,7 @@ impl State {
         }
     }
 
-    /// From a snapshot.
+    /// Decodes a state from a snapshot.
     ///
     /// # Errors
     /// [`DecodeError`].

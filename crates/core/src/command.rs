@@ -1,5 +1,5 @@
-//! What can change the state: checked requests, stamped by the leader that proposes them.
-use crate::intents::{Intent, Retention};
+//! State machine commands: validated requests, timestamped by the leader that proposes them.
+use crate::intents::{OperationRequest, Retention};
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 use ringfence_protocol::{
     ApprovalId, Fence, LeaseId, Name, Reason, Role, RunId, Scope, Tenant, Timestamp, TokenId,
@@ -9,44 +9,46 @@ use ringfence_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// One entry of the log.
+/// A log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The log's own time in milliseconds, from the proposing leader; the state keeps the greatest.
+    /// Log time in milliseconds, set by the proposing leader. The state keeps the maximum.
     pub log_ms: u64,
-    /// Wall time, for records and answers only.
+    /// Wall time, used in records and responses.
     pub wall: Timestamp,
-    /// What to do.
+    /// The request to apply.
     pub request: Request,
 }
 
-/// What to do.
+/// The payload of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "nearly every request is the large one")]
+#[expect(clippy::large_enum_variant, reason = "nearly every request uses the large variant")]
 pub enum Request {
-    /// Nothing but time: ends what is due.
+    /// Advances log time and processes due deadlines.
     Tick,
-    /// The first command of a cluster's life.
+    /// Initializes the cluster. Always the first command.
     Genesis(Genesis),
-    /// What somebody asked for.
+    /// A client request.
     Client(ClientRequest),
-    /// Says that somebody still waits for these leases: a waiter that no node says this of leaves the queue.
+    /// Reports that clients are still waiting for these leases. A waiter that no node reports leaves the
+    /// queue.
     Attend(Vec<LeaseId>),
-    /// Says that whoever waited for these leases has left: they are granted to nobody before somebody asks after them again.
+    /// Reports that the clients waiting for these leases disconnected. The leases are not granted until a
+    /// client polls them again.
     Absent(Vec<LeaseId>),
-    /// A node is removed from the cluster: its number is never used again.
+    /// Retires the ID of a removed node so that it is never reused.
     RetireNode(u64),
-    /// Nothing, but all replicas compare what they have here.
+    /// A no-op at which all replicas compare their states.
     Compare,
-    /// All members know the rules of this feature level: it holds from here on.
+    /// Activates a feature level that all members support.
     RaiseLevel(u32),
-    /// Nothing, but the journal of each node gets this signed head.
+    /// A no-op that adds a signed tree head to each node's audit journal.
     JournalHead(String),
-    /// Nothing, but the journal says that somebody has this node taken in.
+    /// A no-op that records the addition of a member in the audit journal.
     AdmitNode(u64),
-    /// From here on operations that are over are kept for so long.
+    /// Sets the retention period for finished operations.
     Retain(Retention),
-    /// Nothing, but the journal says that somebody asked for what a credential of this kind may not do.
+    /// A no-op that records a permission denial in the audit journal.
     Denied(Box<Denial>),
     /// Moves the fence counter past every fence that a truncated log tail can have issued. Only a sole voter
     /// proposes it. It has to be that node's first command, so it raises the feature level itself.
@@ -55,204 +57,206 @@ pub enum Request {
     DeniedApproval(Box<Denial>, ApprovalId),
 }
 
-/// A change that was refused before it was read.
+/// A write request that was denied before its body was read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Denial {
-    /// Whose credential it came with.
+    /// The owner of the request's credential.
     pub actor: Actor,
-    /// The method of the request.
+    /// The HTTP method.
     pub method: String,
-    /// Its route.
+    /// The HTTP route.
     pub route: String,
-    /// Its id.
+    /// The request ID.
     pub request_id: String,
 }
 
-/// How a cluster begins.
+/// The initial parameters of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Genesis {
-    /// Its id for its whole life, restores included.
+    /// The cluster ID, which is preserved across restores.
     pub cluster: ClusterId,
-    /// This life.
+    /// The current incarnation.
     pub incarnation: Incarnation,
-    /// The most that one change of leader adds to a lease.
+    /// Maximum time by which one leader change extends a lease, in milliseconds.
     pub grace_ms: u64,
 }
 
-/// A request of somebody with a credential.
+/// A request from a client with a credential.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientRequest {
-    /// Whose credential it came with; judged against the state when it is applied.
+    /// The owner of the credential, checked against the state when the request is applied.
     pub actor: Actor,
-    /// What makes it repeatable.
+    /// The idempotency key, if any.
     pub key: Option<RequestKey>,
-    /// What was asked for.
-    pub operation: Operation,
-    /// The id of the request, for the journal. Absent for what only keeps up what there is, of which there is much.
+    /// The requested change.
+    pub operation: RequestKind,
+    /// The request ID, for the audit journal. Omitted for high-volume requests such as renewals.
     pub request_id: Option<String>,
 }
 
-/// Whose credential a request came with.
+/// The owner of a request's credential.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Actor {
-    /// The operator's token, which is not replicated: the node that took the request has checked it.
+    /// The operator token. It is not replicated, so the receiving node verifies it.
     Operator,
     /// A role token.
     Token(TokenId),
-    /// A run's own credential, its signature and incarnation checked by the node that took the request.
+    /// A run credential. The receiving node verifies its signature and incarnation.
     Run(RunId),
 }
 
-/// An `Idempotency-Key` and what it was used for.
+/// An `Idempotency-Key` and the fingerprint of its request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestKey {
-    /// The key; its owner follows from actor and operation.
+    /// The key. Its owner is derived from the actor and the request.
     pub key: String,
-    /// SHA-256 over method, path and checked command; the same key with another one is refused.
+    /// SHA-256 of the method, path and validated command. Reusing the key with another fingerprint is
+    /// rejected.
     pub fingerprint: [u8; 32],
 }
 
-/// How long a lease lives, and how long it may be waited for. All in milliseconds of log time.
+/// The time limits of a lease, in milliseconds of log time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// How long it lives without a renewal.
+    /// Time until the lease expires unless it is renewed.
     pub ttl_ms: u64,
-    /// How long it may be waited for; 0: not at all.
+    /// Maximum time to wait in the queue; 0 fails immediately on conflict.
     pub wait_ms: u64,
-    /// After how long renewals stop helping.
+    /// Maximum time the lease can be held, including renewals.
     pub max_hold_ms: Option<u64>,
-    /// How long it lives without progress.
+    /// Maximum time without reported progress.
     pub stall_ms: Option<u64>,
-    /// For how long nobody else gets it after an unclean end.
+    /// Time for which the scopes are withheld from other runs after an unclean end.
     pub lock_delay_ms: u64,
 }
 
 impl Terms {
-    /// A ttl and nothing else.
+    /// Creates terms with only a TTL.
     #[must_use]
     pub const fn ttl(ttl_ms: u64) -> Self {
         Self { ttl_ms, wait_ms: 0, max_hold_ms: None, stall_ms: None, lock_delay_ms: 0 }
     }
 }
 
-/// The use of a lease in an emergency.
+/// The parameters of a break-glass acquire request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EmergencyUse {
-    /// Why.
+pub struct BreakGlassRequest {
+    /// The justification.
     pub reason: Reason,
-    /// The id of the run that is made where none is named.
+    /// ID of the run to create if the request names none.
     pub new_run: RunId,
 }
 
-/// What was asked for. Ids are drawn by the node that took the request.
+/// The change that a client requests. The receiving node generates any new IDs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Operation {
-    /// Begin a run.
+pub enum RequestKind {
+    /// Creates a run.
     CreateRun {
-        /// Its id.
+        /// ID of the new run.
         id: RunId,
-        /// What it is called.
+        /// The run's name.
         name: Reason,
-        /// Its labels.
+        /// The run's labels.
         labels: BTreeMap<LabelKey, Reason>,
-        /// The outer bound of all that it may ever lease.
+        /// The scopes within which the run may acquire leases.
         allow: Option<Vec<Scope>>,
-        /// What its grants are good for.
+        /// Whether the run's grants permit writes.
         authority: Authority,
-        /// How long it may live.
+        /// Maximum lifetime, in milliseconds.
         lifetime_ms: u64,
     },
-    /// End a run, and its leases with it.
+    /// Ends a run and its leases.
     EndRun {
-        /// Which.
+        /// The run to end.
         run: RunId,
-        /// Whether its credential is taken back rather than given back.
+        /// Whether to revoke the run instead of ending it normally.
         revoke: bool,
-        /// Why.
+        /// The reason for ending the run.
         reason: Reason,
     },
-    /// Grant a write set: all of it or nothing.
+    /// Acquires a lease on a whole write set atomically.
     Acquire {
-        /// The id that the lease will have.
+        /// ID of the new lease.
         id: LeaseId,
-        /// The run that will hold it; `None`: the actor itself.
+        /// The run that will hold the lease; `None` for the calling run.
         run: Option<RunId>,
-        /// What it is about.
+        /// The requested write set.
         write_set: Vec<WriteSetEntry>,
-        /// How long it lives, and how long it may be waited for.
+        /// The lease's time limits.
         terms: Terms,
-        /// What it is for, for those who meet it.
+        /// A description shown to conflicting clients.
         purpose: Option<Reason>,
-        /// In an emergency: ends what is in the way.
-        break_glass: Option<EmergencyUse>,
+        /// If set, ends conflicting leases.
+        break_glass: Option<BreakGlassRequest>,
     },
-    /// Prolong a lease. Never creates one.
+    /// Renews a lease. Never creates one.
     Renew {
-        /// Which.
+        /// The lease to renew.
         lease: LeaseId,
-        /// How far the work under it is.
+        /// The holder's progress counter.
         progress: Option<u64>,
     },
-    /// Prolong many leases; what can't be done for one does not touch the others.
+    /// Renews a batch of leases. Each renewal succeeds or fails independently.
     RenewMany {
-        /// Which, and how far the work under each is.
+        /// The leases and their progress counters.
         leases: Vec<(LeaseId, Option<u64>)>,
     },
-    /// Prolong all leases of a run.
+    /// Renews all leases of a run.
     Heartbeat {
-        /// Whose.
+        /// The run that holds the leases.
         run: RunId,
-        /// How far the work under each is.
+        /// Progress counters by lease.
         progress: BTreeMap<LeaseId, u64>,
     },
-    /// Give a lease back, or leave the queue. Never touches a successor.
+    /// Releases a lease or removes it from the wait queue. Never affects a later holder.
     Release {
-        /// Which.
+        /// The lease to release.
         lease: LeaseId,
     },
-    /// Give back, or leave the queue for, what was asked for under a key; if nothing was, refuse what comes with it.
+    /// Releases or dequeues the lease requested with an idempotency key. If the request has not arrived, it
+    /// is rejected when it does.
     Cancel {
-        /// The run that the key belongs to; `None`: the actor itself.
+        /// The run that owns the key; `None` for the calling run.
         run: Option<RunId>,
-        /// The key.
+        /// The idempotency key of the acquire request.
         key: String,
     },
-    /// Take a lease back.
+    /// Revokes a lease.
     RevokeLease {
-        /// Which.
+        /// The lease to revoke.
         lease: LeaseId,
-        /// Its fence: another one changes nothing.
+        /// The lease's fence. The request fails if it does not match.
         fence: Fence,
-        /// Why.
+        /// The reason for the revocation.
         reason: Reason,
     },
-    /// Make a secret of a principal.
+    /// Creates a token for a principal.
     CreateToken {
-        /// Its id.
+        /// ID of the new token.
         id: TokenId,
-        /// The tenant; `None`: the actor's own.
+        /// The tenant; `None` for the caller's tenant.
         tenant: Option<Tenant>,
-        /// What its holder may do.
+        /// The token's role.
         role: Role,
         /// The principal's name.
         name: Name,
         /// SHA-256 of the secret; the secret itself is never in the log.
         secret_hash: [u8; 32],
     },
-    /// Take a secret back.
+    /// Revokes a token.
     RevokeToken {
-        /// Which.
+        /// The token to revoke.
         id: TokenId,
     },
-    /// What is asked for about operations, approvals and policies.
-    Intent(Box<Intent>),
-    /// Record what a target did: nothing but the journal has it.
+    /// An operation, approval or policy request.
+    Intent(Box<OperationRequest>),
+    /// Records a target's receipt. Only the audit journal stores it.
     Receipt(Box<AuditReceipt>),
 }
 
-impl Operation {
-    /// Whether it creates something that stays. What does not, keeps up or ends what there is already, and is still done
-    /// where space is scarce.
+impl RequestKind {
+    /// Returns whether the request creates persistent data. Requests that only renew or end something are
+    /// still accepted when space is low.
     #[must_use]
     pub const fn grows(&self) -> bool {
         match self {

@@ -1,15 +1,16 @@
-//! Lock delays: after an unclean end nobody but the run that held a lease gets its scopes for a while.
+//! Lock delays: after an unclean end, a lease's scopes are temporarily withheld from other runs.
 //!
-//! For targets that can't check fences: late writes of the old holder have time to arrive before a new one begins
-//! (Burrows, "The Chubby lock service for loosely-coupled distributed systems", OSDI 2006, §2.4).
+//! This protects targets that cannot check fences, by letting the old holder's delayed writes arrive before a
+//! new holder starts (Burrows, "The Chubby lock service for loosely-coupled distributed systems", OSDI 2006,
+//! §2.4).
 use crate::{
-    records::{DelayRecord, Due},
-    state::{State, Turn},
+    records::{DelayRecord, Timer},
+    state::{ApplyContext, State},
 };
 use ringfence_protocol::{LeaseId, problem::EndReason};
 
 impl State {
-    /// Keeps the scopes of a lease that has just ended from others.
+    /// Starts the lock delay of a lease that has just ended.
     pub(crate) fn begin_delay(&mut self, lease: LeaseId, reason: EndReason, delay_ms: u64) {
         let Some(record) = self.leases.get(&lease) else {
             return;
@@ -30,12 +31,12 @@ impl State {
                 delayed.insert(lease, (delay.run, entry.mode));
             });
         }
-        self.deadlines.insert((delay.until_ms, Due::EndDelay(lease)));
+        self.deadlines.insert((delay.until_ms, Timer::EndDelay(lease)));
         self.delays.insert(lease, delay);
     }
 
-    /// A lock delay is over.
-    pub(crate) fn end_delay(&mut self, lease: LeaseId, turn: &mut Turn) {
+    /// Ends a lock delay and frees its scopes.
+    pub(crate) fn end_delay(&mut self, lease: LeaseId, turn: &mut ApplyContext) {
         let Some(delay) = self.delays.remove(&lease) else {
             return;
         };

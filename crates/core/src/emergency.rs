@@ -1,15 +1,15 @@
-//! Breaking the glass: a person in an emergency takes what others hold.
+//! Break-glass acquisition: an admin preempts other holders in an emergency.
 use crate::{
-    ask::{Ask, owner_of},
-    command::EmergencyUse,
-    leases::LeaseWish,
+    ask::{RequestContext, owner_of},
+    command::BreakGlassRequest,
+    leases::LeaseRequest,
     limits,
-    obstacles::{Hindrance, Wish},
-    outcome::{Done, Refusal},
-    permission::Right,
+    obstacles::{BlockerKind, LeaseRequestRef},
+    outcome::{Refusal, Success},
+    permission::Permission,
     records::Owner,
-    runs::RunWish,
-    state::{State, Turn},
+    runs::RunRequest,
+    state::{ApplyContext, State},
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -18,23 +18,23 @@ use alloc::{
 use ringfence_protocol::{LeaseId, Reason, RunId, body::Authority, problem::EndReason};
 
 impl State {
-    /// Ends every incompatible lease of others and grants at once, with a newer fence; queue and lock delays are passed
-    /// over.
+    /// Ends all conflicting leases and grants the request immediately with a higher fence, bypassing the wait
+    /// queue and lock delays.
     pub(crate) fn break_glass(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         run: Option<RunId>,
-        wish: LeaseWish,
-        emergency: EmergencyUse,
-        turn: &mut Turn,
-    ) -> Result<Done, Refusal> {
-        ask.subject.need(Right::BreakGlass)?;
-        let EmergencyUse { reason, new_run } = emergency;
+        wish: LeaseRequest,
+        emergency: BreakGlassRequest,
+        turn: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        ask.subject.require_permission(Permission::BreakGlass)?;
+        let BreakGlassRequest { reason, new_run } = emergency;
         let tenant = ask.subject.tenant()?.clone();
         if let Some(run) = run {
-            self.run_of(&ask.subject, run)?;
+            self.accessible_run(&ask.subject, run)?;
         }
-        // Without a run of its own the request can't be told from its repetition but by the key.
+        // If no run is named, only the principal's idempotency key can identify a retry.
         let owner = run.map_or_else(|| owner_of(&ask.subject), Owner::Run);
         if let Some(done) = self.replay(ask, &owner)? {
             return Ok(done);
@@ -49,9 +49,9 @@ impl State {
                 self.make_emergency_run(ask, new_run, &reason)?
             }
         };
-        let wanted = Wish { tenant: &tenant, run, write_set: &wish.write_set, place: None };
-        self.refuse_own(wanted)?;
-        let held = self.obstacles(wanted).filter(|obstacle| obstacle.hindrance == Hindrance::Held);
+        let wanted = LeaseRequestRef { tenant: &tenant, run, write_set: &wish.write_set, place: None };
+        self.check_self_overlap(wanted)?;
+        let held = self.blockers_of(wanted).filter(|obstacle| obstacle.hindrance == BlockerKind::Held);
         let in_the_way: BTreeSet<LeaseId> = held.map(|obstacle| obstacle.lease).collect();
         for lease in in_the_way {
             self.end_lease(lease, EndReason::BreakGlass, Some(reason.clone()), turn);
@@ -59,9 +59,14 @@ impl State {
         Ok(self.grant_now(ask, &owner, run, wish, turn))
     }
 
-    /// A person in an emergency has no run: one is made, and lives for an hour.
-    fn make_emergency_run(&mut self, ask: &Ask, id: RunId, reason: &Reason) -> Result<RunId, Refusal> {
-        let wish = RunWish {
+    /// Creates a one-hour run for a break-glass request that names none.
+    fn make_emergency_run(
+        &mut self,
+        ask: &RequestContext,
+        id: RunId,
+        reason: &Reason,
+    ) -> Result<RunId, Refusal> {
+        let wish = RunRequest {
             id,
             name: name_of(reason),
             labels: BTreeMap::new(),
@@ -69,12 +74,12 @@ impl State {
             authority: Authority::Write,
             lifetime_ms: limits::EMERGENCY_RUN_MS,
         };
-        let without_key = Ask::new(ask.subject.clone(), ask.wall, None);
+        let without_key = RequestContext::new(ask.subject.clone(), ask.wall, None);
         self.create_run(&without_key, wish).map(|_| id)
     }
 }
 
-/// `break glass: ` and the reason, cut to what a name may have.
+/// Builds a run name from `break glass: ` and the reason, truncated to the maximum length.
 fn name_of(reason: &Reason) -> Reason {
     let text = format!("break glass: {reason}");
     let shorter = (1..=text.len()).rev().filter(|end| text.is_char_boundary(*end));

@@ -1,23 +1,24 @@
-//! Leases that are over and still remembered, and until when.
+//! Retention of ended leases.
 //!
-//! Where they become too many, those go first that nobody is likely to ask after: clean releases. What somebody may still have to be
-//! told of stays: how others' leases ended while their grants are good, and what was left in doubt.
+//! At capacity, cleanly released leases are evicted first, because they are the least likely to be needed.
+//! Unclean ends, whose grants may still be valid, are next. Leases with operations of unknown outcome are
+//! last.
 use crate::ordered::OrdSet;
 use ringfence_protocol::LeaseId;
 use serde::{Deserialize, Serialize};
 
-/// How a lease ended, as far as it matters for how long it is remembered.
+/// The eviction priority of an ended lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
-    /// It was released.
+pub(crate) enum EvictionClass {
+    /// The lease was released.
     Clean,
-    /// It was lost or taken back: until its last grant is over, a target may have to hear of it.
+    /// The lease was lost or revoked. Targets may need to learn of this until its last grant expires.
     Unclean,
-    /// It left an operation of which nobody knows what came of it.
+    /// The lease has an operation whose outcome is unknown.
     InDoubt,
 }
 
-/// Until when each of them is remembered, in that order.
+/// Ended leases, ordered by eviction time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EndedLeases {
     clean: OrdSet<(u64, LeaseId)>,
@@ -26,11 +27,11 @@ pub(crate) struct EndedLeases {
 }
 
 impl EndedLeases {
-    pub(crate) fn insert(&mut self, until_ms: u64, lease: LeaseId, ending: Ending) {
+    pub(crate) fn insert(&mut self, until_ms: u64, lease: LeaseId, ending: EvictionClass) {
         let of = match ending {
-            Ending::Clean => &mut self.clean,
-            Ending::Unclean => &mut self.unclean,
-            Ending::InDoubt => &mut self.in_doubt,
+            EvictionClass::Clean => &mut self.clean,
+            EvictionClass::Unclean => &mut self.unclean,
+            EvictionClass::InDoubt => &mut self.in_doubt,
         };
         of.insert((until_ms, lease));
     }
@@ -39,12 +40,12 @@ impl EndedLeases {
         self.clean.len() + self.unclean.len() + self.in_doubt.len()
     }
 
-    /// When the next one is due.
+    /// Returns the earliest eviction time.
     pub(crate) fn next_ms(&self) -> Option<u64> {
         [&self.clean, &self.unclean, &self.in_doubt].iter().filter_map(|of| Some(of.first()?.0)).min()
     }
 
-    /// Takes off the next one whose time is over.
+    /// Removes and returns a lease whose retention has expired.
     pub(crate) fn pop_due(&mut self, now_ms: u64) -> Option<LeaseId> {
         [&mut self.clean, &mut self.unclean, &mut self.in_doubt]
             .into_iter()
@@ -53,8 +54,8 @@ impl EndedLeases {
             .map(|(_, lease)| lease)
     }
 
-    /// Takes off the one that is missed least.
-    pub(crate) fn pop_spare(&mut self) -> Option<LeaseId> {
+    /// Removes and returns the best candidate for early eviction.
+    pub(crate) fn pop_lowest_priority(&mut self) -> Option<LeaseId> {
         let spare = self.clean.pop_first().or_else(|| self.unclean.pop_first());
         spare.or_else(|| self.in_doubt.pop_first()).map(|(_, lease)| lease)
     }

@@ -6,11 +6,11 @@
 //! The form is frozen: fingerprints are stored, and a retry after an upgrade must produce the same one. A request
 //! that 0.1.0 can express must keep its variant and its default values. Only requests that use a new feature may
 //! use a new variant.
-use crate::command::Operation;
+use crate::command::RequestKind;
 use ringfence_protocol::{LeaseId, RunId, TokenId};
 use sha2::{Digest, Sha256};
 
-impl Operation {
+impl RequestKind {
     /// Computes the request fingerprint. `caller` is the run whose credential was presented, if any.
     #[must_use]
     pub fn fingerprint(&self, method: &str, path: &str, caller: Option<RunId>) -> [u8; 32] {
@@ -26,30 +26,30 @@ impl Operation {
     }
 }
 
-fn normalized(mut operation: Operation, caller: Option<RunId>) -> Operation {
+fn normalized(mut operation: RequestKind, caller: Option<RunId>) -> RequestKind {
     match &mut operation {
-        Operation::CreateRun { id, .. } => *id = RunId::from_bits(0),
-        Operation::Acquire { id, run, break_glass, .. } => {
+        RequestKind::CreateRun { id, .. } => *id = RunId::from_bits(0),
+        RequestKind::Acquire { id, run, break_glass, .. } => {
             *id = LeaseId::from_bits(0);
             *run = run.or(caller);
             if let Some(emergency) = break_glass {
                 emergency.new_run = RunId::from_bits(0);
             }
         }
-        Operation::CreateToken { id, secret_hash, .. } => {
+        RequestKind::CreateToken { id, secret_hash, .. } => {
             *id = TokenId::from_bits(0);
             *secret_hash = [0; 32];
         }
-        Operation::Intent(intent) => intent.forget_drawn(),
-        Operation::EndRun { .. }
-        | Operation::Renew { .. }
-        | Operation::RenewMany { .. }
-        | Operation::Heartbeat { .. }
-        | Operation::Release { .. }
-        | Operation::Cancel { .. }
-        | Operation::RevokeLease { .. }
-        | Operation::RevokeToken { .. }
-        | Operation::Receipt(_) => {}
+        RequestKind::Intent(intent) => intent.clear_generated_ids(),
+        RequestKind::EndRun { .. }
+        | RequestKind::Renew { .. }
+        | RequestKind::RenewMany { .. }
+        | RequestKind::Heartbeat { .. }
+        | RequestKind::Release { .. }
+        | RequestKind::Cancel { .. }
+        | RequestKind::RevokeLease { .. }
+        | RequestKind::RevokeToken { .. }
+        | RequestKind::Receipt(_) => {}
     }
     operation
 }

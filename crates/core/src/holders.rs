@@ -1,19 +1,22 @@
-//! Who holds one scope. Mostly nobody or one: a set of its own for each would cost more than the lease itself.
+//! The holders of a scope. A single holder is stored inline, because a set per scope would use more memory
+//! than the lease.
 use crate::ordered::OrdSet;
 use ringfence_protocol::{LeaseId, Mode, RunId};
 use serde::{Deserialize, Serialize};
 
-/// Who holds a scope: by run first, so that a run's own hold is found without walking the others.
+/// A holder of a scope. Ordered by run first, so that a run's lease is found without a scan.
 pub(crate) type Holder = (RunId, LeaseId);
 
-/// The holders of one scope. All hold it in the same mode: no two modes go together, and a run doesn't hold a scope
-/// twice. So those that can't conflict are passed over at once, however many they are.
+/// The holders of one scope.
+///
+/// All use the same mode, because different modes are incompatible and a run cannot hold a scope twice.
+/// Compatible holders are therefore skipped in constant time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Holders {
     #[default]
     Nobody,
     One(Mode, Holder),
-    /// At least two: equal holders have one form, so that equal states have equal bytes.
+    /// At least two holders. The representation is canonical, so that equal states encode identically.
     Many(Mode, OrdSet<Holder>),
 }
 
@@ -22,7 +25,7 @@ impl Holders {
         matches!(self, Self::Nobody)
     }
 
-    /// The mode in which all hold it.
+    /// Returns the mode common to all holders.
     pub(crate) const fn mode(&self) -> Option<Mode> {
         match self {
             Self::Nobody => None,
@@ -39,18 +42,18 @@ impl Holders {
         one.into_iter().chain(many.into_iter().flatten())
     }
 
-    /// Whether they are in the way of who wants it in `mode`: all of them or none.
-    pub(crate) fn are_in_the_way(&self, mode: Mode) -> bool {
+    /// Returns whether the holders conflict with a request in `mode`.
+    pub(crate) fn conflicts_with(&self, mode: Mode) -> bool {
         self.mode().is_some_and(|held| !held.is_compatible(mode))
     }
 
-    /// All whose hold can't go together with `mode`.
+    /// Returns the holders that conflict with `mode`.
     pub(crate) fn incompatible(&self, mode: Mode) -> impl Iterator<Item = (Mode, Holder)> + '_ {
-        let held = self.mode().filter(|_| self.are_in_the_way(mode));
+        let held = self.mode().filter(|_| self.conflicts_with(mode));
         held.into_iter().flat_map(|held| self.iter().map(move |holder| (held, holder)))
     }
 
-    /// A lease of a run among them.
+    /// Returns the lease with which `run` holds the scope.
     pub(crate) fn of(&self, run: RunId) -> Option<LeaseId> {
         match self {
             Self::Nobody => None,
@@ -104,7 +107,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn holders_are_a_set_in_one_form(steps in prop::collection::vec((any::<bool>(), 0..3_u8, 0..3_u8), 0..30)) {
+        fn holders_behave_as_a_set_with_a_canonical_representation(steps in prop::collection::vec((any::<bool>(), 0..3_u8, 0..3_u8), 0..30)) {
             let mut holders = Holders::Nobody;
             let mut set = BTreeSet::new();
             for (add, run, lease) in steps {

@@ -1,21 +1,22 @@
-//! Who stands behind a credential, whatever has become of it: for records, never to decide anything.
+//! Credential identity lookup for audit records. It ignores validity, so it must not be used for
+//! authorization.
 use crate::{command::Actor, state::State};
 use ringfence_protocol::{Principal, RunId, Tenant};
 
-/// Who stands behind a credential.
+/// The owner of a credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The tenant.
     pub tenant: Tenant,
-    /// The principal: of a run, the one that created it.
+    /// The principal. For a run, this is its creator.
     pub principal: Principal,
-    /// The run, where it is one.
+    /// The run ID, for a run credential.
     pub run: Option<RunId>,
 }
 
 impl State {
-    /// Who stands behind a credential, also one that is no good any more. `None` for the operator, and for one that is not
-    /// remembered.
+    /// Returns the owner of a credential, even an expired or revoked one. Returns `None` for the operator and
+    /// for unknown credentials.
     #[must_use]
     pub fn identify(&self, actor: &Actor) -> Option<Identity> {
         match actor {

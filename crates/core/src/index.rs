@@ -1,38 +1,38 @@
-//! Which leases hold which scopes, and who held them until lately.
+//! The index of current and recent leases by scope.
 //!
-//! These are apart, as whoever asks for all below a scope walks what is held there, and not what many others have held and given back.
+//! Held and ended leases are indexed separately, so that a subtree conflict check does not scan ended leases.
 use crate::{holders::Holder, holders::Holders, scopes::ScopeMap};
 use alloc::collections::{BTreeSet, VecDeque};
 use ringfence_protocol::{Fence, LeaseId, Mode, Scope};
 use serde::{Deserialize, Serialize};
 
-/// What is held in one tenant, and was until lately.
+/// A tenant's held and recently ended leases, by scope.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ScopeIndex {
     held: ScopeMap<Holders>,
-    past: ScopeMap<Past>,
-    left: ScopeMap<Left>,
+    past: ScopeMap<ScopeHistory>,
+    left: ScopeMap<Predecessors>,
 }
 
-/// Who held a scope and is still remembered. Kept as long as somebody holds it, too.
+/// The retained ended leases of a scope. The entry is also kept while the scope is held.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Past {
-    /// In the order in which they ended.
+pub(crate) struct ScopeHistory {
+    /// Ended leases, oldest first.
     ended: VecDeque<LeaseId>,
-    /// The greatest fence of those that are over, ends included.
+    /// The highest fence of the ended leases, including end fences.
     highest: Option<Fence>,
 }
 
-/// What whoever is granted a scope has to be told of it. Few scopes have this.
+/// Earlier leases that must be reported to a scope's next holder. Few scopes have any.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Left {
-    /// The lease that ended last here, if that was no clean release and nobody has been granted the scope since.
+pub(crate) struct Predecessors {
+    /// The last lease to end, if it ended uncleanly and the scope has not been granted since.
     last: Option<LeaseId>,
-    /// Remembered leases that left operations of which nobody knew what came of them. Somebody may have found out since.
+    /// Retained leases that ended with operations of unknown outcome. These may have been resolved since.
     in_doubt: BTreeSet<LeaseId>,
 }
 
-impl Past {
+impl ScopeHistory {
     pub(crate) fn ended(&self) -> impl Iterator<Item = LeaseId> + '_ {
         self.ended.iter().copied()
     }
@@ -42,7 +42,7 @@ impl Past {
     }
 }
 
-impl Left {
+impl Predecessors {
     pub(crate) const fn last(&self) -> Option<LeaseId> {
         self.last
     }
@@ -51,33 +51,33 @@ impl Left {
         self.in_doubt.iter().copied()
     }
 
-    fn is_nothing(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.last.is_none() && self.in_doubt.is_empty()
     }
 }
 
 impl ScopeIndex {
-    /// Who holds what.
+    /// Returns the current holders by scope.
     pub(crate) const fn held(&self) -> &ScopeMap<Holders> {
         &self.held
     }
 
-    /// Who held what.
-    pub(crate) const fn past(&self) -> &ScopeMap<Past> {
+    /// Returns the ended leases by scope.
+    pub(crate) const fn history(&self) -> &ScopeMap<ScopeHistory> {
         &self.past
     }
 
-    /// What is to be told to those who come next.
-    pub(crate) const fn left(&self) -> &ScopeMap<Left> {
+    /// Returns the leases to report to each scope's next holder.
+    pub(crate) const fn predecessors(&self) -> &ScopeMap<Predecessors> {
         &self.left
     }
 
     pub(crate) fn hold(&mut self, scope: &Scope, mode: Mode, holder: Holder) {
         self.held.update(scope, |holders| holders.insert(mode, holder));
-        self.change_left(scope, |left| left.last = None);
+        self.update_predecessors(scope, |left| left.last = None);
     }
 
-    /// The hold is over; `end_fence` is the number that an unclean end took.
+    /// Records the end of a lease. `end_fence` is the fence issued for an unclean end.
     pub(crate) fn end(&mut self, scope: &Scope, holder: Holder, fence: Fence, end_fence: Option<Fence>) {
         self.held.change(scope, |holders| {
             holders.remove(holder);
@@ -90,38 +90,38 @@ impl ScopeIndex {
         if end_fence.is_some() {
             self.left.update(scope, |left| left.last = Some(holder.1));
         } else {
-            self.change_left(scope, |left| left.last = None);
+            self.update_predecessors(scope, |left| left.last = None);
         }
     }
 
-    /// An ended lease has left operations in doubt.
-    pub(crate) fn note_doubt(&mut self, scope: &Scope, lease: LeaseId) {
+    /// Records that an ended lease has operations of unknown outcome.
+    pub(crate) fn mark_in_doubt(&mut self, scope: &Scope, lease: LeaseId) {
         self.left.update(scope, |left| {
             left.in_doubt.insert(lease);
         });
     }
 
-    /// An ended lease is remembered no longer: neither is a scope that nobody has held since.
-    pub(crate) fn forget(&mut self, scope: &Scope, lease: LeaseId) {
+    /// Evicts an ended lease, and its scope if no other lease refers to it.
+    pub(crate) fn evict(&mut self, scope: &Scope, lease: LeaseId) {
         let is_held = self.held.get(scope).is_some();
         self.past.change(scope, |past| {
-            // What ended first is forgotten first: it is at the front, or among those that ended with it.
+            // Leases are usually evicted oldest first, so this one is near the front.
             if let Some(at) = past.ended.iter().position(|ended| *ended == lease) {
                 past.ended.remove(at);
             }
             past.ended.is_empty() && !is_held
         });
-        self.change_left(scope, |left| {
+        self.update_predecessors(scope, |left| {
             left.in_doubt.remove(&lease);
             left.last = left.last.filter(|last| *last != lease);
         });
     }
 
-    fn change_left(&mut self, scope: &Scope, change: impl FnOnce(&mut Left)) {
+    fn update_predecessors(&mut self, scope: &Scope, change: impl FnOnce(&mut Predecessors)) {
         if !self.left.is_empty() {
             self.left.change(scope, |left| {
                 change(left);
-                left.is_nothing()
+                left.is_empty()
             });
         }
     }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lookup_walks_the_matches_however_many_other_scopes_are_held() {
+    fn lookup_visits_only_matching_scopes() {
         let (few, many) = (index(1000), index(100_000));
         for (scope, matches) in [
             ("orders/customer-7/item", 1),
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_that_go_together_are_not_walked_for_one_more() {
+    fn conflict_check_skips_compatible_holders() {
         let mut index = ScopeIndex::default();
         let scope = "orders/all/**".parse().unwrap();
         for at in 0..10_000 {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_held_and_given_back_is_not_walked_for_what_is_asked_for_above_it() {
+    fn subtree_lookup_skips_released_leases() {
         let mut index = index(1000);
         let scope = |at: u64| format!("orders/customer-{at}/item").parse().unwrap();
         let holder = |at: u64| (RunId::from_bits(1), LeaseId::from_bits(at.into()));
@@ -186,14 +186,14 @@ mod tests {
         }
         let all = "orders/**".parse().unwrap();
         let walked = |index: &ScopeIndex| {
-            (index.held().overlapping(&all).count(), index.left().overlapping(&all).count())
+            (index.held().overlapping(&all).count(), index.predecessors().overlapping(&all).count())
         };
         assert_eq!(walked(&index), (0, 3));
-        assert_eq!(index.past().overlapping(&all).count(), 1000);
+        assert_eq!(index.history().overlapping(&all).count(), 1000);
         index.hold(&scope(0), Mode::Exclusive, holder(2000));
-        (0..1000).for_each(|at| index.forget(&scope(at), holder(at).1));
+        (0..1000).for_each(|at| index.evict(&scope(at), holder(at).1));
         assert_eq!(walked(&index), (1, 0));
-        let highest: Vec<_> = index.past().overlapping(&all).map(|(_, past)| past.highest()).collect();
+        let highest: Vec<_> = index.history().overlapping(&all).map(|(_, past)| past.highest()).collect();
         assert_eq!(highest, [Some(fence(2))], "it never goes back while somebody holds the scope");
     }
 }

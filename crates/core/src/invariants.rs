@@ -1,19 +1,19 @@
-//! What must hold after every command, checked by a full scan. For tests; `apply` itself never runs it.
+//! Full-scan invariant checks, for tests. `apply` never runs them.
 use crate::{
     holders::Holders,
     index::ScopeIndex,
-    records::{Due, TenantRecord, Uses},
+    records::{TenantRecord, TenantUsage, Timer},
     state::State,
 };
 use alloc::{collections::BTreeMap, format, string::String};
 use ringfence_protocol::body::RunState;
 
 impl State {
-    /// Checks that the indexes say what the records say, that no two incompatible leases overlap, and that every
-    /// deadline is in the order of deadlines.
+    /// Checks that the indexes match the records, that no incompatible leases overlap, and that every
+    /// deadline is scheduled.
     ///
     /// # Errors
-    /// What does not hold.
+    /// A description of the violated invariant.
     pub fn check_invariants(&self) -> Result<(), String> {
         self.check_overlaps()?;
         self.check_index()?;
@@ -22,7 +22,7 @@ impl State {
         self.check_delays()?;
         self.check_deadlines()?;
         self.check_counts()?;
-        self.check_intents()
+        self.check_operation_tables()
     }
 
     fn check_overlaps(&self) -> Result<(), String> {
@@ -37,7 +37,7 @@ impl State {
                         second.write_set.iter().any(|y| clashes(&y))
                     });
                 if clash {
-                    return Err(format!("{a} and {b} are incompatible, and both held"));
+                    return Err(format!("incompatible leases {a} and {b} are both held"));
                 }
             }
         }
@@ -51,7 +51,7 @@ impl State {
                 let listed = self.index(&record.tenant).is_some_and(|index| {
                     if !record.is_held() {
                         ended += 1;
-                        let past = index.past().get(&entry.scope);
+                        let past = index.history().get(&entry.scope);
                         return past.is_some_and(|past| past.ended().any(|ended| ended == *lease));
                     }
                     held += 1;
@@ -61,37 +61,39 @@ impl State {
                     })
                 });
                 if !listed {
-                    return Err(format!("{lease} has {} and isn't in the index", entry.scope));
+                    return Err(format!("{lease} is missing from the index of {}", entry.scope));
                 }
             }
         }
         self.check_nodes(held, ended)
     }
 
-    /// The index has no more than what the leases say.
+    /// Checks that the index has no stale entries.
     fn check_nodes(&self, held: usize, ended: usize) -> Result<(), String> {
         let indexes = || self.tenants.values().map(|tenant| &tenant.index);
         let is_useless = |index: &ScopeIndex| {
             let is_held = |scope| index.held().get(scope).is_some();
             index.held().nodes().values().any(Holders::is_empty)
                 || index
-                    .past()
+                    .history()
                     .nodes()
                     .iter()
                     .any(|(scope, past)| past.ended().next().is_none() && !is_held(scope))
-                || index.left().nodes().iter().any(|(scope, _)| index.past().get(scope).is_none())
+                || index.predecessors().nodes().iter().any(|(scope, _)| index.history().get(scope).is_none())
         };
         if indexes().any(is_useless) {
-            return Err("the index has a scope that nobody has, or had".into());
+            return Err("the index has a scope with no held or ended lease".into());
         }
         let held_by = indexes().flat_map(|index| index.held().nodes().values());
         let indexed = held_by.map(|holders| holders.iter().count()).sum::<usize>();
-        let had = indexes().flat_map(|index| index.past().nodes().values());
+        let had = indexes().flat_map(|index| index.history().nodes().values());
         let remembered = had.map(|past| past.ended().count()).sum::<usize>();
         if (indexed, remembered, self.ended_entries) == (held, ended, ended as u64) {
             Ok(())
         } else {
-            Err(format!("the index has {indexed} holds and {remembered} ends, the leases {held} and {ended}"))
+            Err(format!(
+                "the index has {indexed} held and {remembered} ended entries; expected {held} and {ended}"
+            ))
         }
     }
 
@@ -103,7 +105,7 @@ impl State {
             });
             let of_tenant = self.tenants.get(&record.tenant).is_some_and(|of| of.leases.contains(lease));
             if !(of_run && of_tenant) {
-                return Err(format!("{lease} isn't listed with its run or its tenant"));
+                return Err(format!("{lease} is missing from its run's or tenant's index"));
             }
         }
         let of_runs: usize = self.runs.values().map(|run| run.leases.len() + run.ended.len()).sum();
@@ -115,12 +117,15 @@ impl State {
             (self.secrets.len(), self.tokens.len()),
         ];
         if of_runs > self.leases.len() || sets.iter().any(|(listed, there)| listed != there) {
-            return Err(format!("{of_runs} leases are listed with runs; tenants' lists: {sets:?}"));
+            return Err(format!(
+                "owner indexes do not match the records: runs list {of_runs} leases; (indexed, actual) \
+                 counts are {sets:?}"
+            ));
         }
         Ok(())
     }
 
-    /// Every waiter is in its lines, has something in its way unless it has left for a moment, and overlaps nothing that its own run has.
+    /// Checks that every waiter is indexed, and is blocked unless its client is disconnected.
     fn check_queue(&self) -> Result<(), String> {
         for (lease, waiter) in &self.waiters {
             let tenant = self.tenants.get(&waiter.tenant);
@@ -136,23 +141,23 @@ impl State {
             if !waiter.write_set.iter().all(in_line)
                 || !tenant.is_some_and(|tenant| tenant.leases.contains(lease))
                 || !run.is_some_and(|run| run.waiting.contains(lease))
-                || !self.deadlines.contains(&(waiter.deadline_ms(), Due::EndWait(*lease)))
+                || !self.deadlines.contains(&(waiter.deadline_ms(), Timer::EndWait(*lease)))
             {
-                return Err(format!("{lease} waits and is not listed as it should be"));
+                return Err(format!("waiter {lease} is missing from an index"));
             }
-            if !waiter.is_absent && self.obstacles(waiter.wish()).next().is_none() {
-                return Err(format!("{lease} waits for nothing"));
+            if !waiter.is_absent && self.blockers_of(waiter.as_request()).next().is_none() {
+                return Err(format!("{lease} is waiting but has no blocker"));
             }
         }
         let entries: usize = self.waiters.values().map(|waiter| waiter.write_set.len()).sum();
         let lines = self.tenants.values().flat_map(|tenant| tenant.lines.nodes().values());
-        let listed: usize = lines.map(crate::line::Line::len).sum();
+        let listed: usize = lines.map(crate::line::WaitQueue::len).sum();
         let of_runs: usize = self.runs.values().map(|run| run.waiting.len()).sum();
         if (listed, of_runs) == (entries, self.waiters.len()) {
             Ok(())
         } else {
             Err(format!(
-                "{listed} places and {of_runs} waiting leases of runs for {} waiters",
+                "{listed} queue entries and {of_runs} run index entries do not match {} waiters",
                 self.waiters.len()
             ))
         }
@@ -166,45 +171,49 @@ impl State {
                 delayed.is_some_and(|delayed| delayed.get(lease) == Some(&(delay.run, entry.mode)))
             };
             if !delay.write_set.iter().all(kept)
-                || !self.deadlines.contains(&(delay.until_ms, Due::EndDelay(*lease)))
+                || !self.deadlines.contains(&(delay.until_ms, Timer::EndDelay(*lease)))
             {
-                return Err(format!("the lock delay of {lease} is not listed as it should be"));
+                return Err(format!("the lock delay of {lease} is missing from an index"));
             }
         }
         let entries: usize = self.delays.values().map(|delay| delay.write_set.len()).sum();
         let nodes = self.tenants.values().flat_map(|tenant| tenant.delays.nodes().values());
         let listed: usize = nodes.map(BTreeMap::len).sum();
-        if entries == listed { Ok(()) } else { Err(format!("{listed} delayed scopes for {entries}")) }
+        if entries == listed {
+            Ok(())
+        } else {
+            Err(format!("{listed} delayed scopes are indexed; expected {entries}"))
+        }
     }
 
     fn check_deadlines(&self) -> Result<(), String> {
         for (lease, record) in &self.leases {
-            let listed = self.deadlines.contains(&(record.deadline_ms, Due::EndLease(*lease)));
+            let listed = self.deadlines.contains(&(record.deadline_ms, Timer::EndLease(*lease)));
             if listed != record.is_held() {
                 return Err(format!(
-                    "{lease} ends at {}, and its deadline says otherwise",
+                    "{lease} ends at {}, which does not match the deadline index",
                     record.deadline_ms
                 ));
             }
             if record.is_held() && record.deadline_ms <= self.log_ms {
                 return Err(format!(
-                    "{lease} is held at {} though it was due at {}",
+                    "{lease} is still held at {}, past its deadline {}",
                     self.log_ms, record.deadline_ms
                 ));
             }
         }
         for (run, record) in &self.runs {
-            let listed = self.deadlines.contains(&(record.deadline_ms, Due::EndRun(*run)));
+            let listed = self.deadlines.contains(&(record.deadline_ms, Timer::EndRun(*run)));
             if listed != (record.state == RunState::Active) {
-                return Err(format!("{run} is {}, and its deadline says otherwise", record.state));
+                return Err(format!("{run} is {}, which does not match the deadline index", record.state));
             }
         }
         Ok(())
     }
 
-    /// What each tenant has of what all share is counted rightly.
-    fn check_uses(&self) -> Result<(), String> {
-        let mut uses: BTreeMap<_, Uses> = BTreeMap::new();
+    /// Checks the per-tenant usage counters.
+    fn check_usage(&self) -> Result<(), String> {
+        let mut uses: BTreeMap<_, TenantUsage> = BTreeMap::new();
         let held = self.leases.values().filter(|record| record.is_held());
         let held = held.map(|record| (&record.tenant, record.write_set.len(), 0));
         let waiting = self.waiters.values().map(|waiter| (&waiter.tenant, waiter.write_set.len(), 1));
@@ -220,41 +229,40 @@ impl State {
         let wrong = |(tenant, record): &(&_, &TenantRecord)| {
             record.uses != uses.get(*tenant).copied().unwrap_or_default()
         };
-        self.tenants
-            .iter()
-            .find(wrong)
-            .map_or(Ok(()), |(tenant, record)| Err(format!("{tenant} is said to have {:?}", record.uses)))
+        self.tenants.iter().find(wrong).map_or(Ok(()), |(tenant, record)| {
+            Err(format!("{tenant} has incorrect usage counters: {:?}", record.uses))
+        })
     }
 
     fn check_counts(&self) -> Result<(), String> {
         let live = self.leases.values().filter(|record| record.is_held()).count() as u64;
         if live != self.live_leases {
-            return Err(format!("{live} leases are held, {} are counted", self.live_leases));
+            return Err(format!("{live} leases are held, but the counter is {}", self.live_leases));
         }
         let held = self.leases.values().filter(|record| record.is_held()).map(|record| &record.write_set);
         let waiting = self.waiters.values().map(|waiter| &waiter.write_set);
         let entries = held.chain(waiting).map(|write_set| write_set.len() as u64).sum::<u64>();
         let ended = self.ended_waits.values().map(|ended| ended.waiter.write_set.len() as u64).sum::<u64>();
         if (entries, ended) != (self.live_entries, self.ended_wait_entries) {
-            return Err("the entries of write sets are counted wrongly".into());
+            return Err("the write set entry counters do not match the records".into());
         }
         if self.ended_waits.len() != self.ended_waits_by_time.len() {
-            return Err("of some ended waits nobody knows when to forget them".into());
+            return Err("the ended waits do not match their eviction deadlines".into());
         }
-        self.check_uses()?;
+        self.check_usage()?;
         let mut active: BTreeMap<_, u64> = BTreeMap::new();
         for record in self.runs.values().filter(|record| record.state == RunState::Active) {
             *active.entry(&record.tenant).or_default() += 1;
         }
         for (tenant, record) in &self.tenants {
             if record.active_runs != active.get(tenant).copied().unwrap_or(0) {
-                return Err(format!("{tenant} counts {} active runs", record.active_runs));
+                return Err(format!("{tenant} has an incorrect active run count of {}", record.active_runs));
             }
         }
         let ended = self.leases.len() - usize::try_from(live).unwrap_or(usize::MAX);
         if ended != self.ended_leases.len() {
             return Err(format!(
-                "{ended} leases are over, {} are remembered as such",
+                "{ended} leases have ended, but {} are scheduled for eviction",
                 self.ended_leases.len()
             ));
         }

@@ -1,24 +1,24 @@
-//! Who may read the journal.
+//! Access control for the audit journal.
 use crate::{
     ask::Subject,
     outcome::Refusal,
-    permission::{Caller, Right},
+    permission::{Caller, Permission},
     state::State,
 };
 use ringfence_protocol::{Role, RunId, Tenant};
 
 impl State {
-    /// Whose records the subject may read, all of them.
+    /// Returns the tenant whose audit records the subject may read.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`]
     pub fn read_audit(&self, subject: &Subject) -> Result<Tenant, Refusal> {
-        subject.need(Right::ReadAudit)?;
+        subject.require_permission(Permission::ReadAudit)?;
         subject.tenant().cloned()
     }
 
-    /// Whether the subject may have the journal of the whole cluster. Where its records are open to everybody who has them, only
-    /// if none is another tenant's.
+    /// Authorizes an export of the cluster's audit journal. An unencrypted journal (`is_open`) can be
+    /// exported only if there is no other tenant.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`]
@@ -26,23 +26,25 @@ impl State {
         let own = self.read_audit(subject)?;
         let is_shared = self.tenants.iter().any(|(tenant, _)| *tenant != own);
         if is_open && is_shared {
-            let detail = "the journal has records of other tenants, and is not sealed: audit.key_file has to be set from the \
-                          beginning of the cluster for an export";
+            let detail = "cannot export an unencrypted journal that contains other tenants' records; \
+                 audit.key_file must be set when the cluster is created";
             return Err(Refusal::Forbidden(detail.into()));
         }
         // The tenant to restrict the export to, if there are others.
         Ok(is_shared.then_some(own))
     }
 
-    /// Whose records of a run the subject may read: a run its own, an orchestrator those of runs that it created, an auditor
-    /// those of any, also of one that is forgotten here.
+    /// Authorizes reading a run's audit records, and returns the tenant.
+    ///
+    /// A run may read its own, an orchestrator those of runs it created, and an auditor those of any run,
+    /// even an evicted one.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`], [`Refusal::NotFound`]
     pub fn read_run_journal(&self, subject: &Subject, run: RunId) -> Result<Tenant, Refusal> {
-        subject.need(Right::ReadRunJournal)?;
+        subject.require_permission(Permission::ReadRunJournal)?;
         if subject.caller != Caller::Role(Role::Auditor) {
-            self.run_of(subject, run)?;
+            self.accessible_run(subject, run)?;
         }
         subject.tenant().cloned()
     }

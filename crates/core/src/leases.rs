@@ -1,16 +1,16 @@
-//! Leases: what a run may write, and until when.
+//! The lease lifecycle: acquisition, release and revocation.
 use crate::{
-    ask::{Ask, done},
+    ask::{RequestContext, done},
     command::Terms,
     digest::KeyId,
-    ended::Ending,
-    intents::IntentReply,
+    ended::EvictionClass,
+    intents::OperationReply,
     limits,
-    obstacles::Wish,
-    outcome::{Done, Event, Granted, Refusal, Reply, Thing, WaitEnd},
+    obstacles::LeaseRequestRef,
+    outcome::{Event, GrantedLease, ObjectKind, Refusal, Reply, Success, WaitEnd},
     read::Now,
-    records::{Due, LeaseRecord, Made, Owner, Rare, RunRecord, Stall},
-    state::{State, Turn},
+    records::{LeaseExtras, LeaseRecord, Owner, RecordedResult, RunRecord, Stall, Timer},
+    state::{ApplyContext, State},
 };
 use alloc::{boxed::Box, format, string::ToString, sync::Arc, vec::Vec};
 use ringfence_protocol::{
@@ -19,11 +19,11 @@ use ringfence_protocol::{
     problem::EndReason,
 };
 
-/// The most earlier holders that one answer lists.
+/// Maximum number of previous holders listed in a response.
 const MAX_PREVIOUS: usize = 100;
 
-/// A lease that is asked for.
-pub(crate) struct LeaseWish {
+/// A request for a lease.
+pub(crate) struct LeaseRequest {
     pub(crate) id: LeaseId,
     pub(crate) write_set: Arc<[WriteSetEntry]>,
     pub(crate) terms: Terms,
@@ -31,28 +31,28 @@ pub(crate) struct LeaseWish {
 }
 
 impl State {
-    /// Grants the whole write set under one fence, lets it wait, or changes nothing.
+    /// Grants the whole write set under one fence, queues the request, or rejects it.
     pub(crate) fn acquire(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         run: Option<RunId>,
-        wish: LeaseWish,
-        turn: &mut Turn,
-    ) -> Result<Done, Refusal> {
+        wish: LeaseRequest,
+        turn: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
         let run = effective_run(ask, run)?;
-        let tenant = self.run_held_by(&ask.subject, run)?.tenant.clone();
+        let tenant = self.owned_run(&ask.subject, run)?.tenant.clone();
         if let Some(done) = self.replay(ask, &Owner::Run(run))? {
             if let Reply::Waiting(waiting) = &done.reply {
-                self.come_back(&[waiting.lease.id], turn);
+                self.mark_reconnected(&[waiting.lease.id], turn);
             }
             return Ok(done);
         }
         self.may_lease(run, &wish)?;
-        self.refuse_beyond_share(&tenant, &wish)?;
-        self.lease_under_policy(&tenant, &wish)?;
-        let arriving = Wish { tenant: &tenant, run, write_set: &wish.write_set, place: None };
-        self.refuse_own(arriving)?;
-        if self.obstacles(arriving).next().is_none() {
+        self.check_lease_quota(&tenant, &wish)?;
+        self.check_lease_policy(&tenant, &wish)?;
+        let arriving = LeaseRequestRef { tenant: &tenant, run, write_set: &wish.write_set, place: None };
+        self.check_self_overlap(arriving)?;
+        if self.blockers_of(arriving).next().is_none() {
             return Ok(self.grant_now(ask, &Owner::Run(run), run, wish, turn));
         }
         if wish.terms.wait_ms > 0 {
@@ -61,24 +61,24 @@ impl State {
         Err(self.conflicts_of(arriving, None))
     }
 
-    /// Grants to whoever asks, who is answered at once.
+    /// Grants a lease immediately and builds the response.
     pub(crate) fn grant_now(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         owner: &Owner,
         run: RunId,
-        wish: LeaseWish,
-        turn: &mut Turn,
-    ) -> Done {
+        wish: LeaseRequest,
+        turn: &mut ApplyContext,
+    ) -> Success {
         let lease = wish.id;
-        let key = self.note(ask, owner, Made::Lease(lease));
+        let key = self.record_key(ask, owner, RecordedResult::Lease(lease));
         self.grant(run, wish, key, turn);
         done(self.lease_reply(lease, turn.wall).expect("the lease was just granted"))
     }
 
-    /// What must hold of a run for any lease, whoever is in the way.
-    pub(crate) fn may_lease(&self, run: RunId, wish: &LeaseWish) -> Result<(), Refusal> {
-        let record = self.runs.get(&run).ok_or(Refusal::NotFound(Thing::Run))?;
+    /// Checks that the run is active and that the request is within its `allow` list and the limits.
+    pub(crate) fn may_lease(&self, run: RunId, wish: &LeaseRequest) -> Result<(), Refusal> {
+        let record = self.runs.get(&run).ok_or(Refusal::NotFound(ObjectKind::Run))?;
         if record.state != RunState::Active {
             return Err(Refusal::RunEnded(run));
         }
@@ -88,15 +88,18 @@ impl State {
                 return Err(Refusal::OutsideAllowance(entry.scope.clone()));
             }
         }
-        // Who waits will hold: both count.
-        if record.leases.len() + record.waiting.len() >= limits::LEASES_PER_RUN {
-            return Err(Refusal::LimitExceeded(format!("{} live leases of one run", limits::LEASES_PER_RUN)));
+        // Waiters count because they will become holders.
+        if record.leases.len() + record.waiting.len() >= limits::MAX_LEASES_PER_RUN {
+            return Err(Refusal::LimitExceeded(format!(
+                "{} held or waiting leases per run; release unused leases",
+                limits::MAX_LEASES_PER_RUN
+            )));
         }
         self.may_grant(wish)
     }
 
-    /// What must hold of the whole cluster for any lease.
-    pub(crate) fn may_grant(&self, wish: &LeaseWish) -> Result<(), Refusal> {
+    /// Checks that the lease ID is unused and that the cluster-wide limits allow another lease.
+    pub(crate) fn may_grant(&self, wish: &LeaseRequest) -> Result<(), Refusal> {
         let id = wish.id;
         if self.leases.contains_key(&id)
             || self.waiters.contains_key(&id)
@@ -104,23 +107,29 @@ impl State {
         {
             return Err(Refusal::IdTaken);
         }
-        if self.live_leases + self.waiters.len() as u64 >= limits::LIVE_LEASES {
-            return Err(Refusal::LimitExceeded(format!("{} live leases in all", limits::LIVE_LEASES)));
-        }
-        if self.live_entries + wish.write_set.len() as u64 > limits::LIVE_ENTRIES {
+        if self.live_leases + self.waiters.len() as u64 >= limits::MAX_LIVE_LEASES {
             return Err(Refusal::LimitExceeded(format!(
-                "{} entries in the write sets of all live leases",
-                limits::LIVE_ENTRIES
+                "{} held or waiting leases per cluster; release unused leases",
+                limits::MAX_LIVE_LEASES
+            )));
+        }
+        if self.live_entries + wish.write_set.len() as u64 > limits::MAX_LIVE_ENTRIES {
+            return Err(Refusal::LimitExceeded(format!(
+                "{} write set entries across all held and waiting leases; release unused leases or \
+                 request fewer scopes",
+                limits::MAX_LIVE_ENTRIES
             )));
         }
         if self.last_fence >= Fence::MAX - limits::RESERVED_FENCES {
-            return Err(Refusal::LimitExceeded("the fences of this cluster are used up".to_string()));
+            return Err(Refusal::LimitExceeded(
+                "the cluster has exhausted its fencing tokens and cannot grant leases".to_string(),
+            ));
         }
         Ok(())
     }
 
-    /// Who held overlapping scopes and left something behind: operations of which nobody knows yet what came of them, however many
-    /// have held the scope since; or, of who held it last, an end that was no clean release.
+    /// Returns the earlier leases on overlapping scopes to report to a new holder: all with operations of
+    /// unknown outcome, and the most recent if it ended uncleanly.
     fn previous(&self, run: RunId, write_set: &[WriteSetEntry]) -> Vec<Previous> {
         let Some(index) = self.runs.get(&run).and_then(|run| self.index(&run.tenant)) else {
             return Vec::new();
@@ -131,7 +140,8 @@ impl State {
             Some(Previous { scope, lease, run, ended, unknown_operations: Vec::new() })
         };
         let (mut in_doubt, mut unclean) = (Vec::new(), Vec::new());
-        for (scope, left) in write_set.iter().flat_map(|entry| index.left().overlapping(&entry.scope)) {
+        for (scope, left) in write_set.iter().flat_map(|entry| index.predecessors().overlapping(&entry.scope))
+        {
             let doubtful = left.in_doubt().filter(|lease| self.is_in_doubt(*lease));
             in_doubt.extend(doubtful.filter_map(|lease| told(scope, lease)).take(MAX_PREVIOUS));
             if in_doubt.len() >= MAX_PREVIOUS {
@@ -146,16 +156,21 @@ impl State {
         in_doubt
     }
 
-    /// Grants what nothing is in the way of.
-    pub(crate) fn grant(&mut self, run: RunId, wish: LeaseWish, key: Option<KeyId>, turn: &mut Turn) {
+    /// Grants a request that has no blockers.
+    pub(crate) fn grant(
+        &mut self,
+        run: RunId,
+        wish: LeaseRequest,
+        key: Option<KeyId>,
+        turn: &mut ApplyContext,
+    ) {
         let previous = self.previous(run, &wish.write_set);
         let fence = self.take_fence();
-        let LeaseWish { id, write_set, terms, purpose } = wish;
-        let record =
-            self.runs.get_mut(&run).expect("a run that is over waits for nothing and asks for nothing");
+        let LeaseRequest { id, write_set, terms, purpose } = wish;
+        let record = self.runs.get_mut(&run).expect("leases are only granted to active runs");
         record.leases.insert(id);
         let tenant = record.tenant.clone();
-        let rare = rare_of(&terms, previous, self.log_ms);
+        let rare = extras_of(&terms, previous, self.log_ms);
         let until_ms = self.log_ms.saturating_add(terms.ttl_ms);
         let deadline_ms = until_ms.min(record.deadline_ms).min(ceiling_ms(rare.as_deref()));
         let of_tenant = self.tenant(&tenant);
@@ -166,7 +181,7 @@ impl State {
         }
         self.live_leases += 1;
         self.live_entries += write_set.len() as u64;
-        self.deadlines.insert((deadline_ms, Due::EndLease(id)));
+        self.deadlines.insert((deadline_ms, Timer::EndLease(id)));
         turn.events.push(Event::Granted {
             tenant: tenant.clone(),
             lease: id,
@@ -182,7 +197,7 @@ impl State {
             deadline_ms,
             granted_at: turn.wall,
             purpose,
-            // No ttl is longer than an hour.
+            // A TTL is at most one hour, so it fits.
             ttl_ms: u32::try_from(terms.ttl_ms).unwrap_or(u32::MAX),
             end_reason: None,
             end_fence: None,
@@ -192,64 +207,78 @@ impl State {
         self.leases.insert(id, record);
     }
 
-    /// Gives a lease back, or says how it ended; one that waits leaves the queue. Never touches a successor: a lease is
-    /// named by its id.
-    pub(crate) fn release(&mut self, ask: &Ask, lease: LeaseId, turn: &mut Turn) -> Result<Done, Refusal> {
+    /// Releases or dequeues a lease, or reports how it already ended. The lease is identified by ID, so a
+    /// later holder is never affected.
+    pub(crate) fn release(
+        &mut self,
+        ask: &RequestContext,
+        lease: LeaseId,
+        turn: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
         let run = self.run_of_lease(ask, lease)?;
         self.acts_for(ask, lease, run)?;
         self.leave_queue(lease, WaitEnd::Canceled, turn);
         self.end_lease(lease, EndReason::Released, None, turn);
-        self.lease_reply(lease, ask.wall).map(done).ok_or(Refusal::NotFound(Thing::Lease))
+        self.lease_reply(lease, ask.wall).map(done).ok_or(Refusal::NotFound(ObjectKind::Lease))
     }
 
-    /// Takes a lease back, if the fence is its own. One that is over stays as it ended.
+    /// Revokes a lease if `fence` matches. An ended lease is left unchanged.
     pub(crate) fn revoke(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         lease: LeaseId,
         fence: Fence,
         reason: Reason,
-        turn: &mut Turn,
-    ) -> Result<Done, Refusal> {
+        turn: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
         let run = self.run_of_lease(ask, lease)?;
-        self.run_of(&ask.subject, run)?;
-        // What waits, or waited in vain, has none.
+        self.accessible_run(&ask.subject, run)?;
+        // A lease that was never granted has no fence.
         let current = self.leases.get(&lease).map(|record| record.fence);
         if current != Some(fence) {
             return Err(Refusal::StaleFence { fence, current });
         }
         self.end_lease(lease, EndReason::Revoked, Some(reason), turn);
-        self.lease_reply(lease, ask.wall).map(done).ok_or(Refusal::NotFound(Thing::Lease))
+        self.lease_reply(lease, ask.wall).map(done).ok_or(Refusal::NotFound(ObjectKind::Lease))
     }
 
-    /// The run of a lease of the caller's tenant, whether it is held, waits, or is over.
-    pub(crate) fn run_of_lease(&self, ask: &Ask, lease: LeaseId) -> Result<RunId, Refusal> {
+    /// Returns the run of a held, waiting or ended lease in the caller's tenant.
+    pub(crate) fn run_of_lease(&self, ask: &RequestContext, lease: LeaseId) -> Result<RunId, Refusal> {
         let tenant = ask.subject.tenant()?;
         let held = self.leases.get(&lease).map(|record| (&record.tenant, record.run));
         let waits = || self.waiters.get(&lease).map(|waiter| (&waiter.tenant, waiter.run));
         let waited = || self.ended_waits.get(&lease).map(|wait| (&wait.waiter.tenant, wait.waiter.run));
         let found = held.or_else(waits).or_else(waited).filter(|(owner, _)| *owner == tenant);
-        found.map(|(_, run)| run).ok_or(Refusal::NotFound(Thing::Lease))
+        found.map(|(_, run)| run).ok_or(Refusal::NotFound(ObjectKind::Lease))
     }
 
-    /// Refuses who does not hold leases for this one's run.
-    pub(crate) fn acts_for(&self, ask: &Ask, lease: LeaseId, run: RunId) -> Result<&RunRecord, Refusal> {
-        match self.run_held_by(&ask.subject, run) {
-            // A run that ended long ago is forgotten before its last lease only where nobody can act for it.
+    /// Checks that the caller may hold leases for the lease's run.
+    pub(crate) fn acts_for(
+        &self,
+        ask: &RequestContext,
+        lease: LeaseId,
+        run: RunId,
+    ) -> Result<&RunRecord, Refusal> {
+        match self.owned_run(&ask.subject, run) {
+            // A run is evicted before its last lease only when no caller can act for it.
             Ok(record) => Ok(record),
-            Err(Refusal::Forbidden(_)) => Err(Refusal::Forbidden(format!("{lease} belongs to another run"))),
+            Err(Refusal::Forbidden(_)) => Err(Refusal::Forbidden(format!(
+                "{lease} belongs to another run; use that run's credential or its creator's token"
+            ))),
             Err(other) => Err(other),
         }
     }
 
-    /// A live lease is over. Every end but a clean release takes a fence of its own, before the grants that it makes
-    /// possible: a target that hears of it refuses the late holder before any new one has written.
+    /// Ends a held lease.
+    ///
+    /// An unclean end is issued its own fence before any waiter is granted, so a target that learns of it
+    /// rejects the old holder even before a new holder writes.
     pub(crate) fn end_lease(
         &mut self,
         lease: LeaseId,
         reason: EndReason,
         note: Option<Reason>,
-        turn: &mut Turn,
+        turn: &mut ApplyContext,
     ) {
         if self.leases.get(&lease).is_none_or(|record| !record.is_held()) {
             return;
@@ -258,16 +287,16 @@ impl State {
         let Some(record) = self.leases.get_mut(&lease) else {
             return;
         };
-        // Its last grant may be good for as long as it lives without a renewal: until then a target that begins anew has to hear of
-        // an end that its holder may not know of.
+        // The last grant may remain valid for one TTL. Until then, a restarting target must learn of the end,
+        // because the holder may be unaware of it.
         let good_for_ms =
             if reason.is_clean() { 0 } else { u64::from(record.ttl_ms) + limits::GRANT_SLACK_MS };
-        let remember_until = self.log_ms.saturating_add(limits::REMEMBER_LEASE_MS.max(good_for_ms));
+        let remember_until = self.log_ms.saturating_add(limits::LEASE_RETENTION_MS.max(good_for_ms));
         (record.end_reason, record.end_fence) = (Some(reason), end_fence);
         let delay_ms = record.rare.as_ref().map_or(0, |rare| rare.lock_delay_ms);
-        self.deadlines.remove(&(record.deadline_ms, Due::EndLease(lease)));
+        self.deadlines.remove(&(record.deadline_ms, Timer::EndLease(lease)));
         if let Some(key) = record.key {
-            self.deadlines.insert((remember_until, Due::ForgetKey(key)));
+            self.deadlines.insert((remember_until, Timer::ForgetKey(key)));
         }
         let (run, fence, tenant) = (record.run, record.fence, record.tenant.clone());
         let write_set = record.write_set.clone();
@@ -299,19 +328,19 @@ impl State {
             note,
         };
         turn.events.push(event);
-        let is_in_doubt = self.doubt_all_under(lease, reason, turn);
+        let is_in_doubt = self.mark_unknown_under(lease, reason, turn);
         if is_in_doubt && let Some(of_tenant) = self.tenants.get_mut(&tenant) {
-            write_set.iter().for_each(|entry| of_tenant.index.note_doubt(&entry.scope, lease));
+            write_set.iter().for_each(|entry| of_tenant.index.mark_in_doubt(&entry.scope, lease));
         }
         let ending = match reason.is_clean() {
-            _ if is_in_doubt => Ending::InDoubt,
-            true => Ending::Clean,
-            false => Ending::Unclean,
+            _ if is_in_doubt => EvictionClass::InDoubt,
+            true => EvictionClass::Clean,
+            false => EvictionClass::Unclean,
         };
         self.ended_leases.insert(remember_until, lease, ending);
     }
 
-    /// A lease as it is, whether it is held, waits or is over.
+    /// Builds the API view of a held, waiting or ended lease.
     pub(crate) fn lease_view(&self, lease: LeaseId, log_ms: u64, wall: Timestamp) -> Option<Lease> {
         let Some(record) = self.leases.get(&lease) else {
             return self.waiter_view(lease, log_ms, wall);
@@ -337,23 +366,23 @@ impl State {
         })
     }
 
-    /// Whom a lease follows, with what nobody knows of their operations by now.
+    /// Returns a lease's previous holders, with their operations that are still unknown.
     fn previous_of(&self, record: &LeaseRecord) -> Vec<Previous> {
         let previous = record.rare.iter().flat_map(|rare| &rare.previous);
         previous
             .map(|previous| Previous {
-                unknown_operations: self.doubted_under(previous.lease),
+                unknown_operations: self.unknown_under(previous.lease),
                 ..previous.clone()
             })
             .collect()
     }
 
-    /// A lease that is held or over, and what its grant says beside it.
+    /// Returns a held or ended lease with the additional claims for its grant.
     #[must_use]
-    pub fn granted(&self, lease: LeaseId, now: Now) -> Option<Granted> {
+    pub fn granted(&self, lease: LeaseId, now: Now) -> Option<GrantedLease> {
         let lease = self.lease_view(lease, now.log_ms, now.wall)?;
         let run = self.runs.get(&lease.run)?;
-        Some(Granted {
+        Some(GrantedLease {
             tenant: run.tenant.clone(),
             principal: run.created_by.clone(),
             authority: run.authority,
@@ -365,25 +394,25 @@ impl State {
         self.granted(lease, Now { log_ms: self.log_ms, wall }).map(|granted| self.grant_reply(granted))
     }
 
-    /// A lease, and for what its grant wants approvals, if for anything.
-    fn grant_reply(&self, granted: Granted) -> Reply {
-        let wanted = self.approvals_wanted(&granted);
+    /// Builds a lease response, including any actions that require approval.
+    fn grant_reply(&self, granted: GrantedLease) -> Reply {
+        let wanted = self.required_approvals(&granted);
         if wanted.is_empty() {
             return Reply::Lease(Box::new(granted));
         }
-        Reply::Intent(Box::new(IntentReply::Lease(granted, wanted)))
+        Reply::Intent(Box::new(OperationReply::Lease(granted, wanted)))
     }
 }
 
-/// The run that a lease is for: the one that is named, or the caller itself.
-pub(crate) fn effective_run(ask: &Ask, named: Option<RunId>) -> Result<RunId, Refusal> {
+/// Returns the run named in the request, defaulting to the calling run.
+pub(crate) fn effective_run(ask: &RequestContext, named: Option<RunId>) -> Result<RunId, Refusal> {
     named.or(ask.subject.run).ok_or_else(|| Refusal::InvalidField {
         field: "run".to_string(),
-        detail: "name the run that it is for".to_string(),
+        detail: "`run` is required unless the request uses a run credential".to_string(),
     })
 }
 
-fn rare_of(terms: &Terms, previous: Vec<Previous>, now_ms: u64) -> Option<Box<Rare>> {
+fn extras_of(terms: &Terms, previous: Vec<Previous>, now_ms: u64) -> Option<Box<LeaseExtras>> {
     let Terms { max_hold_ms, stall_ms, lock_delay_ms, .. } = *terms;
     let stall = stall_ms.map(|stall_ms| Stall {
         stall_ms,
@@ -391,12 +420,12 @@ fn rare_of(terms: &Terms, previous: Vec<Previous>, now_ms: u64) -> Option<Box<Ra
         progress: None,
     });
     let hold_until_ms = max_hold_ms.map(|hold_ms| now_ms.saturating_add(hold_ms));
-    let rare = Rare { hold_until_ms, stall, lock_delay_ms, previous };
-    (rare != Rare::default()).then(|| Box::new(rare))
+    let rare = LeaseExtras { hold_until_ms, stall, lock_delay_ms, previous };
+    (rare != LeaseExtras::default()).then(|| Box::new(rare))
 }
 
-/// Beyond what no renewal helps, for now.
-pub(crate) fn ceiling_ms(rare: Option<&Rare>) -> u64 {
+/// Returns the latest deadline that the maximum hold time and stall timeout currently allow.
+pub(crate) fn ceiling_ms(rare: Option<&LeaseExtras>) -> u64 {
     let hold = rare.and_then(|rare| rare.hold_until_ms);
     let stall = rare.and_then(|rare| rare.stall.as_ref()).map(|stall| stall.until_ms);
     hold.into_iter().chain(stall).min().unwrap_or(u64::MAX)

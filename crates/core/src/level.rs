@@ -1,29 +1,29 @@
-//! The feature level: which rules a cluster's state goes by.
+//! Feature levels, which keep replicas deterministic during rolling upgrades.
 //!
-//! Two builds that apply one entry differently would split the state. So what is new waits: a request has the level at which it
-//! came, and is refused below it; the leader raises the level once every member's build knows the next one. From then on
-//! an older build can't take part, and says so rather than guessing.
+//! Replicas would diverge if two builds applied an entry differently. Each request therefore has a minimum
+//! level and is rejected below it. The leader raises the level once every member supports it. After that, an
+//! older build fails with an error instead of participating.
 use crate::{
-    command::{Operation, Request},
-    outcome::{Done, Refusal},
-    state::{State, nothing},
+    command::{Request, RequestKind},
+    outcome::{Refusal, Success},
+    state::{State, empty_reply},
 };
 use alloc::format;
 use ringfence_protocol::planted;
 
-/// The highest level whose rules this build knows.
-const KNOWN: u32 = AUTHORITY;
+/// The highest level that this build implements.
+const MAX_SUPPORTED: u32 = AUTHORITY;
 
-/// The highest level whose rules this build knows, or claims to know: see [`planted::levels_ahead`].
+/// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
 pub fn supported() -> u32 {
-    KNOWN + planted::levels_ahead()
+    MAX_SUPPORTED + planted::levels_ahead()
 }
 
-/// From here on replicas compare their states.
+/// State comparison between replicas.
 pub const COMPARE: u32 = 1;
-/// From here on there are operations, approvals and policies.
-pub const INTENTS: u32 = 2;
+/// Operations, approvals and policies.
+pub const OPERATIONS: u32 = 2;
 /// Signed audit tree heads and receipts. The level of release 0.1.0.
 pub const JOURNAL: u32 = 3;
 
@@ -34,14 +34,14 @@ pub const RECOVERY: u32 = 4;
 pub const AUTHORITY: u32 = 5;
 
 impl Request {
-    /// The level from which on it is taken.
+    /// Returns the minimum feature level for this request.
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
             Self::Compare => COMPARE,
             Self::DeniedApproval(..) => AUTHORITY,
             Self::SkipFences => RECOVERY,
-            Self::Retain(_) => INTENTS,
+            Self::Retain(_) => OPERATIONS,
             Self::JournalHead(_) => JOURNAL,
             Self::Client(client) => client.operation.level(),
             Self::Tick
@@ -56,8 +56,9 @@ impl Request {
     }
 }
 
-impl Operation {
-    /// The level from which on it is taken. Older builds can't even read what is above: it must not be proposed before.
+impl RequestKind {
+    /// Returns the minimum feature level for this request. It must not be proposed below that level, because
+    /// older builds cannot decode it.
     #[must_use]
     pub fn level(&self) -> u32 {
         if let Self::Intent(intent) = self {
@@ -71,16 +72,16 @@ impl Operation {
 }
 
 impl State {
-    /// The level that this state goes by. Above [`supported`] this build must not go on.
+    /// Returns the active feature level. This build must stop if it exceeds [`supported`].
     #[must_use]
     pub const fn level(&self) -> u32 {
         self.level
     }
 
-    /// The level never falls.
-    pub(crate) fn raise_level(&mut self, level: u32) -> Done {
+    /// Raises the feature level. It never decreases.
+    pub(crate) fn raise_level(&mut self, level: u32) -> Success {
         self.level = self.level.max(level);
-        nothing()
+        empty_reply()
     }
 
     pub(crate) fn expect_level(&self, request: &Request) -> Result<(), Refusal> {
@@ -89,7 +90,8 @@ impl State {
             return Ok(());
         }
         Err(Refusal::InvalidTransition(format!(
-            "this needs feature level {needed}, and not all members know more than {}",
+            "this request requires feature level {needed}, but the cluster is at level {}; upgrade \
+             all members and check `cluster.max_feature_level`",
             self.level
         )))
     }

@@ -1,21 +1,15 @@
-//! The replicated state machine: `apply(state, command) -> outcome`, and nothing else.
+//! The replicated state machine: `apply(state, command) -> outcome`.
 //!
-//! It never reads a clock, draws a random number, logs or waits: ids, log time and wall time come in with the
-//! [`Command`]. The same commands in the same order give the same bytes on every node.
+//! It has no clock, randomness or I/O: IDs, log time and wall time arrive in the [`Command`]. Applying the
+//! same commands in the same order produces identical bytes on every node.
+//!
+//! The state holds tokens, runs, leases, the wait queue, operations, approvals and policies. Each command
+//! advances log time, processes due deadlines, applies its request and then grants any unblocked waiters.
 //!
 //! This crate is internal to the server. Its command and state types may grow in any release; only their
 //! encodings are stable.
 //!
-//! In reading order: [`command`] (what can change the state), [`outcome`] (what that gives), `state` (apply), `time` (what is due
-//! ends), `ask` (who asks, and whether it was asked before), `identity` (who that is, for the records), [`permission`], `check`,
-//! `runs`, `leases`, `obstacles` (what is in the way of a wish), `queue` and `deadlock` (who waits for whom), `renewals`,
-//! `cancel`, `delays`, `emergency`, `tokens`, `nodes` (whose numbers are spent), [`intents`] (operations, approvals, policies),
-//! [`stream`], `scopes` (what overlaps), `index`, `holders` and `line` (who holds and waits for what), `ended` (how long what is
-//! over is remembered), `records`, `ordered` (the maps of all that), [`read`], `journal` (who may read it), [`plan`], [`restore`]
-//! (a new life), [`level`] (rolling upgrades), [`limits`], `invariants`, `codec`, `refusal`, `planted` (bugs on purpose, for the
-//! judge).
-//!
-//! A fence orders two holders, an id can't: one is not taken for the other.
+//! Fences (fencing tokens) order holders and IDs do not, so the types cannot be mixed:
 //! ```compile_fail,E0308
 //! use ringfence_protocol::{Fence, LeaseId};
 //! fn is_newer(seen: Fence, sent: Fence) -> bool {
@@ -72,20 +66,24 @@ mod tokens;
 pub use ask::Subject;
 pub use codec::DecodeError;
 pub use command::{
-    Actor, ClientRequest, Command, Denial, EmergencyUse, Genesis, Operation, Request, RequestKey, Terms,
+    Actor, BreakGlassRequest, ClientRequest, Command, Denial, Genesis, Request, RequestKey, RequestKind,
+    Terms,
 };
 pub use identity::Identity;
 pub use intents::{
-    Archived, Intent, IntentRefusal, IntentReply, Kept, Listed, OperationFilter, Retention, tell_operation,
+    Archived, OperationFilter, OperationListing, OperationRefusal, OperationReply, OperationRequest,
+    Retention, StoredOperation, fill_operation_details,
 };
 /// Exported for the `collections` benchmark.
 #[doc(hidden)]
 pub use ordered::OrdMap;
-pub use outcome::{Beats, Done, Event, Granted, Outcome, Refusal, Renewed, Reply, WaitEnd, Waiting};
-pub use permission::{Caller, Right};
-pub use plan::{Draft, Live, Question};
-pub use read::{GrantQuestion, LeaseFilter, Now};
+pub use outcome::{
+    Event, GrantedLease, HeartbeatResult, Outcome, Refusal, Renewed, Reply, Success, WaitEnd, WaitingLease,
+};
+pub use permission::{Caller, Permission};
+pub use plan::{BlockerQuery, Draft, LiveBlockers};
+pub use read::{GrantQuery, LeaseFilter, Now};
 pub use restore::{Restore, RestoreError};
-pub use shares::Shared;
+pub use shares::SharedCapacity;
 pub use state::{State, Stats};
 pub use stream::FencePage;

@@ -1,98 +1,108 @@
-//! What is bounded, and by how much.
+//! Limits and retention periods of the state machine.
 
-/// The shortest and the longest life of a lease without a renewal.
+/// Range of a lease's TTL, in milliseconds: 1 second to 1 hour.
 pub const TTL_MS: core::ops::RangeInclusive<u64> = 1000..=3_600_000;
-/// The shortest and the longest life of a run: at most 30 days.
+/// Range of a run's lifetime, in milliseconds: 1 second to 30 days.
 pub const LIFETIME_MS: core::ops::RangeInclusive<u64> = 1000..=2_592_000_000;
-/// The least segments of the resource id in a scope.
+/// Minimum number of segments in a scope's resource ID.
 pub const MIN_SEGMENTS: usize = 2;
-/// The most scopes in a run's `allow`.
+/// Maximum number of scopes in a run's `allow` list or in an allowance.
 pub const MAX_ALLOW: usize = 256;
-/// The most live leases of one run.
-pub const LEASES_PER_RUN: usize = 10_000;
-/// About the most entries in the write sets of the leases that a run is read with.
-pub const ENTRIES_OF_RUN: usize = 10_000;
-/// The most live leases of all.
-pub const LIVE_LEASES: u64 = 2_000_000;
-/// The most entries in the write sets of all leases that are held or wait: leases have up to 256 entries of up to half a KiB each.
-pub const LIVE_ENTRIES: u64 = 4_000_000;
-/// The longest wait in the queue.
-pub const WAIT_MS: u64 = 300_000;
-/// The shortest and the longest hold, where one is named: the longest life of a run.
+/// Maximum number of held and waiting leases per run.
+pub const MAX_LEASES_PER_RUN: usize = 10_000;
+/// Approximate maximum number of write set entries returned when reading a run.
+pub const MAX_RUN_VIEW_ENTRIES: usize = 10_000;
+/// Maximum number of held and waiting leases per cluster.
+pub const MAX_LIVE_LEASES: u64 = 2_000_000;
+/// Maximum number of write set entries across all held and waiting leases. This limits memory use, because a
+/// lease can have 256 entries of up to 512 bytes each.
+pub const MAX_LIVE_ENTRIES: u64 = 4_000_000;
+/// Maximum time in the wait queue, in milliseconds.
+pub const MAX_WAIT_MS: u64 = 300_000;
+/// Range of a lease's optional maximum hold time, in milliseconds: 1 second to the maximum run lifetime.
 pub const MAX_HOLD_MS: core::ops::RangeInclusive<u64> = 1000..=2_592_000_000;
-/// The shortest and the longest time without progress.
+/// Range of the time a lease may go without reported progress, in milliseconds.
 pub const STALL_MS: core::ops::RangeInclusive<u64> = 1000..=3_600_000;
-/// The longest lock delay: so long can a faulty client keep a scope from others after its lease is over.
-pub const LOCK_DELAY_MS: u64 = 60_000;
-/// How long, beyond the grace, a waiter stays that no node says anybody waits for: twice the time between two sayings.
-pub const ATTEND_SLACK_MS: u64 = 500;
-/// The most waiters of one run.
-pub const WAITERS_PER_RUN: usize = 256;
-/// The most waiters for one scope.
-pub const WAITERS_PER_SCOPE: usize = 1024;
-/// The most waiters of all.
-pub const WAITERS: usize = 100_000;
-/// The most waits that came to nothing that are remembered; of more, those that ended first are forgotten early.
-pub const ENDED_WAITS: usize = 100_000;
-/// The most renewals in one command.
-pub const RENEWALS: usize = ringfence_protocol::body::MAX_RENEWALS;
-/// The most ended leases that one heartbeat is told of.
-pub const ENDED_IN_HEARTBEAT: usize = 1000;
-/// How long the run lives that is made for an emergency.
+/// Maximum lock delay, in milliseconds. This limits how long a faulty client can block a scope after its
+/// lease ends.
+pub const MAX_LOCK_DELAY_MS: u64 = 60_000;
+/// Time beyond the grace period for which a waiter stays queued without a node reporting its client as
+/// connected, in milliseconds. Twice the reporting interval.
+pub const KEEPALIVE_SLACK_MS: u64 = 500;
+/// Maximum number of waiters per run.
+pub const MAX_WAITERS_PER_RUN: usize = 256;
+/// Maximum number of waiters per scope.
+pub const MAX_WAITERS_PER_SCOPE: usize = 1024;
+/// Maximum number of waiters per cluster.
+pub const MAX_WAITERS: usize = 100_000;
+/// Maximum number of retained waits that ended without a lease. Above this, the oldest are evicted early.
+pub const MAX_ENDED_WAITS: usize = 100_000;
+/// Maximum number of renewals per batch.
+pub const MAX_BATCH_RENEWALS: usize = ringfence_protocol::body::MAX_RENEWALS;
+/// Maximum number of ended leases reported in a heartbeat response.
+pub const MAX_ENDED_IN_HEARTBEAT: usize = 1000;
+/// Lifetime of a run created for a break-glass request, in milliseconds.
 pub const EMERGENCY_RUN_MS: u64 = 3_600_000;
-/// The most active runs of a tenant.
-pub const RUNS_PER_TENANT: u64 = 100_000;
-/// The most tokens of a tenant.
-pub const TOKENS_PER_TENANT: usize = 1000;
-/// The most request records; at the bound new keys are refused until old ones are forgotten.
+/// Maximum number of active runs per tenant.
+pub const MAX_RUNS_PER_TENANT: u64 = 100_000;
+/// Maximum number of tokens per tenant.
+pub const MAX_TOKENS_PER_TENANT: usize = 1000;
+/// Maximum number of retained idempotency keys, excluding those that identify operations. At the limit, new
+/// keys are rejected until old ones expire.
 ///
-/// That of a lease stays for ten minutes after its end, and one tenant may have three quarters: so this is 7,500 leases a second for good.
-pub const REQUEST_RECORDS: usize = 6_000_000;
-/// How long ended leases, and the keys that they were asked for with, are remembered.
-pub const REMEMBER_LEASE_MS: u64 = 600_000;
-/// For how long a grant may be taken beyond its end, by clocks that differ.
+/// A lease's key is retained for 10 minutes after it ends, and one tenant may use 75% of the limit. This
+/// allows a sustained 7,500 leases per second.
+pub const MAX_REQUEST_RECORDS: usize = 6_000_000;
+/// Retention of ended leases and their idempotency keys, in milliseconds.
+pub const LEASE_RETENTION_MS: u64 = 600_000;
+/// Time for which a target may accept an expired grant because of clock skew, in milliseconds.
 pub const GRANT_SLACK_MS: u64 = 60_000;
-/// How long ended runs, revoked tokens and other keys are remembered.
-pub const REMEMBER_MS: u64 = 86_400_000;
-/// The most ended leases that are remembered; of more, clean releases are forgotten early, those that ended first.
-pub const ENDED_LEASES: usize = 250_000;
-/// The most entries of write sets of ended leases, and as many of ended waits, that are remembered; of more, likewise.
-pub const ENDED_ENTRIES: u64 = 500_000;
-/// The most ended runs that are remembered.
-pub const ENDED_RUNS: usize = 250_000;
-/// The most numbers of removed nodes that are kept; of no more can a node be removed.
-pub const RETIRED_NODES: usize = 10_000;
-/// The most operations in memory, which are those that aren't over and the last that are. At the bound new ones are refused.
-pub const OPERATIONS: usize = 1_000_000;
-/// About the most bytes that they and their approvals take; likewise.
-pub const OPERATION_BYTES: u64 = 512 << 20;
-/// How many of those that are over stay in memory, the last ones; fewer where the others take half of the bytes.
-pub const RECENT_OPERATIONS: usize = 1000;
-/// The most operations of which the details are in the archive; at the bound new ones are refused until old ones are forgotten.
-pub const ARCHIVED_OPERATIONS: usize = 2_000_000;
-/// For how many days operations may be kept once they are over. One that is not over is never forgotten. Not less than a day, for
-/// which approvals that were called off are remembered: they would outlive what they are about.
+/// Retention of ended runs, revoked tokens and idempotency keys that do not identify a lease or operation, in
+/// milliseconds.
+pub const RECORD_RETENTION_MS: u64 = 86_400_000;
+/// Maximum number of retained ended leases. Above this, leases are evicted early, starting with the oldest
+/// clean releases.
+pub const MAX_ENDED_LEASES: usize = 250_000;
+/// Maximum number of write set entries retained for ended leases and, separately, for ended waits. Above
+/// this, records are evicted early.
+pub const MAX_ENDED_ENTRIES: u64 = 500_000;
+/// Maximum number of retained ended runs.
+pub const MAX_ENDED_RUNS: usize = 250_000;
+/// Maximum number of retired node IDs. At the limit, no more nodes can be removed.
+pub const MAX_RETIRED_NODES: usize = 10_000;
+/// Maximum number of unfinished and recently finished operations in memory. At the limit, new operations are
+/// rejected.
+pub const MAX_OPERATIONS: usize = 1_000_000;
+/// Approximate maximum memory for operations and approvals, in bytes. At the limit, new ones are rejected.
+pub const MAX_OPERATION_BYTES: u64 = 512 << 20;
+/// Maximum number of recently finished operations kept in memory. Fewer are kept once half of the memory for
+/// operations is in use.
+pub const MAX_RECENT_OPERATIONS: usize = 1000;
+/// Maximum number of archived operations. At the limit, new operations are rejected until old ones expire.
+pub const MAX_ARCHIVED_OPERATIONS: usize = 2_000_000;
+/// Range of the retention period for finished operations, in days. Unfinished operations are never evicted.
+/// The minimum equals the retention of superseded approvals, which must not outlive their operations.
 pub const RETENTION_DAYS: core::ops::RangeInclusive<u16> = 1..=365;
-/// For how many days a retention class may keep audit records: ten years.
+/// Range of an audit retention class, in days: 1 day to 10 years.
 pub const CLASS_DAYS: core::ops::RangeInclusive<u64> = 1..=3660;
-/// The most retention classes of a tenant.
+/// Maximum number of retention classes per tenant.
 pub const MAX_CLASSES: usize = 32;
-/// How long the keys of forgotten operations are remembered, so that nothing runs again under them: 90 days.
-pub const REMEMBER_RETIRED_MS: u64 = 90 * REMEMBER_MS;
-/// The most such keys; of more, the oldest are forgotten early.
-pub const RETIRED_KEYS: usize = 1_000_000;
-/// The most approvals that are remembered; at the bound new ones are refused.
-pub const APPROVALS: usize = 1_000_000;
-/// How long an approval waits for a decision: 10 minutes.
+/// Time for which the keys of evicted operations are retained to prevent reuse, in milliseconds: 90 days.
+pub const RETIRED_KEY_RETENTION_MS: u64 = 90 * RECORD_RETENTION_MS;
+/// Maximum number of retained keys of evicted operations. Above this, the oldest are evicted early.
+pub const MAX_RETIRED_KEYS: usize = 1_000_000;
+/// Maximum number of retained approvals. At the limit, new approvals are rejected.
+pub const MAX_APPROVALS: usize = 1_000_000;
+/// Default time an approval waits for a decision, in milliseconds: 10 minutes.
 pub const PENDING_APPROVAL_MS: u64 = 600_000;
-/// For how short and how long an approval may be given: at most a day.
-pub const APPROVAL_MS: core::ops::RangeInclusive<u64> = 1000..=REMEMBER_MS;
-/// How long a policy may let an approval wait for a decision.
-pub const APPROVE_WITHIN_MS: core::ops::RangeInclusive<u64> = 1000..=7 * REMEMBER_MS;
-/// The most operations that a run is allowed beforehand at once.
-pub const ALLOWED_OPERATIONS: u64 = 1000;
-/// The most leases, waits, runs, keys and operations that one entry ends or forgets because their time has come; the next entries go on with the rest. An entry that
-/// ended a hundred thousand would keep the next heartbeat waiting, and cost its leader the leadership.
-pub const DUE_IN_ENTRY: usize = 2000;
-/// The fences that are kept back for ends: no grant takes one of them.
+/// Range of an approval's validity period, in milliseconds: 1 second to 1 day.
+pub const APPROVAL_MS: core::ops::RangeInclusive<u64> = 1000..=RECORD_RETENTION_MS;
+/// Range of the decision timeout that a policy can set, in milliseconds: 1 second to 7 days.
+pub const APPROVE_WITHIN_MS: core::ops::RangeInclusive<u64> = 1000..=7 * RECORD_RETENTION_MS;
+/// Maximum number of operations per allowance.
+pub const MAX_OPERATIONS_PER_ALLOWANCE: u64 = 1000;
+/// Maximum batch of expirations or evictions in one log entry. Later entries process the rest. An unbounded
+/// batch could delay Raft heartbeats and trigger an election.
+pub const MAX_EXPIRATIONS_PER_ENTRY: usize = 2000;
+/// Number of fences reserved for ending leases. They are never issued to new leases.
 pub const RESERVED_FENCES: u64 = 1 << 32;

@@ -1,34 +1,34 @@
-//! Who waits for one scope, in order of arrival.
+//! The FIFO wait queue of one scope.
 //!
-//! Kept apart by mode: whether somebody earlier is in the way is then the first of the modes that don't go together,
-//! however many wait.
+//! Waiters are partitioned by mode, so finding an earlier conflicting waiter only inspects the head of each
+//! incompatible mode.
 use alloc::collections::BTreeMap;
 use core::ops::Bound;
 use ringfence_protocol::{LeaseId, Mode, RunId};
 use serde::{Deserialize, Serialize};
 
-/// A place in the order of arrival, of all waiters of the cluster.
+/// A waiter's cluster-wide arrival sequence number.
 pub(crate) type Seq = u64;
 
-/// One who waits.
+/// An entry in a wait queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct QueueEntry {
     pub(crate) run: RunId,
     pub(crate) lease: LeaseId,
 }
 
-/// Those who wait for one scope.
+/// The wait queue of one scope.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Line {
-    exclusive: BTreeMap<Seq, Place>,
-    shared: BTreeMap<Seq, Place>,
-    optimistic: BTreeMap<Seq, Place>,
+pub(crate) struct WaitQueue {
+    exclusive: BTreeMap<Seq, QueueEntry>,
+    shared: BTreeMap<Seq, QueueEntry>,
+    optimistic: BTreeMap<Seq, QueueEntry>,
 }
 
 const MODES: [Mode; 3] = [Mode::Exclusive, Mode::Shared, Mode::Optimistic];
 
-impl Line {
-    const fn of(&self, mode: Mode) -> &BTreeMap<Seq, Place> {
+impl WaitQueue {
+    const fn of(&self, mode: Mode) -> &BTreeMap<Seq, QueueEntry> {
         match mode {
             Mode::Exclusive => &self.exclusive,
             Mode::Shared => &self.shared,
@@ -36,7 +36,7 @@ impl Line {
         }
     }
 
-    const fn of_mut(&mut self, mode: Mode) -> &mut BTreeMap<Seq, Place> {
+    const fn of_mut(&mut self, mode: Mode) -> &mut BTreeMap<Seq, QueueEntry> {
         match mode {
             Mode::Exclusive => &mut self.exclusive,
             Mode::Shared => &mut self.shared,
@@ -44,7 +44,7 @@ impl Line {
         }
     }
 
-    pub(crate) fn join(&mut self, seq: Seq, mode: Mode, place: Place) {
+    pub(crate) fn join(&mut self, seq: Seq, mode: Mode, place: QueueEntry) {
         self.of_mut(mode).insert(seq, place);
     }
 
@@ -56,18 +56,23 @@ impl Line {
         MODES.iter().map(|mode| self.of(*mode).len()).sum()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Seq, Mode, Place)> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Seq, Mode, QueueEntry)> + '_ {
         MODES.iter().flat_map(|mode| self.of(*mode).iter().map(|(seq, place)| (*seq, *mode, *place)))
     }
 
-    /// Those before `seq` whose wish can't go together with `mode`, in order of arrival within each mode.
-    pub(crate) fn ahead(&self, seq: Seq, mode: Mode) -> impl Iterator<Item = (Mode, Place)> + '_ {
+    /// Returns the waiters before `seq` that conflict with `mode`, in arrival order within each mode.
+    pub(crate) fn ahead(&self, seq: Seq, mode: Mode) -> impl Iterator<Item = (Mode, QueueEntry)> + '_ {
         let others = MODES.iter().filter(move |other| !other.is_compatible(mode));
         others.flat_map(move |other| self.of(*other).range(..seq).map(|(_, place)| (*other, *place)))
     }
 
-    /// Of [`Self::ahead`], the latest ones, back to an exclusive one: that one waits for all before it.
-    pub(crate) fn just_ahead(&self, seq: Seq, mode: Mode) -> impl Iterator<Item = (Mode, Place)> + '_ {
+    /// Like [`Self::ahead`], but only back to the latest exclusive waiter, which itself waits for all earlier
+    /// ones.
+    pub(crate) fn immediate_predecessors(
+        &self,
+        seq: Seq,
+        mode: Mode,
+    ) -> impl Iterator<Item = (Mode, QueueEntry)> + '_ {
         let last = self.exclusive.range(..seq).next_back();
         let from = last.map_or(Bound::Unbounded, |(seq, _)| Bound::Excluded(*seq));
         let others =
@@ -78,12 +83,12 @@ impl Line {
         last.map(|(_, place)| (Mode::Exclusive, *place)).into_iter().chain(others.flat_map(between))
     }
 
-    /// Those here whom nobody here is ahead of.
+    /// Returns the waiters that no earlier waiter in this queue blocks.
     pub(crate) fn heads(&self) -> impl Iterator<Item = (Seq, LeaseId)> + '_ {
         MODES.iter().flat_map(|mode| {
             let others = MODES.iter().filter(|other| !other.is_compatible(*mode));
             let first = others.filter_map(|other| {
-                // Of its own mode only itself can be the first.
+                // A waiter does not block itself, so skip the first of its own mode.
                 let skip = usize::from(other == mode);
                 self.of(*other).keys().nth(skip).copied()
             });
@@ -99,11 +104,12 @@ mod tests {
     use alloc::{collections::BTreeSet, vec::Vec};
     use proptest::prelude::*;
 
-    fn line(modes: &[usize]) -> (Line, Vec<(Seq, Mode)>) {
-        let mut line = Line::default();
+    fn line(modes: &[usize]) -> (WaitQueue, Vec<(Seq, Mode)>) {
+        let mut line = WaitQueue::default();
         let mut list = Vec::new();
         for (seq, mode) in modes.iter().enumerate() {
-            let place = Place { run: RunId::from_bits(seq as u128), lease: LeaseId::from_bits(seq as u128) };
+            let place =
+                QueueEntry { run: RunId::from_bits(seq as u128), lease: LeaseId::from_bits(seq as u128) };
             line.join(seq as Seq, MODES[*mode], place);
             list.push((seq as Seq, MODES[*mode]));
         }
@@ -112,7 +118,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn heads_are_those_whom_no_earlier_one_is_in_the_way_of(modes in prop::collection::vec(0..3_usize, 0..12)) {
+        fn heads_have_no_earlier_conflicting_waiter(modes in prop::collection::vec(0..3_usize, 0..12)) {
             let (line, list) = line(&modes);
             let blocked = |seq: Seq, mode: Mode| list.iter().any(|(other, m)| *other < seq && !m.is_compatible(mode));
             let expected: BTreeSet<_> =
@@ -121,16 +127,16 @@ mod tests {
         }
 
         #[test]
-        fn who_is_just_ahead_leads_to_everybody_who_is_ahead(modes in prop::collection::vec(0..3_usize, 0..12)) {
+        fn immediate_predecessors_reach_all_earlier_conflicting_waiters(modes in prop::collection::vec(0..3_usize, 0..12)) {
             let (line, list) = line(&modes);
             for (seq, mode) in &list {
                 let all: BTreeSet<_> = line.ahead(*seq, *mode).map(|(_, place)| place.lease).collect();
                 let mut reached = BTreeSet::new();
-                let mut open: Vec<_> = line.just_ahead(*seq, *mode).map(|(mode, place)| (mode, place.lease)).collect();
+                let mut open: Vec<_> = line.immediate_predecessors(*seq, *mode).map(|(mode, place)| (mode, place.lease)).collect();
                 while let Some((mode, lease)) = open.pop() {
                     if reached.insert(lease) {
                         let seq = lease.bits() as Seq;
-                        open.extend(line.just_ahead(seq, mode).map(|(mode, place)| (mode, place.lease)));
+                        open.extend(line.immediate_predecessors(seq, mode).map(|(mode, place)| (mode, place.lease)));
                     }
                 }
                 prop_assert!(all.is_subset(&reached));

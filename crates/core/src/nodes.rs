@@ -1,28 +1,28 @@
-//! The numbers of the cluster's nodes that must not come back.
+//! Retired node IDs.
 //!
-//! A node that was removed may still have a folder with votes and entries under its number, and a wiped one may have
-//! forgotten what it acknowledged: a number that was used is never given to another node.
+//! An ID is never reused: a removed node may still have votes and log entries in its data directory, and a
+//! wiped node may have lost entries that it acknowledged.
 use crate::{
     limits,
-    outcome::{Done, Refusal},
-    state::{State, nothing},
+    outcome::{Refusal, Success},
+    state::{State, empty_reply},
 };
 use alloc::format;
 
 impl State {
-    /// Keeps a number from being used again. Repeating it changes nothing.
-    pub(crate) fn retire_node(&mut self, node: u64) -> Result<Done, Refusal> {
-        if self.retired.len() >= limits::RETIRED_NODES && !self.retired.contains(&node) {
+    /// Prevents reuse of a node ID. Idempotent.
+    pub(crate) fn retire_node(&mut self, node: u64) -> Result<Success, Refusal> {
+        if self.retired.len() >= limits::MAX_RETIRED_NODES && !self.retired.contains(&node) {
             return Err(Refusal::LimitExceeded(format!(
-                "{} nodes have been removed from this cluster, no more can be",
-                limits::RETIRED_NODES
+                "{} removed nodes per cluster; no more nodes can be removed",
+                limits::MAX_RETIRED_NODES
             )));
         }
         self.retired.insert(node);
-        Ok(nothing())
+        Ok(empty_reply())
     }
 
-    /// Whether a node of this number was removed, or is being removed.
+    /// Returns whether the node with this ID was removed or is being removed.
     #[must_use]
     pub fn is_retired(&self, node: u64) -> bool {
         self.retired.contains(&node)

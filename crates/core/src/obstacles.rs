@@ -1,6 +1,6 @@
-//! What is in the way of a wish: who holds part of its write set, who came first, and what a lock delay keeps back.
+//! Conflict detection: the holders, lock delays and earlier waiters that block a lease request.
 use crate::{
-    command::{Operation, Request},
+    command::{Request, RequestKind},
     line::Seq,
     outcome::{MAX_CONFLICTS, Refusal},
     records::TenantRecord,
@@ -12,69 +12,73 @@ use ringfence_protocol::{
     problem::EndReason,
 };
 
-/// Somebody who wants a write set.
+/// A borrowed lease request, for conflict detection.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wish<'a> {
+pub(crate) struct LeaseRequestRef<'a> {
     pub(crate) tenant: &'a Tenant,
     pub(crate) run: RunId,
     pub(crate) write_set: &'a [WriteSetEntry],
-    /// Its place in the order of arrival; `None`: it has just arrived, behind all others.
+    /// The arrival sequence number; `None` for a new request, which is behind all waiters.
     pub(crate) place: Option<Seq>,
 }
 
-/// How something is in the way.
+/// The kind of a blocker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Hindrance {
-    /// It is held.
+pub(crate) enum BlockerKind {
+    /// A held lease.
     Held,
-    /// It was held, and its lock delay runs.
+    /// An ended lease whose lock delay is active.
     Delayed,
-    /// It is waited for, and was so first.
+    /// An earlier waiter.
     Ahead,
 }
 
-/// One thing that is in the way of one entry.
+/// A lease that blocks one write set entry.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Obstacle<'a> {
+pub(crate) struct Blocker<'a> {
     pub(crate) entry: &'a WriteSetEntry,
-    pub(crate) hindrance: Hindrance,
+    pub(crate) hindrance: BlockerKind,
     pub(crate) scope: &'a Scope,
     pub(crate) mode: Mode,
     pub(crate) lease: LeaseId,
 }
 
 impl State {
-    /// Everything in the way of a wish: holds first, then lock delays, then those who came first.
-    pub(crate) fn obstacles<'a>(&'a self, wish: Wish<'a>) -> impl Iterator<Item = Obstacle<'a>> + 'a {
+    /// Returns a request's blockers: holders first, then lock delays, then earlier waiters.
+    pub(crate) fn blockers_of<'a>(
+        &'a self,
+        wish: LeaseRequestRef<'a>,
+    ) -> impl Iterator<Item = Blocker<'a>> + 'a {
         let tenant = self.tenants.get(wish.tenant);
         let holds = tenant.into_iter().flat_map(move |tenant| holds(tenant, wish));
         let delays = tenant.into_iter().flat_map(move |tenant| delays(tenant, wish));
         let ahead = tenant.into_iter().flat_map(move |tenant| ahead(tenant, wish));
-        let ahead = ahead.filter(move |obstacle| !self.is_passed_over(wish, obstacle));
+        let ahead = ahead.filter(move |obstacle| !self.may_bypass(wish, obstacle));
         holds.chain(delays).chain(ahead)
     }
 
-    /// Whether a request is a wish that would wait behind others who wait: it loses nothing by coming into the log a moment later.
+    /// Returns whether a request would queue behind other waiters, in which case briefly delaying its
+    /// proposal adds no latency.
     #[must_use]
-    pub fn would_line_up(&self, request: &Request) -> bool {
+    pub fn would_queue(&self, request: &Request) -> bool {
         let Request::Client(client) = request else { return false };
-        let Operation::Acquire { run, write_set, terms, break_glass: None, .. } = &client.operation else {
+        let RequestKind::Acquire { run, write_set, terms, break_glass: None, .. } = &client.operation else {
             return false;
         };
         let has_somebody_ahead = || {
             let who = self.identify(&client.actor)?;
-            let wish = Wish { tenant: &who.tenant, run: run.or(who.run)?, write_set, place: None };
+            let wish = LeaseRequestRef { tenant: &who.tenant, run: run.or(who.run)?, write_set, place: None };
             ahead(self.tenants.get(&who.tenant)?, wish).next().map(drop)
         };
         terms.wait_ms > 0 && has_somebody_ahead().is_some()
     }
 
-    /// Whether a wish that arrives passes over one who waits: the rightful holder comes back at once to what it had and
-    /// let expire, as whom its lock delay keeps back could not go first anyway.
+    /// Returns whether a new request may bypass a waiter.
     ///
-    /// Not for more than it had, not after its lease was ended for a reason, and not while it waits itself: it could
-    /// close a circle that nobody looks for.
-    fn is_passed_over(&self, wish: Wish<'_>, obstacle: &Obstacle<'_>) -> bool {
+    /// A run can immediately reacquire the scopes of its expired lease, because waiters blocked by its lock
+    /// delay could not proceed anyway. This does not apply to other scopes or other end reasons, or while the
+    /// run is itself waiting, which could create an undetected deadlock.
+    fn may_bypass(&self, wish: LeaseRequestRef<'_>, obstacle: &Blocker<'_>) -> bool {
         let Some(tenant) = self.tenants.get(wish.tenant).filter(|tenant| !tenant.delays.is_empty()) else {
             return false;
         };
@@ -103,8 +107,8 @@ impl State {
         had(&obstacle.entry.scope) && waiter.write_set.iter().any(keeps_back)
     }
 
-    /// Refuses what the run itself holds, or waits for, whatever the modes.
-    pub(crate) fn refuse_own(&self, wish: Wish<'_>) -> Result<(), Refusal> {
+    /// Rejects a request that overlaps a held or waiting lease of the same run, in any mode.
+    pub(crate) fn check_self_overlap(&self, wish: LeaseRequestRef<'_>) -> Result<(), Refusal> {
         let (Some(tenant), Some(run)) = (self.tenants.get(wish.tenant), self.runs.get(&wish.run)) else {
             return Ok(());
         };
@@ -115,7 +119,7 @@ impl State {
                 }
             }
         }
-        // Most runs wait for nothing: those lines need not be walked.
+        // Most runs have no waiting leases, so the queue scan can be skipped.
         for entry in wish.write_set.iter().filter(|_| !run.waiting.is_empty()) {
             for (scope, line) in tenant.lines.overlapping(&entry.scope) {
                 if let Some((_, _, place)) = line.iter().find(|(_, _, place)| place.run == wish.run) {
@@ -126,28 +130,28 @@ impl State {
         Ok(())
     }
 
-    /// The refusal that says what is in the way of a wish.
-    pub(crate) fn conflicts_of(&self, wish: Wish<'_>, queue_position: Option<u64>) -> Refusal {
-        let mut obstacles = self.obstacles(wish);
+    /// Builds the conflict error that lists a request's blockers.
+    pub(crate) fn conflicts_of(&self, wish: LeaseRequestRef<'_>, queue_position: Option<u64>) -> Refusal {
+        let mut obstacles = self.blockers_of(wish);
         let listed = obstacles.by_ref().take(MAX_CONFLICTS);
         let conflicts = listed.filter_map(|obstacle| self.conflict(obstacle)).collect();
         Refusal::Conflict { conflicts, truncated: obstacles.next().is_some(), queue_position }
     }
 
-    fn conflict(&self, obstacle: Obstacle<'_>) -> Option<Conflict> {
-        let Obstacle { entry, hindrance, scope, mode, lease } = obstacle;
+    fn conflict(&self, obstacle: Blocker<'_>) -> Option<Conflict> {
+        let Blocker { entry, hindrance, scope, mode, lease } = obstacle;
         let (state, run, fence, purpose, held_since, until_ms) = match hindrance {
-            Hindrance::Held => {
+            BlockerKind::Held => {
                 let held = self.leases.get(&lease)?;
                 let (purpose, since) = (held.purpose.clone(), held.granted_at);
                 (LeaseState::Held, held.run, Some(held.fence), purpose, since, held.deadline_ms)
             }
-            Hindrance::Delayed => {
+            BlockerKind::Delayed => {
                 let delay = self.delays.get(&lease)?;
                 let (purpose, since) = (delay.purpose.clone(), delay.granted_at);
                 (LeaseState::Ended, delay.run, Some(delay.fence), purpose, since, delay.until_ms)
             }
-            Hindrance::Ahead => {
+            BlockerKind::Ahead => {
                 let waiter = self.waiters.get(&lease)?;
                 let (purpose, since) = (waiter.purpose.clone(), waiter.arrived_at);
                 (LeaseState::Waiting, waiter.run, None, purpose, since, waiter.wait_until_ms)
@@ -169,12 +173,12 @@ impl State {
     }
 }
 
-fn holds<'a>(tenant: &'a TenantRecord, wish: Wish<'a>) -> impl Iterator<Item = Obstacle<'a>> + 'a {
+fn holds<'a>(tenant: &'a TenantRecord, wish: LeaseRequestRef<'a>) -> impl Iterator<Item = Blocker<'a>> + 'a {
     wish.write_set.iter().flat_map(move |entry| {
         tenant.index.held().overlapping(&entry.scope).flat_map(move |(scope, holders)| {
-            holders.incompatible(entry.mode).map(move |(mode, (_, lease))| Obstacle {
+            holders.incompatible(entry.mode).map(move |(mode, (_, lease))| Blocker {
                 entry,
-                hindrance: Hindrance::Held,
+                hindrance: BlockerKind::Held,
                 scope,
                 mode,
                 lease,
@@ -183,26 +187,26 @@ fn holds<'a>(tenant: &'a TenantRecord, wish: Wish<'a>) -> impl Iterator<Item = O
     })
 }
 
-fn delays<'a>(tenant: &'a TenantRecord, wish: Wish<'a>) -> impl Iterator<Item = Obstacle<'a>> + 'a {
+fn delays<'a>(tenant: &'a TenantRecord, wish: LeaseRequestRef<'a>) -> impl Iterator<Item = Blocker<'a>> + 'a {
     let entries = wish.write_set.iter().filter(|_| !tenant.delays.is_empty());
     entries.flat_map(move |entry| {
         tenant.delays.overlapping(&entry.scope).flat_map(move |(scope, delayed)| {
             let others = delayed.iter().filter(move |(_, (run, _))| *run != wish.run);
             others.filter(|(_, (_, mode))| !mode.is_compatible(entry.mode)).map(move |(lease, (_, mode))| {
-                Obstacle { entry, hindrance: Hindrance::Delayed, scope, mode: *mode, lease: *lease }
+                Blocker { entry, hindrance: BlockerKind::Delayed, scope, mode: *mode, lease: *lease }
             })
         })
     })
 }
 
-fn ahead<'a>(tenant: &'a TenantRecord, wish: Wish<'a>) -> impl Iterator<Item = Obstacle<'a>> + 'a {
+fn ahead<'a>(tenant: &'a TenantRecord, wish: LeaseRequestRef<'a>) -> impl Iterator<Item = Blocker<'a>> + 'a {
     let place = wish.place.unwrap_or(Seq::MAX);
     let entries = wish.write_set.iter().filter(|_| !tenant.lines.is_empty());
     entries.flat_map(move |entry| {
         tenant.lines.overlapping(&entry.scope).flat_map(move |(scope, line)| {
-            line.ahead(place, entry.mode).map(move |(mode, place)| Obstacle {
+            line.ahead(place, entry.mode).map(move |(mode, place)| Blocker {
                 entry,
-                hindrance: Hindrance::Ahead,
+                hindrance: BlockerKind::Ahead,
                 scope,
                 mode,
                 lease: place.lease,

@@ -1,5 +1,5 @@
-//! What a command gives back: an answer or a refusal, and the events that it caused, in order.
-use crate::intents::{IntentRefusal, IntentReply};
+//! Command outcomes: responses, errors and events.
+use crate::intents::{OperationRefusal, OperationReply};
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use ringfence_protocol::{
     Action, ApprovalId, Fence, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId, RunId,
@@ -12,105 +12,105 @@ use ringfence_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What a command gives back.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// The answer to whoever asked.
-    pub reply: Result<Done, Refusal>,
-    /// What it caused, in order: ends that were due first.
+    /// The response to the caller.
+    pub reply: Result<Success, Refusal>,
+    /// The emitted events in order, starting with expirations.
     pub events: Vec<Event>,
-    /// Operations that have left memory, in the order of their numbers in the archive: whoever applies has to keep them.
+    /// Operations removed from memory, in archive order. The caller must persist them.
     pub archived: Vec<Arc<Operation>>,
 }
 
 /// An accepted request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Done {
-    /// What came of it.
+pub struct Success {
+    /// The response.
     pub reply: Reply,
-    /// Whether it was done by an earlier request with the same key.
+    /// Whether the response replays the result of an earlier request.
     pub replayed: bool,
 }
 
-/// What came of a request.
+/// The response to an accepted request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// Nothing to say.
+    /// An empty response.
     Nothing,
-    /// The run, as it is now.
+    /// The current state of the run.
     Run(Box<Run>),
-    /// The lease, as it is now, and what its grant needs beside it.
-    Lease(Box<Granted>),
-    /// It waits in the queue.
-    Waiting(Box<Waiting>),
-    /// What became of many renewals, in their order.
+    /// The current state of the lease, with the claims for its grant.
+    Lease(Box<GrantedLease>),
+    /// The request is in the wait queue.
+    Waiting(Box<WaitingLease>),
+    /// The results of a batch renewal, in request order.
     Renewals(Vec<(LeaseId, Result<Renewed, Refusal>)>),
-    /// What became of a run's leases.
-    Beats(Box<Beats>),
-    /// What a cancellation found.
+    /// The result of a heartbeat.
+    Beats(Box<HeartbeatResult>),
+    /// The result of a cancellation.
     Cancelled(Cancellation, Option<LeaseId>),
     /// The token, without its secret.
     Token(Box<Token>),
-    /// What became of an operation, an approval or the policies.
-    Intent(Box<IntentReply>),
+    /// The response to an operation, approval or policy request.
+    Intent(Box<OperationReply>),
 }
 
-/// A lease and what its signed grant says beside it.
+/// A lease and the additional claims for its signed grant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Granted {
-    /// The lease, its `grant` still empty.
+pub struct GrantedLease {
+    /// The lease, with `grant` not yet set.
     pub lease: Lease,
     /// The tenant.
     pub tenant: Tenant,
     /// The principal of its run.
     pub principal: Principal,
-    /// What its run's grants are good for.
+    /// Whether the run's grants permit writes.
     pub authority: Authority,
 }
 
-/// A lease that waits.
+/// A queued lease request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Waiting {
-    /// The lease, its state `waiting`.
+pub struct WaitingLease {
+    /// The lease, in state `waiting`.
     pub lease: Lease,
-    /// The log time at which this answer was given: what is waited from here on counts for the request.
+    /// The log time of this response, from which the request's wait time is measured.
     pub log_ms: u64,
 }
 
-/// A lease that was prolonged.
+/// A renewed lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renewed {
-    /// Its fence.
+    /// The lease's fence.
     pub fence: Fence,
-    /// How long it lives now.
+    /// Time until expiry, in milliseconds.
     pub expires_in_ms: u64,
 }
 
-/// What became of a run's leases.
+/// The result of a heartbeat for each of a run's leases.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Beats {
-    /// Those that live for their ttl again.
+pub struct HeartbeatResult {
+    /// Renewed leases.
     pub renewed: Vec<(LeaseId, Renewed)>,
-    /// Those for which no new progress was reported, though they need it.
+    /// Leases that require progress but reported none.
     pub stalling: Vec<(LeaseId, Renewed)>,
-    /// Those that are over, and those that nobody knows.
+    /// Leases that have ended or are unknown.
     pub ended: Vec<(LeaseId, Option<EndReason>)>,
 }
 
-/// How a wait ended that came to nothing.
+/// The reason a waiter left the queue without a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum WaitEnd {
-    /// Its `wait_ms` ran out.
+    /// The request's `wait_ms` elapsed.
     TimedOut,
-    /// It was released, or canceled by its key.
+    /// The request was released or canceled by key.
     Canceled,
-    /// Nobody asked after it any more.
+    /// The client stopped waiting.
     Abandoned,
-    /// Its run is over.
+    /// The run ended.
     RunEnded,
 }
 
-/// Something that happened, in the order of the log.
+/// A state change, emitted in log order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     /// A lease was granted.
@@ -123,21 +123,21 @@ pub enum Event {
         run: RunId,
         /// Its fence.
         fence: Fence,
-        /// What it is about.
+        /// The lease's write set.
         write_set: Arc<[WriteSetEntry]>,
     },
-    /// A lease waits in the queue.
+    /// A lease request joined the wait queue.
     Queued {
         /// The tenant.
         tenant: Tenant,
-        /// The lease that waits.
+        /// The waiting lease.
         lease: LeaseId,
         /// Its run.
         run: RunId,
-        /// What it is about.
+        /// The requested write set.
         write_set: Arc<[WriteSetEntry]>,
     },
-    /// A lease waits no more, and was not granted.
+    /// A lease request left the wait queue without being granted.
     LeftQueue {
         /// The tenant.
         tenant: Tenant,
@@ -145,12 +145,12 @@ pub enum Event {
         lease: LeaseId,
         /// Its run.
         run: RunId,
-        /// What it is about.
+        /// The requested write set.
         write_set: Arc<[WriteSetEntry]>,
-        /// Why.
+        /// The reason for leaving.
         why: WaitEnd,
     },
-    /// A lease is over.
+    /// A lease ended.
     Ended {
         /// The tenant.
         tenant: Tenant,
@@ -160,54 +160,54 @@ pub enum Event {
         run: RunId,
         /// Its fence.
         fence: Fence,
-        /// Why.
+        /// The reason the lease ended.
         reason: EndReason,
-        /// The fence that the end took, unless it was a clean release.
+        /// The fence issued for an unclean end.
         end_fence: Option<Fence>,
-        /// What it is about.
+        /// The lease's write set.
         write_set: Arc<[WriteSetEntry]>,
-        /// What was said when it was revoked, or ended in an emergency.
+        /// The reason given for a revocation or break-glass request.
         note: Option<Reason>,
     },
-    /// A run is over.
+    /// A run ended.
     RunOver {
         /// The tenant.
         tenant: Tenant,
         /// The run.
         run: RunId,
-        /// How: its state now.
+        /// The run's final state.
         state: RunState,
     },
-    /// An operation was created, or is in another state.
+    /// An operation was created or changed state.
     Operation {
         /// The tenant.
         tenant: Tenant,
         /// The operation.
         operation: OperationId,
-        /// Its run, where it has one.
+        /// The operation's run, if any.
         run: Option<RunId>,
-        /// What it is about.
+        /// The operation's resources.
         resources: Arc<[ResourceId]>,
-        /// What is done there.
+        /// The operation's action.
         action: Action,
-        /// Its state before; `None`: it is new.
+        /// The previous state; `None` for a new operation.
         from: Option<OperationState>,
-        /// Its state now.
+        /// The new state.
         to: OperationState,
     },
-    /// An approval was asked for or given, or is in another state.
+    /// An approval was created or changed state.
     Approval {
         /// The tenant.
         tenant: Tenant,
         /// The approval.
         approval: ApprovalId,
-        /// The operation; `None`: a run was allowed something beforehand.
+        /// The operation; `None` for an allowance.
         operation: Option<OperationId>,
-        /// The run that it was asked for, or given to.
+        /// The run that the approval is for.
         run: Option<RunId>,
-        /// What that is about.
+        /// The operation's resources.
         resources: Arc<[ResourceId]>,
-        /// Its state now.
+        /// The new state.
         state: ApprovalState,
     },
     /// The statements of an approval must no longer be accepted.
@@ -219,103 +219,103 @@ pub enum Event {
     },
 }
 
-/// Why a request was refused. A refused request has changed nothing (but time, which moves with every entry).
+/// The reason a request was rejected. A rejected request only advances log time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// There is no state yet: the cluster's first command has not been applied.
+    /// The cluster has not been initialized.
     NotReady,
-    /// The cluster has begun already.
+    /// The cluster is already initialized.
     AlreadyBegun,
     /// No such token or run.
     Unauthenticated,
-    /// The run's lifetime is over.
+    /// The run has expired.
     CredentialExpired,
     /// The token or run was revoked.
     CredentialRevoked,
-    /// The caller may not do this; says why.
+    /// The caller lacks permission, for the given reason.
     Forbidden(String),
-    /// The run itself is over.
+    /// The run has ended.
     RunEnded(RunId),
-    /// Nothing here, or nothing that the caller's tenant has.
-    NotFound(Thing),
-    /// It is in a state that does not allow this; says which.
+    /// The object does not exist in the caller's tenant.
+    NotFound(ObjectKind),
+    /// The object's state does not allow the request.
     InvalidTransition(String),
-    /// A field can't be taken.
+    /// A field is invalid.
     InvalidField {
-        /// Its path.
+        /// The path of the field.
         field: String,
-        /// What is wrong.
+        /// A description of the problem.
         detail: String,
     },
-    /// The scope takes in too much.
+    /// The scope has too few segments.
     ScopeTooBroad(Scope),
-    /// The scope is beyond the run's `allow`.
+    /// The scope is outside the run's `allow` list.
     OutsideAllowance(Scope),
-    /// Others hold part of the write set, or wait for it.
+    /// Other runs hold or wait for part of the write set.
     Conflict {
-        /// Who is in the way, at most [`MAX_CONFLICTS`].
+        /// The blockers, at most [`MAX_CONFLICTS`].
         conflicts: Vec<Conflict>,
-        /// Whether there are more.
+        /// Whether blockers were omitted.
         truncated: bool,
-        /// The place in the queue, from 1, where it waited in vain.
+        /// The 1-based queue position at which the request timed out, if it waited.
         queue_position: Option<u64>,
     },
-    /// Waiting would close a circle of runs that wait for each other.
+    /// Waiting would create this wait-for cycle.
     Deadlock(Vec<WaitsFor>),
-    /// It was canceled under its key, or left the queue.
+    /// The request was canceled by key or removed from the queue.
     Canceled,
-    /// The run itself waits for something that overlaps.
+    /// The run is already waiting for an overlapping scope.
     AlreadyWaiting {
-        /// The lease that waits.
+        /// The waiting lease.
         lease: LeaseId,
-        /// Its scope that overlaps.
+        /// The overlapping scope.
         scope: Scope,
     },
-    /// The run itself holds an overlapping lease.
+    /// The run already holds an overlapping lease.
     AlreadyHeld {
-        /// That lease.
+        /// The held lease.
         lease: LeaseId,
-        /// Its scope that overlaps.
+        /// The overlapping scope.
         scope: Scope,
     },
-    /// The lease is over.
+    /// The lease has ended.
     LeaseEnded {
-        /// Which.
+        /// The lease ID.
         lease: LeaseId,
-        /// Why.
+        /// The reason the lease ended.
         reason: EndReason,
     },
     /// The key was used for another command.
     FingerprintConflict,
-    /// The id that was drawn is taken: the same command came twice, or two nodes drew alike.
+    /// The generated ID is in use, because of a duplicate command or a random collision.
     IdTaken,
-    /// A limit is reached; says which.
+    /// The described limit was reached.
     LimitExceeded(String),
-    /// The table of request records, which empties with time, is full.
+    /// The idempotency key table is full until old keys expire.
     RequestRecordsFull,
-    /// The grant is of another life of the cluster, or a newer one exists.
+    /// The fence is from another incarnation or does not match the lease.
     StaleFence {
         /// The fence that was sent.
         fence: Fence,
-        /// The lease's own, where it is known.
+        /// The lease's fence, if known.
         current: Option<Fence>,
     },
     /// The lease does not cover the resource.
     OutOfScope(ResourceId),
-    /// The lease does not allow the action, or nothing may be written under it.
+    /// The lease does not permit the action, or permits no writes.
     ActionNotPermitted {
-        /// What was to be written.
+        /// The requested resource.
         resource: ResourceId,
-        /// What was to be done to it.
+        /// The requested action.
         action: Action,
     },
-    /// A refusal of an operation, an approval or the policies.
-    Intent(Box<IntentRefusal>),
+    /// An operation, approval or policy error.
+    Intent(Box<OperationRefusal>),
 }
 
-/// A kind of thing that can be missing.
+/// The kind of object that was not found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Thing {
+pub enum ObjectKind {
     /// A run.
     Run,
     /// A lease.
@@ -328,5 +328,5 @@ pub enum Thing {
     Approval,
 }
 
-/// The most conflicts that one refusal lists.
+/// Maximum number of conflicts listed in an error.
 pub const MAX_CONFLICTS: usize = 100;

@@ -1,8 +1,8 @@
-//! Who may do what: the one table of roles and rights, for `apply`, the routes and the OpenAPI document.
+//! The table of roles and permissions, shared by `apply`, the HTTP routes and the OpenAPI document.
 use alloc::{format, string::String, vec::Vec};
 use ringfence_protocol::Role;
 
-/// Who asks, as far as rights go.
+/// The kind of caller, for permission checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Caller {
     /// The holder of a role token.
@@ -12,7 +12,7 @@ pub enum Caller {
 }
 
 impl Caller {
-    /// All kinds.
+    /// All kinds of caller.
     pub const ALL: [Self; 7] = [
         Self::Role(Role::Operator),
         Self::Role(Role::Admin),
@@ -23,7 +23,7 @@ impl Caller {
         Self::Run,
     ];
 
-    /// The word in the OpenAPI document.
+    /// Returns the name used in the OpenAPI document.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -33,62 +33,64 @@ impl Caller {
     }
 }
 
-/// What can be done, as far as rights go.
+/// A permission that a request can require.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Right {
+pub enum Permission {
     /// Create runs.
     CreateRun,
-    /// End a run: its own, or one that the principal created; an admin any.
+    /// End a run. A run can end itself, an orchestrator the runs it created, and an admin any run.
     EndRun,
-    /// Revoke a run that the principal created; an admin any.
+    /// Revoke a run. An orchestrator can revoke the runs it created, and an admin any run.
     RevokeRun,
-    /// Acquire, renew, release and cancel leases: a run its own, an orchestrator, or an admin in an emergency, those of
-    /// runs that it created.
+    /// Acquire, renew, release and cancel leases. A run manages its own; an orchestrator or a break-glass
+    /// admin manages those of runs it created.
     HoldLease,
-    /// End what is in the way, in an emergency.
+    /// Acquire a lease in an emergency, ending all conflicting leases.
     BreakGlass,
-    /// Take back leases of runs that the principal created; an admin any.
+    /// Revoke a lease. An orchestrator can revoke the leases of runs it created, and an admin any lease.
     RevokeLease,
-    /// Read runs, leases and resources of the tenant.
+    /// Read the tenant's runs, leases, resources, operations, approvals and policies.
     ReadTenant,
-    /// Ask which jobs get in each other's way, and which live leases are in theirs.
+    /// Check jobs for conflicts with each other and with held leases.
     Plan,
-    /// Make, list and revoke tokens.
+    /// Create, list and revoke tokens.
     ManageTokens,
-    /// Create operations, begin and end them.
+    /// Create and start operations, and report their outcomes.
     Operate,
-    /// Call an operation off before it begins: one that the principal created; an admin any.
+    /// Cancel an operation before it starts. A principal can cancel its own operations, and an admin any
+    /// operation.
     CallOff,
-    /// Say, with evidence, what came of an operation.
+    /// Resolve an operation's unknown outcome with evidence.
     Resolve,
-    /// Decide over approvals.
+    /// Approve or deny operations, and create allowances.
     Approve,
-    /// Put policies in place.
+    /// Replace the tenant's policies.
     ManagePolicies,
     /// Verify grants.
     Verify,
-    /// Follow the fences of the tenant.
+    /// Subscribe to the tenant's fence stream.
     FollowFences,
-    /// Add to the audit journal what a target did.
+    /// Add a target's receipts to the audit journal.
     AddReceipt,
     /// Read the audit journal of the tenant.
     ReadAudit,
-    /// Read the journal of a run: its own, or one that the principal created; an auditor any.
+    /// Read a run's audit records. A run can read its own, an orchestrator those of runs it created, and an
+    /// auditor those of any run.
     ReadRunJournal,
-    /// Read the cluster's own state.
+    /// Read the cluster status.
     ReadCluster,
-    /// Change the cluster's members, have a node lead, take a backup.
+    /// Change membership, transfer leadership and take backups.
     ManageCluster,
-    /// Read metrics where they are not open to everybody.
+    /// Read metrics when they require authentication.
     ReadMetrics,
 }
 
-impl Right {
+impl Permission {
     /// Describes the denial of this permission to `caller`, naming the roles that have it.
     #[must_use]
     pub fn denial(self, caller: Caller) -> String {
         let roles: Vec<_> =
-            Caller::ALL.into_iter().filter(|role| self.is_of(*role)).map(Caller::as_str).collect();
+            Caller::ALL.into_iter().filter(|role| self.is_granted_to(*role)).map(Caller::as_str).collect();
         format!(
             "this request requires the role `{}`, but the credential has the role `{}`",
             roles.join("` or `"),
@@ -96,9 +98,10 @@ impl Right {
         )
     }
 
-    /// Whether the kind of caller has it at all; whose run or lease it is about is judged apart.
+    /// Returns whether this kind of caller has the permission. Ownership of runs and leases is checked
+    /// separately.
     #[must_use]
-    pub const fn is_of(self, caller: Caller) -> bool {
+    pub const fn is_granted_to(self, caller: Caller) -> bool {
         use Caller::{Role as Of, Run};
         match self {
             Self::CreateRun => matches!(caller, Of(Role::Orchestrator)),

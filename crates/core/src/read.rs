@@ -1,14 +1,14 @@
-//! Reading the state: nothing here changes it.
+//! Read-only state queries.
 //!
-//! Whoever reads gives log time as the leader tells it at that moment: it may be ahead of the last entry, and what is
-//! said to be left of a lease must not be more than there is.
+//! The caller supplies the leader's current log time, which may be ahead of the last entry, so that a lease's
+//! remaining time is never overstated.
 use crate::{
     ask::Subject,
     limits,
-    line::Place,
+    line::QueueEntry,
     ordered::OrdSet,
-    outcome::{Refusal, Thing},
-    permission::Right,
+    outcome::{ObjectKind, Refusal},
+    permission::Permission,
     records::TenantRecord,
     state::State,
 };
@@ -20,38 +20,38 @@ use ringfence_protocol::{
     problem::EndReason,
 };
 
-/// When a reader reads.
+/// The time of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// Log time, as the leader tells it.
+    /// The leader's log time, in milliseconds.
     pub log_ms: u64,
-    /// Wall time, for what people read.
+    /// Wall time, for display.
     pub wall: Timestamp,
 }
 
-/// Which leases are asked for.
+/// A filter for listing leases.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaseFilter {
-    /// Of this run only.
+    /// Matches leases of this run.
     pub run: Option<RunId>,
-    /// That overlap this scope only.
+    /// Matches leases that overlap this scope.
     pub scope: Option<Scope>,
-    /// In this state only.
+    /// Matches leases in this state.
     pub state: Option<LeaseState>,
 }
 
-/// What a grant is asked to be good for.
+/// A grant and the write to verify it for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GrantQuestion {
+pub struct GrantQuery {
     /// The tenant in the grant.
     pub tenant: Tenant,
     /// The lease in the grant.
     pub lease: LeaseId,
     /// The fence in the grant.
     pub fence: Fence,
-    /// What is to be written.
+    /// The resource to write.
     pub resource: ResourceId,
-    /// What is to be done to it.
+    /// The action to perform.
     pub action: Action,
 }
 
@@ -59,26 +59,26 @@ impl State {
     fn record_of<'a>(
         &'a self,
         subject: &'a Subject,
-        right: Right,
+        right: Permission,
     ) -> Result<(&'a Tenant, Option<&'a TenantRecord>), Refusal> {
-        subject.need(right)?;
+        subject.require_permission(right)?;
         let tenant = subject.tenant()?;
         Ok((tenant, self.tenants.get(tenant)))
     }
 
-    /// One run, with its live leases; of very many with the first ones.
+    /// Returns a run with its held leases. A very long lease list is truncated.
     ///
     /// # Errors
-    /// [`Refusal::NotFound`], also for what another tenant has; [`Refusal::Forbidden`].
+    /// [`Refusal::NotFound`] if it is not in the caller's tenant, or [`Refusal::Forbidden`].
     pub fn read_run(&self, subject: &Subject, run: RunId, now: Now) -> Result<Run, Refusal> {
-        let (tenant, _) = self.record_of(subject, Right::ReadTenant)?;
+        let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
         let record = self.runs.get(&run).filter(|record| record.tenant == *tenant);
-        let record = record.ok_or(Refusal::NotFound(Thing::Run))?;
-        let mut view = self.run_view(run, now.log_ms).ok_or(Refusal::NotFound(Thing::Run))?;
+        let record = record.ok_or(Refusal::NotFound(ObjectKind::Run))?;
+        let mut view = self.run_view(run, now.log_ms).ok_or(Refusal::NotFound(ObjectKind::Run))?;
         let mut entries = 0;
         let leases = record.leases.iter().filter_map(|lease| self.read_view(*lease, now));
         let leases = leases.take_while(|lease| {
-            let has_room = entries < limits::ENTRIES_OF_RUN;
+            let has_room = entries < limits::MAX_RUN_VIEW_ENTRIES;
             entries += lease.write_set.len();
             has_room
         });
@@ -86,7 +86,7 @@ impl State {
         Ok(view)
     }
 
-    /// Runs of the tenant in the order of their ids, from behind `after` on.
+    /// Lists the tenant's runs with IDs above `after`, in ID order.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
@@ -98,49 +98,49 @@ impl State {
         limit: usize,
         now: Now,
     ) -> Result<Vec<Run>, Refusal> {
-        let (_, record) = self.record_of(subject, Right::ReadTenant)?;
+        let (_, record) = self.record_of(subject, Permission::ReadTenant)?;
         let Some(record) = record else {
             return Ok(Vec::new());
         };
         let wanted = |run: &&RunId| {
             state.is_none_or(|state| self.runs.get(*run).is_some_and(|run| run.state == state))
         };
-        let runs = record.runs.range((behind(after), Bound::Unbounded)).filter(wanted).take(limit);
+        let runs = record.runs.range((start_after(after), Bound::Unbounded)).filter(wanted).take(limit);
         Ok(runs.filter_map(|run| self.run_view(*run, now.log_ms)).collect())
     }
 
-    /// One lease, also one that is over and still remembered.
+    /// Returns a lease, including an ended one that is still retained.
     ///
     /// # Errors
-    /// [`Refusal::NotFound`], also for what another tenant has; [`Refusal::Forbidden`].
+    /// [`Refusal::NotFound`] if it is not in the caller's tenant, or [`Refusal::Forbidden`].
     pub fn read_lease(&self, subject: &Subject, lease: LeaseId, now: Now) -> Result<Lease, Refusal> {
-        let (tenant, _) = self.record_of(subject, Right::ReadTenant)?;
+        let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
         let ours = self.tenant_of_lease(lease).is_some_and(|owner| owner == tenant);
-        self.read_view(lease, now).filter(|_| ours).ok_or(Refusal::NotFound(Thing::Lease))
+        self.read_view(lease, now).filter(|_| ours).ok_or(Refusal::NotFound(ObjectKind::Lease))
     }
 
-    /// Whether a lease waits in the queue.
+    /// Returns whether a lease is in the wait queue.
     #[must_use]
     pub fn is_waiting(&self, lease: LeaseId) -> bool {
         self.waiters.contains_key(&lease)
     }
 
-    /// Whether a lease waits or is held for a run, and the subject is that run, or created it: whoever asks after one that
-    /// waits keeps it in the queue.
+    /// Returns whether a held or waiting lease belongs to the subject or a run it created. Polling by such a
+    /// subject keeps a waiter queued.
     #[must_use]
-    pub fn is_for(&self, subject: &Subject, lease: LeaseId) -> bool {
+    pub fn owns_lease(&self, subject: &Subject, lease: LeaseId) -> bool {
         let waits = self.waiters.get(&lease).map(|waiter| waiter.run);
         let held = || self.leases.get(&lease).filter(|record| record.is_held()).map(|record| record.run);
-        waits.or_else(held).is_some_and(|run| self.run_held_by(subject, run).is_ok())
+        waits.or_else(held).is_some_and(|run| self.owned_run(subject, run).is_ok())
     }
 
-    /// A lease as it is, whosever it is.
+    /// Returns a lease without checking access.
     #[must_use]
     pub fn view(&self, lease: LeaseId, now: Now) -> Option<Lease> {
         self.lease_view(lease, now.log_ms, now.wall)
     }
 
-    /// The tenant that has a lease, whether it is held, waits, waited in vain or is over.
+    /// Returns the tenant of a lease in any state.
     fn tenant_of_lease(&self, lease: LeaseId) -> Option<&Tenant> {
         let held = self.leases.get(&lease).map(|record| &record.tenant);
         let waits = || self.waiters.get(&lease).map(|waiter| &waiter.tenant);
@@ -148,7 +148,7 @@ impl State {
         held.or_else(waits).or_else(waited)
     }
 
-    /// Leases of the tenant in the order of their ids, from behind `after` on.
+    /// Lists the tenant's leases with IDs above `after`, in ID order.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
@@ -160,25 +160,25 @@ impl State {
         limit: usize,
         now: Now,
     ) -> Result<Vec<Lease>, Refusal> {
-        let (_, record) = self.record_of(subject, Right::ReadTenant)?;
+        let (_, record) = self.record_of(subject, Permission::ReadTenant)?;
         let Some(record) = record else {
             return Ok(Vec::new());
         };
-        let narrowed = self.narrowed(record, filter);
+        let narrowed = self.candidate_leases(record, filter);
         let candidates = narrowed.as_ref().unwrap_or(&record.leases);
         let wanted = |lease: &&LeaseId| self.matches(**lease, filter);
-        let leases = candidates.range((behind(after), Bound::Unbounded)).filter(wanted).take(limit);
+        let leases = candidates.range((start_after(after), Bound::Unbounded)).filter(wanted).take(limit);
         Ok(leases.filter_map(|lease| self.read_view(*lease, now)).collect())
     }
 
-    /// A small set that has all the leases that are asked for, where a run or a scope leads to one.
-    fn narrowed(&self, record: &TenantRecord, filter: &LeaseFilter) -> Option<OrdSet<LeaseId>> {
+    /// Returns candidate leases from an index, if the filter names a run or scope.
+    fn candidate_leases(&self, record: &TenantRecord, filter: &LeaseFilter) -> Option<OrdSet<LeaseId>> {
         let wanted = |state| filter.state.is_none_or(|only| only == state);
         let (held, ended) = (wanted(LeaseState::Held), wanted(LeaseState::Ended));
         let waiting = wanted(LeaseState::Waiting);
         let mut found = OrdSet::default();
         if let Some(run) = filter.run {
-            // What another tenant's run holds is not there.
+            // Runs of other tenants are not visible.
             if let Some(run) = self.runs.get(&run).filter(|_| record.runs.contains(&run)) {
                 found.extend(run.leases.iter().copied().filter(|_| held));
                 found.extend(run.waiting.iter().copied().filter(|_| waiting));
@@ -190,7 +190,7 @@ impl State {
         for (_, holders) in record.index.held().overlapping(scope).filter(|_| held) {
             found.extend(holders.iter().map(|(_, lease)| lease));
         }
-        for (_, past) in record.index.past().overlapping(scope).filter(|_| ended) {
+        for (_, past) in record.index.history().overlapping(scope).filter(|_| ended) {
             found.extend(past.ended());
         }
         for (_, line) in record.lines.overlapping(scope).filter(|_| waiting) {
@@ -218,7 +218,7 @@ impl State {
         self.lease_view(lease, now.log_ms, now.wall)
     }
 
-    /// Who holds a resource.
+    /// Returns a resource's holders, waiters and highest fence.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
@@ -228,7 +228,7 @@ impl State {
         resource: &ResourceId,
         now: Now,
     ) -> Result<Resource, Refusal> {
-        let (_, record) = self.record_of(subject, Right::ReadTenant)?;
+        let (_, record) = self.record_of(subject, Permission::ReadTenant)?;
         let mut answer = Resource {
             resource: resource.clone(),
             highest_fence: None,
@@ -240,7 +240,7 @@ impl State {
         for (scope, holders) in record.index.held().overlapping(&asked) {
             answer.holders.extend(holders.iter().filter_map(|(_, lease)| self.holder(scope, lease, now)));
         }
-        let past = record.index.past().overlapping(&asked).map(|(_, past)| past.highest());
+        let past = record.index.history().overlapping(&asked).map(|(_, past)| past.highest());
         answer.highest_fence =
             past.chain(answer.holders.iter().map(|holder| Some(holder.fence))).max().flatten();
         answer.waiting = waiting_for(record, &asked);
@@ -262,7 +262,8 @@ impl State {
         })
     }
 
-    /// Tokens in the order of their ids: an admin's tenant's, or, for the operator, those of `tenant` or all.
+    /// Lists tokens in ID order. An admin sees its own tenant; the operator sees `tenant`, or all tenants if
+    /// it is `None`.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
@@ -273,29 +274,33 @@ impl State {
         after: Option<TokenId>,
         limit: usize,
     ) -> Result<Vec<Token>, Refusal> {
-        subject.need(Right::ManageTokens)?;
+        subject.require_permission(Permission::ManageTokens)?;
         if let (Some(own), Some(named)) = (&subject.tenant, tenant)
             && own != named
         {
-            return Err(Refusal::Forbidden(format!("an admin sees the tokens of {own} only")));
+            return Err(Refusal::Forbidden(format!(
+                "this admin can only list the tokens of tenant {own}; use the operator token for other \
+                 tenants"
+            )));
         }
         let of = subject.tenant.as_ref().or(tenant);
-        let tokens = self.tokens.range((behind(after), Bound::Unbounded));
+        let tokens = self.tokens.range((start_after(after), Bound::Unbounded));
         let live = tokens.filter(|(_, token)| !token.revoked && of.is_none_or(|of| token.tenant == *of));
         Ok(live.take(limit).filter_map(|(id, _)| self.token_view(*id)).collect())
     }
 
-    /// Whether a grant, its signature checked before, is good at this moment.
+    /// Checks that a grant currently permits a write. The caller must have verified its signature.
     ///
     /// # Errors
-    /// [`Refusal::LeaseEnded`], [`Refusal::StaleFence`], [`Refusal::OutOfScope`], [`Refusal::ActionNotPermitted`];
-    /// [`Refusal::NotFound`] for a lease of another tenant, or one that ended long ago.
-    pub fn verify(&self, subject: &Subject, question: &GrantQuestion, now: Now) -> Result<Verdict, Refusal> {
-        let (tenant, _) = self.record_of(subject, Right::Verify)?;
+    /// [`Refusal::LeaseEnded`], [`Refusal::StaleFence`], [`Refusal::OutOfScope`] or
+    /// [`Refusal::ActionNotPermitted`]; [`Refusal::NotFound`] if the lease was evicted or belongs to another
+    /// tenant.
+    pub fn verify(&self, subject: &Subject, question: &GrantQuery, now: Now) -> Result<Verdict, Refusal> {
+        let (tenant, _) = self.record_of(subject, Permission::Verify)?;
         let lease = question.lease;
         let record =
             self.leases.get(&lease).filter(|record| record.tenant == *tenant && question.tenant == *tenant);
-        let record = record.ok_or(Refusal::NotFound(Thing::Lease))?;
+        let record = record.ok_or(Refusal::NotFound(ObjectKind::Lease))?;
         if let Some(end) = record.end() {
             return Err(Refusal::LeaseEnded { lease, reason: end.reason });
         }
@@ -304,7 +309,7 @@ impl State {
         }
         let expires_in_ms = record.deadline_ms.saturating_sub(now.log_ms);
         if expires_in_ms == 0 {
-            // The next entry, whatever it is, ends it: nothing can be written under it any more.
+            // The next log entry will expire the lease, so reject writes now.
             return Err(Refusal::LeaseEnded { lease, reason: EndReason::Expired });
         }
         let entry = record.write_set.iter().find(|entry| entry.scope.covers(&question.resource));
@@ -328,14 +333,14 @@ impl State {
     }
 }
 
-/// Who waits for scopes that cover a resource, in order of arrival.
+/// Returns the waiters whose scopes cover a resource, in arrival order.
 fn waiting_for(record: &TenantRecord, resource: &Scope) -> Vec<Waiter> {
     let lines = record.lines.overlapping(resource);
     let mut places: Vec<_> = lines
         .flat_map(|(scope, line)| line.iter().map(move |(seq, mode, place)| (seq, scope, mode, place)))
         .collect();
     places.sort_unstable_by_key(|(seq, ..)| *seq);
-    let waiter = |(at, (_, scope, mode, place)): (usize, (u64, &Scope, Mode, Place))| Waiter {
+    let waiter = |(at, (_, scope, mode, place)): (usize, (u64, &Scope, Mode, QueueEntry))| Waiter {
         lease: place.lease,
         run: place.run,
         scope: scope.clone(),
@@ -345,6 +350,6 @@ fn waiting_for(record: &TenantRecord, resource: &Scope) -> Vec<Waiter> {
     places.into_iter().enumerate().map(waiter).collect()
 }
 
-fn behind<T>(after: Option<T>) -> Bound<T> {
+fn start_after<T>(after: Option<T>) -> Bound<T> {
     after.map_or(Bound::Unbounded, Bound::Excluded)
 }

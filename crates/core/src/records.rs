@@ -1,9 +1,9 @@
-//! What is remembered of each thing.
+//! The record types stored in the state.
 use crate::{
     command::Terms,
     digest::{Digest, KeyId},
     index::ScopeIndex,
-    line::{Line, Seq},
+    line::{Seq, WaitQueue},
     ordered::OrdSet,
     outcome::WaitEnd,
     scopes::ScopeMap,
@@ -18,32 +18,32 @@ use ringfence_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// A world of its own.
+/// A tenant's indexes and usage counters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TenantRecord {
     pub(crate) index: ScopeIndex,
-    /// Who waits for which scopes.
-    pub(crate) lines: ScopeMap<Line>,
-    /// Leases whose lock delay keeps scopes from others.
-    pub(crate) delays: ScopeMap<Delayed>,
+    /// Wait queues by scope.
+    pub(crate) lines: ScopeMap<WaitQueue>,
+    /// Active lock delays by scope.
+    pub(crate) delays: ScopeMap<ScopeDelays>,
     pub(crate) runs: OrdSet<RunId>,
-    /// Those that are held, that wait, and that are over and still remembered.
+    /// Held, waiting and retained ended leases.
     pub(crate) leases: OrdSet<LeaseId>,
     pub(crate) tokens: OrdSet<TokenId>,
     pub(crate) active_runs: u64,
-    pub(crate) uses: Uses,
+    pub(crate) uses: TenantUsage,
 }
 
-/// What a tenant has of what all share.
+/// A tenant's usage of cluster-wide capacity.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Uses {
-    /// Those that are held, and those that wait.
+pub(crate) struct TenantUsage {
+    /// Number of held and waiting leases.
     pub(crate) leases: u64,
-    /// The entries of their write sets.
+    /// Number of write set entries in those leases.
     pub(crate) entries: u64,
-    /// Those that wait.
+    /// Number of waiting leases.
     pub(crate) waiting: u64,
-    /// Idempotency keys that are remembered, without those of operations.
+    /// Number of retained idempotency keys, excluding those that identify operations.
     pub(crate) keys: u64,
 }
 
@@ -60,11 +60,11 @@ pub(crate) struct RunRecord {
     pub(crate) deadline_ms: u64,
     pub(crate) state: RunState,
     pub(crate) reason: Option<Reason>,
-    /// Its live leases.
+    /// Held leases.
     pub(crate) leases: OrdSet<LeaseId>,
-    /// Its leases that wait.
+    /// Waiting leases.
     pub(crate) waiting: OrdSet<LeaseId>,
-    /// Its leases that are over and still remembered.
+    /// Retained ended leases.
     pub(crate) ended: OrdSet<LeaseId>,
 }
 
@@ -79,13 +79,13 @@ pub(crate) struct LeaseRecord {
     pub(crate) granted_at: Timestamp,
     pub(crate) purpose: Option<Reason>,
     pub(crate) ttl_ms: u32,
-    /// How it ended, if it is over: see [`Self::end`]. Apart they take less.
+    /// The end reason; see [`Self::end`]. Stored separately from the end fence to save memory.
     pub(crate) end_reason: Option<EndReason>,
     pub(crate) end_fence: Option<Fence>,
-    /// The request record that goes with it.
+    /// The idempotency key of the acquire request.
     pub(crate) key: Option<KeyId>,
-    /// Apart, for the sake of the many that have none of it.
-    pub(crate) rare: Option<Box<Rare>>,
+    /// Boxed because most leases need none of these fields.
+    pub(crate) rare: Option<Box<LeaseExtras>>,
 }
 
 impl LeaseRecord {
@@ -93,34 +93,34 @@ impl LeaseRecord {
         self.end_reason.is_none()
     }
 
-    /// How it ended; `None` while it is held.
+    /// Returns how the lease ended, or `None` while it is held.
     pub(crate) fn end(&self) -> Option<End> {
         self.end_reason.map(|reason| End { reason, fence: self.end_fence })
     }
 }
 
-/// What few leases have: what bounds their life beside the ttl, what their end leaves behind, and whom they follow.
+/// Rarely used lease fields: additional deadlines, the lock delay and previous holders.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Rare {
-    /// When renewals stop helping.
+pub(crate) struct LeaseExtras {
+    /// The log time beyond which renewals cannot extend the lease.
     pub(crate) hold_until_ms: Option<u64>,
     pub(crate) stall: Option<Stall>,
     pub(crate) lock_delay_ms: u64,
-    /// Who held its scopes last and did not release them cleanly. What nobody knows of their operations is looked up.
+    /// Previous holders to report. Their unknown operations are looked up on read.
     pub(crate) previous: Vec<Previous>,
 }
 
-/// A lease that lives only while its run moves forward.
+/// Progress tracking for a lease with a stall timeout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stall {
     pub(crate) stall_ms: u64,
-    /// When it ends if no progress is reported.
+    /// The log time at which the lease ends unless progress is reported.
     pub(crate) until_ms: u64,
     /// The greatest progress reported so far.
     pub(crate) progress: Option<u64>,
 }
 
-/// A lease that waits.
+/// A queued lease request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WaiterRecord {
     pub(crate) tenant: Tenant,
@@ -132,11 +132,12 @@ pub(crate) struct WaiterRecord {
     pub(crate) key: Option<KeyId>,
     pub(crate) arrived_ms: u64,
     pub(crate) arrived_at: Timestamp,
-    /// When its `wait_ms` runs out.
+    /// The log time at which `wait_ms` elapses.
     pub(crate) wait_until_ms: u64,
-    /// When it leaves if nobody asks after it.
+    /// The keepalive deadline, at which the waiter is dropped unless a client is still waiting.
     pub(crate) present_until_ms: u64,
-    /// Whoever waited for it has left, and may come back until then: it keeps its place, and is granted nothing meanwhile.
+    /// Whether the client is disconnected. The waiter keeps its position until the keepalive deadline, but is
+    /// not granted.
     pub(crate) is_absent: bool,
 }
 
@@ -146,19 +147,19 @@ impl WaiterRecord {
     }
 }
 
-/// A wait that came to nothing.
+/// A wait that ended without a lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WaitRecord {
     pub(crate) waiter: WaiterRecord,
     pub(crate) why: WaitEnd,
-    /// Its place when it left, from 1.
+    /// The final 1-based queue position.
     pub(crate) position: u64,
 }
 
-/// The leases whose lock delay keeps one scope from others.
-pub(crate) type Delayed = BTreeMap<LeaseId, (RunId, Mode)>;
+/// The leases with an active lock delay on one scope.
+pub(crate) type ScopeDelays = BTreeMap<LeaseId, (RunId, Mode)>;
 
-/// A lease that is over, and whose scopes are kept from others for a while.
+/// An ended lease whose lock delay is active.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DelayRecord {
     pub(crate) tenant: Tenant,
@@ -167,16 +168,16 @@ pub(crate) struct DelayRecord {
     pub(crate) write_set: Arc<[WriteSetEntry]>,
     pub(crate) purpose: Option<Reason>,
     pub(crate) granted_at: Timestamp,
-    /// How it ended.
+    /// The reason the lease ended.
     pub(crate) reason: EndReason,
     pub(crate) until_ms: u64,
 }
 
-/// How a lease ended.
+/// The end reason and end fence of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct End {
     pub(crate) reason: EndReason,
-    /// The number that an unclean end took.
+    /// The fence issued for an unclean end.
     pub(crate) fence: Option<Fence>,
 }
 
@@ -190,7 +191,7 @@ pub(crate) struct TokenRecord {
     pub(crate) revoked: bool,
 }
 
-/// Whose an `Idempotency-Key` is.
+/// The owner of an `Idempotency-Key`.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) enum Owner {
     Run(RunId),
@@ -198,34 +199,36 @@ pub(crate) enum Owner {
     Operator,
 }
 
-/// What a key was used for, and what came of it.
+/// The fingerprint and result recorded for an idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RequestRecord {
-    /// Whose share it is of; `None`: the operator's.
+    /// The tenant whose quota is charged; `None` for the operator.
     pub(crate) tenant: Option<Tenant>,
-    /// Half of the fingerprint that came with it.
+    /// The request fingerprint, truncated to 128 bits.
     pub(crate) meaning: Digest,
-    pub(crate) made: Made,
+    pub(crate) made: RecordedResult,
 }
 
-/// What came of a request.
+/// The recorded result of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Made {
+pub(crate) enum RecordedResult {
     Run(RunId),
     Lease(LeaseId),
-    /// The lease is over and not remembered any more.
+    /// The lease has ended and was evicted.
     LeaseOver(LeaseId, EndReason),
-    /// What comes with this key is refused.
+    /// Requests with this key are rejected as canceled.
     Canceled,
     Token(TokenId),
     Operation(OperationId),
     Approval(ApprovalId),
 }
 
-/// What is due at a log time. Runs end before leases at the same instant, so that a lease which its run cut short says
-/// so; what makes room comes before a wait that ends.
+/// A task scheduled for a log time.
+///
+/// Variant order breaks ties. Runs end before leases, so that a lease cut short by its run reports that
+/// reason. Scopes are freed before waits time out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Due {
+pub(crate) enum Timer {
     EndRun(RunId),
     EndLease(LeaseId),
     EndDelay(LeaseId),

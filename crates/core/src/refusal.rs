@@ -1,5 +1,5 @@
-//! Refusals in the words of the contract.
-use crate::outcome::{Refusal, Thing};
+//! Conversion of state machine errors to API problems.
+use crate::outcome::{ObjectKind, Refusal};
 use alloc::{
     format,
     string::{String, ToString},
@@ -15,18 +15,19 @@ impl From<Refusal> for Problem {
     fn from(refusal: Refusal) -> Self {
         match refusal {
             Refusal::NotReady => {
-                Self::new(ErrorCode::NoLeader, "the cluster has only just begun; send the same again")
+                Self::new(ErrorCode::NoLeader, "the cluster is still initializing; retry the request")
             }
-            Refusal::AlreadyBegun => Self::new(ErrorCode::Internal, "the cluster has begun already"),
+            Refusal::AlreadyBegun => Self::new(ErrorCode::Internal, "the cluster is already initialized"),
             Refusal::Unauthenticated => Self::new(
                 ErrorCode::Unauthenticated,
-                "this cluster knows no such token or run; it may have been removed, or belong to another cluster",
+                "unknown token or run; check that the credential belongs to this cluster and has \
+                 not been removed",
             ),
             Refusal::CredentialExpired => {
-                Self::new(ErrorCode::CredentialExpired, "the run's lifetime is over")
+                Self::new(ErrorCode::CredentialExpired, "the run has expired; create a new run")
             }
             Refusal::CredentialRevoked => {
-                Self::new(ErrorCode::CredentialRevoked, "the token or run was revoked")
+                Self::new(ErrorCode::CredentialRevoked, "the token or run was revoked; obtain a new credential")
             }
             Refusal::Forbidden(why) => Self::new(ErrorCode::Forbidden, why),
             Refusal::RunEnded(run) => run_ended(run),
@@ -34,12 +35,12 @@ impl From<Refusal> for Problem {
             Refusal::InvalidField { field, detail } => Self::invalid_field(field, detail),
             Refusal::InvalidTransition(detail) => Self::new(ErrorCode::InvalidTransition, detail),
             Refusal::ScopeTooBroad(scope) => {
-                about(ErrorCode::ScopeTooBroad, &scope, format!("{scope} names fewer than two segments"))
+                scope_problem(ErrorCode::ScopeTooBroad, &scope, format!("{scope} is too broad; use a scope with at least two segments"))
             }
-            Refusal::OutsideAllowance(scope) => about(
+            Refusal::OutsideAllowance(scope) => scope_problem(
                 ErrorCode::OutsideAllowance,
                 &scope,
-                format!("{scope} is not within the `allow` of the run"),
+                format!("{scope} is outside the run's `allow` list; use a run that allows it"),
             ),
             Refusal::Conflict { conflicts, truncated, queue_position } => {
                 conflict(conflicts, truncated, queue_position)
@@ -47,11 +48,12 @@ impl From<Refusal> for Problem {
             Refusal::Deadlock(circle) => deadlock(circle),
             Refusal::Canceled => Self::new(
                 ErrorCode::Canceled,
-                "it was canceled under its key, or left the queue: nothing is held and nothing will come of it",
+                "the acquire request was canceled and holds no lease; use a new idempotency key to \
+                 try again",
             ),
             Refusal::AlreadyWaiting { lease, scope } => {
-                let detail = format!("the run itself waits for {scope} under {lease}");
-                let mut problem = about(ErrorCode::AlreadyHeld, &scope, detail);
+                let detail = format!("the run is already waiting for {scope} under {lease}; wait for that lease or cancel it");
+                let mut problem = scope_problem(ErrorCode::AlreadyHeld, &scope, detail);
                 problem.lease = Some(lease);
                 problem
             }
@@ -59,19 +61,20 @@ impl From<Refusal> for Problem {
             Refusal::LeaseEnded { lease, reason } => lease_ended(lease, reason),
             Refusal::FingerprintConflict => Self::new(
                 ErrorCode::FingerprintConflict,
-                "this Idempotency-Key was used before with another method, path or command; nothing was done now",
+                "this Idempotency-Key was already used with a different method, path or body; \
+                 resend the original request or use a new key",
             ),
             Refusal::IdTaken => Self::new(
                 ErrorCode::Internal,
-                "the id or secret that was drawn is taken; send the same again",
+                "the generated ID or secret is already in use; retry the request",
             ),
             Refusal::LimitExceeded(limit) => {
-                Self::new(ErrorCode::LimitExceeded, format!("the limit is {limit}"))
+                Self::new(ErrorCode::LimitExceeded, format!("limit reached: {limit}"))
             }
             Refusal::RequestRecordsFull => table_full("the table of idempotency keys, or this tenant's share of it, is full; wait for old keys to expire".into()),
             Refusal::StaleFence { fence, current } => stale_fence(fence, current),
             Refusal::OutOfScope(resource) => {
-                let detail = format!("no scope of the lease covers {resource}");
+                let detail = format!("the lease does not cover {resource}; acquire a lease that includes it");
                 Self::new(ErrorCode::OutOfScope, detail).with_resource(resource.as_str())
             }
             Refusal::ActionNotPermitted { resource, action } => action_not_permitted(&resource, &action),
@@ -80,15 +83,18 @@ impl From<Refusal> for Problem {
     }
 }
 
-const fn missing(thing: Thing) -> &'static str {
+const fn missing(thing: ObjectKind) -> &'static str {
     match thing {
-        Thing::Run => "there is no such run; runs are forgotten a day after they ended",
-        Thing::Lease => "there is no such lease; leases are forgotten ten minutes after they ended",
-        Thing::Token => "there is no such token",
-        Thing::Operation => {
-            "there is no such operation; they are forgotten some days after they ended (`operations.retention_days`)"
+        ObjectKind::Run => "run not found; check the ID (ended runs are retained for one day)",
+        ObjectKind::Lease => {
+            "lease not found; check the ID (ended leases are normally retained for 10 minutes)"
         }
-        Thing::Approval => "there is no such approval",
+        ObjectKind::Token => "token not found; check the ID",
+        ObjectKind::Operation => {
+            "operation not found; check the ID (finished operations are retained for \
+             `operations.retention_days`)"
+        }
+        ObjectKind::Approval => "approval not found; check the ID",
     }
 }
 
@@ -100,49 +106,63 @@ pub(crate) fn table_full(detail: String) -> Problem {
     problem
 }
 
-fn about(code: ErrorCode, scope: &Scope, detail: String) -> Problem {
+fn scope_problem(code: ErrorCode, scope: &Scope, detail: String) -> Problem {
     Problem::new(code, detail).with_resource(scope.as_str())
 }
 
 fn run_ended(run: RunId) -> Problem {
-    let mut problem = Problem::new(ErrorCode::RunEnded, format!("{run} is over and acts no more"));
+    let mut problem = Problem::new(ErrorCode::RunEnded, format!("{run} has ended; create a new run"));
     problem.run = Some(run);
     problem
 }
 
 fn already_held(lease: LeaseId, scope: &Scope) -> Problem {
-    let mut problem =
-        about(ErrorCode::AlreadyHeld, scope, format!("the run itself holds {scope} under {lease}"));
+    let mut problem = scope_problem(
+        ErrorCode::AlreadyHeld,
+        scope,
+        format!("the run already holds {scope} under {lease}; use that lease or release it first"),
+    );
     problem.lease = Some(lease);
     problem
 }
 
 fn lease_ended(lease: LeaseId, reason: EndReason) -> Problem {
-    let mut problem = Problem::new(ErrorCode::LeaseEnded, format!("{lease} is over: {reason}"));
+    let mut problem = Problem::new(
+        ErrorCode::LeaseEnded,
+        format!("{lease} has ended ({reason}); stop writing and acquire a new lease"),
+    );
     problem.lease = Some(lease);
     problem.reason = Some(reason);
     problem
 }
 
 fn stale_fence(fence: Fence, current: Option<Fence>) -> Problem {
-    let mut problem = Problem::new(ErrorCode::StaleFence, format!("{fence} is not the fence of this lease"));
+    let mut problem = Problem::new(
+        ErrorCode::StaleFence,
+        format!("fence {fence} does not match the lease; read the lease for its current state"),
+    );
     problem.fence = Some(fence);
     problem.current_fence = current;
     problem
 }
 
 fn action_not_permitted(resource: &ResourceId, action: &Action) -> Problem {
-    let detail = format!("the lease covers {resource}, but not for `{action}`, or not for writes");
+    let detail = format!(
+        "the lease covers {resource} but does not permit `{action}`; check the lease's mode and \
+         actions, and the run's authority"
+    );
     Problem::new(ErrorCode::ActionNotPermitted, detail).with_resource(resource.as_str())
 }
 
-/// The shortest and the longest time after which a conflict is worth another look.
+/// Minimum and maximum retry delay suggested after a conflict, in milliseconds.
 const RETRY_MS: (u64, u64) = (100, 5000);
 
 fn deadlock(circle: Vec<WaitsFor>) -> Problem {
-    let mut detail = "this would wait in a circle".to_string();
+    let mut detail =
+        "waiting would cause a deadlock (release the run's leases and acquire all scopes in one request)"
+            .to_string();
     for WaitsFor { run, waits_for, lease, scope } in &circle {
-        detail.push_str(&format!("; {run} waits for {scope}, which {waits_for} has under {lease}"));
+        detail.push_str(&format!("; {run} waits for {scope}, blocked by {waits_for} under {lease}"));
     }
     let mut problem = Problem::new(ErrorCode::Deadlock, detail);
     problem.resource = circle.first().map(|step| step.scope.to_string());
@@ -157,7 +177,7 @@ fn conflict(conflicts: Vec<Conflict>, truncated: bool, queue_position: Option<u6
         |conflict| conflict_detail(&conflict.scope, conflict.mode, conflict),
     );
     if let Some(place) = queue_position {
-        detail.push_str(&format!("; it waited in vain, at place {place}"));
+        detail.push_str(&format!("; timed out at queue position {place}"));
     }
     let mut problem = Problem::new(ErrorCode::WriteSetConflict, detail);
     problem.resource = first.map(|conflict| conflict.scope.to_string());

@@ -1,75 +1,88 @@
-//! Renewals: one, many, or all of a run. They prolong and never create.
+//! Single renewals, batch renewals and run heartbeats. A renewal never creates a lease.
 use crate::{
-    ask::{Ask, done},
+    ask::{RequestContext, done},
     leases::ceiling_ms,
     limits,
     ordered::OrdSet,
-    outcome::{Beats, Done, Refusal, Renewed, Reply, Thing},
-    records::{Due, LeaseRecord},
+    outcome::{HeartbeatResult, ObjectKind, Refusal, Renewed, Reply, Success},
+    records::{LeaseRecord, Timer},
     state::State,
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, vec::Vec};
 use ringfence_protocol::{LeaseId, RunId, body::RunState, problem::EndReason};
 
 impl State {
-    /// Prolongs a live lease.
+    /// Renews a held lease.
     pub(crate) fn renew(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         lease: LeaseId,
         progress: Option<u64>,
-    ) -> Result<Done, Refusal> {
+    ) -> Result<Success, Refusal> {
         self.renew_one(ask, lease, progress)?;
-        self.lease_reply(lease, ask.wall).map(done).ok_or(Refusal::NotFound(Thing::Lease))
+        self.lease_reply(lease, ask.wall).map(done).ok_or(Refusal::NotFound(ObjectKind::Lease))
     }
 
-    /// Prolongs many; what can't be done for one does not touch the others.
-    pub(crate) fn renew_many(&mut self, ask: &Ask, leases: Vec<(LeaseId, Option<u64>)>) -> Done {
+    /// Renews a batch of leases. Each renewal succeeds or fails independently.
+    pub(crate) fn renew_many(
+        &mut self,
+        ask: &RequestContext,
+        leases: Vec<(LeaseId, Option<u64>)>,
+    ) -> Success {
         let renew = |(lease, progress)| (lease, self.renew_one(ask, lease, progress));
         done(Reply::Renewals(leases.into_iter().map(renew).collect()))
     }
 
-    fn renew_one(&mut self, ask: &Ask, lease: LeaseId, progress: Option<u64>) -> Result<Renewed, Refusal> {
+    fn renew_one(
+        &mut self,
+        ask: &RequestContext,
+        lease: LeaseId,
+        progress: Option<u64>,
+    ) -> Result<Renewed, Refusal> {
         let run = self.run_of_lease(ask, lease)?;
         let run_ends_ms = self.acts_for(ask, lease, run)?.deadline_ms;
-        let Some(mut live) = self.live(lease, run_ends_ms) else {
+        let Some(mut live) = self.renewal_context(lease, run_ends_ms) else {
             return Err(match self.ended_waits.get(&lease) {
                 Some(wait) => Refusal::LeaseEnded { lease, reason: wait.why.as_reason() },
-                None => Refusal::InvalidTransition(format!("{lease} waits: there is nothing to renew yet")),
+                None => Refusal::InvalidTransition(format!(
+                    "{lease} is still waiting; renew it after it is granted"
+                )),
             });
         };
         if let Some(end) = live.record.end() {
             return Err(Refusal::LeaseEnded { lease, reason: end.reason });
         }
-        live.note_progress(progress);
+        live.record_progress(progress);
         Ok(live.renew())
     }
 
-    /// Prolongs all leases of a run, in the order of their ids.
+    /// Renews all leases of a run, in ID order.
     pub(crate) fn heartbeat(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         run: RunId,
         progress: &BTreeMap<LeaseId, u64>,
-    ) -> Result<Done, Refusal> {
-        let record = self.run_held_by(&ask.subject, run)?;
+    ) -> Result<Success, Refusal> {
+        let record = self.owned_run(&ask.subject, run)?;
         if record.state != RunState::Active {
             return Err(Refusal::RunEnded(run));
         }
         let leases: Vec<LeaseId> = record.leases.iter().copied().collect();
-        let mut beats = Beats { ended: self.lost_of(run, progress), ..Beats::default() };
+        let mut beats =
+            HeartbeatResult { ended: self.lost_leases(run, progress), ..HeartbeatResult::default() };
         let run_ends_ms = record.deadline_ms;
         for lease in leases {
-            let Some(mut live) = self.live(lease, run_ends_ms) else { continue };
-            let moves = live.note_progress(progress.get(&lease).copied());
+            let Some(mut live) = self.renewal_context(lease, run_ends_ms) else { continue };
+            let moves = live.record_progress(progress.get(&lease).copied());
             let list = if moves { &mut beats.renewed } else { &mut beats.stalling };
             list.push((lease, live.renew()));
         }
         Ok(done(Reply::Beats(Box::new(beats))))
     }
 
-    /// What a run holds no more though it may think so: the latest unclean ends, and what it names and nobody knows.
-    fn lost_of(&self, run: RunId, named: &BTreeMap<LeaseId, u64>) -> Vec<(LeaseId, Option<EndReason>)> {
+    /// Returns the leases that a run may wrongly believe it holds: recent unclean ends and unknown IDs in
+    /// `named`.
+    fn lost_leases(&self, run: RunId, named: &BTreeMap<LeaseId, u64>) -> Vec<(LeaseId, Option<EndReason>)> {
         let Some(record) = self.runs.get(&run) else {
             return Vec::new();
         };
@@ -77,7 +90,7 @@ impl State {
             let end = self.leases.get(lease)?.end().filter(|end| !end.reason.is_clean())?;
             Some((*lease, Some(end.reason)))
         });
-        let mut lost: Vec<_> = ended.take(limits::ENDED_IN_HEARTBEAT).collect();
+        let mut lost: Vec<_> = ended.take(limits::MAX_ENDED_IN_HEARTBEAT).collect();
         lost.reverse();
         let waited = |lease: &LeaseId| self.ended_waits.get(lease).is_some_and(|wait| wait.waiter.run == run);
         let known = |lease: &LeaseId| {
@@ -90,8 +103,8 @@ impl State {
         lost
     }
 
-    /// Leaves a lease that needs progress at least as long to report it.
-    pub(crate) fn spare_stall(&mut self, lease: LeaseId, grace_ms: u64) {
+    /// Gives a lease at least `min(stall_ms, grace_ms)` from now to report progress.
+    pub(crate) fn extend_stall_deadline(&mut self, lease: LeaseId, grace_ms: u64) {
         let now_ms = self.log_ms;
         let record = self.leases.get_mut(&lease);
         if let Some(stall) = record.and_then(|record| record.rare.as_mut()?.stall.as_mut()) {
@@ -99,21 +112,29 @@ impl State {
         }
     }
 
-    /// Sets a live lease's deadline to `ms` from now, but not before where it is, and not beyond what bounds it.
-    pub(crate) fn prolong(&mut self, lease: LeaseId, ms: u64) {
+    /// Extends a held lease to `ms` from now, capped by its run and its own limits. Never shortens it.
+    pub(crate) fn extend_lease(&mut self, lease: LeaseId, ms: u64) {
         let run = self.leases.get(&lease).and_then(|record| self.runs.get(&record.run));
-        if let Some(mut live) = run.map(|run| run.deadline_ms).and_then(|ends_ms| self.live(lease, ends_ms)) {
-            live.prolong(ms);
+        if let Some(mut live) =
+            run.map(|run| run.deadline_ms).and_then(|ends_ms| self.renewal_context(lease, ends_ms))
+        {
+            live.extend_deadline(ms);
         }
     }
 
-    fn live(&mut self, lease: LeaseId, run_ends_ms: u64) -> Option<Live<'_>> {
+    fn renewal_context(&mut self, lease: LeaseId, run_ends_ms: u64) -> Option<RenewalContext<'_>> {
         let record = self.leases.get_mut(&lease)?;
-        Some(Live { lease, record, run_ends_ms, now_ms: self.log_ms, deadlines: &mut self.deadlines })
+        Some(RenewalContext {
+            lease,
+            record,
+            run_ends_ms,
+            now_ms: self.log_ms,
+            deadlines: &mut self.deadlines,
+        })
     }
 
-    /// Why a lease ends whose deadline has come.
-    pub(crate) fn why_due(&self, lease: LeaseId) -> EndReason {
+    /// Returns the end reason for a lease whose deadline has passed.
+    pub(crate) fn expiry_reason(&self, lease: LeaseId) -> EndReason {
         let Some(record) = self.leases.get(&lease) else {
             return EndReason::Expired;
         };
@@ -130,18 +151,19 @@ impl State {
     }
 }
 
-/// A live lease, and all that a renewal of it touches: found once, as every node does this for every lease all the time.
-struct Live<'a> {
+/// A lease and the state that renewing it modifies. Looked up once, because renewal is a hot path on every
+/// node.
+struct RenewalContext<'a> {
     lease: LeaseId,
     record: &'a mut LeaseRecord,
     run_ends_ms: u64,
     now_ms: u64,
-    deadlines: &'a mut OrdSet<(u64, Due)>,
+    deadlines: &'a mut OrdSet<(u64, Timer)>,
 }
 
-impl Live<'_> {
-    /// Notes how far the work under it is. Says whether that has moved, as far as the lease needs it to.
-    fn note_progress(&mut self, progress: Option<u64>) -> bool {
+impl RenewalContext<'_> {
+    /// Records progress. Returns `true` if it advanced or the lease has no stall timeout.
+    fn record_progress(&mut self, progress: Option<u64>) -> bool {
         let Some(stall) = self.record.rare.as_mut().and_then(|rare| rare.stall.as_mut()) else {
             return true;
         };
@@ -154,19 +176,19 @@ impl Live<'_> {
     }
 
     fn renew(&mut self) -> Renewed {
-        self.prolong(self.record.ttl_ms.into());
+        self.extend_deadline(self.record.ttl_ms.into());
         Renewed {
             fence: self.record.fence,
             expires_in_ms: self.record.deadline_ms.saturating_sub(self.now_ms),
         }
     }
 
-    fn prolong(&mut self, ms: u64) {
+    fn extend_deadline(&mut self, ms: u64) {
         let most_ms = self.run_ends_ms.min(ceiling_ms(self.record.rare.as_deref()));
         let new_ms = self.now_ms.saturating_add(ms).min(most_ms);
         if new_ms > self.record.deadline_ms {
-            self.deadlines.remove(&(self.record.deadline_ms, Due::EndLease(self.lease)));
-            self.deadlines.insert((new_ms, Due::EndLease(self.lease)));
+            self.deadlines.remove(&(self.record.deadline_ms, Timer::EndLease(self.lease)));
+            self.deadlines.insert((new_ms, Timer::EndLease(self.lease)));
             self.record.deadline_ms = new_ms;
         }
     }

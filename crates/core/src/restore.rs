@@ -1,17 +1,17 @@
-//! A state that begins a new life of its cluster: from a backup, or from what the last disk has.
+//! Starting a new cluster incarnation from a backup or a surviving data directory.
 //!
-//! What was granted between the backup and the loss is unknown here, so nothing that was held is held on: fences jump
-//! beyond all that can have been handed out, every live lease ends with a fence of its own behind that jump, and every
-//! run is over, as its credential names the life that is gone.
+//! Leases granted after the backup are unknown, so no lease survives. The fence counter jumps past every
+//! fence that can have been issued, and each held lease then ends with a new fence. All runs end, because
+//! their credentials name the old incarnation.
 //!
-//! Tokens are void unless they are kept on purpose. Idempotency keys stay for as long as they would have: what they
-//! name was done, and is over; whoever repeats such a request learns that rather than doing it twice. The numbers of
-//! removed nodes are forgotten: no node of an earlier life is let in, whatever its number.
+//! Tokens are revoked unless explicitly kept. Idempotency keys keep their normal retention, so a retry is not
+//! executed twice. Retired node IDs are cleared, because nodes of an earlier incarnation are rejected
+//! regardless of ID.
 use crate::{
     limits,
     ordered::OrdSet,
-    records::Due,
-    state::{State, Turn},
+    records::Timer,
+    state::{ApplyContext, State},
 };
 use alloc::vec::Vec;
 use core::fmt;
@@ -19,48 +19,49 @@ use ringfence_protocol::{
     Fence, LeaseId, Reason, RunId, Timestamp, TokenId, body::RunState, id::Incarnation, problem::EndReason,
 };
 
-/// How far fences jump ahead of the backup's last one where the clock says nothing: more than any cluster hands out between two backups.
+/// The fence counter increment if the clock is not set. It exceeds the number of fences issued between two
+/// backups.
 pub const FENCE_JUMP: u64 = 1 << 32;
-/// No clock that is set says less: the first of January 2025, in seconds.
-const PLAUSIBLE: u64 = 1_735_689_600;
-/// How many fences the seconds of the wall clock stand for: more than a cluster hands out in one, so that this is beyond
-/// all that were handed out, the backup however old.
+/// The earliest plausible clock reading: 2025-01-01, in Unix seconds.
+const MIN_PLAUSIBLE_UNIX_SECS: u64 = 1_735_689_600;
+/// Fences skipped per second of wall time. This exceeds any cluster's issue rate, so the jump is safe for a
+/// backup of any age.
 const FENCES_PER_SECOND: u64 = 1 << 20;
-/// What runs that are over say.
+/// The reason recorded on runs that a restore ends.
 const REASON: &str = "restored from a backup";
 
-/// How a cluster begins its new life.
+/// The parameters of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restore {
-    /// The new life: random, never one that was used before.
+    /// The new incarnation, which must be random and previously unused.
     pub incarnation: Incarnation,
-    /// Wall time now.
+    /// The current wall time.
     pub wall: Timestamp,
     /// Wall time when the backup was taken.
     pub taken: Timestamp,
-    /// A fence that is known to have been handed out; 0 where none is.
+    /// The highest fence known to have been issued, or 0 if none is known.
     pub fence_above: u64,
-    /// Whether role tokens stay good.
+    /// Whether role tokens remain valid.
     pub keep_tokens: bool,
 }
 
-/// Why a state is not restored.
+/// An error restoring a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestoreError {
-    /// The state is one from before a cluster's first command.
+    /// The state is from an uninitialized cluster.
     NothingThere,
-    /// The clock is wrong, now or then, and fences could go back.
+    /// The clock is earlier than the backup, so fences could decrease.
     ClockBehind {
-        /// What the clock says.
+        /// The current time.
         now: Timestamp,
-        /// What it said when the backup was taken.
+        /// The time of the backup.
         taken: Timestamp,
     },
-    /// Fences would begin beyond the greatest.
+    /// The starting fence would exceed the maximum.
     NoFencesLeft {
-        /// Where they would begin.
+        /// The computed starting fence.
         first: u64,
-        /// Where they may begin at the latest.
+        /// The highest allowed starting fence.
         most: u64,
     },
 }
@@ -68,14 +69,20 @@ pub enum RestoreError {
 impl fmt::Display for RestoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NothingThere => f.write_str("the backup is of a cluster that had not begun"),
+            Self::NothingThere => f.write_str(
+                "the backup is from an uninitialized cluster; use a later backup or bootstrap a new cluster",
+            ),
             Self::ClockBehind { now, taken } => write!(
                 f,
-                "this machine's clock says {now}, but the backup was taken at {taken}: correct the clock, or fences \
-                 could be handed out twice"
+                "the system clock ({now}) is earlier than the backup ({taken}), so fences could be \
+                 reissued; correct the clock and retry"
             ),
             Self::NoFencesLeft { first, most } => {
-                write!(f, "fences would begin at {first}, and may at {most} at the latest")
+                write!(
+                    f,
+                    "the starting fence {first} exceeds the maximum of {most}; check the system clock \
+                     and --fence-above"
+                )
             }
         }
     }
@@ -84,7 +91,7 @@ impl fmt::Display for RestoreError {
 impl core::error::Error for RestoreError {}
 
 impl State {
-    /// The state with which the cluster's next life begins.
+    /// Returns the initial state of the new incarnation.
     ///
     /// # Errors
     /// [`RestoreError`]
@@ -104,14 +111,14 @@ impl State {
         self.retired = OrdSet::default();
         self.end_everything(restore.wall);
         if !restore.keep_tokens {
-            self.void_tokens();
+            self.revoke_all_tokens();
         }
         Ok(self)
     }
 
     /// Applies [`Request::SkipFences`](crate::Request::SkipFences).
     pub(crate) fn skip_fences(&mut self, wall: Timestamp) {
-        /// More than one log segment can issue.
+        /// Exceeds the number of fences that one log segment can issue.
         const MIN_SKIP: u64 = 4 * FENCES_PER_SECOND;
         self.raise_level(crate::level::RECOVERY);
         // The clock covers the case in which the lost tail itself held a skip.
@@ -121,7 +128,7 @@ impl State {
         self.extensions.fence_skips += 1;
     }
 
-    /// The latest wall time that is written down anywhere.
+    /// Returns the latest wall time recorded in the state.
     fn latest_wall(&self) -> Timestamp {
         let runs = self.runs.values().map(|run| run.created_at);
         let leases = self.leases.values().map(|lease| lease.granted_at);
@@ -133,10 +140,10 @@ impl State {
             .unwrap_or(Timestamp::from_unix_ms(0))
     }
 
-    /// Nobody watches yet: the events of these ends go nowhere. What becomes free is granted to nobody: all who wait
-    /// leave the queue with their runs.
+    /// Ends all leases and runs. Events are discarded because there are no watchers yet. Freed scopes are not
+    /// granted, because all waiters end with their runs.
     fn end_everything(&mut self, wall: Timestamp) {
-        let mut turn = Turn::at(wall);
+        let mut turn = ApplyContext::at(wall);
         let live = self.leases.iter().filter(|(_, record)| record.is_held());
         let leases: Vec<LeaseId> = live.map(|(id, _)| *id).collect();
         for lease in leases {
@@ -146,48 +153,51 @@ impl State {
         }
         let active = self.runs.iter().filter(|(_, record)| record.state == RunState::Active);
         let runs: Vec<RunId> = active.map(|(id, _)| *id).collect();
-        let reason: Reason = REASON.parse().expect("it is short and has no control characters");
+        let reason: Reason = REASON.parse().expect("the reason is short and has no control characters");
         for run in runs {
-            self.run_over(run, RunState::Ended, Some(&reason), &mut turn);
+            self.terminate_run(run, RunState::Ended, Some(&reason), &mut turn);
             turn.events.clear();
         }
-        self.restore_intents(&mut turn);
+        self.restore_operations(&mut turn);
     }
 
-    fn void_tokens(&mut self) {
-        let forget_ms = self.log_ms.saturating_add(limits::REMEMBER_MS);
+    fn revoke_all_tokens(&mut self) {
+        let forget_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
         let good = self.tokens.iter().filter(|(_, record)| !record.revoked);
         let good: Vec<TokenId> = good.map(|(id, _)| *id).collect();
         for id in good {
             if let Some(record) = self.tokens.get_mut(&id) {
                 record.revoked = true;
-                self.deadlines.insert((forget_ms, Due::ForgetToken(id)));
+                self.deadlines.insert((forget_ms, Timer::ForgetToken(id)));
             }
         }
     }
 }
 
-/// Beyond all that was handed out. Two restores of one backup that are a second apart differ too, whatever decides.
+/// Returns a starting fence above all issued fences. Two restores of one backup at least a second apart get
+/// different values.
 ///
-/// Never far ahead of the clock, unless `fence_above` is: a later restore of an older backup goes by that alone, and has to be ahead of this one.
+/// The result is never far ahead of the clock unless `fence_above` is, because a later restore of an older
+/// backup must exceed it using the clock alone.
 fn first_fence(last: u64, taken: Timestamp, restore: &Restore) -> u64 {
     let seconds = |at: Timestamp| at.unix_ms() / 1000;
     let now = seconds(restore.wall);
     let elapsed = now.saturating_sub(seconds(taken));
-    let jump = if now >= PLAUSIBLE { FENCES_PER_SECOND } else { FENCE_JUMP };
+    let jump = if now >= MIN_PLAUSIBLE_UNIX_SECS { FENCES_PER_SECOND } else { FENCE_JUMP };
     let since = elapsed.saturating_mul(FENCES_PER_SECOND);
     let by_itself = last.saturating_add(jump).saturating_add(since).max(fence_of(restore.wall));
-    // A fence that was seen a moment ago has the age of the backup in it already: added once more, that would be days ahead.
+    // A recently observed fence already reflects the backup's age. Adding the age again could put it days
+    // ahead.
     if restore.fence_above <= by_itself { by_itself } else { restore.fence_above.saturating_add(since) }
 }
 
-/// Where a restore at this time begins at least.
+/// Returns the minimum starting fence of a restore at `wall`.
 const fn fence_of(wall: Timestamp) -> u64 {
     (wall.unix_ms() / 1000).saturating_mul(FENCES_PER_SECOND)
 }
 
-/// From when on a restore begins above this fence by the clock alone, whichever backup it is of.
+/// Returns the time from which a restore of any backup starts above `fence`, based on the clock alone.
 #[must_use]
-pub const fn overtaken_at(fence: u64) -> Timestamp {
+pub const fn clock_passes_fence_at(fence: u64) -> Timestamp {
     Timestamp::from_unix_ms((fence / FENCES_PER_SECOND + 1) * 1000)
 }

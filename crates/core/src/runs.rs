@@ -1,11 +1,11 @@
-//! Runs: who acts.
+//! The run lifecycle: creation, ending, revocation and expiry.
 use crate::{
-    ask::{Ask, done, owner_of},
+    ask::{RequestContext, done, owner_of},
     limits,
     ordered::OrdSet,
-    outcome::{Done, Event, Refusal, Reply, WaitEnd},
-    records::{Due, Made, Owner, RunRecord},
-    state::{State, Turn},
+    outcome::{Event, Refusal, Reply, Success, WaitEnd},
+    records::{Owner, RecordedResult, RunRecord, Timer},
+    state::{ApplyContext, State},
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, vec::Vec};
 use ringfence_protocol::{
@@ -15,8 +15,8 @@ use ringfence_protocol::{
     problem::EndReason,
 };
 
-/// A run that is asked for.
-pub(crate) struct RunWish {
+/// A request to create a run.
+pub(crate) struct RunRequest {
     pub(crate) id: RunId,
     pub(crate) name: Reason,
     pub(crate) labels: BTreeMap<LabelKey, Reason>,
@@ -26,7 +26,7 @@ pub(crate) struct RunWish {
 }
 
 impl State {
-    pub(crate) fn create_run(&mut self, ask: &Ask, wish: RunWish) -> Result<Done, Refusal> {
+    pub(crate) fn create_run(&mut self, ask: &RequestContext, wish: RunRequest) -> Result<Success, Refusal> {
         let owner = owner_of(&ask.subject);
         if let Some(done) = self.replay(ask, &owner)? {
             return Ok(done);
@@ -38,17 +38,17 @@ impl State {
         if self.runs.contains_key(&wish.id) {
             return Err(Refusal::IdTaken);
         }
-        if self.tenants.get(&tenant).is_some_and(|tenant| tenant.active_runs >= limits::RUNS_PER_TENANT) {
+        if self.tenants.get(&tenant).is_some_and(|tenant| tenant.active_runs >= limits::MAX_RUNS_PER_TENANT) {
             return Err(Refusal::LimitExceeded(format!(
-                "{} active runs of one tenant",
-                limits::RUNS_PER_TENANT
+                "{} active runs per tenant; end unused runs",
+                limits::MAX_RUNS_PER_TENANT
             )));
         }
         let deadline_ms = self.log_ms.saturating_add(wish.lifetime_ms);
         let record = self.tenant(&tenant);
         record.active_runs += 1;
         record.runs.insert(wish.id);
-        self.deadlines.insert((deadline_ms, Due::EndRun(wish.id)));
+        self.deadlines.insert((deadline_ms, Timer::EndRun(wish.id)));
         self.runs.insert(
             wish.id,
             RunRecord {
@@ -68,41 +68,48 @@ impl State {
                 ended: OrdSet::default(),
             },
         );
-        self.note(ask, &owner, Made::Run(wish.id));
-        Ok(self.run_reply(wish.id).map(done).expect("the run was just made"))
+        self.record_key(ask, &owner, RecordedResult::Run(wish.id));
+        Ok(self.run_reply(wish.id).map(done).expect("the run was just created"))
     }
 
-    /// Ends or revokes a run. One that is over stays as it ended: ending it again says how, revoking a run that was
-    /// ended, or the other way round, is refused, as nothing can be changed any more.
+    /// Ends or revokes a run. Repeating the request succeeds, but changing a run's final state is rejected.
     pub(crate) fn end_run(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         run: RunId,
         revoke: bool,
         reason: &Reason,
-        turn: &mut Turn,
-    ) -> Result<Done, Refusal> {
-        let before = self.run_of(&ask.subject, run)?.state;
+        turn: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let before = self.accessible_run(&ask.subject, run)?.state;
         if let Some(done) = self.replay(ask, &Owner::Run(run))? {
             return Ok(done);
         }
         let wanted = if revoke { RunState::Revoked } else { RunState::Ended };
         if before == RunState::Active {
-            self.run_over(run, wanted, Some(reason), turn);
+            self.terminate_run(run, wanted, Some(reason), turn);
         } else if before != wanted {
-            return Err(Refusal::InvalidTransition(format!("{run} is {before} already")));
+            return Err(Refusal::InvalidTransition(format!(
+                "{run} is already {before} and cannot be changed"
+            )));
         }
-        self.note(ask, &Owner::Run(run), Made::Run(run));
-        Ok(self.run_reply(run).map(done).expect("the run was just looked at"))
+        self.record_key(ask, &Owner::Run(run), RecordedResult::Run(run));
+        Ok(self.run_reply(run).map(done).expect("the run was just looked up"))
     }
 
-    /// A run is over: it waits for nothing more, and its leases end with it, in the order of their ids.
-    pub(crate) fn run_over(&mut self, run: RunId, state: RunState, reason: Option<&Reason>, turn: &mut Turn) {
-        let forget_ms = self.log_ms.saturating_add(limits::REMEMBER_MS);
+    /// Terminates a run, dequeues its waiters and ends its leases in ID order.
+    pub(crate) fn terminate_run(
+        &mut self,
+        run: RunId,
+        state: RunState,
+        reason: Option<&Reason>,
+        turn: &mut ApplyContext,
+    ) {
+        let forget_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
         let Some(record) = self.runs.get_mut(&run) else {
             return;
         };
-        self.deadlines.remove(&(record.deadline_ms, Due::EndRun(run)));
+        self.deadlines.remove(&(record.deadline_ms, Timer::EndRun(run)));
         record.state = state;
         record.reason = reason.cloned();
         let tenant = record.tenant.clone();

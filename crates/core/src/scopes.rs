@@ -1,14 +1,14 @@
-//! Things by scope: one ordered map a tenant, keyed by scope text.
+//! An ordered map keyed by scope, with overlap queries.
 //!
-//! What overlaps a scope is found by the exact entry, the `/**` entries of its ancestors, and, for a `/**` scope, the
-//! range below it. The cost is depth and matches, never the number of scopes.
+//! A query looks up the exact resource, the `/**` entries of its ancestors and, for a `/**` scope, the range
+//! below it. The number of entries visited depends on depth and matches, not on the size of the map.
 use crate::ordered::OrdMap;
 use alloc::{format, vec::Vec};
 use core::ops::Bound;
 use ringfence_protocol::Scope;
 use serde::{Deserialize, Serialize};
 
-/// Something for each scope of a tenant that has something.
+/// A sparse map from a tenant's scopes to values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ScopeMap<T: Clone> {
     nodes: OrdMap<Scope, T>,
@@ -21,7 +21,7 @@ impl<T: Clone> Default for ScopeMap<T> {
 }
 
 impl<T: Clone> ScopeMap<T> {
-    /// Changes what a scope has; made where it has nothing.
+    /// Modifies a scope's value, starting from the default if absent.
     pub(crate) fn update(&mut self, scope: &Scope, change: impl FnOnce(&mut T))
     where
         T: Default,
@@ -29,7 +29,7 @@ impl<T: Clone> ScopeMap<T> {
         self.nodes.update(scope, change);
     }
 
-    /// Changes what a scope has, and takes it off where that says that there is nothing left.
+    /// Modifies a scope's value, and removes it if `change` returns `true`.
     pub(crate) fn change(&mut self, scope: &Scope, change: impl FnOnce(&mut T) -> bool) {
         if self.nodes.get_mut(scope).is_some_and(change) {
             self.nodes.remove(scope);
@@ -44,7 +44,7 @@ impl<T: Clone> ScopeMap<T> {
         self.nodes.is_empty()
     }
 
-    /// All that has a resource in common with `scope`.
+    /// Returns the entries that overlap `scope`.
     pub(crate) fn overlapping<'a>(
         &'a self,
         scope: &'a Scope,
@@ -62,7 +62,7 @@ impl<T: Clone> ScopeMap<T> {
         exact.into_iter().chain(above).chain(below.into_iter().flatten())
     }
 
-    /// All below a resource, its own `/**` among them: they are next to each other.
+    /// Returns the contiguous range of entries below a resource, including its own `/**`.
     fn below<'a>(&'a self, resource: &str) -> impl Iterator<Item = (&'a Scope, &'a T)> + use<'a, T> {
         let prefix = format!("{resource}/");
         let from: (Bound<&str>, Bound<&str>) = (Bound::Included(&prefix), Bound::Unbounded);

@@ -1,16 +1,16 @@
-//! The state, and the one way to change it.
+//! The replicated state and command dispatch.
 use crate::{
-    command::{ClientRequest, Command, Genesis, Operation, Request},
+    command::{ClientRequest, Command, Genesis, Request, RequestKind},
     digest::KeyId,
     ended::EndedLeases,
     extensions::Extensions,
     index::ScopeIndex,
-    intents::Intents,
+    intents::OperationTables,
     line::Seq,
     ordered::{OrdMap, OrdSet},
-    outcome::{Done, Event, Outcome, Refusal, Reply},
+    outcome::{Event, Outcome, Refusal, Reply, Success},
     records::{
-        DelayRecord, Due, LeaseRecord, RequestRecord, RunRecord, TenantRecord, TokenRecord, WaitRecord,
+        DelayRecord, LeaseRecord, RequestRecord, RunRecord, TenantRecord, Timer, TokenRecord, WaitRecord,
         WaiterRecord,
     },
 };
@@ -22,7 +22,7 @@ use ringfence_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// All that the cluster knows. Two that have applied the same commands are equal, byte for byte.
+/// The replicated cluster state. Replicas that have applied the same commands encode identically.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     pub(crate) genesis: Option<Genesis>,
@@ -30,91 +30,92 @@ pub struct State {
     pub(crate) term: u64,
     pub(crate) last_fence: u64,
     pub(crate) live_leases: u64,
-    /// The entries of the write sets of all leases that are held or wait.
+    /// Number of write set entries in held and waiting leases.
     pub(crate) live_entries: u64,
     pub(crate) tenants: OrdMap<Tenant, TenantRecord>,
     pub(crate) runs: OrdMap<RunId, RunRecord>,
-    /// Those that are held, and those that are over and still remembered.
+    /// Held and retained ended leases.
     pub(crate) leases: OrdMap<LeaseId, LeaseRecord>,
     pub(crate) waiters: OrdMap<LeaseId, WaiterRecord>,
-    /// The place of the next one who waits.
+    /// The sequence number of the next waiter.
     pub(crate) next_seq: Seq,
     pub(crate) ended_waits: OrdMap<LeaseId, WaitRecord>,
-    /// In the order in which they ended, and until when they are remembered.
+    /// Ended waits, ordered by eviction time.
     pub(crate) ended_waits_by_time: OrdSet<(u64, LeaseId)>,
     pub(crate) ended_wait_entries: u64,
     pub(crate) delays: OrdMap<LeaseId, DelayRecord>,
     pub(crate) tokens: OrdMap<TokenId, TokenRecord>,
     pub(crate) secrets: OrdMap<[u8; 32], TokenId>,
     pub(crate) keys: OrdMap<KeyId, RequestRecord>,
-    pub(crate) deadlines: OrdSet<(u64, Due)>,
+    pub(crate) deadlines: OrdSet<(u64, Timer)>,
     pub(crate) ended_leases: EndedLeases,
-    /// Ended runs that are still remembered, and until when: in the order in which they ended.
+    /// Retained ended runs, ordered by eviction time.
     pub(crate) ended_runs: OrdSet<(u64, RunId)>,
-    /// The entries of the write sets of all ended leases.
+    /// Number of write set entries in retained ended leases.
     pub(crate) ended_entries: u64,
-    /// The numbers of nodes that were removed from the cluster.
+    /// IDs of removed nodes.
     pub(crate) retired: OrdSet<u64>,
     pub(crate) level: u32,
-    /// From feature level [`INTENTS`](crate::level::INTENTS) on.
-    pub(crate) intents: Intents,
+    /// Operations, approvals and policies, from feature level [`OPERATIONS`](crate::level::OPERATIONS).
+    pub(crate) intents: OperationTables,
     /// Fields added after 0.1.0, encoded separately.
     #[serde(skip)]
     pub(crate) extensions: Extensions,
 }
 
-/// How much there is of everything.
+/// Counters that summarize the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stats {
-    /// Leases that are held.
+    /// Number of held leases.
     pub live_leases: u64,
-    /// Leases that are over and still remembered.
+    /// Number of retained ended leases.
     pub ended_leases: usize,
-    /// Leases that wait.
+    /// Number of waiting leases.
     pub waiters: usize,
-    /// Runs that may act.
+    /// Number of active runs.
     pub active_runs: u64,
-    /// Tokens, revoked ones that are still remembered included.
+    /// Number of tokens, including retained revoked tokens.
     pub tokens: usize,
-    /// Remembered idempotency keys.
+    /// Number of retained idempotency keys.
     pub request_records: usize,
-    /// The last fence that was taken.
+    /// The last fence issued.
     pub last_fence: u64,
     /// Number of fence counter jumps after a truncated log.
     pub fence_skips: u64,
 }
 
-/// One command on its way through the state: what it has caused so far.
-pub(crate) struct Turn {
-    /// Wall time, for records and answers only.
+/// The effects accumulated while applying one command.
+pub(crate) struct ApplyContext {
+    /// Wall time, used in records and responses.
     pub(crate) wall: Timestamp,
     pub(crate) events: Vec<Event>,
-    /// What has become free and the queue has not been looked at for yet.
+    /// Freed scopes whose wait queues have not been checked yet.
     pub(crate) freed: Vec<(Tenant, Arc<[WriteSetEntry]>)>,
-    /// Operations that have left memory.
+    /// Operations to archive.
     pub(crate) archived: Vec<Arc<body::Operation>>,
 }
 
-impl Turn {
+impl ApplyContext {
     pub(crate) const fn at(wall: Timestamp) -> Self {
         Self { wall, events: Vec::new(), freed: Vec::new(), archived: Vec::new() }
     }
 }
 
 impl State {
-    /// The state before the first command.
+    /// Creates an empty, uninitialized state.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Applies one entry of the log.
+    /// Applies a log entry.
     ///
-    /// Time moves first, and what is due ends; then the request is judged. A refused one changes nothing else.
+    /// Log time advances and due deadlines are processed before the request is evaluated. A rejected request
+    /// has no other effect.
     pub fn apply(&mut self, command: Command) -> Outcome {
-        let mut turn = Turn::at(command.wall);
+        let mut turn = ApplyContext::at(command.wall);
         if let Request::Attend(leases) = &command.request {
-            self.attend(leases, self.log_ms.max(command.log_ms));
+            self.keep_waiters_alive(leases, self.log_ms.max(command.log_ms));
         }
         // Before time advances, because an expiry takes a fence.
         if command.request == Request::SkipFences {
@@ -122,88 +123,89 @@ impl State {
         }
         self.advance(command.log_ms, &mut turn);
         let reply = match command.request {
-            request if request.level() > self.level => self.expect_level(&request).map(|()| nothing()),
+            request if request.level() > self.level => self.expect_level(&request).map(|()| empty_reply()),
             Request::Tick
             | Request::SkipFences
             | Request::Compare
             | Request::JournalHead(_)
             | Request::AdmitNode(_)
             | Request::Denied(_)
-            | Request::DeniedApproval(..) => Ok(nothing()),
+            | Request::DeniedApproval(..) => Ok(empty_reply()),
             Request::Attend(leases) => {
-                self.come_back(&leases, &mut turn);
-                Ok(nothing())
+                self.mark_reconnected(&leases, &mut turn);
+                Ok(empty_reply())
             }
             Request::Absent(leases) => {
-                self.step_away(&leases);
-                Ok(nothing())
+                self.mark_disconnected(&leases);
+                Ok(empty_reply())
             }
             Request::Genesis(genesis) => self.begin(genesis),
             Request::Client(request) => self.serve(request, &mut turn),
             Request::RetireNode(node) => self.retire_node(node),
             Request::RaiseLevel(level) => Ok(self.raise_level(level)),
-            Request::Retain(retention) => Ok(self.retain(retention)),
+            Request::Retain(retention) => Ok(self.set_retention(retention)),
         };
-        self.move_up(&mut turn);
+        self.grant_waiters(&mut turn);
         Outcome { reply, events: turn.events, archived: turn.archived }
     }
 
-    fn begin(&mut self, genesis: Genesis) -> Result<Done, Refusal> {
+    fn begin(&mut self, genesis: Genesis) -> Result<Success, Refusal> {
         if self.genesis.is_some() {
             return Err(Refusal::AlreadyBegun);
         }
         self.genesis = Some(genesis);
-        Ok(nothing())
+        Ok(empty_reply())
     }
 
-    fn serve(&mut self, request: ClientRequest, turn: &mut Turn) -> Result<Done, Refusal> {
+    fn serve(&mut self, request: ClientRequest, turn: &mut ApplyContext) -> Result<Success, Refusal> {
         if self.genesis.is_none() {
             return Err(Refusal::NotReady);
         }
         let subject = self.subject(&request.actor)?;
-        subject.need(request.operation.right())?;
+        subject.require_permission(request.operation.required_permission())?;
         request.operation.check()?;
-        let ask = crate::ask::Ask::new(subject, turn.wall, request.key);
+        let ask = crate::ask::RequestContext::new(subject, turn.wall, request.key);
         match request.operation {
-            Operation::CreateRun { id, name, labels, allow, authority, lifetime_ms } => {
-                let wish = crate::runs::RunWish { id, name, labels, allow, authority, lifetime_ms };
+            RequestKind::CreateRun { id, name, labels, allow, authority, lifetime_ms } => {
+                let wish = crate::runs::RunRequest { id, name, labels, allow, authority, lifetime_ms };
                 self.create_run(&ask, wish)
             }
-            Operation::EndRun { run, revoke, reason } => self.end_run(&ask, run, revoke, &reason, turn),
-            Operation::Acquire { id, run, write_set, terms, purpose, break_glass } => {
-                let wish = crate::leases::LeaseWish { id, write_set: write_set.into(), terms, purpose };
+            RequestKind::EndRun { run, revoke, reason } => self.end_run(&ask, run, revoke, &reason, turn),
+            RequestKind::Acquire { id, run, write_set, terms, purpose, break_glass } => {
+                let wish = crate::leases::LeaseRequest { id, write_set: write_set.into(), terms, purpose };
                 match break_glass {
                     None => self.acquire(&ask, run, wish, turn),
                     Some(emergency) => self.break_glass(&ask, run, wish, emergency, turn),
                 }
             }
-            Operation::Renew { lease, progress } => self.renew(&ask, lease, progress),
-            Operation::RenewMany { leases } => Ok(self.renew_many(&ask, leases)),
-            Operation::Heartbeat { run, progress } => self.heartbeat(&ask, run, &progress),
-            Operation::Release { lease } => self.release(&ask, lease, turn),
-            Operation::Cancel { run, key } => self.cancel(&ask, run, &key, turn),
-            Operation::RevokeLease { lease, fence, reason } => self.revoke(&ask, lease, fence, reason, turn),
-            Operation::CreateToken { id, tenant, role, name, secret_hash } => {
-                let wish = crate::tokens::TokenWish { id, tenant, role, name, secret_hash };
+            RequestKind::Renew { lease, progress } => self.renew(&ask, lease, progress),
+            RequestKind::RenewMany { leases } => Ok(self.renew_many(&ask, leases)),
+            RequestKind::Heartbeat { run, progress } => self.heartbeat(&ask, run, &progress),
+            RequestKind::Release { lease } => self.release(&ask, lease, turn),
+            RequestKind::Cancel { run, key } => self.cancel(&ask, run, &key, turn),
+            RequestKind::RevokeLease { lease, fence, reason } => {
+                self.revoke(&ask, lease, fence, reason, turn)
+            }
+            RequestKind::CreateToken { id, tenant, role, name, secret_hash } => {
+                let wish = crate::tokens::TokenRequest { id, tenant, role, name, secret_hash };
                 self.create_token(&ask, wish)
             }
-            Operation::RevokeToken { id } => self.revoke_token(&ask, id, turn),
-            Operation::Intent(intent) => self.intend(&ask, *intent, turn),
-            Operation::Receipt(receipt) => {
-                self.overtake_by_write(ask.subject.tenant()?, &receipt, turn);
-                Ok(nothing())
+            RequestKind::RevokeToken { id } => self.revoke_token(&ask, id, turn),
+            RequestKind::Intent(intent) => self.apply_operation_request(&ask, *intent, turn),
+            RequestKind::Receipt(receipt) => {
+                self.supersede_by_write(ask.subject.tenant()?, &receipt, turn);
+                Ok(empty_reply())
             }
         }
     }
 
-    /// Takes the next fence.
+    /// Issues the next fence.
     pub(crate) fn take_fence(&mut self) -> Fence {
         if planted::has(Bug::FenceFromRows) {
             self.last_fence = self.greatest_held_fence();
         }
         self.last_fence += 1;
-        Fence::new(self.last_fence)
-            .expect("grants stop 2^32 fences before the greatest, and ends are fewer than that")
+        Fence::new(self.last_fence).expect("the last 2^32 fences are reserved for ending leases")
     }
 
     pub(crate) fn tenant(&mut self, tenant: &Tenant) -> &mut TenantRecord {
@@ -214,13 +216,13 @@ impl State {
         self.tenants.get(tenant).map(|tenant| &tenant.index)
     }
 
-    /// How the cluster began; `None` before its first command.
+    /// Returns the cluster's initial parameters, or `None` before initialization.
     #[must_use]
     pub const fn identity(&self) -> Option<&Genesis> {
         self.genesis.as_ref()
     }
 
-    /// The greatest log time that an entry has carried, in milliseconds.
+    /// Returns the highest applied log time, in milliseconds.
     #[must_use]
     pub const fn log_ms(&self) -> u64 {
         self.log_ms
@@ -232,7 +234,7 @@ impl State {
         self.term
     }
 
-    /// When something is due next, in log time.
+    /// Returns the next deadline, in log time.
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let ends = self.deadlines.first().map(|(at, _)| *at);
@@ -242,7 +244,7 @@ impl State {
         ends.into_iter().chain(leases).chain(runs).chain(waits).chain(self.intents.next_due_ms()).min()
     }
 
-    /// How much there is of everything.
+    /// Returns counters that summarize the state.
     #[must_use]
     pub fn stats(&self) -> Stats {
         Stats {
@@ -258,6 +260,6 @@ impl State {
     }
 }
 
-pub(crate) const fn nothing() -> Done {
-    Done { reply: Reply::Nothing, replayed: false }
+pub(crate) const fn empty_reply() -> Success {
+    Success { reply: Reply::Nothing, replayed: false }
 }

@@ -1,8 +1,8 @@
-//! What the streams are made of: events as their readers get them, and what a reader of fences begins with.
+//! Events for the watch and fence streams, and the fence stream's initial snapshot.
 use crate::{
     ask::Subject,
     outcome::{Event, Refusal, WaitEnd},
-    permission::Right,
+    permission::Permission,
     records::LeaseRecord,
     state::State,
 };
@@ -14,7 +14,7 @@ use ringfence_protocol::{
 };
 
 impl Event {
-    /// The tenant whose it is: nobody else may see it.
+    /// Returns the only tenant that may see this event.
     #[must_use]
     pub const fn tenant(&self) -> &Tenant {
         match self {
@@ -29,7 +29,8 @@ impl Event {
         }
     }
 
-    /// What it is about; nothing where a run is over, whose leases have ends of their own.
+    /// Returns the write set of a lease event, or an empty slice for other events. The leases of an ended run
+    /// emit their own events.
     #[must_use]
     pub fn write_set(&self) -> &[WriteSetEntry] {
         match self {
@@ -44,7 +45,7 @@ impl Event {
         }
     }
 
-    /// The resources that an operation or an approval is about.
+    /// Returns the resources of an operation or approval event.
     #[must_use]
     pub fn resources(&self) -> &[ResourceId] {
         match self {
@@ -58,14 +59,14 @@ impl Event {
         }
     }
 
-    /// Whether it is about something that overlaps the scope.
+    /// Returns whether the event's resources or write set overlap `scope`.
     #[must_use]
     pub fn overlaps(&self, scope: &Scope) -> bool {
         self.resources().iter().any(|resource| scope.covers(resource))
             || self.write_set().iter().any(|entry| entry.scope.overlaps(scope))
     }
 
-    /// What a target learns of it, if anything: grants and ends.
+    /// Converts a lease grant or end to a fence stream event.
     #[must_use]
     pub fn for_targets(&self) -> Option<FenceEvent> {
         let (lease, fence, write_set, ended, end_fence) = match self {
@@ -84,13 +85,13 @@ impl Event {
         Some(FenceEvent { lease: *lease, fence: *fence, scopes, ended, end_fence })
     }
 
-    /// How it is told to whoever watches.
+    /// Converts the event to a watch stream event.
     #[must_use]
     pub fn for_watchers(&self, at: Timestamp) -> WatchEvent {
-        WatchEvent { at, what: self.happening() }
+        WatchEvent { at, what: self.watch_payload() }
     }
 
-    fn happening(&self) -> Happening {
+    fn watch_payload(&self) -> Happening {
         let write_set = self.write_set().to_vec();
         match self {
             Self::Granted { lease, run, fence, .. } => {
@@ -124,7 +125,7 @@ impl Event {
                 operation: *operation,
                 resources: resources.to_vec(),
                 state: *state,
-                // Whoever tells it looks that up.
+                // The stream handler fills this in.
                 to_decide: None,
             },
         }
@@ -142,22 +143,22 @@ impl From<&WaitEnd> for LeftQueueBecause {
     }
 }
 
-/// A page of what a reader of fences begins with.
+/// A page of the fence stream's initial snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FencePage {
-    /// Leases in the order of their ids.
+    /// Leases in ID order.
     pub fences: Vec<FenceEvent>,
-    /// From behind which lease the next page goes on; `None`: this is the last.
+    /// The cursor for the next page; `None` on the last page.
     pub next: Option<LeaseId>,
 }
 
 impl State {
-    /// The leases of the tenant that are held, and those that are over and still remembered: their marks are of use as
-    /// long as a write under an older grant may still be on its way.
+    /// Returns a page of the tenant's held and retained ended leases. Ended leases matter while a write under
+    /// an older grant may be in flight.
     ///
-    /// In pages, so that nobody waits for long while a large state is read: at most `limit` leases are looked at. The
-    /// state goes on between two pages. That loses nothing for a reader who afterwards goes through all that was caused
-    /// *behind the index of the first page*: what a later page missed or saw too early is there, and marks only rise.
+    /// At most `limit` leases are scanned, so that a large read does not block other work. The state can
+    /// change between pages. A reader loses nothing if it then replays all events *after the log index of the
+    /// first page*, because high-water marks only increase.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
@@ -167,7 +168,7 @@ impl State {
         after: Option<LeaseId>,
         limit: usize,
     ) -> Result<FencePage, Refusal> {
-        subject.need(Right::FollowFences)?;
+        subject.require_permission(Permission::FollowFences)?;
         let Some(record) = self.tenants.get(subject.tenant()?) else {
             return Ok(FencePage::default());
         };

@@ -1,16 +1,16 @@
-//! Tokens: secrets of principals with a role. Only their hashes are here.
+//! Role tokens. Only hashes of their secrets are stored.
 use crate::{
-    ask::{Ask, done, owner_of},
+    ask::{RequestContext, done, owner_of},
     limits,
-    outcome::{Done, Refusal, Reply, Thing},
-    records::{Due, Made, TokenRecord},
-    state::{State, Turn, nothing},
+    outcome::{ObjectKind, Refusal, Reply, Success},
+    records::{RecordedResult, Timer, TokenRecord},
+    state::{ApplyContext, State, empty_reply},
 };
 use alloc::{boxed::Box, format, string::ToString};
 use ringfence_protocol::{Name, Principal, Role, Tenant, TokenId, body::Token};
 
-/// A token that is asked for.
-pub(crate) struct TokenWish {
+/// A request to create a token.
+pub(crate) struct TokenRequest {
     pub(crate) id: TokenId,
     pub(crate) tenant: Option<Tenant>,
     pub(crate) role: Role,
@@ -19,21 +19,25 @@ pub(crate) struct TokenWish {
 }
 
 impl State {
-    pub(crate) fn create_token(&mut self, ask: &Ask, wish: TokenWish) -> Result<Done, Refusal> {
+    pub(crate) fn create_token(
+        &mut self,
+        ask: &RequestContext,
+        wish: TokenRequest,
+    ) -> Result<Success, Refusal> {
         let owner = owner_of(&ask.subject);
         if let Some(done) = self.replay(ask, &owner)? {
             return Ok(done);
         }
         let tenant = token_tenant(ask, wish.tenant)?;
-        // A second token of one secret would take the first one's place: whoever has it would be somebody else.
+        // A duplicate secret would make the first token's holder authenticate as another principal.
         if self.tokens.contains_key(&wish.id) || self.secrets.contains_key(&wish.secret_hash) {
             return Err(Refusal::IdTaken);
         }
         let tokens = &mut self.tenant(&tenant).tokens;
-        if tokens.len() >= limits::TOKENS_PER_TENANT {
+        if tokens.len() >= limits::MAX_TOKENS_PER_TENANT {
             return Err(Refusal::LimitExceeded(format!(
-                "{} tokens of one tenant",
-                limits::TOKENS_PER_TENANT
+                "{} tokens per tenant; revoke unused tokens, which stop counting after one day",
+                limits::MAX_TOKENS_PER_TENANT
             )));
         }
         tokens.insert(wish.id);
@@ -47,28 +51,33 @@ impl State {
             revoked: false,
         };
         self.tokens.insert(wish.id, record);
-        self.note(ask, &owner, Made::Token(wish.id));
-        Ok(self.token_reply(wish.id).map(done).expect("the token was just made"))
+        self.record_key(ask, &owner, RecordedResult::Token(wish.id));
+        Ok(self.token_reply(wish.id).map(done).expect("the token was just created"))
     }
 
-    /// Takes a secret back. Doing so again changes nothing; a day later the token is forgotten.
-    pub(crate) fn revoke_token(&mut self, ask: &Ask, id: TokenId, turn: &mut Turn) -> Result<Done, Refusal> {
+    /// Revokes a token and schedules its eviction in one day. Idempotent.
+    pub(crate) fn revoke_token(
+        &mut self,
+        ask: &RequestContext,
+        id: TokenId,
+        turn: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
         let now = self.log_ms;
         let record = self
             .tokens
             .get_mut(&id)
             .filter(|token| ask.subject.tenant.as_ref().is_none_or(|tenant| token.tenant == *tenant));
-        let record = record.ok_or(Refusal::NotFound(Thing::Token))?;
+        let record = record.ok_or(Refusal::NotFound(ObjectKind::Token))?;
         if !record.revoked {
             record.revoked = true;
-            self.deadlines.insert((now.saturating_add(limits::REMEMBER_MS), Due::ForgetToken(id)));
+            self.deadlines.insert((now.saturating_add(limits::RECORD_RETENTION_MS), Timer::ForgetToken(id)));
             let tenant = record.tenant.clone();
             self.supersede_unbacked_approvals(&tenant, turn);
         }
-        Ok(nothing())
+        Ok(empty_reply())
     }
 
-    /// The token with this secret, revoked or not.
+    /// Looks up a token, even a revoked one, by the hash of its secret.
     #[must_use]
     pub fn token_by_hash(&self, secret_hash: &[u8; 32]) -> Option<TokenId> {
         self.secrets.get(secret_hash).copied()
@@ -92,18 +101,20 @@ impl State {
     }
 }
 
-/// The tenant that a new token is for: an admin's own, or the one that the operator names.
-fn token_tenant(ask: &Ask, named: Option<Tenant>) -> Result<Tenant, Refusal> {
+/// Returns the tenant for a new token: the admin's own, or the one that the operator names.
+fn token_tenant(ask: &RequestContext, named: Option<Tenant>) -> Result<Tenant, Refusal> {
     match (&ask.subject.tenant, named) {
         (Some(own), None) => Ok(own.clone()),
         (Some(own), Some(named)) if *own == named => Ok(named),
-        (Some(_), Some(_)) => {
-            Err(Refusal::Forbidden("an admin makes tokens of its own tenant only".to_string()))
-        }
+        (Some(_), Some(_)) => Err(Refusal::Forbidden(
+            "an admin can only create tokens for its own tenant; use the operator token for other \
+                 tenants"
+                .to_string(),
+        )),
         (None, Some(named)) => Ok(named),
         (None, None) => Err(Refusal::InvalidField {
             field: "tenant".to_string(),
-            detail: "an operator names the tenant".to_string(),
+            detail: "`tenant` is required when using the operator token".to_string(),
         }),
     }
 }

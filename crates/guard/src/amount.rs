@@ -1,31 +1,32 @@
-//! Quantities that must not be off by the least, such as money: decimals, and never floats.
+//! Exact decimals for quantities, such as money, that floating point would round.
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{fmt, str::FromStr};
 
-/// The greatest integer that every reader of JSON keeps (RFC 8259 §6).
+/// The largest integer that all JSON parsers represent exactly (RFC 8259 §6).
 const MAX_EXACT: u64 = (1 << 53) - 1;
 
-/// An exact decimal for commands, in one form whatever way it was written: `"10.10"`, `"10.1"` and `"010.1"` are the same command, and so
-/// are `10`, `"10"` and `"10.0"`.
+/// An exact decimal in canonical form, for use in commands.
 ///
-/// In JSON it is an integer where it has no fraction and every reader keeps it, and text otherwise.
+/// `"10.10"`, `"10.1"` and `"010.1"` produce the same fingerprint, as do `10`, `"10"` and `"10.0"`. Whole
+/// numbers within ±(2^53−1) serialize as JSON integers, and all other values as strings.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Amount(String);
 
-/// The text is no exact decimal.
+/// The input is not an exact decimal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("an exact amount is an integer up to 2^53−1, or a decimal as text: \"12.50\"")]
+#[error("an amount must be an integer within ±(2^53−1) or a decimal string such as \"12.50\"")]
 pub struct AmountError;
 
 impl Amount {
-    /// Its one text: no zeros but those that count.
+    /// Returns the canonical string, without redundant zeros.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The same as an integer of units with so many digits behind the point: cents with 2. `None` where it has more digits, or is larger than
-    /// that integer may be.
+    /// Converts to minor units with `digits` decimal places, such as 2 for cents.
+    ///
+    /// Returns `None` if the amount has more decimal places or overflows an `i64`.
     #[must_use]
     pub fn minor_units(&self, digits: usize) -> Option<i64> {
         let (whole, fraction) = self.0.split_once('.').unwrap_or((&self.0, ""));
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn an_amount_is_one_command_however_it_is_written() {
+    fn equal_amounts_have_the_same_fingerprint() {
         for same in [
             &[json!("10.10"), json!("10.1"), json!("010.1000")][..],
             &[json!(10), json!("10"), json!("10.0"), json!("010")],
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_be_off_by_the_least_is_no_amount() {
+    fn rejects_inexact_and_malformed_amounts() {
         for bad in [
             json!(10.1),
             json!(9_007_199_254_740_993_u64),
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn minor_units_are_whole_or_there_are_none() {
+    fn minor_units_require_an_exact_conversion() {
         let units = |text: &str| text.parse::<Amount>().unwrap().minor_units(2);
         assert_eq!(["12.5", "-12.50", "7", "0.05"].map(units), [Some(1250), Some(-1250), Some(700), Some(5)]);
         assert_eq!(["12.505", "99999999999999999999"].map(units), [None, None]);

@@ -1,15 +1,16 @@
-//! Approvals, as a target reads them: one yes to one operation, as it will be done.
+//! Approval checks at the target.
 //!
-//! Nothing of an approval is a pattern. It names who asked, the key, what the command means, the resource and the action, and the
-//! version that the approver saw, if they saw one; the target compares all of it with what is about to be done.
+//! An approval authorizes exactly one operation and has no wildcards. It binds the principal, idempotency
+//! key, fingerprint, resource, action and, optionally, the version that the approver saw. All must match the
+//! attempt.
 use crate::{attempt::Attempt, precondition::Expected, refusal::Reason};
 use ringfence_protocol::claims::ApprovalClaimsV2;
 
-/// What of an approval may differ from the attempt that it came with.
-pub(crate) const BOUND: [&str; 7] =
+/// Names of the properties that an approval binds. The SQL functions return the same strings on a mismatch.
+pub(crate) const BOUND_FIELDS: [&str; 7] =
     ["the principal", "the command", "the key", "the resource", "the action", "the version", "the run"];
 
-/// Whether the approval is for exactly this attempt, and not over.
+/// Checks that the approval matches the attempt and has not expired.
 pub(crate) fn check(approval: &ApprovalClaimsV2, attempt: &Attempt, now_unix_ms: u64) -> Result<(), Reason> {
     let request = attempt.command.request();
     // The write must expect exactly the version that the approver saw.
@@ -27,7 +28,7 @@ pub(crate) fn check(approval: &ApprovalClaimsV2, attempt: &Attempt, now_unix_ms:
     ) {
         return Err(Reason::ApprovalMismatch { what });
     }
-    // No leeway: what runs out is a person's judgement of a moment.
+    // No clock leeway: the approver's decision must not outlast its expiry.
     if now_unix_ms >= approval.base.exp.saturating_mul(1000) {
         return Err(Reason::ApprovalExpired);
     }

@@ -1,4 +1,4 @@
-//! One attempt at an operation: who asks, under which key, for what.
+//! An attempt at an operation: a grant, an idempotency key and a command.
 use crate::{
     command::Command,
     precondition::Expected,
@@ -7,8 +7,9 @@ use crate::{
 };
 use ringfence_protocol::{Fingerprint, Problem, idempotency::IdempotencyKey};
 
-/// One attempt. The key belongs to the operation and is the same on every attempt; the grant may be a newer one each
-/// time.
+/// One attempt at an operation.
+///
+/// All attempts at an operation share an idempotency key, but each may use a newer grant.
 #[derive(Debug, Clone)]
 pub struct Attempt {
     pub(crate) grant: VerifiedGrant,
@@ -19,13 +20,13 @@ pub struct Attempt {
     pub(crate) approval: Option<VerifiedApproval>,
     pub(crate) preview: bool,
     pub(crate) alone: bool,
-    /// What the cluster has against it, where it was asked.
+    /// The error from online verification, if it was performed and failed.
     pub(crate) doubt: Option<Box<Problem>>,
     pub(crate) trace: Trace,
 }
 
 impl Attempt {
-    /// An attempt of whoever holds the grant.
+    /// Creates an attempt on behalf of the grant's holder.
     #[must_use]
     pub fn new(grant: VerifiedGrant, key: IdempotencyKey, command: Command) -> Self {
         let fingerprint = command.fingerprint(&grant.claims().tenant);
@@ -34,62 +35,63 @@ impl Attempt {
         Self { grant, key, command, fingerprint, expected, approval, preview, alone, doubt, trace }
     }
 
-    /// Says which version the write expects: an approval that names one must name the same.
+    /// Sets the expected version. An approval that binds a version must match it.
     #[must_use]
     pub fn expecting(mut self, expected: Expected) -> Self {
         self.expected = Some(expected);
         self
     }
 
-    /// Adds the approval that came with it.
+    /// Attaches an approval.
     #[must_use]
     pub fn approved(mut self, approval: VerifiedApproval) -> Self {
         self.approval = Some(approval);
         self
     }
 
-    /// Only asks what would come of it: nothing is changed, whatever the service does in the transaction.
+    /// Makes the attempt a dry run. Everything the service writes in the transaction is rolled back.
     #[must_use]
     pub const fn as_preview(mut self) -> Self {
         self.preview = true;
         self
     }
 
-    /// Lets nobody else write to what the grant covers until this write is committed. For rules that look at more than the
-    /// row that is changed, such as "at most two credentials": two writers that count side by side would both find one.
-    /// SQLite has one writer at a time anyway.
+    /// Blocks other writes to the grant's scopes until this write commits.
+    ///
+    /// Use this for invariants that span rows, such as "at most two credentials", which concurrent writers
+    /// could otherwise violate through write skew. SQLite always serializes writers.
     #[must_use]
     pub const fn alone(mut self) -> Self {
         self.alone = true;
         self
     }
 
-    /// Says where the request came in, for the receipt.
+    /// Attaches request metadata for the receipt.
     #[must_use]
     pub fn traced(mut self, trace: Trace) -> Self {
         self.trace = trace;
         self
     }
 
-    /// Who asks.
+    /// Returns the client's grant.
     #[must_use]
     pub const fn grant(&self) -> &VerifiedGrant {
         &self.grant
     }
 
-    /// What is to be done.
+    /// Returns the command.
     #[must_use]
     pub const fn command(&self) -> &Command {
         &self.command
     }
 
-    /// What the command means.
+    /// Returns the command's fingerprint.
     #[must_use]
     pub const fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
     }
 
-    /// The version that the write expects, where one was given.
+    /// Returns the expected version, if any.
     #[must_use]
     pub const fn expected(&self) -> Option<&Expected> {
         self.expected.as_ref()

@@ -1,5 +1,4 @@
-//! What is to be done: a command that the service has validated, in the one form that everybody takes the same
-//! fingerprint of.
+//! Validated commands, in the canonical form used for fingerprinting.
 use crate::outside::hex;
 use ringfence_protocol::{
     Action, ErrorCode, Problem, ResourceId, Tenant,
@@ -11,20 +10,20 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// What is to be done to which resource.
+/// An action on a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     /// The resource.
     pub resource: ResourceId,
-    /// The action, as write sets name it: `update`.
+    /// The action name used in write sets, such as `update`.
     pub action: Action,
 }
 
 impl Request {
-    /// Reads both from text.
+    /// Parses a resource ID and an action name.
     ///
     /// # Errors
-    /// `invalid_resource` or, for the action, `invalid_field`.
+    /// Returns `invalid_resource` for an invalid resource ID, or `invalid_field` for an invalid action.
     pub fn parse(resource: &str, action: &str) -> Result<Self, Problem> {
         let invalid =
             |error: ResourceError| Problem::new(ErrorCode::InvalidResource, error.explain(resource));
@@ -37,10 +36,10 @@ impl Request {
     }
 }
 
-/// A validated command: a request, and all that changes its effect.
+/// A validated command: a resource, an action and all arguments that determine the effect.
 ///
-/// What was observed (a version) is no part of it, nor is who asks: the same command may be sent again under a newer
-/// grant, and decided anew on a newer version.
+/// The expected version and the client's identity are excluded, so the same command can be retried with a
+/// newer grant or against a newer version.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Command {
     request: Request,
@@ -48,24 +47,27 @@ pub struct Command {
     business_key: Option<Box<str>>,
 }
 
-/// The most bytes of a business key.
+/// Maximum length of a business key, in bytes.
 const MAX_BUSINESS_KEY_BYTES: usize = 255;
 
 impl Command {
-    /// Takes the command as the service understood it: unknown fields refused, defaults applied. Give it the validated
-    /// value and never the body, or a default that was spelled out becomes another command.
+    /// Creates a command from validated arguments.
+    ///
+    /// Pass the parsed value, with unknown fields rejected and defaults applied. With the raw body, an
+    /// explicit default and an omitted one would have different fingerprints.
     ///
     /// # Errors
-    /// `invalid_resource`; `invalid_field` for the action; `inexact_number` for a number beyond ±(2^53−1), which not
-    /// every reader keeps.
+    /// Returns `invalid_resource` for an invalid resource ID, `invalid_field` for an invalid action, or
+    /// `inexact_number` for a number beyond ±(2^53−1), which some JSON parsers round.
     pub fn new(resource: &str, action: &str, validated: &impl Serialize) -> Result<Self, Problem> {
         let request = Request::parse(resource, action)?;
-        let form = serde_json::to_value(validated)
-            .map_err(|error| Problem::new(ErrorCode::Internal, format!("the command is no JSON: {error}")))?;
+        let form = serde_json::to_value(validated).map_err(|error| {
+            Problem::new(ErrorCode::Internal, format!("failed to serialize the command as JSON: {error}"))
+        })?;
         if let Some(path) = inexact_number(&form) {
             let mut problem = Problem::new(
                 ErrorCode::InexactNumber,
-                "a number beyond ±(2^53−1) is not kept exactly: send a decimal string",
+                "numbers beyond ±(2^53−1) cannot be represented exactly; send a decimal string",
             );
             problem.field = (!path.is_empty()).then_some(path);
             return Err(problem);
@@ -73,10 +75,10 @@ impl Command {
         Ok(Self { request, form, business_key: None })
     }
 
-    /// A command that is no JSON: its bytes count, and what they are said to be.
+    /// Creates a command from a non-JSON body, fingerprinted by its bytes and media type.
     ///
     /// # Errors
-    /// As [`Command::new`].
+    /// See [`Command::new`].
     pub fn opaque(
         resource: &str,
         action: &str,
@@ -87,8 +89,10 @@ impl Command {
         Self::new(resource, action, &json!({"media_type": media_type, "sha256": digest}))
     }
 
-    /// Leaves out what is wording and not part of the action, by JSON pointers (RFC 6901). That is for the service to
-    /// say, never for the caller: who could leave out `/dry_run` could have a harmless command approved and do another.
+    /// Excludes descriptive fields from the fingerprint, by JSON pointer (RFC 6901).
+    ///
+    /// Never let the client choose the pointers. By excluding `/dry_run`, it could get a harmless command
+    /// approved and execute a different one.
     #[must_use]
     pub fn leaving_out(mut self, pointers: &[&str]) -> Self {
         for pointer in pointers {
@@ -97,7 +101,7 @@ impl Command {
         self
     }
 
-    /// Makes headers that change the effect part of the command, by name. Nothing else of a request's headers is.
+    /// Includes headers that change the effect in the fingerprint. Other headers are never included.
     #[must_use]
     pub fn with_headers<'h>(mut self, headers: impl IntoIterator<Item = (&'h str, Option<&'h str>)>) -> Self {
         let headers: serde_json::Map<_, _> =
@@ -108,20 +112,21 @@ impl Command {
         self
     }
 
-    /// Names the thing in the world that it is about: the alert, the invoice. A second operation on the same resource
-    /// with the same action and business key changes nothing and gives the outcome of the first, whatever its wording.
-    /// Several parts are one composite identity.
+    /// Sets the business key, an external ID such as an alert or invoice number.
+    ///
+    /// A later operation with the same resource, action and business key changes nothing and returns the
+    /// first outcome, even if its arguments differ. Multiple parts form a composite key.
     ///
     /// # Errors
-    /// `invalid_field` where it is empty or longer than 255 bytes.
+    /// Returns `invalid_field` if the key is empty, exceeds 255 bytes or contains NUL.
     pub fn identified_by(mut self, parts: &[&str]) -> Result<Self, Problem> {
         let key = match parts {
-            // A text that looks like a list of parts must not pass for one.
+            // A single part that resembles a JSON array must not collide with a composite key.
             [one] if !one.starts_with('[') => (*one).to_owned(),
             _ => json!(parts).to_string(),
         };
         if parts.iter().all(|part| part.is_empty()) || key.len() > MAX_BUSINESS_KEY_BYTES {
-            let rule = format!("a business key has 1 to {MAX_BUSINESS_KEY_BYTES} bytes");
+            let rule = format!("a business key must be 1 to {MAX_BUSINESS_KEY_BYTES} bytes long");
             return Err(Problem::invalid_field("business_key", rule));
         }
         if parts.iter().any(|part| part.contains('\0')) {
@@ -134,33 +139,33 @@ impl Command {
         Ok(self)
     }
 
-    /// The resource and the action.
+    /// Returns the resource and action.
     #[must_use]
     pub const fn request(&self) -> &Request {
         &self.request
     }
 
-    /// The form that the fingerprint is taken of.
+    /// Returns the JSON value that is fingerprinted.
     #[must_use]
     pub const fn form(&self) -> &Value {
         &self.form
     }
 
-    /// The business key, where there is one.
+    /// Returns the business key, if any.
     #[must_use]
     pub fn business_key(&self) -> Option<&str> {
         self.business_key.as_deref()
     }
 
-    /// What it means, for this tenant.
+    /// Computes the command's fingerprint for a tenant.
     #[must_use]
     pub fn fingerprint(&self, tenant: &Tenant) -> Fingerprint {
         Fingerprint::of(tenant, &self.request.resource, &self.request.action, &self.form)
-            .expect("all numbers were found exact when it was made")
+            .expect("the constructor rejects inexact numbers")
     }
 }
 
-/// Takes out what a JSON pointer names; nothing where it names nothing.
+/// Removes the value at a JSON pointer, if present.
 fn remove(form: &mut Value, pointer: &str) {
     let Some((parent, member)) = pointer.rsplit_once('/') else { return };
     let member = member.replace("~1", "/").replace("~0", "~");
@@ -190,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn wording_that_the_service_leaves_out_does_not_count_and_all_else_does() {
+    fn fingerprint_ignores_only_excluded_fields() {
         let command = |description: &str, dry_run: bool| {
             let validated = json!({"id": 7, "options": {"description": description, "dry_run": dry_run}});
             meaning(&new(&validated).leaving_out(&["/options/description", "/nothing/here"]))
@@ -202,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn only_headers_that_the_service_names_count() {
+    fn fingerprint_includes_only_declared_headers() {
         let body = json!({"a": 1});
         let with = |value| meaning(&new(&body).with_headers([("Accept-Language", value)]));
         assert_ne!(with(Some("de")), with(Some("en")));
@@ -211,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn no_body_is_not_an_empty_object_and_no_type_is_not_an_empty_one() {
+    fn fingerprint_distinguishes_missing_from_empty_body_and_media_type() {
         let opaque =
             |media_type, bytes| meaning(&Command::opaque("things/a", "update", media_type, bytes).unwrap());
         let all = [
@@ -227,14 +232,14 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_is_not_kept_exactly_is_refused_and_named() {
+    fn rejects_an_inexact_number_and_names_the_field() {
         let problem =
             Command::new("things/a", "pay", &json!({"amount": 9_007_199_254_740_993_u64})).unwrap_err();
         assert_eq!((problem.error, problem.field.as_deref()), (ErrorCode::InexactNumber, Some("amount")));
     }
 
     #[test]
-    fn a_composite_identity_is_no_text_that_looks_like_one() {
+    fn composite_business_key_does_not_collide_with_a_string() {
         let key = |parts: &[&str]| {
             new(&json!({})).identified_by(parts).map(|command| command.business_key().unwrap().to_owned())
         };

@@ -1,11 +1,11 @@
-//! The decision: may this grant be used for this write, given what the store has seen?
+//! Decides whether a grant permits a write, given the store's high-water marks.
 //!
-//! Pure: no store, no clock, no signature. What it is given was read in the transaction of the write, and the
-//! write is made in that same transaction or not at all.
+//! The decision is pure: it does no I/O, reads no clock and verifies no signature. Its inputs must be read in
+//! the transaction that performs the write.
 use crate::{
     command::Request,
-    marks::{Seen, SeenEntry},
-    refusal::{Newer, Reason, Refusal},
+    marks::{FenceState, ScopeMarks},
+    refusal::{Reason, Refusal, StaleCause},
 };
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId, Scope,
@@ -13,17 +13,16 @@ use ringfence_protocol::{
     planted::{self, Bug},
 };
 
-/// Whether the wall clock has a say.
+/// The grant expiry policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Expiry {
-    /// A grant is refused this many milliseconds after it ran out, by this host's wall clock.
+    /// Rejects a grant once it has been expired for `ms` by this host's wall clock.
     Leeway {
-        /// How far this host's clock may be ahead of the cluster's before a live grant is refused.
+        /// Tolerance for this host's clock running ahead of the cluster's, in milliseconds. Default: 5000.
         ms: u64,
     },
-    /// A grant serves until a newer incompatible one has been seen, however long that takes: order alone
-    /// decides, and no clock has to be right.
+    /// Accepts a grant until a newer conflicting one has been seen. Does not depend on any clock.
     OrderOnly,
 }
 
@@ -34,7 +33,7 @@ impl Default for Expiry {
 }
 
 impl Expiry {
-    /// Whether a grant that runs out at `exp` (Unix seconds) is over at `now_unix_ms`.
+    /// Returns whether a grant with expiry `exp` (Unix seconds) is treated as expired at `now_unix_ms`.
     #[must_use]
     pub const fn is_over(self, exp: u64, now_unix_ms: u64) -> bool {
         match self {
@@ -44,7 +43,7 @@ impl Expiry {
     }
 }
 
-/// A write that may be made, in the transaction in which it was decided and nowhere else.
+/// Permission to write, valid only in the transaction in which it was issued.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Permit {
     run: RunId,
@@ -60,53 +59,52 @@ impl Permit {
         Self { run: grant.sub, lease: grant.lease, fence: grant.fence, scope, mode, needs_approval }
     }
 
-    /// The run that writes.
+    /// Returns the run performing the write.
     #[must_use]
     pub const fn run(&self) -> RunId {
         self.run
     }
 
-    /// The lease that it writes under.
+    /// Returns the lease that authorizes the write.
     #[must_use]
     pub const fn lease(&self) -> LeaseId {
         self.lease
     }
 
-    /// The lease's fence.
+    /// Returns the lease's fencing token.
     #[must_use]
     pub const fn fence(&self) -> Fence {
         self.fence
     }
 
-    /// The entry of the write set that covers the resource.
+    /// Returns the scope in the write set that covers the resource.
     #[must_use]
     pub const fn scope(&self) -> &Scope {
         &self.scope
     }
 
-    /// The mode of that entry.
+    /// Returns the mode of the covering scope.
     #[must_use]
     pub const fn mode(&self) -> Mode {
         self.mode
     }
 
-    /// Whether policy wants an approval of this action there.
+    /// Returns whether policy requires approval for this action on the resource.
     #[must_use]
     pub const fn needs_approval(&self) -> bool {
         self.needs_approval
     }
 }
 
-/// Decides, in the order of the contract: scope and action, fence, expiry. The version comes after, in the
-/// statement of the write itself.
+/// Checks scope and action, then the fence, then expiry. The write statement checks the version afterwards.
 ///
-/// `seen` must have been read for this grant, after its own marks were raised.
+/// `seen` must have been read for this grant, after raising its high-water marks.
 ///
 /// # Errors
-/// The first [`Refusal`] in that order.
+/// Returns the [`Refusal`] of the first check that fails.
 pub fn decide(
     grant: &GrantClaims,
-    seen: &Seen,
+    seen: &FenceState,
     request: &Request,
     expiry: Expiry,
     now_unix_ms: u64,
@@ -128,14 +126,14 @@ fn covering_entry<'a>(grant: &'a GrantClaims, request: &Request) -> Result<&'a G
     })
 }
 
-/// Every scope of the grant counts, not only the one that is written: a grant is all of its write set or
-/// nothing, and who has lost a part of it plans on what is no longer so.
-fn check_fence(grant: &GrantClaims, seen: &Seen, written: &GrantScope) -> Result<(), Reason> {
+/// Checks the fence on every scope of the grant. A write set is all or nothing: a holder that has lost any
+/// part of it may be acting on stale state.
+fn check_fence(grant: &GrantClaims, seen: &FenceState, written: &GrantScope) -> Result<(), Reason> {
     let counts =
-        |entry: &&SeenEntry| !planted::has(Bug::GuardChecksWrittenScopeOnly) || entry.scope == written.s;
-    let newer = newer_life(grant, seen).or_else(|| {
+        |entry: &&ScopeMarks| !planted::has(Bug::GuardChecksWrittenScopeOnly) || entry.scope == written.s;
+    let newer = newer_incarnation(grant, seen).or_else(|| {
         let newest = seen.entries.iter().filter(counts).filter_map(|entry| newer_grant(grant, entry));
-        newest.chain(own_end(grant, seen)).max_by_key(Newer::fence)
+        newest.chain(ended_lease(grant, seen)).max_by_key(StaleCause::fence)
     });
     match newer {
         None => Ok(()),
@@ -143,23 +141,23 @@ fn check_fence(grant: &GrantClaims, seen: &Seen, written: &GrantScope) -> Result
     }
 }
 
-fn newer_life(grant: &GrantClaims, seen: &Seen) -> Option<Newer> {
-    (seen.life.incarnation != grant.inc).then_some(Newer::Life { fence: seen.life.witness })
+fn newer_incarnation(grant: &GrantClaims, seen: &FenceState) -> Option<StaleCause> {
+    (seen.life.incarnation != grant.inc).then_some(StaleCause::Life { fence: seen.life.witness })
 }
 
-fn own_end(grant: &GrantClaims, seen: &Seen) -> Option<Newer> {
-    seen.end.filter(|end| *end > grant.fence).map(|fence| Newer::End { fence })
+fn ended_lease(grant: &GrantClaims, seen: &FenceState) -> Option<StaleCause> {
+    seen.end.filter(|end| *end > grant.fence).map(|fence| StaleCause::End { fence })
 }
 
-fn newer_grant(grant: &GrantClaims, entry: &SeenEntry) -> Option<Newer> {
+fn newer_grant(grant: &GrantClaims, entry: &ScopeMarks) -> Option<StaleCause> {
     let (fence, mode) = entry.marks.greatest_against(entry.mode)?;
-    (fence > grant.fence).then(|| Newer::Grant { scope: entry.scope.clone(), mode, fence })
+    (fence > grant.fence).then(|| StaleCause::Grant { scope: entry.scope.clone(), mode, fence })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::marks::{Life, ModeMarks};
+    use crate::marks::{KnownIncarnation, ModeMarks};
     use ringfence_protocol::{
         body::{Actions, Authority},
         id::{ClusterId, Incarnation},
@@ -192,25 +190,25 @@ mod tests {
         }
     }
 
-    fn seen(a: ModeMarks, b: ModeMarks) -> Seen {
+    fn seen(a: ModeMarks, b: ModeMarks) -> FenceState {
         let marks = [a, b];
         let entries = grant().scopes.into_iter().zip(marks);
-        Seen {
-            life: Life { incarnation: Incarnation::from_bits(2), witness: fence(1) },
+        FenceState {
+            life: KnownIncarnation { incarnation: Incarnation::from_bits(2), witness: fence(1) },
             entries: entries
-                .map(|(entry, marks)| SeenEntry { scope: entry.s, mode: entry.m, marks })
+                .map(|(entry, marks)| ScopeMarks { scope: entry.s, mode: entry.m, marks })
                 .collect(),
             end: None,
         }
     }
 
-    fn outcome(seen: &Seen, resource: &str, action: &str, now_unix_ms: u64) -> Result<Permit, Reason> {
+    fn outcome(seen: &FenceState, resource: &str, action: &str, now_unix_ms: u64) -> Result<Permit, Reason> {
         let request = Request { resource: resource.parse().unwrap(), action: action.parse().unwrap() };
         decide(&grant(), seen, &request, Expiry::default(), now_unix_ms).map_err(|refusal| refusal.reason)
     }
 
     #[test]
-    fn a_mark_equal_to_the_fence_does_not_refuse_and_a_greater_one_does() {
+    fn accepts_an_equal_high_water_mark_and_rejects_a_greater_one() {
         let own = ModeMarks::of(Mode::Exclusive, fence(10));
         let shared = ModeMarks::of(Mode::Shared, fence(99));
         assert!(outcome(&seen(own, shared), "a/1", "update", 0).is_ok());
@@ -219,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_grant_on_any_scope_of_the_write_set_refuses_the_whole_of_it() {
+    fn newer_grant_on_any_scope_invalidates_the_whole_write_set() {
         let own = ModeMarks::of(Mode::Exclusive, fence(10));
         for mode in [Mode::Exclusive, Mode::Optimistic] {
             let relied_on = ModeMarks::of(mode, fence(11));
@@ -227,12 +225,12 @@ mod tests {
             else {
                 panic!("{mode}");
             };
-            assert_eq!(newer, Newer::Grant { scope: "b/1".parse().unwrap(), mode, fence: fence(11) });
+            assert_eq!(newer, StaleCause::Grant { scope: "b/1".parse().unwrap(), mode, fence: fence(11) });
         }
     }
 
     #[test]
-    fn refusals_come_in_the_order_of_the_contract() {
+    fn checks_run_in_the_documented_order() {
         let stale = seen(ModeMarks::of(Mode::Exclusive, fence(11)), ModeMarks::default());
         let fresh = seen(ModeMarks::default(), ModeMarks::default());
         let late = 1_000_000;
@@ -243,23 +241,23 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_under_a_shared_entry() {
+    fn shared_mode_does_not_permit_writes() {
         let fresh = seen(ModeMarks::default(), ModeMarks::default());
         assert!(matches!(outcome(&fresh, "b/1", "update", 0), Err(Reason::ActionNotPermitted { .. })));
     }
 
     #[test]
-    fn a_grant_of_an_earlier_life_is_stale_though_no_scope_of_it_was_granted_anew() {
+    fn grant_from_an_earlier_incarnation_is_stale_without_a_conflict() {
         let mut seen = seen(ModeMarks::default(), ModeMarks::default());
-        seen.life = Life { incarnation: Incarnation::from_bits(9), witness: fence(1 << 40) };
+        seen.life = KnownIncarnation { incarnation: Incarnation::from_bits(9), witness: fence(1 << 40) };
         assert!(matches!(
             outcome(&seen, "a/1", "update", 0),
-            Err(Reason::StaleFence { newer: Newer::Life { .. }, .. })
+            Err(Reason::StaleFence { newer: StaleCause::Life { .. }, .. })
         ));
     }
 
     #[test]
-    fn a_grant_is_over_when_the_leeway_is_used_up() {
+    fn grant_expires_after_the_leeway() {
         let leeway = Expiry::default();
         assert!(!leeway.is_over(100, 104_999));
         assert!(leeway.is_over(100, 105_000));

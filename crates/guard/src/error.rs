@@ -1,30 +1,30 @@
-//! What a guarded call can end with, other than done.
+//! Errors returned by guarded calls.
 use crate::refusal::Refusal;
 use ringfence_protocol::{ErrorCode, Problem, ResourceId};
 
-/// Why a guarded write was not made. Whichever it is but [`GuardError::Uncertain`], the write has not happened.
+/// An error from a guarded write. Except with [`GuardError::Uncertain`], the write was not applied.
 ///
-/// `E` is what the store itself can fail with.
+/// `E` is the store's error type.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GuardError<E> {
-    /// The guard refused it, or the version had moved.
+    /// The guard rejected the write, or the version precondition failed.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The service refused it by a rule of its own, for now: the key stays free, and the same request is judged anew.
+    /// The service rejected this attempt. The idempotency key stays unused, so a retry is evaluated again.
     #[error(transparent)]
     Service(#[from] Box<Problem>),
-    /// The service refused it for good: the refusal is kept, and given to whoever repeats the request.
-    #[error("refused for good: {0}")]
+    /// The service rejected the operation permanently. The rejection is stored and replayed to retries.
+    #[error("permanently rejected: {0}")]
     Final(#[source] Box<Problem>),
-    /// The store was busy for longer than it was waited for; the same request may be sent again.
-    #[error("the store is busy")]
+    /// The store was busy beyond the timeout. The request can be retried.
+    #[error("the store is busy; retry the request")]
     Busy,
     /// The store failed.
     #[error("the store failed")]
     Store(#[source] E),
-    /// The store was lost while it committed: the same request again, under the same key, finds out what became of it.
-    #[error("the store was lost while it committed")]
+    /// The outcome of the commit is unknown. Retry with the same idempotency key to determine it.
+    #[error("the outcome of the commit is unknown; retry with the same idempotency key")]
     Uncertain(#[source] E),
 }
 
@@ -35,22 +35,24 @@ impl<E> From<Problem> for GuardError<E> {
 }
 
 impl<E> GuardError<E> {
-    /// Refuses as `invariant_violated` where a rule of the service does not hold. Ask after the write, of what is there
-    /// then; where the rule looks at other rows too, the attempt must be [`alone`](crate::Attempt::alone).
+    /// Fails with `invariant_violated` unless a service invariant holds.
+    ///
+    /// Evaluate the invariant after the write. If it spans other rows, the attempt must use
+    /// [`alone`](crate::Attempt::alone).
     ///
     /// # Errors
-    /// [`GuardError::Service`], unless it holds.
+    /// Returns [`GuardError::Service`] if `holds` is false.
     pub fn unless(holds: bool, rule: &str) -> Result<(), Self> {
         if holds { Ok(()) } else { Err(Problem::new(ErrorCode::InvariantViolated, rule).into()) }
     }
 
-    /// A refusal of the service that stays as it is, however often the request is repeated.
+    /// Creates a permanent rejection, which is replayed to retries.
     #[must_use]
     pub fn finally(problem: Problem) -> Self {
         Self::Final(Box::new(problem))
     }
 
-    /// The code that the caller is told.
+    /// Returns the error code reported to the client.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
         match self {
@@ -62,7 +64,7 @@ impl<E> GuardError<E> {
         }
     }
 
-    /// Names the resource, where none is named yet.
+    /// Sets the resource, unless already set.
     #[must_use]
     pub(crate) fn about(self, resource: &ResourceId) -> Self {
         match self {
@@ -79,19 +81,23 @@ impl<E> GuardError<E> {
         }
     }
 
-    /// What the caller is told. Of a failure of the store nothing is shown: log it before.
+    /// Converts to the problem returned to the client. Store error details are dropped, so log them first.
     #[must_use]
     pub fn into_problem(self) -> Problem {
         match self {
             Self::Refused(refusal) => refusal.into(),
             Self::Service(problem) | Self::Final(problem) => *problem,
-            Self::Busy => Problem::new(ErrorCode::Busy, "the database was busy; nothing has been written"),
-            Self::Store(_) => {
-                Problem::new(ErrorCode::Internal, "the database failed; nothing has been written")
-            }
+            Self::Busy => Problem::new(
+                ErrorCode::Busy,
+                "the database is busy and nothing was written; retry the request",
+            ),
+            Self::Store(_) => Problem::new(
+                ErrorCode::Internal,
+                "the database failed and nothing was written; check the service's log",
+            ),
             Self::Uncertain(_) => Problem::new(
                 ErrorCode::OutcomeUncertain,
-                "the database was lost while it committed: send the same again, with the same key",
+                "the outcome of the database commit is unknown; retry with the same idempotency key",
             ),
         }
     }

@@ -1,4 +1,4 @@
-//! The guard: who asks, what was done before, what the store has seen, the decision and the write.
+//! The guard's entry points: authentication, admission, writes and store maintenance.
 use crate::{
     answer::{Answer, Done},
     attempt::Attempt,
@@ -7,12 +7,12 @@ use crate::{
     error::GuardError,
     judge::{Admission, Effect, Verdict},
     marks::Realm,
-    outbox::{Letter, RECEIPTS},
+    outbox::{OutboxMessage, RECEIPTS},
     outside::hex,
     preview,
     receipt::{Receipt, Stage},
     refusal::{Reason, Refusal},
-    store::{InProcess, Transaction, now},
+    store::{InProcess, Transaction, poll_once},
     verifier::{VerifiedApproval, VerifiedGrant, Verifier},
     write::Write,
 };
@@ -24,141 +24,150 @@ use ringfence_protocol::{
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
-/// Guards the resources of one service, for one cluster and tenant. Cheap to clone; holds no marks itself:
-/// these are in the store that each call names.
+/// Guards a service's resources for one cluster and tenant.
+///
+/// Cheap to clone. High-water marks and operation records live in the store passed to each call.
 #[derive(Debug, Clone)]
 pub struct Guard {
     verifier: Arc<Verifier>,
     clock: Arc<dyn Clock>,
     expiry: Expiry,
-    keeping: Keeping,
+    keeping: RetentionConfig,
     receipts: Option<Arc<Signer25519>>,
 }
 
-/// What is kept of answers.
+/// Retention limits for stored responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Keeping {
-    /// How long an answer is given again, in milliseconds. At least as long as callers are told that they may retry;
-    /// afterwards a late retry is refused as `key_retired`. It never runs again.
+pub struct RetentionConfig {
+    /// Time during which a response is replayed, in milliseconds. Default: 24 hours.
+    ///
+    /// Must be at least the retry window advertised to clients. A later retry fails with `key_retired` and is
+    /// never executed.
     pub retention_ms: u64,
-    /// The largest body that is kept, in bytes. Of a larger one only the fact is kept: a retry is refused as
-    /// `answer_too_large`, and does not run again.
+    /// Maximum size of a stored response body, in bytes. Default: 64 KiB.
+    ///
+    /// If a body is larger, a retry fails with `answer_too_large` and is never executed.
     pub max_answer_bytes: usize,
 }
 
-impl Default for Keeping {
+impl Default for RetentionConfig {
     fn default() -> Self {
         Self { retention_ms: 24 * 3_600_000, max_answer_bytes: 64 * 1024 }
     }
 }
 
-/// What an attempt came to before anything was written.
+/// The result of admitting an attempt, before the service writes.
 #[derive(Debug)]
-#[must_use = "a write that is not finished has not happened"]
+#[must_use = "the write is rolled back unless `finish` is called"]
 pub enum Admitted<S> {
-    /// It may be made now.
+    /// The write may proceed.
     Write(Box<Write<S>>),
-    /// It was done before, and this is what came of it.
+    /// No write is needed: return this stored or preview result.
     Done(Done),
 }
 
 impl Guard {
-    /// A guard with the system's clock, which refuses grants 5 s after they ran out.
+    /// Creates a guard that uses the system clock and rejects grants 5 s after they expire.
     #[must_use]
     pub fn new(verifier: Verifier) -> Self {
         #[cfg(feature = "planted")]
         ringfence_protocol::planted::plant_from_environment()
-            .expect("a planted bug has one of the known names");
+            .expect("the environment must name a known injected bug");
         Self {
             verifier: Arc::new(verifier),
             clock: Arc::new(SystemClock::default()),
             expiry: Expiry::default(),
-            keeping: Keeping::default(),
+            keeping: RetentionConfig::default(),
             receipts: None,
         }
     }
 
-    /// Gives the wall clock another say.
+    /// Sets the grant expiry policy.
     #[must_use]
     pub fn with_expiry(mut self, expiry: Expiry) -> Self {
         self.expiry = expiry;
         self
     }
 
-    /// Keeps answers for another time or of another size.
+    /// Sets the retention limits for stored responses.
     #[must_use]
-    pub const fn with_keeping(mut self, keeping: Keeping) -> Self {
+    pub const fn with_keeping(mut self, keeping: RetentionConfig) -> Self {
         self.keeping = keeping;
         self
     }
 
-    /// Signs a receipt of each decision with the service's own key, and keeps it in the transaction of the decision. They
-    /// wait in the [`outbox`](crate::outbox) under [`RECEIPTS`]: somebody has to send them on.
+    /// Enables receipts, signed with the service's key and stored in the same transaction as each decision.
+    ///
+    /// The service must deliver them from the [`RECEIPTS`] topic of the [`outbox`](crate::outbox).
     #[must_use]
     pub fn with_receipts(mut self, signer: Signer25519) -> Self {
         self.receipts = Some(Arc::new(signer));
         self
     }
 
-    /// Reads the time from this clock.
+    /// Sets the time source.
     #[must_use]
     pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
         self
     }
 
-    /// What is kept of answers.
+    /// Returns the retention limits for stored responses.
     #[must_use]
-    pub const fn keeping(&self) -> Keeping {
+    pub const fn keeping(&self) -> RetentionConfig {
         self.keeping
     }
 
-    /// Checks a grant's signature, cluster and tenant; fetches keys where it is signed with an unknown one.
+    /// Verifies a grant's signature, cluster and tenant, fetching the keys if the signing key is unknown.
     ///
     /// # Errors
-    /// [`Reason::Unauthenticated`](crate::Reason::Unauthenticated).
+    /// Returns [`Reason::Unauthenticated`](crate::Reason::Unauthenticated) if verification fails.
     pub async fn authenticate(&self, token: &str) -> Result<VerifiedGrant, Refusal> {
         self.verifier.verify(token).await
     }
 
-    /// The same with the keys at hand, for code that can't wait.
+    /// Verifies a grant synchronously, using only cached keys.
     ///
     /// # Errors
-    /// [`Reason::Unauthenticated`](crate::Reason::Unauthenticated).
+    /// Returns [`Reason::Unauthenticated`](crate::Reason::Unauthenticated) if verification fails.
     pub fn authenticate_cached(&self, token: &str) -> Result<VerifiedGrant, Refusal> {
         self.verifier.verify_cached(token)
     }
 
-    /// Checks that an approval is one of the cluster, for this tenant. Whether it fits is judged with the write.
+    /// Verifies an approval's signature, cluster and tenant. Admission later checks that it matches the
+    /// write.
     ///
     /// # Errors
-    /// [`Reason::ApprovalMismatch`](crate::Reason::ApprovalMismatch).
+    /// Returns [`Reason::ApprovalMismatch`](crate::Reason::ApprovalMismatch) if verification fails.
     pub async fn authenticate_approval(&self, token: &str) -> Result<VerifiedApproval, Refusal> {
         self.verifier.verify_approval(token).await
     }
 
-    /// The same with the keys at hand, for code that can't wait.
+    /// Verifies an approval synchronously, using only cached keys.
     ///
     /// # Errors
-    /// [`Reason::ApprovalMismatch`](crate::Reason::ApprovalMismatch).
+    /// Returns [`Reason::ApprovalMismatch`](crate::Reason::ApprovalMismatch) if verification fails.
     pub fn authenticate_approval_cached(&self, token: &str) -> Result<VerifiedApproval, Refusal> {
         self.verifier.verify_approval_cached(token)
     }
 
-    /// Judges one attempt in a transaction that the service has begun, in the order of the contract: the record of its
-    /// key, scope and action, fence, expiry, what else is under way, approval.
+    /// Checks an attempt within a transaction begun by the service.
     ///
-    /// What was done before is answered as it was then. What is refused is refused here, and its marks are committed.
-    /// What may be written is written through the [`Write`] that comes back, whose own statements hold the version.
+    /// The checks run in this order: idempotency key, scope and action, fence, expiry, conflicting
+    /// operations, approval.
+    ///
+    /// A completed operation returns its stored response. A rejected attempt still commits its high-water
+    /// marks. A permitted attempt returns a [`Write`], whose statements must check the version.
     ///
     /// # Errors
-    /// [`GuardError::Refused`]; [`GuardError::Busy`] and [`GuardError::Store`] where the store failed.
+    /// Returns [`GuardError::Refused`] if a check fails, and [`GuardError::Busy`] or [`GuardError::Store`] if
+    /// the store fails.
     pub async fn admit<S: Transaction>(
         &self,
         mut transaction: S,
         attempt: &Attempt,
     ) -> Result<Admitted<S>, GuardError<S::Error>> {
-        match self.judged(&mut transaction, attempt, Effect::Inside).await? {
+        match self.check_attempt(&mut transaction, attempt, Effect::Inside).await? {
             Verdict::Permitted { permit, record } => {
                 let write = Write::new(transaction, self, attempt, permit, *record);
                 match &attempt.doubt {
@@ -167,16 +176,18 @@ impl Guard {
                 }
             }
             Verdict::Refused(reason) => self.refuse(transaction, attempt, reason).await.map(Admitted::Done),
-            Verdict::Done(_) if attempt.preview => preview::told(attempt, None, None).map(Admitted::Done),
+            Verdict::Done(_) if attempt.preview => {
+                preview::build_result(attempt, None, None).map(Admitted::Done)
+            }
             Verdict::Done(done) => {
-                let receipt = Receipt::of(attempt, Stage::Replayed, self.now_unix_ms()).told(&done);
+                let receipt = Receipt::of(attempt, Stage::Replayed, self.now_unix_ms()).with_result(&done);
                 self.commit(transaction, &receipt).await?;
                 Ok(Admitted::Done(done))
             }
         }
     }
 
-    /// Commits the marks that a refused attempt raised, and tells why it was refused.
+    /// Commits the high-water marks raised by a rejected attempt, and returns the rejection.
     pub(crate) async fn refuse<S: Transaction>(
         &self,
         transaction: S,
@@ -185,7 +196,7 @@ impl Guard {
     ) -> Result<Done, GuardError<S::Error>> {
         let refusal = Refusal::from(reason).about(&attempt.command.request().resource);
         if attempt.preview {
-            return preview::told(attempt, None, Some(refusal.into()));
+            return preview::build_result(attempt, None, Some(refusal.into()));
         }
         let receipt =
             Receipt::of(attempt, Stage::Rejected, self.now_unix_ms()).refused(refusal.reason.code());
@@ -193,13 +204,14 @@ impl Guard {
         Err(refusal.into())
     }
 
-    /// Judges one attempt, writes and commits, as one call for stores within this process.
+    /// Admits an attempt, runs `write` and commits, for in-process stores.
     ///
-    /// `write` must check the version in the predicate of its own statement, and return every error of the
-    /// database: one that it swallows may have ended the transaction. Where it panics nothing is kept.
+    /// `write` must check the version in its statement's predicate. It must also propagate every database
+    /// error, because any of them may have aborted the transaction. If it panics, the transaction is rolled
+    /// back.
     ///
     /// # Errors
-    /// As [`Guard::admit`] and [`Write::finish`].
+    /// See [`Guard::admit`] and [`Write::finish`].
     pub fn write<S, W>(
         &self,
         transaction: S,
@@ -210,7 +222,7 @@ impl Guard {
         S: InProcess,
         W: FnOnce(&mut Write<S>) -> Result<Answer, GuardError<S::Error>>,
     {
-        now(async {
+        poll_once(async {
             match self.admit(transaction, attempt).await? {
                 Admitted::Done(done) => Ok(done),
                 Admitted::Write(mut permitted) => {
@@ -221,10 +233,11 @@ impl Guard {
         })
     }
 
-    /// Raises the marks of a grant that came with a read: from then on the store refuses what it makes stale.
+    /// Raises the high-water marks for a grant sent with a read, so that the store rejects older conflicting
+    /// grants.
     ///
     /// # Errors
-    /// [`GuardError`] of the store; the marks may not have been raised then.
+    /// Returns [`GuardError`] if the store fails. The marks may not have been raised.
     pub async fn observe_in<S: Transaction>(
         &self,
         mut transaction: S,
@@ -235,26 +248,27 @@ impl Guard {
         transaction.commit().await
     }
 
-    /// The same for stores within this process.
+    /// Raises the high-water marks for a grant in an in-process store.
     ///
     /// # Errors
-    /// As [`Guard::observe_in`].
+    /// See [`Guard::observe_in`].
     pub fn observe<S: InProcess>(
         &self,
         transaction: S,
         grant: &VerifiedGrant,
     ) -> Result<(), GuardError<S::Error>> {
-        now(self.observe_in(transaction, grant))
+        poll_once(self.observe_in(transaction, grant))
     }
 
-    /// Makes a store safe again that was restored from a backup and so has forgotten what it saw since.
+    /// Re-establishes fencing in a store that was restored from a backup.
     ///
-    /// `scopes` are all that the store holds: `release/**`, `config/**`. The grant is of a lease that was acquired after the restore, on
-    /// whatever it may be: fences only grow, so that it is newer than all that the store has forgotten. Whoever was granted any of the
-    /// scopes before that is refused here from now on, and acquires anew. Nothing may be written before this has returned.
+    /// `scopes` must cover everything in the store, such as `release/**` and `config/**`. `grant` may be for
+    /// any scope, but its lease must have been acquired after the restore, so that its fence exceeds every
+    /// lost high-water mark. Holders of older leases on `scopes` are then rejected and must reacquire. Do not
+    /// accept writes until this call returns.
     ///
     /// # Errors
-    /// `invalid_field` where there are no scopes; [`GuardError`] of the store.
+    /// Returns `invalid_field` if `scopes` is empty, or [`GuardError`] if the store fails.
     pub async fn reseed_in<S: Transaction>(
         &self,
         mut transaction: S,
@@ -262,7 +276,7 @@ impl Guard {
         scopes: &[Scope],
     ) -> Result<(), GuardError<S::Error>> {
         if scopes.is_empty() {
-            let detail = "name all scopes that the store holds: `release/**`";
+            let detail = "`scopes` is empty; list all scopes in the store, such as `release/**`";
             return Err(Problem::new(ErrorCode::InvalidField, detail).into());
         }
         let claims = grant.claims();
@@ -275,27 +289,28 @@ impl Guard {
         transaction.commit().await
     }
 
-    /// The same for stores within this process.
+    /// Re-establishes fencing in an in-process store that was restored from a backup.
     ///
     /// # Errors
-    /// As [`Guard::reseed_in`].
+    /// See [`Guard::reseed_in`].
     pub fn reseed<S: InProcess>(
         &self,
         transaction: S,
         grant: &VerifiedGrant,
         scopes: &[Scope],
     ) -> Result<(), GuardError<S::Error>> {
-        now(self.reseed_in(transaction, grant, scopes))
+        poll_once(self.reseed_in(transaction, grant, scopes))
     }
 
-    /// Takes in what the fences stream told, all of it or nothing: from then on the store refuses who is late before
-    /// anybody newer has written.
+    /// Atomically applies events from the fence stream, so that stale holders are rejected even before a
+    /// newer holder writes.
     ///
-    /// The events must come from this guard's cluster, with a token of its tenant: they are not signed. They may come
-    /// again, and late: marks only rise. One that could not be taken in must be, before any later revision is asked for.
+    /// Events are unsigned, so they must be read from this guard's cluster with a token for its tenant.
+    /// Duplicate and late events are harmless because high-water marks only increase. Retry a failed batch
+    /// before requesting a later revision.
     ///
     /// # Errors
-    /// [`GuardError`] of the store: nothing of it may have been taken in then.
+    /// Returns [`GuardError`] if the store fails. The events may not have been applied.
     pub async fn learn_in<S: Transaction>(
         &self,
         mut transaction: S,
@@ -305,24 +320,25 @@ impl Guard {
         transaction.commit().await
     }
 
-    /// The same for stores within this process.
+    /// Applies events from the fence stream to an in-process store.
     ///
     /// # Errors
-    /// As [`Guard::learn_in`].
+    /// See [`Guard::learn_in`].
     pub fn learn<S: InProcess>(
         &self,
         transaction: S,
         events: &[FenceEvent],
     ) -> Result<(), GuardError<S::Error>> {
-        now(self.learn_in(transaction, events))
+        poll_once(self.learn_in(transaction, events))
     }
 
-    /// Forgets the answers of this guard's cluster and tenant that are past retention, and returns how many. To be called now and then; what is past
-    /// retention is refused whether or not it was. No record goes: a late key must be known, and what nobody has
-    /// resolved stays whole.
+    /// Evicts this cluster's and tenant's responses that are past retention, and returns their number.
+    ///
+    /// Call this periodically to reclaim space; retention is enforced regardless. Operation records are never
+    /// deleted, so late retries are still recognized. Unresolved operations are left intact.
     ///
     /// # Errors
-    /// [`GuardError`] of the store.
+    /// Returns [`GuardError`] if the store fails.
     pub async fn retire<S: Transaction>(&self, mut transaction: S) -> Result<u64, GuardError<S::Error>> {
         let ended_before = self.clock.unix_ms().saturating_sub(self.keeping.retention_ms);
         let retired = transaction.retire_before(self.realm(), ended_before).await?;
@@ -334,7 +350,7 @@ impl Guard {
         self.verifier.realm()
     }
 
-    pub(crate) async fn judged<S: Transaction>(
+    pub(crate) async fn check_attempt<S: Transaction>(
         &self,
         transaction: &mut S,
         attempt: &Attempt,
@@ -343,7 +359,7 @@ impl Guard {
         transaction.judge(&self.admission(attempt, effect)?).await
     }
 
-    /// A grant that a verifier of another tenant took is none here.
+    /// Builds the admission request, rejecting a grant that was verified for another cluster or tenant.
     pub(crate) fn admission<'a>(
         &'a self,
         attempt: &'a Attempt,
@@ -355,31 +371,31 @@ impl Guard {
         Ok(Admission { attempt, effect, expiry, retention_ms, clock: &*self.clock })
     }
 
-    /// Commits a decision, with its receipt where the service signs them, and tells it to `tracing`.
+    /// Commits a decision, with its receipt if receipts are enabled, and emits a `tracing` event.
     pub(crate) async fn commit<S: Transaction>(
         &self,
         mut transaction: S,
         receipt: &Receipt<'_>,
     ) -> Result<(), GuardError<S::Error>> {
-        if let Some(letter) = self.signed(receipt)? {
+        if let Some(letter) = self.receipt_message(receipt)? {
             transaction.post(self.realm(), &letter).await?;
         }
         transaction.commit().await?;
         #[cfg(feature = "tracing")]
-        receipt.tell();
+        receipt.emit_event();
         Ok(())
     }
 
-    /// The receipt as a letter, where the service signs them.
-    pub(crate) fn signed(&self, receipt: &Receipt<'_>) -> Result<Option<Letter>, Problem> {
+    /// Signs the receipt and wraps it in an outbox message, if receipts are enabled.
+    pub(crate) fn receipt_message(&self, receipt: &Receipt<'_>) -> Result<Option<OutboxMessage>, Problem> {
         let Some(signer) = &self.receipts else {
             return Ok(None);
         };
         let unsigned =
-            |error| Problem::new(ErrorCode::Internal, format!("a receipt can't be signed: {error}"));
+            |error| Problem::new(ErrorCode::Internal, format!("failed to sign the receipt: {error}"));
         let body = receipt.sign(signer).map_err(unsigned)?;
         let key = hex(&Sha256::digest(&body)[..16]);
-        Ok(Some(Letter { key, topic: RECEIPTS.to_owned(), body, sender: None }))
+        Ok(Some(OutboxMessage { key, topic: RECEIPTS.to_owned(), body, sender: None }))
     }
 
     pub(crate) fn now_unix_ms(&self) -> u64 {

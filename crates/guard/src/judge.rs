@@ -1,16 +1,17 @@
-//! The order of the contract, for stores that live in this process: the record of the key, then what [`decide`] says,
-//! then what else is under way on the resource, the business key, and the approval.
+//! Admission checks for in-process stores: the idempotency key, [`decide`], the business key, unresolved
+//! operations on the resource, and the approval.
 //!
-//! Runs within the transaction of the write. For PostgreSQL the same order is in `sql/`, and one suite plays both.
+//! The checks run within the write's transaction. The functions in `sql/` implement the same order for
+//! PostgreSQL, and one test suite covers both.
 use crate::{
     answer::{Done, Outcome},
     approval,
     attempt::Attempt,
     clock::Clock,
     decide::{Expiry, Permit, decide},
-    marks::{Marks, Realm, see},
-    record::{Kept, Record, RecordId, Records},
-    refusal::{Newer, Reason},
+    marks::{HighWaterMarks, Realm, observe_grant},
+    record::{Record, RecordId, Records, StoredResponse},
+    refusal::{Reason, StaleCause},
 };
 use ringfence_protocol::{
     OperationState,
@@ -19,91 +20,93 @@ use ringfence_protocol::{
 };
 use std::borrow::Cow;
 
-/// The latest time that a store can keep.
-const LATEST: u64 = i64::MAX.cast_unsigned();
+/// The largest timestamp that a store can represent.
+const MAX_TIMESTAMP_MS: u64 = i64::MAX.cast_unsigned();
 
-/// What a store is asked to judge.
+/// The inputs to a store's admission check.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Admission<'a> {
     /// The attempt.
     pub attempt: &'a Attempt,
-    /// Where its effect is.
+    /// Whether the effect is transactional or external.
     pub effect: Effect,
-    /// Whether the wall clock has a say.
+    /// The grant expiry policy.
     pub expiry: Expiry,
-    /// How long answers are given again, in milliseconds.
+    /// Response retention period, in milliseconds.
     pub retention_ms: u64,
-    /// Read within the transaction: what waited for the store did not thereby stay valid.
+    /// The time source. Read within the transaction, because a grant can expire while waiting for the store.
     pub clock: &'a dyn Clock,
 }
 
-/// Where the effect of an operation is.
+/// The location of an operation's effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Effect {
-    /// In the store, in the transaction that also keeps the record: nothing is ever in between.
+    /// In the store, committed atomically with the operation record.
     Inside,
-    /// Elsewhere: claimed durably first, then done, then recorded.
+    /// In an external system. The operation is durably claimed, then executed, then recorded.
     Outside {
-        /// How long it may take, in milliseconds. After that it is unknown what became of it.
+        /// Time limit in milliseconds, after which the outcome is unknown.
         deadline_ms: u64,
-        /// Whether the service can find out what became of an unknown one, and so may begin it again.
+        /// Whether the service can look up an unknown outcome, and may therefore claim the operation again.
         lookup: bool,
     },
 }
 
-/// What a store judged.
+/// The result of a store's admission check.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Verdict {
-    /// The write may be made, in this transaction.
+    /// The write may proceed in this transaction.
     Permitted {
-        /// By whom.
+        /// The permission to write.
         permit: Permit,
-        /// The record to be kept with it.
+        /// The operation record to store with the write.
         record: Box<Record>,
     },
-    /// It was done before.
+    /// The operation has already completed.
     Done(Done),
-    /// It is refused.
+    /// The attempt is rejected.
     Refused(Reason),
 }
 
-/// Judges one attempt, and raises the marks of its grant whatever comes of it.
-pub(crate) fn judge<R, E>(rows: &mut R, admission: &Admission<'_>) -> Result<Verdict, E>
+/// Checks an attempt. Raises its grant's high-water marks regardless of the verdict.
+pub(crate) fn check_admission<R, E>(rows: &mut R, admission: &Admission<'_>) -> Result<Verdict, E>
 where
-    R: Marks<Error = E> + Records<Error = E>,
+    R: HighWaterMarks<Error = E> + Records<Error = E>,
 {
     let attempt = admission.attempt;
-    let seen = see(rows, attempt.grant.claims())?;
+    let seen = observe_grant(rows, attempt.grant.claims())?;
     let holds_fence = rows.bind_fence(attempt.grant.claims())?;
     let now_unix_ms = admission.clock.unix_ms();
     let found = rows.find(&RecordId::of(attempt))?;
-    if let Some(verdict) = found.as_ref().and_then(|record| earlier(record, admission, now_unix_ms)) {
+    if let Some(verdict) =
+        found.as_ref().and_then(|record| check_existing_record(record, admission, now_unix_ms))
+    {
         return Ok(verdict);
     }
-    let claims = judged_claims(attempt);
+    let claims = effective_claims(attempt);
     let permit = match decide(&claims, &seen, attempt.command.request(), admission.expiry, now_unix_ms) {
         Ok(permit) => permit,
         Err(refusal) => return Ok(Verdict::Refused(refusal.reason)),
     };
     if !holds_fence {
         let fence = claims.fence;
-        return Ok(Verdict::Refused(Reason::StaleFence { fence, newer: Newer::Duplicate { fence } }));
+        return Ok(Verdict::Refused(Reason::StaleFence { fence, newer: StaleCause::Duplicate { fence } }));
     }
-    if let Some(verdict) = in_the_way(rows, attempt, now_unix_ms)? {
+    if let Some(verdict) = check_conflicts(rows, attempt, now_unix_ms)? {
         return Ok(verdict);
     }
     let mut record = Record::begun_by(attempt, admission.effect.deadline_after(now_unix_ms));
     record.begun += found.map_or(0, |earlier| earlier.begun);
     if permit.needs_approval() {
-        match approved(rows, attempt, now_unix_ms)? {
+        match check_approval(rows, attempt, now_unix_ms)? {
             Ok(operation) => record.approval = Some(operation),
             Err(reason) => return Ok(Verdict::Refused(reason)),
         }
     }
-    if let Some(reason) = lack_of_step(rows, attempt)? {
+    if let Some(reason) = check_compensation(rows, attempt)? {
         return Ok(Verdict::Refused(reason));
     }
     if record.deadline_unix_ms.is_some() {
@@ -117,20 +120,20 @@ impl Effect {
         match self {
             Self::Inside => None,
             Self::Outside { deadline_ms, .. } => {
-                // Databases keep it as a signed number.
+                // Databases store the deadline as a signed integer.
                 let deadline = now_unix_ms.saturating_add(deadline_ms);
-                Some(if deadline > LATEST { LATEST } else { deadline })
+                Some(if deadline > MAX_TIMESTAMP_MS { MAX_TIMESTAMP_MS } else { deadline })
             }
         }
     }
 
-    const fn may_begin_again(self) -> bool {
+    const fn allows_reclaim(self) -> bool {
         matches!(self, Self::Outside { lookup: true, .. })
     }
 }
 
-/// The claims as they apply to this attempt: a preview needs no write authority, and an exempt write no approval.
-fn judged_claims(attempt: &Attempt) -> Cow<'_, GrantClaims> {
+/// Returns the effective claims: a preview needs no write authority, and an exempt write needs no approval.
+fn effective_claims(attempt: &Attempt) -> Cow<'_, GrantClaims> {
     let (mut claims, request) = (Cow::Borrowed(attempt.grant.claims()), attempt.command.request());
     if attempt.preview {
         claims.to_mut().authority = Authority::Write;
@@ -141,11 +144,11 @@ fn judged_claims(attempt: &Attempt) -> Cow<'_, GrantClaims> {
     claims
 }
 
-/// What the record of the same key says; `None`: the operation may be begun (again).
+/// Checks the existing record for the idempotency key. Returns `None` if the operation may be claimed again.
 ///
-/// Another meaning comes first, even while the first is under way: whoever sends it must not wait for an answer that
-/// isn't theirs.
-fn earlier(record: &Record, admission: &Admission<'_>, now_unix_ms: u64) -> Option<Verdict> {
+/// A fingerprint conflict takes precedence over "in progress", so that a client never waits for another
+/// command's response.
+fn check_existing_record(record: &Record, admission: &Admission<'_>, now_unix_ms: u64) -> Option<Verdict> {
     let state = record.state_at(now_unix_ms);
     let business_keys = record.business_key.as_deref().zip(admission.attempt.command.business_key());
     if record.fingerprint != admission.attempt.fingerprint
@@ -154,24 +157,24 @@ fn earlier(record: &Record, admission: &Admission<'_>, now_unix_ms: u64) -> Opti
         return Some(Verdict::Refused(Reason::FingerprintConflict { state }));
     }
     if state.is_terminal() {
-        return Some(over(record, admission.retention_ms, now_unix_ms));
+        return Some(completed_verdict(record, admission.retention_ms, now_unix_ms));
     }
-    if state != OperationState::Unknown || !admission.effect.may_begin_again() {
+    if state != OperationState::Unknown || !admission.effect.allows_reclaim() {
         return Some(Verdict::Refused(unresolved(record, now_unix_ms)));
     }
-    // Whoever asked the provider before that could find nothing of a call that is still on its way.
+    // Wait for the deadline: an earlier lookup at the provider could miss a call that is still in flight.
     let left_ms = record.left_ms(now_unix_ms);
     left_ms.is_some().then_some(Verdict::Refused(Reason::OperationInProgress { left_ms }))
 }
 
-fn over(record: &Record, retention_ms: u64, now_unix_ms: u64) -> Verdict {
+fn completed_verdict(record: &Record, retention_ms: u64, now_unix_ms: u64) -> Verdict {
     let kept_until = record.ended_unix_ms.unwrap_or_default().saturating_add(retention_ms);
     match &record.answer {
-        Kept::TooLarge => Verdict::Refused(Reason::AnswerTooLarge { state: record.state }),
-        Kept::Answer(answer) if now_unix_ms < kept_until => {
+        StoredResponse::TooLarge => Verdict::Refused(Reason::AnswerTooLarge { state: record.state }),
+        StoredResponse::Answer(answer) if now_unix_ms < kept_until => {
             Verdict::Done(record.replayed(answer, Outcome::Replayed))
         }
-        Kept::Answer(_) | Kept::Retired | Kept::Nothing => {
+        StoredResponse::Answer(_) | StoredResponse::Retired | StoredResponse::Nothing => {
             Verdict::Refused(Reason::KeyRetired { state: record.state })
         }
     }
@@ -185,8 +188,8 @@ fn unresolved(record: &Record, now_unix_ms: u64) -> Reason {
     Reason::OperationInProgress { left_ms: left }
 }
 
-/// Another operation that is about the same thing, or not over on the same resource.
-fn in_the_way<R: Records>(
+/// Checks for another operation with the same business key, or an unresolved one on the same resource.
+fn check_conflicts<R: Records>(
     rows: &mut R,
     attempt: &Attempt,
     now_unix_ms: u64,
@@ -194,7 +197,7 @@ fn in_the_way<R: Records>(
     let id = RecordId::of(attempt);
     let request = attempt.command.request();
     if let Some(business_key) = attempt.command.business_key()
-        && let Some(first) = rows.holder_of(&id.realm, request, business_key)?
+        && let Some(first) = rows.find_by_business_key(&id.realm, request, business_key)?
         && first.id != id
     {
         return reuse(rows, &first, attempt, now_unix_ms).map(Some);
@@ -213,19 +216,22 @@ fn reuse<R: Records>(
         return Ok(Verdict::Refused(unresolved(first, now_unix_ms)));
     }
     Ok(match &first.answer {
-        Kept::Answer(answer) => {
+        StoredResponse::Answer(answer) => {
             let record = first.reused_by(attempt, now_unix_ms);
             rows.save(&record)?;
             Verdict::Done(record.replayed(answer, Outcome::Reused))
         }
-        // Refused, and so nothing is kept under the new key.
-        Kept::TooLarge => Verdict::Refused(Reason::AnswerTooLarge { state: first.state }),
-        Kept::Retired | Kept::Nothing => Verdict::Refused(Reason::KeyRetired { state: first.state }),
+        // The attempt is rejected, so no record is stored under the new key.
+        StoredResponse::TooLarge => Verdict::Refused(Reason::AnswerTooLarge { state: first.state }),
+        StoredResponse::Retired | StoredResponse::Nothing => {
+            Verdict::Refused(Reason::KeyRetired { state: first.state })
+        }
     })
 }
 
-/// The approval serves the operation that it was given for, once: each step of one has a statement for a key of its own.
-fn approved<R: Records<Error = E> + Marks<Error = E>, E>(
+/// Checks that the approval is valid for this attempt and unused. Each step of an operation has its own
+/// statement and key.
+fn check_approval<R: Records<Error = E> + HighWaterMarks<Error = E>, E>(
     rows: &mut R,
     attempt: &Attempt,
     now_unix_ms: u64,
@@ -236,7 +242,7 @@ fn approved<R: Records<Error = E> + Marks<Error = E>, E>(
     let claims = approval.claims();
     let id = RecordId::of(attempt);
     let realm = Realm { cluster: claims.iss, tenant: claims.tenant.clone() };
-    if rows.user_of(&realm, claims.operation, &claims.key)?.is_some_and(|user| user != id) {
+    if rows.approval_consumer(&realm, claims.operation, &claims.key)?.is_some_and(|user| user != id) {
         return Ok(Err(Reason::ApprovalConsumed));
     }
     if let Some(id) = approval.0.approval
@@ -247,9 +253,11 @@ fn approved<R: Records<Error = E> + Marks<Error = E>, E>(
     Ok(approval::check(&approval.0, attempt, now_unix_ms).map(|()| claims.operation))
 }
 
-/// What takes back a step of an operation needs one that was done here, and that nobody else has written since: their change would
-/// be taken back with it. Where versions don't grow by one it is refused too often.
-fn lack_of_step<R: Records>(rows: &mut R, attempt: &Attempt) -> Result<Option<Reason>, R::Error> {
+/// Checks that a compensating write refers to a step that took effect in this store, and that it would not
+/// undo another operation's later change.
+///
+/// May reject a valid compensation if versions do not increase by exactly one.
+fn check_compensation<R: Records>(rows: &mut R, attempt: &Attempt) -> Result<Option<Reason>, R::Error> {
     let Some((operation, place)) = StepKeys::taken_back(attempt.key.as_str()) else {
         return Ok(None);
     };
@@ -262,14 +270,14 @@ fn lack_of_step<R: Records>(rows: &mut R, attempt: &Attempt) -> Result<Option<Re
     };
     let expected = attempt.expected.as_ref().filter(|expected| !expected.is_unstated());
     let is_own = match (expected, step.made) {
-        // A route that compares none, or a preview without one.
+        // The route does not check versions, or a preview omitted the version.
         (None, _) => true,
-        // What was deleted, and is made anew.
+        // The step deleted the resource, so the compensation must recreate it.
         (Some(expected), None) => expected.versions().is_empty(),
         (Some(expected), Some(made)) => matches!(expected.versions(), [only] if *only >= made && {
             let own = of_it.iter().filter(|it| it.made > Some(made) && it.made <= Some(*only));
             own.count() as u64 == only.get() - made.get()
         }),
     };
-    Ok((!is_own).then(|| Reason::taking_back_more(step.made, attempt.expected.as_ref())))
+    Ok((!is_own).then(|| Reason::compensation_conflict(step.made, attempt.expected.as_ref())))
 }

@@ -1,8 +1,8 @@
-//! The keys that grants and approvals are checked with: a cached JWKS, pinned to one cluster.
+//! Verification keys for grants and approvals: a cached JWKS pinned to one cluster.
 //!
-//! Verification is offline: the cluster is asked for its keys only when a token names one that isn't known, at
-//! most once every [`REFETCH_INTERVAL`], and what is known stays in use for as long as that fails. This crate
-//! has no HTTP client; the service brings the fetch as a [`KeySource`].
+//! Verification is offline. A token with an unknown key ID triggers a fetch, at most once per
+//! [`REFETCH_INTERVAL`]. If the fetch fails, the cached keys stay in use. This crate has no HTTP client, so
+//! the service supplies a [`KeySource`].
 use crate::clock::{Clock, SystemClock};
 use ringfence_protocol::{
     id::ClusterId,
@@ -17,16 +17,17 @@ use std::{
     time::Duration,
 };
 
-/// The least time between the starts of two fetches that unknown keys cause: whoever sends made-up tokens does
-/// not make this service flood the cluster.
+/// Minimum interval between fetches triggered by unknown keys, so that forged tokens cannot flood the
+/// cluster.
 pub const REFETCH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A fetch under way.
+/// A future that resolves to the cluster's keys.
 pub type Fetch<'a> = Pin<Box<dyn Future<Output = Result<Jwks, FetchError>> + Send + 'a>>;
 
-/// Where the keys come from: `GET /.well-known/jwks.json` of any node. Any `Fn() -> Future` is one.
+/// A source of keys, typically `GET /.well-known/jwks.json` on any node. Implemented for `Fn() -> Future`
+/// closures.
 pub trait KeySource: Send + Sync {
-    /// Fetches the cluster's keys. Must end in bounded time: requests wait for it.
+    /// Fetches the cluster's keys. Implementations must time out, because requests wait for the result.
     fn fetch(&self) -> Fetch<'_>;
 }
 
@@ -40,37 +41,40 @@ where
     }
 }
 
-/// Why the keys could not be fetched.
+/// An error fetching the keys.
 #[derive(Debug, thiserror::Error)]
-#[error("the cluster's keys could not be fetched")]
+#[error("failed to fetch the cluster's keys")]
 pub struct FetchError(#[source] Box<dyn Error + Send + Sync>);
 
 impl FetchError {
-    /// Takes whatever went wrong.
+    /// Wraps the underlying error.
     pub fn new(source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self(source.into())
     }
 }
 
-/// Why a key set is not taken.
+/// An error loading a key set.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeysError {
-    /// It has no key that can verify a grant.
+    /// The set has no key that can verify a grant.
     #[error("the key set has no Ed25519 key")]
     NoKeys,
-    /// It names another cluster than the pinned one.
-    #[error("the key set is of {found}, not of {pinned}")]
+    /// The set belongs to a cluster other than the pinned one.
+    #[error(
+        "the key set belongs to cluster {found}, expected {pinned}; check the JWKS URL and the pinned \
+         cluster ID"
+    )]
     OtherCluster {
         /// The cluster that this service trusts.
         pinned: ClusterId,
-        /// The cluster that the key set names.
+        /// The cluster ID in the key set.
         found: ClusterId,
     },
-    /// It does not say which cluster it is of, and nobody else did.
-    #[error("the key set does not name its cluster")]
+    /// The set has no cluster ID, and none was pinned.
+    #[error("the key set has no cluster ID; supply one with `Keys::pinned`")]
     NoCluster,
-    /// It could not be fetched.
+    /// The fetch failed.
     #[error(transparent)]
     Fetch(#[from] FetchError),
 }
@@ -81,15 +85,17 @@ pub struct Keys {
     set: RwLock<Arc<KeySet>>,
     source: Option<Box<dyn KeySource>>,
     clock: Arc<dyn Clock>,
-    /// When the last fetch for an unknown key began. Held while one runs, so that all who need it wait for one.
+    /// Start time of the last fetch for an unknown key. Locked during a fetch, so that concurrent callers
+    /// share it.
     last_fetch: tokio::sync::Mutex<Option<Duration>>,
 }
 
 impl Keys {
-    /// These keys of this cluster and no others.
+    /// Creates a fixed key set pinned to `cluster`.
     ///
     /// # Errors
-    /// [`KeysError::NoKeys`], or [`KeysError::OtherCluster`] where the set names another one.
+    /// Returns [`KeysError::NoKeys`] if no key is usable, or [`KeysError::OtherCluster`] if the cluster ID
+    /// differs.
     pub fn pinned(cluster: ClusterId, jwks: &Jwks) -> Result<Self, KeysError> {
         Ok(Self {
             cluster,
@@ -100,42 +106,44 @@ impl Keys {
         })
     }
 
-    /// Fetches the keys once and pins the cluster that they name. What is trusted here for good is the first
-    /// answer: where the way to the cluster isn't safe, use [`Keys::pinned`] with an id from the deployment.
+    /// Fetches the keys and pins the cluster ID in the response (trust on first use).
+    ///
+    /// If the connection to the cluster is untrusted, use [`Keys::pinned`] with a configured cluster ID.
     ///
     /// # Errors
-    /// [`KeysError`] where the fetch fails or the set can't be used.
+    /// Returns [`KeysError`] if the fetch fails or the set is unusable.
     pub async fn from_source(source: impl KeySource + 'static) -> Result<Self, KeysError> {
         let jwks = source.fetch().await?;
         let cluster = jwks.cluster.ok_or(KeysError::NoCluster)?;
         Ok(Self::pinned(cluster, &jwks)?.fetched_from(source))
     }
 
-    /// Asks `source` when a token names a key that isn't known.
+    /// Sets the source to fetch from when a token has an unknown key ID.
     #[must_use]
     pub fn fetched_from(mut self, source: impl KeySource + 'static) -> Self {
         self.source = Some(Box::new(source));
         self
     }
 
-    /// Takes the time between fetches from this clock.
+    /// Sets the clock used to rate-limit fetches.
     #[must_use]
     pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
         self
     }
 
-    /// The cluster that is trusted.
+    /// Returns the ID of the trusted cluster.
     #[must_use]
     pub const fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Fetches the keys now, whenever the last fetch was. A service that calls it every few minutes learns of
-    /// new keys before they sign, and forgets those that were taken out.
+    /// Fetches the keys immediately, ignoring the rate limit.
+    ///
+    /// Call this every few minutes to pick up new keys before they are used and to drop removed ones.
     ///
     /// # Errors
-    /// [`KeysError`]; the keys stay as they were.
+    /// Returns [`KeysError`] and leaves the cached keys unchanged if the fetch fails or the set is unusable.
     pub async fn refresh(&self) -> Result<(), KeysError> {
         let Some(source) = &self.source else {
             return Ok(());
@@ -145,7 +153,7 @@ impl Keys {
         Ok(())
     }
 
-    /// Checks a token of a `typ`, fetching the keys where it names an unknown one.
+    /// Verifies a token of type `typ`, fetching the keys if its key ID is unknown.
     pub(crate) async fn verify<T: DeserializeOwned>(&self, typ: &str, token: &str) -> Result<T, JwsError> {
         let tried = self.current();
         match tried.verify(typ, token) {
@@ -154,7 +162,7 @@ impl Keys {
         }
     }
 
-    /// Checks a token of a `typ` with the keys at hand.
+    /// Verifies a token of type `typ` using only cached keys.
     pub(crate) fn verify_cached<T: DeserializeOwned>(&self, typ: &str, token: &str) -> Result<T, JwsError> {
         self.current().verify(typ, token)
     }
@@ -163,7 +171,7 @@ impl Keys {
         self.set.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether there may be other keys now than those that were tried.
+    /// Refetches if the rate limit allows. Returns whether the keys may now differ from `tried`.
     async fn refetch_after(&self, tried: &Arc<KeySet>) -> bool {
         let mut last_fetch = self.last_fetch.lock().await;
         if !Arc::ptr_eq(tried, &self.current()) {
@@ -173,7 +181,7 @@ impl Keys {
         if last_fetch.is_some_and(|last| now.saturating_sub(last) < REFETCH_INTERVAL) {
             return false;
         }
-        // Noted before the fetch: a caller that goes away in the middle of it does not make the next one free.
+        // Record the time first, so that a cancelled fetch still counts against the rate limit.
         *last_fetch = Some(now);
         self.source.is_some() && self.refresh().await.is_ok()
     }

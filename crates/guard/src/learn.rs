@@ -1,18 +1,18 @@
-//! What the fences stream tells, as marks: a late holder is refused before any newer one has written.
+//! Applies the fence stream to the high-water marks, so that stale holders are rejected even before a newer
+//! holder writes.
 use crate::{
     error::GuardError,
     guard::Guard,
-    marks::{End, Marks, ModeMarks, Realm},
-    store::{InProcess, Transaction, now},
+    marks::{HighWaterMarks, LeaseTombstone, ModeMarks, Realm},
+    store::{InProcess, Transaction, poll_once},
 };
 use ringfence_protocol::{
     Fence, Mode,
     body::{FenceEvent, TargetEvent},
 };
 
-/// How long an end is remembered by the lease's id. A grant runs out within an hour, the longest ttl, of its signing;
-/// the rest is for clocks that don't agree.
-const REMEMBERED_MS: u64 = 2 * 3_600_000;
+/// Retention of ended lease IDs: the maximum grant TTL of one hour, plus a margin for clock skew.
+const ENDED_LEASE_RETENTION_MS: u64 = 2 * 3_600_000;
 
 impl Guard {
     /// Records a message of `/v1/fences?withdrawals=true`: [`learn_in`](Self::learn_in), plus withdrawn approvals.
@@ -38,41 +38,45 @@ impl Guard {
         self.learn_in(transaction, &fences).await
     }
 
-    /// [`apply_events_in`](Self::apply_events_in) for a store in this process.
+    /// Synchronous version of [`apply_events_in`](Self::apply_events_in) for in-process stores.
     ///
     /// # Errors
-    /// The store's error.
+    /// Fails if the store fails.
     pub fn apply_events<S: InProcess>(
         &self,
         transaction: S,
         events: &[TargetEvent],
     ) -> Result<(), GuardError<S::Error>> {
-        now(self.apply_events_in(transaction, events))
+        poll_once(self.apply_events_in(transaction, events))
     }
 }
 
-/// Takes in some of what was told, in any order and any number of times.
-pub(crate) fn learn<M: Marks + ?Sized>(
+/// Applies fence events. Idempotent and independent of order.
+pub(crate) fn learn<M: HighWaterMarks + ?Sized>(
     marks: &mut M,
     realm: &Realm,
     events: &[FenceEvent],
     now_unix_ms: u64,
 ) -> Result<(), M::Error> {
-    marks.forget_ends(now_unix_ms)?;
+    marks.evict_lease_ends(now_unix_ms)?;
     for event in events {
         raise(marks, realm, event)?;
         if let Some(end) = end_by_id(event, now_unix_ms) {
-            marks.remember_end(realm.cluster, event.lease, &end)?;
+            marks.record_lease_end(realm.cluster, event.lease, &end)?;
         }
     }
     Ok(())
 }
 
-/// Every scope gets the lease's fence, and an exclusive one the fence of an unclean end.
+/// Raises every scope to the lease's fence, and exclusive scopes to the fence of an unclean end.
 ///
-/// No live holder is refused by the latter: whoever overlaps an exclusive scope was granted it after that end, under a
-/// greater fence. Under another mode it would refuse others who held the scope at the same time, and still do.
-fn raise<M: Marks + ?Sized>(marks: &mut M, realm: &Realm, event: &FenceEvent) -> Result<(), M::Error> {
+/// The end fence never rejects a live holder: any lease that overlaps an exclusive scope was granted after
+/// that end, with a greater fence. In other modes, it would wrongly reject concurrent holders.
+fn raise<M: HighWaterMarks + ?Sized>(
+    marks: &mut M,
+    realm: &Realm,
+    event: &FenceEvent,
+) -> Result<(), M::Error> {
     for scope in &event.scopes {
         let end = unclean_end(event).filter(|_| scope.m == Mode::Exclusive);
         let greatest = end.map_or(event.fence, |end| end.max(event.fence));
@@ -81,13 +85,13 @@ fn raise<M: Marks + ?Sized>(marks: &mut M, realm: &Realm, event: &FenceEvent) ->
     Ok(())
 }
 
-/// A lease without an exclusive scope can be refused by its id alone. One with such a scope is refused as a whole by
-/// the mark there.
-fn end_by_id(event: &FenceEvent, now_unix_ms: u64) -> Option<End> {
+/// Returns the entry to store for an uncleanly ended lease with no exclusive scope. Other leases are already
+/// rejected by the high-water mark of their exclusive scope.
+fn end_by_id(event: &FenceEvent, now_unix_ms: u64) -> Option<LeaseTombstone> {
     let fence = unclean_end(event)?;
-    let until_unix_ms = now_unix_ms.saturating_add(REMEMBERED_MS);
+    let until_unix_ms = now_unix_ms.saturating_add(ENDED_LEASE_RETENTION_MS);
     let by_mark = event.scopes.iter().any(|scope| scope.m == Mode::Exclusive);
-    (!by_mark).then_some(End { fence, until_unix_ms })
+    (!by_mark).then_some(LeaseTombstone { fence, until_unix_ms })
 }
 
 fn unclean_end(event: &FenceEvent) -> Option<Fence> {

@@ -1,18 +1,19 @@
-//! The guard: what a service embeds so that it refuses, itself, what is stale.
+//! A library that a service embeds to reject stale, duplicate and unauthorized writes.
 //!
-//! Agent runs hold leases in a ringfence cluster; each comes with a **fence**, a number that only grows, and a
-//! signed grant that travels with every request in `Ringfence-Grant`. A lease alone stops nobody: its holder may
-//! be paused, and wake when another one has long been at work. So the *receiver* decides. For each write, in one
-//! transaction of the service's own store, the guard
+//! Runs hold leases in a ringfence cluster. Each lease has a monotonically increasing fencing token, the
+//! **fence**, and a signed grant that clients send in `Ringfence-Grant`. A lease alone is not enough, because
+//! its holder can pause and resume after another run has taken over. The service that receives the write must
+//! therefore enforce it. For each write, in one transaction of the service's own store, the guard:
 //!
-//! 1. checks the grant's signature, cluster and tenant, offline;
-//! 2. raises the **marks**: the greatest fence seen a scope and mode;
-//! 3. looks up the **record** of the idempotency key: what was done is answered as it was then, whatever has become of
-//!    the lease; the same key for another command is refused;
-//! 4. refuses what the grant does not cover, what a newer incompatible grant has overtaken, and what has run out;
-//! 5. refuses what is not approved, where policy wants an approval;
-//! 6. runs the write, whose own predicate holds the version that the caller read (`If-Match`), and the service's rules;
-//! 7. commits write, record and answer together, or takes the write back and keeps the marks.
+//! 1. verifies the grant's signature, cluster and tenant, offline;
+//! 2. raises the **high-water marks**, the greatest fence seen per scope and mode;
+//! 3. looks up the idempotency key, replaying a completed operation even if its lease has ended, and
+//!    rejecting a key reused for a different command;
+//! 4. rejects a grant that does not cover the write, is superseded by a newer conflicting grant, or has
+//!    expired;
+//! 5. checks the approval, if policy requires one;
+//! 6. runs the write, which checks the expected version (`If-Match`) and the service's invariants;
+//! 7. commits the write, operation record and response together, or rolls back the write and keeps the marks.
 //!
 //! ```
 //! use ringfence_guard::{
@@ -31,12 +32,12 @@
 //! #     authority: Authority::Write, iat: 0, exp: u64::MAX, jti: "1".into(),
 //! # };
 //! # let (header, if_match, key) = (signer.sign(GRANT_TYPE, &claims)?, b"\"1\"".as_slice(), "set-colour-7c91");
-//! // Once: the cluster that is trusted, its keys, the tenant, and the store of marks, records and data.
+//! // At startup: configure the trusted cluster, its keys, the tenant and the store.
 //! let keys = Arc::new(Keys::pinned(cluster_id, &jwks)?);
 //! let guard = Guard::new(Verifier::new(keys, "default".parse()?));
 //! let mut store = MemoryStore::new((Version::FIRST, "blue"));
 //!
-//! // For each request: who asks, under which key, for what, and what was read.
+//! // Per request: parse the grant, command, idempotency key and expected version.
 //! let grant = guard.authenticate_cached(&header)?;
 //! let command = Command::new("config/eu/colour", "update", &"green")?;
 //! let attempt = Attempt::new(grant, IdempotencyKey::from_text(key)?, command);
@@ -59,16 +60,16 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # The fences stream
+//! # The fence stream
 //!
-//! The cluster tells of every grant and every end (`GET /v1/fences`). A service that passes it on to
-//! [`Guard::learn`] refuses a late holder before anybody newer has written. With the client of this project:
+//! The cluster publishes an event when a lease is granted or ends (`GET /v1/fences`). Pass the events to
+//! [`Guard::learn`] to reject stale holders even before a newer holder writes. With `ringfence-client`:
 //!
 //! ```text
 //! let mut stream = client.fences(kept_revision);
 //! loop {
 //!     let told = stream.next().await?;
-//!     // Taken in before the revision is kept: what fails here is told again.
+//!     // Apply the events before saving the revision, so that a failed batch is redelivered.
 //!     guard.learn(sqlite::begin(&mut db)?, &told.events)?;
 //!     if let Some(revision) = told.revision {
 //!         keep(revision);
@@ -76,35 +77,40 @@
 //! }
 //! ```
 //!
-//! With a database the version belongs into the statement itself: see [`sqlite`](crate::store). In a tower stack
-//! the layer and extractors of `http` (feature `axum`) read the headers and answer the problems.
+//! With a database, check the version in the write statement itself: see [`sqlite`](crate::store). The `http`
+//! module (feature `axum`) provides a tower layer and extractors that parse the headers and return error
+//! responses.
 //!
-//! # What holds
+//! # Guarantees
 //!
-//! A store never accepts a write under an older grant once it has seen a newer incompatible one, whatever clocks,
-//! networks and pauses do. A holder whose lease is live is never refused by the marks. With
-//! [`Expiry::OrderOnly`] no clock is asked whether a grant holds; else a grant that ran out is refused as well.
+//! Once a store has seen a grant, it never accepts a write under an older conflicting grant, regardless of
+//! clock skew, network faults or pauses. The high-water marks never reject the holder of a live lease.
+//! Expired grants are also rejected, unless [`Expiry::OrderOnly`] disables that clock check.
 //!
-//! # What does not
+//! # Limitations
 //!
-//! - **Marks are per store.** Two databases know nothing of each other: a grant that one has seen refuses
-//!   nothing in the other. What has to be protected together belongs into one store.
-//! - **A store that was put back from a backup has forgotten the marks since.** Until it has seen the grants that
-//!   are in force it accepts what it had refused before. Keep it from taking writes until every grant that was
-//!   signed before the restore has run out, and until each present holder was seen
-//!   ([`Guard::observe`]); with [`Expiry::OrderOnly`] nothing runs out, and it must see every holder first.
-//! - A grant is seen when it reaches the store: with a write, with a read that the service passes to
-//!   [`Guard::observe`], or on the fences stream ([`Guard::learn`]). Until the newer holder has come by once, or the
-//!   stream has told of it, the older one still writes.
-//! - A grant that was revoked is refused when it has run out, was overtaken, or the stream has told that its lease is
-//!   over; not before. A stream that is down delays that, and refuses nobody.
-//! - Only writes that go through [`Guard::write`] are guarded: who writes to the tables directly is not.
-//! - Effects outside of the transaction (a mail, a call) are not taken back with it: see [`outside`].
+//! - **High-water marks are per store.** A grant seen by one database has no effect on another. Keep
+//!   resources that must be protected together in one store.
+//! - **Restoring a store from a backup loses later high-water marks**, so it may accept grants that it
+//!   previously rejected. Block writes until all grants signed before the restore have expired and every
+//!   current holder has been observed ([`Guard::observe`]). With [`Expiry::OrderOnly`], grants never expire,
+//!   so the store must observe every holder first.
+//! - A store sees a grant through a write, a read passed to [`Guard::observe`], or the fence stream
+//!   ([`Guard::learn`]). Until it sees the newer grant, the previous holder can still write.
+//! - A revoked lease's grant is accepted until it expires, is superseded, or the stream reports the end of
+//!   the lease. A stream outage delays this, but never causes a rejection.
+//! - Only writes made through [`Guard::write`] are guarded. Direct writes to the tables are not.
+//! - External effects, such as emails and API calls, are not rolled back with the transaction: see
+//!   [`outside`].
 //!
 //! # Features
 //!
-//! None by default: the decision, offline verification, and a store in memory for tests. `sqlite`, `postgres` and `sqlx`: marks and
-//! records in the service's own database. `tracing`: each decision as an event. `axum`: a tower layer, extractors and answers. Neither brings a server or a client.
+//! No features are enabled by default. The base crate provides the checks, offline verification and an
+//! in-memory store for tests. No feature adds an HTTP server or client.
+//!
+//! - `sqlite`, `postgres`, `sqlx`: store high-water marks and operation records in the service's database.
+//! - `tracing`: emit an event for each decision.
+//! - `axum`: a tower layer, extractors and responses.
 pub mod amount;
 pub mod answer;
 mod approval;
@@ -141,15 +147,15 @@ pub use attempt::Attempt;
 pub use command::{Command, Request};
 pub use decide::{Expiry, Permit, decide};
 pub use error::GuardError;
-pub use guard::{Admitted, Guard, Keeping};
+pub use guard::{Admitted, Guard, RetentionConfig};
 pub use judge::{Admission, Effect, Verdict};
 pub use keys::Keys;
-pub use marks::{Life, ModeMarks, Realm, Seen, SeenEntry};
-pub use outside::{Claim, Claimed, Ended, Outside};
-pub use precondition::{Expected, Freshness, Preconditions, VersionLack, Versions};
+pub use marks::{FenceState, KnownIncarnation, ModeMarks, Realm, ScopeMarks};
+pub use outside::{Claim, Claimed, EffectOutcome, ExternalEffect};
+pub use precondition::{Expected, Freshness, MissingVersion, Preconditions, Versions};
 pub use receipt::{RECEIPT_TYPE, Receipt, Stage, Trace, for_cluster as receipt_for_cluster};
-pub use record::{Holder, Kept, Record, RecordId};
-pub use refusal::{Lack, Newer, Reason, Refusal, Unauthenticated};
+pub use record::{Holder, Record, RecordId, StoredResponse};
+pub use refusal::{MissingPrecondition, Reason, Refusal, StaleCause, Unauthenticated};
 pub use ringfence_protocol as protocol;
 #[cfg(any(feature = "postgres", feature = "sqlx"))]
 pub use store::postgres;

@@ -1,15 +1,14 @@
-//! The marks: what a store remembers of the grants that it has seen.
+//! High-water marks: the greatest fence that a store has seen per cluster, tenant, scope and mode.
 //!
-//! Per cluster, tenant and scope there are three, one a mode: the greatest fence seen under that mode. They are
-//! kept at the scopes exactly as grants name them, never spread over others, so that no mark ever says more
-//! than what was granted; what overlaps is looked up when a grant is compared. They never go down.
+//! Marks never decrease. They are stored at exactly the scopes named in grants and never propagated, so a
+//! mark cannot cover more than was granted. Overlapping scopes are looked up when a grant is checked.
 use ringfence_protocol::{
     ApprovalId, Fence, LeaseId, Mode, Scope, Tenant,
     claims::{GrantClaims, GrantScope},
     id::{ClusterId, Incarnation},
 };
 
-/// Where a fence counts: fences of another cluster, or the scopes of another tenant, are a world of their own.
+/// A fencing namespace. Fences from different clusters or tenants are never compared.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Realm {
     /// The cluster.
@@ -18,19 +17,19 @@ pub struct Realm {
     pub tenant: Tenant,
 }
 
-/// The three marks of a scope, or the greatest of several scopes' marks.
+/// The high-water mark for each mode, of one scope or combined over several.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ModeMarks {
-    /// Under `exclusive`; `None`: never seen.
+    /// The greatest fence seen in `exclusive` mode, if any.
     pub exclusive: Option<Fence>,
-    /// Under `shared`.
+    /// The greatest fence seen in `shared` mode, if any.
     pub shared: Option<Fence>,
-    /// Under `optimistic`.
+    /// The greatest fence seen in `optimistic` mode, if any.
     pub optimistic: Option<Fence>,
 }
 
 impl ModeMarks {
-    /// One fence under one mode. Only fences have an order; an id can't be passed for one:
+    /// Creates marks with one mode set. IDs are unordered and cannot be used as fences:
     ///
     /// ```compile_fail,E0308
     /// use ringfence_guard::{ModeMarks, protocol::{LeaseId, Mode}};
@@ -43,7 +42,7 @@ impl ModeMarks {
         marks
     }
 
-    /// The mark of a mode.
+    /// Returns the high-water mark for a mode.
     #[must_use]
     pub const fn get(&self, mode: Mode) -> Option<Fence> {
         match mode {
@@ -53,7 +52,7 @@ impl ModeMarks {
         }
     }
 
-    /// Raises each mark to at least the other's: never lowers one.
+    /// Sets each mark to the maximum of itself and the corresponding mark in `other`.
     pub fn raise(&mut self, other: &Self) {
         for mode in Mode::ALL {
             let slot = self.slot(mode);
@@ -69,7 +68,7 @@ impl ModeMarks {
         }
     }
 
-    /// The greatest mark of the modes that do not go together with `mode`.
+    /// Returns the greatest mark among the modes that conflict with `mode`.
     #[must_use]
     pub fn greatest_against(&self, mode: Mode) -> Option<(Fence, Mode)> {
         Mode::ALL
@@ -80,170 +79,186 @@ impl ModeMarks {
     }
 }
 
-/// The present life of a cluster as far as a store knows, and one fence of it.
+/// The latest cluster incarnation known to a store, with one fence issued in it.
 ///
-/// A restore starts another life (incarnation) whose fences are all greater than those before. So one fence of a
-/// life is enough to tell which of two lives is the later one.
+/// A restore starts a new incarnation whose fences exceed all earlier ones, so one fence from each is enough
+/// to order two incarnations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Life {
-    /// Which life.
+pub struct KnownIncarnation {
+    /// The incarnation ID.
     pub incarnation: Incarnation,
-    /// A fence that was granted in it.
+    /// A fence issued in this incarnation.
     pub witness: Fence,
 }
 
-impl Life {
+impl KnownIncarnation {
     fn of(grant: &GrantClaims) -> Self {
         Self { incarnation: grant.inc, witness: grant.fence }
     }
 }
 
-/// The marks within one transaction of a store.
+/// Access to high-water marks within a transaction.
 ///
-/// What they read and write must be isolated from every other
-/// transaction of the store until its end, or a newer grant can slip in between the comparison and the write.
-pub(crate) trait Marks {
-    /// What the store itself can fail with.
+/// Reads and writes must be isolated from other transactions until this one ends. Otherwise, a newer grant
+/// could be admitted between the check and the write.
+pub(crate) trait HighWaterMarks {
+    /// The store's error type.
     type Error;
 
-    /// Raises the marks at exactly this scope; marks that are greater stay.
+    /// Raises the marks at exactly this scope, keeping any that are greater.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn raise(&mut self, realm: &Realm, scope: &Scope, marks: &ModeMarks) -> Result<(), Self::Error>;
 
-    /// The marks at exactly the scope of this text.
+    /// Returns the marks at exactly this scope.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, Self::Error>;
 
-    /// The greatest marks at all scopes whose text begins with `prefix`, compared bytewise.
+    /// Returns the greatest marks among scopes that start with `prefix`, compared bytewise.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn under(&mut self, realm: &Realm, prefix: &str) -> Result<ModeMarks, Self::Error>;
 
-    /// The present life of the cluster; `None`: no grant of it was seen yet.
+    /// Returns the cluster's latest incarnation, or `None` if none of its grants has been seen.
     ///
     /// # Errors
-    /// The store's own.
-    fn life(&mut self, cluster: ClusterId) -> Result<Option<Life>, Self::Error>;
+    /// Fails if the store fails.
+    fn latest_incarnation(&mut self, cluster: ClusterId) -> Result<Option<KnownIncarnation>, Self::Error>;
 
-    /// Remembers another life of the cluster in place of the last one.
+    /// Replaces the cluster's latest incarnation.
     ///
     /// # Errors
-    /// The store's own.
-    fn set_life(&mut self, cluster: ClusterId, life: &Life) -> Result<(), Self::Error>;
+    /// Fails if the store fails.
+    fn set_incarnation(&mut self, cluster: ClusterId, life: &KnownIncarnation) -> Result<(), Self::Error>;
 
     fn is_withdrawn(&mut self, cluster: ClusterId, approval: ApprovalId) -> Result<bool, Self::Error>;
 
     /// Binds the grant's fence to its lease. Returns `false` if the fence is bound to another lease.
     fn bind_fence(&mut self, grant: &GrantClaims) -> Result<bool, Self::Error>;
 
-    /// Remembers that a lease is over, at least until then.
+    /// Records that a lease has ended, retaining the entry until at least `end.until_unix_ms`.
     ///
     /// # Errors
-    /// The store's own.
-    fn remember_end(&mut self, cluster: ClusterId, lease: LeaseId, end: &End) -> Result<(), Self::Error>;
+    /// Fails if the store fails.
+    fn record_lease_end(
+        &mut self,
+        cluster: ClusterId,
+        lease: LeaseId,
+        end: &LeaseTombstone,
+    ) -> Result<(), Self::Error>;
 
-    /// The fence that the end of a lease took; `None`: nothing is remembered of its end.
+    /// Returns the fence issued when the lease ended, if recorded.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn end_of(&mut self, cluster: ClusterId, lease: LeaseId) -> Result<Option<Fence>, Self::Error>;
 
-    /// Forgets the ends that need not be remembered any more at this time, in Unix milliseconds.
+    /// Evicts ended leases that are past retention at `now_unix_ms`.
     ///
     /// # Errors
-    /// The store's own.
-    fn forget_ends(&mut self, now_unix_ms: u64) -> Result<(), Self::Error>;
+    /// Fails if the store fails.
+    fn evict_lease_ends(&mut self, now_unix_ms: u64) -> Result<(), Self::Error>;
 }
 
-/// That a lease is over which no mark of its own can refuse.
+/// A tombstone for an ended lease that the high-water marks cannot reject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct End {
-    /// The fence that the end took: greater than the lease's own.
+pub(crate) struct LeaseTombstone {
+    /// The fence issued when the lease ended, which exceeds the lease's own.
     pub(crate) fence: Fence,
-    /// Until when it is worth knowing, in Unix milliseconds: until then its last grant has run out.
+    /// End of retention, in Unix milliseconds. The lease's last grant has expired by then.
     pub(crate) until_unix_ms: u64,
 }
 
-/// What a store holds against a grant: for each of its scopes the greatest marks that overlap it.
+/// The stored fencing state against which a grant is checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
-    /// The cluster's present life.
-    pub life: Life,
-    /// Of each entry of the grant.
-    pub entries: Vec<SeenEntry>,
-    /// The fence that the end of the grant's own lease took, where it is remembered apart from the marks.
+pub struct FenceState {
+    /// The cluster's latest known incarnation.
+    pub life: KnownIncarnation,
+    /// One entry per scope of the grant.
+    pub entries: Vec<ScopeMarks>,
+    /// The fence issued when the grant's lease ended, if recorded separately from the high-water marks.
     pub end: Option<Fence>,
 }
 
 #[cfg(any(feature = "postgres", feature = "sqlx"))]
-impl Seen {
-    /// What a store holds that knows of nothing newer.
+impl FenceState {
+    /// Returns the state of a store that has seen nothing newer than `grant`.
     pub(crate) fn nothing_newer_than(grant: &GrantClaims) -> Self {
-        let entry = |entry: &GrantScope| SeenEntry {
+        let entry = |entry: &GrantScope| ScopeMarks {
             scope: entry.s.clone(),
             mode: entry.m,
             marks: ModeMarks::of(entry.m, grant.fence),
         };
-        Self { life: Life::of(grant), entries: grant.scopes.iter().map(entry).collect(), end: None }
+        Self {
+            life: KnownIncarnation::of(grant),
+            entries: grant.scopes.iter().map(entry).collect(),
+            end: None,
+        }
     }
 }
 
-/// The greatest marks that overlap one entry of a grant.
+/// The greatest high-water marks that overlap one entry of a grant.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeenEntry {
+pub struct ScopeMarks {
     /// The entry's scope.
     pub scope: Scope,
     /// The entry's mode.
     pub mode: Mode,
-    /// The marks.
+    /// The greatest overlapping mark for each mode.
     pub marks: ModeMarks,
 }
 
-/// Raises the marks of all scopes of a grant, and reads what overlaps them.
+/// Raises the high-water marks for all scopes of a grant, then reads the overlapping marks.
 ///
-/// A grant's own mark never exceeds its fence, and only greater marks count: so it makes no difference to the
-/// grant itself that it is raised before it is compared, while for all others it is then seen whatever becomes
-/// of the request.
-pub(crate) fn see<M: Marks + ?Sized>(marks: &mut M, grant: &GrantClaims) -> Result<Seen, M::Error> {
+/// Raising first cannot reject the grant itself, since only greater marks do. It ensures that the grant
+/// fences off older ones even if this request fails.
+pub(crate) fn observe_grant<M: HighWaterMarks + ?Sized>(
+    marks: &mut M,
+    grant: &GrantClaims,
+) -> Result<FenceState, M::Error> {
     let realm = Realm { cluster: grant.iss, tenant: grant.tenant.clone() };
-    let life = enter_life(marks, grant)?;
+    let life = advance_incarnation(marks, grant)?;
     for GrantScope { s, m, .. } in &grant.scopes {
         marks.raise(&realm, s, &ModeMarks::of(*m, grant.fence))?;
     }
     let mut entries = Vec::with_capacity(grant.scopes.len());
     for GrantScope { s, m, .. } in &grant.scopes {
-        entries.push(SeenEntry { scope: s.clone(), mode: *m, marks: overlapping(marks, &realm, s)? });
+        entries.push(ScopeMarks { scope: s.clone(), mode: *m, marks: overlapping(marks, &realm, s)? });
     }
-    Ok(Seen { life, entries, end: end_of(marks, grant)? })
+    Ok(FenceState { life, entries, end: end_of(marks, grant)? })
 }
 
-/// The end of an exclusive lease is in the marks: only for others it is looked up by the lease's id.
-fn end_of<M: Marks + ?Sized>(marks: &mut M, grant: &GrantClaims) -> Result<Option<Fence>, M::Error> {
+/// Looks up the end of a lease by ID. Unnecessary with an exclusive scope, whose high-water mark records the
+/// end.
+fn end_of<M: HighWaterMarks + ?Sized>(marks: &mut M, grant: &GrantClaims) -> Result<Option<Fence>, M::Error> {
     if grant.scopes.iter().any(|entry| entry.m == Mode::Exclusive) {
         return Ok(None);
     }
     marks.end_of(grant.iss, grant.lease)
 }
 
-/// The life that counts after this grant was seen: a later one replaces an earlier one, never the reverse.
-fn enter_life<M: Marks + ?Sized>(marks: &mut M, grant: &GrantClaims) -> Result<Life, M::Error> {
-    match marks.life(grant.iss)? {
+/// Advances to the grant's incarnation if it is newer, and returns the latest incarnation.
+fn advance_incarnation<M: HighWaterMarks + ?Sized>(
+    marks: &mut M,
+    grant: &GrantClaims,
+) -> Result<KnownIncarnation, M::Error> {
+    match marks.latest_incarnation(grant.iss)? {
         Some(life) if life.incarnation == grant.inc || life.witness > grant.fence => Ok(life),
         Some(_) | None => {
-            let life = Life::of(grant);
-            marks.set_life(grant.iss, &life)?;
+            let life = KnownIncarnation::of(grant);
+            marks.set_incarnation(grant.iss, &life)?;
             Ok(life)
         }
     }
 }
 
-/// At the scope, at every `/**` above it, and, for a `/**` scope, at its resource and all below it.
-fn overlapping<M: Marks + ?Sized>(
+/// Returns the greatest marks at the scope, at every enclosing `/**` scope and, for a subtree, at its root
+/// and descendants.
+fn overlapping<M: HighWaterMarks + ?Sized>(
     marks: &mut M,
     realm: &Realm,
     scope: &Scope,
@@ -267,14 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn each_mark_is_raised_by_itself_and_none_goes_down() {
+    fn marks_rise_independently_and_never_decrease() {
         let mut marks = ModeMarks { exclusive: fence(5), shared: fence(7), optimistic: None };
         marks.raise(&ModeMarks { exclusive: fence(6), shared: fence(3), optimistic: fence(1) });
         assert_eq!((marks.exclusive, marks.shared, marks.optimistic), (fence(6), fence(7), fence(1)));
     }
 
     #[test]
-    fn only_incompatible_modes_count_against_a_mode() {
+    fn only_conflicting_modes_are_compared() {
         let marks = ModeMarks { exclusive: fence(1), shared: fence(2), optimistic: fence(3) };
         let against = |mode| marks.greatest_against(mode).unwrap();
         assert_eq!(against(Mode::Exclusive), (Fence::new(3).unwrap(), Mode::Optimistic));

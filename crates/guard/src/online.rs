@@ -1,72 +1,74 @@
-//! Asking the cluster itself about a grant, for writes where the seconds are too many for which the grant of a lease that
-//! was revoked still reads as good.
+//! Online grant verification, for writes that cannot tolerate the window in which a revoked lease's grant
+//! still passes offline checks.
 //!
-//! It costs a request to the cluster for each write, and refuses nothing that the guard would not refuse a little later. A
-//! service that follows the fences stream ([`Guard::learn`]) hardly needs it.
+//! This costs one cluster request per write, and only rejects grants that the guard would soon reject anyway.
+//! A service that follows the fence stream ([`Guard::learn`]) rarely needs it.
 use crate::{attempt::Attempt, guard::Guard, keys::FetchError};
 use ringfence_protocol::{ErrorCode, Problem, body::Verify};
 use std::pin::Pin;
 
-/// An answer under way.
-pub type Asking<'a> = Pin<Box<dyn Future<Output = Result<(), Doubt>> + Send + 'a>>;
+/// A future that resolves to the result of online verification.
+pub type VerifyFuture<'a> = Pin<Box<dyn Future<Output = Result<(), VerifyError>> + Send + 'a>>;
 
-/// The cluster: `POST /v1/verify` of any node, with a token of the role `target`. Any `Fn(Verify) -> Future` is one.
+/// A client for `POST /v1/verify` on any node, using a token with the `target` role. Implemented for
+/// `Fn(Verify) -> Future` closures.
 pub trait Cluster: Send + Sync {
-    /// Asks. Must end in bounded time: the request waits for it.
-    fn ask(&self, question: Verify) -> Asking<'_>;
+    /// Sends a verification request. Implementations must time out, because the write waits for the result.
+    fn ask(&self, question: Verify) -> VerifyFuture<'_>;
 }
 
 impl<F, Answering> Cluster for F
 where
     F: Fn(Verify) -> Answering + Send + Sync,
-    Answering: Future<Output = Result<(), Doubt>> + Send + 'static,
+    Answering: Future<Output = Result<(), VerifyError>> + Send + 'static,
 {
-    fn ask(&self, question: Verify) -> Asking<'_> {
+    fn ask(&self, question: Verify) -> VerifyFuture<'_> {
         Box::pin(self(question))
     }
 }
 
-/// Why the cluster did not say yes.
+/// An error from online verification.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Doubt {
-    /// It said no.
-    #[error("the cluster refused it: {0}")]
+pub enum VerifyError {
+    /// The cluster rejected the grant.
+    #[error("the cluster rejected the grant: {0}")]
     Refused(#[source] Box<Problem>),
-    /// It said nothing: it is down, has no leader, or could not be reached.
-    #[error("the cluster did not answer")]
+    /// The cluster is down, unreachable or without a leader.
+    #[error("the cluster did not respond to the verification request")]
     Down(#[source] FetchError),
 }
 
-/// What a write is to do while the cluster does not answer.
+/// The policy for writes while the cluster is unavailable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum WhenDown {
-    /// It goes on offline: signature, marks and expiry decide, as without this.
+pub enum OutagePolicy {
+    /// Falls back to the offline signature, fence and expiry checks.
     GoOn,
-    /// It waits: `503 no_leader`, and the same request may be sent again.
+    /// Rejects the write with `503 no_leader`. The request can be retried.
     Refuse,
 }
 
 impl Guard {
-    /// Asks the cluster about the grant of an attempt, whose text is `token`.
+    /// Verifies an attempt's grant with the cluster. `token` is the encoded grant.
     ///
-    /// What it says is judged in its place of the order, by [`Guard::admit`] and [`Guard::claim`]: whoever repeats what was
-    /// done gets its answer, whatever has become of the lease since.
+    /// The result is attached to the attempt and enforced by [`Guard::admit`] or [`Guard::claim`] after the
+    /// idempotency check. A retry of a completed operation therefore receives its response even if the lease
+    /// has ended.
     pub async fn ask(
         &self,
         cluster: &dyn Cluster,
-        when_down: WhenDown,
+        when_down: OutagePolicy,
         token: &str,
         mut attempt: Attempt,
     ) -> Attempt {
         let request = attempt.command.request().clone();
         let question = Verify { grant: token.to_owned(), resource: request.resource, action: request.action };
         attempt.doubt = match (cluster.ask(question).await, when_down) {
-            (Ok(()), _) | (Err(Doubt::Down(_)), WhenDown::GoOn) => None,
-            (Err(Doubt::Refused(problem)), _) => Some(problem),
-            (Err(Doubt::Down(_)), WhenDown::Refuse) => {
-                let detail = "the cluster could not be asked whether the lease is still held";
+            (Ok(()), _) | (Err(VerifyError::Down(_)), OutagePolicy::GoOn) => None,
+            (Err(VerifyError::Refused(problem)), _) => Some(problem),
+            (Err(VerifyError::Down(_)), OutagePolicy::Refuse) => {
+                let detail = "cannot verify the lease because the cluster is unavailable; retry the request";
                 Some(Box::new(Problem::new(ErrorCode::NoLeader, detail)))
             }
         };

@@ -1,7 +1,7 @@
-//! What is to leave the service because of a write: kept in the transaction of the write, sent after it.
+//! A transactional outbox: messages are stored with a write and sent after it commits.
 //!
-//! A letter that was committed is sent at least once, and always under the same key, so that a receiver that knows the
-//! key takes it once. One whose write was taken back was never there.
+//! A committed message is delivered at least once, always with the same key, so that the receiver can
+//! deduplicate it. Rolling back the write discards its messages.
 use crate::{
     error::GuardError,
     guard::Guard,
@@ -11,60 +11,62 @@ use crate::{
 };
 use ringfence_protocol::{ErrorCode, Principal, Problem};
 
-/// Something to be sent.
+/// An outbox message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Letter {
-    /// What the receiver should know it by: the same however often it is sent.
+pub struct OutboxMessage {
+    /// The deduplication key, identical on every delivery.
     pub key: String,
-    /// For whom: a name of the service's own.
+    /// A topic defined by the service.
     pub topic: String,
-    /// What it says.
+    /// The payload.
     pub body: String,
-    /// The operation that it goes out for; none: a receipt, which is about one.
+    /// The operation that posted the message, or `None` for a receipt.
     pub sender: Option<Sender>,
 }
 
-/// The operation whose write posted a letter.
+/// The operation that posted an outbox message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sender {
-    /// Whose operation it is.
+    /// The principal that owns the operation.
     pub principal: Principal,
-    /// Its key.
+    /// The operation's idempotency key.
     pub key: Box<str>,
 }
 
-/// The topic of signed receipts. [`receipt_for_cluster`](crate::receipt_for_cluster) makes of each what `POST /v1/audit` takes.
+/// The topic for signed receipts. Convert them for `POST /v1/audit` with
+/// [`receipt_for_cluster`](crate::receipt_for_cluster).
 pub const RECEIPTS: &str = "ringfence/receipts";
 
-/// A letter that waits, and its place in the order of commits to the outbox.
+/// A pending outbox message and its sequence number.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Waiting {
-    /// Its number.
+pub struct PendingMessage {
+    /// The sequence number.
     pub number: u64,
-    /// The letter.
-    pub letter: Letter,
+    /// The message.
+    pub letter: OutboxMessage,
 }
 
 impl Guard {
-    /// The letters of a topic that wait, the oldest first, of this guard's cluster and tenant. To be sent, and then reported by [`Guard::sent`].
+    /// Returns a topic's pending messages for this cluster and tenant, oldest first. Acknowledge delivery
+    /// with [`Guard::sent`].
     ///
     /// # Errors
-    /// [`GuardError`] of the store.
+    /// Returns [`GuardError`] if the store fails.
     pub async fn outbox<S: Transaction>(
         &self,
         mut transaction: S,
         topic: &str,
         limit: u32,
-    ) -> Result<Vec<Waiting>, GuardError<S::Error>> {
+    ) -> Result<Vec<PendingMessage>, GuardError<S::Error>> {
         let waiting = transaction.waiting(self.realm(), topic, limit).await?;
         transaction.commit().await?;
         Ok(waiting)
     }
 
-    /// Takes letters out that were sent. One that is not reported is sent again.
+    /// Removes delivered messages from the outbox. Unacknowledged messages are delivered again.
     ///
     /// # Errors
-    /// [`GuardError`] of the store: they will be sent again.
+    /// Returns [`GuardError`] if the store fails. The messages remain pending.
     pub async fn sent<S: Transaction>(
         &self,
         mut transaction: S,
@@ -76,15 +78,17 @@ impl Guard {
         transaction.commit().await
     }
 
-    /// Takes one letter out that its receiver knows by an id of its own. The operation that posted it is known by that id from
-    /// then on, and a receipt of the stage `sent` says so.
+    /// Removes a delivered message and records the ID that its receiver assigned.
+    ///
+    /// `reference` is stored on the operation that posted the message, and in a receipt with stage `sent`.
     ///
     /// # Errors
-    /// `not_found` where the store has no such operation; [`GuardError`] of the store. Either way it will be sent again.
+    /// Returns `not_found` if the operation is not in the store, or [`GuardError`] if the store fails. In
+    /// both cases the message remains pending.
     pub async fn sent_as<S: Transaction>(
         &self,
         mut transaction: S,
-        waiting: &Waiting,
+        waiting: &PendingMessage,
         reference: &str,
     ) -> Result<(), GuardError<S::Error>> {
         let sender = waiting.letter.sender.clone();
@@ -95,12 +99,15 @@ impl Guard {
             None => None,
         };
         let Some(record) = record else {
-            let detail = format!("the operation of the letter {} is not in this store", waiting.letter.key);
+            let detail = format!(
+                "the operation that posted outbox message {} is not in this store",
+                waiting.letter.key
+            );
             return Err(Problem::new(ErrorCode::NotFound, detail).into());
         };
         transaction.refer(&record.id, reference).await?;
         transaction.forget_letter(waiting.number).await?;
         let receipt = Receipt::of_record(&record, Stage::Sent, self.now_unix_ms());
-        self.commit(transaction, &receipt.changing(&[], Some(reference))).await
+        self.commit(transaction, &receipt.with_changes(&[], Some(reference))).await
     }
 }

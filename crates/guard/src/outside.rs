@@ -1,15 +1,15 @@
-//! Effects outside of the store: a payment, a mail, a deployment.
+//! External effects, such as payments, emails and deployments.
 //!
-//! Nothing can commit them together with a record. So the operation is claimed durably first, then done, then recorded:
+//! An external effect cannot commit atomically with its operation record, so it takes three steps:
 //!
-//! 1. [`Guard::claim`] judges the attempt as for a write, and commits that it has begun, by whom and until when;
-//! 2. the service does it, and sends [`Claim::stable_key`] along, which is the same on every attempt;
-//! 3. [`Guard::settle`] records what became of it.
+//! 1. [`Guard::claim`] runs the admission checks and durably records the holder and deadline.
+//! 2. The service performs the effect, passing [`Claim::stable_key`] as the provider's idempotency key.
+//! 3. [`Guard::settle`] records the outcome.
 //!
-//! Whoever repeats the request meanwhile is told that it is under way. A process that dies between 1 and 3 leaves an
-//! operation that is `unknown` once its time is over. It is never begun again for that alone: a service that can look up
-//! what became of it says so ([`Outside::with_lookup`]) and is asked to; else a person resolves it
-//! ([`Guard::resolve`]). Until then no other write to the resource passes, since a late call may still be under way.
+//! Until then, retries fail with `operation_in_progress`. If the process crashes between steps 1 and 3, the
+//! operation becomes `unknown` at its deadline and is never re-executed automatically. Either the service
+//! looks up the outcome ([`Outside::with_lookup`]) or a person resolves it ([`Guard::resolve`]). Other writes
+//! to the resource are rejected in the meantime, because the call may still be in flight.
 use crate::{
     answer::{Answer, Done, Outcome},
     attempt::Attempt,
@@ -25,21 +25,21 @@ use crate::{
 use ringfence_protocol::{ErrorCode, OperationState, Problem};
 use sha2::{Digest, Sha256};
 
-/// How an effect outside of the store is done.
+/// Options for an external effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Outside {
+pub struct ExternalEffect {
     deadline_ms: u64,
     lookup: bool,
 }
 
-impl Outside {
-    /// An effect that takes this long at most. Whoever does it must give up by then.
+impl ExternalEffect {
+    /// Creates options with a time limit in milliseconds. The service must abandon the call by that deadline.
     #[must_use]
     pub const fn within_ms(deadline_ms: u64) -> Self {
         Self { deadline_ms, lookup: false }
     }
 
-    /// The service can find out what became of an unknown one, and is asked to by [`Claimed::InDoubt`].
+    /// Declares that the service can look up an unknown outcome, which [`Claimed::InDoubt`] asks it to do.
     #[must_use]
     pub const fn with_lookup(mut self) -> Self {
         self.lookup = true;
@@ -47,59 +47,61 @@ impl Outside {
     }
 }
 
-/// What a claim came to.
+/// The result of claiming an operation.
 #[derive(Debug)]
-#[must_use = "a claim that is not settled is unknown for ever"]
+#[must_use = "the outcome stays unknown unless the claim is settled"]
 pub enum Claimed {
-    /// Nobody has begun it before: do it.
+    /// This is the first claim. Perform the effect.
     Begun(Claim),
-    /// An earlier attempt may have done it, or may still: find out. Do it only if it did not happen and never will.
+    /// An earlier attempt has an unknown outcome. Look it up, and perform the effect only if that attempt did
+    /// not and cannot take effect.
     InDoubt(Claim),
-    /// It was done before, and this is what came of it.
+    /// No effect is needed: return this stored or preview result.
     Done(Done),
 }
 
-/// An operation that was claimed, durably, and is to be settled.
+/// A durably claimed operation that must be settled.
 #[derive(Debug, Clone)]
 pub struct Claim {
     record: Record,
     attempt: Attempt,
 }
 
-/// What became of an effect outside of the store.
+/// The outcome of an external effect.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Ended {
-    /// It happened.
+pub enum EffectOutcome {
+    /// The effect succeeded.
     Done(Answer),
-    /// It was refused for good: whoever repeats the request gets the same refusal.
+    /// The effect was rejected permanently. Retries receive the same rejection.
     Refused(Problem),
-    /// It did not happen and will not: the key is free, and the same request may be sent again.
+    /// The effect did not and will not happen. The idempotency key is released, so the request can be
+    /// retried.
     NoEffect(Problem),
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
 }
 
 impl Claim {
-    /// What others should know the operation by: the same on every attempt, and nobody else's. To be sent as the
-    /// provider's own idempotency key.
+    /// Returns the idempotency key to send to the provider. It is unique to the operation and stable across
+    /// attempts.
     #[must_use]
     pub fn stable_key(&self) -> String {
         stable_key(&self.record.id)
     }
 
-    /// How often the operation was begun, this time included.
+    /// Returns the number of times the operation has been claimed, including this claim.
     #[must_use]
     pub const fn begun(&self) -> u32 {
         self.record.begun
     }
 
-    /// Notes what others know the operation by: a provider's own id.
+    /// Records the provider's ID for the operation.
     pub fn refer_to(&mut self, reference: &str) {
         self.record.reference = Some(reference.into());
     }
 }
 
-/// A hash over all that makes a key somebody's own. Parts are told apart by their lengths.
+/// Hashes the cluster, tenant, principal and key. Length prefixes keep the parts unambiguous.
 pub(crate) fn stable_key(id: &RecordId) -> String {
     let RecordId { realm, principal, key } = id;
     let mut hash = Sha256::new_with_prefix(b"ringfence/stable-key/1\n");
@@ -115,19 +117,20 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 }
 
 impl Guard {
-    /// Judges an attempt whose effect is outside of the store, and commits that it has begun.
+    /// Checks an attempt at an external effect and commits the claim.
     ///
-    /// The transaction must be one of its own, and no savepoint of another: once this returns, the claim has to outlive whatever comes.
+    /// The transaction must be top-level, not a savepoint, because the claim must be durable when this
+    /// returns.
     ///
     /// # Errors
-    /// As [`Guard::admit`]; with any of them nothing has begun.
+    /// See [`Guard::admit`]. On any error, do not perform the effect.
     pub async fn claim<S: Transaction>(
         &self,
         mut transaction: S,
         attempt: &Attempt,
-        outside: Outside,
+        outside: ExternalEffect,
     ) -> Result<Claimed, GuardError<S::Error>> {
-        let Outside { deadline_ms, lookup } = outside;
+        let ExternalEffect { deadline_ms, lookup } = outside;
         if deadline_ms == 0 {
             return Err(Problem::invalid_field(
                 "deadline_ms",
@@ -136,53 +139,56 @@ impl Guard {
             .into());
         }
         let effect = Effect::Outside { deadline_ms, lookup };
-        let verdict = self.judged(&mut transaction, attempt, effect).await?;
+        let verdict = self.check_attempt(&mut transaction, attempt, effect).await?;
         if let (Verdict::Permitted { .. }, Some(doubt)) = (&verdict, &attempt.doubt) {
-            // Dropped as a whole: there may be a record of an earlier attempt that nobody knows the outcome of.
+            // Roll back rather than release the key, which may belong to an earlier attempt with an unknown
+            // outcome.
             return Err(doubt.clone().into());
         }
         match verdict {
             Verdict::Refused(reason) => self.refuse(transaction, attempt, reason).await.map(Claimed::Done),
             Verdict::Permitted { .. } | Verdict::Done(_) if attempt.preview => {
-                preview::told(attempt, None, None).map(Claimed::Done)
+                preview::build_result(attempt, None, None).map(Claimed::Done)
             }
             Verdict::Permitted { record, .. } => {
                 let is_first = record.begun == 1;
                 let before = if is_first { None } else { Some(OperationState::Unknown) };
                 let receipt = Receipt::of(attempt, Stage::Accepted, self.now_unix_ms());
-                self.commit(transaction, &receipt.going(before, OperationState::Running)).await?;
+                self.commit(transaction, &receipt.with_transition(before, OperationState::Running)).await?;
                 let claim = Claim { record: *record, attempt: attempt.clone() };
                 Ok(if is_first { Claimed::Begun(claim) } else { Claimed::InDoubt(claim) })
             }
             Verdict::Done(done) => {
-                let receipt = Receipt::of(attempt, Stage::Replayed, self.now_unix_ms()).told(&done);
+                let receipt = Receipt::of(attempt, Stage::Replayed, self.now_unix_ms()).with_result(&done);
                 self.commit(transaction, &receipt).await?;
                 Ok(Claimed::Done(done))
             }
         }
     }
 
-    /// Records what became of a claimed operation. May come late: who did it knows.
+    /// Records the outcome of a claimed operation. May be called after the deadline.
     ///
     /// # Errors
-    /// [`Reason::Superseded`] where somebody else has begun it anew since, or resolved it: nothing was changed.
-    /// [`Reason::OutcomeUnknown`] for [`Ended::Unknown`], and the problem of [`Ended::NoEffect`]: what the caller is to
-    /// be told. [`GuardError::Busy`] and [`GuardError::Store`] where the store failed: settle it again.
+    /// - [`Reason::Superseded`] if the operation has since been claimed again or resolved. Nothing is
+    ///   changed.
+    /// - [`Reason::OutcomeUnknown`] for [`EffectOutcome::Unknown`], or the problem in [`EffectOutcome::NoEffect`]. Return
+    ///   these to the client.
+    /// - [`GuardError::Busy`] or [`GuardError::Store`] if the store fails. Settle the claim again.
     pub async fn settle<S: Transaction>(
         &self,
         transaction: S,
         claim: Claim,
-        ended: Ended,
+        ended: EffectOutcome,
     ) -> Result<Done, GuardError<S::Error>> {
         let resource = claim.record.request.resource.clone();
         let Claim { record, attempt } = claim;
         self.end(transaction, record, ended, Some(&attempt)).await.map_err(|error| error.about(&resource))
     }
 
-    /// The operations that are `unknown`, those that have been so for longest first: to be looked up, and then resolved.
+    /// Lists `unknown` operations that await resolution, earliest deadline first.
     ///
     /// # Errors
-    /// [`GuardError`] of the store.
+    /// Returns [`GuardError`] if the store fails.
     pub async fn unknown<S: Transaction>(
         &self,
         mut transaction: S,
@@ -193,31 +199,37 @@ impl Guard {
         Ok(found)
     }
 
-    /// Records what a person found out about an operation that was left `unknown`, and on what evidence.
+    /// Records the manually determined outcome of an `unknown` operation, with the evidence for it.
     ///
     /// # Errors
-    /// `not_found` where there is no such operation; `invalid_field` without evidence; [`Reason::Superseded`] where it is
-    /// over, or under way; [`Reason::OperationInProgress`] for [`Ended::NoEffect`] before its time is over.
+    /// - `not_found` if the operation does not exist.
+    /// - `invalid_field` if `evidence` is empty.
+    /// - [`Reason::Superseded`] if the operation has ended or is still running.
+    /// - [`Reason::OperationInProgress`] for [`EffectOutcome::NoEffect`] before the deadline.
     pub async fn resolve<S: Transaction>(
         &self,
         mut transaction: S,
         id: &RecordId,
-        ended: Ended,
+        ended: EffectOutcome,
         evidence: &str,
     ) -> Result<Done, GuardError<S::Error>> {
         if evidence.trim().is_empty() {
-            return Err(Problem::invalid_field("evidence", "say how it is known what became of it").into());
+            return Err(Problem::invalid_field(
+                "evidence",
+                "must not be empty; describe how the outcome was determined",
+            )
+            .into());
         }
         let Some(mut record) = transaction.record(id).await? else {
-            let detail = "there is no operation under this key";
+            let detail = "no operation exists for this principal and idempotency key";
             return Err(Problem::new(ErrorCode::NotFound, detail).into());
         };
         let now_unix_ms = self.now_unix_ms();
         if record.state_at(now_unix_ms) != OperationState::Unknown {
             return Err(Refusal::from(Reason::Superseded).into());
         }
-        // Of a call that is still on its way there is nothing to be found yet.
-        let left_ms = record.left_ms(now_unix_ms).filter(|_| matches!(ended, Ended::NoEffect(_)));
+        // Before the deadline the call may still be in flight, so finding no effect proves nothing.
+        let left_ms = record.left_ms(now_unix_ms).filter(|_| matches!(ended, EffectOutcome::NoEffect(_)));
         if left_ms.is_some() {
             return Err(Refusal::from(Reason::OperationInProgress { left_ms }).into());
         }
@@ -229,15 +241,15 @@ impl Guard {
         &self,
         mut transaction: S,
         mut record: Record,
-        ended: Ended,
+        ended: EffectOutcome,
         attempt: Option<&Attempt>,
     ) -> Result<Done, GuardError<S::Error>> {
         let limit = self.keeping().max_answer_bytes;
         let before = Some(record.state_at(self.now_unix_ms()));
         let (state, answer) = match ended {
-            Ended::Done(answer) => (OperationState::Succeeded, answer),
-            Ended::Refused(problem) => (OperationState::Failed, Answer::from(&problem)),
-            Ended::NoEffect(problem) => {
+            EffectOutcome::Done(answer) => (OperationState::Succeeded, answer),
+            EffectOutcome::Refused(problem) => (OperationState::Failed, Answer::from(&problem)),
+            EffectOutcome::NoEffect(problem) => {
                 if !transaction.free(&record).await? {
                     return Err(Refusal::from(Reason::Superseded).into());
                 }
@@ -245,12 +257,13 @@ impl Guard {
                 self.commit(transaction, &receipt).await?;
                 return Err(problem.into());
             }
-            Ended::Unknown => {
+            EffectOutcome::Unknown => {
                 record.state = OperationState::Unknown;
                 if transaction.settle(&record).await? {
                     let receipt = self.receipt(&record, attempt, Stage::Accepted);
                     let receipt = receipt.refused(ErrorCode::OutcomeUnknown);
-                    self.commit(transaction, &receipt.going(before, OperationState::Unknown)).await?;
+                    self.commit(transaction, &receipt.with_transition(before, OperationState::Unknown))
+                        .await?;
                 }
                 return Err(Refusal::from(Reason::OutcomeUnknown).into());
             }
@@ -260,12 +273,15 @@ impl Guard {
             return Err(Refusal::from(Reason::Superseded).into());
         }
         let done = Done { outcome: Outcome::Created, state, answer };
-        let receipt = self.receipt(&record, attempt, Stage::Completed).told(&done).going(before, state);
-        self.commit(transaction, &receipt.changing(&[], record.reference.as_deref())).await?;
+        let receipt = self
+            .receipt(&record, attempt, Stage::Completed)
+            .with_result(&done)
+            .with_transition(before, state);
+        self.commit(transaction, &receipt.with_changes(&[], record.reference.as_deref())).await?;
         Ok(done)
     }
 
-    /// Of an attempt, or of what is left of one that somebody else resolves.
+    /// Builds a receipt from the attempt, or from the record alone for a manual resolution.
     fn receipt<'a>(&self, record: &'a Record, attempt: Option<&'a Attempt>, stage: Stage) -> Receipt<'a> {
         let now_unix_ms = self.now_unix_ms();
         attempt.map_or_else(

@@ -1,7 +1,7 @@
-//! `If-Match` and `If-None-Match` (RFC 9110 §13), as a write and as a read understand them.
+//! Evaluation of `If-Match` and `If-None-Match` (RFC 9110 §13) for reads and writes.
 //!
-//! Both headers together come to one thing that a write expects, [`Expected`], so that it can be the predicate
-//! of the write's own statement: nothing is compared before and written after.
+//! For a write, both headers reduce to one [`Expected`] value. Using it in the statement's predicate makes
+//! the check atomic with the write.
 use crate::{
     error::GuardError,
     refusal::{Reason, Refusal},
@@ -10,7 +10,7 @@ use crate::{
 use ringfence_protocol::{ErrorCode, Problem};
 use std::fmt;
 
-/// The preconditions of one request, read.
+/// The parsed preconditions of a request.
 #[derive(Debug, Clone, Default)]
 pub struct Preconditions {
     if_match: Option<Field>,
@@ -20,7 +20,7 @@ pub struct Preconditions {
 #[derive(Debug, Clone)]
 struct Field {
     tags: Tags,
-    /// As it was sent, for the answer.
+    /// The original header value, for error responses.
     sent: String,
 }
 
@@ -30,51 +30,52 @@ enum Tags {
     List(Vec<EntityTag>),
 }
 
-/// What a write expects to find, in the form that its statement asks for.
+/// The state that a write expects, usable as a statement parameter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expected {
-    /// Nothing: it creates (`If-None-Match: *`).
+    /// The resource must not exist (`If-None-Match: *`).
     Absent,
-    /// One of these versions.
+    /// The resource must have one of these versions.
     OneOf(Versions),
 }
 
-/// The versions that a write may replace, and how it named them.
+/// The versions that a write may replace, with the original header value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Versions {
     versions: Vec<Version>,
     sent: String,
 }
 
-/// Why a write has no version to go by.
+/// The reason a write has no usable version precondition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum VersionLack {
+pub enum MissingVersion {
     /// There is no precondition.
     #[error(
         "the version is missing: read the resource and send its ETag in `If-Match`, or `If-None-Match: *` to create"
     )]
     Missing,
-    /// `If-Match: *` names no version.
-    #[error("`If-Match: *` names no version: read the resource and send its ETag")]
+    /// `If-Match: *` does not specify a version.
+    #[error("`If-Match: *` does not specify a version: read the resource and send its ETag")]
     AnyVersion,
-    /// `If-None-Match` with tags says what is not expected, and nothing else.
+    /// `If-None-Match` with entity tags only excludes versions.
     #[error(
-        "`If-None-Match` with tags names no version that is expected: send the ETag that was read in `If-Match`"
+        "`If-None-Match` with entity tags does not specify an expected version: read the resource \
+         and send its ETag in `If-Match`"
     )]
     OnlyExcluded,
 }
 
-/// What a read answers.
+/// The result of evaluating a conditional read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
-    /// The caller wants the representation.
+    /// Send the representation.
     Send,
-    /// The caller has it: 304.
+    /// The client's copy is current. Respond with 304.
     NotModified,
 }
 
-const RULE: &str = "takes `*`, or tags in quotes: \"41\"";
+const RULE: &str = "must be `*` or a list of quoted entity tags such as \"41\"";
 
 impl Field {
     fn parse(header: &'static str, value: &[u8]) -> Result<Self, Refusal> {
@@ -87,15 +88,15 @@ impl Field {
 }
 
 impl Preconditions {
-    /// Reads the headers' values; more than one line of a header is joined with commas first.
+    /// Parses the header values. Join repeated header lines with commas first.
     ///
     /// # Errors
-    /// [`Reason::InvalidPrecondition`] where one is neither `*` nor a list of tags.
+    /// Returns [`Reason::InvalidPrecondition`] if a value is neither `*` nor a list of entity tags.
     pub fn parse(if_match: Option<&[u8]>, if_none_match: Option<&[u8]>) -> Result<Self, Refusal> {
         Self::parse_as("If-Match", if_match, if_none_match)
     }
 
-    /// The same where another header stands in for `If-Match`.
+    /// Parses the header values, naming `header` instead of `If-Match` in errors.
     pub(crate) fn parse_as(
         header: &'static str,
         if_match: Option<&[u8]>,
@@ -105,16 +106,16 @@ impl Preconditions {
         Ok(Self { if_match: read(header, if_match)?, if_none_match: read("If-None-Match", if_none_match)? })
     }
 
-    /// What a write under these expects. Weak tags match nothing (§13.1.1).
+    /// Returns the state that a write expects. Weak tags never match (RFC 9110 §13.1.1).
     ///
     /// # Errors
-    /// [`VersionLack`] where they don't say which version, or that there is none.
-    pub fn for_write(&self) -> Result<Expected, VersionLack> {
+    /// Returns [`MissingVersion`] unless the headers specify a version or require the resource to be absent.
+    pub fn for_write(&self) -> Result<Expected, MissingVersion> {
         match (&self.if_match, &self.if_none_match) {
-            (None, None) => Err(VersionLack::Missing),
-            (Some(Field { tags: Tags::Any, .. }), _) => Err(VersionLack::AnyVersion),
+            (None, None) => Err(MissingVersion::Missing),
+            (Some(Field { tags: Tags::Any, .. }), _) => Err(MissingVersion::AnyVersion),
             (None, Some(Field { tags: Tags::Any, .. })) => Ok(Expected::Absent),
-            (None, Some(Field { tags: Tags::List(_), .. })) => Err(VersionLack::OnlyExcluded),
+            (None, Some(Field { tags: Tags::List(_), .. })) => Err(MissingVersion::OnlyExcluded),
             (Some(Field { tags: Tags::List(wanted), sent }), excluded) => {
                 let versions = wanted
                     .iter()
@@ -127,10 +128,10 @@ impl Preconditions {
         }
     }
 
-    /// What a read of something at this version answers (§13.2.2).
+    /// Evaluates a conditional read against the current version (RFC 9110 §13.2.2).
     ///
     /// # Errors
-    /// [`Reason::StaleVersion`] where `If-Match` does not hold.
+    /// Returns [`Reason::StaleVersion`] if `If-Match` fails.
     pub fn for_read(&self, current: Version) -> Result<Freshness, Refusal> {
         if let Some(Field { tags: Tags::List(wanted), sent }) = &self.if_match
             && !wanted.iter().any(|tag| tag.strong_version() == Some(current))
@@ -143,7 +144,7 @@ impl Preconditions {
 }
 
 impl Field {
-    /// Whether, as `If-None-Match`, it excludes this version: by weak comparison (§13.1.2).
+    /// Returns whether this `If-None-Match` value excludes `version`, by weak comparison (RFC 9110 §13.1.2).
     fn excludes(&self, version: Version) -> bool {
         match &self.tags {
             Tags::Any => true,
@@ -153,18 +154,18 @@ impl Field {
 }
 
 impl Expected {
-    /// What a preview expects that was sent without a version: nothing that is there.
+    /// Returns the placeholder for a preview without a version. It matches nothing.
     #[cfg(feature = "axum")]
     pub(crate) const fn unstated() -> Self {
         Self::OneOf(Versions { versions: Vec::new(), sent: String::new() })
     }
 
-    /// Whether it is what a preview without a version expects.
+    /// Returns whether this is the placeholder for a preview without a version.
     pub(crate) fn is_unstated(&self) -> bool {
         matches!(self, Self::OneOf(versions) if versions.sent.is_empty())
     }
 
-    /// The versions that may be replaced; none where the write creates.
+    /// Returns the versions that may be replaced. Empty if the write creates the resource.
     #[must_use]
     pub fn versions(&self) -> &[Version] {
         match self {
@@ -173,8 +174,9 @@ impl Expected {
         }
     }
 
-    /// Whether the write may go ahead on what is there. For stores whose write has no predicate of its own;
-    /// to be asked within the transaction of the write alone.
+    /// Returns whether `current` satisfies the precondition.
+    ///
+    /// Intended for stores without conditional writes. Call it only within the write's transaction.
     #[must_use]
     pub fn admits(&self, current: Option<Version>) -> bool {
         match current {
@@ -183,20 +185,18 @@ impl Expected {
         }
     }
 
-    /// The refusal of a write that found something else.
+    /// Builds the rejection for a version mismatch.
     #[must_use]
     pub fn stale(&self, current: Option<Version>) -> Refusal {
         stale(self.sent(), current)
     }
 
-    /// Why a statement that holds the version in its predicate changed nothing, given what is there.
+    /// Builds the error for a conditional statement that changed no rows, given the current version.
     #[must_use]
     pub fn unmet<E>(&self, current: Option<Version>) -> GuardError<E> {
         match (self, current) {
-            // The precondition holds; what there was to change is not there.
-            (Self::Absent, None) => {
-                Problem::new(ErrorCode::NotFound, "there is nothing to change here").into()
-            }
+            // The precondition holds, but there is no resource to update.
+            (Self::Absent, None) => Problem::new(ErrorCode::NotFound, "the resource does not exist").into(),
             (Self::Absent | Self::OneOf(_), _) => self.stale(current).into(),
         }
     }
@@ -209,7 +209,7 @@ impl Expected {
     }
 }
 
-/// As it was sent.
+/// Formats the precondition as the client sent it.
 impl fmt::Display for Expected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -224,7 +224,7 @@ fn stale(expected: Option<String>, current: Option<Version>) -> Refusal {
     Reason::StaleVersion { expected, current, changed_fields: Vec::new() }.into()
 }
 
-/// The newest version that a refused write had seen, from what it sent.
+/// Returns the greatest version among the strong tags in a header value.
 pub(crate) fn newest_of(expected: &str) -> Option<Version> {
     tag::parse_list(expected.as_bytes())?.iter().filter_map(EntityTag::strong_version).max()
 }
@@ -246,8 +246,8 @@ mod tests {
     }
 
     #[test]
-    fn a_write_goes_ahead_as_the_table_of_rfc_9110_says() {
-        // (If-Match, If-None-Match, passes at 41, passes where nothing is)
+    fn write_preconditions_follow_rfc_9110() {
+        // (If-Match, If-None-Match, passes at version 41, passes if absent)
         for (if_match, if_none_match, at_41, at_none) in [
             (r#""41""#, "", true, false),
             (r#""40""#, "", false, false),
@@ -267,19 +267,19 @@ mod tests {
     }
 
     #[test]
-    fn a_write_needs_a_version_and_is_told_why_it_has_none() {
+    fn write_without_a_version_reports_the_reason() {
         for (if_match, if_none_match, lack) in [
-            ("", "", VersionLack::Missing),
-            ("*", "", VersionLack::AnyVersion),
-            (" * ", "*", VersionLack::AnyVersion),
-            ("", r#""41""#, VersionLack::OnlyExcluded),
+            ("", "", MissingVersion::Missing),
+            ("*", "", MissingVersion::AnyVersion),
+            (" * ", "*", MissingVersion::AnyVersion),
+            ("", r#""41""#, MissingVersion::OnlyExcluded),
         ] {
             assert_eq!(read(if_match, if_none_match).for_write(), Err(lack));
         }
     }
 
     #[test]
-    fn a_read_is_answered_as_rfc_9110_says() {
+    fn read_preconditions_follow_rfc_9110() {
         for (if_match, if_none_match, answer) in [
             ("", "", Some(Freshness::Send)),
             ("*", "", Some(Freshness::Send)),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_that_is_there_and_says_nothing_is_malformed() {
+    fn rejects_empty_and_malformed_headers() {
         for bad in ["", " ", "41", "\"41", "*, \"41\""] {
             for (a, b) in [(Some(bad.as_bytes()), None), (None, Some(bad.as_bytes()))] {
                 let refusal = Preconditions::parse(a, b).unwrap_err();
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_refusal_repeats_what_was_sent_and_names_what_is_there() {
+    fn rejection_includes_expected_and_current_versions() {
         let expected = read(r#""40", W/"41""#, "").for_write().unwrap();
         assert_eq!(
             expected.stale(Some(version(42))).reason,

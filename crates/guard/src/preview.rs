@@ -1,28 +1,28 @@
-//! What a caller is told who only asks: the command as the service understood it, and what stands in its way.
+//! Preview (dry run) responses: the canonical command, and the error that the write would return, if any.
 use crate::{
     answer::{Answer, Done, Outcome},
     attempt::Attempt,
     error::GuardError,
-    precondition::{Expected, VersionLack},
+    precondition::{Expected, MissingVersion},
     refusal::{Reason, Refusal},
     tag::Version,
 };
 use ringfence_protocol::{OperationState, Problem};
 use serde_json::json;
 
-/// What would have come of the attempt, given the version that was seen and what refused it.
-pub(crate) fn told<E>(
+/// Builds the preview result from the observed version and any rejection.
+pub(crate) fn build_result<E>(
     attempt: &Attempt,
     seen: Option<Version>,
     refused: Option<GuardError<E>>,
 ) -> Result<Done, GuardError<E>> {
     let resource = &attempt.command.request().resource;
     let refused = match refused {
-        // Nobody said which version: that is what stands in the way of the write, whatever its statement found.
+        // The client sent no version, so report it as missing rather than stale.
         Some(GuardError::Refused(Refusal { reason: Reason::StaleVersion { .. }, .. }))
             if attempt.expected.as_ref().is_some_and(Expected::is_unstated) =>
         {
-            Some(Problem::from(VersionLack::Missing))
+            Some(Problem::from(MissingVersion::Missing))
         }
         Some(error @ (GuardError::Busy | GuardError::Store(_) | GuardError::Uncertain(_))) => {
             return Err(error);

@@ -1,8 +1,8 @@
-//! Receipts: one record of each decision, in the transaction in which it was made.
+//! Receipts: audit records stored in the same transaction as each decision.
 //!
-//! A receipt says who asked for what, under which grant and key, and what came of it. It never holds a command, a key or a
-//! credential: what is compared later is compared by hash. Signed with the target's own key, it can be told from what a
-//! gateway noted on the way.
+//! A receipt records the principal, request, lease and outcome. It holds only hashes of the command and
+//! idempotency key, and no credentials. The target's signature distinguishes it from records made by a
+//! gateway.
 use crate::{answer::Done, attempt::Attempt, key, outside::hex, record::Record};
 use ringfence_protocol::{
     Action, ErrorCode, Fence, Fingerprint, LeaseId, OperationId, OperationState, Principal, Reason,
@@ -13,40 +13,40 @@ use ringfence_protocol::{
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// `typ` of a signed receipt.
+/// The JWS `typ` of a signed receipt.
 pub const RECEIPT_TYPE: &str = "ringfence-receipt+jwt";
 
-/// How far an attempt got.
+/// The stage that an attempt reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Stage {
-    /// Its effect is outside of the store, and was begun.
+    /// An external effect was claimed.
     Accepted,
-    /// A letter that it posted was taken by whom it was for.
+    /// An outbox message was delivered.
     Sent,
-    /// It is done.
+    /// The operation completed.
     Completed,
-    /// It was done before.
+    /// A stored response was replayed.
     Replayed,
-    /// It was refused.
+    /// The attempt was rejected.
     Rejected,
 }
 
-/// Where a request came in, for the receipt.
+/// Request metadata for a receipt.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Trace {
-    /// The id of the request.
+    /// The request ID.
     pub request_id: Option<String>,
     /// The HTTP method.
     pub method: Option<String>,
-    /// The path.
+    /// The request path.
     pub route: Option<String>,
 }
 
-/// One record, with the names of the cluster's audit log.
+/// The record of one decision. Field names match the cluster's audit log.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-#[expect(missing_docs, reason = "the names are those of the audit log, which the API documents")]
+#[expect(missing_docs, reason = "the fields match the audit log, which the API reference documents")]
 #[non_exhaustive]
 pub struct Receipt<'a> {
     pub at: Timestamp,
@@ -73,7 +73,7 @@ pub struct Receipt<'a> {
     pub status: Option<u16>,
     pub error: Option<ErrorCode>,
     pub resulting_etag: Option<&'a str>,
-    /// What is wrong with the key.
+    /// The warning for a collision-prone idempotency key, if any.
     pub key_warning: Option<key::KeyWarning>,
 }
 
@@ -110,7 +110,7 @@ impl<'a> Receipt<'a> {
         }
     }
 
-    /// Of an operation of which nothing is left but its record.
+    /// Builds a receipt from a stored record when the attempt is no longer available.
     pub(crate) fn of_record(record: &'a Record, stage: Stage, now_unix_ms: u64) -> Self {
         let Record { id, request, holder, .. } = record;
         Self {
@@ -142,20 +142,20 @@ impl<'a> Receipt<'a> {
         }
     }
 
-    pub(crate) fn told(mut self, done: &'a Done) -> Self {
+    pub(crate) fn with_result(mut self, done: &'a Done) -> Self {
         self.to_state = Some(done.state);
         self.status = Some(done.answer.status);
         self.resulting_etag = done.answer.header("etag");
         self
     }
 
-    pub(crate) const fn going(mut self, from: Option<OperationState>, to: OperationState) -> Self {
+    pub(crate) const fn with_transition(mut self, from: Option<OperationState>, to: OperationState) -> Self {
         self.from_state = from;
         self.to_state = Some(to);
         self
     }
 
-    pub(crate) const fn changing(mut self, fields: &'a [String], reference: Option<&'a str>) -> Self {
+    pub(crate) const fn with_changes(mut self, fields: &'a [String], reference: Option<&'a str>) -> Self {
         self.changed_fields = fields;
         self.provider_reference = reference;
         self
@@ -167,9 +167,9 @@ impl<'a> Receipt<'a> {
         self
     }
 
-    /// Tells it to whoever listens in this process.
+    /// Emits the receipt as a `tracing` event.
     #[cfg(feature = "tracing")]
-    pub(crate) fn tell(&self) {
+    pub(crate) fn emit_event(&self) {
         tracing::info!(
             stage = ?self.stage,
             resource = %self.resource,
@@ -182,14 +182,14 @@ impl<'a> Receipt<'a> {
             status = self.status,
             error = self.error.map(ErrorCode::as_str),
             etag = self.resulting_etag,
-            "a guarded write was decided"
+            "guard decision"
         );
     }
 
-    /// Signs it.
+    /// Signs the receipt.
     ///
     /// # Errors
-    /// [`JwsError::BadClaims`] where it can't be written as JSON.
+    /// Returns [`JwsError::BadClaims`] if serialization fails.
     pub fn sign(&self, signer: &Signer25519) -> Result<String, JwsError> {
         signer.sign(RECEIPT_TYPE, self)
     }
@@ -199,9 +199,9 @@ fn hash_of(key: &str) -> String {
     format!("sha256:{}", hex(&Sha256::digest(key)))
 }
 
-/// What a signed receipt says, as far as the cluster takes it in.
+/// The claims of a signed receipt that the cluster accepts.
 #[derive(Deserialize)]
-struct Said {
+struct ReceiptClaims {
     stage: body::Stage,
     resource: ResourceId,
     action: Action,
@@ -223,13 +223,13 @@ struct Said {
     error: Option<String>,
 }
 
-/// A signed receipt as the cluster takes it at `POST /v1/audit`. `None`: the text is no receipt.
+/// Converts a signed receipt to the format of `POST /v1/audit`. Returns `None` if `signed` is not a receipt.
 ///
-/// The key stays here, and so does its hash: the cluster hashes keys in its own way. In its journal the receipt is found by
-/// resource, run and operation, and belongs to the operation with its fingerprint.
+/// The idempotency key and its hash are omitted, because the cluster hashes keys differently. The audit
+/// journal indexes the receipt by resource, run and operation, and links it to an operation by fingerprint.
 #[must_use]
 pub fn for_cluster(signed: &str) -> Option<AuditReceipt> {
-    let said: Said = unverified(signed)?;
+    let said: ReceiptClaims = unverified(signed)?;
     let text = |text: Option<String>| text.map(|text| Reason::shortened(&text));
     Some(AuditReceipt {
         stage: said.stage,

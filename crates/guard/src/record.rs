@@ -1,7 +1,7 @@
-//! The record of an operation: what was asked under a key, who is at it, and what came of it.
+//! Operation records: the request, holder and outcome stored for each idempotency key.
 //!
-//! A record is found by who asks and the key, and by nothing else: the same key of another principal is another
-//! operation, and nobody learns of it or is held up by it.
+//! Keys are scoped to a principal. The same key from another principal identifies a separate operation, so
+//! keys neither leak nor collide between principals.
 use crate::{
     answer::{Answer, Done, Outcome},
     attempt::Attempt,
@@ -14,77 +14,77 @@ use ringfence_protocol::{
     Fence, Fingerprint, LeaseId, OperationId, OperationState, Principal, ResourceId, RunId,
 };
 
-/// What a record is found by.
+/// The primary key of an operation record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordId {
     /// The cluster and tenant.
     pub realm: Realm,
-    /// Whose key it is: the principal behind the run, so that an agent that comes back as another run finds it.
+    /// The principal that owns the key. An agent that restarts as a new run therefore finds the same record.
     pub principal: Principal,
-    /// The key's characters.
+    /// The idempotency key.
     pub key: Box<str>,
 }
 
-/// Who is at an operation, or was.
+/// The current or most recent executor of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Holder {
     /// The run.
     pub run: RunId,
-    /// Its lease.
+    /// The run's lease.
     pub lease: LeaseId,
     /// The lease's fence.
     pub fence: Fence,
 }
 
-/// What is kept of the answer.
+/// The stored response of an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Kept {
-    /// There is none yet.
+pub enum StoredResponse {
+    /// No response exists yet.
     Nothing,
-    /// All of it.
+    /// The response is available for replay.
     Answer(Answer),
-    /// That there was one, which was larger than the store keeps.
+    /// The response exceeded the size limit and was not stored.
     TooLarge,
-    /// That there was one, which is past its retention.
+    /// The response was evicted after the retention period.
     Retired,
 }
 
-/// One operation, as a store keeps it.
+/// A stored operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// What it is found by.
+    /// The primary key.
     pub id: RecordId,
-    /// What was asked.
+    /// The command's fingerprint.
     pub fingerprint: Fingerprint,
-    /// Of which resource, and what.
+    /// The resource and action.
     pub request: Request,
-    /// The thing in the world that it is about.
+    /// The external ID used for deduplication, if any.
     pub business_key: Option<Box<str>>,
-    /// What became of it.
+    /// The stored state.
     pub state: OperationState,
-    /// Whether it did something itself, or found it done under its business key.
+    /// Whether the operation executed or reused the result of another with the same business key.
     pub outcome: Outcome,
-    /// Who is at it, or was last.
+    /// The current or most recent executor.
     pub holder: Holder,
-    /// How often it was begun; 0: the store has no record of it yet. Whoever began it before the last time has nothing more to
-    /// say.
+    /// The number of claims, or 0 if the record is not yet stored. Only the latest claim can settle the
+    /// operation.
     pub begun: u32,
-    /// Until when an effect outside of the store is given time, in Unix milliseconds: from then on nobody knows what
-    /// became of it, unless somebody says so.
+    /// The deadline of an external effect, in Unix milliseconds. After it, the outcome is unknown until
+    /// settled or resolved.
     pub deadline_unix_ms: Option<u64>,
-    /// The approved operation whose approval it used.
+    /// The ID of the operation whose approval was used.
     pub approval: Option<OperationId>,
-    /// What others know it by: a provider's own id, or the evidence of whoever resolved it.
+    /// The provider's ID for the operation, or the evidence from a manual resolution.
     pub reference: Option<Box<str>>,
-    /// The version that it made, where the answer has its `ETag`.
+    /// The resulting version, if the response had an `ETag`.
     pub made: Option<Version>,
-    /// The names of the fields that it changed, never their values, as far as the service named them: for whoever comes with an
-    /// older version.
+    /// The names of the changed fields, as declared by the service, for stale-version errors. Values are
+    /// never stored here.
     pub changed_fields: Vec<String>,
-    /// What the caller was told.
-    pub answer: Kept,
-    /// When it was over, in Unix milliseconds.
+    /// The stored response.
+    pub answer: StoredResponse,
+    /// The completion time, in Unix milliseconds.
     pub ended_unix_ms: Option<u64>,
 }
 
@@ -100,7 +100,7 @@ impl RecordId {
 }
 
 impl Record {
-    /// The record of an operation that this attempt begins.
+    /// Creates the record for an operation started by `attempt`.
     pub(crate) fn begun_by(attempt: &Attempt, deadline_unix_ms: Option<u64>) -> Self {
         let claims = attempt.grant.claims();
         Self {
@@ -117,35 +117,36 @@ impl Record {
             reference: None,
             made: None,
             changed_fields: Vec::new(),
-            answer: Kept::Nothing,
+            answer: StoredResponse::Nothing,
             ended_unix_ms: None,
         }
     }
 
-    /// The state now: an effect outside of the store that nobody has told of in time is unknown.
+    /// Returns the effective state. An external effect still running at its deadline is `unknown`.
     #[must_use]
     pub fn state_at(&self, now_unix_ms: u64) -> OperationState {
         let late = self.deadline_unix_ms.is_some_and(|deadline| now_unix_ms >= deadline);
         if self.state == OperationState::Running && late { OperationState::Unknown } else { self.state }
     }
 
-    /// For how long what began it may still be on its way, in milliseconds; `None`: no more.
+    /// Returns the milliseconds until the deadline, or `None` if there is none or it has passed.
     pub(crate) fn left_ms(&self, now_unix_ms: u64) -> Option<u64> {
         self.deadline_unix_ms?.checked_sub(now_unix_ms).filter(|left| *left > 0)
     }
 
-    /// Whether the resource may still be changed by it at any moment.
+    /// Returns whether the operation may still change the resource.
     #[must_use]
     pub const fn is_unresolved(&self) -> bool {
         !self.state.is_terminal()
     }
 
-    /// Whether it has done something itself.
+    /// Returns whether this operation itself executed successfully.
     pub(crate) fn has_had_effect(&self) -> bool {
         self.outcome == Outcome::Created && self.state == OperationState::Succeeded
     }
 
-    /// The same outcome under another key, for an operation that found its business key taken.
+    /// Copies the result into a record for an attempt with the same business key and a different idempotency
+    /// key.
     pub(crate) fn reused_by(&self, attempt: &Attempt, now_unix_ms: u64) -> Self {
         Self {
             state: self.state,
@@ -157,23 +158,26 @@ impl Record {
         }
     }
 
-    /// Whether it is the one that holds its business key: not one that only found it taken, nor one that failed.
+    /// Returns whether this operation owns its business key. Reused and failed operations do not.
     #[must_use]
     pub fn holds_business_key(&self) -> bool {
         self.outcome == Outcome::Created && self.state != OperationState::Failed
     }
 
-    /// Ends it with an answer, as far as the store keeps one of that size.
+    /// Completes the record, storing the response if its body is at most `limit` bytes.
     pub(crate) fn ended(&mut self, state: OperationState, answer: &Answer, limit: usize, now_unix_ms: u64) {
-        let kept = answer.to_keep();
+        let kept = answer.to_stored();
         self.state = state;
         self.made = answer.header("etag").filter(|_| state == OperationState::Succeeded).and_then(newest_of);
         self.ended_unix_ms = Some(now_unix_ms);
-        self.answer = if kept.body.len() > limit { Kept::TooLarge } else { Kept::Answer(kept) };
+        self.answer =
+            if kept.body.len() > limit { StoredResponse::TooLarge } else { StoredResponse::Answer(kept) };
     }
 
-    /// Whether it is what this one began. There is nothing yet of an effect inside of the store; of one outside there is, unless its key
-    /// was freed: then the next one begins to count anew, and only its deadline is another.
+    /// Returns whether this claim still owns the stored record `kept`.
+    ///
+    /// A transactional write has no stored record yet. An external effect has one unless its key was
+    /// released. The claim count then restarts, so the deadline is also compared.
     fn is_current(&self, kept: Option<&Self>) -> bool {
         let turn = |record: &Self| (record.begun, record.deadline_unix_ms);
         kept.map_or(self.deadline_unix_ms.is_none(), |kept| turn(kept) == turn(self) && kept.is_unresolved())
@@ -183,41 +187,42 @@ impl Record {
         Done { outcome, state: self.state, answer: answer.clone() }
     }
 
-    /// Whether it is on this resource.
+    /// Returns whether the operation targets this resource.
     pub(crate) fn concerns(&self, realm: &Realm, resource: &ResourceId) -> bool {
         self.id.realm == *realm && self.request.resource == *resource
     }
 }
 
-/// How many changes a refusal goes back over: whoever is further behind has to read all of it anyway.
-pub(crate) const MOST_CHANGES: u16 = 100;
+/// Maximum number of changes examined for a stale-version error. A client further behind must reread
+/// everything anyway.
+pub(crate) const MAX_CHANGES: u16 = 100;
 
-/// The records within one transaction of a store. What they read and write is isolated as the marks are.
+/// Access to operation records within a transaction, with the same isolation as the high-water marks.
 pub(crate) trait Records {
-    /// What the store itself can fail with.
+    /// The store's error type.
     type Error;
 
-    /// The record of a key.
+    /// Returns the record for an idempotency key.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn find(&mut self, id: &RecordId) -> Result<Option<Record>, Self::Error>;
 
-    /// The record that holds a business key on a resource for an action.
+    /// Returns the record that owns a business key for a resource and action.
     ///
     /// # Errors
-    /// The store's own.
-    fn holder_of(
+    /// Fails if the store fails.
+    fn find_by_business_key(
         &mut self,
         realm: &Realm,
         request: &Request,
         business_key: &str,
     ) -> Result<Option<Record>, Self::Error>;
 
-    /// One of the operations on a resource that are not over, if there is any but that of `except`.
+    /// Returns any unresolved operation on a resource other than `except`.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn unresolved_on(
         &mut self,
         realm: &Realm,
@@ -225,28 +230,29 @@ pub(crate) trait Records {
         except: &RecordId,
     ) -> Result<Option<Record>, Self::Error>;
 
-    /// Those that are unknown at this time, those of the earliest deadline first.
+    /// Lists the operations that are `unknown` at `now_unix_ms`, earliest deadline first.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn unknown_at(&mut self, realm: &Realm, now_unix_ms: u64, limit: u32)
     -> Result<Vec<Record>, Self::Error>;
 
-    /// The record that used the approval of an operation, or of the step of it that is sent with this key.
+    /// Returns the ID of the record that consumed the approval for this operation and key. Each step has its
+    /// own key.
     ///
     /// # Errors
-    /// The store's own.
-    fn user_of(
+    /// Fails if the store fails.
+    fn approval_consumer(
         &mut self,
         realm: &Realm,
         approval: OperationId,
         key: &str,
     ) -> Result<Option<RecordId>, Self::Error>;
 
-    /// What a principal has done of an operation with steps, and taken back.
+    /// Lists a principal's step and compensation records for a multi-step operation.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn steps_of(
         &mut self,
         realm: &Realm,
@@ -254,11 +260,10 @@ pub(crate) trait Records {
         operation: OperationId,
     ) -> Result<Vec<Record>, Self::Error>;
 
-    /// The fields that were changed on a resource after a version, each once and in order, as far as
-    /// [`MOST_CHANGES`] records name them.
+    /// Returns the sorted, distinct fields changed after `version`, from at most [`MAX_CHANGES`] records.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn changed_since(
         &mut self,
         realm: &Realm,
@@ -266,29 +271,29 @@ pub(crate) trait Records {
         version: Version,
     ) -> Result<Vec<String>, Self::Error>;
 
-    /// Keeps a record in place of the one of the same id.
+    /// Inserts or replaces a record.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn save(&mut self, record: &Record) -> Result<(), Self::Error>;
 
-    /// Forgets a record whose operation had no effect: its key is free again.
+    /// Deletes the record of an operation that had no effect, releasing its key.
     ///
     /// # Errors
-    /// The store's own.
-    fn forget(&mut self, id: &RecordId) -> Result<(), Self::Error>;
+    /// Fails if the store fails.
+    fn delete(&mut self, id: &RecordId) -> Result<(), Self::Error>;
 
-    /// Forgets the answers of operations that were over before then. The records themselves stay: a late key must be
-    /// known.
+    /// Evicts the responses of operations that ended before `ended_unix_ms`. The records remain, to detect
+    /// late retries.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn retire_before(&mut self, realm: &Realm, ended_unix_ms: u64) -> Result<u64, Self::Error>;
 
-    /// Keeps a record under what others know the operation by.
+    /// Sets a record's external reference.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn refer(&mut self, id: &RecordId, reference: &str) -> Result<(), Self::Error> {
         if let Some(record) = self.find(id)? {
             self.save(&Record { reference: Some(reference.into()), ..record })?;
@@ -296,10 +301,10 @@ pub(crate) trait Records {
         Ok(())
     }
 
-    /// Keeps what became of an operation, unless it was begun anew since or is over.
+    /// Stores an operation's outcome. Returns `false` if it has been claimed again or has ended.
     ///
     /// # Errors
-    /// The store's own.
+    /// Fails if the store fails.
     fn settle(&mut self, record: &Record) -> Result<bool, Self::Error> {
         let current = self.find(&record.id)?;
         let is_own = record.is_current(current.as_ref());
@@ -309,15 +314,16 @@ pub(crate) trait Records {
         Ok(is_own)
     }
 
-    /// Frees the key of an operation that had no effect, unless it was begun anew since or is over.
+    /// Releases the key of an operation that had no effect. Returns `false` if it has been claimed again or
+    /// has ended.
     ///
     /// # Errors
-    /// The store's own.
-    fn give_up(&mut self, record: &Record) -> Result<bool, Self::Error> {
+    /// Fails if the store fails.
+    fn release_key(&mut self, record: &Record) -> Result<bool, Self::Error> {
         let current = self.find(&record.id)?;
         let is_own = record.is_current(current.as_ref());
         if is_own {
-            self.forget(&record.id)?;
+            self.delete(&record.id)?;
         }
         Ok(is_own)
     }

@@ -1,7 +1,7 @@
-//! Why the guard refuses, and what the caller is told.
+//! Rejection reasons and their client-facing messages.
 use crate::{
-    approval::BOUND,
-    precondition::{Expected, VersionLack},
+    approval::BOUND_FIELDS,
+    precondition::{Expected, MissingVersion},
     tag::Version,
 };
 use ringfence_protocol::{
@@ -11,129 +11,151 @@ use ringfence_protocol::{
 };
 use std::fmt;
 
-/// One refusal: why, and of what.
+/// A rejection by the guard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// Why.
+    /// The reason for the rejection.
     pub reason: Reason,
-    /// The resource that was to be written, where the request got that far.
+    /// The target resource, if known at the time of the rejection.
     pub resource: Option<ResourceId>,
 }
 
-/// Why a request is refused, in the order in which the guard looks.
+/// The reason a request was rejected, roughly in the order of the checks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Reason {
-    /// The grant is none that this service can believe.
-    #[error("the grant is not accepted: {0}")]
+    /// The grant failed verification.
+    #[error("invalid grant: {0}")]
     Unauthenticated(Unauthenticated),
-    /// A write that lacks a grant, a version or both.
+    /// The write lacks a grant, a version or both.
     #[error("{0}")]
-    PreconditionRequired(Lack),
-    /// A precondition header that can't be read.
+    PreconditionRequired(MissingPrecondition),
+    /// A precondition header is malformed or unsupported.
     #[error("`{header}` {rule}")]
     InvalidPrecondition {
-        /// The header.
+        /// The header name.
         header: &'static str,
-        /// What it has to be.
+        /// The requirement that the header violates.
         rule: &'static str,
     },
-    /// A guarded write without an idempotency key.
-    #[error("a write needs an `Idempotency-Key`: one for the intended action, the same on each attempt")]
+    /// The write has no idempotency key.
+    #[error(
+        "the `Idempotency-Key` header is missing; generate one key per operation and reuse it on retries"
+    )]
     KeyMissing,
-    /// The idempotency key can't be read, or there are several.
-    #[error("the `Idempotency-Key` is not one key: {0}")]
+    /// The idempotency key is malformed, or the header is repeated.
+    #[error("invalid `Idempotency-Key` header: {0}")]
     KeyInvalid(KeyError),
-    /// The idempotency key is one that another action may come to have, and the service takes no such keys.
-    #[error("the `Idempotency-Key` is no identity of the intended action ({}): another one may come to have the same", .0.as_str())]
+    /// The idempotency key is prone to collisions, and strict keys are enabled.
+    #[error("the `Idempotency-Key` could collide with that of another operation ({}); use a unique key \
+         such as a UUID", .0.as_str())]
     KeyNoIdentity(KeyWarning),
-    /// The key was used for another command.
-    #[error("the key belongs to another command, whose operation is `{state}`")]
+    /// The idempotency key was used for a different command.
+    #[error(
+        "the idempotency key was already used for a different command (state `{state}`); resend the \
+         original command, or use a new key for a new operation"
+    )]
     FingerprintConflict {
-        /// What became of the operation that has the key.
+        /// The state of the operation that owns the key.
         state: OperationState,
     },
-    /// The operation, or another one on the resource, is under way.
-    #[error("an operation on this resource is under way")]
+    /// This operation, or another on the same resource, is in progress.
+    #[error("an operation on this resource is in progress; retry with the same idempotency key")]
     OperationInProgress {
-        /// For how long at most, in milliseconds.
+        /// Time until that operation's deadline, in milliseconds.
         left_ms: Option<u64>,
     },
-    /// Nobody knows what became of the operation, or of another one on the resource.
-    #[error("nobody knows yet what became of an operation on this resource")]
+    /// This operation, or another on the same resource, has an unknown outcome.
+    #[error(
+        "an operation on this resource has an unknown outcome; the resource is blocked until that \
+         operation is resolved"
+    )]
     OutcomeUnknown,
-    /// Somebody else has begun the operation anew since, or resolved it.
-    #[error("the operation was begun anew or resolved since")]
+    /// The operation has since been claimed again or resolved.
+    #[error(
+        "the operation has been claimed by another attempt or has already ended; check its current state"
+    )]
     Superseded,
-    /// It was done, and its answer was larger than what is kept.
-    #[error("the operation is `{state}`; its answer was too large to be kept")]
+    /// The operation completed, but its response was too large to store.
+    #[error(
+        "the operation ended as `{state}`, but its response was too large to store; read the resource \
+         instead"
+    )]
     AnswerTooLarge {
-        /// What became of it.
+        /// The operation's final state.
         state: OperationState,
     },
-    /// The key was used, and its answer is past retention.
-    #[error("the key was used long ago and the operation is `{state}`; it does not run again")]
+    /// The operation completed, but its response is past retention.
+    #[error(
+        "the operation ended as `{state}` and will not run again, but its response is no longer \
+         retained; read the resource instead"
+    )]
     KeyRetired {
-        /// What became of it.
+        /// The operation's final state.
         state: OperationState,
     },
     /// No entry of the grant covers the resource.
-    #[error("no scope of the grant covers this resource")]
+    #[error("no scope of the grant covers this resource; acquire a lease that includes it")]
     OutOfScope,
-    /// The entry that covers the resource does not allow the action, or nothing may be written under it.
-    #[error("the grant does not allow `{action}` here")]
+    /// The covering entry does not allow the action, or is read-only.
+    #[error(
+        "the grant does not allow `{action}` on this resource; check the lease's mode and actions, and \
+         the run's authority"
+    )]
     ActionNotPermitted {
-        /// The action that was asked for.
+        /// The requested action.
         action: Action,
     },
-    /// The store has seen a newer grant that does not go together with this one.
-    #[error("the grant has fence {fence}, but {newer}")]
+    /// The grant's fencing token has been superseded.
+    #[error("stale fence {fence}: {newer}")]
     StaleFence {
         /// The fence of the grant that was sent.
         fence: Fence,
-        /// What is newer.
-        newer: Newer,
+        /// The event that superseded the grant.
+        newer: StaleCause,
     },
-    /// The grant has run out by the wall clock.
-    #[error("the grant of {lease} has run out")]
+    /// The grant has expired according to the wall clock.
+    #[error(
+        "the grant for {lease} has expired; renew the lease or acquire a new one, and send the new grant"
+    )]
     GrantExpired {
-        /// The lease whose grant it is.
+        /// The grant's lease.
         lease: LeaseId,
     },
-    /// Policy wants an approval of this action, and none was sent.
-    #[error("this needs an approval, sent in `Ringfence-Approval`")]
+    /// Policy requires an approval for this action, and none was sent.
+    #[error("this action requires an approval; send the approval statement in `Ringfence-Approval`")]
     ApprovalRequired,
-    /// The approval is for something else.
-    #[error("the approval does not fit: {what} is another{}", advice(what))]
+    /// The approval is invalid or does not match the request.
+    #[error("the approval is not valid for this request: {what} does not match{}", advice(what))]
     ApprovalMismatch {
-        /// What differs.
+        /// The property that does not match.
         what: &'static str,
     },
-    /// The approval has run out.
-    #[error("the approval has run out")]
+    /// The approval has expired.
+    #[error("the approval has expired; request a new approval")]
     ApprovalExpired,
     /// Another operation has used the approval.
-    #[error("another operation has used this approval")]
+    #[error("another operation has used this approval; request a new approval")]
     ApprovalConsumed,
-    /// It would take back a step that has done nothing here.
-    #[error("the step that this takes back has changed nothing here, so that there is nothing to take back")]
+    /// The step to compensate had no effect in this store.
+    #[error("nothing to compensate: the step did not change this resource")]
     NothingToTakeBack,
-    /// It would take back a step, and with it what is not of the same operation.
-    #[error("{}: leave their change as it is, or decide anew in an operation of its own", Made(.made))]
+    /// Compensating the step could also undo another operation's changes.
+    #[error("{}; keep those changes, or review them and start a new operation", CompensationText(.made))]
     TakingBackMore {
-        /// The version that the step made, as a tag, where its answer had one.
+        /// The `ETag` in the step's response, if any.
         made: Option<String>,
-        /// What the request expected, as it was sent.
+        /// The request's precondition, as sent.
         expected: Option<String>,
     },
-    /// The resource is at another version than the request expected.
-    #[error("the resource {}{}: {}", Moved(.expected, .current), Since(.changed_fields), version_advice(.expected.as_deref()))]
+    /// The resource's version differs from the expected version.
+    #[error("the resource {}{}: {}", VersionMismatchText(.expected, .current), ChangedFieldsText(.changed_fields), version_advice(.expected.as_deref()))]
     StaleVersion {
-        /// What the request expected, as it was sent; `None`: that there is nothing.
+        /// The request's precondition as sent, or `None` if it required the resource to be absent.
         expected: Option<String>,
-        /// The tag of what is there; `None`: there is nothing.
+        /// The current entity tag, or `None` if the resource does not exist.
         current: Option<String>,
-        /// The fields that were changed since, as far as their writers named them.
+        /// The fields changed since the expected version, as declared by those writes.
         changed_fields: Vec<String>,
     },
     /// The cluster has withdrawn the approval.
@@ -143,52 +165,55 @@ pub enum Reason {
     ApprovalWithdrawn,
 }
 
-/// Why a grant is none that this service can believe.
+/// The reason a grant failed verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unauthenticated {
-    /// It isn't signed as a grant by a key of the cluster.
+    /// The token is not a grant signed with one of the cluster's keys.
     #[error(transparent)]
     Signature(#[from] JwsError),
-    /// It is a grant of another cluster.
-    #[error("it is a grant of another cluster")]
+    /// The grant was issued by another cluster.
+    #[error("issued by another cluster; acquire the lease from the cluster that this service trusts")]
     OtherCluster,
-    /// It is a grant of another tenant.
-    #[error("it is a grant of another tenant")]
+    /// The grant was issued for another tenant.
+    #[error("issued for another tenant; acquire the lease in this service's tenant")]
     OtherTenant,
-    /// The header is there more than once, or is no text.
-    #[error("send one grant, as it was given")]
+    /// The header is repeated, empty or not ASCII text.
+    #[error("the `Ringfence-Grant` header is malformed or repeated; send exactly one unmodified grant")]
     Header,
 }
 
-/// What a write lacks.
+/// The preconditions missing from a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lack {
-    /// Whether there is no grant.
+pub struct MissingPrecondition {
+    /// Whether the grant is missing.
     pub grant: bool,
-    /// Why there is no version, where there is none.
-    pub version: Option<VersionLack>,
+    /// The reason the version is missing, if it is.
+    pub version: Option<MissingVersion>,
 }
 
-impl fmt::Display for Lack {
+impl fmt::Display for MissingPrecondition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.grant, self.version) {
             (true, Some(version)) => write!(f, "{MISSING_GRANT}; {version}"),
             (true, None) => f.write_str(MISSING_GRANT),
             (false, Some(version)) => version.fmt(f),
-            (false, None) => f.write_str("nothing is missing"),
+            (false, None) => f.write_str("no precondition is missing"),
         }
     }
 }
 
 const MISSING_GRANT: &str = "the grant is missing: acquire a lease and send its grant in `Ringfence-Grant`";
 
-/// What is newer than a stale grant.
+/// The event that made a grant stale.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Newer {
-    /// An incompatible grant that overlaps one of its scopes.
-    #[error("fence {fence} ({mode}) has been seen for what `{scope}` overlaps")]
+pub enum StaleCause {
+    /// A newer conflicting grant overlaps one of the scopes.
+    #[error(
+        "a newer lease with fence {fence} ({mode}) overlaps `{scope}`; acquire a new lease and reread \
+         the resource"
+    )]
     Grant {
         /// The scope of the stale grant.
         scope: Scope,
@@ -197,16 +222,19 @@ pub enum Newer {
         /// The fence of the newer grant.
         fence: Fence,
     },
-    /// The end of its own lease, which was no clean release.
-    #[error("its lease is over, and the end took fence {fence}")]
+    /// The grant's lease ended without a clean release.
+    #[error("the lease ended at fence {fence}; acquire a new lease and reread the resource")]
     End {
-        /// The fence that the end took.
+        /// The fence issued when the lease ended.
         fence: Fence,
     },
-    /// A later life of the cluster: all leases of an earlier one are over.
-    #[error("the cluster was restored since, and fence {fence} is of its present life")]
+    /// The cluster has a new incarnation, which ends all earlier leases.
+    #[error(
+        "the grant predates a cluster restore (fence {fence} is from the new incarnation); acquire a \
+         new lease"
+    )]
     Life {
-        /// A fence of the present life.
+        /// A fence from the new incarnation.
         fence: Fence,
     },
     /// Another lease presented the same fence first. The cluster has lost acknowledged log entries.
@@ -219,8 +247,8 @@ pub enum Newer {
     },
 }
 
-impl Newer {
-    /// Its fence: greater than the one that was sent, or equal for [`Self::Duplicate`].
+impl StaleCause {
+    /// Returns the superseding fence: greater than the one sent, or equal for [`Self::Duplicate`].
     #[must_use]
     pub const fn fence(&self) -> Fence {
         match self {
@@ -232,44 +260,48 @@ impl Newer {
     }
 }
 
-struct Moved<'a>(&'a Option<String>, &'a Option<String>);
+struct VersionMismatchText<'a>(&'a Option<String>, &'a Option<String>);
 
-impl fmt::Display for Moved<'_> {
+impl fmt::Display for VersionMismatchText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.0, self.1) {
             (Some(expected), Some(current)) => {
-                write!(f, "is at {current}, the request expected {expected}")
+                write!(f, "is at version {current}, but the request expected {expected}")
             }
-            (Some(expected), None) => write!(f, "does not exist, the request expected {expected}"),
-            (None, Some(current)) => write!(f, "exists at {current}, the request expected none"),
+            (Some(expected), None) => write!(f, "does not exist, but the request expected {expected}"),
+            (None, Some(current)) => {
+                write!(f, "already exists at version {current}, but the request expected it to be absent")
+            }
             (None, None) => f.write_str("has changed"),
         }
     }
 }
 
-struct Made<'a>(&'a Option<String>);
+struct CompensationText<'a>(&'a Option<String>);
 
-impl fmt::Display for Made<'_> {
+impl fmt::Display for CompensationText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(made) => {
                 write!(
                     f,
-                    "the step made version {made}, and this would take back what others have written since"
+                    "the step produced version {made}, and compensating it would undo later \
+                     changes by other operations"
                 )
             }
             None => f.write_str(
-                "the step's answer had no `ETag`, so that this may take back what others have written since",
+                "the step's response had no `ETag`, so compensating it could undo later changes by \
+                 other operations",
             ),
         }
     }
 }
 
-struct Since<'a>(&'a [String]);
+struct ChangedFieldsText<'a>(&'a [String]);
 
-impl fmt::Display for Since<'_> {
+impl fmt::Display for ChangedFieldsText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_empty() { Ok(()) } else { write!(f, "; written since: {}", self.0.join(", ")) }
+        if self.0.is_empty() { Ok(()) } else { write!(f, "; changed fields: {}", self.0.join(", ")) }
     }
 }
 
@@ -284,21 +316,23 @@ fn version_advice(expected: Option<&str>) -> &'static str {
     }
 }
 
-/// What the service makes of a command, defaults filled in, may not be what was claimed.
+/// Suggests a preview after a command mismatch: with defaults applied, the service's command may differ from
+/// the approved one.
 fn advice(what: &str) -> &'static str {
-    if what == BOUND[1] {
-        "; the same request with `Ringfence-Preview: true` changes nothing and tells the command to claim"
+    if what == BOUND_FIELDS[1] {
+        "; send the request with `Ringfence-Preview: true` (a dry run) to get the exact command to \
+         submit for approval"
     } else {
         ""
     }
 }
 
 impl Reason {
-    pub(crate) fn taking_back_more(made: Option<Version>, expected: Option<&Expected>) -> Self {
+    pub(crate) fn compensation_conflict(made: Option<Version>, expected: Option<&Expected>) -> Self {
         Self::TakingBackMore { made: made.map(Version::etag), expected: expected.map(Expected::to_string) }
     }
 
-    /// The code that the caller gets.
+    /// Returns the error code reported to the client.
     #[must_use]
     pub const fn code(&self) -> ErrorCode {
         match self {
@@ -327,7 +361,7 @@ impl Reason {
 }
 
 impl Refusal {
-    /// Names the resource, where none is named yet.
+    /// Sets the resource, unless already set.
     #[must_use]
     pub fn about(mut self, resource: &ResourceId) -> Self {
         self.resource.get_or_insert_with(|| resource.clone());
@@ -349,9 +383,9 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-/// For who reads the headers without the layer: the grant is there, the version is not.
-impl From<VersionLack> for Problem {
-    fn from(lack: VersionLack) -> Self {
+/// Reports a missing version, for services that parse the headers without the layer.
+impl From<MissingVersion> for Problem {
+    fn from(lack: MissingVersion) -> Self {
         Self::new(ErrorCode::PreconditionRequired, lack.to_string())
     }
 }
@@ -378,7 +412,7 @@ impl From<Refusal> for Problem {
             | Reason::KeyRetired { state } => problem.state = Some(state),
             Reason::OperationInProgress { left_ms } => {
                 problem.state = Some(OperationState::Running);
-                // Most are over long before their deadline: nobody is told to wait for all of it.
+                // Cap the delay, because most operations finish well before their deadline.
                 problem.retry_after_ms = left_ms.map(|left| left.clamp(100, 1000)).or(problem.retry_after_ms);
             }
             Reason::OutcomeUnknown => problem.state = Some(OperationState::Unknown),

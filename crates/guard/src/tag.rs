@@ -1,38 +1,39 @@
-//! Entity tags (RFC 9110 §8.8.3) and the versions that they are made of.
+//! Resource versions and their entity tags (RFC 9110 §8.8.3).
 //!
-//! Tags come from version numbers, never from bytes that a proxy may change: version 41 is `"41"`.
+//! Tags derive from version numbers rather than from content, which a proxy may change. Version 41 has the
+//! tag `"41"`.
 use std::fmt;
 
-/// The version of a resource: counts its changes, from 1. A resource that is made anew goes on counting, so
-/// that no tag ever comes back.
+/// A resource's change counter, starting at 1. A recreated resource must continue the sequence, so that tags
+/// are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(u64);
 
 impl Version {
-    /// The version of what was just created for the first time.
+    /// The initial version of a resource.
     pub const FIRST: Self = Self(1);
-    /// The greatest version: what a database keeps as a signed integer.
+    /// The largest version that fits in a signed 64-bit column.
     pub const MAX: u64 = i64::MAX as u64;
 
-    /// Takes a number from 1 to [`Version::MAX`].
+    /// Creates a version. Returns `None` unless `number` is between 1 and [`Version::MAX`].
     #[must_use]
     pub const fn new(number: u64) -> Option<Self> {
         if number >= 1 && number <= Self::MAX { Some(Self(number)) } else { None }
     }
 
-    /// The number.
+    /// Returns the version number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The strong tag of this version, quotes included.
+    /// Returns the strong entity tag, including quotes.
     #[must_use]
     pub fn etag(self) -> String {
         format!("\"{}\"", self.0)
     }
 
-    /// Reads what stands between the quotes: decimal digits, in the one way that they are written.
+    /// Parses the text between a tag's quotes as a decimal number without leading zeros.
     fn from_opaque(opaque: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(opaque).ok()?;
         let digits = text.bytes().all(|byte| byte.is_ascii_digit()) && !text.starts_with('0');
@@ -40,7 +41,7 @@ impl Version {
     }
 }
 
-/// One tag as somebody sent it.
+/// An entity tag from a request.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct EntityTag {
     weak: bool,
@@ -48,7 +49,7 @@ pub(crate) struct EntityTag {
 }
 
 impl EntityTag {
-    /// The version that the tag is equal to by strong comparison; a weak tag is equal to none (RFC 9110 §8.8.3.2).
+    /// Returns the version that matches by strong comparison. A weak tag matches none (RFC 9110 §8.8.3.2).
     pub(crate) fn strong_version(&self) -> Option<Version> {
         if self.weak {
             return None;
@@ -56,7 +57,7 @@ impl EntityTag {
         Version::from_opaque(&self.opaque)
     }
 
-    /// The version that the tag is equal to by weak comparison.
+    /// Returns the version that matches by weak comparison.
     pub(crate) fn weak_version(&self) -> Option<Version> {
         Version::from_opaque(&self.opaque)
     }
@@ -69,8 +70,8 @@ impl fmt::Debug for EntityTag {
     }
 }
 
-/// Reads `#entity-tag`: at least one tag; empty list elements are passed over (RFC 9110 §5.6.1.2). `None` where
-/// it is no such list.
+/// Parses `#entity-tag`, skipping empty elements (RFC 9110 §5.6.1.2). Returns `None` if the list is malformed
+/// or has no tags.
 pub(crate) fn parse_list(mut rest: &[u8]) -> Option<Vec<EntityTag>> {
     let mut tags = Vec::new();
     loop {
@@ -89,7 +90,7 @@ pub(crate) fn parse_list(mut rest: &[u8]) -> Option<Vec<EntityTag>> {
     }
 }
 
-/// How many empty elements in a row are "a reasonable number".
+/// Maximum number of consecutive empty list elements (the "reasonable number" of RFC 9110).
 const MAX_EMPTY_ELEMENTS: usize = 16;
 
 fn skip_empty_elements(mut rest: &[u8]) -> Option<&[u8]> {
@@ -117,7 +118,7 @@ fn parse_tag(bytes: &[u8]) -> Option<(EntityTag, &[u8])> {
     let inside = quoted.strip_prefix(b"\"")?;
     let end = inside.iter().position(|byte| *byte == b'"')?;
     let opaque = &inside[..end];
-    // etagc: no blanks, no controls; commas are allowed inside.
+    // `etagc` excludes whitespace and control characters, but allows commas.
     let allowed = opaque.iter().all(|byte| matches!(byte, 0x21 | 0x23..=0x7E | 0x80..));
     allowed.then(|| {
         let opaque = opaque.into();
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_tags_are_read_as_the_grammar_has_them() {
+    fn parses_valid_entity_tag_lists() {
         for (text, tags) in [
             (r#""41""#, vec![r#""41""#]),
             (r#"W/"41""#, vec![r#"W/"41""#]),
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_list_of_tags_is_refused() {
+    fn rejects_malformed_entity_tag_lists() {
         for text in [
             "",
             " ",

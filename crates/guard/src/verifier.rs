@@ -1,7 +1,7 @@
-//! Who asks: a grant's signature, cluster and tenant, checked offline.
+//! Offline verification of the signature, cluster and tenant of grants and approvals.
 use crate::{
     keys::Keys,
-    known::KnownGrants,
+    known::GrantCache,
     marks::Realm,
     refusal::{Reason, Refusal, Unauthenticated},
 };
@@ -12,81 +12,81 @@ use ringfence_protocol::{
 };
 use std::{fmt, sync::Arc};
 
-/// Checks grants of one cluster and one tenant.
+/// Verifies grants for one cluster and tenant.
 ///
-/// A service that serves several tenants has one for each, over the same [`Keys`]: so a grant of one tenant can
-/// never name a resource of another's by its id.
+/// A multi-tenant service uses one verifier per tenant with shared [`Keys`], so that one tenant's grant
+/// cannot authorize access to another's resource with the same ID.
 #[derive(Debug)]
 pub struct Verifier {
     realm: Realm,
     keys: Arc<Keys>,
-    known: KnownGrants,
+    known: GrantCache,
 }
 
-/// A grant whose signature, cluster and tenant hold. Only a [`Verifier`] makes one.
+/// A grant whose signature, cluster and tenant were checked by a [`Verifier`].
 ///
-/// That it is genuine says nothing of whether it is still in force: that is decided at the write.
+/// The grant may still be stale or expired. Each write checks that separately.
 #[derive(Clone, PartialEq, Eq)]
 pub struct VerifiedGrant(pub(crate) Arc<GrantClaimsV2>);
 
 impl Verifier {
-    /// Trusts the cluster of these keys, for this tenant.
+    /// Creates a verifier for `tenant` that trusts the cluster of `keys`.
     #[must_use]
     pub fn new(keys: Arc<Keys>, tenant: Tenant) -> Self {
         let cluster = keys.cluster();
         let realm = Realm { cluster, tenant };
-        Self { realm, keys, known: KnownGrants::default() }
+        Self { realm, keys, known: GrantCache::default() }
     }
 
-    /// The cluster and tenant whose grants are taken.
+    /// Returns the cluster and tenant whose grants are accepted.
     #[must_use]
     pub const fn realm(&self) -> &Realm {
         &self.realm
     }
 
-    /// Checks the grant, fetching the cluster's keys where it is signed with an unknown one.
+    /// Verifies a grant, fetching the cluster's keys if the signing key is unknown.
     ///
     /// # Errors
-    /// [`Reason::Unauthenticated`].
+    /// Returns [`Reason::Unauthenticated`] if verification fails.
     pub async fn verify(&self, token: &str) -> Result<VerifiedGrant, Refusal> {
         let keys = self.keys.current();
         if let Some(known) = self.known.find(&keys, token) {
             return Ok(known);
         }
         let grant = self.accept(self.keys.verify(GRANT_TYPE, token).await)?;
-        // Where the keys have changed meanwhile it isn't known which of them held: it is verified once more.
+        // Do not cache the grant if the keys changed, since either set could have verified it.
         if Arc::ptr_eq(&keys, &self.keys.current()) {
-            self.known.remember(&keys, token, &grant);
+            self.known.cache_grant(&keys, token, &grant);
         }
         Ok(grant)
     }
 
-    /// Checks the grant with the keys at hand; never waits for anything.
+    /// Verifies a grant synchronously, using only cached keys.
     ///
     /// # Errors
-    /// [`Reason::Unauthenticated`].
+    /// Returns [`Reason::Unauthenticated`] if verification fails.
     pub fn verify_cached(&self, token: &str) -> Result<VerifiedGrant, Refusal> {
         let keys = self.keys.current();
         if let Some(known) = self.known.find(&keys, token) {
             return Ok(known);
         }
         let grant = self.accept(keys.verify(GRANT_TYPE, token))?;
-        self.known.remember(&keys, token, &grant);
+        self.known.cache_grant(&keys, token, &grant);
         Ok(grant)
     }
 
-    /// Checks an approval statement, fetching the cluster's keys where it is signed with an unknown one.
+    /// Verifies an approval statement, fetching the cluster's keys if the signing key is unknown.
     ///
     /// # Errors
-    /// [`Reason::ApprovalMismatch`] where it is none of this cluster and tenant.
+    /// Returns [`Reason::ApprovalMismatch`] if the signature, cluster or tenant is wrong.
     pub async fn verify_approval(&self, token: &str) -> Result<VerifiedApproval, Refusal> {
         self.accept_approval(self.keys.verify(APPROVAL_TYPE, token).await)
     }
 
-    /// Checks an approval statement with the keys at hand; never waits for anything.
+    /// Verifies an approval statement synchronously, using only cached keys.
     ///
     /// # Errors
-    /// [`Reason::ApprovalMismatch`] where it is none of this cluster and tenant.
+    /// Returns [`Reason::ApprovalMismatch`] if the signature, cluster or tenant is wrong.
     pub fn verify_approval_cached(&self, token: &str) -> Result<VerifiedApproval, Refusal> {
         self.accept_approval(self.keys.verify_cached(APPROVAL_TYPE, token))
     }
@@ -112,7 +112,7 @@ impl Verifier {
         Ok(VerifiedGrant(Arc::new(claims)))
     }
 
-    /// A grant that another verifier accepted is not therefore one for this realm.
+    /// Checks the cluster and tenant. A grant accepted by another verifier may not be valid for this one.
     pub(crate) fn check_realm(&self, claims: &GrantClaims) -> Result<(), Refusal> {
         let why = if claims.iss != self.realm.cluster {
             Unauthenticated::OtherCluster
@@ -125,14 +125,14 @@ impl Verifier {
     }
 }
 
-/// An approval whose signature, cluster and tenant hold. Only a [`Verifier`] makes one.
+/// An approval whose signature, cluster and tenant were checked by a [`Verifier`].
 ///
-/// What it is for is compared at the write.
+/// Admission separately checks that it matches the write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedApproval(pub(crate) Arc<ApprovalClaimsV2>);
 
 impl VerifiedApproval {
-    /// All that the cluster signed.
+    /// Returns the signed claims.
     #[must_use]
     pub fn claims(&self) -> &ApprovalClaims {
         &self.0.base
@@ -140,25 +140,25 @@ impl VerifiedApproval {
 }
 
 impl VerifiedGrant {
-    /// All that the cluster signed.
+    /// Returns the signed claims.
     #[must_use]
     pub fn claims(&self) -> &GrantClaims {
         &self.0.base
     }
 
-    /// The run that holds the lease.
+    /// Returns the run that holds the lease.
     #[must_use]
     pub fn run(&self) -> RunId {
         self.0.base.sub
     }
 
-    /// Who created the run.
+    /// Returns the principal that created the run.
     #[must_use]
     pub fn principal(&self) -> &Principal {
         &self.0.base.principal
     }
 
-    /// The lease's fence.
+    /// Returns the lease's fencing token.
     #[must_use]
     pub fn fence(&self) -> Fence {
         self.0.base.fence

@@ -1,11 +1,11 @@
-//! A write that may be made: the transaction in which it was judged, and how it ends.
+//! An admitted write and its commit or rollback.
 use crate::{
     answer::{Answer, Done, Outcome},
     attempt::Attempt,
     decide::Permit,
     error::GuardError,
     guard::Guard,
-    outbox::{Letter, Sender},
+    outbox::{OutboxMessage, Sender},
     outside::stable_key,
     precondition::newest_of,
     preview,
@@ -18,21 +18,22 @@ use crate::{
 use ringfence_protocol::{OperationState, body::MAX_CHANGED_FIELDS};
 use std::ops::{Deref, DerefMut};
 
-/// A write that the guard permits, in the transaction in which it was judged and nowhere else. Dereferences to what the
-/// service writes through.
+/// An admitted write, bound to the transaction in which it was checked. Dereferences to the store's
+/// connection or data.
 ///
-/// Ends with [`Write::finish`]. Dropped before, it leaves nothing behind: no write, no record, no mark.
+/// Complete it with [`Write::finish`]. Dropping it rolls back the write, the operation record and the
+/// high-water marks.
 #[derive(Debug)]
-#[must_use = "a write that is not finished has not happened"]
+#[must_use = "the write is rolled back unless `finish` is called"]
 pub struct Write<S> {
     transaction: S,
     guard: Guard,
     attempt: Attempt,
     permit: Permit,
     record: Record,
-    letters: Vec<Letter>,
+    letters: Vec<OutboxMessage>,
     changed_fields: Vec<String>,
-    /// The version that was there, for a preview to tell.
+    /// The version before the write, for preview responses.
     seen: Option<Version>,
 }
 
@@ -63,54 +64,55 @@ impl<S: Transaction> Write<S> {
         Self { transaction, guard, attempt, permit, record, letters, changed_fields, seen }
     }
 
-    /// Where it is judged and written.
+    /// Returns the underlying transaction.
     #[cfg(feature = "postgres")]
     pub(crate) const fn transaction(&self) -> &S {
         &self.transaction
     }
 
-    /// Who may write, and under what.
+    /// Returns the permit that authorizes the write.
     pub const fn permit(&self) -> &Permit {
         &self.permit
     }
 
-    /// Whether nothing of this will be kept: the caller only asks.
+    /// Returns whether this is a preview, which is always rolled back.
     pub const fn is_preview(&self) -> bool {
         self.attempt.preview
     }
 
-    /// Notes the version that is there, for a preview to tell.
+    /// Records the current version for the preview response.
     pub const fn saw(&mut self, version: Option<Version>) {
         self.seen = version;
     }
 
-    /// Keeps a letter with the write, to be sent once it is committed: see [`outbox`](crate::outbox).
+    /// Adds a message to the [`outbox`](crate::outbox), to be sent after the write commits.
     pub fn post(&mut self, topic: &str, body: impl Into<String>) {
         let key = format!("{}-{}", stable_key(&self.record.id), self.letters.len());
         let RecordId { principal, key: of, .. } = &self.record.id;
         let sender = Some(Sender { principal: principal.clone(), key: of.clone() });
-        self.letters.push(Letter { key, topic: topic.to_owned(), body: body.into(), sender });
+        self.letters.push(OutboxMessage { key, topic: topic.to_owned(), body: body.into(), sender });
     }
 
-    /// Names the fields that were changed: names, never values. They go into the receipt, and are told to whoever would write
-    /// from an older version.
+    /// Records the names of the changed fields, for the receipt and for later stale-version errors. Never
+    /// pass values.
     pub fn changed<'f>(&mut self, fields: impl IntoIterator<Item = &'f str>) {
         self.changed_fields.extend(fields.into_iter().map(str::to_owned));
     }
 
-    /// Keeps the record under what others know the operation by: a provider's own id.
+    /// Records an external reference, such as a provider's ID for the operation.
     pub fn refer_to(&mut self, reference: &str) {
         self.record.reference = Some(reference.into());
     }
 
-    /// Commits the write with its answer, or takes it back.
+    /// Commits or rolls back the write, depending on `outcome`.
     ///
-    /// With an answer, write and record are committed together. With [`GuardError::Final`] the write is taken back and
-    /// the refusal kept. With any other error the write is taken back and the key stays free; the marks stay raised.
+    /// On success, the write and its record commit together. On [`GuardError::Final`], the write is rolled
+    /// back and the rejection is stored. On any other error, the write is rolled back and the idempotency key
+    /// stays unused, but the high-water marks stay raised.
     ///
     /// # Errors
-    /// The error that was given, but for a final one; [`GuardError::Busy`] and [`GuardError::Store`] where the store
-    /// failed: then nothing has happened.
+    /// Returns the error in `outcome` unless it is final. Returns [`GuardError::Busy`] or
+    /// [`GuardError::Store`] if the store fails, in which case nothing was written.
     pub async fn finish(
         mut self,
         outcome: Result<Answer, GuardError<S::Error>>,
@@ -118,27 +120,28 @@ impl<S: Transaction> Write<S> {
         if self.attempt.preview {
             let refused = match outcome {
                 Ok(_) => None,
-                Err(error) => Some(self.take_back(error).await?),
+                Err(error) => Some(self.roll_back(error).await?),
             };
-            // Dropped, the transaction leaves nothing behind.
+            // Dropping the transaction rolls it back.
             drop(self.transaction);
-            return preview::told(&self.attempt, self.seen, refused);
+            return preview::build_result(&self.attempt, self.seen, refused);
         }
         match outcome {
-            Ok(answer) => self.keep(OperationState::Succeeded, answer).await,
+            Ok(answer) => self.commit_outcome(OperationState::Succeeded, answer).await,
             Err(GuardError::Final(mut problem)) => {
                 problem.resource.get_or_insert_with(|| self.record.request.resource.to_string());
                 self.transaction.undo().await?;
                 self.letters.clear();
                 self.changed_fields.clear();
-                self.keep(OperationState::Failed, Answer::from(&*problem)).await
+                self.commit_outcome(OperationState::Failed, Answer::from(&*problem)).await
             }
-            Err(error) => self.give_up(error).await,
+            Err(error) => self.abort(error).await,
         }
     }
 
-    /// Takes back what was written. Of a stale version it says what was changed since, as far as whoever changed it has said so.
-    async fn take_back(
+    /// Rolls back the write. For a stale-version error, adds the fields reported as changed since that
+    /// version.
+    async fn roll_back(
         &mut self,
         mut error: GuardError<S::Error>,
     ) -> Result<GuardError<S::Error>, GuardError<S::Error>> {
@@ -153,7 +156,11 @@ impl<S: Transaction> Write<S> {
         Ok(error)
     }
 
-    async fn keep(mut self, state: OperationState, answer: Answer) -> Result<Done, GuardError<S::Error>> {
+    async fn commit_outcome(
+        mut self,
+        state: OperationState,
+        answer: Answer,
+    ) -> Result<Done, GuardError<S::Error>> {
         let now_unix_ms = self.guard.now_unix_ms();
         self.record.ended(state, &answer, self.guard.keeping().max_answer_bytes, now_unix_ms);
         if self.record.made.is_some() {
@@ -161,17 +168,17 @@ impl<S: Transaction> Write<S> {
             self.record.changed_fields = changed.cloned().collect();
         }
         let done = Done { outcome: Outcome::Created, state, answer };
-        let receipt = Receipt::of(&self.attempt, Stage::Completed, now_unix_ms).told(&done);
-        let receipt = receipt.changing(&self.changed_fields, self.record.reference.as_deref());
-        self.letters.extend(self.guard.signed(&receipt)?);
+        let receipt = Receipt::of(&self.attempt, Stage::Completed, now_unix_ms).with_result(&done);
+        let receipt = receipt.with_changes(&self.changed_fields, self.record.reference.as_deref());
+        self.letters.extend(self.guard.receipt_message(&receipt)?);
         self.transaction.conclude(&self.record, &self.letters).await?;
         #[cfg(feature = "tracing")]
-        receipt.tell();
+        receipt.emit_event();
         Ok(done)
     }
 
-    async fn give_up(mut self, error: GuardError<S::Error>) -> Result<Done, GuardError<S::Error>> {
-        let error = self.take_back(error).await?.about(&self.record.request.resource);
+    async fn abort(mut self, error: GuardError<S::Error>) -> Result<Done, GuardError<S::Error>> {
+        let error = self.roll_back(error).await?.about(&self.record.request.resource);
         self.transaction.free(&self.record).await?;
         let receipt =
             Receipt::of(&self.attempt, Stage::Rejected, self.guard.now_unix_ms()).refused(error.code());

@@ -1,61 +1,61 @@
-//! What a model is told: what became of it, under which key, what to do next, and the rules of repeating every time.
+//! Tool responses: the outcome, the idempotency key, the next step and, in every response, the retry rules.
 use ringfence_client::{
     Error,
-    agent::{AgentError, Heard, Note, NotebookError, Outcome, RULES},
+    agent::{AgentError, IntentRecord, IntentStoreError, LastResponse, Outcome, RULES},
 };
 use rmcp::model::CallToolResult;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-/// One answer on its way.
+/// A tool response under construction.
 #[derive(Debug)]
-pub(super) struct Told {
+pub(super) struct ToolResponse {
     members: Map<String, Value>,
     is_error: bool,
 }
 
-impl Told {
-    /// What was read, or was done under no key.
+impl ToolResponse {
+    /// Creates a response for a read, or for an action without an idempotency key.
     pub(super) fn of(name: &str, value: &impl Serialize) -> Self {
         Self { members: Map::new(), is_error: false }.with(name, value)
     }
 
-    /// How an intended action stands.
-    pub(super) fn of_note(note: &Note) -> Self {
+    /// Creates a response from the current state of an intent record.
+    pub(super) fn from_record(note: &IntentRecord) -> Self {
         let outcome = note.outcome();
-        let told = Self::came_to(outcome).with("key", &note.key.as_str()).with("slot", &note.slot);
+        let told = Self::from_outcome(outcome).with("key", &note.key.as_str()).with("slot", &note.slot);
         match note.standing.as_ref().map(|standing| &standing.heard) {
-            Some(Heard::Operation(operation)) => told.with("operation", operation),
-            Some(Heard::Lease(lease)) => told.with("lease", lease),
-            Some(Heard::Problem(problem)) => told.with("problem", problem),
-            Some(Heard::Silence(what)) => told.with("detail", what),
+            Some(LastResponse::Operation(operation)) => told.with("operation", operation),
+            Some(LastResponse::Lease(lease)) => told.with("lease", lease),
+            Some(LastResponse::Problem(problem)) => told.with("problem", problem),
+            Some(LastResponse::Silence(what)) => told.with("detail", what),
             None => told,
         }
     }
 
-    /// Why there is nothing else to tell.
-    pub(super) fn of_failure(failure: &AgentError) -> Self {
+    /// Creates a response for an agent error.
+    pub(super) fn from_failure(failure: &AgentError) -> Self {
         match failure {
-            // The earlier one is what has to be looked after now.
-            AgentError::Notebook(NotebookError::NotOver(first)) => {
-                let mut told = Self::of_note(first).with("detail", &failure.to_string());
+            // The earlier action must be finished first, so report that one.
+            AgentError::Notebook(IntentStoreError::NotOver(first)) => {
+                let mut told = Self::from_record(first).with("detail", &failure.to_string());
                 told.is_error = true;
                 told.with("outcome", &Outcome::InProgress).with("next", &Outcome::InProgress.rule().then)
             }
-            AgentError::Call(error) => Self::of_error(error),
-            AgentError::Notebook(NotebookError::NoSuchNote) => Self::came_to(Outcome::Unknown)
+            AgentError::Call(error) => Self::from_error(error),
+            AgentError::Notebook(IntentStoreError::NoSuchNote) => Self::from_outcome(Outcome::Unknown)
                 .with("detail", &failure.to_string())
                 .with("next", &"Check the key: `list_mine` shows the keys of unfinished operations."),
-            // Something may have been sent before that.
+            // A request may have been sent before the failure.
             AgentError::Notebook(_) | AgentError::NoOperation | _ => {
-                Self::came_to(Outcome::Unknown).with("detail", &failure.to_string())
+                Self::from_outcome(Outcome::Unknown).with("detail", &failure.to_string())
             }
         }
     }
 
-    /// A call that gave no result.
-    pub(super) fn of_error(error: &Error) -> Self {
-        let mut told = Self::came_to(Outcome::of_error(error)).with("detail", &error.to_string());
+    /// Creates a response for a failed API call.
+    pub(super) fn from_error(error: &Error) -> Self {
+        let mut told = Self::from_outcome(Outcome::of_error(error)).with("detail", &error.to_string());
         told.is_error = true;
         match error.problem() {
             Some(problem) => told.with("problem", problem).with("advice", &problem.error.advice()),
@@ -63,26 +63,26 @@ impl Told {
         }
     }
 
-    fn came_to(outcome: Outcome) -> Self {
+    fn from_outcome(outcome: Outcome) -> Self {
         let is_error = matches!(outcome, Outcome::Refused | Outcome::Changed);
         Self { is_error, ..Self::of("outcome", &outcome) }.with("next", &outcome.rule().then)
     }
 
-    /// The same where it is just what was asked for.
-    pub(super) fn wished_for(self, next: &str) -> Self {
+    /// Clears the error flag and sets the next step, for an outcome that the caller requested.
+    pub(super) fn into_success(self, next: &str) -> Self {
         Self { is_error: false, ..self.with("next", &next) }
     }
 
-    /// The same with one member more, or with another value of it.
+    /// Adds or replaces a field.
     pub(super) fn with(mut self, name: &str, value: &impl Serialize) -> Self {
         self.members.insert(name.to_owned(), json!(value));
         self
     }
 }
 
-impl From<Told> for CallToolResult {
-    fn from(told: Told) -> Self {
-        let Told { members, is_error } = told.with("rules", &RULES);
+impl From<ToolResponse> for CallToolResult {
+    fn from(told: ToolResponse) -> Self {
+        let ToolResponse { members, is_error } = told.with("rules", &RULES);
         let members = Value::Object(members);
         if is_error { Self::structured_error(members) } else { Self::structured(members) }
     }

@@ -1,4 +1,4 @@
-//! What a model says. The comments are what it reads: they are the schema's descriptions.
+//! Tool arguments. The doc comments become the schema descriptions that the model reads.
 use ringfence_client::agent::Slot;
 use ringfence_protocol::{
     Action, LeaseId, OperationId, OperationState, Reason, ResourceId,
@@ -9,7 +9,7 @@ use ringfence_protocol::{
 use rmcp::schemars::{self, JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, de};
 
-/// The key of an action, as an earlier answer gave it.
+/// The idempotency key of an action, from an earlier response.
 #[derive(Debug, Clone)]
 pub(super) struct Key(pub(super) IdempotencyKey);
 
@@ -23,17 +23,19 @@ impl<'de> Deserialize<'de> for Key {
 fn write_set(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "array", "minItems": 1,
-        "description": "All that will be written or relied on, granted all or none: the narrowest scopes that do.",
+        "description": "Everything you will write or depend on, granted all or nothing. Use the narrowest scopes \
+             that suffice.",
         "items": {
             "type": "object", "additionalProperties": false, "required": ["scope", "mode"],
             "properties": {
                 "scope": {"type": "string",
-                    "description": "A resource such as `release/prod-eu`, or `config/eu/**` for it and all below."},
+                    "description": "A resource such as `release/prod-eu`, or a subtree such as `config/eu/**`, \
+                         which includes its root."},
                 "mode": {"enum": ["exclusive", "shared", "optimistic"],
                     "description": "`exclusive` to write; `shared` to rely on it not changing; `optimistic` to write \
                         under version checks alone."},
                 "actions": {"type": "array", "items": {"type": "string"},
-                    "description": "What will be done there, such as `deploy`; absent: anything."}
+                    "description": "Actions you will perform, such as `deploy`. Default: any action."}
             }
         }
     })
@@ -56,7 +58,7 @@ fn jobs(generator: &mut SchemaGenerator) -> Schema {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PlanJobs {
-    /// Work that is to be handed out, each with a name of its own.
+    /// Jobs to schedule, each with a unique name.
     #[schemars(schema_with = "jobs")]
     pub(super) jobs: Vec<Job>,
 }
@@ -66,19 +68,21 @@ pub(super) struct PlanJobs {
 pub(super) struct Acquire {
     #[schemars(schema_with = "write_set")]
     pub(super) write_set: Vec<WriteSetEntry>,
-    /// How long it lives without a renewal, 1,000 to 3,600,000 ms; absent: 300,000. Longer than your next steps take.
+    /// Time until the lease expires unless renewed, 1,000 to 3,600,000 ms. Allow enough for your next steps.
+    /// Default: 300,000.
     #[serde(default)]
     pub(super) ttl_ms: Option<u64>,
-    /// How long to wait in the queue where somebody holds it, at most 50,000 ms; absent: not at all.
+    /// Time to wait in the queue on a conflict, at most 50,000 ms. Default: 0 (do not wait).
     #[serde(default)]
     pub(super) wait_ms: Option<u64>,
-    /// For how long it may be held at all, where policy asks for that.
+    /// Maximum hold time including renewals, in milliseconds. Policy may require it. Default: unlimited.
     #[serde(default)]
     pub(super) max_hold_ms: Option<u64>,
-    /// How long it lives without a renewal that reports `progress`, where policy asks for that.
+    /// Maximum time without a renewal that reports `progress`, in milliseconds. Policy may require it.
+    /// Default: unlimited.
     #[serde(default)]
     pub(super) stall_ms: Option<u64>,
-    /// What it is for, in a line that others are shown.
+    /// One-line purpose of the lease, visible to other runs.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) purpose: Option<Reason>,
@@ -86,8 +90,8 @@ pub(super) struct Acquire {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct OfLease {
-    /// The lease, `lse_…`.
+pub(super) struct LeaseArgs {
+    /// Lease ID, `lse_…`.
     #[schemars(with = "String")]
     pub(super) lease: LeaseId,
 }
@@ -95,10 +99,10 @@ pub(super) struct OfLease {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Renew {
-    /// The lease, `lse_…`.
+    /// Lease ID, `lse_…`.
     #[schemars(with = "String")]
     pub(super) lease: LeaseId,
-    /// How far the work is: a number that grows. Needed by a lease with `stall_ms`.
+    /// Increasing progress counter. Required for a lease with `stall_ms`.
     #[serde(default)]
     pub(super) progress: Option<u64>,
 }
@@ -106,30 +110,31 @@ pub(super) struct Renew {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Claim {
-    /// The step of your task that this is, such as `step-2/deploy`: the same one when that step is done again, another
-    /// one for another action. Never the id of a tool call.
+    /// Stable name for this step of your task, such as `step-2/deploy`. Reuse it when you retry the step, and
+    /// use another for a different action. Never use a tool call ID.
     #[schemars(with = "String")]
     pub(super) slot: Slot,
-    /// What it is about, such as `release/prod-eu`.
+    /// Resource to change, such as `release/prod-eu`.
     #[schemars(with = "String")]
     pub(super) resource: ResourceId,
-    /// What is to be done to it, such as `deploy`.
+    /// Action to perform, such as `deploy`.
     #[schemars(with = "String")]
     pub(super) action: Action,
-    /// All that changes the effect, as the service will get it. No secrets. Where the service answers to `Ringfence-Preview: true`, which
-    /// changes nothing, take the `command` of that answer: an approval is for what the service makes of a command.
-    /// Use `null` for a write without a body.
+    /// All arguments that determine the effect, as the service will receive them. Do not include secrets. If
+    /// the service supports `Ringfence-Preview: true` (a dry run), use the `command` from that response,
+    /// because an approval covers the command as the service interprets it. Use `null` for a write without a
+    /// body.
     #[schemars(schema_with = "command")]
     pub(super) command: Json,
-    /// The version of the resource that you have seen.
+    /// Version of the resource that you last read.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) expected_version: Option<Version>,
-    /// What it is one with in the world outside: the id of an alert, an order. Never a title.
+    /// External ID used to deduplicate operations, such as an alert or order ID. Never use a title.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) business_key: Option<BusinessKey>,
-    /// The operation that this one rolls back, `op_…`.
+    /// ID of the operation that this one rolls back, `op_…`.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) undoes: Option<OperationId>,
@@ -137,8 +142,8 @@ pub(super) struct Claim {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct OfKey {
-    /// The key that an earlier answer gave.
+pub(super) struct KeyArgs {
+    /// The `key` from an earlier response.
     #[schemars(with = "String")]
     pub(super) key: Key,
 }
@@ -146,14 +151,14 @@ pub(super) struct OfKey {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AskApproval {
-    /// The key that an earlier answer gave.
+    /// The `key` from an earlier response.
     #[schemars(with = "String")]
     pub(super) key: Key,
-    /// The version of the resource that you see now, where it has changed.
+    /// Current version of the resource, if it has changed.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) expected_version: Option<Version>,
-    /// How long to wait for the decision, in milliseconds; at most 50,000. Absent: not at all.
+    /// Time to wait for the decision, at most 50,000 ms. Default: 0 (do not wait).
     #[serde(default)]
     #[schemars(range(max = 50_000))]
     pub(super) wait_ms: u64,
@@ -162,10 +167,10 @@ pub(super) struct AskApproval {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Start {
-    /// The key that an earlier answer gave.
+    /// The `key` from an earlier response.
     #[schemars(with = "String")]
     pub(super) key: Key,
-    /// The lease under which it runs, `lse_…`. When that ends, nobody knows what came of the operation.
+    /// ID of the lease to run under, `lse_…`. If the lease ends first, the operation becomes `unknown`.
     #[schemars(with = "String")]
     pub(super) lease: LeaseId,
 }
@@ -173,48 +178,49 @@ pub(super) struct Start {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Find {
-    /// Only about this resource.
+    /// Filter by resource.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) resource: Option<ResourceId>,
-    /// Only with this business key.
+    /// Filter by business key.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) business_key: Option<BusinessKey>,
-    /// Only in this state: `awaiting_approval`, `queued`, `running`, `succeeded`, `failed`, `canceled` or `unknown`.
+    /// Filter by state: `awaiting_approval`, `queued`, `running`, `succeeded`, `failed`, `canceled` or
+    /// `unknown`.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) state: Option<OperationState>,
 }
 
-/// How it ended.
+/// Outcome of an operation.
 #[derive(Debug, Clone, Copy, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum End {
-    /// The service did it.
+    /// The service applied the write.
     Succeeded,
-    /// The service judged it and didn't do it. Never after a time-out.
+    /// The service definitely rejected the write. Never use this after a timeout.
     Failed,
-    /// There was no answer, and the service can't be asked.
+    /// No response arrived, and the service cannot be queried.
     Unknown,
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Finish {
-    /// The key that an earlier answer gave.
+    /// The `key` from an earlier response.
     #[schemars(with = "String")]
     pub(super) key: Key,
-    /// How it ended.
+    /// Outcome of the operation.
     pub(super) end: End,
-    /// The HTTP status that the service answered.
+    /// HTTP status that the service returned.
     #[serde(default)]
     pub(super) status: Option<u16>,
-    /// What the service calls it: the id of a deployment, a payment, a ticket.
+    /// ID assigned by the service, such as a deployment, payment or ticket ID.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) reference: Option<Reason>,
-    /// What is known, in a line for whoever finds out the rest.
+    /// One line of known facts, to help resolve an unknown outcome.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) detail: Option<Reason>,

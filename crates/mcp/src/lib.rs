@@ -1,8 +1,8 @@
-//! Leases and operations as tools for a model, over the Model Context Protocol.
+//! A Model Context Protocol (MCP) server that exposes leases and operations as tools.
 //!
-//! In reading order: `tools` (what a model can do), `arguments` (what it says), `answers` (what it is told). The rules of
-//! repeating are the client's; nothing is added to them here. It guarantees that a key is in the notebook before anything
-//! is sent with it, and in every answer after. The run's credential stays in this process: no tool takes or gives one.
+//! The retry rules come unchanged from the client library. Each idempotency key is saved in the intent store
+//! before any request uses it, and is included in every later response about that action. The run's
+//! credential stays in this process: no tool accepts or returns one.
 mod answers;
 mod arguments;
 mod input;
@@ -18,16 +18,17 @@ use std::pin::Pin;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tools::Tools;
 
-/// The session with the host did not begin, or broke.
+/// The session with the MCP host failed to start or ended abnormally.
 #[derive(Debug, thiserror::Error)]
-#[error("no session with the agent host: {0}")]
+#[error("the MCP session with the agent host failed: {0}")]
 pub struct SessionError(String);
 
-/// Serves the tools of a run until the host closes the session. Leases are left to their time: whoever comes next may go on
-/// with them.
+/// Serves the tools for one run until the host closes the session.
+///
+/// Leases are not released on exit, so a later session can use them until they expire.
 ///
 /// # Errors
-/// [`SessionError`] where whatever is at the other end doesn't speak the protocol.
+/// Returns [`SessionError`] if the host does not follow the protocol.
 pub async fn serve(
     agent: Agent,
     run: RunId,
@@ -40,7 +41,8 @@ pub async fn serve(
 type FromHost = Box<dyn AsyncRead + Send + Unpin>;
 type ToHost = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// Boxed so that the whole protocol is compiled here, once, and not in each crate that waits for a session.
+/// Runs the session. The future is boxed so that the protocol is compiled once here, not in every crate that
+/// awaits it.
 fn session(
     tools: Tools,
     from_host: FromHost,
@@ -60,7 +62,9 @@ fn session(
     })
 }
 
-/// The run whose credential a token is, by its own claims; `None`: it is no run's. The cluster verifies them at every call.
+/// Returns the run ID in a token's claims, or `None` if the token is not a run credential.
+///
+/// The signature is not checked here; the cluster verifies it on every call.
 #[must_use]
 pub fn run_of(token: &str) -> Option<RunId> {
     let payload = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;

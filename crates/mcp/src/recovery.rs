@@ -1,6 +1,6 @@
 //! Responses for a failed start or finish. A rejected request says nothing about a write that was already sent.
-use super::answers::Told;
-use ringfence_client::agent::{Agent, AgentError, Note, Outcome};
+use super::answers::ToolResponse;
+use ringfence_client::agent::{Agent, AgentError, IntentRecord, Outcome};
 use ringfence_protocol::{ErrorCode, OperationState, idempotency::IdempotencyKey};
 use serde_json::{Map, Value, json};
 
@@ -12,7 +12,7 @@ const RESEND: &str = "Only if the service supports `Idempotency-Key`: acquire a 
     its grant and these headers. The service returns the first result.";
 
 /// Returns the headers that are the same in every attempt of a write.
-pub(super) fn write_headers(record: &Note) -> Map<String, Value> {
+pub(super) fn write_headers(record: &IntentRecord) -> Map<String, Value> {
     let version = record.operation().and_then(|operation| operation.expected_version.as_ref());
     let condition = version.map(|version| match version.as_str() {
         weak if weak.starts_with("W/\"") => ("Ringfence-If-Version", weak[2..].trim_matches('"').to_owned()),
@@ -26,8 +26,8 @@ pub(super) fn write_headers(record: &Note) -> Map<String, Value> {
 }
 
 /// Describes `failure` according to the current state of the operation.
-pub(super) async fn explain(agent: &Agent, key: &IdempotencyKey, failure: &AgentError) -> Told {
-    let response = Told::of_failure(failure).with("key", &key.as_str());
+pub(super) async fn explain(agent: &Agent, key: &IdempotencyKey, failure: &AgentError) -> ToolResponse {
+    let response = ToolResponse::from_failure(failure).with("key", &key.as_str());
     let record = match agent.refresh(key).await {
         Ok(record) => Some(record),
         Err(_) => agent.notes().await.into_iter().flatten().find(|record| record.key == *key),

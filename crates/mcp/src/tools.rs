@@ -1,8 +1,9 @@
-//! What a model can do. The comments of the tools are what it reads.
+//! The MCP tools. Their doc comments become the tool descriptions that the model reads.
 use super::{
-    answers::Told,
+    answers::ToolResponse,
     arguments::{
-        Acquire, AskApproval, Claim, End, Find, Finish, OfKey, OfLease, PlanJobs, Renew, ResourceName, Start,
+        Acquire, AskApproval, Claim, End, Find, Finish, KeyArgs, LeaseArgs, PlanJobs, Renew, ResourceName,
+        Start,
     },
     input::Input,
     progress::with_progress,
@@ -10,7 +11,7 @@ use super::{
 };
 use ringfence_client::{
     Answer, Error, OperationFilter,
-    agent::{Agent, AgentError, Intent, Note, Outcome},
+    agent::{Agent, AgentError, Intent, IntentRecord, Outcome},
 };
 use ringfence_protocol::{
     OperationState, RunId, Scope,
@@ -31,24 +32,25 @@ use serde::Serialize;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// What is next once an operation is begun.
-const WRITE_NOW: &str =
-    "Write at the service now, with these headers. Then call `finish_operation`, whatever came of it.";
+/// The next step after an operation starts.
+const WRITE_NOW: &str = "Send the write to the service now, with these headers. Then call `finish_operation`, whatever \
+     the outcome.";
 
-/// The same for whoever had the headers before, and may have forgotten.
-const MAY_BE_WRITTEN: &str = "You were given these headers before, so the write may have been made. Make it again only at a service that takes an \
-     `Idempotency-Key`; otherwise find out there whether it was made. Then call `finish_operation`.";
+/// The next step if the headers were returned before, which the model may not remember.
+const MAY_BE_WRITTEN: &str = "You received these headers before, so the write may have been made. Resend it only if the service \
+     supports `Idempotency-Key`; otherwise check with the service whether it was applied. Then call \
+     `finish_operation`.";
 
-/// How long a lease lives where the model says nothing: it thinks for longer than a program does.
-const TTL_MS: u64 = 300_000;
+/// Default lease TTL. It exceeds the API's default because a model is slower between calls than a program.
+const DEFAULT_TTL_MS: u64 = 300_000;
 
-const INSTRUCTIONS: &str = "Others work on the same things. Before you change anything shared: `acquire_lease` for what \
-    you will write, `claim_operation` for what you will do, `start_operation`, then write at the service with the headers \
-    that it gives you, then `finish_operation` and `release_lease`. Every answer says what to do next, and has the rules \
-    of repeating. After an interruption begin with `list_mine`.";
+const INSTRUCTIONS: &str = "Other agents work on the same resources. Before you change anything shared, call `acquire_lease` \
+     for the resources, `claim_operation` for the action, and `start_operation`. Send the write to the \
+     service with the returned headers, then call `finish_operation` and `release_lease`. Follow the \
+     next step and the retry rules in each response. After an interruption, call `list_mine` first.";
 
-/// How long a tool may wait for somebody: hosts give a call up after a minute.
-const MOST_WAITING_MS: u64 = 50_000;
+/// Maximum time that a tool waits. Hosts time out a call after one minute.
+const MAX_WAIT_MS: u64 = 50_000;
 
 /// The tools of one run.
 #[derive(Debug, Clone)]
@@ -75,23 +77,27 @@ impl Tools {
     }
 }
 
-fn told(note: Result<Note, AgentError>) -> CallToolResult {
-    note.map_or_else(|failure| Told::of_failure(&failure), |note| Told::of_note(&note)).into()
+fn record_response(note: Result<IntentRecord, AgentError>) -> CallToolResult {
+    note.map_or_else(|failure| ToolResponse::from_failure(&failure), |note| ToolResponse::from_record(&note))
+        .into()
 }
 
 fn read<T: Serialize>(name: &str, answer: Result<Answer<T>, Error>) -> CallToolResult {
-    answer.map_or_else(|error| Told::of_error(&error), |answer| Told::of(name, &answer.body)).into()
+    answer
+        .map_or_else(|error| ToolResponse::from_error(&error), |answer| ToolResponse::of(name, &answer.body))
+        .into()
 }
 
-/// A lease that is held is listed by the cluster, and one that somebody else had was never got.
-fn is_mine_to_finish(note: &Note) -> bool {
+/// Returns whether a record is unfinished work. A lease request counts only if its outcome is unknown: the
+/// cluster lists held leases, and a conflicting request acquired nothing.
+fn is_unfinished(note: &IntentRecord) -> bool {
     let is_operation = matches!(note.intent, Intent::Operation(_));
     !note.is_over() && (is_operation || note.outcome() == Outcome::Unknown)
 }
 
 #[tool_router]
 impl Tools {
-    /// Says which jobs would get in each other's way, which live leases are in theirs, and which can run side by side.
+    /// Reports which jobs conflict with each other or with active leases, and which can run in parallel.
     /// Changes nothing.
     #[tool(annotations(title = "Plan work", read_only_hint = true, open_world_hint = false))]
     async fn plan(
@@ -101,8 +107,9 @@ impl Tools {
         read("plan", self.agent.client().plan(&Plan { jobs, against_live: true }).await)
     }
 
-    /// Acquires a lease: for a limited time nobody else gets what you name. Asked for again it is the same lease, or the
-    /// same place in the queue. Send its `grant` with every write, in the header `Ringfence-Grant`.
+    /// Acquires a lease, which blocks conflicting leases on the given scopes for a limited time. Repeating
+    /// the call returns the same lease or queue position. Send the lease's `grant` with every write, in the
+    /// `Ringfence-Grant` header.
     #[tool(annotations(
         title = "Acquire a lease",
         read_only_hint = false,
@@ -119,8 +126,8 @@ impl Tools {
         let wish = AcquireLease {
             run: Some(self.run),
             write_set,
-            ttl_ms: Some(ttl_ms.unwrap_or(TTL_MS)),
-            wait_ms: wait_ms.map(|wait_ms| wait_ms.min(MOST_WAITING_MS)),
+            ttl_ms: Some(ttl_ms.unwrap_or(DEFAULT_TTL_MS)),
+            wait_ms: wait_ms.map(|wait_ms| wait_ms.min(MAX_WAIT_MS)),
             max_hold_ms,
             stall_ms,
             lock_delay_ms: None,
@@ -129,10 +136,15 @@ impl Tools {
         };
         let work =
             with_progress(&context, "waiting for the lease", self.agent.acquire_until(wish, &context.ct));
-        told(if wait_ms > Some(0) { self.cancel_on_close(&context.ct, work).await } else { work.await })
+        record_response(if wait_ms > Some(0) {
+            self.cancel_on_close(&context.ct, work).await
+        } else {
+            work.await
+        })
     }
 
-    /// Renews a lease for its whole time, and gives its new `grant`. One that is over stays over: read anew, decide anew.
+    /// Renews a lease for its full TTL and returns a new `grant`. An ended lease cannot be renewed: read the
+    /// resource again and reconsider the change.
     #[tool(annotations(
         title = "Renew a lease",
         read_only_hint = false,
@@ -147,7 +159,8 @@ impl Tools {
         read("lease", self.agent.client().renew(lease, &RenewLease { progress }).await)
     }
 
-    /// Gives a lease back, or leaves its queue. Do so as soon as you have written: others wait.
+    /// Releases a lease or leaves the wait queue. Call it as soon as you finish writing, because other runs
+    /// may be waiting.
     #[tool(annotations(
         title = "Release a lease",
         read_only_hint = false,
@@ -157,14 +170,19 @@ impl Tools {
     ))]
     async fn release_lease(
         &self,
-        Parameters(Input(OfLease { lease })): Parameters<Input<OfLease>>,
+        Parameters(Input(LeaseArgs { lease })): Parameters<Input<LeaseArgs>>,
     ) -> CallToolResult {
         let released = self.agent.release(lease).await;
-        released.map_or_else(|failure| Told::of_failure(&failure), |lease| Told::of("lease", &lease)).into()
+        released
+            .map_or_else(
+                |failure| ToolResponse::from_failure(&failure),
+                |lease| ToolResponse::of("lease", &lease),
+            )
+            .into()
     }
 
-    /// Gives an intended action its identity and its key, before it has any effect. The same slot with the same command
-    /// gives the first operation and what became of it, never a second one.
+    /// Records an intended action and assigns its ID and idempotency key, before it has any effect. The same
+    /// slot and command return the original operation and its outcome, never a duplicate.
     #[tool(annotations(
         title = "Claim an operation",
         read_only_hint = false,
@@ -184,13 +202,13 @@ impl Tools {
             steps: Vec::new(),
             undoes,
         };
-        told(self.agent.once(slot, wish).await)
+        record_response(self.agent.once(slot, wish).await)
     }
 
-    /// Finds out what became of what was asked for under a key: an operation, or a lease that is waited for. What never
-    /// arrived is sent again, with the same key.
+    /// Returns the outcome of the operation or queued lease request with this key. If the request never
+    /// arrived, resends it with the same key.
     #[tool(annotations(
-        title = "Ask again under the same key",
+        title = "Retry with the same key",
         read_only_hint = false,
         destructive_hint = false,
         idempotent_hint = true,
@@ -198,10 +216,10 @@ impl Tools {
     ))]
     async fn retry(
         &self,
-        Parameters(Input(OfKey { key })): Parameters<Input<OfKey>>,
+        Parameters(Input(KeyArgs { key })): Parameters<Input<KeyArgs>>,
         context: RequestContext<RoleServer>,
     ) -> CallToolResult {
-        told(
+        record_response(
             with_progress(
                 &context,
                 "waiting for the result",
@@ -211,8 +229,8 @@ impl Tools {
         )
     }
 
-    /// Says how the approval of an operation stands, and asks for it anew where you have seen another version since. Only a person
-    /// approves. Once it was denied or nobody decided in time, the operation is canceled.
+    /// Returns the approval status of an operation, and requests approval again if you pass a different
+    /// version. Only a person can approve. If the approval is denied or times out, the operation is canceled.
     #[tool(annotations(
         title = "Ask for approval",
         read_only_hint = false,
@@ -225,7 +243,7 @@ impl Tools {
         Parameters(Input(ask)): Parameters<Input<AskApproval>>,
         context: RequestContext<RoleServer>,
     ) -> CallToolResult {
-        let within = Duration::from_millis(ask.wait_ms.min(MOST_WAITING_MS));
+        let within = Duration::from_millis(ask.wait_ms.min(MAX_WAIT_MS));
         let asked = self.agent.ask_approval(&ask.key.0, ask.expected_version).await;
         let decided = match asked {
             Ok(note) if !within.is_zero() => {
@@ -240,22 +258,22 @@ impl Tools {
         };
         let note = match decided {
             Ok(note) => note,
-            Err(failure) => return Told::of_failure(&failure).into(),
+            Err(failure) => return ToolResponse::from_failure(&failure).into(),
         };
         let Some(approval) = note.operation().and_then(|operation| operation.approval) else {
-            return Told::of_note(&note).with("approval", &"none is needed").into();
+            return ToolResponse::from_record(&note).with("approval", &"none is needed").into();
         };
         match self.agent.client().approval(approval).await {
-            Ok(approval) => Told::of_note(&note).with("approval", &approval.body).into(),
-            Err(error) => Told::of_error(&error).with("key", &note.key.as_str()).into(),
+            Ok(approval) => ToolResponse::from_record(&note).with("approval", &approval.body).into(),
+            Err(error) => ToolResponse::from_error(&error).with("key", &note.key.as_str()).into(),
         }
     }
 
-    /// Begins an operation under a lease, and gives the headers for the write at the service. From here on it may have an
-    /// effect: finish it, whatever happens. Send the write again only with the same `Idempotency-Key`, and only to a
-    /// service that takes such keys.
+    /// Starts an operation under a lease and returns the headers to send with the write. The operation may
+    /// now take effect, so always call `finish_operation`. Resend the write only with the same
+    /// `Idempotency-Key`, and only if the service supports that header.
     #[tool(annotations(
-        title = "Begin an operation",
+        title = "Start an operation",
         read_only_hint = false,
         destructive_hint = false,
         idempotent_hint = true,
@@ -266,7 +284,7 @@ impl Tools {
         Parameters(Input(Start { key, lease })): Parameters<Input<Start>>,
     ) -> CallToolResult {
         let client = self.agent.client();
-        // First, so that nothing begins under a lease that is over.
+        // Renew first, so that no operation starts under an ended lease.
         let grant = match client.renew(lease, &RenewLease::default()).await {
             Ok(renewed) => renewed.body.grant,
             Err(error) => return explain(&self.agent, &key.0, &error.into()).await.into(),
@@ -287,22 +305,22 @@ impl Tools {
                             .map(|statement| ("Ringfence-Approval".to_owned(), statement.into())),
                     );
                 }
-                Err(error) => return Told::of_error(&error).with("key", &note.key.as_str()).into(),
+                Err(error) => return ToolResponse::from_error(&error).with("key", &note.key.as_str()).into(),
             };
         }
-        let told = Told::of_note(&note).with("headers", &headers);
+        let told = ToolResponse::from_record(&note).with("headers", &headers);
         if note.operation().is_none_or(|operation| operation.state != OperationState::Running) {
             return told.into();
         }
-        // It is under way by this very call: nobody else is waited for.
+        // The caller is the executor, so it must not be told to wait for another one.
         match self.agent.hand_out(&key.0).await {
             Ok(is_first) => told.with("next", if is_first { &WRITE_NOW } else { &MAY_BE_WRITTEN }).into(),
-            Err(failure) => Told::of_failure(&failure).into(),
+            Err(failure) => ToolResponse::from_failure(&failure).into(),
         }
     }
 
-    /// Says what came of an operation that was begun. After a time-out it has not failed: it is `unknown`, unless you have
-    /// found out.
+    /// Records the outcome of a started operation. A timeout is not a failure: report `unknown` unless you
+    /// have confirmed the outcome.
     #[tool(annotations(
         title = "Finish an operation",
         read_only_hint = false,
@@ -323,14 +341,14 @@ impl Tools {
             End::Unknown => self.agent.doubt(&key.0, &DoubtOperation { detail, reference }).await,
         };
         match finished {
-            Ok(note) => Told::of_note(&note).into(),
+            Ok(note) => ToolResponse::from_record(&note).into(),
             Err(failure) => explain(&self.agent, &key.0, &failure).await.into(),
         }
     }
 
-    /// Calls an operation off before it begins.
+    /// Cancels an operation that has not started.
     #[tool(annotations(
-        title = "Call an operation off",
+        title = "Cancel an operation",
         read_only_hint = false,
         destructive_hint = true,
         idempotent_hint = true,
@@ -338,11 +356,13 @@ impl Tools {
     ))]
     async fn cancel_operation(
         &self,
-        Parameters(Input(OfKey { key })): Parameters<Input<OfKey>>,
+        Parameters(Input(KeyArgs { key })): Parameters<Input<KeyArgs>>,
     ) -> CallToolResult {
         match self.agent.cancel(&key.0).await {
-            Ok(note) => Told::of_note(&note).wished_for("It was called off, and will not happen.").into(),
-            Err(failure) => Told::of_failure(&failure).into(),
+            Ok(note) => ToolResponse::from_record(&note)
+                .into_success("The operation was canceled and will not run.")
+                .into(),
+            Err(failure) => ToolResponse::from_failure(&failure).into(),
         }
     }
 
@@ -357,26 +377,29 @@ impl Tools {
         Parameters(Input(ResourceName { name })): Parameters<Input<ResourceName>>,
     ) -> CallToolResult {
         match Scope::from_name(&name) {
-            Ok(id) => Told::of("resource", &id).into(),
-            Err(error) => Told::of_error(&Error::Invalid(format!("`name`: {error}"))).into(),
+            Ok(id) => ToolResponse::of("resource", &id).into(),
+            Err(error) => ToolResponse::from_error(&Error::Invalid(format!("`name`: {error}"))).into(),
         }
     }
 
-    /// Lists operations, also those of others: what was done to a resource, and what is under way.
-    #[tool(annotations(title = "Look operations up", read_only_hint = true, open_world_hint = false))]
+    /// Lists finished and in-progress operations, including those of other runs.
+    #[tool(annotations(title = "Find operations", read_only_hint = true, open_world_hint = false))]
     async fn find_operations(&self, Parameters(Input(find)): Parameters<Input<Find>>) -> CallToolResult {
         let Find { resource, business_key, state } = find;
         let filter = OperationFilter { resource, business_key, state, ..OperationFilter::default() };
         read("operations", self.agent.client().operations(&filter).await)
     }
 
-    /// Lists what this run holds and what it has begun and not finished, with the keys. Begin with it after an
-    /// interruption.
-    #[tool(annotations(title = "List what is mine", read_only_hint = true, open_world_hint = false))]
+    /// Lists this run's leases and unfinished actions, with their keys. Call it first after an interruption.
+    #[tool(annotations(
+        title = "List this run's leases and unfinished actions",
+        read_only_hint = true,
+        open_world_hint = false
+    ))]
     async fn list_mine(&self) -> CallToolResult {
         let mut open = match self.agent.notes().await {
-            Ok(notes) => notes.into_iter().filter(is_mine_to_finish).collect::<Vec<_>>(),
-            Err(failure) => return Told::of_failure(&failure).into(),
+            Ok(notes) => notes.into_iter().filter(is_unfinished).collect::<Vec<_>>(),
+            Err(failure) => return ToolResponse::from_failure(&failure).into(),
         };
         for index in 0..open.len() {
             match self.agent.refresh(&open[index].key).await {
@@ -386,14 +409,17 @@ impl Tools {
                     open[index].standing.iter_mut().for_each(|standing| standing.outcome = Outcome::Unknown);
                 }
                 Err(failure) => {
-                    return Told::of_failure(&failure).with("not_over", &open).with("stale", &true).into();
+                    return ToolResponse::from_failure(&failure)
+                        .with("not_over", &open)
+                        .with("stale", &true)
+                        .into();
                 }
             }
         }
-        open.retain(is_mine_to_finish);
+        open.retain(is_unfinished);
         match self.agent.client().run(self.run).await {
-            Ok(run) => Told::of("run", &run.body).with("not_over", &open).into(),
-            Err(error) => Told::of_error(&error).with("not_over", &open).into(),
+            Ok(run) => ToolResponse::of("run", &run.body).with("not_over", &open).into(),
+            Err(error) => ToolResponse::from_error(&error).with("not_over", &open).into(),
         }
     }
 }

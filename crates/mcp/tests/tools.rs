@@ -1,8 +1,8 @@
-//! The tools over a session with the SDK's own client, where no cluster answers.
+//! MCP tools called through the SDK's client while the cluster is unreachable.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on has failed")]
 use ringfence_client::{
     Client,
-    agent::{Agent, Notebook, Outcome, RULES},
+    agent::{Agent, IntentStore, Outcome, RULES},
 };
 use ringfence_mcp::{run_of, serve};
 use ringfence_protocol::{RunId, idempotency::IdempotencyKey};
@@ -22,10 +22,10 @@ struct Host {
 
 impl Host {
     async fn start(notebook: &Path) -> Self {
-        // Nobody listens on the first port.
+        // Nothing listens on port 1.
         let client = Client::builder().node("http://127.0.0.1:1").token("secret");
         let client = client.deadline(Duration::from_millis(200)).build().unwrap();
-        let agent = Agent::new(client, Notebook::open(notebook).unwrap());
+        let agent = Agent::new(client, IntentStore::open(notebook).unwrap());
         let (host, server) = tokio::io::duplex(1 << 16);
         let (from_host, to_host) = tokio::io::split(server);
         let mut tasks = JoinSet::new();
@@ -40,7 +40,7 @@ impl Host {
 }
 
 #[tokio::test]
-async fn a_host_can_tell_what_each_tool_may_do() {
+async fn tools_declare_their_effects_to_the_host() {
     let folder = tempfile::tempdir().unwrap();
     let host = Host::start(folder.path()).await;
     let tools = host.session.list_all_tools().await.unwrap();
@@ -66,7 +66,7 @@ async fn a_host_can_tell_what_each_tool_may_do() {
 }
 
 #[tokio::test]
-async fn a_key_is_kept_and_told_though_nobody_answers() {
+async fn key_is_persisted_and_returned_while_the_cluster_is_unreachable() {
     let folder = tempfile::tempdir().unwrap();
     let host = Host::start(folder.path()).await;
     let claim = json!({"slot": "deploy", "resource": "release/prod-eu", "action": "deploy", "command": {"artifact": "1.4.2"}});
@@ -77,7 +77,7 @@ async fn a_key_is_kept_and_told_though_nobody_answers() {
         assert_eq!((&told["outcome"], &told["rules"]), (&json!(Outcome::Unknown), &json!(RULES)));
         assert_eq!(told["next"], Outcome::Unknown.rule().then);
         let key = IdempotencyKey::from_text(told["key"].as_str().unwrap()).unwrap();
-        assert_eq!(Notebook::open(folder.path()).unwrap().note(&key).unwrap().attempts, 1);
+        assert_eq!(IntentStore::open(folder.path()).unwrap().note(&key).unwrap().attempts, 1);
         let again = host.call(tool, arguments).await.structured_content.unwrap();
         assert_eq!(again["key"], told["key"], "{tool}: a host that repeats the call asks under the same key");
     }
@@ -86,7 +86,7 @@ async fn a_key_is_kept_and_told_though_nobody_answers() {
 }
 
 #[tokio::test]
-async fn what_a_model_gets_wrong_is_said_before_anything_is_written_down() {
+async fn invalid_arguments_are_rejected_before_persisting() {
     let folder = tempfile::tempdir().unwrap();
     let host = Host::start(folder.path()).await;
     let claim = |slot: &str, resource: &str| json!({"slot": slot, "resource": resource, "action": "deploy", "command": {}});
@@ -108,11 +108,11 @@ async fn what_a_model_gets_wrong_is_said_before_anything_is_written_down() {
         };
         assert!(told.contains(said), "{told}");
     }
-    assert_eq!(Notebook::open(folder.path()).unwrap().notes().unwrap(), []);
+    assert_eq!(IntentStore::open(folder.path()).unwrap().notes().unwrap(), []);
 }
 
 #[test]
-fn only_a_runs_credential_names_a_run() {
+fn only_a_run_credential_yields_a_run_id() {
     for token in ["", "rft_secret", "a.b.c", "a.e30.c"] {
         assert_eq!(run_of(token), None, "{token}");
     }

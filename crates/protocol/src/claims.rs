@@ -1,7 +1,7 @@
-//! What the cluster signs: the claims of run credentials, of grants and of approvals.
+//! Claims of the tokens that the cluster signs: run credentials, grants, approval statements and tree heads.
 //!
-//! All are EdDSA JWTs (RFC 7519, RFC 8037) of their own `typ`, so that one can't be taken for the other
-//! (RFC 8725 §3.11).
+//! Each is an EdDSA JWT (RFC 7519, RFC 8037) with a distinct `typ`, so that one kind cannot be substituted
+//! for another (RFC 8725 §3.11).
 mod v2;
 
 pub use v2::{ApprovalClaimsV2, GrantClaimsV2, GrantRule};
@@ -19,9 +19,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 pub const RUN_TYPE: &str = "ringfence-run+jwt";
 /// `typ` of a grant.
 pub const GRANT_TYPE: &str = "ringfence-grant+jwt";
-/// `typ` of the statement that an operation was approved.
+/// `typ` of an approval statement.
 pub const APPROVAL_TYPE: &str = "ringfence-approval+jwt";
-/// `typ` of a signed head of the audit journal.
+/// `typ` of a signed tree head of the audit journal.
 pub const AUDIT_HEAD_TYPE: &str = "ringfence-audit-head+jwt";
 
 /// The claims of a run credential.
@@ -29,38 +29,39 @@ pub const AUDIT_HEAD_TYPE: &str = "ringfence-audit-head+jwt";
 pub struct RunClaims {
     /// The cluster.
     pub iss: ClusterId,
-    /// Its life.
+    /// The cluster's incarnation.
     pub inc: Incarnation,
     /// The tenant.
     pub tenant: Tenant,
     /// The run.
     pub sub: RunId,
-    /// Who created the run.
+    /// The principal that created the run.
     pub principal: Principal,
-    /// When it was signed, in Unix seconds.
+    /// Signing time, in Unix seconds.
     pub iat: u64,
-    /// When the run's lifetime ends, in Unix seconds. The cluster itself goes by its log time.
+    /// End of the run's lifetime, in Unix seconds. The cluster itself enforces expiry by log time.
     pub exp: u64,
-    /// Which signature of this run it is.
+    /// ID of this credential among those issued for the run.
     pub jti: String,
 }
 
-/// The claims of a signed head of the audit journal.
+/// The claims of a signed tree head of the audit journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditHeadClaims {
     /// The cluster.
     pub iss: ClusterId,
-    /// Its life.
+    /// The cluster's incarnation.
     pub inc: Incarnation,
-    /// How many records it covers: all from the first on.
+    /// Number of records covered, counting from the first.
     pub size: u64,
-    /// The hash of the last of them, in hexadecimal.
+    /// Hash of the last covered record, in hexadecimal.
     pub hash: String,
-    /// The Merkle root over all of them, in hexadecimal.
+    /// Merkle root of the covered records, in hexadecimal.
     pub root: String,
-    /// The generation of the configuration: how many of them changed policies, tokens, members or what the cluster goes by.
+    /// Configuration generation: the number of covered records that changed policies, tokens, membership or
+    /// cluster settings.
     pub generation: u64,
-    /// When it was signed, in Unix milliseconds.
+    /// Signing time, in Unix milliseconds.
     pub at: u64,
 }
 
@@ -69,37 +70,37 @@ pub struct AuditHeadClaims {
 pub struct GrantClaims {
     /// The cluster.
     pub iss: ClusterId,
-    /// Its life.
+    /// The cluster's incarnation.
     pub inc: Incarnation,
     /// The tenant.
     pub tenant: Tenant,
     /// The run.
     pub sub: RunId,
-    /// Who created the run.
+    /// The principal that created the run.
     pub principal: Principal,
     /// The lease.
     pub lease: LeaseId,
-    /// Its fence.
+    /// The lease's fencing token.
     pub fence: Fence,
     /// The write set.
     pub scopes: Vec<GrantScope>,
-    /// What it is good for; absent: writes.
+    /// Whether the grant authorizes writes. Default: `write`.
     #[serde(default, skip_serializing_if = "is_write")]
     pub authority: Authority,
-    /// When it was signed, in Unix seconds.
+    /// Signing time, in Unix seconds.
     pub iat: u64,
-    /// When the lease ends unless it is renewed, in Unix seconds, rounded down.
+    /// Expiry of the lease unless renewed, in Unix seconds, rounded down.
     pub exp: u64,
-    /// Which grant of this lease it is.
+    /// ID of this grant among those issued for the lease.
     pub jti: String,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "the signature is serde's")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
 fn is_write(authority: &Authority) -> bool {
     *authority == Authority::Write
 }
 
-/// The claims of an approval statement: one person's yes to one operation, as it was shown to them.
+/// The claims of an approval statement, which authorizes one operation exactly as the approver reviewed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApprovalClaims {
     /// The cluster.
@@ -108,22 +109,22 @@ pub struct ApprovalClaims {
     pub tenant: Tenant,
     /// The operation that was approved.
     pub operation: OperationId,
-    /// The idempotency key of that operation: another one needs another approval.
+    /// The operation's idempotency key. A different key requires a new approval.
     pub key: String,
-    /// What the command means.
+    /// Fingerprint of the approved command.
     pub fingerprint: Fingerprint,
-    /// The version that the approver saw, where one was given.
+    /// The version that the approver reviewed, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_version: Option<String>,
     /// The resource.
     pub resource: ResourceId,
     /// The action.
     pub action: Action,
-    /// Who asked for it: nobody else may use it.
+    /// The requester, which is the only principal that can use the statement.
     pub requested_by: Principal,
-    /// Who said yes.
+    /// The approver.
     pub approved_by: Principal,
-    /// Until when it may be used, in Unix seconds.
+    /// Expiry time, in Unix seconds.
     pub exp: u64,
 }
 
@@ -135,10 +136,10 @@ pub struct GrantScope {
     /// The mode, as a letter.
     #[serde(with = "letter")]
     pub m: Mode,
-    /// The actions; absent: any.
+    /// The allowed actions. Default: any.
     #[serde(default, skip_serializing_if = "is_any")]
     pub a: Actions,
-    /// The actions for which policy wants an approval.
+    /// The actions for which policy requires approval.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub apr: Vec<Action>,
 }
@@ -150,7 +151,7 @@ fn is_any(actions: &Actions) -> bool {
 pub(crate) mod letter {
     use super::*;
 
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "the signature is serde's")]
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
     pub(crate) fn serialize<S: Serializer>(mode: &Mode, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_char(mode.letter())
     }
@@ -160,25 +161,25 @@ pub(crate) mod letter {
         Mode::ALL
             .into_iter()
             .find(|mode| mode.letter() == letter)
-            .ok_or_else(|| de::Error::custom("a mode in a grant is x, s or o"))
+            .ok_or_else(|| de::Error::custom("the mode in a grant must be x, s or o"))
     }
 }
 
-/// Why a grant does not serve a write.
+/// Reason a grant does not authorize a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CoverageError {
     /// No entry covers the resource.
     OutOfScope,
-    /// An entry covers it, but not for this action, not for writes, or the run may only propose.
+    /// An entry covers the resource, but its actions or mode forbid the write, or the run can only propose.
     ActionNotPermitted,
 }
 
 impl GrantClaims {
-    /// The entry under which `action` may be done to `resource`.
+    /// Returns the entry that authorizes `action` on `resource`.
     ///
     /// # Errors
-    /// [`CoverageError`] where no entry covers the resource, or the one that does allows no such write: under a
-    /// shared entry nothing is written, under `propose` nothing at all.
+    /// [`CoverageError`] if no entry covers the resource or the entry does not allow the write. Shared
+    /// entries and `propose` grants allow no writes.
     pub fn coverage(&self, resource: &ResourceId, action: &Action) -> Result<&GrantScope, CoverageError> {
         // Entries of one write set do not overlap: at most one covers a resource.
         let entry =
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_has_the_claims_of_the_contract() {
+    fn grant_claims_match_the_wire_format() {
         let json = serde_json::to_value(grant()).unwrap();
         assert_eq!(json["scopes"][0], serde_json::json!({"s": "release/prod-eu", "m": "x", "a": ["deploy"]}));
         assert_eq!(json["scopes"][1], serde_json::json!({"s": "config/eu/**", "m": "s"}));
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn coverage_asks_for_the_scope_the_action_a_writing_mode_and_the_authority() {
+    fn coverage_checks_scope_action_mode_and_authority() {
         let resource = |text: &str| text.parse::<ResourceId>().unwrap();
         let deploy: Action = "deploy".parse().unwrap();
         let delete: Action = "delete".parse().unwrap();

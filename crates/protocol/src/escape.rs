@@ -22,7 +22,7 @@ impl ResourceId {
     ///
     /// ```
     /// # use ringfence_protocol::ResourceId;
-    /// assert_eq!(ResourceId::from_name("docs/Release Notes.md").unwrap().as_str(), "docs/Release~20Notes.md");
+    /// assert_eq!(ResourceId::from_name("docs/Release RecorderState.md").unwrap().as_str(), "docs/Release~20Notes.md");
     /// ```
     ///
     /// # Errors
@@ -80,7 +80,7 @@ impl ResourceError {
 
 fn suggestion(text: &str) -> Option<String> {
     if text.parse::<Scope>().is_ok() {
-        return Some("name one resource here, not a scope".into());
+        return Some("use a single resource ID, not a scope".into());
     }
     if let Some((literal, _)) = text.split_once('*') {
         let parent = ResourceId::from_name(literal.rsplit_once('/')?.0).ok()?;

@@ -1,20 +1,20 @@
-//! The fence: a number that only grows over the whole life of a cluster.
+//! Fencing tokens, which increase monotonically over a cluster's lifetime.
 use core::{fmt, num::NonZeroU64};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-/// A fence number, 1 ≤ fence < 2^53, so that every JSON reader keeps it whole.
+/// A fencing token, in the range 1 ≤ fence < 2^53 so that every JSON parser represents it exactly.
 ///
-/// A later grant of a cluster has a greater fence than every earlier one, restores included. Fences are
-/// compared, never counted with: a lease id can't be passed for one (distributed lock clients that handed out
-/// random version ids could not order two holders).
+/// Each lease has a higher fence than all earlier leases of the cluster, even across restores. Fences support
+/// comparison but not arithmetic. A lease ID is not a substitute, because random IDs cannot order two
+/// holders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Fence(NonZeroU64);
 
 impl Fence {
-    /// The greatest fence there can be.
+    /// The maximum fence.
     pub const MAX: u64 = (1 << 53) - 1;
 
-    /// Takes a number in range.
+    /// Creates a fence, or returns `None` if the number is out of range.
     #[must_use]
     pub const fn new(number: u64) -> Option<Self> {
         if number > Self::MAX {
@@ -26,7 +26,7 @@ impl Fence {
         }
     }
 
-    /// The number.
+    /// Returns the numeric value.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0.get()
@@ -42,7 +42,7 @@ impl fmt::Display for Fence {
 impl<'de> Deserialize<'de> for Fence {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let number = u64::deserialize(deserializer)?;
-        Self::new(number).ok_or_else(|| de::Error::custom("a fence is an integer from 1 to 2^53 - 1"))
+        Self::new(number).ok_or_else(|| de::Error::custom("a fence must be an integer from 1 to 2^53 - 1"))
     }
 }
 
@@ -55,7 +55,10 @@ impl utoipa::PartialSchema for Fence {
             .format(Some(SchemaFormat::Custom("int64".into())))
             .minimum(Some(1_u64))
             .maximum(Some(Self::MAX))
-            .description(Some("A fence: strictly increasing over the whole life of a cluster, below 2^53."))
+            .description(Some(
+                "A fencing token: an integer below 2^53 that strictly increases over the lifetime of a \
+                 cluster.",
+            ))
             .into()
     }
 }
@@ -68,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_numbers_that_json_keeps_whole_are_fences() {
+    fn fence_range_is_limited_to_exact_json_integers() {
         assert!(Fence::new(0).is_none());
         assert!(Fence::new(Fence::MAX).is_some());
         assert!(Fence::new(Fence::MAX + 1).is_none());

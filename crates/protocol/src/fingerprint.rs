@@ -1,8 +1,8 @@
-//! What a command means, as one hash that everybody computes alike.
+//! Command fingerprints: a canonical hash that clients, targets and the cluster compute identically.
 //!
-//! Taken over the RFC 8785 form of the validated command, never over the bytes that were sent: white space, the order
-//! of members and the spelling of numbers don't count, everything else does. Nothing is normalised: `é` as one
-//! character and as two are two texts, and `null` is not the same as absent.
+//! The hash covers the RFC 8785 form of the validated command, not the bytes sent. Only whitespace, key order
+//! and number formatting are ignored. Unicode is not normalized, so composed and decomposed `é` differ. A
+//! `null` field differs from an omitted one.
 use alloc::borrow::Cow;
 use core::{fmt, str::FromStr};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -11,16 +11,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint([u8; 32]);
 
-/// What a fingerprint's text begins with: the algorithm.
+/// Algorithm prefix of a fingerprint's text form.
 const PREFIX: &str = "sha256:";
 
-/// The text is no fingerprint.
+/// Error parsing a fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FingerprintError;
 
 impl fmt::Display for FingerprintError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a fingerprint is `sha256:` and 64 lower-case hex digits")
+        f.write_str("a fingerprint must be `sha256:` followed by 64 lowercase hex digits")
     }
 }
 
@@ -88,14 +88,14 @@ mod command {
     use serde_json::Value;
     use sha2::{Digest, Sha256};
 
-    /// The greatest integer that every JSON reader keeps whole.
+    /// The largest integer that every JSON parser represents exactly.
     pub const MAX_EXACT: u64 = (1 << 53) - 1;
 
-    /// The scheme: another one gets another number, and so never the same hash.
+    /// Domain separator. A new scheme gets a new version number, so hashes differ across schemes.
     const SCHEME: &[u8] = b"ringfence/fingerprint/1\n";
 
     #[derive(Serialize)]
-    struct Meaning<'a> {
+    struct FingerprintInput<'a> {
         tenant: &'a Tenant,
         resource: &'a ResourceId,
         action: &'a Action,
@@ -103,15 +103,16 @@ mod command {
     }
 
     impl Fingerprint {
-        /// The fingerprint of a command that was validated, defaults applied.
+        /// Computes the fingerprint of a validated command with defaults applied.
         ///
-        /// `None` where it has a number beyond ±(2^53−1): 9007199254740993 and …992 would come to the same.
+        /// Returns `None` if a number is outside ±(2^53−1), where values such as 9007199254740993 and
+        /// 9007199254740992 would collide.
         #[must_use]
         pub fn of(tenant: &Tenant, resource: &ResourceId, action: &Action, command: &Value) -> Option<Self> {
             if inexact_number(command).is_some() {
                 return None;
             }
-            let meaning = Meaning { tenant, resource, action, command };
+            let meaning = FingerprintInput { tenant, resource, action, command };
             let canonical = canonical(&meaning)?;
             let mut hash = Sha256::new_with_prefix(SCHEME);
             hash.update(&canonical);
@@ -119,13 +120,13 @@ mod command {
         }
     }
 
-    /// The RFC 8785 form; `None` where it can't be written as JSON.
+    /// Returns the RFC 8785 form, or `None` if the value cannot be serialized as JSON.
     #[must_use]
     pub fn canonical(value: &impl Serialize) -> Option<Vec<u8>> {
         serde_json_canonicalizer::to_vec(value).ok()
     }
 
-    /// Where the first number is that can't be kept exactly, as a path; `None`: there is none.
+    /// Returns the path of the first number that cannot be represented exactly, if any.
     #[must_use]
     pub fn inexact_number(value: &Value) -> Option<String> {
         match value {
@@ -133,7 +134,7 @@ mod command {
                 let integer = number.as_i64().map(i64::unsigned_abs).or_else(|| number.as_u64());
                 let exact = match integer {
                     Some(integer) => integer <= MAX_EXACT,
-                    // Every float beyond it is an integer, and stands for more than one.
+                    // Every float beyond the limit represents more than one integer.
                     None => number.as_f64().is_some_and(|float| float.abs() < (MAX_EXACT + 1) as f64),
                 };
                 (!exact).then(String::new)

@@ -1,7 +1,7 @@
 //! Version detection for stored records whose first version carries no tag.
 //!
 //! Version 1 of a binary record is the bare postcard value. A later version starts with [`ESCAPE`] and a version
-//! byte. Version 1 of a JSON file may omit the `format` member. See `docs/formats.md`.
+//! byte. Version 1 of a JSON file may omit the `format` member. See `docs/reference/formats.md`.
 use core::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 

@@ -1,103 +1,105 @@
-//! Many calls at once over one connection, without what HTTP takes for each of them.
+//! A framing protocol that multiplexes calls over one connection without the per-request overhead of HTTP.
 //!
-//! Whoever connects sends [`PREFACE`]; from then on both sides send frames: four bytes of length, little endian, then a [`Head`] as
-//! [postcard](https://postcard.jamesmunns.com/wire-format), then the body. A request has the method, target, fields and body that it would have over HTTP, and means
-//! the same; so has its answer. Answers come in any order.
+//! The client sends [`PREFACE`], then both sides exchange frames. A frame is a 4-byte little-endian length, a
+//! [`Head`] encoded with [postcard](https://postcard.jamesmunns.com/wire-format), and the body. Requests and
+//! responses have the same content and semantics as over HTTP. Responses can arrive in any order.
 use alloc::vec::Vec;
 use core::fmt;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
-/// What a connection begins with. No request of HTTP does.
+/// The first bytes of a connection. No HTTP request starts with them.
 pub const PREFACE: &[u8; 20] = b"ringfence frames 1\r\n";
-/// The most bytes of a frame that a client sends. Larger requests go over HTTP, where a body is read once it is known who sends it.
+/// Maximum size of a request frame, in bytes. Larger requests use HTTP, where the body is read only after
+/// authentication.
 pub const MAX_REQUEST: usize = 64 * 1024;
-/// The most bytes of a frame that a node sends.
+/// Maximum size of a response frame, in bytes.
 pub const MAX_ANSWER: usize = 64 << 20;
 
-/// Fields of a head, in order.
+/// Header fields, in order.
 pub type Fields<'a> = Vec<(&'a str, &'a str)>;
 
-/// What a frame says before its body.
+/// The frame header, which precedes the body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Head<'a> {
-    /// Something is asked.
+    /// A request.
     Request {
-        /// The client's number for it.
+        /// Call ID, chosen by the client.
         call: u32,
-        /// Such as `POST`.
+        /// HTTP method, such as `POST`.
         method: &'a str,
         /// Path and query.
         target: &'a str,
-        /// As over HTTP.
+        /// HTTP header fields.
         #[serde(borrow)]
         fields: Fields<'a>,
     },
-    /// It is answered.
+    /// A response.
     Answer {
-        /// Which request.
+        /// Call ID of the request.
         call: u32,
-        /// As over HTTP.
+        /// HTTP status.
         status: u16,
-        /// As over HTTP.
+        /// HTTP header fields.
         #[serde(borrow)]
         fields: Fields<'a>,
     },
-    /// Nobody waits for the answer any more.
+    /// Notice that the client no longer awaits a response.
     GiveUp {
-        /// To which request.
+        /// Call ID of the abandoned request.
         call: u32,
     },
-    /// Is the node there?
+    /// A liveness probe from the client.
     Ping,
-    /// It is.
+    /// The node's response to a ping.
     Pong,
 }
 
-/// Bytes that are no frame: the connection has to end.
+/// Error for a malformed frame. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MalformedError;
 
 impl fmt::Display for MalformedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("what was sent is no frame")
+        f.write_str("received a malformed frame")
     }
 }
 
 impl core::error::Error for MalformedError {}
 
-/// What most heads take. With a small body it stays below a KiB: beyond that glibc tidies up its heap at each allocation.
-const HEAD: usize = 640;
+/// Capacity reserved for a typical header, in bytes. With a small body the buffer stays below 1 KiB, above
+/// which glibc consolidates its heap on each allocation.
+const HEAD_CAPACITY: usize = 640;
 
 impl<'a> Head<'a> {
-    /// A frame, without its length.
+    /// Encodes this header and `body` as a frame, without the length prefix.
     #[must_use]
     pub fn with(&self, body: &[u8]) -> Vec<u8> {
-        let mut frame = postcard::to_extend(self, Vec::with_capacity(body.len() + HEAD))
-            .expect("a head has nothing that postcard can't write");
+        let mut frame = postcard::to_extend(self, Vec::with_capacity(body.len() + HEAD_CAPACITY))
+            .expect("postcard can serialize every frame header");
         frame.extend_from_slice(body);
         frame
     }
 
-    /// The head and the body of a frame.
+    /// Splits a frame into its header and body.
     ///
     /// # Errors
-    /// [`MalformedError`]
+    /// [`MalformedError`] if the header cannot be decoded.
     pub fn read(frame: &'a [u8]) -> Result<(Self, &'a [u8]), MalformedError> {
         postcard::take_from_bytes(frame).map_err(|_| MalformedError)
     }
 }
 
-/// Headers as fields; `None` where one is no visible ASCII: that goes over HTTP only.
+/// Converts headers to fields. Returns `None` if a value is not visible ASCII, which only HTTP can carry.
 #[must_use]
 pub fn fields(headers: &HeaderMap) -> Option<Fields<'_>> {
     headers.iter().map(|(name, value)| Some((name.as_str(), value.to_str().ok()?))).collect()
 }
 
-/// Fields as headers.
+/// Converts fields to headers.
 ///
 /// # Errors
-/// [`MalformedError`] where there are too many, or one could not have come over HTTP.
+/// [`MalformedError`] if there are too many fields or one is not a valid HTTP header.
 pub fn headers(fields: &[(&str, &str)]) -> Result<HeaderMap, MalformedError> {
     let mut headers = HeaderMap::new();
     for (name, value) in fields {
@@ -114,7 +116,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_frame_is_read_as_it_was_written_and_a_part_of_its_head_is_none() {
+    fn frame_round_trips_and_truncated_header_is_rejected() {
         let fields = Vec::from([("authorization", "Bearer x"), ("accept", "a/b"), ("accept", "c/d")]);
         let head = Head::Request { call: 300, method: "POST", target: "/v1/leases?a=b", fields };
         let frame = head.with(b"\xff body");
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_are_the_same_after_the_way_and_what_http_would_not_carry_is_refused() {
+    fn headers_round_trip_and_invalid_ones_are_rejected() {
         let sent = Vec::from([("accept", "a/b"), ("accept", "c/d"), ("x", "")]);
         assert_eq!(fields(&headers(&sent).unwrap()), Some(sent));
         for bad in [("", "v"), ("a b", "v"), ("a", "v\r\nb: w")] {
@@ -138,7 +140,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(bytes: Vec<u8>) {
+        fn arbitrary_bytes_never_cause_a_panic(bytes: Vec<u8>) {
             if let Ok((Head::Request { fields, .. } | Head::Answer { fields, .. }, _)) = Head::read(&bytes) {
                 drop(headers(&fields));
             }

@@ -1,11 +1,12 @@
-//! Ids: opaque on the wire, a prefix and a 26-character ULID.
+//! Opaque IDs, written as a prefix and a 26-character ULID.
 //!
-//! Inside they are 128 bits, so that a hundred thousand of them stay cheap; as two halves, as a `u128` would have
-//! everything around it aligned to 16 bytes. They are made outside of the replicated state and come in with a command.
+//! An ID is stored as 128 bits to keep large collections small. It uses two halves because a `u128` would
+//! force 16-byte alignment on containing types. IDs are generated outside the state machine and passed in
+//! with commands.
 use core::{fmt, str::FromStr};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Why a text is no id of the kind asked for.
+/// Error parsing an ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdError {
     prefix: &'static str,
@@ -13,7 +14,7 @@ pub struct IdError {
 
 impl fmt::Display for IdError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "expected `{}` and 26 characters of a ULID", self.prefix)
+        write!(f, "expected `{}` followed by a 26-character ULID", self.prefix)
     }
 }
 
@@ -26,17 +27,17 @@ macro_rules! id {
         pub struct $name(u64, u64);
 
         impl $name {
-            /// What the text form begins with.
+            /// Prefix of the text form.
             pub const PREFIX: &'static str = $prefix;
 
-            /// Takes 128 bits that the caller drew (a ULID's time and randomness).
+            /// Creates an ID from the 128 bits of a ULID (timestamp and randomness).
             #[must_use]
             pub const fn from_bits(bits: u128) -> Self {
-                #[expect(clippy::cast_possible_truncation, reason = "each half is taken by itself")]
+                #[expect(clippy::cast_possible_truncation, reason = "the value is deliberately split into halves")]
                 Self((bits >> 64) as u64, bits as u64)
             }
 
-            /// The 128 bits.
+            /// Returns the ID as 128 bits.
             #[must_use]
             pub const fn bits(self) -> u128 {
                 (self.0 as u128) << 64 | self.1 as u128
@@ -65,7 +66,7 @@ macro_rules! id {
                 let error = IdError { prefix: $prefix };
                 let Some(ulid_text) = text.strip_prefix($prefix) else { return Err(error) };
                 let parsed = ulid::Ulid::from_string(ulid_text).map_err(|_| error.clone())?;
-                // One spelling an id: lower case and overlong forms would make two texts of one thing.
+                // Reject lowercase and overflowing forms, so that each ID has exactly one representation.
                 let mut buffer = [0; ulid::ULID_LEN];
                 let canonical: &str = parsed.array_to_str(&mut buffer);
                 if canonical == ulid_text { Ok(Self::from_bits(parsed.0)) } else { Err(error) }
@@ -91,7 +92,7 @@ macro_rules! id {
         #[cfg(feature = "openapi")]
         impl utoipa::PartialSchema for $name {
             fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
-                crate::body::schema::string(concat!("An opaque id: `", $prefix, "` and a ULID."),
+                crate::body::schema::string(concat!("An opaque ID: `", $prefix, "` followed by a ULID."),
                     concat!("^", $prefix, "[0-9A-HJKMNP-TV-Z]{26}$"), concat!($prefix, "01JD5ZJ5H6S9W3V4R0K2M8N7QX"))
             }
         }
@@ -102,37 +103,37 @@ macro_rules! id {
 }
 
 id!(
-    /// One agent run: who acts.
+    /// ID of a run.
     RunId,
     "run_"
 );
 id!(
-    /// One lease: what a run may write, and until when.
+    /// ID of a lease.
     LeaseId,
     "lse_"
 );
 id!(
-    /// One intended action, with its identity.
+    /// ID of an operation.
     OperationId,
     "op_"
 );
 id!(
-    /// One approval: somebody's yes to one operation, or to bounded work of one run.
+    /// ID of an approval or allowance.
     ApprovalId,
     "apr_"
 );
 id!(
-    /// One secret of a principal with a role.
+    /// ID of a token.
     TokenId,
     "tok_"
 );
 id!(
-    /// One cluster, for its whole life, restores included.
+    /// ID of a cluster, preserved across restores.
     ClusterId,
     "cls_"
 );
 id!(
-    /// One life of a cluster: a restore starts another one under the same [`ClusterId`].
+    /// ID of a cluster incarnation. A restore starts a new incarnation under the same [`ClusterId`].
     Incarnation,
     "inc_"
 );
@@ -143,7 +144,7 @@ mod tests {
     use alloc::string::{String, ToString};
 
     #[test]
-    fn an_id_survives_text_and_binary() {
+    fn id_round_trips_through_text_and_binary() {
         let id = LeaseId::from_bits(0x0192_0000_0000_0000_0000_0000_0000_0001);
         assert_eq!(id.to_string().len(), 30);
         assert_eq!(id.to_string().parse::<LeaseId>().unwrap(), id);
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn another_kind_or_spelling_is_no_id() {
+    fn wrong_prefix_or_noncanonical_id_is_rejected() {
         let good = RunId::from_bits(0xABCD_EF01_2345).to_string();
         for bad in [
             good.replace("run_", "lse_"),

@@ -1,7 +1,7 @@
-//! The `Idempotency-Key` header: an opaque key that names one intended action.
+//! The `Idempotency-Key` header, an opaque key that identifies one intended action.
 //!
-//! The IETF draft (draft-ietf-httpapi-idempotency-key-header) makes it a structured-field string (RFC 9651);
-//! many clients send it bare. Both spellings of one key are one identity here.
+//! The IETF draft (draft-ietf-httpapi-idempotency-key-header) specifies a structured-field string (RFC 9651),
+//! but many clients omit the quotes. Both forms identify the same key.
 use alloc::{borrow::ToOwned, collections::BTreeSet, string::String};
 use core::fmt;
 use serde::Serialize;
@@ -10,32 +10,32 @@ use sfv::{BareItem, Parser};
 
 /// The name of the header.
 pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
-/// The most bytes a key has.
+/// Maximum length of an idempotency key, in bytes.
 pub const MAX_KEY_BYTES: usize = 255;
 
-/// A key as the caller chose it: compared as bytes, never parsed.
+/// A caller-chosen idempotency key, compared byte for byte and never interpreted.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IdempotencyKey(String);
 
-/// Why a key is no good identity of an intended action, though it is taken.
+/// Reason an accepted key is a poor identifier for an action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum KeyWarning {
-    /// It is a time: two actions may share one, and a retry has another.
+    /// A timestamp, which two actions can share and which changes on retry.
     Time,
-    /// It is a sentence: the next attempt words it differently.
+    /// A sentence, which a retry may word differently.
     Prose,
-    /// It is the id of a model's call: the next turn has another for the same action.
+    /// A tool call ID, which changes when the model retries the action.
     CallId,
-    /// It is the name of a task: the second time that the task is done it looks done.
+    /// A task name, which makes the task's next execution look like a retry.
     Name,
-    /// It is short: another action may come to have the same.
+    /// A short key, which may collide with that of another action.
     Short,
 }
 
 impl KeyWarning {
-    /// The word for it.
+    /// Returns the wire representation.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -48,23 +48,28 @@ impl KeyWarning {
     }
 }
 
-/// A key with fewer different characters than this is counted up, or made up on the spot.
-const FEW_CHARACTERS: usize = 8;
+/// Minimum number of distinct characters. A key with fewer is probably a counter or an ad hoc value.
+const MIN_DISTINCT_CHARACTERS: usize = 8;
 
-/// Why a header is no key.
+/// Error parsing an idempotency key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyError {
     /// Empty, or longer than [`MAX_KEY_BYTES`].
     Length(usize),
-    /// Neither a structured-field string nor bare characters.
+    /// Neither a structured-field string nor a valid unquoted key.
     Syntax,
 }
 
 impl fmt::Display for KeyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Length(bytes) => write!(f, "a key has 1 to {MAX_KEY_BYTES} bytes, this one {bytes}"),
-            Self::Syntax => f.write_str("send the key quoted, or bare of `A-Z a-z 0-9 . _ : -`"),
+            Self::Length(bytes) => {
+                write!(f, "an idempotency key must be 1 to {MAX_KEY_BYTES} bytes, found {bytes}")
+            }
+            Self::Syntax => f.write_str(
+                "an idempotency key must be a quoted string of printable ASCII, or contain only `A-Z \
+                 a-z 0-9 . _ : -`",
+            ),
         }
     }
 }
@@ -72,10 +77,10 @@ impl fmt::Display for KeyError {
 impl core::error::Error for KeyError {}
 
 impl IdempotencyKey {
-    /// Reads the header's value, quoted or bare.
+    /// Parses a quoted or unquoted header value.
     ///
     /// # Errors
-    /// [`KeyError`] where it is neither, or has no or too many bytes.
+    /// [`KeyError`] if the key is malformed, empty or too long.
     #[cfg(feature = "headers")]
     pub fn from_header(value: &[u8]) -> Result<Self, KeyError> {
         let text = core::str::from_utf8(value).map_err(|_| KeyError::Syntax)?.trim_matches([' ', '\t']);
@@ -83,10 +88,10 @@ impl IdempotencyKey {
         Self::from_text(&key)
     }
 
-    /// A key from its characters, as [`Self::as_str`] gives them.
+    /// Creates a key from unquoted text, as returned by [`Self::as_str`].
     ///
     /// # Errors
-    /// [`KeyError`] where no header could carry it.
+    /// [`KeyError`] if the text is empty, too long or not printable ASCII.
     pub fn from_text(text: &str) -> Result<Self, KeyError> {
         // RFC 9651 §3.3.3: a string has visible ASCII characters and spaces.
         if !text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
@@ -98,13 +103,13 @@ impl IdempotencyKey {
         }
     }
 
-    /// The key's characters, without quotes.
+    /// Returns the key without quotes.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// What makes it a bad identity, if anything looks so. It is taken all the same.
+    /// Returns a warning if the key looks poorly chosen. Such a key is still accepted.
     #[must_use]
     pub fn warning(&self) -> Option<KeyWarning> {
         let text = self.as_str();
@@ -123,14 +128,14 @@ impl IdempotencyKey {
             Some(KeyWarning::CallId)
         } else if digits == 0 {
             Some(KeyWarning::Name)
-        } else if text.bytes().collect::<BTreeSet<_>>().len() < FEW_CHARACTERS {
+        } else if text.bytes().collect::<BTreeSet<_>>().len() < MIN_DISTINCT_CHARACTERS {
             Some(KeyWarning::Short)
         } else {
             None
         }
     }
 
-    /// The header's value, as a structured-field string.
+    /// Returns the header value as a structured-field string.
     #[must_use]
     pub fn to_header(&self) -> String {
         let mut value = String::with_capacity(self.0.len() + 2);
@@ -149,7 +154,7 @@ impl IdempotencyKey {
 #[cfg(feature = "headers")]
 fn quoted(text: &str) -> Result<String, KeyError> {
     let item = Parser::new(text).parse::<sfv::Item>().map_err(|_| KeyError::Syntax)?;
-    // Parameters would be a second identity beside the key: none are defined, so none are taken.
+    // No parameters are defined, and accepting them would make the key's identity ambiguous.
     if let BareItem::String(key) = item.bare_item
         && item.params.is_empty()
     {
@@ -165,7 +170,7 @@ fn bare(text: &str) -> Result<String, KeyError> {
 }
 
 impl fmt::Debug for IdempotencyKey {
-    // Keys are chosen by callers and may hold anything: they stay out of logs.
+    // Caller-chosen keys can contain sensitive data and must not be logged.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "IdempotencyKey({} bytes)", self.0.len())
     }

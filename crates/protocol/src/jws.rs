@@ -1,9 +1,9 @@
-//! Compact JWS (RFC 7515) with Ed25519 (RFC 8037) and nothing else.
+//! Compact JWS (RFC 7515), restricted to Ed25519 (RFC 8037).
 //!
-//! One algorithm, one `typ` a use, the key by `kid` from a pinned set (RFC 8725): what a token says of itself
-//! chooses nothing. Signatures are checked with `verify_strict`, which refuses the small-order and
-//! non-canonical cases on which Ed25519 libraries differ. The header must be byte for byte the one that this
-//! cluster writes, so there is nothing in it to be clever with.
+//! Following RFC 8725, a token cannot influence how it is verified: the algorithm is fixed, each purpose has
+//! one `typ`, and `kid` selects from a pinned key set. `verify_strict` rejects the small-order and
+//! non-canonical cases on which Ed25519 libraries disagree. The header must match the cluster's encoding byte
+//! for byte.
 use crate::id::ClusterId;
 use alloc::{
     collections::BTreeMap,
@@ -19,22 +19,22 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
 
-/// The longest token that is looked at, in bytes: a write set of 256 long scopes fits.
+/// Maximum size of a signed token, in bytes. Fits a write set of 256 long scopes.
 pub const MAX_TOKEN_BYTES: usize = 256 * 1024;
 
-/// Why a token is no token of this use.
+/// Error signing or verifying a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JwsError {
     /// Not three base64url parts, or too long.
     Malformed,
-    /// Another algorithm or `typ`.
+    /// Unexpected algorithm or `typ`.
     WrongType,
     /// Signed with a key that isn't in the set.
     UnknownKey,
-    /// The signature does not hold.
+    /// The signature is invalid.
     BadSignature,
-    /// The signature holds, but the claims aren't of this use.
+    /// The signature is valid, but the claims do not match the token type.
     BadClaims,
 }
 
@@ -42,23 +42,23 @@ impl fmt::Display for JwsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Malformed => "not a compact JWS",
-            Self::WrongType => "a JWS of another algorithm or type",
+            Self::WrongType => "unexpected JWS algorithm or type",
             Self::UnknownKey => "signed with a key that is not in the key set",
-            Self::BadSignature => "the signature does not hold",
-            Self::BadClaims => "the claims are not of this use",
+            Self::BadSignature => "the signature is invalid",
+            Self::BadClaims => "the claims do not match the token type",
         })
     }
 }
 
 impl core::error::Error for JwsError {}
 
-/// The name of a key: from the key itself, so that two nodes name it alike (RFC 7638, RFC 8037 §2).
+/// A key ID. It is the key's thumbprint (RFC 7638, RFC 8037 §2), so all nodes derive the same ID.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct KeyId(String);
 
 impl KeyId {
-    /// The name as it stands in `kid`.
+    /// Returns the `kid` value.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -72,26 +72,27 @@ impl KeyId {
     }
 }
 
-/// A key that signs.
+/// An Ed25519 signing key.
 pub struct Signer25519 {
     key: SigningKey,
-    /// The same key, which makes the same signatures (RFC 8032 §5.1.6 leaves no choice) in half the time.
+    /// The same key for an implementation that signs twice as fast. Signatures are deterministic (RFC 8032
+    /// §5.1.6), so they are identical.
     #[cfg(all(feature = "assembly", target_arch = "x86_64"))]
     in_assembly: Option<graviola::signing::eddsa::Ed25519SigningKey>,
     id: KeyId,
 }
 
 impl Signer25519 {
-    /// Takes the 32 bytes of a private key.
+    /// Creates a signer from a 32-byte private key.
     #[must_use]
     pub fn from_seed(seed: &[u8; 32]) -> Self {
         Self::from_key(SigningKey::from_bytes(seed))
     }
 
-    /// Reads a PKCS#8 PEM file, as `openssl genpkey -algorithm ed25519` writes it.
+    /// Parses a PKCS#8 PEM key, as written by `openssl genpkey -algorithm ed25519`.
     ///
     /// # Errors
-    /// [`JwsError::Malformed`] where it is none.
+    /// [`JwsError::Malformed`] if the input is not such a key.
     #[cfg(feature = "pem")]
     pub fn from_pem(pem: &str) -> Result<Self, JwsError> {
         // Editors and secret stores add blank lines and indentation, or join the lines.
@@ -124,22 +125,22 @@ impl Signer25519 {
         self.key.sign(message).to_bytes()
     }
 
-    /// The name of the key.
+    /// Returns the key ID.
     #[must_use]
     pub const fn key_id(&self) -> &KeyId {
         &self.id
     }
 
-    /// The public half.
+    /// Returns the public key.
     #[must_use]
     pub fn verifier(&self) -> Jwk {
         Jwk::of(&self.key.verifying_key())
     }
 
-    /// Signs the claims as a token of a `typ`.
+    /// Signs the claims as a token of type `typ`.
     ///
     /// # Errors
-    /// [`JwsError::BadClaims`] where they can't be written as JSON.
+    /// [`JwsError::BadClaims`] if the claims cannot be serialized as JSON.
     pub fn sign<T: Serialize>(&self, typ: &str, claims: &T) -> Result<String, JwsError> {
         let claims = serde_json::to_vec(claims).map_err(|_| JwsError::BadClaims)?;
         let header = header(typ, &self.id);
@@ -176,7 +177,7 @@ pub struct Jwk {
     pub crv: String,
     /// The public key, base64url.
     pub x: String,
-    /// The key's name.
+    /// The key ID.
     pub kid: String,
     /// `EdDSA`.
     pub alg: String,
@@ -197,7 +198,7 @@ impl Jwk {
         }
     }
 
-    /// Whether it is an Ed25519 key whose name and other members are its own: none was changed on the way.
+    /// Returns whether this is a valid Ed25519 key whose ID and other fields match the key material.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.key().is_some_and(|key| *self == Self::of(&key))
@@ -212,14 +213,14 @@ impl Jwk {
     }
 }
 
-/// `GET /.well-known/jwks.json` (RFC 7517 §5).
+/// Response to `GET /.well-known/jwks.json` (RFC 7517 §5).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Jwks {
-    /// The public keys; readers skip kinds that they don't know.
+    /// The public keys. Clients must skip unknown key types.
     pub keys: Vec<Jwk>,
-    /// The cluster whose keys these are: `iss` of its grants. A member of our own (RFC 7517 §5 allows it), so
-    /// that a target can pin its cluster without a credential.
+    /// Cluster ID, the `iss` claim of its grants. This extension (RFC 7517 §5) lets a target pin its cluster
+    /// without a credential.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterId>,
 }
@@ -231,7 +232,7 @@ pub struct KeySet {
 }
 
 impl KeySet {
-    /// The Ed25519 keys of a JWKS; each is named by what it is, whatever its `kid` claims.
+    /// Collects the Ed25519 keys of a JWKS, indexed by computed thumbprint rather than the declared `kid`.
     #[must_use]
     pub fn new(jwks: &Jwks) -> Self {
         let keys = jwks.keys.iter().filter_map(Jwk::key).map(|key| (KeyId::of(&key), key)).collect();
@@ -244,10 +245,11 @@ impl KeySet {
         self.keys.is_empty()
     }
 
-    /// Checks a token of a `typ` and reads its claims.
+    /// Verifies a token of type `typ` and returns its claims. The claims are parsed only after the signature
+    /// is verified.
     ///
     /// # Errors
-    /// [`JwsError`], without having looked at the claims before the signature held.
+    /// [`JwsError`] if the token is invalid.
     pub fn verify<T: DeserializeOwned>(&self, typ: &str, token: &str) -> Result<T, JwsError> {
         if token.len() > MAX_TOKEN_BYTES {
             return Err(JwsError::Malformed);
@@ -276,14 +278,14 @@ impl KeySet {
     }
 }
 
-/// The claims of a token whose signature nobody has looked at: for one's own tokens, and to say what another claims.
+/// Decodes claims without verifying the signature. Use it only for your own tokens or for diagnostics.
 #[must_use]
 pub fn unverified<T: DeserializeOwned>(token: &str) -> Option<T> {
     let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
     serde_json::from_slice(&claims).ok()
 }
 
-/// RFC 8032 §5.1.7 without its leeway: canonical encodings only, no small-order points.
+/// Verifies according to RFC 8032 §5.1.7, also rejecting non-canonical encodings and small-order points.
 fn verify_strict(key: &VerifyingKey, message: &[u8], signature: &[u8]) -> bool {
     Signature::from_slice(signature).is_ok_and(|signature| key.verify_strict(message, &signature).is_ok())
 }
@@ -308,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_is_the_same_whichever_library_makes_it() {
+    fn both_libraries_produce_the_same_signature() {
         for length in 0..1100_usize {
             let seed: [u8; 32] = Sha256::digest(length.to_le_bytes()).into();
             let message: Vec<u8> = seed.iter().copied().cycle().take(length).collect();
@@ -318,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_read_back_and_any_changed_character_is_refused() {
+    fn token_round_trips_and_any_modification_is_rejected() {
         let signer = signer(1);
         let token = signer.sign("a+jwt", &json!({"fence": 7})).unwrap();
         assert_eq!(set(&[&signer]).verify::<Value>("a+jwt", &token).unwrap(), json!({"fence": 7}));
@@ -331,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_another_use_or_key_is_refused() {
+    fn token_with_wrong_type_or_key_is_rejected() {
         let (ours, theirs) = (signer(1), signer(2));
         let token = ours.sign("a+jwt", &json!({})).unwrap();
         assert_eq!(set(&[&ours]).verify::<Value>("b+jwt", &token), Err(JwsError::WrongType));
@@ -340,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn no_header_talks_the_verifier_into_another_algorithm() {
+    fn header_cannot_select_another_algorithm() {
         let signer = signer(1);
         let claims = URL_SAFE_NO_PAD.encode("{}");
         let kid = signer.key_id().as_str();
@@ -360,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_set_may_name_its_cluster_and_need_not() {
+    fn cluster_id_is_optional_in_a_key_set() {
         let bare: Jwks = serde_json::from_str(r#"{"keys":[]}"#).unwrap();
         assert_eq!(bare.cluster, None);
         assert_eq!(serde_json::to_string(&bare).unwrap(), r#"{"keys":[]}"#);
@@ -370,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_is_refused_without_a_panic() {
+    fn malformed_token_is_rejected_without_a_panic() {
         for bad in
             ["", ".", "..", "...", "a.b.c", "=.=.=", &".".repeat(1000), &"a".repeat(MAX_TOKEN_BYTES + 1)]
         {

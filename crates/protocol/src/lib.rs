@@ -1,16 +1,22 @@
-//! What every part of ringfence shares: ids, fences, scopes, the bodies on the wire and the problem codes.
+//! Types and wire formats shared by all ringfence components.
 //!
-//! This crate owns the *shape* of things and checks it in one constructor a type; it decides nothing about
-//! leases. It has no clock, no IO and no randomness: ids come in from outside.
+//! Each type is validated in a single constructor. The crate has no lease logic, clock, I/O or randomness, so
+//! callers generate IDs.
 //!
-//! In reading order: [`id`], [`fence`], [`scope`], [`mode`], [`name`], [`time`], the bodies in [`body`], the
-//! signed claims in [`claims`], the messages of streams in [`sse`], the [`frames`] of a shared connection, and the errors in
-//! [`problem`].
+//! The core value types are in [`id`], [`fence`], [`scope`], [`mode`], [`name`] and [`time`]. The wire
+//! formats cover requests and responses ([`body`]), signed tokens ([`claims`]), streams ([`sse`]),
+//! multiplexed connections ([`frames`]) and errors ([`problem`]).
 //!
-//! Features: `json` (strict reading of bodies), `jws` (signing and verifying; `pem`: keys from files; `assembly`: faster signing),
-//! `fingerprint` (of commands), `frames`, `headers` (reading `Idempotency-Key`), `openapi` (schemas), `planted` (bugs on purpose:
-//! [`planted`]). Without any the crate needs serde, chrono and ulid only.
-// utoipa's derives expect the prelude of std; everything else here does with alloc.
+//! # Features
+//!
+//! - `json`: strict parsing of JSON bodies.
+//! - `jws`: signing and verification. `pem` adds key files and `assembly` adds faster signing.
+//! - `fingerprint`: command fingerprints.
+//! - `frames`: the multiplexing protocol.
+//! - `headers`: parsing of `Idempotency-Key`.
+//! - `openapi`: schemas.
+//! - `planted`: injected bugs for testing. See [`planted`].
+// utoipa's derives need the std prelude. Everything else needs only alloc.
 #![cfg_attr(not(feature = "openapi"), no_std)]
 extern crate alloc;
 
@@ -50,17 +56,17 @@ pub use time::Timestamp;
 
 /// The header that carries a signed grant from an agent run to a target.
 pub const GRANT_HEADER: &str = "ringfence-grant";
-/// The header with the statement that a command was approved.
+/// The header that carries an approval statement.
 pub const APPROVAL_HEADER: &str = "ringfence-approval";
-/// The header with the version that a write expects, for those behind proxies that rewrite `If-Match`.
+/// The header that carries a write's expected version, for clients behind proxies that rewrite `If-Match`.
 pub const IF_VERSION_HEADER: &str = "ringfence-if-version";
-/// The header that asks a guarded route what it would do.
+/// The header that requests a dry run from a guarded route.
 pub const PREVIEW_HEADER: &str = "ringfence-preview";
-/// The header with the revision of the state that an answer was given from.
+/// The response header with the revision of the state that produced the response.
 pub const REVISION_HEADER: &str = "ringfence-revision";
-/// The header that says why the key of a request is no good identity, though it was taken.
+/// The response header that warns about an accepted but poorly chosen idempotency key.
 pub const KEY_WARNING_HEADER: &str = "ringfence-key-warning";
-/// The header that says `true` where an answer repeats an earlier outcome.
+/// The response header that is `true` if the response replays an earlier outcome.
 pub const REPLAYED_HEADER: &str = "idempotency-replayed";
 /// The response header that reports a grant too large for common proxies.
 pub const GRANT_WARNING_HEADER: &str = "ringfence-grant-warning";

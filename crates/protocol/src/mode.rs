@@ -1,37 +1,37 @@
-//! How a lease uses a scope, and which uses go together.
+//! Lock modes and their compatibility.
 use serde::{Deserialize, Serialize};
 
-/// How an entry of a write set uses its scope.
+/// Lock mode of a write set entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// Nobody else may write it or rely on it.
+    /// The holder can write, and no other lease can overlap the scope.
     Exclusive,
-    /// The run relies on it not changing; it does not write it.
+    /// The holder reads the scope and relies on it not changing.
     Shared,
-    /// The run will write it under version checks only.
+    /// The holder writes only with version checks.
     Optimistic,
 }
 
 impl Mode {
-    /// All modes, in the order of the three marks a store keeps a scope.
+    /// All modes, in the order of the three high-water marks stored per scope.
     pub const ALL: [Self; 3] = [Self::Exclusive, Self::Shared, Self::Optimistic];
 
-    /// Whether two overlapping entries of different leases can be held at once: only shared with shared and
-    /// optimistic with optimistic.
+    /// Returns whether different leases can hold overlapping entries in these modes. Both must be shared, or
+    /// both optimistic.
     #[must_use]
     pub const fn is_compatible(self, other: Self) -> bool {
         matches!((self, other), (Self::Shared, Self::Shared) | (Self::Optimistic, Self::Optimistic))
     }
 
-    /// Whether a write may be made under an entry of this mode.
+    /// Returns whether this mode permits writes.
     #[must_use]
     pub const fn may_write(self) -> bool {
         matches!(self, Self::Exclusive | Self::Optimistic)
     }
 
-    /// The letter in a signed grant: `x`, `s` or `o`.
+    /// Returns the letter used in a grant: `x`, `s` or `o`.
     #[must_use]
     pub const fn letter(self) -> char {
         match self {
@@ -41,7 +41,7 @@ impl Mode {
         }
     }
 
-    /// The word on the wire.
+    /// Returns the wire representation.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compatibility_is_symmetric_and_exclusive_goes_with_nothing() {
+    fn compatibility_is_symmetric_and_exclusive_always_conflicts() {
         for a in Mode::ALL {
             assert!(!Mode::Exclusive.is_compatible(a));
             for b in Mode::ALL {

@@ -1,11 +1,11 @@
-//! Names: tenants, roles, principals, actions, and short texts for people.
+//! Validated names: tenants, roles, principals, actions and short human-readable strings.
 use crate::text::checked_text;
 use alloc::{format, string::String};
 use arcstr::ArcStr;
 use core::{fmt, str::FromStr};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// Why a text is no name of the kind asked for: the rule that it breaks.
+/// Error parsing a name, with the rule that was violated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NameError(&'static str);
 
@@ -41,106 +41,107 @@ fn is_word(text: &str, most: usize, extra: &[u8]) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || extra.contains(&byte))
 }
 
-/// The most bytes of a short line for people.
-const LINE_BYTES: usize = 256;
+/// Maximum length of a single-line string, in bytes.
+const MAX_LINE_BYTES: usize = 256;
 
 fn is_line(text: &str, most: usize) -> bool {
     text.len() <= most && !text.chars().any(char::is_control)
 }
 
 name!(
-    /// A tenant: a world of its own. What belongs to another one does not exist.
+    /// A tenant: an isolated namespace whose objects are invisible to other tenants.
     Tenant,
     |text| is_word(text, 64, b"-_."),
-    "a tenant is 1-64 of `A-Z a-z 0-9 . _ -`",
+    "a tenant must be 1-64 characters from `A-Z a-z 0-9 . _ -`",
     "default"
 );
 name!(
     /// The name of a token's principal within its role.
     Name,
     |text| is_word(text, 128, b"-_.@+~"),
-    "a name is 1-128 of `A-Z a-z 0-9 . _ @ + ~ -`",
+    "a name must be 1-128 characters from `A-Z a-z 0-9 . _ @ + ~ -`",
     "planner"
 );
 name!(
-    /// What a run wants to do to a resource: `deploy`. `*` stands for any, in a write set only.
+    /// The kind of a write, such as `deploy`. In a write set only, `*` matches any action.
     Action,
     |text| text == "*" || is_word(text, 64, b"-_.:"),
-    "an action is 1-64 of `A-Z a-z 0-9 . _ : -`, or `*` for any",
+    "an action must be 1-64 characters from `A-Z a-z 0-9 . _ : -`, or `*` for any",
     "deploy"
 );
 name!(
     /// A label's key.
     LabelKey,
     |text| is_word(text, 64, b"-_./"),
-    "a label's key is 1-64 of `A-Z a-z 0-9 . _ / -`",
+    "a label key must be 1-64 characters from `A-Z a-z 0-9 . _ / -`",
     "task"
 );
 name!(
-    /// A short line for people: a run's name, a purpose, a label's value, a reason.
+    /// A short human-readable string, such as a run name, purpose, label value or reason.
     Reason,
-    |text| is_line(text, LINE_BYTES),
-    "at most 256 bytes on one line, without control characters",
+    |text| is_line(text, MAX_LINE_BYTES),
+    "the value must be at most 256 bytes on one line, without control characters",
     "roll out a1b2c3"
 );
 name!(
-    /// What a job of a plan is called.
+    /// The name of a job in a plan.
     JobName,
     |text| !text.is_empty() && text.chars().count() <= 128 && !text.chars().any(char::is_control),
-    "a job's name is 1-128 characters on one line, without control characters",
+    "a job name must be 1-128 characters on one line, without control characters",
     "deploy-eu"
 );
 
 name!(
-    /// The version of a resource that somebody has seen, as the service that owns it names it: an `ETag` without quotes.
+    /// A resource version assigned by its target: an `ETag` without quotes.
     Version,
-    |text| !text.is_empty() && is_line(text, LINE_BYTES),
-    "a version is 1-256 bytes on one line, without control characters",
+    |text| !text.is_empty() && is_line(text, MAX_LINE_BYTES),
+    "a version must be 1-256 bytes on one line, without control characters",
     "41"
 );
 name!(
-    /// What makes two requests one in the world outside: the id of an alert, an order, an invoice. Never a title.
+    /// An external ID used to deduplicate operations, such as an alert, order or invoice ID. Do not use a
+    /// title.
     BusinessKey,
-    |text| !text.is_empty() && is_line(text, LINE_BYTES),
-    "a business key is 1-256 bytes on one line, without control characters",
+    |text| !text.is_empty() && is_line(text, MAX_LINE_BYTES),
+    "a business key must be 1-256 bytes on one line, without control characters",
     "alert-7c91"
 );
 
 impl Reason {
-    /// As much of a text as fits on one line of this kind.
+    /// Replaces control characters with spaces and truncates the text to the length limit.
     #[must_use]
     pub fn shortened(text: &str) -> Self {
         let mut line: String =
             text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect();
-        line.truncate(line.floor_char_boundary(LINE_BYTES));
+        line.truncate(line.floor_char_boundary(MAX_LINE_BYTES));
         Self(line.into())
     }
 }
 
 impl Action {
-    /// Whether it stands for any action.
+    /// Returns whether this is the wildcard `*`.
     #[must_use]
     pub fn is_any(&self) -> bool {
         &*self.0 == "*"
     }
 }
 
-/// What a token's holder may do.
+/// A role, which determines a token's permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Of the cluster, without a tenant: tenants' admin tokens, members, leadership, metrics.
+    /// Manages the cluster: tenant admin tokens, membership, leadership and metrics. Belongs to no tenant.
     Operator,
-    /// Of a tenant: tokens, revoking.
+    /// Manages a tenant, including its tokens and revocations.
     Admin,
-    /// Runs, and leases for its runs.
+    /// Creates runs and acquires leases for them.
     Orchestrator,
-    /// A service that agents write to: verifies grants.
+    /// Verifies grants, as a service that agents write to.
     Target,
-    /// Approves what others asked for.
+    /// Approves or denies operations requested by other principals.
     Approver,
-    /// Reads what happened.
+    /// Reads the audit journal.
     Auditor,
 }
 
@@ -149,7 +150,7 @@ impl Role {
     pub const ALL: [Self; 6] =
         [Self::Operator, Self::Admin, Self::Orchestrator, Self::Target, Self::Approver, Self::Auditor];
 
-    /// The word on the wire.
+    /// Returns the wire representation.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -176,22 +177,23 @@ impl FromStr for Role {
         Self::ALL
             .into_iter()
             .find(|role| role.as_str() == text)
-            .ok_or(NameError("a role is operator, admin, orchestrator, target, approver or auditor"))
+            .ok_or(NameError("a role must be operator, admin, orchestrator, target, approver or auditor"))
     }
 }
 
-/// Who stands behind a token or a run: `role:name`. Two tokens of one name are one principal.
+/// The identity behind a token or run, written `role:name`. Tokens with the same role and name share one
+/// principal.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Principal(ArcStr);
 
 impl Principal {
-    /// The principal of a role and a name.
+    /// Creates a principal from a role and a name.
     #[must_use]
     pub fn new(role: Role, name: &Name) -> Self {
         Self(format!("{role}:{name}").into())
     }
 
-    /// `role:name`.
+    /// Returns the principal as `role:name`.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -202,7 +204,8 @@ impl FromStr for Principal {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let (role, name) = text.split_once(':').ok_or(NameError("a principal is `role:name`"))?;
+        let (role, name) =
+            text.split_once(':').ok_or(NameError("a principal must have the form `role:name`"))?;
         Ok(Self::new(role.parse()?, &name.parse()?))
     }
 }
@@ -235,7 +238,7 @@ impl<'de> Deserialize<'de> for Principal {
 impl utoipa::PartialSchema for Principal {
     fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
         crate::body::schema::string(
-            "Who stands behind a credential: `role:name`.",
+            "The identity behind a credential, written `role:name`.",
             "",
             "orchestrator:planner",
         )
@@ -259,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_for_people_stay_on_one_line() {
+    fn reason_must_be_a_single_line() {
         assert!("roll out ä1".parse::<Reason>().is_ok());
         assert!("a\nb".parse::<Reason>().is_err());
         assert!("x".repeat(257).parse::<Reason>().is_err());
@@ -270,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_can_not_be_spelled_like_a_scope() {
+    fn tenant_name_rejects_scope_syntax() {
         for bad in ["", "t1:a", "a/b", "a b", "*"] {
             assert!(bad.parse::<Tenant>().is_err(), "{bad}");
         }

@@ -1,4 +1,4 @@
-//! What becomes of an operation: one intended action with its identity.
+//! Lifecycle states of an operation.
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
@@ -8,19 +8,19 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum OperationState {
-    /// Somebody has to approve it first.
+    /// The operation needs approval before it can start.
     AwaitingApproval,
-    /// Nobody has begun it.
+    /// The operation is ready to start.
     Queued,
-    /// Somebody is at it.
+    /// The operation is being executed.
     Running,
-    /// It took effect.
+    /// The operation took effect.
     Succeeded,
-    /// It was refused for good, and had no effect.
+    /// The operation failed permanently and had no effect.
     Failed,
-    /// It was called off before it began.
+    /// The operation was canceled before it started.
     Canceled,
-    /// It may have taken effect, and nobody knows.
+    /// The operation may or may not have taken effect.
     Unknown,
 }
 
@@ -36,7 +36,7 @@ impl OperationState {
         Self::Unknown,
     ];
 
-    /// The word on the wire.
+    /// Returns the wire representation.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -50,7 +50,7 @@ impl OperationState {
         }
     }
 
-    /// Whether nothing more will come of it. `unknown` is not an end: somebody has to find out.
+    /// Returns whether the state is final. `unknown` is not final and must be resolved.
     #[must_use]
     pub const fn is_terminal(self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed | Self::Canceled)
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_word_of_a_state_is_the_same_in_text_and_json() {
+    fn state_name_is_the_same_in_text_and_json() {
         for state in OperationState::ALL {
             assert_eq!(serde_json::to_string(&state).unwrap(), alloc::format!("\"{state}\""));
             assert_eq!(state.as_str().parse(), Ok(state));

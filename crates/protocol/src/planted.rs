@@ -1,50 +1,50 @@
-//! Bugs that are planted on purpose, to prove that the judge of the promises finds them.
+//! Injected bugs, which prove that the test harness detects violated guarantees.
 //!
-//! One at a time, chosen when a process starts by the variable [`VARIABLE`]. Without the feature `planted`, which no
-//! release has, [`has`] is `false` when it is compiled, and nothing of them is left.
+//! The environment variable [`VARIABLE`] selects one bug at process start. Releases are built without the
+//! `planted` feature, so [`has`] is constant `false` and the bugs are compiled out.
 use alloc::string::String;
 use core::{
     fmt,
     sync::atomic::{AtomicU8, Ordering},
 };
 
-/// Names the bug that a process is to have.
+/// Environment variable that selects the bug to inject.
 pub const VARIABLE: &str = "RINGFENCE_PLANTED";
 
-/// How many feature levels more than it knows a process claims to know: with it an upgrade to a later build is rehearsed.
+/// Environment variable with the number of extra feature levels to advertise, to simulate an upgrade to a
+/// later build.
 pub const LEVELS_AHEAD: &str = "RINGFENCE_LEVELS_AHEAD";
 
 static PLANTED: AtomicU8 = AtomicU8::new(0);
 
-/// A bug, and with it the promise that it breaks.
+/// An injectable bug that violates one guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Bug {
-    /// Entries are acknowledged while they are in memory only.
+    /// Entries are acknowledged before they are synced to disk.
     AckBeforeFsync = 1,
-    /// The next fence is taken from those that are held, not from the counter.
+    /// The next fence is derived from held leases instead of the counter.
     FenceFromRows,
     /// Log time follows the leader's wall clock.
     ExpiryByWallClock,
-    /// Any node answers reads from what it happens to know.
+    /// Nodes serve reads from local state without confirming it with the leader.
     UnconfirmedReads,
-    /// A new leader knows of no earlier `Idempotency-Key`.
+    /// A new leader loses all earlier `Idempotency-Key` records.
     ForgottenRequestRecords,
-    /// Who comes last is served first.
+    /// The wait queue is served in LIFO order.
     QueueOvertaking,
-    /// A snapshot that is read back has no counter of fences. Replicas differ by it: with `raft.compare_every_ms` they
-    /// notice themselves.
+    /// Loading a snapshot loses the fence counter. Replicas diverge, which `raft.compare_every_ms` detects.
     SnapshotForgetsCounter,
-    /// A target compares only the marks of the scope that is written.
+    /// A target checks only the high-water marks of the written scope.
     GuardChecksWrittenScopeOnly,
-    /// A target on SQLite raises and compares marks in one transaction, and writes in another.
+    /// A target on SQLite checks and raises high-water marks outside the write's transaction.
     MarksOutsideTransaction,
-    /// An operation that somebody is at can be begun once more.
+    /// A running operation can be started again.
     SecondExecutor,
 }
 
 impl Bug {
-    /// All of them.
+    /// All bugs.
     pub const ALL: [Self; 10] = [
         Self::AckBeforeFsync,
         Self::FenceFromRows,
@@ -58,7 +58,7 @@ impl Bug {
         Self::SecondExecutor,
     ];
 
-    /// What [`VARIABLE`] calls it.
+    /// Returns the value of [`VARIABLE`] that selects this bug.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -76,53 +76,55 @@ impl Bug {
     }
 }
 
-/// Whether this process has the bug.
+/// Returns whether the bug is injected in this process.
 #[must_use]
 pub fn has(bug: Bug) -> bool {
     cfg!(feature = "planted") && PLANTED.load(Ordering::Relaxed) == bug as u8
 }
 
-/// What [`LEVELS_AHEAD`] says; nothing in a release.
+/// Returns 0, because release builds ignore [`LEVELS_AHEAD`].
 #[cfg(not(feature = "planted"))]
 #[must_use]
 pub const fn levels_ahead() -> u32 {
     0
 }
 
-/// What [`LEVELS_AHEAD`] says.
+/// Returns the value of [`LEVELS_AHEAD`].
 #[cfg(feature = "planted")]
 #[must_use]
 pub fn levels_ahead() -> u32 {
     extern crate std;
     static AHEAD: std::sync::OnceLock<u32> = std::sync::OnceLock::new();
-    let read =
-        || std::env::var(LEVELS_AHEAD).map_or(0, |text| text.parse().expect("it is a number of levels"));
+    let read = || {
+        std::env::var(LEVELS_AHEAD)
+            .map_or(0, |text| text.parse().expect("RINGFENCE_LEVELS_AHEAD must be a non-negative integer"))
+    };
     *AHEAD.get_or_init(read)
 }
 
-/// A name that no planted bug has.
+/// Error for an unknown bug name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownBug(pub String);
 
 impl fmt::Display for UnknownBug {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{VARIABLE} is `{}`; known are", self.0)?;
+        write!(f, "{VARIABLE} is `{}`; expected one of:", self.0)?;
         Bug::ALL.iter().try_for_each(|bug| write!(f, " {}", bug.name()))
     }
 }
 
 impl core::error::Error for UnknownBug {}
 
-/// Gives this process the bug.
+/// Injects the bug into this process.
 #[cfg(feature = "planted")]
 pub fn plant(bug: Bug) {
     PLANTED.store(bug as u8, Ordering::Relaxed);
 }
 
-/// Gives this process the bug that [`VARIABLE`] names, if it is set.
+/// Injects the bug named by [`VARIABLE`], if it is set.
 ///
 /// # Errors
-/// [`UnknownBug`]: a process that was to have one must not run without.
+/// [`UnknownBug`] if the name is not recognized. The process must not continue without the requested bug.
 #[cfg(feature = "planted")]
 pub fn plant_from_environment() -> Result<Option<Bug>, UnknownBug> {
     extern crate std;

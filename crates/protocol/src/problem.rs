@@ -1,6 +1,6 @@
-//! What can go wrong, as the caller sees it: RFC 9457 problem details with a stable code.
+//! API errors: RFC 9457 problem details with stable codes.
 //!
-//! A new code does not compile until its status, category, resolver, title and advice are given.
+//! A new code does not compile without a status, category, resolver, title and advice.
 use crate::{
     Fence, LeaseId, Mode, OperationId, OperationState, RunId, Scope,
     body::{Conflict, LeaseState},
@@ -13,11 +13,11 @@ use alloc::{
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// What kind of refusal it is.
+/// Category of an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "the words are the documentation")]
+#[expect(missing_docs, reason = "the variant names are self-explanatory")]
 pub enum Category {
     Invalid,
     Unauthorized,
@@ -31,28 +31,28 @@ pub enum Category {
     Internal,
 }
 
-/// Who can settle it.
+/// The party or action that can resolve an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Resolver {
-    /// The caller: fix the request.
+    /// The caller must fix the request.
     Caller,
-    /// Time: send the same again after `retry_after_ms`.
+    /// The caller can retry the same request after `retry_after_ms`.
     Wait,
-    /// The caller: read anew and decide anew.
+    /// The caller must read the current state and reconsider the request.
     Reread,
-    /// A person.
+    /// A person must intervene.
     Human,
-    /// The owner of the service.
+    /// The owner of the target service must intervene.
     Owner,
-    /// Whoever runs the cluster.
+    /// The cluster operator must intervene.
     Operator,
 }
 
 macro_rules! codes {
     ($( $(#[$doc:meta])* $name:ident = $text:literal, $status:literal, $category:ident, $resolver:ident, $retryable:literal, $title:literal, $advice:literal; )*) => {
-        /// The stable machine code of a refusal.
+        /// A stable, machine-readable error code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
         #[serde(rename_all = "snake_case")]
@@ -65,43 +65,43 @@ macro_rules! codes {
             /// All codes.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
-            /// The word on the wire, the last part of `type`.
+            /// Returns the wire representation, which is the last segment of `type`.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text),* }
             }
 
-            /// The HTTP status.
+            /// Returns the HTTP status.
             #[must_use]
             pub const fn status(self) -> u16 {
                 match self { $(Self::$name => $status),* }
             }
 
-            /// What kind of refusal it is.
+            /// Returns the error category.
             #[must_use]
             pub const fn category(self) -> Category {
                 match self { $(Self::$name => Category::$category),* }
             }
 
-            /// Who can settle it.
+            /// Returns the party or action that can resolve the error.
             #[must_use]
             pub const fn resolver(self) -> Resolver {
                 match self { $(Self::$name => Resolver::$resolver),* }
             }
 
-            /// Whether the very same request may be sent again without reading anything anew.
+            /// Returns whether the identical request can be retried without rereading state.
             #[must_use]
             pub const fn retryable(self) -> bool {
                 match self { $(Self::$name => $retryable),* }
             }
 
-            /// A short title, the same for every occurrence.
+            /// Returns a short title that is the same for every occurrence.
             #[must_use]
             pub const fn title(self) -> &'static str {
                 match self { $(Self::$name => $title),* }
             }
 
-            /// What to do next, for whoever reads it at three in the morning.
+            /// Returns the recommended next step.
             #[must_use]
             pub const fn advice(self) -> &'static str {
                 match self { $(Self::$name => $advice),* }
@@ -113,124 +113,130 @@ macro_rules! codes {
 codes! {
     MalformedJson = "malformed_json", 400, Invalid, Caller, false, "The body is not valid JSON",
         "Send one JSON object in UTF-8.";
-    UnknownField = "unknown_field", 400, Invalid, Caller, false, "The body has a field that nobody knows",
-        "Correct the spelling of `field` or leave it out; unknown fields are never ignored.";
-    DuplicateField = "duplicate_field", 400, Invalid, Caller, false, "A member occurs twice in one object",
-        "Send each member once.";
-    InvalidField = "invalid_field", 400, Invalid, Caller, false, "A field has a value that can't be taken",
-        "Correct the field that `field` names.";
-    InvalidResource = "invalid_resource", 400, Invalid, Caller, false, "A resource id or scope is malformed",
+    UnknownField = "unknown_field", 400, Invalid, Caller, false, "The body contains an unknown field",
+        "Correct or remove the field named in `field`. Unknown fields are never ignored.";
+    DuplicateField = "duplicate_field", 400, Invalid, Caller, false, "The body contains a duplicate field",
+        "Send each field only once per object.";
+    InvalidField = "invalid_field", 400, Invalid, Caller, false, "A field has an invalid value",
+        "Correct the field named in `field`.";
+    InvalidResource = "invalid_resource", 400, Invalid, Caller, false, "A resource ID or scope is malformed",
         "Use 1-16 segments of `A-Z a-z 0-9 . _ ~ : @ + -` joined by `/`; a scope may end in `/**`.";
-    IdempotencyKeyMissing = "idempotency_key_missing", 400, Invalid, Caller, false, "An Idempotency-Key is needed",
-        "Make one key for the intended action, keep it, and send it with every attempt.";
+    IdempotencyKeyMissing = "idempotency_key_missing", 400, Invalid, Caller, false, "The Idempotency-Key header is missing",
+        "Generate one key per intended action, store it, and send it with every attempt.";
     IdempotencyKeyInvalid = "idempotency_key_invalid", 400, Invalid, Caller, false, "The Idempotency-Key is malformed",
-        "Send 1-255 bytes, quoted as a structured-field string or bare of `A-Z a-z 0-9 . _ : -`.";
+        "Send 1-255 bytes, either as a quoted structured-field string or unquoted using only `A-Z \
+         a-z 0-9 . _ : -`.";
     InvalidPrecondition = "invalid_precondition", 400, Invalid, Caller, false, "A precondition header is malformed",
-        "Send `If-Match` with the strong ETag that was read, in quotes.";
-    Unauthenticated = "unauthenticated", 401, Unauthorized, Caller, false, "No credential that this cluster knows",
-        "Send `Authorization: Bearer` with a token of this cluster.";
+        "Send `If-Match` with the quoted strong ETag from your last read.";
+    Unauthenticated = "unauthenticated", 401, Unauthorized, Caller, false, "The credential is missing or invalid",
+        "Send `Authorization: Bearer` with a token issued by this cluster.";
     CredentialExpired = "credential_expired", 401, Unauthorized, Caller, false, "The credential has expired",
         "Ask the orchestrator for a new run.";
     CredentialRevoked = "credential_revoked", 401, Unauthorized, Human, false, "The credential was revoked",
-        "Stop. Somebody took this credential back; ask who and why.";
-    Forbidden = "forbidden", 403, Forbidden, Human, false, "This credential may not do this",
-        "Use a credential with the right role, or the run's own.";
-    OutsideAllowance = "outside_allowance", 403, Forbidden, Human, false, "The run asks beyond what it may ever lease",
-        "Ask for scopes within the run's `allow`, or have the orchestrator create a run that may.";
+        "Stop using this credential and ask an admin why it was revoked.";
+    Forbidden = "forbidden", 403, Forbidden, Human, false, "The credential lacks permission for this request",
+        "Use a token with the required role, or the run's own credential.";
+    OutsideAllowance = "outside_allowance", 403, Forbidden, Human, false, "The scope is outside the allow list of the run",
+        "Request scopes within the run's `allow` list, or have the orchestrator create a run that \
+         allows them.";
     OutOfScope = "out_of_scope", 403, Forbidden, Caller, false, "The grant does not cover this resource",
-        "Acquire a lease whose write set has this resource, and send its grant.";
+        "Acquire a lease whose write set covers this resource, and send its grant.";
     ActionNotPermitted = "action_not_permitted", 403, Forbidden, Caller, false, "The grant does not allow this action",
-        "Acquire a lease that names this action on this scope in a mode that writes.";
-    SelfApproval = "self_approval", 403, Forbidden, Human, false, "Nobody approves what they asked for themselves",
+        "Acquire an exclusive or optimistic lease that allows this action on this scope.";
+    SelfApproval = "self_approval", 403, Forbidden, Human, false, "Requesters cannot approve their own operations",
         "Ask another approver.";
-    NotFound = "not_found", 404, NotFound, Caller, false, "There is nothing here",
-        "Check the path and the id; what belongs to another tenant isn't shown.";
-    MethodNotAllowed = "method_not_allowed", 405, Invalid, Caller, false, "This path does not take this method",
+    NotFound = "not_found", 404, NotFound, Caller, false, "The path or object was not found",
+        "Check the path and the ID. Objects of other tenants are not visible.";
+    MethodNotAllowed = "method_not_allowed", 405, Invalid, Caller, false, "The method is not allowed for this path",
         "Use one of the methods in `Allow`.";
     WriteSetConflict = "write_set_conflict", 409, Conflict, Wait, true, "Another lease holds part of the write set",
-        "Wait and send the same again, or plan other work; `conflicts` says who holds what.";
-    Deadlock = "deadlock", 409, Conflict, Caller, false, "Waiting would close a circle of runs that wait for each other",
-        "Release what the run holds, then ask for everything in one write set.";
-    AlreadyHeld = "already_held", 409, Conflict, Caller, false, "The run itself holds a lease that overlaps",
-        "Go on with the lease that `lease` names, or release it first.";
-    StaleFence = "stale_fence", 409, Stale, Reread, false, "A newer grant has been seen",
-        "Stop writing under this grant. Acquire a new lease, read anew, decide anew.";
-    GrantExpired = "grant_expired", 409, Stale, Caller, false, "The grant has run out",
-        "Renew the lease and send the request again with the new grant.";
-    OperationInProgress = "operation_in_progress", 409, Busy, Wait, true, "An operation is under way",
-        "Wait for its outcome and ask again.";
-    OutcomeUnknown = "outcome_unknown", 409, Conflict, Human, false, "Nobody knows whether an earlier operation took effect",
-        "Find out what happened and resolve the operation; do not repeat it.";
-    InvalidTransition = "invalid_transition", 409, Conflict, Reread, false, "It is not in a state that allows this",
-        "Read its state and decide anew.";
-    Canceled = "canceled", 409, Conflict, Caller, false, "It was canceled before it arrived",
-        "Use a new key if it is wanted after all.";
-    ApprovalRequired = "approval_required", 409, Conflict, Human, false, "This needs an approval",
-        "Ask an approver.";
-    ApprovalPending = "approval_pending", 409, Busy, Wait, true, "The approval is not decided yet",
-        "Wait for the decision.";
+        "Retry later, or set `wait_ms` to join the wait queue. `conflicts` lists the blocking leases.";
+    Deadlock = "deadlock", 409, Conflict, Caller, false, "Waiting would cause a deadlock between runs",
+        "Release the run's leases, then request all scopes in one write set.";
+    AlreadyHeld = "already_held", 409, Conflict, Caller, false, "The run already holds an overlapping lease",
+        "Use the lease named in `lease`, or release it first.";
+    StaleFence = "stale_fence", 409, Stale, Reread, false, "The fencing token is stale",
+        "Stop writing with this grant. Acquire a new lease, reread the resource and recompute the \
+         change.";
+    GrantExpired = "grant_expired", 409, Stale, Caller, false, "The grant has expired",
+        "Renew the lease and retry with the new grant.";
+    OperationInProgress = "operation_in_progress", 409, Busy, Wait, true, "An operation is in progress",
+        "Wait for the operation to finish, then retry.";
+    OutcomeUnknown = "outcome_unknown", 409, Conflict, Human, false, "The outcome of an earlier operation is unknown",
+        "Check the outcome at the target and resolve the operation. Do not execute it again.";
+    InvalidTransition = "invalid_transition", 409, Conflict, Reread, false, "The current state does not allow this transition",
+        "Read the current state and check whether the request still applies.";
+    Canceled = "canceled", 409, Conflict, Caller, false, "The request was canceled before it arrived",
+        "To make the request again, use a new idempotency key.";
+    ApprovalRequired = "approval_required", 409, Conflict, Human, false, "The action requires approval",
+        "Ask an approver to approve the operation.";
+    ApprovalPending = "approval_pending", 409, Busy, Wait, true, "The approval is pending",
+        "Wait for the approver's decision, then retry.";
     ApprovalDenied = "approval_denied", 409, Conflict, Human, false, "The approval was denied",
-        "Do not repeat it; talk to the approver.";
-    ApprovalExpired = "approval_expired", 409, Stale, Human, false, "The approval has run out",
-        "Where the operation has begun, read its approval anew: the statement is a new one. Otherwise it is canceled: make a new operation.";
-    ApprovalMismatch = "approval_mismatch", 409, Conflict, Human, false, "The approval is for something else",
-        "Ask for an approval of exactly this command.";
-    ApprovalConsumed = "approval_consumed", 409, Conflict, Human, false, "The approval was used already",
-        "Ask for a new approval.";
-    RunEnded = "run_ended", 409, Conflict, Caller, false, "The run is over",
+        "Do not retry. Contact the approver.";
+    ApprovalExpired = "approval_expired", 409, Stale, Human, false, "The approval has expired",
+        "If the operation has started, read its approval again to get a new statement. Otherwise \
+         the operation is canceled; create a new one.";
+    ApprovalMismatch = "approval_mismatch", 409, Conflict, Human, false, "The approval does not match the request",
+        "Request approval for this exact command.";
+    ApprovalConsumed = "approval_consumed", 409, Conflict, Human, false, "The approval has already been used",
+        "Request a new approval.";
+    RunEnded = "run_ended", 409, Conflict, Caller, false, "The run has ended",
         "Create a new run.";
-    LeaseEnded = "lease_ended", 410, Gone, Reread, false, "The lease is over",
-        "Stop the work under it. Acquire a new lease, read anew, decide anew.";
-    RevisionCompacted = "revision_compacted", 410, Gone, Reread, false, "The revision is too far back",
-        "Begin again without `after`.";
+    LeaseEnded = "lease_ended", 410, Gone, Reread, false, "The lease has ended",
+        "Stop the work under this lease. Acquire a new lease, reread the resource and recompute \
+         the change.";
+    RevisionCompacted = "revision_compacted", 410, Gone, Reread, false, "The revision has been compacted",
+        "Restart without `after`.";
     StaleVersion = "stale_version", 412, Stale, Reread, false, "The resource has changed since it was read",
-        "Read it anew and decide anew; never send the same body again.";
-    BodyTooLarge = "body_too_large", 413, Invalid, Caller, false, "The body is larger than this node takes",
-        "Send less at once.";
-    UnsupportedMediaType = "unsupported_media_type", 415, Invalid, Caller, false, "The body is of a type that isn't taken here",
-        "Send the content type that `detail` names.";
-    RateLimited = "rate_limited", 429, Busy, Wait, true, "Too many requests of this credential",
-        "Wait for `retry_after_ms`.";
-    HeadersTooLarge = "headers_too_large", 431, Invalid, Caller, false, "The headers are larger than this node takes",
+        "Reread the resource and recompute the change. Do not resend the same body.";
+    BodyTooLarge = "body_too_large", 413, Invalid, Caller, false, "The request body is too large",
+        "Reduce the body or split it across requests.";
+    UnsupportedMediaType = "unsupported_media_type", 415, Invalid, Caller, false, "The content type is not supported",
+        "Use the content type given in `detail`.";
+    RateLimited = "rate_limited", 429, Busy, Wait, true, "The credential exceeded its rate limit",
+        "Retry after `retry_after_ms`.";
+    HeadersTooLarge = "headers_too_large", 431, Invalid, Caller, false, "The request headers are too large",
         "Send fewer or smaller headers.";
-    ScopeTooBroad = "scope_too_broad", 422, Invalid, Caller, false, "The scope takes in too much",
-        "Name the resource: at least two segments, such as `release/prod-eu`.";
-    FingerprintConflict = "fingerprint_conflict", 422, Conflict, Caller, false, "The key was used for something else",
-        "A key belongs to one command. Use a new key for a new intent.";
-    MutableReference = "mutable_reference", 422, Invalid, Caller, false, "The reference can come to mean something else",
-        "Name a digest, a full commit id or an exact version.";
-    InexactNumber = "inexact_number", 422, Invalid, Caller, false, "The number can't be kept exactly",
-        "Send an integer within 2^53 or a decimal string.";
-    LimitExceeded = "limit_exceeded", 422, Busy, Caller, false, "A limit is reached",
-        "End what isn't needed any more; `detail` says what there is too much of.";
-    LeaseForbidden = "lease_forbidden", 422, Invalid, Caller, false, "Policy gives no leases here",
-        "Versions protect this well enough: write with `If-Match`.";
-    ScopeUnknown = "scope_unknown", 422, Invalid, Caller, false, "Policy knows no such scope",
-        "Use a registered scope.";
-    AnswerTooLarge = "answer_too_large", 422, Gone, Owner, false, "It was done, but its answer was too large to keep",
+    ScopeTooBroad = "scope_too_broad", 422, Invalid, Caller, false, "The scope is too broad",
+        "Use a narrower scope with at least two segments, such as `release/prod-eu`. Policy can \
+         require more.";
+    FingerprintConflict = "fingerprint_conflict", 422, Conflict, Caller, false, "The idempotency key was used for a different request",
+        "Use a new key for a new command. To retry, send the original request unchanged.";
+    MutableReference = "mutable_reference", 422, Invalid, Caller, false, "The command contains a mutable reference",
+        "Use a digest, a full commit ID or an exact version.";
+    InexactNumber = "inexact_number", 422, Invalid, Caller, false, "A number cannot be represented exactly",
+        "Send an integer whose magnitude is below 2^53, or a decimal string.";
+    LimitExceeded = "limit_exceeded", 422, Busy, Caller, false, "A limit was exceeded",
+        "See `detail` for the limit, then release unused objects or reduce the request.";
+    LeaseForbidden = "lease_forbidden", 422, Invalid, Caller, false, "Policy forbids this lease",
+        "Use `optimistic` mode and write with `If-Match`.";
+    ScopeUnknown = "scope_unknown", 422, Invalid, Caller, false, "The scope is not registered",
+        "Use a registered scope, or ask an admin to add it to `registered` in the policies.";
+    AnswerTooLarge = "answer_too_large", 422, Gone, Owner, false, "The operation completed, but its response was too large to store",
         "Read the resource; the operation will not run again.";
-    KeyRetired = "key_retired", 422, Gone, Caller, false, "The key was used and its record is past retention",
-        "Look up what was done; the operation will not run again under this key.";
-    InvariantViolated = "invariant_violated", 422, Conflict, Caller, false, "A rule of the service forbids this",
+    KeyRetired = "key_retired", 422, Gone, Caller, false, "The idempotency key was used and its result is no longer retained",
+        "Check the outcome at the target. The operation will not run again with this key.";
+    InvariantViolated = "invariant_violated", 422, Conflict, Caller, false, "The command violates an invariant of the target",
         "Read `detail` and change the command.";
     PreconditionRequired = "precondition_required", 428, Invalid, Caller, false, "A version or a grant is missing",
         "Read the resource, then send `If-Match` with its ETag and `Ringfence-Grant` with a grant.";
-    Internal = "internal", 500, Internal, Operator, false, "Something broke inside",
-        "Tell the operator the request id.";
-    NoLeader = "no_leader", 503, Unavailable, Wait, true, "The cluster has no leader at the moment",
-        "Send the same again, with the same Idempotency-Key.";
-    Overloaded = "overloaded", 503, Unavailable, Wait, true, "The node has more to do than it takes on",
-        "Send the same again later, with the same Idempotency-Key.";
-    Busy = "busy", 503, Unavailable, Wait, true, "The database of the service is busy",
-        "Send the same again later.";
+    Internal = "internal", 500, Internal, Operator, false, "An internal error occurred",
+        "Report the request ID to the operator.";
+    NoLeader = "no_leader", 503, Unavailable, Wait, true, "The cluster has no leader",
+        "Retry with the same Idempotency-Key.";
+    Overloaded = "overloaded", 503, Unavailable, Wait, true, "The node is at capacity",
+        "See `detail` for the limit that was reached. Retry later with the same Idempotency-Key.";
+    Busy = "busy", 503, Unavailable, Wait, true, "The target database is busy",
+        "Retry the request later.";
     StorageFull = "storage_full", 503, Unavailable, Operator, true, "The disk is full",
-        "Make room on the node's disk; nothing was lost.";
-    ShuttingDown = "shutting_down", 503, Unavailable, Wait, true, "The node is stopping",
-        "Send the same to another node.";
-    IndexRebuilding = "index_rebuilding", 503, Unavailable, Wait, true, "An index is being built anew",
-        "Send the same again later.";
-    OutcomeUncertain = "outcome_uncertain", 503, Unavailable, Wait, true, "It was accepted, but it isn't known what became of it",
-        "Send the same again with the same Idempotency-Key: it gives the first outcome.";
+        "Free disk space on the node. No data was lost.";
+    ShuttingDown = "shutting_down", 503, Unavailable, Wait, true, "The node is shutting down",
+        "Retry on another node.";
+    IndexRebuilding = "index_rebuilding", 503, Unavailable, Wait, true, "An index is being rebuilt",
+        "Retry the request later.";
+    OutcomeUncertain = "outcome_uncertain", 503, Unavailable, Wait, true, "The request was accepted, but its outcome is unknown",
+        "Retry with the same Idempotency-Key to get the outcome.";
 }
 
 impl fmt::Display for ErrorCode {
@@ -247,32 +253,32 @@ impl core::str::FromStr for ErrorCode {
     }
 }
 
-/// Why a lease is over.
+/// Reason a lease ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum EndReason {
-    /// Its holder gave it back: the one clean end.
+    /// The holder released the lease. This is the only clean end.
     Released,
-    /// It was not renewed in time.
+    /// The lease was not renewed in time.
     Expired,
-    /// Somebody took it back.
+    /// The lease was revoked.
     Revoked,
-    /// Its run reported no progress for its `stall_ms`.
+    /// The run reported no progress within `stall_ms`.
     Stalled,
-    /// It was held for its `max_hold_ms`.
+    /// The lease reached its `max_hold_ms`.
     MaxHold,
-    /// Its run ended, was revoked or expired.
+    /// The run ended, was revoked or expired.
     RunEnded,
-    /// An admin needed the scope in an emergency.
+    /// An admin took over the scope with a break-glass request.
     BreakGlass,
     /// The cluster was restored from a backup.
     Restored,
 }
 
 impl EndReason {
-    /// The word on the wire.
+    /// Returns the wire representation.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -287,7 +293,7 @@ impl EndReason {
         }
     }
 
-    /// Whether the holder itself gave it back.
+    /// Returns whether the holder released the lease.
     #[must_use]
     pub const fn is_clean(self) -> bool {
         matches!(self, Self::Released)
@@ -300,101 +306,100 @@ impl fmt::Display for EndReason {
     }
 }
 
-/// Whether a request that was answered with 503 took effect.
+/// Whether a request that failed with 503 took effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Applied {
-    /// It did not and will not.
+    /// The request did not and will not take effect.
     No,
-    /// It may have, or still may.
+    /// The request may have taken effect, or may still do so.
     Unknown,
 }
 
-/// One refusal: `application/problem+json` (RFC 9457) with ringfence's members.
+/// An error response: `application/problem+json` (RFC 9457) with ringfence extension fields.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Problem {
-    /// `/problems/<error>`: a page that the node serves.
+    /// Path of the error's documentation page on the node, `/problems/<error>`.
     #[serde(rename = "type")]
     pub type_uri: String,
-    /// The same for every occurrence of a code.
+    /// Short summary, the same for every occurrence of the code.
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// What happened this time, for people.
+    /// Human-readable explanation of this occurrence.
     pub detail: String,
-    /// The stable machine code.
+    /// The stable, machine-readable error code.
     pub error: ErrorCode,
-    /// What kind of refusal it is.
+    /// The error category.
     pub category: Category,
-    /// Whether the very same request may be sent again without reading anything anew.
+    /// Whether the identical request can be retried without rereading state.
     pub retryable: bool,
-    /// Who can settle it.
+    /// The party or action that can resolve the error.
     pub resolver: Resolver,
-    /// When to send again, in milliseconds, where `resolver` is `wait`.
+    /// Delay before retrying, in milliseconds. Set if `resolver` is `wait`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
     /// The resource or scope concerned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource: Option<String>,
-    /// The field concerned, as a path: `write_set[0].scope`.
+    /// Path of the offending field, such as `write_set[0].scope`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
-    /// Who holds what, with `write_set_conflict`.
+    /// The blocking leases, for `write_set_conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<Vec<Conflict>>,
-    /// Its place among those that wait, from 1, where it waited in vain.
+    /// Queue position at which the wait timed out, starting at 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue_position: Option<u64>,
-    /// The circle of runs that would wait for each other, with `deadlock`, beginning with the one that asked.
+    /// The wait-for cycle, starting with the requesting run, for `deadlock`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cycle: Option<Vec<WaitsFor>>,
     /// Whether there are more conflicts than listed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts_truncated: Option<bool>,
-    /// The lease concerned, with `already_held`, `lease_ended` and others.
+    /// The affected lease, for errors such as `already_held` and `lease_ended`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseId>,
     /// The run concerned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<RunId>,
-    /// Why the lease is over, with `lease_ended`.
+    /// The end reason, for `lease_ended`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<EndReason>,
-    /// The operation concerned, where it has an id.
+    /// The affected operation, if it has an ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<OperationId>,
-    /// The state of the operation that has the key, with `fingerprint_conflict` and others.
+    /// State of the operation that owns the key, for errors such as `fingerprint_conflict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<OperationState>,
-    /// The fence that was sent, with `stale_fence`.
+    /// The request's fence, for `stale_fence`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<Fence>,
-    /// The greatest incompatible fence seen, with `stale_fence`.
+    /// The highest conflicting fence seen, for `stale_fence`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current_fence: Option<Fence>,
-    /// The version that the request expected, with `stale_version`.
+    /// The expected version, for `stale_version`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_etag: Option<String>,
-    /// The version that is there, with `stale_version`; absent where nothing is there.
+    /// The current version, for `stale_version`. Omitted if the resource does not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current_etag: Option<String>,
-    /// The fields that were changed since the version that the request expected, with `stale_version`: those that their
-    /// writers named.
+    /// Fields that writers reported as changed since the expected version, for `stale_version`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_fields: Option<Vec<String>>,
-    /// Whether it took effect, with 503.
+    /// Whether the request took effect, for status 503.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied: Option<Applied>,
-    /// The id of the request, for the operator.
+    /// Request ID, for finding the request in logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_id: Option<String>,
 }
 
 impl Problem {
-    /// A problem of a code; `detail` says what happened this time.
+    /// Creates a problem. `detail` describes this occurrence.
     #[must_use]
     pub fn new(error: ErrorCode, detail: impl Into<String>) -> Self {
         let mut type_uri = "/problems/".to_owned();
@@ -430,7 +435,7 @@ impl Problem {
         }
     }
 
-    /// An `invalid_field` that names the field.
+    /// Creates an `invalid_field` problem for a field.
     #[must_use]
     pub fn invalid_field(field: impl Into<String>, detail: impl Into<String>) -> Self {
         let mut problem = Self::new(ErrorCode::InvalidField, detail);
@@ -438,14 +443,14 @@ impl Problem {
         problem
     }
 
-    /// Names the resource or scope concerned.
+    /// Sets the affected resource or scope.
     #[must_use]
     pub fn with_resource(mut self, resource: impl Into<String>) -> Self {
         self.resource = Some(resource.into());
         self
     }
 
-    /// Says whether the request took effect.
+    /// Sets whether the request took effect.
     #[must_use]
     pub const fn with_applied(mut self, applied: Applied) -> Self {
         self.applied = Some(applied);
@@ -465,7 +470,8 @@ fn default_retry_after_ms(error: ErrorCode) -> Option<u64> {
     matches!(error.resolver(), Resolver::Wait).then_some(1000)
 }
 
-/// Most 503s are given before anything is proposed; those that aren't say so.
+/// Returns the default for `applied`. Most 503 errors occur before a proposal, and the others must override
+/// it.
 fn default_applied(error: ErrorCode) -> Option<Applied> {
     if error.status() != 503 {
         None
@@ -476,35 +482,37 @@ fn default_applied(error: ErrorCode) -> Option<Applied> {
     }
 }
 
-/// One step of a circle of runs that wait for each other.
+/// One edge of a wait-for cycle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WaitsFor {
-    /// The run that waits.
+    /// The waiting run.
     pub run: RunId,
-    /// The run that it waits for.
+    /// The blocking run.
     pub waits_for: RunId,
-    /// The lease of that run that is in the way: held, or ahead in the queue.
+    /// The blocking lease, which is held or ahead in the queue.
     pub lease: LeaseId,
-    /// The scope of that lease that is in the way.
+    /// The conflicting scope of that lease.
     pub scope: Scope,
 }
 
-/// What `write_set_conflict` says of one scope: see [`Conflict`].
+/// Formats a [`Conflict`] as the detail of a `write_set_conflict` error.
 #[must_use]
 pub fn conflict_detail(scope: &Scope, mode: Mode, conflict: &Conflict) -> String {
     let Conflict { held_scope, held_mode, lease, run, .. } = conflict;
     match (conflict.state, conflict.fence) {
         (LeaseState::Held, Some(fence)) => alloc::format!(
-            "{scope} ({mode}) is held as {held_scope} ({held_mode}) by {run} under {lease} with fence {fence}"
+            "{scope} ({mode}) conflicts with {held_scope} ({held_mode}), held by {run} under \
+             {lease} with fence {fence}"
         ),
         (LeaseState::Ended, _) => alloc::format!(
-            "{scope} ({mode}) was held as {held_scope} ({held_mode}) by {run} under {lease}, whose lock delay runs for \
-             another {} ms",
+            "{scope} ({mode}) conflicts with {held_scope} ({held_mode}), previously held by {run} \
+             under {lease}, whose lock delay ends in {} ms",
             conflict.expires_in_ms
         ),
         (LeaseState::Held | LeaseState::Waiting, _) => alloc::format!(
-            "{scope} ({mode}) is waited for as {held_scope} ({held_mode}) by {run} under {lease}, which came first"
+            "{scope} ({mode}) conflicts with {held_scope} ({held_mode}), requested by {run} under \
+             {lease}, which is ahead in the queue"
         ),
     }
 }
@@ -525,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn the_word_of_a_code_is_the_same_in_text_and_json() {
+    fn error_code_is_the_same_in_text_and_json() {
         for code in ErrorCode::ALL {
             assert_eq!(serde_json::to_string(code).unwrap(), alloc::format!("\"{code}\""));
             assert_eq!(code.as_str().parse(), Ok(*code));
@@ -533,7 +541,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_says_how_long_and_a_503_says_whether_it_was_applied() {
+    fn wait_errors_set_retry_after_and_503_errors_set_applied() {
         for code in ErrorCode::ALL {
             let problem = Problem::new(*code, "x");
             assert_eq!(problem.retry_after_ms.is_some(), code.resolver() == Resolver::Wait, "{code}");

@@ -1,22 +1,22 @@
-//! Resource ids and scopes: what a lease is about.
+//! Resource IDs and scopes.
 use crate::text::checked_text;
 use alloc::string::String;
 use arcstr::ArcStr;
 use core::{borrow::Borrow, fmt, str::FromStr};
 
-/// The most bytes a resource id has.
+/// Maximum length of a resource ID, in bytes.
 pub const MAX_RESOURCE_BYTES: usize = 512;
-/// The most segments a resource id has.
+/// Maximum number of segments in a resource ID.
 pub const MAX_SEGMENTS: usize = 16;
-/// The most bytes a segment has.
+/// Maximum length of a resource ID segment, in bytes.
 pub const MAX_SEGMENT_BYTES: usize = 128;
-/// What makes a scope of a resource id: that resource and all below it.
+/// Suffix of a subtree scope, which covers a resource and all its descendants.
 pub const SUBTREE_SUFFIX: &str = "/**";
 
-/// Why a text is no resource id or scope. The text itself isn't repeated: it may be anything.
+/// Error parsing a resource ID or scope. It omits the input, which is untrusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResourceError {
-    /// Nothing there.
+    /// The input is empty.
     Empty,
     /// More than [`MAX_RESOURCE_BYTES`].
     TooLong(usize),
@@ -30,20 +30,20 @@ pub enum ResourceError {
 
 impl fmt::Display for ResourceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The JSON reader tells a bad resource from another bad field by this marker.
+        // The JSON parser uses this marker to distinguish an invalid resource from other invalid fields.
         f.write_str(INVALID_RESOURCE_MARKER)?;
         match self {
-            Self::Empty => f.write_str("a resource id has 1 to 16 segments joined by `/`, this one is empty"),
+            Self::Empty => f.write_str("the resource ID is empty; use 1 to 16 segments joined by `/`"),
             Self::TooLong(bytes) => {
-                write!(f, "a resource id has at most {MAX_RESOURCE_BYTES} bytes, this one {bytes}")
+                write!(f, "a resource ID must be at most {MAX_RESOURCE_BYTES} bytes, found {bytes}")
             }
             Self::TooManySegments(count) => {
-                write!(f, "a resource id has at most {MAX_SEGMENTS} segments, this one {count}")
+                write!(f, "a resource ID must have at most {MAX_SEGMENTS} segments, found {count}")
             }
             Self::BadSegment(at) => write!(
                 f,
-                "segment {at} is empty, `.`, `..` or longer than {MAX_SEGMENT_BYTES} bytes; \
-                 write the id without doubled, leading or trailing `/`"
+                "segment {at} is empty, `.`, `..` or longer than {MAX_SEGMENT_BYTES} bytes; check \
+                 for a doubled, leading or trailing `/`"
             ),
             Self::BadCharacter(at) => write!(
                 f,
@@ -55,7 +55,7 @@ impl fmt::Display for ResourceError {
 
 impl core::error::Error for ResourceError {}
 
-/// Begins the text of every [`ResourceError`].
+/// Prefix of every [`ResourceError`] message.
 pub const INVALID_RESOURCE_MARKER: &str = "invalid resource: ";
 
 fn check_resource(text: &str) -> Result<(), ResourceError> {
@@ -82,15 +82,16 @@ pub(crate) const fn is_segment_byte(byte: u8) -> bool {
     matches!(byte, b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'~' | b':' | b'@' | b'+' | b'-')
 }
 
-/// One resource: 1–16 segments of `A-Z a-z 0-9 . _ ~ : @ + -` joined by `/`, at most 512 bytes.
+/// A resource ID: 1–16 segments of `A-Z a-z 0-9 . _ ~ : @ + -` joined by `/`, at most 512 bytes.
 ///
-/// Case counts; there is one spelling an id.
+/// IDs are case-sensitive and have exactly one representation.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ResourceId(ArcStr);
 
 checked_text!(
     ResourceId,
-    "1-16 segments joined by `/`, each 1-128 of `A-Z a-z 0-9 . _ ~ : @ + -`, at most 512 bytes.",
+    "A resource ID of at most 512 bytes: 1-16 segments joined by `/`, each 1-128 characters from \
+     `A-Z a-z 0-9 . _ ~ : @ + -`.",
     "release/prod-eu",
     crate::escape::parse_explained
 );
@@ -105,20 +106,20 @@ impl FromStr for ResourceId {
 }
 
 impl ResourceId {
-    /// The scope of this resource alone.
+    /// Returns the scope that covers only this resource.
     #[must_use]
     pub fn scope(&self) -> Scope {
         Scope(self.0.clone())
     }
 }
 
-/// A resource, or a resource and all below it (`…/**`).
+/// A single resource, or a resource and all its descendants (`…/**`).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Scope(ArcStr);
 
 checked_text!(
     Scope,
-    "A resource id, or a resource id followed by `/**`: that resource and all below it.",
+    "A resource ID, optionally followed by `/**` to include all its descendants.",
     "config/eu/**",
     crate::escape::parse_explained
 );
@@ -132,7 +133,7 @@ impl FromStr for Scope {
     }
 }
 
-/// Scopes are ordered by their text, so that maps of them can be asked with a text.
+/// Scopes are ordered as strings, so maps keyed by scope support lookup by string.
 impl Borrow<str> for Scope {
     fn borrow(&self) -> &str {
         &self.0
@@ -140,19 +141,19 @@ impl Borrow<str> for Scope {
 }
 
 impl Scope {
-    /// Whether it takes in all below its resource.
+    /// Returns whether the scope includes its resource's descendants.
     #[must_use]
     pub fn is_subtree(&self) -> bool {
         self.0.ends_with(SUBTREE_SUFFIX)
     }
 
-    /// The resource id in it, without `/**`.
+    /// Returns the resource ID, without `/**`.
     #[must_use]
     pub fn resource(&self) -> &str {
         self.0.strip_suffix(SUBTREE_SUFFIX).unwrap_or(&self.0)
     }
 
-    /// How many segments its resource id has.
+    /// Returns the number of segments in the resource ID.
     #[must_use]
     pub fn segments(&self) -> usize {
         self.resource().split('/').count()
@@ -170,19 +171,18 @@ impl Scope {
         if self.is_subtree() { is_at_or_below(&resource.0, self.resource()) } else { *self.0 == *resource.0 }
     }
 
-    /// Whether the two have a resource in common: one contains the other.
+    /// Returns whether the scopes share a resource, which means that one contains the other.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         self.contains(other) || other.contains(self)
     }
 
-    /// The texts of all `/**` scopes that contain this one's resource, the scope's own `/**` among them, from
-    /// the root down.
+    /// Returns all `/**` scopes that contain this scope's resource, from the root down to its own subtree.
     pub fn covering_subtrees(&self) -> impl Iterator<Item = String> + '_ {
         self.covering_ends().map(|end| [&self.resource()[..end], SUBTREE_SUFFIX].concat())
     }
 
-    /// The same for who only looks at them: they share one text.
+    /// Calls `look` with each covering subtree, reusing one buffer.
     pub fn each_covering_subtree(&self, mut look: impl FnMut(&str)) {
         let resource = self.resource();
         let mut text = String::with_capacity(resource.len() + SUBTREE_SUFFIX.len());
@@ -230,14 +230,14 @@ mod tests {
     }
 
     #[test]
-    fn all_characters_of_the_contract_are_taken_and_case_counts() {
+    fn all_valid_characters_are_accepted_and_ids_are_case_sensitive() {
         let id: ResourceId = "release/AZaz09._~:@+-".parse().unwrap();
         assert_eq!(serde_json::from_str::<ResourceId>(&serde_json::to_string(&id).unwrap()).unwrap(), id);
         assert!(!scope("a/B").overlaps(&scope("a/b")));
     }
 
     #[test]
-    fn a_subtree_is_the_resource_and_all_below_it_and_no_neighbour() {
+    fn subtree_covers_its_root_and_descendants_but_not_siblings() {
         let tree = scope("config/eu/**");
         for inside in ["config/eu", "config/eu/x", "config/eu/x/y", "config/eu/**", "config/eu/x/**"] {
             assert!(tree.contains(&scope(inside)), "{inside}");
@@ -262,7 +262,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn overlap_is_symmetric_and_equals_what_the_covering_subtrees_say(
+        fn overlap_is_symmetric_and_agrees_with_covering_subtrees(
             a in "[ab](/[ab]){0,3}(/\\*\\*)?", b in "[ab](/[ab]){0,3}(/\\*\\*)?"
         ) {
             let (a, b) = (scope(&a), scope(&b));

@@ -1,29 +1,28 @@
-//! Server-sent events (WHATWG HTML §9.2), as far as the streams of this API use them: writing one message, and reading
-//! messages out of bytes that arrive in any pieces.
+//! Encoding and incremental parsing of the subset of server-sent events (WHATWG HTML §9.2) that the API uses.
 //!
-//! The reader holds one unfinished message and never more than [`MAX_MESSAGE_BYTES`] of it.
+//! The parser buffers one incomplete message, up to [`MAX_MESSAGE_BYTES`].
 use alloc::{borrow::ToOwned, string::String, vec::Vec};
 use core::fmt;
 
 /// The media type of a stream.
 pub const EVENT_STREAM: &str = "text/event-stream";
-/// The header with which a reader says how far it has come.
+/// The request header with the ID after which to resume a stream.
 pub const LAST_EVENT_ID: &str = "last-event-id";
-/// The most bytes of a message that are taken.
+/// Maximum size of a stream message, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// One message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// The last id that was sent, with this message or one before; `None`: none so far.
+    /// The latest ID, from this or an earlier message. `None` if no ID has been sent.
     pub id: Option<String>,
-    /// Whether the id came with this very message: all up to it has been read then.
+    /// Whether this message carried the ID, in which case all events up to that ID have been read.
     pub is_whole: bool,
-    /// What it says.
+    /// The payload.
     pub data: String,
 }
 
-/// Writes a message; `id` and `data` are one line each.
+/// Encodes a message. `id` and `data` must not contain line breaks.
 #[must_use]
 pub fn write(id: Option<&str>, data: &str) -> String {
     let mut text = String::with_capacity(data.len() + id.map_or(0, str::len) + 16);
@@ -38,10 +37,10 @@ pub fn write(id: Option<&str>, data: &str) -> String {
     text
 }
 
-/// Why a stream can't be read any further.
+/// A fatal error parsing a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SseError {
-    /// A message is larger than any of this API.
+    /// A message exceeds the size limit.
     TooLarge,
     /// A line is not UTF-8.
     NotText,
@@ -50,20 +49,20 @@ pub enum SseError {
 impl fmt::Display for SseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TooLarge => write!(f, "a message has more than {MAX_MESSAGE_BYTES} bytes"),
-            Self::NotText => f.write_str("a message is not UTF-8"),
+            Self::TooLarge => write!(f, "a stream message exceeds the limit of {MAX_MESSAGE_BYTES} bytes"),
+            Self::NotText => f.write_str("a stream message is not valid UTF-8"),
         }
     }
 }
 
 impl core::error::Error for SseError {}
 
-/// Reads messages out of bytes that arrive in any pieces.
+/// An incremental parser that accepts arbitrarily split chunks.
 #[derive(Debug, Default)]
 pub struct Reader {
-    /// The line that has not ended yet.
+    /// The incomplete current line.
     line: Vec<u8>,
-    /// The last byte was a carriage return: a line feed that follows belongs to it.
+    /// Whether the last byte was CR, so that a following LF is part of the same line ending.
     after_return: bool,
     id: Option<String>,
     has_id: bool,
@@ -71,19 +70,19 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// A reader at the beginning of a stream.
+    /// Creates a parser for a new stream.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes the next bytes; gives the messages that they complete.
+    /// Parses a chunk and returns the messages that it completes.
     ///
     /// # Errors
-    /// [`SseError`]: the stream is of no use any more.
+    /// [`SseError`], after which the stream is unusable.
     pub fn read(&mut self, mut bytes: &[u8]) -> Result<Vec<Message>, SseError> {
         let mut messages = Vec::new();
-        // No bytes say nothing of what follows the carriage return.
+        // An empty chunk must not clear the pending CR.
         if !bytes.is_empty() && core::mem::take(&mut self.after_return) {
             bytes = bytes.strip_prefix(b"\n").unwrap_or(bytes);
         }
@@ -130,13 +129,13 @@ impl Reader {
                 }
                 None => self.data = Some(value.to_owned()),
             },
-            // Comments, `event`, `retry`, and what other versions may add.
+            // Ignore comments, `event`, `retry` and unknown fields.
             _ => {}
         }
         Ok(None)
     }
 
-    /// A message without data is none, but its id counts.
+    /// Completes a message. One without data is dropped, but its ID is kept.
     fn end_message(&mut self) -> Option<Message> {
         let is_whole = core::mem::take(&mut self.has_id);
         let data = self.data.take()?;
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn messages_round_trip() {
         let text = [write(Some("inc-7"), "[1]"), write(None, "[2]"), write(Some("inc-8"), "[]")].concat();
         let expected = vec![
             message(Some("inc-7"), true, "[1]"),
@@ -171,30 +170,30 @@ mod tests {
     }
 
     #[test]
-    fn all_line_ends_comments_and_unknown_fields_are_taken_as_the_standard_says() {
+    fn line_endings_comments_and_unknown_fields_follow_the_standard() {
         let text = b": hello\r\nevent: x\r\nid:1\r\ndata: a\rdata:b\n\n\ndata\n\nid: 2\n\n";
         let expected = vec![message(Some("1"), true, "a\nb"), message(Some("1"), false, "")];
         assert_eq!(read_all(&[text]), expected);
     }
 
     #[test]
-    fn a_line_end_that_arrives_in_two_pieces_with_an_empty_one_between_is_one() {
+    fn crlf_split_by_an_empty_chunk_is_one_line_ending() {
         let pieces: [&[u8]; 3] = [b"data: a\r", b"", b"\ndata: b\n\n"];
         assert_eq!(read_all(&pieces), vec![message(None, false, "a\nb")]);
     }
 
     #[test]
-    fn what_has_not_ended_is_no_message() {
+    fn incomplete_message_is_not_returned() {
         assert_eq!(read_all(&[b"id: 1\ndata: [1]\n"]), vec![]);
     }
 
     #[test]
-    fn bytes_that_are_no_text_end_the_reading() {
+    fn invalid_utf8_is_an_error() {
         assert_eq!(Reader::new().read(b"data: \xFF\n"), Err(SseError::NotText));
     }
 
     #[test]
-    fn a_message_without_end_is_not_kept_without_bound() {
+    fn unterminated_message_is_limited_in_size() {
         let mut reader = Reader::new();
         let piece = vec![b'x'; MAX_MESSAGE_BYTES / 4];
         let results: Vec<_> = (0..5).map(|_| reader.read(&piece)).collect();
@@ -204,7 +203,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_does_not_matter_where_the_bytes_are_cut(
+        fn parsing_is_independent_of_chunk_boundaries(
             text in "((id: ?[0-9]{0,2}|data: ?[a-zä]{0,3}|:|data|x: y|)(\r\n|\r|\n){1,2}){0,12}", cuts in prop::collection::vec(0..64_usize, 0..6)
         ) {
             let bytes = text.as_bytes();

@@ -1,8 +1,8 @@
-//! What all types that wrap a checked text have in common.
+//! Shared helpers for validated string types.
 use core::fmt;
 use serde::{Deserializer, de};
 
-/// Reads a text and makes something of it where it lies, without a copy.
+/// Deserializes a string and parses it without copying.
 pub(crate) fn parsed<'de, D: Deserializer<'de>, T, E: fmt::Display>(
     deserializer: D,
     parse: impl FnOnce(&str) -> Result<T, E>,
@@ -24,14 +24,15 @@ pub(crate) fn parsed<'de, D: Deserializer<'de>, T, E: fmt::Display>(
     deserializer.deserialize_str(Parser(parse))
 }
 
-/// Gives a `struct Name(ArcStr)` with [`FromStr`](core::str::FromStr) its text, serde by that text, and its schema.
+/// Implements string access, formatting, serde and a schema for a `struct Name(ArcStr)` that implements
+/// [`FromStr`](core::str::FromStr).
 macro_rules! checked_text {
     ($name:ident, $description:literal, $example:literal) => {
         checked_text!($name, $description, $example, str::parse);
     };
     ($name:ident, $description:literal, $example:literal, $parse:path) => {
         impl $name {
-            /// The text, in its one spelling.
+            /// Returns the canonical string.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0

@@ -1,32 +1,33 @@
-//! Instants for people and logs. Nothing is decided by them.
+//! Wall-clock timestamps, for display and logging only.
 use alloc::string::String;
 use chrono::{DateTime, SecondsFormat};
 use core::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// A wall-clock instant in milliseconds since the Unix epoch; RFC 3339 UTC with milliseconds on the wire.
+/// A wall-clock time in milliseconds since the Unix epoch, serialized as RFC 3339 UTC with millisecond
+/// precision.
 ///
-/// For people and logs: leases live by the cluster's log time, never by this.
+/// Informational only: lease expiry uses the cluster's log time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Timestamp(u64);
 
-/// 9999-12-31T23:59:59.999Z, the last instant that RFC 3339 can write.
-const LAST_MS: u64 = 253_402_300_799_999;
+/// 9999-12-31T23:59:59.999Z, the latest instant that RFC 3339 can represent.
+const MAX_UNIX_MS: u64 = 253_402_300_799_999;
 
 impl Timestamp {
-    /// Takes Unix milliseconds; later than the year 9999 becomes its end.
+    /// Creates a timestamp from Unix milliseconds, clamped to the end of the year 9999.
     #[must_use]
     pub const fn from_unix_ms(ms: u64) -> Self {
-        Self(if ms > LAST_MS { LAST_MS } else { ms })
+        Self(if ms > MAX_UNIX_MS { MAX_UNIX_MS } else { ms })
     }
 
-    /// Milliseconds since the Unix epoch.
+    /// Returns the milliseconds since the Unix epoch.
     #[must_use]
     pub const fn unix_ms(self) -> u64 {
         self.0
     }
 
-    /// This instant and `ms` milliseconds.
+    /// Adds `ms` milliseconds, saturating at the maximum.
     #[must_use]
     pub const fn plus_ms(self, ms: u64) -> Self {
         Self::from_unix_ms(self.0.saturating_add(ms))
@@ -74,7 +75,7 @@ impl utoipa::PartialSchema for Timestamp {
         ObjectBuilder::new()
             .schema_type(Type::String)
             .format(Some(SchemaFormat::KnownFormat(KnownFormat::DateTime)))
-            .description(Some("RFC 3339, UTC, milliseconds. For people and logs only."))
+            .description(Some("An RFC 3339 UTC timestamp with millisecond precision. Informational only."))
             .into()
     }
 }
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instant_beyond_what_rfc_3339_can_write_becomes_its_end() {
+    fn timestamp_is_clamped_to_the_rfc_3339_range() {
         assert_eq!(Timestamp::from_unix_ms(u64::MAX).to_string(), "9999-12-31T23:59:59.999Z");
         assert!(serde_json::from_str::<Timestamp>("\"yesterday\"").is_err());
     }

@@ -1,6 +1,6 @@
-//! What finds operations by what they have in common. It may be lost, and is made again from the archive then.
+//! The secondary index of archived operations. It is rebuilt from the archive if lost.
 use super::{
-    postings::{Owner, Posting, Saved},
+    postings::{Posting, PostingsFile, SegmentId},
     stored,
 };
 use crate::{
@@ -17,15 +17,15 @@ use std::{
 #[derive(Debug, Default)]
 pub(super) struct Index {
     /// Full segments whose postings were saved, and verified by this process.
-    saved: Mutex<BTreeMap<u64, Owner>>,
-    /// Of the segment that is being written.
-    recent: Mutex<Recent>,
+    saved: Mutex<BTreeMap<u64, SegmentId>>,
+    /// Postings of the active segment.
+    recent: Mutex<ActivePostings>,
 }
 
-/// The postings of the segment that is being written, as far as anybody has asked.
+/// The postings of the active segment, built lazily by queries.
 #[derive(Debug, Default)]
-struct Recent {
-    /// The segment, and how many operations there are before it.
+struct ActivePostings {
+    /// The segment number and the number of operations before it.
     segment: (u64, u64),
     through: u64,
     postings: BTreeSet<Posting>,
@@ -36,7 +36,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Index {
-    /// The next operations of a list in the order of their ids.
+    /// Returns the next postings of a list, ordered by operation ID.
     pub(super) fn find(
         &self,
         search: &Search,
@@ -47,13 +47,13 @@ impl Index {
     ) -> Result<Vec<Posting>, FindError> {
         let id = after.map_or(0, |after| after.bits().saturating_add(1));
         let from = Posting { list, id: OperationId::from_bits(id), number: 0 };
-        let mut found = self.recent(search, from, numbers, limit)?;
-        let folder = search.view.reader.folder();
-        for owner in self.saved(search)? {
+        let mut found = self.find_in_active(search, from, numbers, limit)?;
+        let folder = search.view.reader.directory();
+        for owner in self.ensure_saved(search)? {
             let postings =
-                Saved::open(&owner.path(folder)).and_then(|saved| saved.next(from, numbers, limit));
+                PostingsFile::open(&owner.path(folder)).and_then(|saved| saved.next(from, numbers, limit));
             let Ok(postings) = postings else {
-                // Somebody has removed it: the next one who asks makes it again.
+                // The file was removed. The next query rebuilds it.
                 lock(&self.saved).remove(&owner.segment);
                 return Err(FindError::Rebuilding);
             };
@@ -64,7 +64,7 @@ impl Index {
         Ok(found)
     }
 
-    fn recent(
+    fn find_in_active(
         &self,
         search: &Search,
         from: Posting,
@@ -77,13 +77,14 @@ impl Index {
         };
         let mut recent = lock(&self.recent);
         if recent.segment != (number, before) {
-            *recent = Recent { segment: (number, before), through: before, postings: BTreeSet::new() };
+            *recent =
+                ActivePostings { segment: (number, before), through: before, postings: BTreeSet::new() };
         }
         while recent.through < view.chain.size() {
             let next = recent.through + 1;
             let operation = stored::read(search, next)?;
             recent.postings.extend(operation.iter().flat_map(|operation| {
-                let lists = stored::lists_of(&view.sealer, operation).into_iter();
+                let lists = stored::list_keys(&view.sealer, operation).into_iter();
                 lists.map(|list| Posting { list, id: operation.id, number: next })
             }));
             recent.through = next;
@@ -92,41 +93,41 @@ impl Index {
         Ok(of_list.filter(|posting| numbers.contains(&posting.number)).take(limit).copied().collect())
     }
 
-    /// The postings of all full segments; those that are lacking are made.
-    fn saved(&self, search: &Search) -> Result<Vec<Owner>, FindError> {
+    /// Returns the postings files of all full segments, building any that are missing.
+    fn ensure_saved(&self, search: &Search) -> Result<Vec<SegmentId>, FindError> {
         let view = &search.view;
         let full = &view.segments[..view.segments.len().saturating_sub(1)];
-        let owners: Vec<_> = full.iter().map(|segment| owner(view, segment)).collect();
+        let owners: Vec<_> = full.iter().map(|segment| segment_id(view, segment)).collect();
         let kept_from = owners.first().map_or(u64::MAX, |first| first.segment);
         lock(&self.saved).retain(|segment, _| *segment >= kept_from);
         for (at, owner) in owners.iter().enumerate() {
             if lock(&self.saved).get(&owner.segment) == Some(owner) {
                 continue;
             }
-            let is_saved = || owner.is_saved(view.reader.folder()).then_some(());
-            search.saved_or_made(is_saved, || make(view, at, owner))?;
+            let is_saved = || owner.is_saved(view.reader.directory()).then_some(());
+            search.load_or_rebuild(is_saved, || build_postings(view, at, owner))?;
             lock(&self.saved).insert(owner.segment, *owner);
         }
         Ok(owners)
     }
 }
 
-fn owner(view: &View, segment: &SegmentStart) -> Owner {
-    Owner { journal: view.origin.file_id(), segment: segment.number, before: segment.before }
+fn segment_id(view: &View, segment: &SegmentStart) -> SegmentId {
+    SegmentId { journal: view.origin.file_id(), segment: segment.number, before: segment.before }
 }
 
-/// Reads a segment, and writes down where to find what.
-fn make(view: &View, at: usize, owner: &Owner) -> Result<(), JournalError> {
+/// Builds and saves the postings of a segment.
+fn build_postings(view: &View, at: usize, owner: &SegmentId) -> Result<(), JournalError> {
     let records = view.read_segment(at)?.records;
     let operations = records
         .iter()
-        .filter_map(|written| Some((written.seq, stored::open(&written.payload, &view.sealer)?)));
+        .filter_map(|written| Some((written.seq, stored::decrypt(&written.payload, &view.sealer)?)));
     let postings = operations.flat_map(|(number, operation)| {
-        let lists = stored::lists_of(&view.sealer, &operation).into_iter();
+        let lists = stored::list_keys(&view.sealer, &operation).into_iter();
         lists.map(move |list| Posting { list, id: operation.id, number })
     });
-    let path = owner.path(view.reader.folder());
+    let path = owner.path(view.reader.directory());
     owner
-        .save(view.reader.folder(), postings.collect())
+        .save(view.reader.directory(), postings.collect())
         .map_err(|error| JournalError::io("write", &path, error))
 }

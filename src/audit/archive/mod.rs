@@ -1,17 +1,16 @@
-//! The operations that are over and have left memory, on the disk of each node.
+//! The on-disk archive of finished operations that were evicted from memory.
 //!
-//! They lie in a journal like the audit journal: written from the log, sealed with the same key, the same on all nodes, durable
-//! before the log that made it is cut, fetched from another node by one that lacks some. The state knows which operations
-//! there are, and under which number each is; what is read here is only told, never decided by.
-//!
-//! In reading order: this file, `stored` (an operation as it is sealed), `index` and `postings` (lists of them).
+//! The archive works like the audit journal: it is derived from the Raft log, encrypted with the same key,
+//! identical on all nodes, durable before the log is compacted, and fetched from a peer if records are
+//! missing. The replicated state tracks which operations exist and their sequence numbers. Archived data is
+//! only returned to clients and never affects a decision.
 mod index;
 mod postings;
 mod stored;
 #[cfg(test)]
 mod tests;
 
-pub(super) use postings::index_of;
+pub(super) use postings::postings_file_name;
 pub(super) use stored::encode;
 
 use super::{FindError, Journal, View, search::Search};
@@ -20,23 +19,23 @@ use ringfence_core::{Archived, OperationFilter};
 use ringfence_protocol::{OperationId, Tenant, body::Operation};
 use std::{ops::Range, sync::Arc, time::Duration};
 
-/// How long to wait for what this node has applied to be written.
-const WRITE_LIMIT: Duration = Duration::from_millis(2500);
+/// Maximum time a read waits for applied operations to be written.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(2500);
 
-/// What an entry of the log took out of memory.
+/// The operations that a log entry evicted from memory.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct ArchiveBatch {
     /// The entry's index.
     pub(crate) log_index: u64,
-    /// What has to be kept here; none, as a rule.
+    /// The operations to archive. Usually empty.
     pub(crate) operations: Vec<Arc<Operation>>,
-    /// How many of the first ones are forgotten.
+    /// Length of the archive's prefix whose retention has expired.
     pub(crate) forgotten: u64,
 }
 
-impl Ended {
-    /// About how many bytes it takes until it is written.
-    pub(super) fn weight(&self) -> usize {
+impl ArchiveBatch {
+    /// Estimates the memory used while queued, in bytes.
+    pub(super) fn estimated_bytes(&self) -> usize {
         const FIXED: usize = 64;
         let text =
             |operation: &Arc<Operation>| operation.command.as_ref().map_or(0, |json| json.as_str().len());
@@ -45,23 +44,23 @@ impl Ended {
     }
 }
 
-/// Which operations are asked for.
+/// A query for archived operations.
 #[derive(Debug, Clone)]
-pub(crate) struct Wanted {
-    /// Whose; nobody sees another tenant's.
+pub(crate) struct ArchiveQuery {
+    /// The tenant. Other tenants' operations are never returned.
     pub(crate) tenant: Tenant,
-    /// Only those that have all of this.
+    /// Conditions that must all match.
     pub(crate) filter: OperationFilter,
-    /// The numbers that the state remembers.
+    /// The sequence numbers that the replicated state still retains.
     pub(crate) numbers: Range<u64>,
-    /// Only what comes behind this one.
+    /// Exclusive lower bound on the operation ID.
     pub(crate) after: Option<OperationId>,
-    /// How many at the most.
+    /// Maximum number of results.
     pub(crate) limit: usize,
 }
 
-impl Wanted {
-    fn fits(&self, operation: &Operation) -> bool {
+impl ArchiveQuery {
+    fn matches(&self, operation: &Operation) -> bool {
         operation.tenant == self.tenant
             && self.after.is_none_or(|after| operation.id > after)
             && self.filter.matches(operation)
@@ -80,21 +79,22 @@ impl Archive {
         Self { journal, index: Arc::default() }
     }
 
-    /// Who writes it.
+    /// Returns the underlying journal.
     pub(crate) const fn journal(&self) -> &Journal {
         &self.journal
     }
 
-    /// What can be read, once it has everything up to a number.
+    /// Waits until the archive is complete up to sequence number `last`, and returns a view.
     async fn view(&self, last: u64) -> Result<View, FindError> {
         let mut progress = self.journal.progress();
         let reached = progress.wait_for(|progress| progress.size >= last && progress.lacks_through.is_none());
-        let reached = tokio::time::timeout(WRITE_LIMIT, reached).await;
+        let reached = tokio::time::timeout(WRITE_TIMEOUT, reached).await;
         let is_there = reached.is_ok_and(|reached| reached.is_ok());
         self.journal.view().filter(|_| is_there).ok_or(FindError::Incomplete)
     }
 
-    /// An operation of which the state says where it is; `None` where it was forgotten since.
+    /// Reads the operation at a position given by the replicated state. Returns `None` if it has since been
+    /// removed.
     ///
     /// # Errors
     /// [`FindError`]
@@ -104,11 +104,11 @@ impl Archive {
         Ok(found.filter(|operation| operation.id == place.operation))
     }
 
-    /// Operations in the order of their ids.
+    /// Returns the matching operations, ordered by ID.
     ///
     /// # Errors
     /// [`FindError`]
-    pub(crate) async fn find(&self, wanted: Wanted) -> Result<Vec<Operation>, FindError> {
+    pub(crate) async fn find(&self, wanted: ArchiveQuery) -> Result<Vec<Operation>, FindError> {
         if wanted.numbers.is_empty() {
             return Ok(Vec::new());
         }
@@ -118,20 +118,20 @@ impl Archive {
     }
 }
 
-fn find(search: &Search, index: &Index, mut wanted: Wanted) -> Result<Vec<Operation>, FindError> {
-    // One that is known by its key.
+fn find(search: &Search, index: &Index, mut wanted: ArchiveQuery) -> Result<Vec<Operation>, FindError> {
+    // A lookup by key selects a single operation and needs no index.
     if wanted.numbers.end - wanted.numbers.start == 1 {
         let found = stored::read(search, wanted.numbers.start)?;
-        return Ok(found.into_iter().filter(|operation| wanted.fits(operation)).collect());
+        return Ok(found.into_iter().filter(|operation| wanted.matches(operation)).collect());
     }
-    let list = stored::list_of(&search.view.sealer, &wanted.tenant, &wanted.filter);
+    let list = stored::best_list_key(&search.view.sealer, &wanted.tenant, &wanted.filter);
     let mut found = Vec::new();
     while found.len() < wanted.limit {
         let many = wanted.limit - found.len();
         let postings = index.find(search, list, wanted.after, &wanted.numbers, many)?;
         let Some(last) = postings.last() else { break };
         for posting in &postings {
-            found.extend(stored::read(search, posting.number)?.filter(|operation| wanted.fits(operation)));
+            found.extend(stored::read(search, posting.number)?.filter(|operation| wanted.matches(operation)));
         }
         wanted.after = Some(last.id);
     }

@@ -1,4 +1,4 @@
-//! Which operations of a segment are in which lists, sorted, in a file beside it.
+//! The sorted posting lists of an archive segment, stored in a file next to it.
 //!
 //! ```text
 //! magic 8 · number of the journal u64 · segment u64 · operations before it u64 · postings u32 · CRC of the rest u32
@@ -20,15 +20,15 @@ use std::{
 const MAGIC: [u8; 8] = *b"RINGOPS1";
 const HEADER: usize = 40;
 const POSTING: usize = 32;
-/// How many are read at once.
-const AT_ONCE: u64 = 128;
+/// Number of postings per read.
+const POSTINGS_PER_READ: u64 = 128;
 
-/// An operation in a list.
+/// An entry in a posting list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Posting {
     pub(super) list: u64,
     pub(super) id: OperationId,
-    /// Where it is in the archive.
+    /// The operation's sequence number in the archive.
     pub(super) number: u64,
 }
 
@@ -47,28 +47,28 @@ impl Posting {
     }
 }
 
-/// The file with the postings of a segment.
-pub(in crate::audit) fn index_of(segment: u64) -> String {
+/// Returns the name of a segment's postings file.
+pub(in crate::audit) fn postings_file_name(segment: u64) -> String {
     format!("{segment:016}.ops")
 }
 
-/// Whose postings a file has.
+/// Identifies the segment that a postings file belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Owner {
-    /// The number of the journal.
+pub(super) struct SegmentId {
+    /// The journal's file ID.
     pub(super) journal: u64,
     pub(super) segment: u64,
-    /// How many operations there are before the segment.
+    /// Number of operations before the segment.
     pub(super) before: u64,
 }
 
-impl Owner {
+impl SegmentId {
     pub(super) fn path(&self, folder: &Path) -> PathBuf {
-        folder.join(index_of(self.segment))
+        folder.join(postings_file_name(self.segment))
     }
 
     fn header(&self, postings: usize) -> Vec<u8> {
-        let count = u32::try_from(postings).expect("a segment has less than 4 GiB");
+        let count = u32::try_from(postings).expect("a segment is smaller than 4 GiB");
         let mut header = MAGIC.to_vec();
         for field in [self.journal, self.segment, self.before] {
             header.extend_from_slice(&field.to_le_bytes());
@@ -77,10 +77,10 @@ impl Owner {
         header
     }
 
-    /// Writes the postings of a segment that is full.
+    /// Writes the postings of a full segment.
     ///
     /// # Errors
-    /// Where they can't be written.
+    /// Fails if the file cannot be written.
     pub(super) fn save(&self, folder: &Path, mut postings: Vec<Posting>) -> io::Result<()> {
         postings.sort_unstable();
         let mut bytes = self.header(postings.len());
@@ -88,10 +88,10 @@ impl Owner {
         let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes), &body);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes.extend_from_slice(&body);
-        durable::replace_file(folder, &index_of(self.segment), &bytes)
+        durable::replace_file(folder, &postings_file_name(self.segment), &bytes)
     }
 
-    /// Whether there is a file that can be trusted.
+    /// Returns whether a valid postings file exists.
     pub(super) fn is_saved(&self, folder: &Path) -> bool {
         let Ok(bytes) = fs::read(self.path(folder)) else { return false };
         let Some((header, body)) = bytes.split_at_checked(HEADER) else { return false };
@@ -102,14 +102,14 @@ impl Owner {
     }
 }
 
-/// Postings that were saved, read where they lie.
+/// A postings file, read on demand.
 #[derive(Debug)]
-pub(super) struct Saved {
+pub(super) struct PostingsFile {
     file: File,
     count: u64,
 }
 
-impl Saved {
+impl PostingsFile {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let count = file.metadata()?.len().saturating_sub(HEADER as u64) / POSTING as u64;
@@ -123,7 +123,7 @@ impl Saved {
         Ok(bytes.chunks_exact(POSTING).map(Posting::decode).collect())
     }
 
-    /// The place of the first that is not before `from`.
+    /// Returns the position of the first posting at or after `from`.
     fn seek(&self, from: Posting) -> io::Result<u64> {
         let mut range = 0..self.count;
         while range.start < range.end {
@@ -137,16 +137,17 @@ impl Saved {
         Ok(range.start)
     }
 
-    /// The next ones of a list, from `from` on, whose numbers are asked for.
+    /// Returns up to `limit` postings of one list, starting at `from`, whose sequence numbers are in
+    /// `numbers`.
     pub(super) fn next(&self, from: Posting, numbers: &Range<u64>, limit: usize) -> io::Result<Vec<Posting>> {
         let (mut at, mut found) = (self.seek(from)?, Vec::new());
         loop {
-            let postings = self.read(at, AT_ONCE)?;
+            let postings = self.read(at, POSTINGS_PER_READ)?;
             at += postings.len() as u64;
             let of_list = postings.iter().take_while(|posting| posting.list == from.list);
             let wanted = of_list.clone().filter(|posting| numbers.contains(&posting.number));
             found.extend(wanted.take(limit - found.len()));
-            if found.len() == limit || of_list.count() < AT_ONCE as usize {
+            if found.len() == limit || of_list.count() < POSTINGS_PER_READ as usize {
                 return Ok(found);
             }
         }

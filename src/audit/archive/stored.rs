@@ -1,4 +1,4 @@
-//! An operation as it is sealed, and the lists that it is in.
+//! The encoding and index keys of an archived operation.
 //!
 //! ```text
 //! format u8 · the operation (postcard)
@@ -7,78 +7,85 @@ use crate::{
     audit::{FindError, search::Search},
     storage::journal::JournalError,
 };
-use ringfence_audit::{Body, Link, Sealer};
+use ringfence_audit::{Body, Link, RecordCipher};
 use ringfence_core::OperationFilter;
 use ringfence_protocol::{OperationState, ResourceId, RunId, Tenant, body::Operation, name::BusinessKey};
 
-/// Another field of [`Operation`] is another format.
+/// The format version. Adding a field to [`Operation`] requires a new one.
 const FORMAT: u8 = 1;
 
-/// What is sealed.
+/// Encodes an operation for encryption.
 pub(in crate::audit) fn encode(operation: &Operation) -> Vec<u8> {
-    postcard::to_extend(operation, vec![FORMAT]).expect("an operation has nothing that postcard can't write")
+    postcard::to_extend(operation, vec![FORMAT]).expect("an operation is always serializable")
 }
 
-/// Reads what was stored; `None` where it is of another key or format, or no operation at all.
-pub(super) fn open(stored: &[u8], sealer: &Sealer) -> Option<Operation> {
+/// Decrypts a stored operation. Returns `None` if the key, format or record kind is wrong.
+pub(super) fn decrypt(stored: &[u8], sealer: &RecordCipher) -> Option<Operation> {
     let Link { seq, prev, body: Body::Operation(sealed) } = Link::decode(stored)? else { return None };
     let plain = sealer.open(seq, &prev, &sealed)?;
     let (_, operation) = plain.split_first().filter(|(format, _)| **format == FORMAT)?;
     postcard::from_bytes(operation).ok()
 }
 
-/// The operation with a number; `None` where it is there no more.
+/// Reads an operation by sequence number. Returns `None` if it was removed.
 pub(super) fn read(search: &Search, number: u64) -> Result<Option<Operation>, FindError> {
-    let Some(stored) = search.stored(number)? else { return Ok(None) };
-    let operation = open(&stored, &search.view.sealer);
-    operation.map(Some).ok_or_else(|| JournalError::unreadable(search.view.reader.folder()).into())
+    let Some(stored) = search.read_encoded(number)? else { return Ok(None) };
+    let operation = decrypt(&stored, &search.view.sealer);
+    operation.map(Some).ok_or_else(|| JournalError::unreadable(search.view.reader.directory()).into())
 }
 
-/// By what operations are listed.
-enum By<'a> {
+/// An attribute by which operations are indexed.
+enum IndexedField<'a> {
     Tenant,
     Run(RunId),
     Resource(&'a ResourceId),
     Business(&'a BusinessKey),
 }
 
-/// The number of a list: of all that have something in common, or of those among them that ended in one way.
-fn list(sealer: &Sealer, tenant: &Tenant, by: &By<'_>, state: Option<OperationState>) -> u64 {
+/// Returns the key of the posting list for an attribute, optionally restricted to one final state.
+fn list_key(
+    sealer: &RecordCipher,
+    tenant: &Tenant,
+    by: &IndexedField<'_>,
+    state: Option<OperationState>,
+) -> u64 {
     let state = state.map_or("", OperationState::as_str);
     let text = |what: &[u8]| [state.as_bytes(), b"\n", what].concat();
     match by {
-        By::Tenant => sealer.lookup_key(4, tenant, &text(b"")),
-        By::Run(run) => sealer.lookup_key(5, tenant, &text(&run.bits().to_le_bytes())),
-        By::Resource(resource) => sealer.lookup_key(6, tenant, &text(resource.as_str().as_bytes())),
-        By::Business(key) => sealer.lookup_key(7, tenant, &text(key.as_str().as_bytes())),
+        IndexedField::Tenant => sealer.lookup_key(4, tenant, &text(b"")),
+        IndexedField::Run(run) => sealer.lookup_key(5, tenant, &text(&run.bits().to_le_bytes())),
+        IndexedField::Resource(resource) => sealer.lookup_key(6, tenant, &text(resource.as_str().as_bytes())),
+        IndexedField::Business(key) => sealer.lookup_key(7, tenant, &text(key.as_str().as_bytes())),
     }
 }
 
-/// All lists that an operation is in.
-pub(super) fn lists_of(sealer: &Sealer, operation: &Operation) -> Vec<u64> {
-    let mut all = vec![By::Tenant];
-    all.extend(operation.run.map(By::Run));
-    all.extend(operation.business_key.as_ref().map(By::Business));
-    all.extend(operation.resources().map(By::Resource));
+/// Returns the keys of all posting lists that contain an operation.
+pub(super) fn list_keys(sealer: &RecordCipher, operation: &Operation) -> Vec<u64> {
+    let mut all = vec![IndexedField::Tenant];
+    all.extend(operation.run.map(IndexedField::Run));
+    all.extend(operation.business_key.as_ref().map(IndexedField::Business));
+    all.extend(operation.resources().map(IndexedField::Resource));
     let mut lists: Vec<_> = all
         .iter()
-        .flat_map(|by| [None, Some(operation.state)].map(|state| list(sealer, &operation.tenant, by, state)))
+        .flat_map(|by| {
+            [None, Some(operation.state)].map(|state| list_key(sealer, &operation.tenant, by, state))
+        })
         .collect();
     lists.sort_unstable();
     lists.dedup();
     lists
 }
 
-/// The shortest list, as a rule, that has all that is asked for.
-pub(super) fn list_of(sealer: &Sealer, tenant: &Tenant, filter: &OperationFilter) -> u64 {
+/// Picks the posting list that contains all matches and is likely to be the shortest.
+pub(super) fn best_list_key(sealer: &RecordCipher, tenant: &Tenant, filter: &OperationFilter) -> u64 {
     let by = if let Some(key) = &filter.business_key {
-        By::Business(key)
+        IndexedField::Business(key)
     } else if let Some(run) = filter.run {
-        By::Run(run)
+        IndexedField::Run(run)
     } else if let Some(resource) = &filter.resource {
-        By::Resource(resource)
+        IndexedField::Resource(resource)
     } else {
-        By::Tenant
+        IndexedField::Tenant
     };
-    list(sealer, tenant, &by, filter.state)
+    list_key(sealer, tenant, &by, filter.state)
 }

@@ -1,6 +1,6 @@
-//! An archive without a cluster: what is found in it, by what, and after what became of its files.
-use super::{Archive, Ended, FindError, Wanted};
-use crate::audit::{Journal, JournalConfig, Start};
+//! Tests of archive queries, index recovery and retention, without a cluster.
+use super::{Archive, ArchiveBatch, ArchiveQuery, FindError};
+use crate::audit::{Journal, JournalConfig, StartPosition};
 use ringfence_audit::{AuditKey, Origin};
 use ringfence_core::{Archived, OperationFilter};
 use ringfence_protocol::{
@@ -19,12 +19,12 @@ use std::{
 };
 
 const ORIGIN: Origin = Origin { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
-/// How long a state is waited for before the test fails. Long: these machines are busy.
-const PATIENCE: Duration = Duration::from_secs(300);
-/// Enough for a few segments, as large as these are.
+/// Timeout for an expected state. Generous, because test machines can be heavily loaded.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
+/// Enough large operations to fill several segments.
 const MANY: u64 = 1500;
 const LARGE: usize = 8000;
-/// As most are.
+/// A typical size in bytes.
 const SMALL: usize = 100;
 const RUNS: u64 = 20;
 
@@ -32,7 +32,7 @@ fn tenant(number: u64) -> Tenant {
     if number.is_multiple_of(10) { "other" } else { "default" }.parse().unwrap()
 }
 
-/// In the order of their numbers their ids go up and down, as operations don't end in the order in which they began.
+/// Returns IDs that are not monotonic in `number`, since operations finish out of order.
 fn id(number: u64) -> OperationId {
     OperationId::from_bits(u128::from(number ^ 3) << 64)
 }
@@ -58,33 +58,33 @@ fn operation(number: u64, bytes: usize) -> Operation {
 
 fn open(folder: &Path, applied: u64) -> Archive {
     let config = JournalConfig { key: AuditKey::new([5; 32]), keep: None };
-    let start = (applied > 0).then_some(Start { origin: ORIGIN, applied });
+    let start = (applied > 0).then_some(StartPosition { origin: ORIGIN, applied });
     Archive::new(Journal::open(folder, config, start).unwrap())
 }
 
-/// Adds operations, one with each entry of the log, and waits until they can be read.
+/// Archives one operation per log entry and waits until all are readable.
 async fn add(archive: &Archive, numbers: Range<u64>, bytes: usize) {
     if numbers.start == 1 {
-        archive.journal().replaced(ORIGIN, 0).await.unwrap();
+        archive.journal().prepare_snapshot_install(ORIGIN, 0).await.unwrap();
     }
     for first in numbers.clone().step_by(1000) {
         let last = numbers.end.min(first + 1000) - 1;
         for number in first..=last {
             let operations = vec![Arc::new(operation(number, bytes))];
-            archive.journal().archive(Ended { log_index: number, operations, forgotten: 0 });
+            archive.journal().archive(ArchiveBatch { log_index: number, operations, forgotten: 0 });
         }
         let mut progress = archive.journal().progress();
         let written = progress.wait_for(|progress| progress.size >= last);
-        tokio::time::timeout(PATIENCE, written).await.unwrap().unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, written).await.unwrap().unwrap();
     }
 }
 
-fn wanted(filter: OperationFilter, numbers: Range<u64>) -> Wanted {
-    Wanted { tenant: tenant(1), filter, numbers, after: None, limit: 100 }
+fn wanted(filter: OperationFilter, numbers: Range<u64>) -> ArchiveQuery {
+    ArchiveQuery { tenant: tenant(1), filter, numbers, after: None, limit: 100 }
 }
 
-/// All pages of a list.
-async fn pages(archive: &Archive, mut wanted: Wanted) -> Vec<OperationId> {
+/// Collects all pages of a query.
+async fn pages(archive: &Archive, mut wanted: ArchiveQuery) -> Vec<OperationId> {
     let mut ids = Vec::new();
     loop {
         let page = archive.find(wanted.clone()).await.unwrap();
@@ -96,7 +96,7 @@ async fn pages(archive: &Archive, mut wanted: Wanted) -> Vec<OperationId> {
     }
 }
 
-/// What a look at each of them would find.
+/// Computes the expected result by a full scan.
 fn expected(all: &[Operation], filter: &OperationFilter) -> Vec<OperationId> {
     let found = all.iter().filter(|operation| operation.tenant == tenant(1) && filter.matches(operation));
     found.map(|operation| operation.id).collect::<BTreeSet<_>>().into_iter().collect()
@@ -119,13 +119,13 @@ fn filters() -> Vec<OperationFilter> {
 }
 
 #[tokio::test]
-async fn operations_are_found_by_whatever_they_have_in_the_order_of_their_ids() {
+async fn every_filter_returns_matching_operations_in_id_order() {
     let folder = tempfile::tempdir().unwrap();
     let archive = open(folder.path(), 0);
     add(&archive, 1..MANY, LARGE).await;
     let has_more_than_one_segment = folder.path().join("0000000000000002.wal").exists();
     assert!(has_more_than_one_segment);
-    // Also where the state has forgotten some, or did not have the last ones yet when it was asked.
+    // Also test a range that excludes expired operations and those archived after the query began.
     for numbers in [1..MANY, 500..MANY - 500] {
         let all: Vec<_> = numbers.clone().map(|number| operation(number, LARGE)).collect();
         for filter in filters() {
@@ -141,14 +141,14 @@ async fn operations_are_found_by_whatever_they_have_in_the_order_of_their_ids() 
 }
 
 #[tokio::test]
-async fn an_index_that_is_lost_or_damaged_is_made_again_and_says_the_same() {
+async fn lost_or_corrupt_index_is_rebuilt_with_the_same_results() {
     let folder = tempfile::tempdir().unwrap();
     let archive = open(folder.path(), 0);
     add(&archive, 1..MANY, LARGE).await;
     let filter = OperationFilter { state: Some(OperationState::Failed), ..OperationFilter::default() };
     let asked = wanted(filter.clone(), 1..MANY);
     let found = pages(&archive, asked.clone()).await;
-    archive.journal().mark().await.unwrap();
+    archive.journal().sync_for_snapshot().await.unwrap();
     archive.journal().close();
     let index = folder.path().join("0000000000000001.ops");
     let good = fs::read(&index).unwrap();
@@ -164,7 +164,7 @@ async fn an_index_that_is_lost_or_damaged_is_made_again_and_says_the_same() {
         assert_eq!(fs::read(&index).unwrap(), good);
         archive.journal().close();
     }
-    // While a process runs it may only be lost.
+    // A running process detects only the loss of the file.
     let archive = open(folder.path(), MANY - 1);
     pages(&archive, asked.clone()).await;
     fs::remove_file(&index).unwrap();
@@ -173,14 +173,14 @@ async fn an_index_that_is_lost_or_damaged_is_made_again_and_says_the_same() {
 }
 
 #[tokio::test]
-async fn segments_go_once_the_state_has_forgotten_all_that_is_in_them() {
+async fn segments_are_removed_once_all_their_operations_expire() {
     let folder = tempfile::tempdir().unwrap();
     let archive = open(folder.path(), 0);
     add(&archive, 1..MANY, LARGE).await;
     let first = folder.path().join("0000000000000001.wal");
     let forget = |log_index, forgotten| {
-        archive.journal().archive(Ended { log_index, operations: Vec::new(), forgotten });
-        archive.journal().mark()
+        archive.journal().archive(ArchiveBatch { log_index, operations: Vec::new(), forgotten });
+        archive.journal().sync_for_snapshot()
     };
     forget(MANY, 100).await.unwrap();
     forget(MANY + 1, 100).await.unwrap();
@@ -197,9 +197,9 @@ async fn segments_go_once_the_state_has_forgotten_all_that_is_in_them() {
     assert_eq!(found, expected(&all, &filter));
 }
 
-/// A few thousand by default; `docs/performance.md` has the figures of a million, and the command that prints them.
+/// Uses a few thousand operations by default. Set `RINGFENCE_OPERATIONS` to measure a larger archive.
 #[tokio::test]
-async fn however_many_there_are_one_is_found_whatever_is_known_of_it() {
+async fn every_filter_finds_an_operation_in_a_large_archive() {
     const TIMES: u32 = 100;
     let count: u64 = std::env::var("RINGFENCE_OPERATIONS").map_or(3000, |text| text.parse().unwrap());
     let folder = tempfile::tempdir().unwrap();
@@ -210,7 +210,7 @@ async fn however_many_there_are_one_is_found_whatever_is_known_of_it() {
     let number = count / 2 + 1;
     let sought = operation(number, SMALL);
     let any = OperationFilter::default;
-    // Lists are read page by page: from the operation before this one on.
+    // Results are paginated, so start just before this operation.
     let before = Some(OperationId::from_bits(sought.id.bits() - 1));
     let questions = [
         ("state", OperationFilter { state: Some(sought.state), ..any() }, before),
@@ -232,7 +232,7 @@ async fn however_many_there_are_one_is_found_whatever_is_known_of_it() {
     println!("found by id or key in {:?}", begun.elapsed() / TIMES);
     for (by, filter, after) in questions {
         let wanted =
-            Wanted { tenant: sought.tenant.clone(), after, limit: 1, ..wanted(filter, 1..count + 1) };
+            ArchiveQuery { tenant: sought.tenant.clone(), after, limit: 1, ..wanted(filter, 1..count + 1) };
         let begun = Instant::now();
         for _ in 0..TIMES {
             assert_eq!(archive.find(wanted.clone()).await.unwrap(), std::slice::from_ref(&sought), "{by}");

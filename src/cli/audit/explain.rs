@@ -1,12 +1,14 @@
-//! What became of an operation, in one answer: from the journal, which remembers longer than the state does. Only what its steps are
-//! is asked of the state.
+//! `ringfence audit explain`: the history of one operation.
+//!
+//! The history comes from the audit journal, which outlasts the replicated state. The steps, key and result
+//! come from the state while it retains the operation.
 use super::{
     super::{
         failure::Failure,
-        show::{Output, columns, optional, say, word},
+        show::{Output, columns, optional, print_result, wire_name},
     },
     HEADER,
-    records::{RECEIPT, each, is_same_command, print_of, state_of},
+    records::{RECEIPT, for_each_record, is_same_command, state_of, step_fingerprint},
     row,
 };
 use ringfence_client::{AuditFilter, Client};
@@ -17,47 +19,48 @@ use ringfence_protocol::{
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// An operation, as the journal tells of it.
+/// An operation as reconstructed from the journal.
 #[derive(Debug, Serialize)]
-struct Explained {
+struct Explanation {
     operation: OperationId,
-    /// The `Idempotency-Key`, as long as the cluster remembers the operation: the journal has a hash of it.
+    /// The `Idempotency-Key`, while the cluster retains the operation. The journal stores only its hash.
     key: Option<String>,
-    /// What came back, as whoever carried it out says.
+    /// The result that the executor reported.
     result: Option<OperationResult>,
-    /// The claim: who asked for what, under which key, with which fingerprint.
+    /// The creation record, with the requester, action, key hash and fingerprint.
     claimed: AuditRecord,
-    /// What the cluster last knew of it.
+    /// The last recorded state.
     state: Option<String>,
-    /// What targets say that they did.
+    /// The receipts that targets sent.
     receipts: Vec<AuditRecord>,
-    /// Everything, in order.
+    /// All related records, in sequence order.
     records: Vec<AuditRecord>,
 }
 
 pub(super) async fn explain(client: &Client, operation: OperationId, how: Output) -> Result<(), Failure> {
     let mut records = Vec::new();
     let about = AuditFilter { operation: Some(operation), ..AuditFilter::default() };
-    each(client, about, |record| records.push(record)).await?;
+    for_each_record(client, about, |record| records.push(record)).await?;
     let is_claim =
         |record: &&AuditRecord| record.event == "operation.create" && record.stage != Stage::Rejected;
     let claimed = records.iter().find(is_claim).cloned();
     let claimed = claimed.ok_or_else(|| {
         Failure::Local(format!(
-            "the journal has no record of how {operation} began: it is another tenant's, or too old"
+            "the audit journal has no creation record for {operation}; check the ID, the tenant \
+             and the retention period"
         ))
     })?;
-    let known = known(client, operation).await?;
+    let known = fetch_operation(client, operation).await?;
     let steps = known.as_ref().map(steps).unwrap_or_default();
     let resources: BTreeSet<&Scope> = claimed.resource.iter().chain(steps.iter().map(|(of, _)| of)).collect();
-    let (mut unnamed, mut others) = (Vec::new(), Others::default());
+    let (mut unnamed, mut others) = (Vec::new(), SimilarOperations::default());
     for resource in resources {
         let about = AuditFilter { resource: Some(resource.clone()), ..AuditFilter::default() };
-        each(client, about, |record| {
+        for_each_record(client, about, |record| {
             others.note(&record, &claimed);
             let is_unnamed =
                 record.event == RECEIPT && record.operation.is_none() && record.seq > claimed.seq;
-            if is_unnamed && (is_same_command(&record, &claimed) || is_one_of(&steps, &record)) {
+            if is_unnamed && (is_same_command(&record, &claimed) || matches_step(&steps, &record)) {
                 unnamed.push(record);
             }
         })
@@ -69,18 +72,18 @@ pub(super) async fn explain(client: &Client, operation: OperationId, how: Output
     });
     records.append(&mut unnamed);
     records.sort_by_key(|record| record.seq);
-    let explained = Explained::of(operation, known, claimed, records);
-    say(how, &explained, || explained.text())
+    let explained = Explanation::of(operation, known, claimed, records);
+    print_result(how, &explained, || explained.text())
 }
 
-/// Other operations that mean the same: what was written under their leases is theirs.
+/// Other operations with the same command. Writes under their leases are attributed to them.
 #[derive(Debug, Default)]
-struct Others {
+struct SimilarOperations {
     operations: BTreeSet<OperationId>,
     leases: BTreeSet<LeaseId>,
 }
 
-impl Others {
+impl SimilarOperations {
     fn note(&mut self, record: &AuditRecord, claimed: &AuditRecord) {
         let Some(operation) = record.operation.filter(|operation| Some(*operation) != claimed.operation)
         else {
@@ -98,8 +101,8 @@ impl Others {
     }
 }
 
-/// The operation, as long as the cluster remembers it.
-async fn known(client: &Client, operation: OperationId) -> Result<Option<Operation>, Failure> {
+/// Fetches the operation, or returns `None` if the cluster no longer retains it.
+async fn fetch_operation(client: &Client, operation: OperationId) -> Result<Option<Operation>, Failure> {
     match client.operation(operation).await {
         Ok(found) => Ok(Some(found.body)),
         Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(None),
@@ -107,18 +110,19 @@ async fn known(client: &Client, operation: OperationId) -> Result<Option<Operati
     }
 }
 
-/// The steps of an operation: targets may have been told of the step alone.
+/// Returns the resource and fingerprint of each step. A receipt may identify only the step, not its
+/// operation.
 fn steps(operation: &Operation) -> Vec<(Scope, Fingerprint)> {
     let steps = operation.steps.iter();
-    steps.filter_map(|step| Some((step.resource.scope(), print_of(operation, step)?))).collect()
+    steps.filter_map(|step| Some((step.resource.scope(), step_fingerprint(operation, step)?))).collect()
 }
 
-fn is_one_of(steps: &[(Scope, Fingerprint)], receipt: &AuditRecord) -> bool {
+fn matches_step(steps: &[(Scope, Fingerprint)], receipt: &AuditRecord) -> bool {
     let print = receipt.fingerprint.as_deref().and_then(|print| print.parse().ok());
     steps.iter().any(|(resource, step)| receipt.resource.as_ref() == Some(resource) && print == Some(*step))
 }
 
-impl Explained {
+impl Explanation {
     fn of(
         operation: OperationId,
         known: Option<Operation>,
@@ -134,11 +138,10 @@ impl Explained {
     fn text(&self) -> String {
         let claimed = &self.claimed;
         let result = self.result.iter().map(|result| {
-            format!("{} as its executor says", serde_json::to_string(result).unwrap_or_default())
+            format!("{} (reported by the executor)", serde_json::to_string(result).unwrap_or_default())
         });
-        let came_back: Vec<String> = result.chain(self.receipts.iter().map(said)).collect();
-        let came_back =
-            if came_back.is_empty() { "nobody has said".to_owned() } else { came_back.join("; ") };
+        let came_back: Vec<String> = result.chain(self.receipts.iter().map(describe_receipt)).collect();
+        let came_back = if came_back.is_empty() { "not reported".to_owned() } else { came_back.join("; ") };
         let given = |record: &AuditRecord| {
             let why = record.reason.as_ref()?;
             Some(format!("{}, {}: {why}", record.event, optional(record.principal.as_ref())))
@@ -156,7 +159,7 @@ impl Explained {
             ),
             ("key", optional(self.key.as_ref().or(claimed.key_hash.as_ref()))),
             ("fingerprint", optional(claimed.fingerprint.as_ref())),
-            ("came back", came_back),
+            ("result", came_back),
         ];
         let facts: Vec<String> =
             facts.iter().chain(&why).map(|(name, fact)| format!("{name:<12} {fact}")).collect();
@@ -165,13 +168,13 @@ impl Explained {
     }
 }
 
-/// A receipt in few words.
-fn said(receipt: &AuditRecord) -> String {
-    let mut said = format!("{} by {}", word(&receipt.stage), optional(receipt.principal.as_ref()));
+/// Summarizes a receipt in one line.
+fn describe_receipt(receipt: &AuditRecord) -> String {
+    let mut said = format!("{} by {}", wire_name(&receipt.stage), optional(receipt.principal.as_ref()));
     let details = [
         ("status", receipt.status.map(|status| status.to_string())),
-        ("known there as", receipt.provider_reference.as_ref().map(ToString::to_string)),
-        ("now at", receipt.resulting_etag.as_ref().map(ToString::to_string)),
+        ("reference", receipt.provider_reference.as_ref().map(ToString::to_string)),
+        ("new version", receipt.resulting_etag.as_ref().map(ToString::to_string)),
         ("error", receipt.error.clone()),
     ];
     for (what, detail) in details {

@@ -1,10 +1,11 @@
-//! The operations that the cluster knows, held against the receipts that targets sent: what is missing on which side.
+//! `ringfence audit reconcile`: compares operations with target receipts and reports what either side is
+//! missing.
 use super::{
     super::{
         failure::Failure,
-        show::{Output, columns, optional, say},
+        show::{Output, columns, optional, print_result},
     },
-    records::{RECEIPT, each, print_of, state_of},
+    records::{RECEIPT, for_each_record, state_of, step_fingerprint},
 };
 use ringfence_client::{AuditFilter, Client};
 use ringfence_protocol::{
@@ -17,48 +18,49 @@ use std::{
     process::ExitCode,
 };
 
-/// An operation as both sides tell of it.
+/// The cluster's and the targets' views of one operation.
 #[derive(Debug, Default, Serialize)]
-struct Account {
+struct OperationEntry {
     resource: Option<Scope>,
     action: Option<Action>,
-    /// What the cluster last knew of it.
+    /// The last state that the cluster recorded.
     state: Option<String>,
-    /// The number of the receipt by which a target says that it is done; of an operation with steps, that all are.
+    /// Sequence number of the receipt that confirms the operation. For a multi-step operation, set only if
+    /// every step has a receipt.
     receipt: Option<u64>,
-    /// Receipts that name it and another command than its own: those of its steps.
+    /// Receipts with this operation's ID but a different fingerprint, normally those of its steps.
     #[serde(skip)]
     parts: Vec<(Fingerprint, u64)>,
-    /// The receipts of its steps.
+    /// Sequence numbers of the receipts matched to steps.
     #[serde(skip)]
     steps: Vec<u64>,
-    /// The first step, from 1, that no target says it has done, where others are.
+    /// The first step without a receipt, counted from 1, if other steps have one.
     missing_step: Option<usize>,
 }
 
-impl Account {
+impl OperationEntry {
     fn is_within(&self, within: Option<&Scope>) -> bool {
         within.is_none_or(|within| self.resource.as_ref().is_some_and(|has| within.contains(has)))
     }
 
-    /// What doesn't go together, in words.
+    /// Describes the mismatch, if any.
     fn difference(&self) -> Option<String> {
         match (self.state.as_deref(), self.receipt) {
             (Some("succeeded"), None) => {
-                let what =
-                    self.missing_step.map_or_else(|| "it".to_owned(), |step| format!("its step {step}"));
-                Some(format!("no target has sent a receipt of {what}"))
+                let what = self.missing_step.map_or_else(|| "it".to_owned(), |step| format!("step {step}"));
+                Some(format!("no target has sent a receipt for {what}"))
             }
             (Some("succeeded"), Some(_)) | (_, None) => None,
-            (_, Some(_)) => Some("a target has done it".to_owned()),
+            (_, Some(_)) => Some("a target applied the write".to_owned()),
         }
     }
 
-    /// Finds the receipts of its steps, also among those that name no operation: these it takes along, as each is of one write.
-    fn match_steps(&mut self, operation: &Operation, unnamed: &mut Unnamed) {
+    /// Matches receipts to steps. A match from `unnamed` is removed from it, because each receipt covers only
+    /// one write.
+    fn match_steps(&mut self, operation: &Operation, unnamed: &mut UnmatchedReceipts) {
         let (mut last, mut missing) = (None, None);
         for (place, step) in (1..).zip(&operation.steps) {
-            let print = print_of(operation, step);
+            let print = step_fingerprint(operation, step);
             let named = self.parts.iter().find(|(of, _)| Some(*of) == print).map(|(_, seq)| *seq);
             let found = named.or_else(|| unnamed.get_mut(&print?)?.pop_front());
             self.steps.extend(found);
@@ -72,39 +74,39 @@ impl Account {
     }
 }
 
-/// The numbers of receipts that name neither an operation nor the command of one, the oldest first.
-type Unnamed = HashMap<Fingerprint, VecDeque<u64>>;
+/// Sequence numbers of receipts that match no operation by ID or fingerprint, oldest first.
+type UnmatchedReceipts = HashMap<Fingerprint, VecDeque<u64>>;
 
-/// Both sides, as far as the journal was read.
+/// The operations and receipts read from the journal so far.
 #[derive(Debug, Default)]
 struct Ledger {
-    accounts: BTreeMap<OperationId, Account>,
-    /// The last operation with this command: receipts may name the command and no operation.
+    accounts: BTreeMap<OperationId, OperationEntry>,
+    /// The latest operation per fingerprint, for receipts without an operation ID.
     commands: HashMap<Fingerprint, OperationId>,
-    /// The last with this command that was carried out under this lease: of several that mean the same it says which.
+    /// The latest operation per fingerprint and lease, to distinguish operations with the same command.
     under: HashMap<(Fingerprint, LeaseId), OperationId>,
-    /// What operations were claimed with.
+    /// The fingerprint that each operation was created with.
     claims: HashMap<OperationId, Fingerprint>,
-    /// Of steps, or of writes for which no operation was claimed: most services need none.
-    unnamed: Unnamed,
-    /// What the receipts say that name no operation, by their numbers.
-    unclaimed: BTreeMap<u64, Unclaimed>,
-    /// The writes that receipts were of, as far as they tell them apart: targets send one again after a crash.
-    writes: HashSet<Write>,
+    /// Receipts of steps, or of writes without an operation, which most services do not require.
+    unnamed: UnmatchedReceipts,
+    /// Details of the unmatched receipts, by sequence number.
+    unclaimed: BTreeMap<u64, UnclaimedWrite>,
+    /// Writes seen so far, to deduplicate receipts that a target resends after a crash.
+    writes: HashSet<WriteIdentity>,
 }
 
-/// One write, by what no other one has in common with it: the version that it made of which, or its key.
+/// The identity of a write: its version transition or its idempotency key.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Write {
+struct WriteIdentity {
     resource: Option<Scope>,
     fence: Option<Fence>,
     versions: (Option<Reason>, Option<Reason>),
     key: Option<String>,
 }
 
-/// A write that a target has told of, and for which nobody has claimed an operation.
+/// A write that has a receipt but no operation.
 #[derive(Debug, Serialize)]
-struct Unclaimed {
+struct UnclaimedWrite {
     receipt: u64,
     resource: Option<Scope>,
     action: Option<Action>,
@@ -114,21 +116,21 @@ struct Unclaimed {
 struct Report<'a> {
     agree: usize,
     differ: Vec<Difference<'a>>,
-    without_operation: Vec<&'a Unclaimed>,
+    without_operation: Vec<&'a UnclaimedWrite>,
 }
 
 #[derive(Serialize)]
 struct Difference<'a> {
     operation: OperationId,
     #[serde(flatten)]
-    account: &'a Account,
+    account: &'a OperationEntry,
     difference: String,
 }
 
 impl Ledger {
-    fn take(&mut self, record: AuditRecord) {
+    fn add_record(&mut self, record: AuditRecord) {
         if record.event == RECEIPT {
-            self.take_receipt(&record);
+            self.add_receipt(&record);
         } else if let (Some(operation), Some(state)) = (record.operation, state_of(&record)) {
             let account = self.accounts.entry(operation).or_default();
             account.state = Some(state.to_owned());
@@ -144,15 +146,19 @@ impl Ledger {
         }
     }
 
-    fn take_receipt(&mut self, record: &AuditRecord) {
+    fn add_receipt(&mut self, record: &AuditRecord) {
         if record.stage != Stage::Completed || record.error.is_some() {
             return;
         }
         let AuditRecord { resource, action, fence, precondition, resulting_etag, key_hash: key, .. } =
             record.clone();
         let can_be_told = resulting_etag.is_some() || key.is_some();
-        let write =
-            Write { resource: resource.clone(), fence, versions: (precondition, resulting_etag), key };
+        let write = WriteIdentity {
+            resource: resource.clone(),
+            fence,
+            versions: (precondition, resulting_etag),
+            key,
+        };
         if can_be_told && !self.writes.insert(write) {
             return;
         }
@@ -160,7 +166,7 @@ impl Ledger {
         let under = command.zip(record.lease).and_then(|key| self.under.get(&key));
         let meant = under.or_else(|| self.commands.get(&command?)).copied();
         let Some(operation) = record.operation.or(meant) else {
-            self.unclaimed.insert(record.seq, Unclaimed { receipt: record.seq, resource, action });
+            self.unclaimed.insert(record.seq, UnclaimedWrite { receipt: record.seq, resource, action });
             if let Some(command) = command {
                 self.unnamed.entry(command).or_default().push_back(record.seq);
             }
@@ -173,8 +179,9 @@ impl Ledger {
         }
     }
 
-    /// Asks the cluster for the steps of operations that have no receipt of their own: the journal has no step by itself.
-    async fn look_at_steps(&mut self, client: &Client, within: Option<&Scope>) -> Result<(), Failure> {
+    /// Fetches and matches the steps of operations without a receipt of their own. The journal does not
+    /// record individual steps.
+    async fn reconcile_steps(&mut self, client: &Client, within: Option<&Scope>) -> Result<(), Failure> {
         let Self { accounts, unnamed, unclaimed, .. } = self;
         for (id, account) in accounts {
             let is_open = account.receipt.is_none() && account.is_within(within);
@@ -187,9 +194,9 @@ impl Ledger {
                     account.match_steps(&found.body, unnamed);
                     account.steps.iter().for_each(|receipt| drop(unclaimed.remove(receipt)));
                 }
-                // The target has read its command in a form of its own.
+                // The target normalized the command, so its fingerprint differs.
                 Ok(_) => account.receipt = account.parts.last().map(|(_, seq)| *seq),
-                // Past its retention: what names it is all that is left to go by.
+                // The operation is past retention, so only receipts with its ID can be matched.
                 Err(error) if error.code() == Some(ErrorCode::NotFound) => {
                     account.receipt = account.parts.last().map(|(_, seq)| *seq);
                 }
@@ -199,7 +206,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Of everything, or of what lies within a scope.
+    /// Builds the report, optionally limited to a scope.
     fn report(&self, within: Option<&Scope>) -> Report<'_> {
         let (mut agree, mut differ) = (0, Vec::new());
         for (operation, account) in self.accounts.iter().filter(|(_, account)| account.is_within(within)) {
@@ -208,7 +215,7 @@ impl Ledger {
                 None => agree += 1,
             }
         }
-        let is_within = |write: &&Unclaimed| {
+        let is_within = |write: &&UnclaimedWrite| {
             within.is_none_or(|within| write.resource.as_ref().is_some_and(|has| within.contains(has)))
         };
         let without_operation = self.unclaimed.values().filter(is_within).collect();
@@ -216,7 +223,7 @@ impl Ledger {
     }
 }
 
-/// A target may send any text as a fingerprint: what is none is nothing to go by.
+/// Parses a fingerprint. Targets may send arbitrary text, so invalid values are ignored.
 fn fingerprint_of(text: Option<&str>) -> Option<Fingerprint> {
     text?.parse().ok()
 }
@@ -224,13 +231,13 @@ fn fingerprint_of(text: Option<&str>) -> Option<Fingerprint> {
 impl Report<'_> {
     fn text(&self, strict: bool) -> String {
         let summary = format!(
-            "{} operations agree, {} differ; {} receipts are of writes without an operation",
+            "{} operations agree, {} differ; {} receipts have no operation",
             self.agree,
             self.differ.len(),
             self.without_operation.len()
         );
         let row = |one: &Difference<'_>| {
-            let Account { resource, action, state, receipt, .. } = one.account;
+            let OperationEntry { resource, action, state, receipt, .. } = one.account;
             vec![
                 one.operation.to_string(),
                 optional(resource.as_ref()),
@@ -240,9 +247,9 @@ impl Report<'_> {
                 one.difference.clone(),
             ]
         };
-        let unclaimed = |write: &&Unclaimed| {
-            let Unclaimed { receipt, resource, action } = write;
-            let what = "no operation was claimed for it".to_owned();
+        let unclaimed = |write: &&UnclaimedWrite| {
+            let UnclaimedWrite { receipt, resource, action } = write;
+            let what = "the write has no operation".to_owned();
             let (resource, action) = (optional(resource.as_ref()), optional(action.as_ref()));
             vec![String::new(), resource, action, String::new(), receipt.to_string(), what]
         };
@@ -255,14 +262,15 @@ impl Report<'_> {
         format!("{}\n{summary}", columns(&header, rows))
     }
 
-    fn is_good(&self, strict: bool) -> bool {
+    fn is_consistent(&self, strict: bool) -> bool {
         self.differ.is_empty() && (!strict || self.without_operation.is_empty())
     }
 }
 
-/// Says what differs; the exit code is 1 where something does. `strict`: each write should have an operation.
+/// Prints the mismatches and returns exit code 1 if there are any. With `strict`, every write must have an
+/// operation.
 ///
-/// All records are read, whatever is asked for: the journal finds what concerns one resource, not all that lies within a scope.
+/// Records are filtered on the client, because the journal is indexed by resource and not by subtree.
 pub(super) async fn reconcile(
     client: &Client,
     within: Option<&Scope>,
@@ -271,11 +279,14 @@ pub(super) async fn reconcile(
     how: Output,
 ) -> Result<ExitCode, Failure> {
     let mut ledger = Ledger::default();
-    each(client, AuditFilter { after, ..AuditFilter::default() }, |record| ledger.take(record)).await?;
-    ledger.look_at_steps(client, within).await?;
+    for_each_record(client, AuditFilter { after, ..AuditFilter::default() }, |record| {
+        ledger.add_record(record);
+    })
+    .await?;
+    ledger.reconcile_steps(client, within).await?;
     let report = ledger.report(within);
-    say(how, &report, || report.text(strict))?;
-    Ok(if report.is_good(strict) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    print_result(how, &report, || report.text(strict))?;
+    Ok(if report.is_consistent(strict) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 #[cfg(test)]
@@ -284,7 +295,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_receipt_that_was_sent_again_is_of_one_write() {
+    fn resent_receipt_counts_as_one_write() {
         let receipt = |seq: u64, version: &str| -> AuditRecord {
             let print = format!("sha256:{}", "1".repeat(64));
             serde_json::from_value(json!({"seq": seq, "prev": "", "hash": "", "resources": [], "changed_fields": [], "at": "2026-01-01T00:00:00Z", "stage": "completed",
@@ -295,15 +306,15 @@ mod tests {
         let mut ledger = Ledger::default();
         [receipt(1, "\"2\""), receipt(2, "\"2\""), receipt(3, "\"3\"")]
             .into_iter()
-            .for_each(|it| ledger.take(it));
+            .for_each(|it| ledger.add_record(it));
         let report = ledger.report(None);
         assert_eq!(report.without_operation.iter().map(|write| write.receipt).collect::<Vec<_>>(), [1, 3]);
-        assert!(report.is_good(false) && !report.is_good(true));
+        assert!(report.is_consistent(false) && !report.is_consistent(true));
         assert!(!report.text(false).contains("claimed") && report.text(true).contains("release/a"));
     }
 
     #[test]
-    fn a_receipt_without_a_name_is_of_one_operation_though_another_has_the_same_steps() {
+    fn receipt_without_an_operation_id_matches_only_one_operation() {
         let none = format!("sha256:{}", "0".repeat(64));
         let step = json!({"resource": "release/a", "action": "deploy", "command": 1,
             "compensation": {"action": "deploy", "command": 0}});
@@ -313,10 +324,11 @@ mod tests {
             "steps": [step], "step_keys": [], "created_by": "orchestrator:planner",
             "created_at": "2026-01-01T00:00:00Z"}))
             .unwrap();
-        let print = print_of(&operation, &operation.steps[0]).unwrap();
-        let mut unnamed = Unnamed::from([(print, VecDeque::from([7, 9]))]);
+        let print = step_fingerprint(&operation, &operation.steps[0]).unwrap();
+        let mut unnamed = UnmatchedReceipts::from([(print, VecDeque::from([7, 9]))]);
         let receipts = [(); 3].map(|()| {
-            let mut account = Account { state: Some("succeeded".to_owned()), ..Account::default() };
+            let mut account =
+                OperationEntry { state: Some("succeeded".to_owned()), ..OperationEntry::default() };
             account.match_steps(&operation, &mut unnamed);
             account.receipt
         });

@@ -1,8 +1,8 @@
-//! `ringfence cluster backup`: a backup in a file.
+//! `ringfence cluster backup`: saves a backup to a file.
 use crate::{
     cli::{
         failure::Failure,
-        local::{Unfinished, expect_file, unfinished_name},
+        local::{AtomicFile, expect_file, temporary_path},
         output,
     },
     storage::backup,
@@ -16,16 +16,16 @@ use std::{
     process::ExitCode,
 };
 
-/// Takes a backup, verifies it, and only then gives it its name.
+/// Downloads a backup, verifies it, and then renames it into place.
 pub(super) async fn run(file: &Path, client: &Client) -> Result<ExitCode, Failure> {
     expect_file(file)?;
     let content = client.backup().await?.body;
-    let unwritable = |error| Failure::local(&format!("{} can't be written", file.display()), error);
-    let mut unfinished = Unfinished::begin(file).map_err(unwritable)?;
+    let unwritable = |error| Failure::local(&format!("failed to write {}", file.display()), error);
+    let mut unfinished = AtomicFile::begin(file).map_err(unwritable)?;
     unfinished.file.write_all(&content).and_then(|()| unfinished.file.sync_all()).map_err(unwritable)?;
-    let (head, state) = backup::read(&unfinished_name(file))
+    let (head, state) = backup::read(&temporary_path(file))
         .map_err(|error| Failure::local("the downloaded backup is incomplete; retry", error))?;
-    unfinished.put_in_place().and_then(|()| sync_folder(file)).map_err(unwritable)?;
+    unfinished.commit().and_then(|()| sync_parent_dir(file)).map_err(unwritable)?;
     output::note(&format!(
         "wrote {}: cluster {} (incarnation {}) at entry {}, taken at {}, {} bytes of state, verified",
         file.display(),
@@ -38,7 +38,7 @@ pub(super) async fn run(file: &Path, client: &Client) -> Result<ExitCode, Failur
     Ok(ExitCode::SUCCESS)
 }
 
-fn sync_folder(file: &Path) -> io::Result<()> {
+fn sync_parent_dir(file: &Path) -> io::Result<()> {
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }

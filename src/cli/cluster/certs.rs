@@ -1,4 +1,4 @@
-//! `ringfence cluster certs`: a CA, and a certificate for each node.
+//! `ringfence cluster certs`: generates a CA and node certificates.
 use crate::{
     cli::{failure::Failure, output},
     clock,
@@ -26,35 +26,35 @@ const CA_FILE: &str = "ca.pem";
 const CA_KEY_FILE: &str = "ca-key.pem";
 const CA_DAYS: i64 = 3650;
 const DEFAULT_DAYS: u16 = 365;
-/// Clocks differ.
+/// Backdating of certificates, to tolerate clock skew.
 const BACKDATED: Duration = Duration::hours(1);
 const CERTIFICATE: u32 = 0o644;
 const PRIVATE: u32 = 0o600;
 
-/// Make a CA, and for each node a certificate for its API and its peers.
+/// Generate a CA and one certificate per node, for API and peer connections.
 ///
-/// A folder that has a CA keeps it: that is how a node is added, or a certificate renewed (move the old pair away first).
-/// Nothing is ever overwritten.
+/// An existing CA in the directory is reused, so you can add a node or renew a certificate. Files are never
+/// overwritten: to renew, first move the old certificate and key.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence cluster certs --dir certs --name prod --node 1=a.example,10.0.0.1 --node 2=b.example --node 3=c.example
-  ringfence cluster certs --dir certs --name prod --node 4=d.example     one more node, signed by the same CA")]
+  ringfence cluster certs --dir certs --name prod --node 4=d.example  # add a node under the same CA")]
 pub(crate) struct CertsArgs {
-    /// Where to write them.
+    /// Output directory.
     #[arg(long)]
     dir: PathBuf,
-    /// `cluster.name` of the nodes' configurations.
+    /// Cluster name, which must match `cluster.name` on every node.
     #[arg(long)]
     name: String,
-    /// A node's number and the names and addresses by which clients reach it.
+    /// Node ID and the host names or IP addresses that clients connect to; may be repeated.
     #[arg(long = "node", value_name = "ID=HOST[,HOST…]", required = true)]
     nodes: Vec<NodeHosts>,
-    /// For how many days the nodes' certificates are good; the CA is for ten years.
+    /// Validity of the node certificates, in days (1 to 3650). The CA is valid for 10 years.
     #[arg(long, default_value_t = DEFAULT_DAYS, value_parser = clap::value_parser!(u16).range(1..=3650))]
     days: u16,
 }
 
-/// A node, and where clients reach it.
+/// A node ID and the hosts that clients use to reach the node.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeHosts {
     id: u64,
@@ -66,7 +66,8 @@ impl FromStr for NodeHosts {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (id, hosts) = text.split_once('=').ok_or("expected ID=HOST[,HOST…]")?;
-        let id = id.parse().ok().filter(|id| *id > 0).ok_or("nodes are numbered from 1")?;
+        let id =
+            id.parse().ok().filter(|id| *id > 0).ok_or("the node ID must be an integer of at least 1")?;
         if hosts.contains('=') {
             return Err("repeat --node for each node");
         }
@@ -76,62 +77,66 @@ impl FromStr for NodeHosts {
             .iter()
             .any(|host| host.is_empty() || host.contains(':') && host.parse::<std::net::IpAddr>().is_err())
         {
-            return Err("a host is a name or an address, without a port");
+            return Err("each host must be a DNS name or an IP address, without a port");
         }
         Ok(Self { id, hosts })
     }
 }
 
-/// Why there are no certificates.
+/// An error while generating certificates.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CertsError {
-    /// It would overwrite something.
-    #[error("{} is there already, and is left alone: move it away to make a new one", .0.display())]
+    /// An output file already exists.
+    #[error("{} already exists; move it before generating a new one", .0.display())]
     Exists(PathBuf),
-    /// A CA without its key signs nothing.
-    #[error("{} is there and {} is not: bring both, or use an empty folder", there.display(), missing.display())]
+    /// Either the CA certificate or its key is missing.
+    #[error("{} exists but {} is missing; provide both, or use an empty directory", there.display(), missing.display())]
     HalfCa {
-        /// The half that is there.
+        /// The file that exists.
         there: PathBuf,
-        /// The other half.
+        /// The missing file.
         missing: PathBuf,
     },
-    /// A node was named twice.
-    #[error("--node names node {0} twice")]
+    /// A node ID was given twice.
+    #[error("--node lists node {0} twice; list each node once, with comma-separated hosts")]
     Twice(u64),
-    /// The names can't be put into a certificate.
+    /// The cluster name is not valid in a certificate.
     #[error("--name {name}: {reason}")]
     Name {
         /// The cluster's name.
         name: String,
-        /// What is wrong with it.
+        /// The reason that the name is invalid.
         reason: String,
     },
-    /// A file can't be read or written.
+    /// Reading or writing a file failed.
     #[error("{}: {source}", file.display())]
     File {
         /// The file.
         file: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A certificate can't be made.
-    #[error("a certificate can't be made: {0}")]
+    /// Certificate generation failed.
+    #[error("failed to generate a certificate: {0}")]
     Certificate(#[from] rcgen::Error),
-    /// A node would refuse what was made: the CA of the folder is another cluster's, or its key another CA's.
-    #[error("the CA in this folder does not fit, and nothing was kept: {0}")]
+    /// The new certificate failed validation, because the CA belongs to another cluster or does not match its
+    /// key.
+    #[error(
+        "the new certificate does not validate against the CA in this directory and was discarded: \
+         {0}; check --name and the CA key"
+    )]
     Unfit(#[source] ConfigError),
 }
 
-/// Makes what is missing, and says what to put where.
+/// Generates the certificates and prints installation instructions.
 ///
 /// # Errors
-/// Where it would overwrite something, or the folder can't be used.
+/// Fails if an output file exists or the directory is unusable.
 pub(super) fn run(args: &CertsArgs) -> Result<ExitCode, Failure> {
     let written = make(&args.dir, &args.name, &args.nodes, args.days)
         .map_err(|error| Failure::Local(error.to_string()))?;
     let said = explain(args, &written);
-    output::line(&said).map_err(|error| Failure::local("the output is closed", error))?;
+    output::line(&said).map_err(|error| Failure::local("failed to write to standard output", error))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -143,10 +148,9 @@ fn explain(args: &CertsArgs, written: &[PathBuf]) -> String {
     let (dir, name) = (args.dir.display(), &args.name);
     for NodeHosts { id, .. } in &args.nodes {
         text.push_str(&format!(
-            "\nnode {id}: copy {CA_FILE}, {} and {} beside its configuration, and have in that\n\
-             [cluster]\nname = \"{name}\"\n\n[tls]\n\
-             api_cert_file = \"{}\"\napi_key_file = \"{}\"\n\
-             peer_cert_file = \"{}\"\npeer_key_file = \"{}\"\nca_file = \"{CA_FILE}\"\n",
+            "\nnode {id}: copy {CA_FILE}, {} and {} next to its configuration file, and \
+             set:\n[cluster]\nname = \"{name}\"\n\n[tls]\napi_cert_file = \"{}\"\napi_key_file = \
+             \"{}\"\npeer_cert_file = \"{}\"\npeer_key_file = \"{}\"\nca_file = \"{CA_FILE}\"\n",
             cert_file(*id),
             key_file(*id),
             cert_file(*id),
@@ -156,8 +160,9 @@ fn explain(args: &CertsArgs, written: &[PathBuf]) -> String {
         ));
     }
     text.push_str(&format!(
-        "\nclients: RINGFENCE_CA_FILE={dir}/{CA_FILE}, and https:// in RINGFENCE_URL\n\
-         keep {dir}/{CA_KEY_FILE} away from nodes and clients: whoever has it can be any node"
+        "\nclients: set RINGFENCE_CA_FILE={dir}/{CA_FILE} and use https:// in RINGFENCE_URL\ndo \
+         not copy {dir}/{CA_KEY_FILE} to nodes or clients: this key can be used to impersonate any \
+         node"
     ));
     text
 }
@@ -170,10 +175,10 @@ fn key_file(node: u64) -> String {
     format!("node-{node}-key.pem")
 }
 
-/// Makes a CA where the folder has none, and the nodes' certificates; gives back what was written.
+/// Generates the node certificates, and a CA if the directory has none. Returns the paths written.
 ///
 /// # Errors
-/// [`CertsError`]; then nothing is left behind but perhaps a CA.
+/// Returns [`CertsError`]. A new CA and any certificates already completed remain on disk.
 pub(crate) fn make(
     dir: &Path,
     cluster: &str,
@@ -207,7 +212,7 @@ fn file_error(file: &Path) -> impl FnOnce(io::Error) -> CertsError + '_ {
     |source| CertsError::File { file: file.to_owned(), source }
 }
 
-/// The CA of the folder. Only its name and its key are needed to sign; the name follows from the cluster's.
+/// Loads or creates the CA. Signing needs only its key and its name, which is derived from the cluster name.
 fn open_ca(
     dir: &Path,
     cluster: &str,
@@ -238,27 +243,27 @@ fn read_key(file: &Path) -> Result<KeyPair, CertsError> {
 
 fn ca_params(cluster: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.distinguished_name = named(format!("ringfence CA of {cluster}"));
+    params.distinguished_name = common_name(format!("ringfence CA of {cluster}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    last(&mut params, CA_DAYS);
+    set_validity(&mut params, CA_DAYS);
     params
 }
 
-fn named(name: String) -> DistinguishedName {
+fn common_name(name: String) -> DistinguishedName {
     let mut distinguished = DistinguishedName::new();
     distinguished.push(DnType::CommonName, name);
     distinguished
 }
 
-fn last(params: &mut CertificateParams, days: i64) {
+fn set_validity(params: &mut CertificateParams, days: i64) {
     let now = Duration::milliseconds(i64::try_from(clock::wall().unix_ms()).unwrap_or(i64::MAX));
     let now = OffsetDateTime::UNIX_EPOCH.saturating_add(now);
     params.not_before = now.saturating_sub(BACKDATED);
     params.not_after = now.saturating_add(Duration::days(days));
 }
 
-/// Makes, writes and checks what one node needs.
+/// Generates, writes and validates the certificate and key of one node.
 fn write_node(
     dir: &Path,
     ca: &Issuer<'_, KeyPair>,
@@ -268,17 +273,17 @@ fn write_node(
 ) -> Result<[PathBuf; 2], CertsError> {
     let hosts = node.hosts.iter().cloned().chain([name.to_string()]).collect::<Vec<_>>();
     let mut params = CertificateParams::new(hosts)?;
-    params.distinguished_name = named(name.to_string());
+    params.distinguished_name = common_name(name.to_string());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
-    last(&mut params, days.into());
+    set_validity(&mut params, days.into());
     let key = KeyPair::generate()?;
     let (cert, key_file) = (dir.join(cert_file(node.id)), dir.join(key_file(node.id)));
     write_pair(&cert, params.signed_by(&key, ca)?.der(), &key_file, &key)?;
     let files = PeerTlsFiles { cert: cert.clone(), key: key_file.clone(), ca: dir.join(CA_FILE) };
-    if let Err(error) = PeerSource::new(files, name).make() {
+    if let Err(error) = PeerSource::new(files, name).load() {
         for file in [&cert, &key_file] {
             fs::remove_file(file).map_err(file_error(file))?;
         }
@@ -292,7 +297,7 @@ fn write_pair(cert: &Path, der: &[u8], key_file: &Path, key: &KeyPair) -> Result
     write_new(cert, CERTIFICATE, "CERTIFICATE", der)
 }
 
-/// Writes a file that isn't there yet.
+/// Writes a PEM file, failing if it exists.
 fn write_new(file: &Path, mode: u32, label: &str, der: &[u8]) -> Result<(), CertsError> {
     let pem =
         encode_string(label, LineEnding::LF, der).map_err(io::Error::other).map_err(file_error(file))?;
@@ -314,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_private_and_nothing_is_written_twice() {
+    fn keys_are_private_and_files_are_never_overwritten() {
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path().join("certs");
         let two = nodes(&["1=a.example,10.0.0.1,::1", "2=b.example"]);
@@ -332,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_keeps_its_ca_and_another_clusters_is_refused() {
+    fn existing_ca_is_reused_only_for_the_same_cluster() {
         let folder = tempfile::tempdir().unwrap();
         make(folder.path(), "prod", &nodes(&["1=a"]), 1).unwrap();
         let added = make(folder.path(), "prod", &nodes(&["2=b"]), 1).unwrap();
@@ -344,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_node_or_no_host_is_refused() {
+    fn invalid_node_ids_and_hosts_are_rejected() {
         for bad in ["1", "0=a", "x=a", "1=", "1=a,,b", "1=a:7101"] {
             assert!(bad.parse::<NodeHosts>().is_err(), "{bad}");
         }

@@ -1,4 +1,4 @@
-//! `ringfence cluster keygen`: a signing key.
+//! `ringfence cluster keygen`: generates a signing key.
 use crate::cli::{
     failure::Failure,
     local::{expect_file, write_private},
@@ -11,24 +11,27 @@ use ed25519_dalek::{
 };
 use std::{path::Path, process::ExitCode};
 
-/// A new Ed25519 key as PKCS#8 PEM.
+/// Generates an Ed25519 key in PKCS#8 PEM format.
 pub(crate) fn new_key() -> String {
     let key = SigningKey::from_bytes(&ids::secret_bytes());
     let pem = key.to_pkcs8_pem(LineEnding::LF).expect("an Ed25519 key has a PKCS#8 form");
     pem.to_string()
 }
 
-/// Writes a new key to a file that isn't there yet.
+/// Writes a new signing key to `file`.
 ///
 /// # Errors
-/// Where there is one already: overwriting a key in use would end all its grants.
+/// Fails if the file exists, because overwriting a key in use would invalidate its grants.
 pub(crate) fn run(file: &Path) -> Result<ExitCode, Failure> {
     expect_file(file)?;
     if file.exists() {
-        return Err(Failure::Local(format!("{} is there already, and is left alone", file.display())));
+        return Err(Failure::Local(format!(
+            "{} already exists; move it or choose another path",
+            file.display()
+        )));
     }
     write_private(file, new_key().as_bytes())
-        .map_err(|error| Failure::local(&format!("{} can't be written", file.display()), error))?;
-    output::note(&format!("wrote {}: name it in signing.key_files of every node", file.display()));
+        .map_err(|error| Failure::local(&format!("failed to write {}", file.display()), error))?;
+    output::note(&format!("wrote {}: add it to signing.key_files on every node", file.display()));
     Ok(ExitCode::SUCCESS)
 }

@@ -12,25 +12,26 @@ use ringfence_client::Client;
 use ringfence_protocol::body::AddMember;
 use std::{process::ExitCode, time::Duration};
 
-/// How long a new node may take to catch up.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(600);
-const PAUSE: Duration = Duration::from_millis(200);
+/// Maximum time to wait for a new node to catch up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Take an empty node in, and wait until it has caught up and votes.
+/// Add a node, and wait until it catches up and becomes a voter.
 ///
-/// Start the node first, with an empty data folder, a `cluster.initial` that may be empty, the same `cluster.name`, operator's token
-/// and signing keys. The command may be repeated: it goes on where it stands.
+/// Start the node first, with an empty data directory and the same `cluster.name`, operator token and signing
+/// keys as the other members. Its `cluster.initial` may be empty. Run the command again to resume after an
+/// interruption.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
   ringfence serve --config node-4.toml &
   ringfence cluster add 4 10.0.0.4:7201")]
 pub(in crate::cli) struct AddArgs {
-    /// Its `node.id`; one that no node of this cluster ever had.
+    /// ID of the node (`node.id`). A new node needs an ID that this cluster has never used.
     id: u64,
-    /// Where the others find it: its `peer.advertise`, or `peer.listen`.
+    /// Peer address of the node: its `peer.advertise`, or else its `peer.listen`.
     #[arg(value_name = "HOST:PORT")]
     peer: String,
-    /// Leave it without a vote.
+    /// Add the node as a non-voting learner.
     #[arg(long)]
     learner: bool,
 }
@@ -44,19 +45,20 @@ pub(super) async fn add(args: AddArgs, client: &Client, how: Output) -> Result<E
         if answer.body.voter || learner {
             return show(how, &client.cluster().await?);
         }
-        if started.elapsed() > CATCH_UP_LIMIT {
+        if started.elapsed() > CATCH_UP_TIMEOUT {
             return Err(Failure::Local(format!(
-                "node {id} learns, but has not caught up yet; repeat the command to go on waiting"
+                "node {id} joined as a learner but has not caught up; run the command again to \
+                 keep waiting"
             )));
         }
-        let lag = answer.body.lag.map_or_else(String::new, |lag| format!(": {lag} entries to go"));
+        let lag = answer.body.lag.map_or_else(String::new, |lag| format!(": {lag} entries behind"));
         output::note(&format!("node {id} is catching up{lag}"));
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 pub(super) async fn remove(id: u64, client: &Client) -> Result<ExitCode, Failure> {
     client.remove_member(id).await?;
-    output::note(&format!("node {id} is removed; stop it if it still runs, and never use its id again"));
+    output::note(&format!("removed node {id}; stop it if it is still running, and do not reuse its ID"));
     Ok(ExitCode::SUCCESS)
 }

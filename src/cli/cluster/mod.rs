@@ -1,4 +1,4 @@
-//! `ringfence cluster …`: the cluster itself, for whoever runs it.
+//! `ringfence cluster`: administration commands for operators.
 mod backup;
 mod certs;
 pub(super) mod keygen;
@@ -8,7 +8,7 @@ pub(super) mod restore;
 use super::{
     failure::Failure,
     show::{Output, show},
-    target::Target,
+    target::ConnectionArgs,
 };
 use clap::Subcommand;
 use ringfence_protocol::Role;
@@ -17,41 +17,45 @@ use std::{path::PathBuf, process::ExitCode};
 #[cfg(test)]
 pub(crate) use certs::{NodeHosts, make};
 
-/// The cluster itself.
+/// Manage cluster membership, backups, keys and certificates.
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
-    /// Show the nodes and who leads.
+    /// Show the members and the current leader.
     Status,
     Add(members::AddArgs),
-    /// Take a node out, dead or alive; its id is never used again.
+    /// Remove a node, whether or not it is running. Its ID cannot be reused.
     Remove {
-        /// Which.
+        /// ID of the node to remove.
         id: u64,
     },
-    /// Have a node lead.
+    /// Transfer leadership to a node.
     Leader {
-        /// Which.
+        /// ID of the new leader.
         id: u64,
     },
-    /// Take a backup: verified, and in place only when it is whole.
+    /// Save a backup. The file appears only once it is complete and verified.
     Backup {
-        /// Where to write it; one that is there is replaced.
+        /// Output file. An existing file is replaced.
         file: PathBuf,
     },
     Restore(restore::RestoreArgs),
-    /// Make a signing key.
+    /// Generate a signing key.
     Keygen {
-        /// Where to write it; must not be there yet.
+        /// Output file, which must not exist.
         file: PathBuf,
     },
     Certs(certs::CertsArgs),
 }
 
-/// Does what was asked.
+/// Runs a `cluster` subcommand.
 ///
 /// # Errors
-/// [`Failure`]
-pub(super) async fn run(command: ClusterCommand, target: &Target, how: Output) -> Result<ExitCode, Failure> {
+/// Returns the subcommand's [`Failure`].
+pub(super) async fn run(
+    command: ClusterCommand,
+    target: &ConnectionArgs,
+    how: Output,
+) -> Result<ExitCode, Failure> {
     let client = || target.client(Role::Operator);
     match command {
         ClusterCommand::Status => show(how, &client()?.cluster().await?),

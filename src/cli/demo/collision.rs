@@ -1,22 +1,22 @@
-//! Scene 1: two runs change one policy, and the second to write is told that it has changed.
+//! Scenario 1: two runs update the same version of a policy, and the second write is rejected.
 use super::{
     Verdict,
-    wire::{Request, Response, say},
-    world::{Actor, Held, World, expect, write},
+    wire::{Request, Response, print_line},
+    world::{Actor, DemoContext, GrantedLease, expect, write},
 };
 use crate::cli::failure::Failure;
 use serde_json::json;
 
 const SCOPE: &str = "notification-policy/prod-alerts";
-/// The version that both read, where the policy is new.
+/// The version that both runs read in a new demo directory.
 const VERSION: u64 = 41;
 
-pub(super) async fn play(world: &World) -> Result<Verdict, Failure> {
-    say("\n== 1. Two runs read one version and both write: the second is refused")?;
+pub(super) async fn run_scenario(world: &DemoContext) -> Result<Verdict, Failure> {
+    print_line("\n== 1. Two runs update the same version: the second write is rejected")?;
     prepare(world).await?;
     let a = world.actor("A", "add the pager to the prod alerts").await?;
     let b = world.actor("B", "raise the severity of the prod alerts").await?;
-    say("   Both get an optimistic lease: they may write side by side, under version checks.")?;
+    print_line("   Both acquire an optimistic lease, which allows concurrent writes with version checks.")?;
     let under_a = world.hold(&a, SCOPE, "optimistic").await?;
     let under_b = world.hold(&b, SCOPE, "optimistic").await?;
     let read_by_a = read(world, &a).await?;
@@ -44,25 +44,25 @@ fn is_stale_version(answer: &Response) -> bool {
     answer.status == 412 && answer.text("error") == "stale_version"
 }
 
-async fn finish(world: &World, held: [(&Actor, &Held); 2]) -> Result<(), Failure> {
+async fn finish(world: &DemoContext, held: [(&Actor, &GrantedLease); 2]) -> Result<(), Failure> {
     for (actor, held) in held {
         world.release(actor, held).await?;
     }
     Ok(())
 }
 
-async fn read(world: &World, actor: &Actor) -> Result<String, Failure> {
+async fn read(world: &DemoContext, actor: &Actor) -> Result<String, Failure> {
     let answer = expect(Request::new("GET", world.policy()).show(actor.name).await?, 200, "reading")?;
     etag(&answer)
 }
 
 pub(super) fn etag(answer: &Response) -> Result<String, Failure> {
     let tag = answer.header("etag").map(str::to_owned);
-    tag.ok_or_else(|| Failure::Local("the target's answer has no ETag".to_owned()))
+    tag.ok_or_else(|| Failure::Local("the target's response has no ETag".to_owned()))
 }
 
-/// Brings the policy to a known content, at version 41 or, where the folder was played in before, a later one.
-async fn prepare(world: &World) -> Result<(), Failure> {
+/// Resets the policy to known content at version 41, or at a later version if the directory was used before.
+async fn prepare(world: &DemoContext) -> Result<(), Failure> {
     let owner = world.actor("owner", "set the prod alerts up").await?;
     let held = world.hold(&owner, SCOPE, "exclusive").await?;
     let policy = json!({"destinations": ["mail:ops"], "severity": "high"});
@@ -74,12 +74,12 @@ async fn prepare(world: &World) -> Result<(), Failure> {
             Some(tag) => (put.with("If-Match", tag), 200),
             None => (put.with("If-None-Match", "*"), 201),
         };
-        current = expect(put.send().await?, status, "setting the policy up")?;
+        current = expect(put.send().await?, status, "setting up the policy")?;
         if version(&etag(&current)?) >= VERSION {
             break;
         }
     }
-    say(&format!("   The policy is at version {} now.", etag(&current)?))?;
+    print_line(&format!("   The policy is at version {} now.", etag(&current)?))?;
     world.release(&owner, &held).await
 }
 

@@ -1,20 +1,21 @@
-//! Where the example target is, and how it is built where it isn't there yet.
-use super::wire::say;
+//! Locates the example target, and builds it if necessary.
+use super::wire::print_line;
 use crate::cli::failure::Failure;
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
 
 const NAME: &str = "notification-policy";
 
-/// The program of the target: the one that was named, the one beside this program, or a new build.
+/// Returns the target executable: the given path, the example next to this executable, or a new build.
 ///
 /// # Errors
-/// Where there is none and none can be built; says how to get one.
+/// Fails with build instructions if the executable is missing and cannot be built.
 pub(super) async fn target_binary(named: Option<&Path>) -> Result<PathBuf, Failure> {
     if let Some(file) = named {
         return found(file.to_owned());
     }
-    let me = std::env::current_exe().map_err(|error| Failure::local("this program", error))?;
+    let me = std::env::current_exe()
+        .map_err(|error| Failure::local("failed to locate the ringfence executable", error))?;
     let folder = me.parent().unwrap_or_else(|| Path::new("."));
     let beside = folder.join("examples").join(NAME);
     if beside.is_file() {
@@ -26,18 +27,22 @@ pub(super) async fn target_binary(named: Option<&Path>) -> Result<PathBuf, Failu
             found(beside)
         }
         _ => Err(Failure::Local(format!(
-            "there is no {}: build the target with `cargo build --release --example {NAME}` in ringfence's sources, and \
-             name it with --target-bin",
+            "{} does not exist; run `cargo build --release --example {NAME}` in the ringfence \
+             source tree and pass the executable with --target-bin",
             beside.display()
         ))),
     }
 }
 
 fn found(file: PathBuf) -> Result<PathBuf, Failure> {
-    if file.is_file() { Ok(file) } else { Err(Failure::Local(format!("{} is not there", file.display()))) }
+    if file.is_file() {
+        Ok(file)
+    } else {
+        Err(Failure::Local(format!("target executable {} not found; check --target-bin", file.display())))
+    }
 }
 
-/// Whether this program lies where cargo puts a release build or another one.
+/// Returns `true` for Cargo's release directory, `false` for its debug directory, and `None` otherwise.
 fn profile(folder: &Path) -> Option<bool> {
     match folder.file_name()?.to_str()? {
         "release" => Some(true),
@@ -46,7 +51,7 @@ fn profile(folder: &Path) -> Option<bool> {
     }
 }
 
-/// The sources: around the working directory, or around this program.
+/// Finds the source tree among the ancestors of the working directory or of this executable.
 fn source_tree(folder: &Path) -> Option<PathBuf> {
     let here = std::env::current_dir().ok();
     let starts = here.iter().map(PathBuf::as_path).chain([folder]);
@@ -65,8 +70,8 @@ async fn build(tree: &Path, folder: &Path, release: bool) -> Result<(), Failure>
     if let Some(target_dir) = folder.parent() {
         command.arg("--target-dir").arg(target_dir);
     }
-    say(&format!("Building the target: cargo build --example {NAME} (in {})", tree.display()))?;
-    let status = command.status().await.map_err(|error| Failure::local("cargo can't be started", error))?;
+    print_line(&format!("Building the target: cargo build --example {NAME} (in {})", tree.display()))?;
+    let status = command.status().await.map_err(|error| Failure::local("failed to start cargo", error))?;
     if status.success() {
         Ok(())
     } else {

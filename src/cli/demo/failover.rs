@@ -1,8 +1,8 @@
-//! Scene 3: the leader is killed while a lease is held.
+//! Scenario 3: the leader is killed while a lease is held.
 use super::{
     Verdict,
-    wire::{Request, say},
-    world::{Actor, Held, World, expect},
+    wire::{Request, print_line},
+    world::{Actor, DemoContext, GrantedLease, expect},
 };
 use crate::cli::failure::Failure;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -10,21 +10,21 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
 
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
 
-pub(super) async fn play(world: &mut World) -> Result<Verdict, Failure> {
-    say("\n== 3. The leader is killed while a lease is held: the lease lives on, with its fence")?;
+pub(super) async fn run_scenario(world: &mut DemoContext) -> Result<Verdict, Failure> {
+    print_line("\n== 3. The leader is killed while a lease is held: the lease survives with the same fence")?;
     let a = world.actor("A", "roll out a1b2c3").await?;
     let b = world.actor("B", "rotate the certificate").await?;
     let held = world.hold(&a, "release/prod-eu", "exclusive").await?;
     let dead = kill_leader(world).await?;
-    let leader = until_led(world, dead).await?;
-    say(&format!("   Node {leader} leads now."))?;
+    let leader = wait_for_leader(world, dead).await?;
+    print_line(&format!("   Node {leader} is the new leader."))?;
     let path = format!("/v1/leases/{}", held.lease);
-    let read = Request::new("GET", world.api(&path)).bearer(&a.token).show_when_served("A").await?;
+    let read = Request::new("GET", world.api(&path)).bearer(&a.token).show_with_retry("A").await?;
     let renew = Request::new("POST", world.api(&format!("{path}/renew"))).bearer(&a.token).json(json!({}));
-    let renewed = renew.show_when_served("A").await?;
+    let renewed = renew.show_with_retry("A").await?;
     let next = world.hold(&b, "release/prod-us", "exclusive").await?;
     finish(world, [(&a, &held), (&b, &next)]).await?;
 
@@ -33,10 +33,10 @@ pub(super) async fn play(world: &mut World) -> Result<Verdict, Failure> {
         answer.status == 200 && answer.text("state") == "held" && answer.body["fence"].as_u64() == Some(fence)
     };
     let mut verdict = Verdict::new("leader lost");
-    verdict.expect(leader != dead, format!("node {dead} was killed, node {leader} leads"));
+    verdict.expect(leader != dead, format!("node {dead} was killed, node {leader} is the leader"));
     verdict.expect(
         same(&read),
-        format!("the lease, read at another node: {} with fence {}", read.verdict(), read.body["fence"]),
+        format!("the lease, read from another node: {} with fence {}", read.verdict(), read.body["fence"]),
     );
     verdict.expect(
         same(&renewed),
@@ -46,37 +46,45 @@ pub(super) async fn play(world: &mut World) -> Result<Verdict, Failure> {
     Ok(verdict)
 }
 
-async fn finish(world: &World, held: [(&Actor, &Held); 2]) -> Result<(), Failure> {
+async fn finish(world: &DemoContext, held: [(&Actor, &GrantedLease); 2]) -> Result<(), Failure> {
     for (actor, held) in held {
         world.release(actor, held).await?;
     }
     Ok(())
 }
 
-/// Kills the node that leads, waits until it is gone, and strikes it off.
-async fn kill_leader(world: &mut World) -> Result<u64, Failure> {
-    let status = expect(world.orchestrated("GET", "/v1/cluster").send().await?, 200, "asking who leads")?;
+/// Kills the leader, waits for it to exit, and removes it from the node list.
+async fn kill_leader(world: &mut DemoContext) -> Result<u64, Failure> {
+    let status = expect(
+        world.orchestrator_request("GET", "/v1/cluster").send().await?,
+        200,
+        "reading the cluster status",
+    )?;
     let leader = status.body["leader"].as_u64();
     let at = world.nodes.iter().position(|node| Some(node.id) == leader);
-    let node = world.nodes.remove(at.ok_or_else(|| Failure::Local("nobody leads".to_owned()))?);
+    let node = world
+        .nodes
+        .remove(at.ok_or_else(|| Failure::Local("the cluster has no leader; see the node logs".to_owned()))?);
     let pid = i32::try_from(node.pid).ok().and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| Failure::Local(format!("node {} has no pid", node.id)))?;
-    say(&format!("   Node {} leads. Its process {} is killed now (SIGKILL).", node.id, node.pid))?;
-    kill_process(pid, Signal::KILL).map_err(|error| Failure::local("killing the leader", error))?;
+    print_line(&format!("   Node {} is the leader. Killing process {} (SIGKILL).", node.id, node.pid))?;
+    kill_process(pid, Signal::KILL).map_err(|error| Failure::local("failed to kill the leader", error))?;
     let gone = async {
         while test_kill_process(pid).is_ok() {
             tokio::time::sleep(POLL).await;
         }
     };
-    timeout(LIMIT, gone).await.map_err(|_| Failure::Local(format!("process {} lives on", node.pid)))?;
+    timeout(TIMEOUT, gone)
+        .await
+        .map_err(|_| Failure::Local(format!("process {} did not exit after SIGKILL", node.pid)))?;
     Ok(node.id)
 }
 
-/// Waits until a node that lives knows a leader that lives.
-async fn until_led(world: &World, dead: u64) -> Result<u64, Failure> {
+/// Waits until a surviving node reports a new leader.
+async fn wait_for_leader(world: &DemoContext, dead: u64) -> Result<u64, Failure> {
     let led = async {
         loop {
-            let known = world.orchestrated("GET", "/v1/cluster").send().await;
+            let known = world.orchestrator_request("GET", "/v1/cluster").send().await;
             let leader = known.ok().and_then(|status| status.body["leader"].as_u64());
             match leader.filter(|leader| *leader != dead) {
                 Some(leader) => return leader,
@@ -84,5 +92,7 @@ async fn until_led(world: &World, dead: u64) -> Result<u64, Failure> {
             }
         }
     };
-    timeout(LIMIT, led).await.map_err(|_| Failure::Local("the others find no leader".to_owned()))
+    timeout(TIMEOUT, led)
+        .await
+        .map_err(|_| Failure::Local("the remaining nodes did not elect a leader; see their logs".to_owned()))
 }

@@ -1,7 +1,7 @@
-//! `ringfence demo`: four scenes against a real cluster and a real target, played, shown and judged.
+//! `ringfence demo`: runs, prints and checks four scenarios against a real cluster and target.
 //!
-//! In reading order: `stage` (the processes; `example` finds the target), `wire` (requests and answers as they travel),
-//! `world` (who plays), then one file a scene. It waits for states, never for time, and leaves nothing running.
+//! The demo waits for observed states instead of fixed delays. It stops every process that it started, unless
+//! `--keep` is set.
 mod collision;
 mod example;
 mod failover;
@@ -11,42 +11,43 @@ mod stage;
 mod wire;
 mod world;
 
-use super::{failure::Failure, signals::Signals, target::Target};
+use super::{failure::Failure, signals::Signals, target::ConnectionArgs};
 use clap::Args;
-use stage::Stage;
+use stage::Testbed;
 use std::{path::PathBuf, process::ExitCode};
-use wire::say;
-use world::World;
+use wire::print_line;
+use world::DemoContext;
 
-/// Play a collision, a stale holder, a lost leader and a lost answer against a real cluster.
+/// Demonstrate a write conflict, a stale holder, a leader failure and a lost response.
 ///
-/// It starts a local cluster and the example target, shows the requests and their answers, and ends with a line for each
-/// scene. The exit code is 0 only if everything was refused that has to be.
+/// Starts a local cluster and the example target, prints the requests and responses, and ends with one result
+/// per scenario. Exits with 0 only if all scenarios pass.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence demo
-  ringfence demo --keep      leave the cluster and the target running, to play with them")]
+  ringfence demo --keep  # leave the cluster and the target running")]
 pub(crate) struct DemoArgs {
-    /// Leave the cluster and the target running, and say how to go on.
+    /// Leave the cluster and the target running, and print commands to try.
     #[arg(long)]
     keep: bool,
-    /// Where everything is kept. Absent: a temporary folder.
+    /// Directory for data and logs. Default: a temporary directory.
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// The program of the target. Absent: `examples/notification-policy` beside this program, built where it isn't there.
+    /// Executable of the target. Default: `examples/notification-policy` next to this executable, built if
+    /// missing.
     #[arg(long)]
     target_bin: Option<PathBuf>,
 }
 
-/// The holder of the second scene, a process of its own.
+/// Run the lease holder of scenario 2 as a separate process.
 #[derive(Debug, Args)]
 pub(crate) struct AgentArgs {
-    /// The target's address.
+    /// URL of the target.
     #[arg(long)]
     target: String,
 }
 
-/// What a scene came to.
+/// The result of a scenario.
 #[derive(Debug)]
 struct Verdict {
     scene: &'static str,
@@ -59,7 +60,7 @@ impl Verdict {
         Self { scene, seen: Vec::new(), wrong: Vec::new() }
     }
 
-    /// Notes what was seen, and whether it is as it has to be.
+    /// Records an observation and whether it was expected.
     fn expect(&mut self, right: bool, what: String) {
         if right { self.seen.push(what) } else { self.wrong.push(what) }
     }
@@ -76,22 +77,22 @@ impl Verdict {
         if self.passed() {
             format!("PASS  {number} {}: {}", self.scene, self.seen.join("; "))
         } else {
-            format!("FAIL  {number} {}: wrong is: {}", self.scene, self.wrong.join("; "))
+            format!("FAIL  {number} {}: unexpected: {}", self.scene, self.wrong.join("; "))
         }
     }
 }
 
-/// Plays all scenes.
+/// Runs all scenarios.
 ///
 /// # Errors
-/// [`Failure::Demo`] where one failed; others where it could not be played.
+/// Returns [`Failure::Demo`] if a scenario fails, or another failure if the demo cannot run.
 pub(crate) async fn run(args: DemoArgs) -> Result<ExitCode, Failure> {
     let mut signals = Signals::listen()?;
-    let mut stage = Stage::prepare(&args)?;
+    let mut stage = Testbed::prepare(&args)?;
     let played = tokio::select! {
-        // Wherever it was: everything that was started is on the stage, and is stopped below.
+        // Cancel safe: `stage` owns the started processes and stops them below.
         heard = signals.next() => Err(Failure::Local(format!("interrupted by signal {}", heard.signal.as_raw()))),
-        played = play(&args, &mut stage) => played,
+        played = run_scenarios(&args, &mut stage) => played,
     };
     match played {
         Ok(0) if args.keep => stage.keep()?,
@@ -109,32 +110,32 @@ pub(crate) async fn run(args: DemoArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Gives how many scenes failed.
-async fn play(args: &DemoArgs, stage: &mut Stage) -> Result<usize, Failure> {
+/// Runs the scenarios and returns the number that failed.
+async fn run_scenarios(args: &DemoArgs, stage: &mut Testbed) -> Result<usize, Failure> {
     let (file, target) = stage.start(args).await?;
-    let mut world = World::new(&file, target)?;
+    let mut world = DemoContext::new(&file, target)?;
     let verdicts = [
-        judged("collision", collision::play(&world).await),
-        judged("stale holder", paused::play(&world).await),
-        judged("leader lost", failover::play(&mut world).await),
-        judged("lost answer", lost_answer::play(&world).await),
+        to_verdict("collision", collision::run_scenario(&world).await),
+        to_verdict("stale holder", paused::run_scenario(&world).await),
+        to_verdict("leader lost", failover::run_scenario(&mut world).await),
+        to_verdict("lost response", lost_answer::run_scenario(&world).await),
     ];
-    say("")?;
+    print_line("")?;
     for (number, verdict) in (1..).zip(&verdicts) {
-        say(&verdict.line(number))?;
+        print_line(&verdict.line(number))?;
     }
     Ok(verdicts.iter().filter(|verdict| !verdict.passed()).count())
 }
 
-fn judged(scene: &'static str, played: Result<Verdict, Failure>) -> Verdict {
+fn to_verdict(scene: &'static str, played: Result<Verdict, Failure>) -> Verdict {
     played.unwrap_or_else(|failure| Verdict::failed(scene, &failure))
 }
 
-/// Plays the holder of the second scene.
+/// Runs the lease holder of scenario 2.
 ///
 /// # Errors
-/// Where it can't play.
-pub(crate) async fn agent(args: AgentArgs, target: &Target) -> Result<ExitCode, Failure> {
-    paused::act(&args, target).await?;
+/// Fails if the holder cannot acquire its lease or send its write.
+pub(crate) async fn agent(args: AgentArgs, target: &ConnectionArgs) -> Result<ExitCode, Failure> {
+    paused::run_holder(&args, target).await?;
     Ok(ExitCode::SUCCESS)
 }

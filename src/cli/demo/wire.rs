@@ -10,10 +10,10 @@ use std::{fmt::Write as _, io, time::Duration};
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 
 const LIMIT: Duration = Duration::from_secs(15);
-/// How much of a body is shown.
+/// Maximum number of body characters to print.
 const SHOWN_CHARS: usize = 300;
-/// The headers that tell something here.
-const TELLING: [&str; 7] = [
+/// Headers to print.
+const SHOWN_HEADERS: [&str; 7] = [
     "authorization",
     "idempotency-key",
     "if-match",
@@ -22,10 +22,10 @@ const TELLING: [&str; 7] = [
     "etag",
     "idempotency-replayed",
 ];
-/// Members that hold a secret.
-const SECRET: [&str; 3] = ["grant", "token", "secret"];
-/// Members of answers that tell nothing here.
-const DULL: [&str; 14] = [
+/// JSON fields to redact.
+const SECRET_FIELDS: [&str; 3] = ["grant", "token", "secret"];
+/// Response fields that are irrelevant to the demo.
+const HIDDEN_FIELDS: [&str; 14] = [
     "type",
     "title",
     "category",
@@ -42,7 +42,7 @@ const DULL: [&str; 14] = [
     "held_since",
 ];
 
-/// One request.
+/// An HTTP request.
 #[derive(Debug, Clone)]
 pub(super) struct Request {
     method: &'static str,
@@ -51,7 +51,7 @@ pub(super) struct Request {
     body: Option<Value>,
 }
 
-/// Its answer.
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub(super) struct Response {
     pub(super) status: u16,
@@ -78,22 +78,22 @@ impl Request {
         self
     }
 
-    /// Sends it, shows both, and gives the answer.
+    /// Sends the request and prints the exchange.
     ///
     /// # Errors
-    /// Where there is none.
+    /// Fails if no response arrives.
     pub(super) async fn show(&self, who: &str) -> Result<Response, Failure> {
-        self.tell(who)?;
+        self.print(who)?;
         let response = self.send().await?;
-        response.tell()?;
+        response.print()?;
         Ok(response)
     }
 
-    /// Sends it until the answer isn't a 503, at one address after another, and shows the last exchange.
+    /// Retries the request until it gets a response other than 503, and prints the last exchange.
     ///
     /// # Errors
-    /// Where no such answer comes in time.
-    pub(super) async fn show_when_served(&self, who: &str) -> Result<Response, Failure> {
+    /// Fails on timeout.
+    pub(super) async fn show_with_retry(&self, who: &str) -> Result<Response, Failure> {
         let answered = async {
             loop {
                 match self.send().await {
@@ -102,18 +102,21 @@ impl Request {
                 }
             }
         };
-        let response = timeout(LIMIT, answered)
-            .await
-            .map_err(|_| Failure::Local(format!("{} {} is not served", self.method, self.url)))?;
-        self.tell(who)?;
-        response.tell()?;
+        let response = timeout(LIMIT, answered).await.map_err(|_| {
+            Failure::Local(format!(
+                "{} {} timed out while the service was unavailable",
+                self.method, self.url
+            ))
+        })?;
+        self.print(who)?;
+        response.print()?;
         Ok(response)
     }
 
-    /// Sends it and gives the answer.
+    /// Sends the request and returns the response.
     ///
     /// # Errors
-    /// Where there is none.
+    /// Fails if no valid response arrives.
     pub(super) async fn send(&self) -> Result<Response, Failure> {
         let failed = |error: BoxError| Failure::local(&format!("{} {}", self.method, self.url), error);
         let exchange = async {
@@ -134,10 +137,10 @@ impl Request {
         timeout(LIMIT, exchange).await.map_err(|elapsed| failed(elapsed.into()))?.map_err(failed)
     }
 
-    /// Sends it and leaves the answer unread.
+    /// Sends the request without reading the response.
     ///
     /// # Errors
-    /// Where it can't be sent.
+    /// Fails if connecting or writing fails.
     pub(super) async fn start(&self) -> io::Result<TcpStream> {
         let address = self.url.trim_start_matches("http://").split('/').next().unwrap_or_default();
         let mut stream = TcpStream::connect(address).await?;
@@ -159,11 +162,11 @@ impl Request {
         text
     }
 
-    /// Shows the request.
+    /// Prints the request.
     ///
     /// # Errors
-    /// Where nobody reads any more.
-    pub(super) fn tell(&self, who: &str) -> Result<(), Failure> {
+    /// Fails if standard output is closed.
+    pub(super) fn print(&self, who: &str) -> Result<(), Failure> {
         let mut text = format!("\n   {who}: {} {}", self.method, self.url);
         for (name, value) in &self.headers {
             text.push_str(&shown_header(name, value));
@@ -171,7 +174,7 @@ impl Request {
         if let Some(body) = &self.body {
             text.push_str(&format!("\n      {}", shortened(&body.to_string())));
         }
-        say(&text)
+        print_line(&text)
     }
 }
 
@@ -180,68 +183,70 @@ impl Response {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// A member that is a text, or nothing.
+    /// Returns a string field of the body, or an empty string.
     pub(super) fn text(&self, member: &str) -> &str {
         self.body[member].as_str().unwrap_or_default()
     }
 
-    /// Status and code, as a judge says it.
+    /// Formats the status and error code, such as `409 stale_fence`.
     pub(super) fn verdict(&self) -> String {
         format!("{} {}", self.status, self.text("error")).trim_end().to_owned()
     }
 
-    fn tell(&self) -> Result<(), Failure> {
+    fn print(&self) -> Result<(), Failure> {
         let mut text = format!("   -> {}", self.status);
         for (name, value) in &self.headers {
             text.push_str(&shown_header(name.as_str(), value.to_str().unwrap_or_default()));
         }
         if !self.body.is_null() {
-            text.push_str(&format!("\n      {}", shortened(&telling(&self.body).to_string())));
+            text.push_str(&format!("\n      {}", shortened(&filter_body(&self.body).to_string())));
         }
-        say(&text)
+        print_line(&text)
     }
 }
 
-/// Says a line.
+/// Prints a line.
 ///
 /// # Errors
-/// Where nobody reads any more.
-pub(super) fn say(text: &str) -> Result<(), Failure> {
-    output::line(text).map_err(|error| Failure::local("nobody reads any more", error))
+/// Fails if standard output is closed.
+pub(super) fn print_line(text: &str) -> Result<(), Failure> {
+    output::line(text).map_err(|error| Failure::local("failed to write to standard output", error))
 }
 
 fn shown_header(name: &str, value: &str) -> String {
     let mut text = String::new();
-    if TELLING.contains(&name.to_ascii_lowercase().as_str()) {
+    if SHOWN_HEADERS.contains(&name.to_ascii_lowercase().as_str()) {
         let secret = matches!(name, "Authorization" | "Ringfence-Grant");
-        let value = if secret { begun(value) } else { value.to_owned() };
-        // Writing to a text can't fail.
+        let value = if secret { redact(value) } else { value.to_owned() };
+        // Writing to a `String` cannot fail.
         write!(text, "\n      {name}: {value}").ok();
     }
     text
 }
 
-/// The beginning of a secret: enough to see that there is one.
-fn begun(value: &str) -> String {
+/// Redacts a secret to its first four characters.
+fn redact(value: &str) -> String {
     let (kind, secret) = value.split_once(' ').map_or(("", value), |(kind, secret)| (kind, secret));
     let begin: String = secret.chars().take(4).collect();
     format!("{kind} {begin}…").trim_start().to_owned()
 }
 
-/// A body without secrets, empty members and what tells nothing here.
-fn telling(body: &Value) -> Value {
+/// Returns the body with secrets redacted, and without empty or irrelevant fields.
+fn filter_body(body: &Value) -> Value {
     match body {
         Value::Object(members) => {
             let kept = members.iter().filter(|(name, value)| {
-                !DULL.contains(&name.as_str()) && !value.is_null() && **value != Value::Array(Vec::new())
+                !HIDDEN_FIELDS.contains(&name.as_str())
+                    && !value.is_null()
+                    && **value != Value::Array(Vec::new())
             });
             let shown = kept.map(|(name, value)| {
-                let secret = SECRET.contains(&name.as_str());
-                (name.clone(), if secret { Value::from("…") } else { telling(value) })
+                let secret = SECRET_FIELDS.contains(&name.as_str());
+                (name.clone(), if secret { Value::from("…") } else { filter_body(value) })
             });
             Value::Object(shown.collect())
         }
-        Value::Array(items) => Value::Array(items.iter().map(telling).collect()),
+        Value::Array(items) => Value::Array(items.iter().map(filter_body).collect()),
         other @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) => other.clone(),
     }
 }
@@ -263,7 +268,7 @@ mod tests {
     fn secrets_are_never_shown_in_full() {
         let body =
             json!({"grant": "eyJhbGci", "lease": {"token": "eyJhbGci"}, "list": [{"secret": "rft_hunter2"}]});
-        let shown = telling(&body).to_string();
+        let shown = filter_body(&body).to_string();
         assert!(!shown.contains("hbGci") && !shown.contains("hunter2"), "{shown}");
         for (name, value) in [("Authorization", "Bearer rft_hunter2"), ("Ringfence-Grant", "eyJhbGci")] {
             let shown = shown_header(name, value);

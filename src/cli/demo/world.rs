@@ -1,5 +1,5 @@
-//! Who plays: runs with their credentials, the leases they get, and the policy that they write.
-use super::wire::{Request, Response, say};
+//! State shared by the scenarios: runs, their leases, and the notification policy that they update.
+use super::wire::{Request, Response, print_line};
 use crate::cli::{
     failure::Failure,
     local::{ClusterFile, LocalNode},
@@ -8,15 +8,15 @@ use crate::ids;
 use ringfence_protocol::Role;
 use serde_json::json;
 
-/// The policy that is played with.
+/// ID of the notification policy that the scenarios update.
 pub(super) const POLICY: &str = "prod-alerts";
-/// Longer than any scene takes, so that no lease ends but by what is played.
+/// A TTL longer than any scenario, so that no lease expires by accident.
 pub(super) const LONG_TTL_MS: u64 = 60_000;
 
 /// The cluster and the target.
 #[derive(Debug)]
-pub(super) struct World {
-    /// The nodes that live.
+pub(super) struct DemoContext {
+    /// The running nodes.
     pub(super) nodes: Vec<LocalNode>,
     orchestrator: String,
     /// The target's address.
@@ -33,50 +33,50 @@ pub(super) struct Actor {
 
 /// A lease that a run was granted.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct GrantedLease {
     pub(super) lease: String,
     pub(super) fence: u64,
     pub(super) grant: String,
 }
 
-impl World {
+impl DemoContext {
     pub(super) fn new(file: &ClusterFile, target: String) -> Result<Self, Failure> {
-        let missing = || Failure::Local("cluster.json has no orchestrator's token".to_owned());
+        let missing = || Failure::Local("cluster.json has no orchestrator token; use a new --dir".to_owned());
         let orchestrator = file.token(Role::Orchestrator).ok_or_else(missing)?;
         Ok(Self { nodes: file.nodes.clone(), orchestrator, target })
     }
 
-    /// A path at the first node that lives.
+    /// Returns the URL of `path` on the first running node.
     pub(super) fn api(&self, path: &str) -> String {
         let node = self.nodes.first().map(|node| node.api.as_str()).unwrap_or_default();
         format!("{node}{path}")
     }
 
-    /// The policy at the target.
+    /// Returns the URL of the policy on the target.
     pub(super) fn policy(&self) -> String {
         format!("{}/v1/notification-policies/{POLICY}", self.target)
     }
 
-    /// A request of the orchestrator.
-    pub(super) fn orchestrated(&self, method: &'static str, path: &str) -> Request {
+    /// Builds a request with the orchestrator token.
+    pub(super) fn orchestrator_request(&self, method: &'static str, path: &str) -> Request {
         Request::new(method, self.api(path)).bearer(&self.orchestrator)
     }
 
     /// Creates a run.
     ///
     /// # Errors
-    /// Where it was not created.
+    /// Fails if the request does not succeed.
     pub(super) async fn actor(&self, name: &'static str, task: &str) -> Result<Actor, Failure> {
-        let create = self.orchestrated("POST", "/v1/runs").json(json!({"name": task}));
+        let create = self.orchestrator_request("POST", "/v1/runs").json(json!({"name": task}));
         let run = expect(create.send().await?, 201, "creating a run")?;
-        say(&format!("   {name} is {}, \"{task}\"", run.text("id")))?;
+        print_line(&format!("   {name} is {}, \"{task}\"", run.text("id")))?;
         Ok(Actor { name, run: run.text("id").to_owned(), token: run.text("token").to_owned() })
     }
 
-    /// Asks for a lease and shows what comes of it.
+    /// Requests a lease and prints the exchange.
     ///
     /// # Errors
-    /// Where there is no answer.
+    /// Fails if no response arrives.
     pub(super) async fn acquire(
         &self,
         actor: &Actor,
@@ -84,11 +84,11 @@ impl World {
         mode: &str,
         ttl_ms: u64,
     ) -> Result<Response, Failure> {
-        self.wish(actor, scope, mode, ttl_ms).show_when_served(actor.name).await
+        self.acquire_request(actor, scope, mode, ttl_ms).show_with_retry(actor.name).await
     }
 
-    /// The request for a lease, with a key of its own.
-    pub(super) fn wish(&self, actor: &Actor, scope: &str, mode: &str, ttl_ms: u64) -> Request {
+    /// Builds an acquire request with a new idempotency key.
+    pub(super) fn acquire_request(&self, actor: &Actor, scope: &str, mode: &str, ttl_ms: u64) -> Request {
         let body = json!({"write_set": [{"scope": scope, "mode": mode}], "ttl_ms": ttl_ms});
         Request::new("POST", self.api("/v1/leases"))
             .bearer(&actor.token)
@@ -96,60 +96,60 @@ impl World {
             .json(body)
     }
 
-    /// Asks for a lease that nobody else holds.
+    /// Acquires a lease that is expected to have no conflicts.
     ///
     /// # Errors
-    /// Where it isn't granted.
-    pub(super) async fn hold(&self, actor: &Actor, scope: &str, mode: &str) -> Result<Held, Failure> {
-        Held::from(&expect(self.acquire(actor, scope, mode, LONG_TTL_MS).await?, 201, "acquiring")?)
+    /// Fails if the lease is not granted.
+    pub(super) async fn hold(&self, actor: &Actor, scope: &str, mode: &str) -> Result<GrantedLease, Failure> {
+        GrantedLease::from(&expect(self.acquire(actor, scope, mode, LONG_TTL_MS).await?, 201, "acquiring")?)
     }
 
-    /// Gives a lease back, so that the next scene begins afresh.
+    /// Releases a lease, so that it does not affect the next scenario.
     ///
     /// # Errors
-    /// Where that is refused.
-    pub(super) async fn release(&self, actor: &Actor, held: &Held) -> Result<(), Failure> {
+    /// Fails if the release is rejected.
+    pub(super) async fn release(&self, actor: &Actor, held: &GrantedLease) -> Result<(), Failure> {
         let url = self.api(&format!("/v1/leases/{}", held.lease));
         let answer = Request::new("DELETE", url).bearer(&actor.token).send().await?;
         expect(answer, 200, "releasing").map(drop)
     }
 
-    /// A write of the policy under a grant, if it is still at the version that was read.
-    pub(super) fn patch(&self, held: &Held, read: &str, body: serde_json::Value) -> Request {
+    /// Builds a policy update that is conditional on the version `read`.
+    pub(super) fn patch(&self, held: &GrantedLease, read: &str, body: serde_json::Value) -> Request {
         write("PATCH", self.policy(), &held.grant).with("If-Match", read).json(body)
     }
 }
 
-/// A write under a grant, with a key of its own.
+/// Builds a write request with a grant and a new idempotency key.
 pub(super) fn write(method: &'static str, url: String, grant: &str) -> Request {
     Request::new(method, url).with("Ringfence-Grant", grant).with("Idempotency-Key", fresh_key())
 }
 
-/// A new Idempotency-Key, as the header is written.
+/// Generates an `Idempotency-Key` header value.
 pub(super) fn fresh_key() -> String {
     format!("\"demo-{:032x}\"", ids::ulid_bits())
 }
 
-impl Held {
-    /// Reads the answer that granted a lease.
+impl GrantedLease {
+    /// Parses a successful acquire response.
     ///
     /// # Errors
-    /// Where there is no grant in it.
+    /// Fails if the response has no fence.
     pub(super) fn from(answer: &Response) -> Result<Self, Failure> {
         let fence = answer.body["fence"].as_u64();
-        let fence = fence.ok_or_else(|| Failure::Local("a lease came without a fence".to_owned()))?;
+        let fence = fence.ok_or_else(|| Failure::Local("the acquire response has no fence".to_owned()))?;
         Ok(Self { lease: answer.text("id").to_owned(), fence, grant: answer.text("grant").to_owned() })
     }
 }
 
-/// Takes an answer that must have this status for the scene to go on.
+/// Checks that a response has the expected status.
 ///
 /// # Errors
-/// Where it hasn't.
+/// Fails on any other status.
 pub(super) fn expect(answer: Response, status: u16, what: &str) -> Result<Response, Failure> {
     if answer.status == status {
         Ok(answer)
     } else {
-        Err(Failure::Local(format!("{what} came to {} ({})", answer.verdict(), answer.text("detail"))))
+        Err(Failure::Local(format!("{what} failed with {} ({})", answer.verdict(), answer.text("detail"))))
     }
 }

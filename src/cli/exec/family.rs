@@ -1,11 +1,12 @@
-//! The command that runs under a lease, with all its children.
+//! The process tree of a command that runs under a lease.
 //!
-//! **Owns** the command and whatever comes of it. This process is made their reaper, so also a child that has made a session of its
-//! own is found and stopped.
+//! This module owns the command and all its descendants. This process becomes their subreaper, so it also
+//! finds and stops a child that starts its own session.
 //!
-//! A command that is started from a terminal stays in the group that reads from it, with this process: it can ask for a password. Any other
-//! one has a group of its own, so that nobody's signal to this process's group reaches it twice.
-use crate::cli::{failure::Failure, output, signals::Heard};
+//! A command started from a terminal stays in the foreground process group, so that it can prompt for a
+//! password. Any other command gets its own group, so that a signal sent to this process's group does not
+//! reach it twice.
+use crate::cli::{failure::Failure, output, signals::ReceivedSignal};
 use rustix::{
     io::Errno,
     process::{
@@ -29,16 +30,16 @@ use tokio::{
     process::{Child, Command},
 };
 
-/// How often it is looked at whether all are gone.
+/// Polling interval while waiting for processes to exit.
 const POLL: Duration = Duration::from_millis(5);
-/// How long what can't be killed (a process in an uninterruptible wait) is waited for.
-const KILL_LIMIT: Duration = Duration::from_secs(5);
+/// Time to wait for a process that survives SIGKILL, such as one in uninterruptible sleep.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A variable of the command's, and what it is; `None`: it has none of this name.
+/// An environment variable for the command. A value of `None` unsets it.
 pub(super) type Variable = (&'static str, Option<OsString>);
 
 /// A running command and its children.
-pub(super) struct Family {
+pub(super) struct ProcessTree {
     supervisor: Child,
     /// Reports from the supervisor. Closing it stops the command.
     reports: UnixStream,
@@ -48,11 +49,11 @@ pub(super) struct Family {
     was_told_of: bool,
 }
 
-impl Family {
+impl ProcessTree {
     /// Starts a command.
     ///
     /// # Errors
-    /// [`Failure::Command`] where it can't be started.
+    /// Returns [`Failure::Command`] if the command cannot be started.
     pub(super) async fn start(
         command: &[OsString],
         variables: &[Variable],
@@ -121,16 +122,17 @@ impl Family {
         }
     }
 
-    /// Passes a signal on that this process was sent.
-    pub(super) fn signal(&self, Heard { signal, was_typed }: Heard) {
+    /// Forwards a received signal to the command.
+    pub(super) fn signal(&self, ReceivedSignal { signal, was_typed }: ReceivedSignal) {
         match self.pid {
-            // The terminal has sent it to both; that it is gone it tells the leader of the session alone.
+            // The terminal already signaled both processes. A hangup, however, goes only to the session
+            // leader.
             _ if self.shares_terminal && was_typed && signal != Signal::HUP => {}
             _ if self.shares_terminal => self.signal_all(signal),
-            // A group that has just ended needs no signal. One that was stopped hears of none before it goes on.
+            // The group may have just exited. A stopped group needs SIGCONT before it can handle the signal.
             Some(group) => {
                 if kill_process_group(group, signal) == Err(Errno::PERM) {
-                    output::note("note: the command runs as somebody else, and can't be sent this signal");
+                    output::note("note: cannot forward the signal, because the command runs as another user");
                 }
                 kill_process_group(group, Signal::CONT).ok();
             }
@@ -138,13 +140,13 @@ impl Family {
         }
     }
 
-    /// Looks after the command: what others have left behind is reaped, and a command that was stopped goes on, or is told of where it
-    /// can't.
-    pub(super) fn look_after(&mut self) {
+    /// Reaps orphans. If the command is suspended, resumes it when it shares the terminal, and otherwise
+    /// prints a warning.
+    pub(super) fn reap_and_resume(&mut self) {
         let all = processes();
         let own = getpid().as_raw_pid();
         let is_command = |process: &Process| Some(process.pid) == self.pid.map(Pid::as_raw_pid);
-        for orphan in all.iter().filter(|process| process.parent == own && !process.lives()) {
+        for orphan in all.iter().filter(|process| process.parent == own && !process.is_alive()) {
             if let Some(pid) = Pid::from_raw(orphan.pid).filter(|pid| !self.is_supervisor(*pid)) {
                 waitpid(Some(pid), WaitOptions::NOHANG).ok();
             }
@@ -153,41 +155,44 @@ impl Family {
         if !stands_still {
             self.was_told_of = false;
         } else if self.shares_terminal {
-            // Ctrl-Z: nobody would get the terminal meanwhile, and the lease would be kept for nothing. It has stopped the rest of a
-            // pipeline too.
+            // Undo Ctrl-Z: the shell would not regain the terminal, and the lease would be held idle. Resume
+            // the whole group, because the rest of a pipeline was suspended too.
             kill_process_group(getpgrp(), Signal::CONT).ok();
             self.signal_all(Signal::CONT);
         } else if !mem::replace(&mut self.was_told_of, true) {
             output::note(
-                "note: the command stands still, and its lease is kept. It may want the terminal, which it only has where \
-                 `ringfence lease exec` reads from it in the foreground",
+                "note: the command is suspended and its lease is still held. If it needs the \
+                 terminal, run `ringfence lease exec` in the foreground without redirecting \
+                 standard input",
             );
         }
     }
 
-    /// Stops the command and all its children: TERM, and after `grace` KILL. Returns at once where none is left. Says whether all are gone:
-    /// what runs as somebody else can't be stopped.
+    /// Stops the command and its descendants with SIGTERM, then SIGKILL after `grace`.
+    ///
+    /// Returns `true` as soon as all have exited, or `false` if any survives, such as a process of another
+    /// user.
     pub(super) async fn stop(&mut self, grace: Duration) -> bool {
-        if self.is_gone() {
+        if self.has_exited() {
             return true;
         }
         self.signal_all(Signal::TERM);
-        if self.gone_within(grace).await {
+        if self.exits_within(grace).await {
             return true;
         }
         let started = Instant::now();
-        while !self.is_gone() && started.elapsed() < KILL_LIMIT {
-            // Again and again: a child may have been born since the last look.
+        while !self.has_exited() && started.elapsed() < KILL_TIMEOUT {
+            // Repeat, because a process may have forked since the last scan.
             self.signal_all(Signal::KILL);
             tokio::time::sleep(POLL).await;
         }
-        self.is_gone()
+        self.has_exited()
     }
 
-    async fn gone_within(&mut self, limit: Duration) -> bool {
+    async fn exits_within(&mut self, limit: Duration) -> bool {
         let started = Instant::now();
         while started.elapsed() < limit {
-            if self.is_gone() {
+            if self.has_exited() {
                 return true;
             }
             tokio::time::sleep(POLL).await;
@@ -195,7 +200,7 @@ impl Family {
         false
     }
 
-    fn is_gone(&mut self) -> bool {
+    fn has_exited(&mut self) -> bool {
         let running = self.supervisor.try_wait().is_ok_and(|status| status.is_none());
         !running && descendants().is_empty()
     }
@@ -206,19 +211,19 @@ impl Family {
 
     fn signal_all(&self, signal: Signal) {
         for pid in descendants().into_iter().filter(|pid| !self.is_supervisor(*pid)) {
-            // It may have ended since it was found; its number isn't used again before it is reaped.
+            // The process may have exited since the scan, but its PID is not reused until it is reaped.
             kill_process(pid, signal).ok();
             kill_process(pid, Signal::CONT).ok();
         }
     }
 }
 
-/// Whether what is typed at a terminal comes to this process.
+/// Returns whether standard input is a terminal with this process in the foreground.
 fn has_terminal() -> bool {
     tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground == getpgrp())
 }
 
-/// All live processes below this one. They are the command's: nothing else is started here.
+/// Returns all live descendants. They belong to the command, because this process starts nothing else.
 pub(super) fn descendants() -> Vec<Pid> {
     let all = processes();
     let mut known = BTreeSet::from([getpid().as_raw_pid()]);
@@ -230,7 +235,7 @@ pub(super) fn descendants() -> Vec<Pid> {
         }
         known = grown;
     }
-    let live = all.iter().filter(|process| process.lives() && known.contains(&process.pid));
+    let live = all.iter().filter(|process| process.is_alive() && known.contains(&process.pid));
     live.filter(|process| process.pid != getpid().as_raw_pid())
         .filter_map(|process| Pid::from_raw(process.pid))
         .collect()
@@ -246,7 +251,7 @@ struct Process {
 }
 
 impl Process {
-    const fn lives(&self) -> bool {
+    const fn is_alive(&self) -> bool {
         !matches!(self.state, 'Z' | 'X')
     }
 }
@@ -257,7 +262,7 @@ fn processes() -> Vec<Process> {
     folder.filter_map(pid).filter_map(read_process).collect()
 }
 
-/// proc_pid_stat(5): `pid (name) state ppid …`; the name may have blanks and parentheses of its own.
+/// Parses proc_pid_stat(5): `pid (name) state ppid …`. The name may contain spaces and parentheses.
 fn read_process(pid: i32) -> Option<Process> {
     let text = fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&text);

@@ -1,6 +1,5 @@
-//! The files between this process and the command: one in which it finds the newest grant, and one in which it says how
-//! far it is.
-use crate::{cli::local::write_passing, ids};
+//! Files shared with the command, which reads the latest grant from one and writes its progress to the other.
+use crate::{cli::local::write_unsynced, ids};
 use std::{
     fs::{self, DirBuilder},
     io,
@@ -8,8 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A file for its owner's eyes only, in a folder of its own, in which the command may write another. All are removed when
-/// dropped.
+/// A private temporary directory with the grant and progress files. Removed on drop.
 pub(super) struct GrantFile {
     folder: PathBuf,
     file: PathBuf,
@@ -17,10 +15,10 @@ pub(super) struct GrantFile {
 }
 
 impl GrantFile {
-    /// Makes folder and file.
+    /// Creates the directory and the grant file.
     ///
     /// # Errors
-    /// Where the folder for temporary files can't be written.
+    /// Fails if the temporary directory is not writable.
     pub(super) fn create(grant: &str) -> io::Result<Self> {
         let folder = std::env::temp_dir().join(format!("ringfence-{:032x}", ids::ulid_bits()));
         DirBuilder::new().mode(0o700).create(&folder)?;
@@ -37,29 +35,29 @@ impl GrantFile {
         &self.file
     }
 
-    /// Where the command writes how far it is.
+    /// Returns the path of the progress file.
     pub(super) fn progress_path(&self) -> &Path {
         &self.progress
     }
 
-    /// What the command has written there: a number that grows. `None`: nothing yet, or nothing that can be read.
+    /// Reads the command's progress counter. Returns `None` if it is missing or invalid.
     pub(super) fn progress(&self) -> Option<u64> {
         ringfence_input::file::read_config(&self.progress).ok()?.trim().parse().ok()
     }
 
-    /// Replaces the grant: a reader sees the old one or the new one, whole.
+    /// Replaces the grant atomically.
     ///
     /// # Errors
-    /// Where the file can't be written.
+    /// Fails if the file cannot be written.
     pub(super) fn write(&self, grant: &str) -> io::Result<()> {
-        write_passing(&self.file, grant.as_bytes())
+        write_unsynced(&self.file, grant.as_bytes())
     }
 }
 
 impl Drop for GrantFile {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.folder) {
-            tracing::warn!(folder = %self.folder.display(), %error, "a temporary folder can't be removed");
+            tracing::warn!(folder = %self.folder.display(), %error, "failed to remove a temporary directory");
         }
     }
 }

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn yaml_and_the_json_in_it_are_read_alike() {
+    fn yaml_and_json_parse_to_the_same_value() {
         let yaml = "jobs:\n- name: a\n  write_set:\n  - {scope: a/b/**, mode: shared, actions: [read]}\n";
         let json =
             r#"{"jobs":[{"name":"a","write_set":[{"scope":"a/b/**","mode":"shared","actions":["read"]}]}]}"#;
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_occurs_twice_or_that_nobody_knows_is_refused() {
+    fn duplicate_and_unknown_keys_are_rejected() {
         for (yaml, part) in [
             ("jobs: []\njobs: []\n", "duplicate"),
             ("jobs: []\nagainst_life: true\n", "against_life: there is no such field"),

@@ -29,7 +29,7 @@ pub(crate) fn entry(text: &str) -> Result<WriteSetEntry, String> {
                 action.trim().parse::<Action>().map_err(|error| format!("action `{action}`: {error}"))
             };
             Actions::new(list.split(',').map(parse).collect::<Result<_, _>>()?)
-                .ok_or("name 1 to 32 actions, or `*` alone")?
+                .ok_or("specify 1 to 32 actions, or `*` alone")?
         }
     };
     Ok(WriteSetEntry { scope: explained(scope)?, mode: mode.unwrap_or(Mode::Exclusive), actions })

@@ -1,4 +1,5 @@
-//! The folder of a local cluster: ports that were chosen once, key, operator's token, one configuration a node.
+//! The directory of a local cluster: saved ports, keys, the operator token and one configuration file per
+//! node.
 use crate::{
     cli::{
         audit,
@@ -23,14 +24,14 @@ const LAYOUT_FILE: &str = "up.json";
 const KEY_FILE: &str = "signing.pem";
 const AUDIT_KEY_FILE: &str = "audit.key";
 const TOKEN_FILE: &str = "operator.token";
-/// Between the port of a node's API and that of its peer listener.
+/// Offset from a node's API port to its peer port.
 const PEER_OFFSET: u16 = 100;
-const FIRST_LASTING_PORT: u16 = 10_240;
-/// Linux hands out from here on unless told otherwise.
-const FIRST_HANDED_OUT: u16 = 32_768;
+const MIN_STABLE_PORT: u16 = 10_240;
+/// Start of the default ephemeral port range on Linux.
+const MIN_EPHEMERAL_PORT: u16 = 32_768;
 const PORT_TRIES: u32 = 100;
 
-/// What was chosen when the cluster was made.
+/// The node IDs and ports assigned when the cluster was created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Layout {
@@ -46,24 +47,25 @@ struct Ports {
 }
 
 impl Layout {
-    /// The layout of a folder, made if there is none.
+    /// Loads the layout from `dir`, or creates it.
     ///
     /// # Errors
-    /// Where the folder can't be used, or was made for another number of nodes or another port.
+    /// Fails if the directory is unusable, or was created with a different node count or port.
     pub(super) fn open(dir: &Path, nodes: Option<u16>, port: Option<u16>) -> Result<Self, Failure> {
         let file = dir.join(LAYOUT_FILE);
         match ringfence_input::file::read_config(&file).map(String::into_bytes) {
             Ok(text) => {
                 let layout: Self = serde_json::from_slice(&text)
-                    .map_err(|error| Failure::local(&format!("{} can't be read", file.display()), error))?;
+                    .map_err(|error| Failure::local(&format!("failed to parse {}", file.display()), error))?;
                 layout.check(dir, nodes, port)?;
                 Ok(layout)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Self::make(dir, nodes.unwrap_or(DEFAULT_NODES), port.unwrap_or(DEFAULT_PORT))
-                    .map_err(|error| Failure::local(&format!("{} can't be prepared", dir.display()), error))
+                Self::make(dir, nodes.unwrap_or(DEFAULT_NODES), port.unwrap_or(DEFAULT_PORT)).map_err(
+                    |error| Failure::local(&format!("failed to initialize {}", dir.display()), error),
+                )
             }
-            Err(error) => Err(Failure::local(&format!("{} can't be read", file.display()), error)),
+            Err(error) => Err(Failure::local(&format!("failed to read {}", file.display()), error)),
         }
     }
 
@@ -72,12 +74,12 @@ impl Layout {
         let other = match (nodes, port) {
             (Some(asked), _) if usize::from(asked) != count => format!("has {count} nodes, not {asked}"),
             (_, Some(asked)) if asked != 0 && asked != first => {
-                format!("begins at port {first}, not {asked}")
+                format!("starts at port {first}, not {asked}")
             }
             _ => return Ok(()),
         };
         Err(Failure::Usage(format!(
-            "the cluster in {} {other}, and stays so: leave the option out, or choose another --dir",
+            "the existing cluster in {} {other}; omit the option, or choose another --dir",
             dir.display()
         )))
     }
@@ -88,15 +90,15 @@ impl Layout {
         write_private(&dir.join(AUDIT_KEY_FILE), audit::new_key().as_bytes())?;
         let token = format!("rfo_{}\n", URL_SAFE_NO_PAD.encode(ids::secret_bytes()));
         write_private(&dir.join(TOKEN_FILE), token.as_bytes())?;
-        // Last: with it the folder is complete.
+        // Written last, because this file marks the directory as complete.
         write_private(&dir.join(LAYOUT_FILE), &serde_json::to_vec_pretty(&layout)?)?;
         Ok(layout)
     }
 
-    /// Writes each node's configuration, and says where everything is. Nothing runs yet: the pids are 0.
+    /// Writes each node's configuration and returns the nodes. Their PIDs are 0 until they start.
     ///
     /// # Errors
-    /// Where the folder can't be written.
+    /// Fails if the directory is not writable.
     pub(super) fn write_configs(&self, dir: &Path) -> io::Result<Vec<LocalNode>> {
         let initial: Vec<String> =
             self.nodes.iter().map(|ports| format!("\"{}=127.0.0.1:{}\"", ports.id, ports.peer)).collect();
@@ -107,7 +109,7 @@ impl Layout {
 impl Ports {
     fn write_config(&self, dir: &Path, initial: &str) -> io::Result<LocalNode> {
         let Self { id, api, peer } = *self;
-        // A folder that was made before there was such a key goes on without one.
+        // A cluster created without an audit key continues without one.
         let audit = if dir.join(AUDIT_KEY_FILE).exists() {
             format!("\n[audit]\nkey_file = \"{AUDIT_KEY_FILE}\"\n")
         } else {
@@ -136,19 +138,19 @@ impl Ports {
     }
 }
 
-/// Where a node's output goes.
+/// Returns the path of a node's log file.
 pub(super) fn log_file(node: &LocalNode) -> PathBuf {
     node.config.with_file_name(format!("node-{}", node.id)).join("node.log")
 }
 
-/// The operator's token of a folder.
+/// Reads the operator token from `dir`.
 ///
 /// # Errors
-/// Where it can't be read.
+/// Fails if the token file cannot be read.
 pub(super) fn operator_token(dir: &Path) -> Result<String, Failure> {
     let file = dir.join(TOKEN_FILE);
     let text = ringfence_input::file::read_config(&file)
-        .map_err(|error| Failure::local(&format!("{} can't be read", file.display()), error))?;
+        .map_err(|error| Failure::local(&format!("failed to read {}", file.display()), error))?;
     Ok(text.trim().to_owned())
 }
 
@@ -157,7 +159,7 @@ fn ports_from(nodes: u16, base: u16) -> io::Result<Vec<Ports>> {
     if last > u32::from(u16::MAX) || nodes > PEER_OFFSET {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
-            format!("--port {base} leaves no room for {nodes} nodes"),
+            format!("--port {base} leaves no room for {nodes} nodes; choose a lower port"),
         ));
     }
     Ok((0..nodes)
@@ -165,15 +167,15 @@ fn ports_from(nodes: u16, base: u16) -> io::Result<Vec<Ports>> {
         .collect())
 }
 
-/// Where ports that are kept may lie: below those that the system hands out by itself, or one of them would sooner or
-/// later belong to somebody's connection when the cluster is started again.
-fn lasting_ports() -> Range<u16> {
+/// Returns the range for saved ports. It lies below the ephemeral range, so that no outgoing connection
+/// occupies a port when the cluster restarts.
+fn stable_ports() -> Range<u16> {
     let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let first = range.split_whitespace().next().and_then(|first| first.parse().ok());
-    FIRST_LASTING_PORT..first.unwrap_or(FIRST_HANDED_OUT)
+    MIN_STABLE_PORT..first.unwrap_or(MIN_EPHEMERAL_PORT)
 }
 
-/// Ports that are free now. They are all held until the last is known, so that none is given twice.
+/// Picks free ports. All stay bound until the last is chosen, to avoid duplicates.
 fn system_ports(nodes: u16) -> io::Result<Vec<Ports>> {
     let held: Vec<TcpListener> = (0..2 * nodes).map(|_| free_port()).collect::<io::Result<_>>()?;
     let ports: Vec<u16> = held
@@ -184,7 +186,7 @@ fn system_ports(nodes: u16) -> io::Result<Vec<Ports>> {
 }
 
 fn free_port() -> io::Result<TcpListener> {
-    let range = lasting_ports();
+    let range = stable_ports();
     if !range.is_empty() {
         for _ in 0..PORT_TRIES {
             if let Ok(listener) = TcpListener::bind(("127.0.0.1", ids::port_within(range.clone()))) {

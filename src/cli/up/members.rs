@@ -2,7 +2,7 @@
 use super::{
     POLL,
     nodes::{Nodes, is_listening},
-    until_led,
+    wait_for_leader,
 };
 use crate::{
     cli::{failure::Failure, local::LocalNode, output},
@@ -61,7 +61,7 @@ pub(super) async fn until_complete(
 ) -> Result<ClusterStatus, Failure> {
     let mut announced = None;
     loop {
-        let mut status = until_led(client, nodes).await?;
+        let mut status = wait_for_leader(client, nodes).await?;
         nodes.retain(|id| status.nodes.iter().any(|member| member.id == id)).await;
         nodes.all_running()?;
         // A single node may have moved to other ports since its membership was recorded.

@@ -14,32 +14,32 @@ use tokio::{
     time::timeout,
 };
 
-/// How long a node may take to stop before it is killed.
-const STOP_LIMIT: Duration = Duration::from_secs(10);
-const CONNECT_LIMIT: Duration = Duration::from_millis(200);
-/// How much of a log is shown where a node did not start.
+/// Time that a node has to shut down before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+/// Number of log lines to show if a node fails to start.
 const TAIL_LINES: usize = 5;
 
-/// The processes, in the order of their nodes. Killed when dropped, where they have not been stopped before.
+/// The processes, in node order. Any that are still running are killed on drop.
 pub(super) struct Nodes {
     running: Vec<(LocalNode, Child)>,
 }
 
 impl Nodes {
-    /// Starts one process a node; node 1 begins the cluster where `bootstrap`.
+    /// Starts one process per node. With `bootstrap`, node 1 initializes the cluster.
     ///
     /// # Errors
-    /// Where something listens on a node's port already, or a process can't be started.
+    /// Fails if a port is in use or a process cannot be started.
     pub(super) fn start(
         nodes: Vec<LocalNode>,
         bootstrap: bool,
         max_level: Option<u32>,
     ) -> Result<Self, Failure> {
-        nodes.iter().try_for_each(refuse_taken_ports)?;
+        nodes.iter().try_for_each(require_free_ports)?;
         let mut running = Vec::new();
         for mut node in nodes {
             let child = spawn(&node, bootstrap && node.id == 1, max_level)
-                .map_err(|error| Failure::local(&format!("node {} can't be started", node.id), error))?;
+                .map_err(|error| Failure::local(&format!("failed to start node {}", node.id), error))?;
             node.pid = child.id().unwrap_or(0);
             running.push((node, child));
         }
@@ -50,10 +50,10 @@ impl Nodes {
         self.running.iter().map(|(node, _)| node.clone()).collect()
     }
 
-    /// Fails where a node has ended, with the end of what it wrote.
+    /// Checks that no node has exited.
     ///
     /// # Errors
-    /// [`Failure::Local`]
+    /// Returns [`Failure::Local`] with the last lines of the exited node's log.
     pub(super) fn all_running(&mut self) -> Result<(), Failure> {
         for (node, child) in &mut self.running {
             if let Ok(Some(status)) = child.try_wait() {
@@ -67,13 +67,14 @@ impl Nodes {
         Ok(())
     }
 
-    /// Waits until a node ends by itself, says so, and goes on with the others. Never returns.
+    /// Reports each node that exits. Never returns.
     pub(super) async fn watch(&mut self) {
         loop {
-            let (at, status) = self.next_end().await;
+            let (at, status) = self.next_exit().await;
             let (node, _) = self.running.remove(at);
             output::note(&format!(
-                "node {} (pid {}) has ended: {status}. Its log is {}. Start it again with:\n  ringfence serve --config {}",
+                "node {} (pid {}) exited: {status}. Its log is {}. Restart it with:\n  ringfence \
+                 serve --config {}",
                 node.id,
                 node.pid,
                 log_file(&node).display(),
@@ -82,7 +83,7 @@ impl Nodes {
         }
     }
 
-    async fn next_end(&mut self) -> (usize, String) {
+    async fn next_exit(&mut self) -> (usize, String) {
         if self.running.is_empty() {
             return std::future::pending().await;
         }
@@ -96,15 +97,15 @@ impl Nodes {
         Self { running: self.running.extract_if(.., |(node, _)| !is_member(node.id)).collect() }.stop().await;
     }
 
-    /// Asks all nodes to stop, and kills those that don't in time.
+    /// Sends SIGTERM to all nodes, and kills those that do not exit in time.
     pub(super) async fn stop(&mut self) {
         // The PID of a process that was already reaped may have been reused.
         for (node, _) in self.running.iter().filter(|(_, child)| child.id().is_some()) {
             signal(node, Signal::TERM);
         }
         for (node, child) in &mut self.running {
-            if timeout(STOP_LIMIT, child.wait()).await.is_err() {
-                output::note(&format!("node {} does not stop: killing it", node.id));
+            if timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
+                output::note(&format!("node {} did not shut down in time; killing it", node.id));
                 child.kill().await.ok();
             }
         }
@@ -114,7 +115,7 @@ impl Nodes {
 
 fn signal(node: &LocalNode, signal: Signal) {
     if let Some(pid) = i32::try_from(node.pid).ok().and_then(Pid::from_raw) {
-        // One that has just ended needs no signal.
+        // The process may have just exited.
         kill_process(pid, signal).ok();
     }
 }
@@ -127,12 +128,12 @@ fn spawn(node: &LocalNode, bootstrap: bool, max_level: Option<u32>) -> std::io::
     if bootstrap {
         command.arg("--bootstrap");
     }
-    // A variable is meant for one node; here it would win over the configuration of each.
+    // Configuration variables are meant for one node, but here they would override every node's file.
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_setting(name)) {
         command.env_remove(name);
     }
     command.envs(max_level.map(|level| ("RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL", level.to_string())));
-    // A group of its own: Ctrl-C in the terminal reaches `up`, which stops the nodes in order.
+    // With a separate process group, Ctrl-C reaches only `up`, which stops the nodes in order.
     command.process_group(0).kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     command.spawn()
@@ -148,16 +149,16 @@ pub(super) fn is_listening(address: &str) -> bool {
         .to_socket_addrs()
         .into_iter()
         .flatten()
-        .any(|address| TcpStream::connect_timeout(&address, CONNECT_LIMIT).is_ok())
+        .any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
 }
 
-fn refuse_taken_ports(node: &LocalNode) -> Result<(), Failure> {
+fn require_free_ports(node: &LocalNode) -> Result<(), Failure> {
     for address in [node.api.trim_start_matches("http://"), &node.peer] {
         if is_listening(address) {
             return Err(Failure::Local(format!(
-                "something listens on {address} already, which node {} needs. If nodes of an earlier `up` are still \
-                 running (cluster.json has their pids), stop them; else choose another --port, or --port 0, with \
-                 another --dir",
+                "address {address} for node {} is already in use. Stop any nodes left by an \
+                 earlier `ringfence up` (their PIDs are in cluster.json), or use a new --dir with \
+                 another --port or --port 0",
                 node.id
             )));
         }

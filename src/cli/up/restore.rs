@@ -1,51 +1,55 @@
-//! The folder of a local cluster, restored: what its nodes had is set aside, never removed.
-use super::{layout::Layout, locked, open_folder};
+//! Restores a local cluster directory. Existing node data is renamed, never deleted.
+use super::{layout::Layout, locked, open_directory};
 use crate::{
     cli::{
         cluster::restore::failed,
         failure::Failure,
         local::{CLUSTER_FILE, ClusterFile, LocalNode},
     },
-    raft::{self, NewLife, Restored, RestoredNode, Source},
-    storage::lock::FolderLock,
+    raft::{self, RestoreOptions, RestoreOutcome, RestoredNode, Source},
+    storage::lock::DirectoryLock,
 };
 use std::{
     fs, io,
     path::{Path, PathBuf},
 };
 
-/// The folder of a local cluster that isn't running.
-pub(in crate::cli) struct Folder {
+/// The locked directory of a stopped local cluster.
+pub(in crate::cli) struct ClusterDirectory {
     dir: PathBuf,
     nodes: Vec<LocalNode>,
-    _lock: FolderLock,
+    _lock: DirectoryLock,
 }
 
-impl Folder {
-    /// Opens the folder, or makes a new one as `ringfence up` does.
+impl ClusterDirectory {
+    /// Opens the directory, or creates it as `ringfence up` does.
     ///
     /// # Errors
-    /// Where it is in use, or can't be used.
+    /// Fails if the directory is in use or inaccessible.
     pub(in crate::cli) fn open(dir: &Path, nodes: Option<u16>, port: Option<u16>) -> Result<Self, Failure> {
         super::check_count(nodes)?;
-        let dir = open_folder(dir)?;
-        let lock = FolderLock::acquire(&dir).map_err(|error| locked(&error))?;
+        let dir = open_directory(dir)?;
+        let lock = DirectoryLock::acquire(&dir).map_err(|error| locked(&error))?;
         let layout = Layout::open(&dir, nodes, port)?;
         let nodes = layout.write_configs(&dir).map_err(unwritable)?;
         nodes.iter().try_for_each(expect_stopped)?;
         Ok(Self { dir, nodes, _lock: lock })
     }
 
-    /// Where a copy of a node's folder may lie for a while.
+    /// Returns the path for a temporary copy of a node's data directory.
     pub(in crate::cli) fn scratch(&self) -> PathBuf {
         self.dir.join("restore.source")
     }
 
-    /// Writes new data folders for all nodes, sets the old ones aside, and puts the new ones in their places.
+    /// Writes a new data directory for each node, renames the old ones, and moves the new ones into place.
     ///
     /// # Errors
-    /// Where a folder can't be written. Then it can be repeated.
-    pub(in crate::cli) fn restore(&self, source: Source, life: NewLife) -> Result<Restored, Failure> {
+    /// Fails if a directory is not writable. The restore can then be retried.
+    pub(in crate::cli) fn restore(
+        &self,
+        source: Source,
+        life: RestoreOptions,
+    ) -> Result<RestoreOutcome, Failure> {
         let added = super::members::added(&self.dir, &self.nodes)?;
         added.iter().try_for_each(expect_stopped)?;
         let prepared: Vec<RestoredNode> = self.nodes.iter().map(prepared).collect();
@@ -62,12 +66,12 @@ impl Folder {
             fs::rename(&node.config, node.config.with_extension("toml.before-restore"))
                 .map_err(unwritable)?;
         }
-        self.forget_tokens(restored, life).map_err(unwritable)?;
+        self.discard_tokens(restored, life).map_err(unwritable)?;
         Ok(restored)
     }
 
-    /// Tokens that are void must not be found by commands; `up` makes new ones.
-    fn forget_tokens(&self, restored: Restored, life: NewLife) -> io::Result<()> {
+    /// Removes invalidated tokens, so that commands do not use them. `up` creates new ones.
+    fn discard_tokens(&self, restored: RestoreOutcome, life: RestoreOptions) -> io::Result<()> {
         let known = ClusterFile::read(&self.dir).ok();
         let good = life.keep_tokens && known.is_some_and(|known| known.cluster == restored.cluster);
         if good { Ok(()) } else { remove(&self.dir.join(CLUSTER_FILE)) }
@@ -75,16 +79,17 @@ impl Folder {
 }
 
 fn unwritable(error: io::Error) -> Failure {
-    Failure::local("the folder can't be written", error)
+    Failure::local("failed to write to the cluster directory", error)
 }
 
-/// Nodes go on where `ringfence up` was killed.
+/// Checks that a node is stopped. Nodes keep running if `ringfence up` was killed.
 fn expect_stopped(node: &LocalNode) -> Result<(), Failure> {
     if !node.data_dir.is_dir() {
         return Ok(());
     }
-    let lock = FolderLock::acquire(&node.data_dir);
-    lock.map(drop).map_err(|error| Failure::local(&format!("node {} runs; stop it first", node.id), error))
+    let lock = DirectoryLock::acquire(&node.data_dir);
+    lock.map(drop)
+        .map_err(|error| Failure::local(&format!("node {} is running; stop it first", node.id), error))
 }
 
 fn prepared(node: &LocalNode) -> RestoredNode {
@@ -100,12 +105,12 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Renames a folder to the first free name.
+/// Renames a directory to the first unused `data.before-restore-N`.
 fn set_aside(folder: &Path) -> io::Result<()> {
     if !folder.exists() {
         return Ok(());
     }
     let aside = (1..).map(|number| folder.with_file_name(format!("data.before-restore-{number}")));
-    let free = aside.into_iter().find(|path| !path.exists()).expect("there is always another number");
+    let free = aside.into_iter().find(|path| !path.exists()).expect("the range is unbounded");
     fs::rename(folder, free)
 }

@@ -1,11 +1,8 @@
-//! `/v1/fences` and `/v1/watch`: what the log causes, told as it happens, by any node from its own state.
+//! The event streams `/v1/fences` and `/v1/watch`, served by any node as it applies the log.
 //!
-//! In reading order: `revision` (where a reader stands), `view` (what it may see, and as what), `reader` (the loop of
-//! one stream), `outlet` (the way to the reader, and its limits).
-//!
-//! A stream gives every event behind the revision that it was asked to go on from, or ends: it never skips. A node that
-//! cannot reach a quorum ends its streams and opens no new ones, so that clients fail over. A stream holds no slot
-//! of the requests and no buffer that grows: who doesn't keep up is cut off.
+//! A stream either delivers every event after the requested revision or ends. It never skips events. A node
+//! that cannot reach a quorum ends its streams and opens no new ones, so that clients fail over. Streams hold
+//! no request permit and have bounded buffers: slow clients are disconnected.
 mod outlet;
 mod quorum;
 mod reader;
@@ -16,11 +13,11 @@ mod view;
 pub(super) use quorum::QuorumCheck;
 
 use super::{
-    answer::{AnsweredAt, Failure},
+    answer::{ApiError, ResponseIndex},
     app::App,
     call::Call,
-    edge::Entry,
-    serve::Link,
+    edge::RequestMetadata,
+    serve::ConnectionHandle,
 };
 use crate::raft::Compacted;
 use axum::{
@@ -29,143 +26,151 @@ use axum::{
     http::{HeaderValue, StatusCode, header::CONTENT_TYPE, request::Parts},
     response::{IntoResponse, Response},
 };
-use reader::{Begin, Reader};
+use reader::{StartPosition, Subscriber};
 use revision::Revision;
-use ringfence_core::Right;
+use ringfence_core::Permission;
 use ringfence_protocol::{
     ErrorCode, Problem, Scope,
     body::{FenceEvent, WatchEvent},
     sse::{EVENT_STREAM, LAST_EVENT_ID},
 };
 use std::sync::Arc;
-use view::View;
+use view::EventFilter;
 
-/// Follow the fences: what is held, and what is over.
+/// Stream the fencing tokens of granted and ended leases.
 ///
-/// Server-sent events. Without `after` it begins with what is held and with what ended within the last minutes, as new
-/// as everything acknowledged before the request; then one message for each revision that granted or ended a lease.
+/// Uses server-sent events. Without `after`, the stream starts with the leases that are held or ended in the
+/// last few minutes, reflecting all writes acknowledged before the request. It then sends one message for
+/// each revision that grants or ends a lease.
 #[utoipa::path(get, path = "/v1/fences", operation_id = "follow_fences", tag = "targets", params(
-    ("after" = Option<String>, Query, description = "The revision to go on from; absent: begin with what is held."),
+    ("after" = Option<String>, Query, description = "Revision after which to resume. Default: start with the current leases."),
     ("withdrawals" = Option<bool>, Query,
         description = "Also send withdrawn approvals, as `{\"withdrawn\": ID, \"until_unix_ms\": N}`. Default: false."),
-    ("Last-Event-ID" = Option<String>, Header, description = "The last `id:` that was read; wins over `after`.")),
+    ("Last-Event-ID" = Option<String>, Header, description = "The last `id:` received. Takes precedence over `after`.")),
     responses((status = 200, body = Vec<FenceEvent>, content_type = "text/event-stream",
-        description = "One list a message; `id:` is the revision. Every 15 s an empty list moves it on.")))]
-pub(super) async fn fences(call: Call, opening: Opening) -> Result<Response, Failure> {
+        description = "One list of events per message, with the revision in `id:`. An empty list advances the \
+             revision every 15 s.")))]
+pub(super) async fn fences(call: Call, opening: StreamRequest) -> Result<Response, ApiError> {
     let begin = match opening.after(&call)? {
-        Some(after) => at(&call.app, after).await?,
-        // Who seeds a store with it relies on it: it must not be older than what the store has seen.
-        None => Begin::WithWhatIsHeld(call.app.confirm().await?.index),
+        Some(after) => resume_after(&call.app, after).await?,
+        // Targets seed their stores from this snapshot, so it must not be older than anything they have seen.
+        None => StartPosition::WithWhatIsHeld(call.app.read_barrier().await?.index),
     };
     start(
         &call,
         &opening,
-        Right::FollowFences,
-        View::Fences { withdrawals: call.parameters()?.get("withdrawals")?.unwrap_or(false) },
+        Permission::FollowFences,
+        EventFilter::Fences { withdrawals: call.parameters()?.get("withdrawals")?.unwrap_or(false) },
         begin,
     )
 }
 
-/// Watch what happens to leases and runs.
+/// Watch lease and run events.
 ///
-/// Server-sent events, one message for each revision that caused something on an overlapping scope. Without `after` it
-/// begins with what comes next.
+/// Uses server-sent events, with one message for each revision that affects an overlapping scope. Without
+/// `after`, the stream starts with the next event.
 #[utoipa::path(get, path = "/v1/watch", operation_id = "watch", tag = "leases", params(
-    ("scope" = Option<Scope>, Query, description = "What overlaps this only; absent: all that the tenant has."),
-    ("after" = Option<String>, Query, description = "The revision to go on from; absent: what comes next."),
-    ("Last-Event-ID" = Option<String>, Header, description = "The last `id:` that was read; wins over `after`.")),
+    ("scope" = Option<Scope>, Query, description = "Send only events that overlap this scope. Default: all of the tenant's events."),
+    ("after" = Option<String>, Query, description = "Revision after which to resume. Default: start with the next event."),
+    ("Last-Event-ID" = Option<String>, Header, description = "The last `id:` received. Takes precedence over `after`.")),
     responses((status = 200, body = Vec<WatchEvent>, content_type = "text/event-stream",
-        description = "One list a message; `id:` is the revision. Every 15 s an empty list moves it on.")))]
-pub(super) async fn watch(call: Call, opening: Opening) -> Result<Response, Failure> {
+        description = "One list of events per message, with the revision in `id:`. An empty list advances the \
+             revision every 15 s.")))]
+pub(super) async fn watch(call: Call, opening: StreamRequest) -> Result<Response, ApiError> {
     let scope = call.parameters()?.scope("scope")?;
     let begin = match opening.after(&call)? {
-        Some(after) => at(&call.app, after).await?,
+        Some(after) => resume_after(&call.app, after).await?,
         None => {
-            call.app.confirm().await?;
-            Begin::Now(call.app.consensus.read(|_, index| index))
+            call.app.read_barrier().await?;
+            StartPosition::Now(call.app.consensus.read(|_, index| index))
         }
     };
-    start(&call, &opening, Right::ReadTenant, View::Watch { scope }, begin)
+    start(&call, &opening, Permission::ReadTenant, EventFilter::Watch { scope }, begin)
 }
 
-/// What the head of the request says beside the call, and the connection that it came on.
+/// The `Last-Event-ID` header and connection of a stream request.
 #[derive(Debug)]
-pub(super) struct Opening {
+pub(super) struct StreamRequest {
     last_event_id: Option<HeaderValue>,
-    link: Link,
+    link: ConnectionHandle,
 }
 
-impl FromRequestParts<Arc<App>> for Opening {
-    type Rejection = Failure;
+impl FromRequestParts<Arc<App>> for StreamRequest {
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Arc<App>) -> Result<Self, Failure> {
-        let link = Link::clone(&Entry::of(parts)?.link);
+    async fn from_request_parts(parts: &mut Parts, _: &Arc<App>) -> Result<Self, ApiError> {
+        let link = ConnectionHandle::clone(&RequestMetadata::of(parts)?.link);
         Ok(Self { last_event_id: parts.headers.get(LAST_EVENT_ID).cloned(), link })
     }
 }
 
-impl Opening {
-    /// Where the reader stands: a reconnect says it in the header, which is newer than what it once began with.
-    fn after(&self, call: &Call) -> Result<Option<Revision>, Failure> {
+impl StreamRequest {
+    /// Returns the revision to resume after. The header takes precedence, because on reconnect it is newer
+    /// than the original query.
+    fn after(&self, call: &Call) -> Result<Option<Revision>, ApiError> {
         let Some(value) = &self.last_event_id else {
             return call.parameters()?.get("after");
         };
         let revision = value.to_str().ok().and_then(|text| text.parse().ok());
-        let malformed = || Problem::invalid_field("Last-Event-ID", revision::RULE);
+        let malformed = || Problem::invalid_field("Last-Event-ID", revision::INVALID_REVISION);
         revision.map(Some).ok_or_else(|| malformed().into())
     }
 }
 
-/// Waits until this node has what the reader has seen, and makes sure that it still knows all that came after.
-async fn at(app: &App, after: Revision) -> Result<Begin, Failure> {
-    app.confirm().await?;
+/// Waits until this node has applied the client's revision, and checks that all later events are retained.
+async fn resume_after(app: &App, after: Revision) -> Result<StartPosition, ApiError> {
+    app.read_barrier().await?;
     let history = app.consensus.history();
-    let this_life = app.life().is_some_and(|life| life.incarnation == after.incarnation);
+    let this_life = app.cluster_incarnation().is_some_and(|life| life.incarnation == after.incarnation);
     if !this_life {
         return Err(compacted(app, history.oldest()));
     }
     app.consensus.wait_applied(after.index).await?;
     history.read(after.index, 0).map_err(|Compacted { oldest }| compacted(app, oldest))?;
-    Ok(Begin::Behind(after.index))
+    Ok(StartPosition::Behind(after.index))
 }
 
-fn compacted(app: &App, oldest: u64) -> Failure {
+fn compacted(app: &App, oldest: u64) -> ApiError {
     let oldest = app.revision(oldest).unwrap_or_default();
     let detail = format!(
-        "what came after this revision is not all known any more; the oldest to go on from is {oldest}"
+        "events after the requested revision are no longer available (oldest revision: {oldest}); \
+         reconnect without `after` or `Last-Event-ID`"
     );
-    Failure::new(ErrorCode::RevisionCompacted, detail)
+    ApiError::new(ErrorCode::RevisionCompacted, detail)
 }
 
 fn start(
     call: &Call,
-    opening: &Opening,
-    right: Right,
-    view: View,
-    begin: Begin,
-) -> Result<Response, Failure> {
+    opening: &StreamRequest,
+    right: Permission,
+    view: EventFilter,
+    begin: StartPosition,
+) -> Result<Response, ApiError> {
     let (outlet, body) = outlet::open(opening.link.clone());
     let at = begin.index();
-    let reader = Reader::new(call, right, view, begin, outlet)?;
-    let place = call.app.streams.take(reader.tenant()).ok_or_else(|| {
+    let reader = Subscriber::new(call, right, view, begin, outlet)?;
+    let place = call.app.streams.try_acquire(reader.tenant()).ok_or_else(|| {
         let all = call.app.limits.streams;
-        Failure::new(
+        ApiError::new(
             ErrorCode::Overloaded,
-            format!("as many streams are open as may be, of {all} for all tenants: ask another node"),
+            format!(
+                "too many open streams for this node or tenant (limit: {all}, shared by all tenants); \
+                 close a stream or use another node"
+            ),
         )
     })?;
     opening.link.spawn("stream", async move {
         reader.run().await;
         drop(place);
     });
-    Ok(head(body, at))
+    Ok(sse_response(body, at))
 }
 
-fn head(body: Body, at: u64) -> Response {
+fn sse_response(body: Body, at: u64) -> Response {
     let content_type = (CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
-    // Without it some proxies hold messages back until a buffer is full.
+    // Prevent proxies from buffering events.
     let unbuffered = ("x-accel-buffering", HeaderValue::from_static("no"));
     let mut response = (StatusCode::OK, [content_type], [unbuffered], body).into_response();
-    response.extensions_mut().insert(AnsweredAt(at));
+    response.extensions_mut().insert(ResponseIndex(at));
     response
 }

@@ -1,36 +1,37 @@
-//! The way to one reader: one message on its way, and an end in time for whoever doesn't take it.
-use super::super::serve::Link;
+//! The channel to a stream's client. Buffers one message and times out if the client stops reading.
+use super::super::serve::ConnectionHandle;
 use axum::body::{Body, Bytes};
 use futures_util::stream;
 use std::{convert::Infallible, time::Duration};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How long a message may wait until the reader has taken what came before.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a reader has to take the rest once the stream has ended: what is under way on a stop waits for it.
-const PARTING: Duration = Duration::from_millis(500);
+/// Maximum time to wait for the client to read the previous message.
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time allowed for the client to read the remaining data after the stream ends. Shutdown waits for this.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Why a message did not go out.
+/// An error sending a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Refused {
-    /// The reader has left.
+pub(super) enum SendError {
+    /// The client disconnected.
     Left,
-    /// The reader did not keep up.
+    /// The client read too slowly.
     Slow,
 }
 
-/// The near end. Dropping it without [`close`](Self::close) ends the stream, and leaves the connection to itself.
+/// The sending half of a stream. Dropping it without [`close`](Self::close) ends the stream but leaves the
+/// connection open.
 #[derive(Debug)]
-pub(super) struct Outlet {
+pub(super) struct EventSender {
     messages: mpsc::Sender<Bytes>,
-    /// Cancelled once the far end is gone: everything was taken, or the connection broke.
+    /// Cancelled when the response body is dropped, because it was fully read or the connection failed.
     gone: CancellationToken,
-    link: Link,
+    link: ConnectionHandle,
 }
 
-/// Opens the way to a reader: the near end, and the body of the answer.
-pub(super) fn open(link: Link) -> (Outlet, Body) {
+/// Creates the sender and the response body that it feeds.
+pub(super) fn open(link: ConnectionHandle) -> (EventSender, Body) {
     let (messages, waiting) = mpsc::channel(1);
     let gone = CancellationToken::new();
     let far_end = (waiting, gone.clone().drop_guard());
@@ -38,33 +39,33 @@ pub(super) fn open(link: Link) -> (Outlet, Body) {
         let message: Bytes = waiting.recv().await?;
         Some((Ok::<_, Infallible>(message), (waiting, gone)))
     });
-    (Outlet { messages, gone, link }, Body::from_stream(frames))
+    (EventSender { messages, gone, link }, Body::from_stream(frames))
 }
 
-impl Outlet {
-    /// Sends a message once there is room for it.
-    pub(super) async fn send(&self, message: String) -> Result<(), Refused> {
-        match timeout(PATIENCE, self.messages.send(message.into())).await {
-            Ok(sent) => sent.map_err(|_| Refused::Left),
-            Err(_) => Err(Refused::Slow),
+impl EventSender {
+    /// Sends a message, waiting for buffer space.
+    pub(super) async fn send(&self, message: String) -> Result<(), SendError> {
+        match timeout(SEND_TIMEOUT, self.messages.send(message.into())).await {
+            Ok(sent) => sent.map_err(|_| SendError::Left),
+            Err(_) => Err(SendError::Slow),
         }
     }
 
-    /// Returns once the reader has left.
-    pub(super) async fn left(&self) {
+    /// Waits until the client disconnects.
+    pub(super) async fn disconnected(&self) {
         self.gone.cancelled().await;
     }
 
-    /// Ends the stream. Whoever still doesn't take what is under way loses the connection.
+    /// Ends the stream. Closes the connection if the client does not read the remaining data in time.
     pub(super) async fn close(self) {
         drop(self.messages);
-        if timeout(PARTING, self.gone.cancelled()).await.is_err() {
-            self.link.cut();
+        if timeout(CLOSE_TIMEOUT, self.gone.cancelled()).await.is_err() {
+            self.link.abort();
         }
     }
 
-    /// Ends the connection at once: what is under way would not be taken.
-    pub(super) fn cut(self) {
-        self.link.cut();
+    /// Closes the connection immediately, discarding unsent data.
+    pub(super) fn abort(self) {
+        self.link.abort();
     }
 }

@@ -1,14 +1,14 @@
-//! One stream: the loop that tells one reader what happened.
+//! The loop that delivers events to one subscriber.
 use super::{
-    outlet::{Outlet, Refused},
+    outlet::{EventSender, SendError},
     revision::Revision,
-    view::{Lists, View, json},
+    view::{EventFilter, JsonBatcher, json},
 };
 use crate::{
-    http::{answer::Failure, app::App, call::Call, metrics},
-    raft::{Compacted, Happened, History},
+    http::{answer::ApiError, app::App, call::Call, metrics},
+    raft::{Compacted, History, HistoryEntry},
 };
-use ringfence_core::{Actor, Refusal, Right, Subject};
+use ringfence_core::{Actor, Permission, Refusal, Subject};
 use ringfence_protocol::{Tenant, id::Incarnation, sse};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::{
@@ -16,26 +16,26 @@ use tokio::{
     time::{Instant, Interval, interval_at},
 };
 
-/// After this long a message comes, whatever happens: it tells that the stream lives, and moves the `id:` on.
+/// Interval between keepalive messages, which also advance `id:`.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// How many events are read at once: whoever takes them slowly keeps no more of them from being forgotten.
-const AT_ONCE: usize = 16;
-/// How many leases of the state are read at once, at most 256 scopes each.
-const PAGE: usize = 200;
+/// Number of events read per batch, which limits how many a slow client can keep in memory.
+const EVENT_BATCH_SIZE: usize = 16;
+/// Number of leases read per snapshot page. Each has at most 256 scopes.
+const SNAPSHOT_PAGE_SIZE: usize = 200;
 
-/// Where a stream begins.
+/// The starting point of a stream.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Begin {
-    /// With what comes behind an index that the reader has reached.
+pub(super) enum StartPosition {
+    /// Resume after an index that the client has already seen.
     Behind(u64),
-    /// With what comes behind this index, which the reader is told first.
+    /// Send this index, then the events after it.
     Now(u64),
-    /// With what is held, at this index or later.
+    /// Send a snapshot of the leases at this index or later.
     WithWhatIsHeld(u64),
 }
 
-impl Begin {
-    /// An index that this node's state has reached.
+impl StartPosition {
+    /// Returns the starting index, which this node has already applied.
     pub(super) const fn index(self) -> u64 {
         match self {
             Self::Behind(index) | Self::Now(index) | Self::WithWhatIsHeld(index) => index,
@@ -43,25 +43,25 @@ impl Begin {
     }
 }
 
-/// Why a stream has ended.
+/// The reason a stream ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ended {
-    /// The reader has left.
+enum CloseReason {
+    /// The client disconnected.
     Left,
-    /// The node is stopping.
+    /// The node is shutting down.
     Stopping,
     /// The node cannot reach a quorum.
     NoQuorum,
-    /// The reader did not take a message in time.
+    /// The client did not read a message in time.
     Slow,
-    /// What comes next for this reader isn't known any more.
+    /// The client's next events are no longer retained.
     Compacted,
-    /// Its credential is good no more.
+    /// The client's credential is no longer valid.
     Credential,
 }
 
-impl Ended {
-    /// The label of the metric, where it was the node that ended it for a reason of the reader's.
+impl CloseReason {
+    /// Returns the metric label, or `None` for a client disconnect or shutdown.
     const fn reason(self) -> Option<&'static str> {
         match self {
             Self::Left | Self::Stopping => None,
@@ -73,54 +73,58 @@ impl Ended {
     }
 }
 
-impl From<Refused> for Ended {
-    fn from(refused: Refused) -> Self {
+impl From<SendError> for CloseReason {
+    fn from(refused: SendError) -> Self {
         match refused {
-            Refused::Left => Self::Left,
-            Refused::Slow => Self::Slow,
+            SendError::Left => Self::Left,
+            SendError::Slow => Self::Slow,
         }
     }
 }
 
-impl From<Compacted> for Ended {
+impl From<Compacted> for CloseReason {
     fn from(_: Compacted) -> Self {
         Self::Compacted
     }
 }
 
-/// One reader and how far it has come.
-pub(super) struct Reader {
+/// A subscriber and its position in the event history.
+pub(super) struct Subscriber {
     app: Arc<App>,
     history: Arc<History>,
     actor: Actor,
-    right: Right,
+    right: Permission,
     tenant: Tenant,
     incarnation: Incarnation,
-    view: View,
-    begin: Begin,
-    /// All up to this index has been sent.
+    view: EventFilter,
+    begin: StartPosition,
+    /// Index up to which all events have been sent.
     reached: u64,
-    outlet: Outlet,
+    outlet: EventSender,
 }
 
-impl Reader {
+impl Subscriber {
     pub(super) fn new(
         call: &Call,
-        right: Right,
-        view: View,
-        begin: Begin,
-        outlet: Outlet,
-    ) -> Result<Self, Failure> {
+        right: Permission,
+        view: EventFilter,
+        begin: StartPosition,
+        outlet: EventSender,
+    ) -> Result<Self, ApiError> {
         let actor = call.actor();
-        let subject = judge(&call.app, &actor, right).map_err(Failure::refused)?;
-        let no_tenant = || Refusal::Forbidden("the operator belongs to no tenant".to_owned());
+        let subject = authorize(&call.app, &actor, right).map_err(ApiError::refused)?;
+        let no_tenant = || {
+            Refusal::Forbidden(
+                "the operator token has no tenant; use a role token or run credential".to_owned(),
+            )
+        };
         Ok(Self {
             app: Arc::clone(&call.app),
             history: call.app.consensus.history(),
             actor,
             right,
-            tenant: subject.tenant.ok_or_else(|| Failure::refused(no_tenant()))?,
-            incarnation: call.life().incarnation,
+            tenant: subject.tenant.ok_or_else(|| ApiError::refused(no_tenant()))?,
+            incarnation: call.cluster_incarnation().incarnation,
             view,
             begin,
             reached: begin.index(),
@@ -132,103 +136,108 @@ impl Reader {
         &self.tenant
     }
 
-    /// Tells what happens until the reader leaves, has to go, or the node stops.
+    /// Sends events until the client disconnects, the stream fails or the node shuts down.
     pub(super) async fn run(mut self) {
         let app = Arc::clone(&self.app);
         let ended = tokio::select! {
-            // Nothing is told after this: where the other arm is dropped doesn't matter.
-            () = app.draining.cancelled() => Ended::Stopping,
-            () = app.quorum.lost() => Ended::NoQuorum,
+            // Cancel safe: nothing is sent after this select.
+            () = app.draining.cancelled() => CloseReason::Stopping,
+            () = app.quorum.lost() => CloseReason::NoQuorum,
             ended = self.follow() => match ended { Err(ended) => ended },
         };
         if let Some(reason) = ended.reason() {
-            metrics::stream_cut(reason);
+            metrics::stream_closed(reason);
         }
-        tracing::debug!(?ended, reached = self.reached, "a stream has ended");
+        tracing::debug!(?ended, reached = self.reached, "stream ended");
         match ended {
-            Ended::Slow => self.outlet.cut(),
-            Ended::Left | Ended::Stopping | Ended::NoQuorum | Ended::Compacted | Ended::Credential => {
+            CloseReason::Slow => self.outlet.abort(),
+            CloseReason::Left
+            | CloseReason::Stopping
+            | CloseReason::NoQuorum
+            | CloseReason::Compacted
+            | CloseReason::Credential => {
                 self.outlet.close().await;
             }
         }
     }
 
-    async fn follow(&mut self) -> Result<Infallible, Ended> {
+    async fn follow(&mut self) -> Result<Infallible, CloseReason> {
         match self.begin {
-            Begin::Behind(_) => {}
-            Begin::Now(_) => self.beat().await?,
-            Begin::WithWhatIsHeld(_) => self.tell_what_is_held().await?,
+            StartPosition::Behind(_) => {}
+            StartPosition::Now(_) => self.send_keep_alive().await?,
+            StartPosition::WithWhatIsHeld(_) => self.send_snapshot().await?,
         }
-        let mut beats = beats();
+        let mut beats = keep_alive_interval();
         loop {
-            let caught_up = self.tell_some().await?;
+            let caught_up = self.send_batch().await?;
             let (history, reached) = (&self.history, self.reached);
             let more = async { if caught_up { history.changed(reached).await } else { yield_now().await } };
             tokio::select! {
                 biased;
                 // All are cancel safe: they only wait.
-                () = self.outlet.left() => return Err(Ended::Left),
-                _ = beats.tick() => self.beat().await?,
+                () = self.outlet.disconnected() => return Err(CloseReason::Left),
+                _ = beats.tick() => self.send_keep_alive().await?,
                 () = more => {}
             }
         }
     }
 
-    /// Tells some of what comes next. Says whether that was all.
-    async fn tell_some(&mut self) -> Result<bool, Ended> {
-        let chunk = self.history.read(self.reached, AT_ONCE)?;
+    /// Sends the next batch of events. Returns whether the subscriber has caught up.
+    async fn send_batch(&mut self) -> Result<bool, CloseReason> {
+        let chunk = self.history.read(self.reached, EVENT_BATCH_SIZE)?;
         if !chunk.entries.is_empty() {
-            // Before each: nothing is told to somebody whose credential was taken back before it happened.
-            self.judge()?;
+            // Check before each batch, so that a client never receives events that follow its credential's
+            // revocation.
+            self.authorize()?;
         }
         for happened in &chunk.entries {
-            self.tell(happened).await?;
+            self.send_entry(happened).await?;
         }
         self.reached = chunk.through;
         Ok(chunk.entries.is_empty())
     }
 
-    async fn tell(&mut self, happened: &Happened) -> Result<(), Ended> {
-        let mut lists = Lists::default();
+    async fn send_entry(&mut self, happened: &HistoryEntry) -> Result<(), CloseReason> {
+        let mut lists = JsonBatcher::default();
         for event in happened.events.iter().filter(|event| *event.tenant() == self.tenant) {
-            let told = self.view.of(event, happened.at, (&self.app, &self.actor)).await;
-            self.tell_item(&mut lists, told).await?;
+            let told = self.view.render(event, happened.at, (&self.app, &self.actor)).await;
+            self.push_item(&mut lists, told).await?;
         }
-        if let Some(last) = lists.last() {
+        if let Some(last) = lists.finish() {
             self.send(Some(happened.index), &last).await?;
         }
         self.reached = happened.index;
         Ok(())
     }
 
-    /// An empty message, and a look at the credential.
-    async fn beat(&mut self) -> Result<(), Ended> {
-        self.judge()?;
+    /// Rechecks the credential and sends an empty message.
+    async fn send_keep_alive(&mut self) -> Result<(), CloseReason> {
+        self.authorize()?;
         self.send(Some(self.reached), "[]").await
     }
 
-    /// Tells what is held, page by page, and goes on from the index of the *first* page: what happened while later
-    /// pages were read is told afterwards, so that nothing is missed and some is told twice. Marks only rise: that is
-    /// harmless.
-    async fn tell_what_is_held(&mut self) -> Result<(), Ended> {
+    /// Sends the lease snapshot page by page, then resumes from the index of the *first* page so that no
+    /// concurrent change is missed. Some events may be sent twice, which is harmless because high-water marks
+    /// only increase.
+    async fn send_snapshot(&mut self) -> Result<(), CloseReason> {
         let mut after = None;
         let mut first = None;
-        let mut lists = Lists::default();
+        let mut lists = JsonBatcher::default();
         loop {
             let (page, index) = self.app.consensus.read(|state, index| {
                 let subject = state.subject(&self.actor);
-                (subject.and_then(|subject| state.read_fences(&subject, after, PAGE)), index)
+                (subject.and_then(|subject| state.read_fences(&subject, after, SNAPSHOT_PAGE_SIZE)), index)
             });
-            let page = page.map_err(|_| Ended::Credential)?;
+            let page = page.map_err(|_| CloseReason::Credential)?;
             let begun_at = *first.get_or_insert(index);
             for fence in &page.fences {
-                self.tell_item(&mut lists, Some(json(fence))).await?;
+                self.push_item(&mut lists, Some(json(fence))).await?;
             }
             let Some(next) = page.next else {
-                if matches!(self.view, View::Fences { withdrawals: true }) {
+                if matches!(self.view, EventFilter::Fences { withdrawals: true }) {
                     self.send_withdrawals(&mut lists).await?;
                 }
-                self.send(Some(begun_at), lists.last().as_deref().unwrap_or("[]")).await?;
+                self.send(Some(begun_at), lists.finish().as_deref().unwrap_or("[]")).await?;
                 self.reached = begun_at;
                 return Ok(());
             };
@@ -237,43 +246,47 @@ impl Reader {
         }
     }
 
-    async fn send_withdrawals(&self, lists: &mut Lists) -> Result<(), Ended> {
+    async fn send_withdrawals(&self, lists: &mut JsonBatcher) -> Result<(), CloseReason> {
         let mut after = None;
         loop {
-            let page = self.app.consensus.read(|state, _| state.withdrawals(&self.tenant, after, PAGE));
+            let page = self
+                .app
+                .consensus
+                .read(|state, _| state.withdrawals(&self.tenant, after, SNAPSHOT_PAGE_SIZE));
             let Some(last) = page.last() else { return Ok(()) };
             after = Some(last.withdrawn);
             for withdrawal in &page {
-                self.tell_item(lists, Some(json(withdrawal))).await?;
+                self.push_item(lists, Some(json(withdrawal))).await?;
             }
         }
     }
 
-    /// Adds an item to the message that it belongs to, and sends the one before if that is full.
-    async fn tell_item(&self, lists: &mut Lists, item: Option<String>) -> Result<(), Ended> {
+    /// Adds an item to the current message, first sending that message if it is full.
+    async fn push_item(&self, lists: &mut JsonBatcher, item: Option<String>) -> Result<(), CloseReason> {
         match item.and_then(|item| lists.push(&item)) {
             Some(full) => self.send(None, &full).await,
             None => Ok(()),
         }
     }
 
-    /// Sends a message. Only the last of a revision has the id: who has read an id has read all up to it.
-    async fn send(&self, index: Option<u64>, data: &str) -> Result<(), Ended> {
+    /// Sends a message. Only the last message of a revision has an ID, so a client that has seen an ID has
+    /// seen all events up to it.
+    async fn send(&self, index: Option<u64>, data: &str) -> Result<(), CloseReason> {
         let id = index.map(|index| Revision { incarnation: self.incarnation, index }.to_string());
         Ok(self.outlet.send(sse::write(id.as_deref(), data)).await?)
     }
 
-    fn judge(&self) -> Result<(), Ended> {
-        judge(&self.app, &self.actor, self.right).map(drop).map_err(|_| Ended::Credential)
+    fn authorize(&self) -> Result<(), CloseReason> {
+        authorize(&self.app, &self.actor, self.right).map(drop).map_err(|_| CloseReason::Credential)
     }
 }
 
-pub(super) fn judge(app: &App, actor: &Actor, right: Right) -> Result<Subject, Refusal> {
+pub(super) fn authorize(app: &App, actor: &Actor, right: Permission) -> Result<Subject, Refusal> {
     let subject = app.consensus.read(|state, _| state.subject(actor))?;
-    subject.need(right)?;
+    subject.require_permission(right)?;
     Ok(subject)
 }
 
-pub(super) fn beats() -> Interval {
+pub(super) fn keep_alive_interval() -> Interval {
     interval_at(Instant::now() + KEEP_ALIVE, KEEP_ALIVE)
 }

@@ -2,14 +2,15 @@
 //!
 //! Every holder subscribes, so this stream has its own concurrency limit and wakes only for revocations.
 use super::{
-    Opening, head,
-    outlet::{self, Outlet},
-    reader::{beats, judge},
+    StreamRequest,
+    outlet::{self, EventSender},
+    reader::{authorize, keep_alive_interval},
+    sse_response,
     view::json,
 };
-use crate::http::{answer::Failure, app::App, call::Call};
+use crate::http::{answer::ApiError, app::App, call::Call};
 use axum::response::Response;
-use ringfence_core::{Actor, Right};
+use ringfence_core::{Actor, Permission};
 use ringfence_protocol::{ErrorCode, Tenant, body::Revocation, sse};
 
 /// Follow the leases that are revoked, taken by break-glass or ended with their run.
@@ -19,10 +20,10 @@ use ringfence_protocol::{ErrorCode, Tenant, body::Revocation, sse};
 #[utoipa::path(get, path = "/v1/revocations", operation_id = "follow_revocations", tag = "leases",
     responses((status = 200, body = Vec<Revocation>, content_type = "text/event-stream",
         description = "One list per message, and an empty list every 15 s.")))]
-pub(in crate::http) async fn follow(call: Call, opening: Opening) -> Result<Response, Failure> {
-    let (index, tenant) = (call.app.confirm().await?.index, call.tenant().await?);
-    let permit = call.app.holders.take(&tenant).ok_or_else(|| {
-        Failure::new(
+pub(in crate::http) async fn follow(call: Call, opening: StreamRequest) -> Result<Response, ApiError> {
+    let (index, tenant) = (call.app.read_barrier().await?.index, call.tenant().await?);
+    let permit = call.app.holders.try_acquire(&tenant).ok_or_else(|| {
+        ApiError::new(
             ErrorCode::Overloaded,
             "this node has reached its limit of revocation streams; use another node",
         )
@@ -33,18 +34,18 @@ pub(in crate::http) async fn follow(call: Call, opening: Opening) -> Result<Resp
         tokio::select! {
             () = app.draining.cancelled() => {}
             () = app.quorum.lost() => {}
-            () = outlet.left() => {}
+            () = outlet.disconnected() => {}
             () = send_all(&app, actor, &tenant, &outlet) => {}
         }
         outlet.close().await;
         drop(permit);
     });
-    Ok(head(body, index))
+    Ok(sse_response(body, index))
 }
 
-async fn send_all(app: &App, actor: Actor, tenant: &Tenant, outlet: &Outlet) {
+async fn send_all(app: &App, actor: Actor, tenant: &Tenant, outlet: &EventSender) {
     let mut subscription = app.consensus.revocations().subscribe();
-    let mut keep_alive = beats();
+    let mut keep_alive = keep_alive_interval();
     // The credential is checked after sending, so that a revoked run still receives the end of its own leases.
     loop {
         let revocations = tokio::select! {
@@ -52,7 +53,7 @@ async fn send_all(app: &App, actor: Actor, tenant: &Tenant, outlet: &Outlet) {
             _ = keep_alive.tick() => Vec::new(),
         };
         if outlet.send(sse::write(None, &json(&revocations))).await.is_err()
-            || judge(app, &actor, Right::ReadTenant).is_err()
+            || authorize(app, &actor, Permission::ReadTenant).is_err()
         {
             return;
         }

@@ -1,4 +1,4 @@
-//! What a reader may see of what happened, and as what.
+//! Filtering, serialization and batching of stream events.
 use crate::http::{app::App, approvals};
 use ringfence_core::{Actor, Event};
 use ringfence_protocol::{
@@ -8,24 +8,24 @@ use ringfence_protocol::{
 use serde::Serialize;
 use std::mem;
 
-/// A message that has this many bytes takes no further event, however few there are.
-const LARGE: usize = 1 << 20;
+/// Message size in bytes at which no more events are added.
+const MESSAGE_FLUSH_BYTES: usize = 1 << 20;
 
-/// What a stream tells.
+/// The selection of events that a stream sends.
 #[derive(Debug, Clone)]
-pub(super) enum View {
-    /// Grants and ends, for targets.
+pub(super) enum EventFilter {
+    /// Granted and ended leases, for targets.
     Fences { withdrawals: bool },
-    /// All that happened to what overlaps the scope, or to anything.
+    /// All events, optionally filtered by scope.
     Watch {
-        /// The scope.
+        /// Scope that events must overlap. `None` matches all events.
         scope: Option<Scope>,
     },
 }
 
-impl View {
-    /// How the reader is told of something that happened, as JSON; nothing: that is not for them.
-    pub(super) async fn of(
+impl EventFilter {
+    /// Serializes an event as JSON, or returns `None` if this stream excludes it.
+    pub(super) async fn render(
         &self,
         event: &Event,
         at: Timestamp,
@@ -42,7 +42,7 @@ impl View {
                 if let Happening::Approval { approval, state: ApprovalState::Pending, to_decide, .. } =
                     &mut told.what
                 {
-                    *to_decide = approvals::to_decide(app, actor, *approval).await.map(Box::new);
+                    *to_decide = approvals::pending_details(app, actor, *approval).await.map(Box::new);
                 }
                 Some(json(&told))
             }
@@ -50,33 +50,33 @@ impl View {
     }
 }
 
-/// JSON lists of bounded size, one after the other.
+/// Batches items into JSON arrays of bounded size.
 #[derive(Debug, Default)]
-pub(super) struct Lists {
+pub(super) struct JsonBatcher {
     text: String,
     count: usize,
 }
 
-impl Lists {
-    /// Adds an item; gives back the list before it where that takes no more.
+impl JsonBatcher {
+    /// Adds an item. If the current array is full, returns it and starts a new one.
     pub(super) fn push(&mut self, item: &str) -> Option<String> {
-        let is_full = self.count == MAX_MESSAGE || self.text.len() >= LARGE;
-        let full = if is_full { mem::take(self).last() } else { None };
+        let is_full = self.count == MAX_MESSAGE || self.text.len() >= MESSAGE_FLUSH_BYTES;
+        let full = if is_full { mem::take(self).finish() } else { None };
         self.text.push(if self.count == 0 { '[' } else { ',' });
         self.text.push_str(item);
         self.count += 1;
         full
     }
 
-    /// The last list; none where there was no item.
-    pub(super) fn last(mut self) -> Option<String> {
+    /// Returns the final array, or `None` if it is empty.
+    pub(super) fn finish(mut self) -> Option<String> {
         self.text.push(']');
         (self.count > 0).then_some(self.text)
     }
 }
 
 pub(super) fn json<T: Serialize>(item: &T) -> String {
-    serde_json::to_string(item).expect("what is told has no maps, so all of it can be written as JSON")
+    serde_json::to_string(item).expect("events contain no maps, so serialization cannot fail")
 }
 
 #[cfg(test)]
@@ -84,21 +84,21 @@ mod tests {
     use super::*;
 
     fn lists(items: impl IntoIterator<Item = String>) -> Vec<String> {
-        let mut lists = Lists::default();
+        let mut lists = JsonBatcher::default();
         let mut full: Vec<_> = items.into_iter().filter_map(|item| lists.push(&item)).collect();
-        full.extend(lists.last());
+        full.extend(lists.finish());
         full
     }
 
     #[test]
-    fn lists_hold_all_items_in_order_and_none_is_large() {
+    fn batches_preserve_item_order_and_respect_size_limits() {
         for count in [0, 1, MAX_MESSAGE - 1, MAX_MESSAGE, MAX_MESSAGE + 1, 3 * MAX_MESSAGE] {
             let lists = lists((0..count).map(|number| number.to_string()));
             assert_eq!(lists.len(), count.div_ceil(MAX_MESSAGE));
             let items = lists.iter().flat_map(|list| serde_json::from_str::<Vec<usize>>(list).unwrap());
             assert_eq!(items.collect::<Vec<_>>(), (0..count).collect::<Vec<_>>());
         }
-        let large = "x".repeat(LARGE / 2);
+        let large = "x".repeat(MESSAGE_FLUSH_BYTES / 2);
         assert_eq!(lists(vec![json(&large); 5]).len(), 3);
     }
 }

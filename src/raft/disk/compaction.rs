@@ -1,53 +1,59 @@
-//! When the log is cut for its bytes.
+//! Size-based log compaction.
 //!
-//! openraft counts entries; a few huge ones would let the log grow without bound. What is decided here bounds it by
-//! bytes, and gives space back early on a disk that is nearly full.
+//! openraft compacts by entry count, which does not limit a log of very large entries. This module limits the
+//! log's size in bytes and compacts early when the disk is nearly full.
 
-/// What the log holds in memory, which is what it holds on the disk apart from what waits for removal.
+/// Size queries on the in-memory log, which matches the log on disk except for entries awaiting deletion.
 pub(in crate::raft) trait LogBytes {
-    /// Bytes of all entries, about as many as they take on the disk.
+    /// Returns the approximate on-disk size of all entries, in bytes.
     fn bytes(&self) -> u64;
-    /// Bytes of the entries behind `index`.
+    /// Returns the size of the entries after `index`, in bytes.
     fn bytes_after(&self, index: u64) -> u64;
-    /// The last entry that can go so that what is left has at most `keep` bytes; `None` if none needs to.
+    /// Returns the last index to purge so that at most `keep` bytes remain, or `None` if the log already
+    /// fits.
     fn last_beyond(&self, keep: u64) -> Option<u64>;
 }
 
-/// How large the log may become, and how much of it stays for followers that are a little late.
+/// The compaction threshold and the amount of log retained for lagging followers.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
-    /// It is cut when it is larger.
+    /// Size above which the log is compacted, in bytes.
     pub(super) most: u64,
-    /// So much is left.
+    /// Size retained after compaction, in bytes.
     pub(super) keep: u64,
 }
 
-/// As long as there is space.
-pub(super) const USUAL: Limits = Limits { most: 96 << 20, keep: 24 << 20 };
-/// On a disk that is nearly full, where it frees a segment.
-pub(super) const SCARCE: Limits = Limits { most: 2 << 20, keep: 1 << 20 };
+/// Limits while the disk has enough free space.
+pub(super) const NORMAL_LIMITS: Limits = Limits { most: 96 << 20, keep: 24 << 20 };
+/// Limits while the disk is nearly full and compaction can free a segment.
+pub(super) const LOW_SPACE_LIMITS: Limits = Limits { most: 2 << 20, keep: 1 << 20 };
 
-/// What is to be done now.
+/// The next compaction actions.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Step {
-    /// Cut the log up to this entry.
+pub(super) struct CompactionPlan {
+    /// The index up to which to purge the log.
     pub(super) purge: Option<u64>,
-    /// Write the state out, so that more can be cut.
+    /// Whether to take a snapshot so that more can be purged.
     pub(super) snapshot: bool,
 }
 
-/// Decides by the last applied entry and the one that the latest snapshot ends with.
-pub(super) fn step(log: &impl LogBytes, applied: u64, snapshot: Option<u64>, limits: Limits) -> Step {
+/// Plans compaction from the applied index and the last index of the latest snapshot.
+pub(super) fn step(
+    log: &impl LogBytes,
+    applied: u64,
+    snapshot: Option<u64>,
+    limits: Limits,
+) -> CompactionPlan {
     if log.bytes() <= limits.most {
-        return Step::default();
+        return CompactionPlan::default();
     }
     let Some(wanted) = log.last_beyond(limits.keep).map(|index| index.min(applied)) else {
-        return Step::default();
+        return CompactionPlan::default();
     };
     let purge = snapshot.map(|index| index.min(wanted)).filter(|index| log.bytes_after(*index) < log.bytes());
     let behind = snapshot.map_or(log.bytes(), |index| log.bytes_after(index));
     let helps = snapshot.is_none_or(|index| index < wanted);
-    Step { purge, snapshot: helps && behind > limits.most - limits.keep }
+    CompactionPlan { purge, snapshot: helps && behind > limits.most - limits.keep }
 }
 
 #[cfg(test)]
@@ -80,26 +86,26 @@ mod tests {
     }
 
     #[test]
-    fn a_log_within_its_limit_is_left_alone() {
+    fn log_within_the_limit_is_not_compacted() {
         assert_eq!(decide(0..100, 99, None), (None, false));
         assert_eq!(decide(50..150, 149, Some(60)), (None, false));
     }
 
     #[test]
-    fn a_log_over_its_limit_is_written_out_and_then_cut_to_what_is_kept() {
+    fn oversized_log_is_snapshotted_then_purged() {
         assert_eq!(decide(0..101, 100, None), (None, true));
         assert_eq!(decide(0..101, 100, Some(100)), (Some(80), false));
         assert_eq!(decide(81..101, 100, Some(100)), (None, false));
     }
 
     #[test]
-    fn what_an_older_snapshot_covers_goes_at_once_and_a_new_one_is_only_made_where_that_is_not_enough() {
+    fn new_snapshot_is_taken_only_if_purging_to_the_old_one_is_not_enough() {
         assert_eq!(decide(0..101, 100, Some(5)), (Some(5), true));
         assert_eq!(decide(0..101, 100, Some(50)), (Some(50), false));
     }
 
     #[test]
-    fn what_is_not_applied_makes_no_second_snapshot() {
+    fn unapplied_entries_do_not_trigger_another_snapshot() {
         assert_eq!(decide(0..500, 10, Some(10)), (Some(10), false));
         assert_eq!(decide(11..500, 10, Some(10)), (None, false));
     }

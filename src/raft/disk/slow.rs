@@ -1,39 +1,39 @@
-//! When a disk is slow.
+//! Slow disk detection.
 //!
-//! A leader that waits for its own fsyncs still commits: the followers' are enough. But its own votes wait, and where a
-//! follower is away everybody waits for it. So a leader whose disk is slow for long hands over; a single slow fsync is
-//! no reason to, for a change of leader costs more.
+//! A leader with slow fsyncs can still commit through its followers. But persisting its votes is delayed, and
+//! if a follower is down, every commit waits for the leader's disk. A persistently slow disk therefore
+//! triggers a leadership transfer. A single slow fsync does not, because a leader change costs more.
 use std::{
     sync::atomic::{AtomicBool, AtomicU32, Ordering},
     time::Duration,
 };
 
-/// How many slow fsyncs in a row make a slow disk, and how many quick ones in a row end that.
-const IN_A_ROW: u32 = 3;
-/// How many times the limit one fsync may run before the disk is said to hang: it may never end.
-const HANGS: u32 = 4;
+/// Number of consecutive slow or fast fsyncs needed to change the disk's status.
+const CONSECUTIVE_SYNCS: u32 = 3;
+/// Multiple of the slow threshold after which an unfinished fsync counts as hung.
+const HUNG_FACTOR: u32 = 4;
 
-/// Judges a disk by its fsyncs.
+/// A detector of slow disks, based on fsync latency.
 #[derive(Debug)]
-pub(in crate::raft) struct SlowSyncs {
+pub(in crate::raft) struct SlowSyncDetector {
     limit: Duration,
     slow: AtomicBool,
-    /// How many of the latest in a row speak against `slow`.
+    /// Number of consecutive recent fsyncs that contradict `slow`.
     against: AtomicU32,
 }
 
-impl SlowSyncs {
-    /// An fsync is slow if it takes longer than `limit`.
+impl SlowSyncDetector {
+    /// Creates a detector that treats fsyncs longer than `limit` as slow.
     pub(in crate::raft) const fn new(limit: Duration) -> Self {
         Self { limit, slow: AtomicBool::new(false), against: AtomicU32::new(0) }
     }
 
-    /// Notes how long an fsync took. Called by one thread only, the log's.
-    pub(in crate::raft) fn note(&self, took: Duration) {
+    /// Records the duration of an fsync. Called only by the log writer thread.
+    pub(in crate::raft) fn record_sync(&self, took: Duration) {
         let slow = self.slow.load(Ordering::Relaxed);
         if (took > self.limit) == slow {
             self.against.store(0, Ordering::Relaxed);
-        } else if self.against.fetch_add(1, Ordering::Relaxed) + 1 == IN_A_ROW {
+        } else if self.against.fetch_add(1, Ordering::Relaxed) + 1 == CONSECUTIVE_SYNCS {
             self.against.store(0, Ordering::Relaxed);
             self.slow.store(!slow, Ordering::Relaxed);
         }
@@ -44,9 +44,9 @@ impl SlowSyncs {
         self.slow.load(Ordering::Relaxed)
     }
 
-    /// Whether the disk hangs, by how long the fsync under way has been running.
-    pub(super) fn hangs(&self, running: Option<Duration>) -> bool {
-        running.is_some_and(|time| time > self.limit * HANGS)
+    /// Whether the fsync in progress has run long enough to count as hung.
+    pub(super) fn is_hung(&self, running: Option<Duration>) -> bool {
+        running.is_some_and(|time| time > self.limit * HUNG_FACTOR)
     }
 }
 
@@ -57,15 +57,15 @@ mod tests {
     const LIMIT: Duration = Duration::from_millis(500);
 
     fn after(syncs: &str) -> bool {
-        let judged = SlowSyncs::new(LIMIT);
+        let judged = SlowSyncDetector::new(LIMIT);
         for sync in syncs.chars() {
-            judged.note(if sync == 's' { LIMIT + Duration::from_millis(1) } else { LIMIT });
+            judged.record_sync(if sync == 's' { LIMIT + Duration::from_millis(1) } else { LIMIT });
         }
         judged.is_slow()
     }
 
     #[test]
-    fn a_disk_is_slow_after_three_slow_fsyncs_in_a_row_and_quick_again_after_three_quick_ones() {
+    fn slow_status_changes_after_three_consecutive_fsyncs() {
         for syncs in ["", "s", "ss", "ssqss", "qsqsqs", "sssqqq", "sssqqqss"] {
             assert!(!after(syncs), "{syncs}");
         }
@@ -75,10 +75,10 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_hangs_when_one_fsync_does_not_end() {
-        let judged = SlowSyncs::new(LIMIT);
-        assert!(!judged.hangs(None));
-        assert!(!judged.hangs(Some(4 * LIMIT)));
-        assert!(judged.hangs(Some(5 * LIMIT)));
+    fn unfinished_fsync_marks_the_disk_as_hung() {
+        let judged = SlowSyncDetector::new(LIMIT);
+        assert!(!judged.is_hung(None));
+        assert!(!judged.is_hung(Some(4 * LIMIT)));
+        assert!(judged.is_hung(Some(5 * LIMIT)));
     }
 }

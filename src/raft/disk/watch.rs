@@ -1,4 +1,5 @@
-//! The task that looks after the disk, and does what follows from how it is.
+//! The disk monitor task: measures usage, compacts the log and transfers leadership away from an unhealthy
+//! disk.
 use super::{DiskHealth, LogBytes, compaction};
 use crate::{
     clock,
@@ -14,43 +15,44 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// With how many times as much of the log as it may have, those who still need what is to go are sent a snapshot instead.
-const GIVEN_UP: u64 = 2;
-/// The time between two looks.
-const PAUSE: Duration = Duration::from_millis(200);
-/// How many looks share one measurement of the disk.
-const LOOKS_PER_MEASUREMENT: u32 = 5;
-/// Leadership is handed over once in this time at the most: a change of leader costs more than a slow fsync.
-const BETWEEN_HANDOVERS: Duration = Duration::from_secs(60);
-/// How long to wait where nobody could be found, or nobody took it.
-const BETWEEN_TRIES: Duration = Duration::from_secs(2);
-/// How long Raft may take to say when it last heard of a leader.
-const STATE_LIMIT: Duration = Duration::from_millis(500);
+/// Multiple of the log size limit above which followers that block compaction are sent a snapshot instead.
+const FORCE_SNAPSHOT_FACTOR: u64 = 2;
+/// Interval between health checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Number of health checks per disk usage measurement.
+const CHECKS_PER_MEASUREMENT: u32 = 5;
+/// Minimum interval between leadership transfers, because a leader change costs more than a slow fsync.
+const MIN_TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
+/// Retry delay if no successor was found or the transfer failed.
+const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Timeout for querying Raft for its last contact with a leader.
+const STATE_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Looks after the disk until the node stops.
+/// Monitors the disk until the node stops.
 pub(in crate::raft) async fn watch(shared: Arc<Shared>, log: LogView, data_dir: PathBuf) {
-    let mut watch = Watch { shared, log, data_dir, was: (false, false), next_handover: clock::monotonic() };
+    let mut watch =
+        DiskMonitor { shared, log, data_dir, was: (false, false), next_handover: clock::monotonic() };
     loop {
         watch.measure().await;
         watch.compact().await;
-        for _ in 0..LOOKS_PER_MEASUREMENT {
-            watch.look().await;
-            tokio::time::sleep(PAUSE).await;
+        for _ in 0..CHECKS_PER_MEASUREMENT {
+            watch.check_health().await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 }
 
-struct Watch {
+struct DiskMonitor {
     shared: Arc<Shared>,
     log: LogView,
     data_dir: PathBuf,
-    /// Whether the disk was low, and slow, when last looked at.
+    /// The `(low, slow)` status at the previous check.
     was: (bool, bool),
-    /// Leadership is not handed over before.
+    /// The earliest time of the next leadership transfer.
     next_handover: Instant,
 }
 
-impl Watch {
+impl DiskMonitor {
     fn disk(&self) -> &DiskHealth {
         &self.shared.disk
     }
@@ -59,11 +61,13 @@ impl Watch {
         let folder = self.data_dir.clone();
         match blocking(move || Usage::of(&folder)).await {
             Ok(Ok(usage)) => {
-                self.disk().note_free(usage.free);
+                self.disk().record_free_space(usage.free);
                 usage.publish();
             }
-            Ok(Err(error)) => tracing::warn!(%error, "the data folder can't be measured"),
-            Err(error) => tracing::error!(%error, "the data folder was not measured"),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "failed to measure the disk usage of the data directory");
+            }
+            Err(error) => tracing::error!(%error, "the disk usage measurement task failed"),
         }
     }
 
@@ -72,9 +76,9 @@ impl Watch {
             return;
         }
         let limits = if self.disk().is_low() && self.disk().wal.segments() > 1 {
-            compaction::SCARCE
+            compaction::LOW_SPACE_LIMITS
         } else {
-            compaction::USUAL
+            compaction::NORMAL_LIMITS
         };
         let (applied, snapshot) = {
             let metrics = self.shared.raft.metrics();
@@ -82,11 +86,12 @@ impl Watch {
             (metrics.last_applied.map_or(0, |id| id.index), metrics.snapshot.map(|id| id.index))
         };
         let step = compaction::step(&self.log, applied, snapshot, limits);
-        // Raft cuts nothing that a follower is being sent, which one that is slower than the cluster always is.
-        let given_up = step.purge.filter(|_| self.log.bytes() > GIVEN_UP * limits.most);
-        self.shared.myself.give_up(given_up);
+        // Raft does not purge entries that it is replicating, so a persistently slow follower would block
+        // compaction.
+        let given_up = step.purge.filter(|_| self.log.bytes() > FORCE_SNAPSHOT_FACTOR * limits.most);
+        self.shared.myself.set_replication_floor(given_up);
         let trigger = self.shared.raft.trigger();
-        // Where Raft has stopped, whoever watches that stops the node.
+        // These fail only if Raft has stopped, in which case another task stops the node.
         if let Some(upto) = step.purge {
             trigger.purge_log(upto).await.ok();
         }
@@ -95,26 +100,26 @@ impl Watch {
         }
     }
 
-    async fn look(&mut self) {
+    async fn check_health(&mut self) {
         let (low, slow) = (self.disk().is_low(), self.disk().is_slow());
-        self.tell(low, slow);
+        self.report_health(low, slow);
         let leads = self.shared.leading_term().is_some();
         if !low || !leads {
-            self.disk().refuse_work(false);
+            self.disk().set_rejects_growth(false);
         }
-        let unfit = low || slow || self.disk().lacks_records();
-        let may_stand = self.may_stand(unfit, leads).await
+        let unfit = low || slow || self.disk().is_missing_records();
+        let may_stand = self.may_campaign(unfit, leads).await
             && !self.shared.myself.is_removed()
             && !self.shared.myself.rollbacks.is_quarantined();
         self.shared.raft.runtime_config().elect(may_stand);
         if unfit && leads && clock::monotonic() >= self.next_handover {
-            self.hand_over(low).await;
+            self.transfer_leadership(low).await;
         }
     }
 
-    /// Whether this node may stand for election. One whose disk is unfit leaves that to the others, until it seems that
-    /// there is none: a cluster whose disks are all full still needs a leader, to renew and to release.
-    async fn may_stand(&self, unfit: bool, leads: bool) -> bool {
+    /// Whether this node may start an election. An unhealthy node defers to the others until no leader has
+    /// been heard from for a while: even if all disks are full, renewals and releases need a leader.
+    async fn may_campaign(&self, unfit: bool, leads: bool) -> bool {
         if !unfit || leads {
             return true;
         }
@@ -122,25 +127,25 @@ impl Watch {
             return false;
         }
         let heard = self.shared.raft.with_raft_state(|state| state.vote_last_modified());
-        match timeout(STATE_LIMIT, heard).await {
+        match timeout(STATE_QUERY_TIMEOUT, heard).await {
             Ok(Ok(Some(heard))) => heard.elapsed() > self.shared.silence_limit,
             Ok(Ok(None) | Err(_)) | Err(_) => false,
         }
     }
 
-    async fn hand_over(&mut self, low: bool) {
-        let successor = handover::fit_successor(&self.shared).await;
+    async fn transfer_leadership(&mut self, low: bool) {
+        let successor = handover::healthy_successor(&self.shared).await;
         let handed_over = match successor {
-            Some(successor) => handover::hand_over(&self.shared, successor).await,
+            Some(successor) => handover::transfer_leadership(&self.shared, successor).await,
             None => false,
         };
-        // With nobody to take over, what is left of the space is for what keeps up and ends what there is.
-        self.disk().refuse_work(low && successor.is_none());
-        let pause = if handed_over { BETWEEN_HANDOVERS } else { BETWEEN_TRIES };
+        // Without a successor, reserve the remaining space for requests that renew or end existing objects.
+        self.disk().set_rejects_growth(low && successor.is_none());
+        let pause = if handed_over { MIN_TRANSFER_INTERVAL } else { TRANSFER_RETRY_DELAY };
         self.next_handover = clock::monotonic() + pause;
     }
 
-    fn tell(&mut self, low: bool, slow: bool) {
+    fn report_health(&mut self, low: bool, slow: bool) {
         let stalled = self.disk().is_stalled();
         metrics::gauge!("ringfence_storage_low").set(f64::from(u8::from(low)));
         metrics::gauge!("ringfence_storage_slow").set(f64::from(u8::from(slow)));
@@ -148,22 +153,22 @@ impl Watch {
         let was = std::mem::replace(&mut self.was, (low, slow));
         if low != was.0 {
             if low {
-                tracing::warn!(folder = %self.data_dir.display(), "the disk is full or nearly so: free some space");
+                tracing::warn!(folder = %self.data_dir.display(), "the disk is full or nearly full; free some space");
             } else {
                 tracing::info!("the disk has enough space again");
             }
         }
         if slow != was.1 {
             if slow {
-                tracing::warn!(folder = %self.data_dir.display(), "the disk is slow or hangs: see its fsync times");
+                tracing::warn!(folder = %self.data_dir.display(), "the disk is slow or hung; check `ringfence_log_fsync_seconds`");
             } else {
-                tracing::info!("the disk is quick enough again");
+                tracing::info!("disk latency is back to normal");
             }
         }
     }
 }
 
-/// What the data folder takes, and what is left.
+/// Disk usage of the data directory and free space, in bytes.
 struct Usage {
     free: u64,
     log: u64,
@@ -176,8 +181,8 @@ impl Usage {
     fn of(data_dir: &Path) -> io::Result<Self> {
         Ok(Self {
             free: durable::free_bytes(data_dir)?,
-            log: durable::folder_bytes(&data_dir.join("log"))?,
-            snapshots: durable::folder_bytes(&data_dir.join("snapshots"))?,
+            log: durable::directory_bytes(&data_dir.join("log"))?,
+            snapshots: durable::directory_bytes(&data_dir.join("snapshots"))?,
             journal: journal_bytes(&data_dir.join(journal::AUDIT))?,
             archive: journal_bytes(&data_dir.join(journal::ARCHIVE))?,
         })
@@ -194,8 +199,8 @@ impl Usage {
 }
 
 fn journal_bytes(folder: &Path) -> io::Result<u64> {
-    match durable::folder_bytes(folder) {
-        // It begins with the cluster.
+    match durable::directory_bytes(folder) {
+        // The directory does not exist before genesis.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
         other => other,
     }

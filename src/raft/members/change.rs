@@ -1,5 +1,5 @@
-//! What the leader does to change the members, one change at a time.
-use super::{Changed, MemberChange, MembersError};
+//! Executes membership changes on the leader, one at a time.
+use super::{ChangeProgress, MemberChange, MembersError};
 use crate::{
     clock,
     raft::{
@@ -13,7 +13,7 @@ use crate::{
         survey,
         types::{Member, TypeConfig},
     },
-    tasks::{AtEnd, Tasks},
+    tasks::{ExitPolicy, Tasks},
 };
 use openraft::{
     ChangeMembers, Instant as _, RaftMetrics,
@@ -32,32 +32,32 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-const SETTLE_LIMIT: Duration = Duration::from_secs(1);
-/// How long an answer of those who are to be left, or are to lead, is waited for.
-const HEAR_LIMIT: Duration = Duration::from_secs(1);
-/// How long one request waits for a new node to catch up: the request is answered within five seconds.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(2);
-/// How long it waits for a new node to have the journals, and how often it asks: for longer ones the client asks again.
-const JOURNALS_LIMIT: Duration = Duration::from_secs(1);
-const ASK_EVERY: Duration = Duration::from_millis(20);
-/// How long the node that is to lead may take.
-const HANDOVER_LIMIT: Duration = Duration::from_secs(1);
+const LEADER_READY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time to wait for a response from the remaining voters or a prospective leader.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time that one request waits for a new node to catch up. Must fit within the five-second request deadline.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that one request waits for a new node to fetch the journals. The client retries if that takes longer.
+const JOURNAL_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Timeout for a leadership transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) type Metrics = RaftMetrics<TypeConfig>;
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
-/// Carries changes out where this node leads.
+/// The leader's executor of membership changes.
 #[derive(Clone)]
-pub(in crate::raft) struct Changes {
+pub(in crate::raft) struct MembershipManager {
     shared: Arc<Shared>,
     proposals: Proposals,
     journals: Journals,
     tasks: Tasks,
-    /// Held by the change that is under way.
+    /// Held by the change in progress.
     turn: Arc<Mutex<()>>,
 }
 
-impl Changes {
+impl MembershipManager {
     pub(in crate::raft) fn new(
         shared: Arc<Shared>,
         proposals: Proposals,
@@ -67,55 +67,59 @@ impl Changes {
         Self { shared, proposals, journals, tasks, turn: Arc::default() }
     }
 
-    /// Carries a change out in a task of its own: whoever asked may go away, and half a change must not be left.
+    /// Executes a change in a separate task, so that cancelling the caller does not leave it incomplete.
     ///
     /// # Errors
-    /// [`MembersError`]; [`Unavailable::NoLeader`] where this node does not lead, or does no more.
-    pub(in crate::raft) async fn carry_out(&self, change: MemberChange) -> Result<Changed, MembersError> {
+    /// Returns [`MembersError`], wrapping [`Unavailable::NoLeader`] if this node is not or no longer the
+    /// leader.
+    pub(in crate::raft) async fn execute(
+        &self,
+        change: MemberChange,
+    ) -> Result<ChangeProgress, MembersError> {
         let turn = Arc::clone(&self.turn).try_lock_owned().map_err(|_| MembersError::InProgress)?;
         let (answer, answered) = oneshot::channel();
         let this = self.clone();
-        self.tasks.spawn("members", AtEnd::Fine, async move {
+        self.tasks.spawn("members", ExitPolicy::Fine, async move {
             let result = this.change(change).await;
             drop(turn);
-            // Whoever asked may have run out of time.
+            // The caller may have timed out.
             answer.send(result).ok();
         });
         answered.await.unwrap_or(Err(Unavailable::Uncertain.into()))
     }
 
-    async fn change(&self, change: MemberChange) -> Result<Changed, MembersError> {
-        self.shared.settled_term(SETTLE_LIMIT).await.ok_or(Unavailable::NoLeader)?;
+    async fn change(&self, change: MemberChange) -> Result<ChangeProgress, MembersError> {
+        self.shared.wait_for_ready_term(LEADER_READY_TIMEOUT).await.ok_or(Unavailable::NoLeader)?;
         match change {
             MemberChange::Add { id, peer, learner } => self.add(id, peer, learner).await,
             MemberChange::Remove { id } => self.remove(id).await,
-            MemberChange::Lead { id } => self.lead(id).await,
+            MemberChange::Lead { id } => self.make_leader(id).await,
         }
     }
 
-    /// Completes a change that was left between its two steps, if there is one.
-    pub(super) async fn finish_half_done(&self) {
-        if !self.is_half_done() {
+    /// Completes a change that was interrupted in joint consensus, if there is one.
+    pub(super) async fn finish_joint_change(&self) {
+        if !self.has_joint_change() {
             return;
         }
-        // Whoever has the turn is about to finish it.
+        // If the lock is held, its holder will complete the change.
         let Ok(_turn) = self.turn.try_lock() else { return };
-        if !self.is_half_done() {
+        if !self.has_joint_change() {
             return;
         }
-        tracing::info!("finishing a change of the members that an earlier leader began");
+        tracing::info!("completing a membership change started by a previous leader");
         let nothing_more = ChangeMembers::AddVoterIds(BTreeSet::new());
         if let Err(error) = self.shared.raft.change_membership(nothing_more, false).await {
-            tracing::warn!(%error, "the change of the members could not be finished yet");
+            tracing::warn!(%error, "failed to complete the membership change; retrying");
         }
     }
 
-    fn is_half_done(&self) -> bool {
+    fn has_joint_change(&self) -> bool {
         let is_joint = self.metrics().membership_config.membership().get_joint_config().len() > 1;
-        is_joint && self.shared.settled_now().is_some()
+        is_joint && self.shared.ready_term().is_some()
     }
 
-    async fn add(&self, id: u64, peer: String, learner: bool) -> Result<Changed, MembersError> {
+    async fn add(&self, id: u64, peer: String, learner: bool) -> Result<ChangeProgress, MembersError> {
         if self.is_retired(id) {
             return Err(MembersError::Retired(id));
         }
@@ -126,23 +130,24 @@ impl Changes {
                 self.change_address(id, known, peer).await?;
             }
         } else {
-            let member = self.newcomer(id, peer).await?;
-            tracing::info!(node = id, peer = member.peer, "taking a node in");
+            let member = self.probe_new_member(id, peer).await?;
+            tracing::info!(node = id, peer = member.peer, "adding a member");
             self.proposals.propose(Request::AdmitNode(id)).await?;
-            written(self.shared.raft.add_learner(id, member, false).await)?;
+            map_write_result(self.shared.raft.add_learner(id, member, false).await)?;
         }
         match (self.voters().contains(&id), learner) {
             (true, true) => Err(MembersError::Votes(id)),
-            (true, false) => Ok(self.stands(id, true)),
-            (false, _) if !self.caught_up(id).await => Ok(self.stands(id, false)),
-            (false, true) => Ok(self.stands(id, true)),
-            // Who votes keeps the cluster going by itself if need be, which nobody can who lacks records that no other node has.
-            (false, false) if !self.has_journals(id).await => Ok(self.stands(id, false)),
+            (true, false) => Ok(self.change_progress(id, true)),
+            (false, _) if !self.caught_up(id).await => Ok(self.change_progress(id, false)),
+            (false, true) => Ok(self.change_progress(id, true)),
+            // A voter must be able to sustain the cluster, which it cannot if it needs records that no
+            // remaining node has.
+            (false, false) if !self.has_journals(id).await => Ok(self.change_progress(id, false)),
             (false, false) => {
                 let promoted = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
-                written(self.shared.raft.change_membership(promoted, true).await)?;
-                tracing::info!(node = id, "a node has caught up and votes from now on");
-                Ok(self.stands(id, true))
+                map_write_result(self.shared.raft.change_membership(promoted, true).await)?;
+                tracing::info!(node = id, "learner caught up and was promoted to voter");
+                Ok(self.change_progress(id, true))
             }
         }
     }
@@ -167,10 +172,10 @@ impl Changes {
         }
         tracing::info!(node = id, from = known.peer, to = peer, "changing a member's address");
         let moved = BTreeMap::from([(id, Member { peer, api: welcome.api, ..known })]);
-        written(self.shared.raft.change_membership(ChangeMembers::SetNodes(moved), true).await)
+        map_write_result(self.shared.raft.change_membership(ChangeMembers::SetNodes(moved), true).await)
     }
 
-    /// Refuses to take another node for a member. A member that does not answer now is taken for itself.
+    /// Checks that the node at `peer` is the known member. Passes if the node does not respond.
     async fn expect_same(&self, id: u64, known: &Member, peer: String) -> Result<(), MembersError> {
         let local = self.shared.myself.get();
         let other = id != local.node
@@ -183,8 +188,8 @@ impl Changes {
         Ok(())
     }
 
-    /// Asks an empty node who it is.
-    async fn newcomer(&self, id: u64, peer: String) -> Result<Member, MembersError> {
+    /// Probes a new node and checks that it can join.
+    async fn probe_new_member(&self, id: u64, peer: String) -> Result<Member, MembersError> {
         let membership = self.metrics().membership_config;
         let taken = membership.nodes().find(|(_, member)| member.peer == peer).map(|(id, _)| *id);
         if let Some(id) = taken {
@@ -195,19 +200,23 @@ impl Changes {
         let welcome = probe_once(&self.shared.myself.transport, &local, id, &peer)
             .await
             .map_err(|error| unfit(error.to_string()))?;
-        // One that knows this very life and no more was told of it by an attempt that came no further.
+        // A node may already have the current incarnation from an interrupted attempt to add it.
         if welcome.life.is_some_and(|theirs| Some(theirs) != local.life) {
-            let reason = "it belongs to another cluster, or to an earlier life of this one: give it an empty data folder";
+            let reason = "the node belongs to another cluster or an earlier incarnation of this one; give it an \
+                 empty data directory";
             return Err(unfit(reason.to_owned()));
         }
         self.expect_level(&welcome).map_err(&unfit)?;
         if membership.nodes().any(|(_, member)| member.storage == welcome.storage) {
-            return Err(unfit("its data folder is a copy of a member's: give it an empty one".to_owned()));
+            return Err(unfit(
+                "the node's data directory is a copy of an existing member's; give it an empty one"
+                    .to_owned(),
+            ));
         }
         Ok(Member { peer, api: welcome.api, storage: welcome.storage })
     }
 
-    /// A build that does not know the rules which the cluster goes by would split its state.
+    /// Checks that a node supports the cluster's feature level. Its state would diverge otherwise.
     fn expect_level(&self, welcome: &Welcome) -> Result<(), String> {
         let level = self.shared.replica.read(|state, _| state.level());
         let Welcome { level: known, build, .. } = welcome;
@@ -215,19 +224,20 @@ impl Changes {
             return Ok(());
         }
         Err(format!(
-            "its build ({build}) knows feature level {known}, the cluster goes by {level}: upgrade it first"
+            "the node (version {build}) supports feature level {known}, but the cluster is at \
+             level {level}; upgrade it first"
         ))
     }
 
-    async fn remove(&self, id: u64) -> Result<Changed, MembersError> {
+    async fn remove(&self, id: u64) -> Result<ChangeProgress, MembersError> {
         if self.shared.member(id).is_none() {
             return if self.is_retired(id) {
-                Ok(self.stands(id, true))
+                Ok(self.change_progress(id, true))
             } else {
                 Err(MembersError::NotAMember(id))
             };
         }
-        if !self.journals.are_whole() {
+        if !self.journals.are_complete() {
             return Err(MembersError::LastWithJournal(id));
         }
         let voters = self.voters();
@@ -236,22 +246,23 @@ impl Changes {
             self.expect_majority_without(id, &voters).await?;
         }
         if id == self.shared.myself.get().node {
-            return self.make_way(id).await;
+            return self.step_down_for_removal(id).await;
         }
         self.retire(id).await?;
         let ids = BTreeSet::from([id]);
         let change = if votes { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
-        // Its id is spent by now.
-        let removed = written(self.shared.raft.change_membership(change, false).await);
+        // The ID is already retired, so a failure must not be reported as having had no effect.
+        let removed = map_write_result(self.shared.raft.change_membership(change, false).await);
         if matches!(removed, Err(MembersError::Unavailable(_))) {
             return Err(Unavailable::Uncertain.into());
         }
         removed?;
         tracing::info!(node = id, "a node was removed from the cluster");
-        Ok(self.stands(id, true))
+        Ok(self.change_progress(id, true))
     }
 
-    /// Whoever would be left has to answer anew: what was heard a moment ago may be dead by now.
+    /// Checks that a quorum of the remaining voters is reachable. Only new responses count, because a node
+    /// may just have failed.
     async fn expect_majority_without(&self, id: u64, voters: &BTreeSet<u64>) -> Result<(), MembersError> {
         let left: BTreeSet<u64> = voters.iter().copied().filter(|voter| *voter != id).collect();
         if left.is_empty() {
@@ -259,35 +270,36 @@ impl Changes {
         }
         let needed = left.len() / 2 + 1;
         let started = clock::monotonic();
-        let live =
-            |metrics: &Metrics| left.iter().filter(|voter| heard_since(metrics, **voter, started)).count();
-        if self.until(HEAR_LIMIT, |metrics| live(metrics) >= needed).await {
+        let live = |metrics: &Metrics| {
+            left.iter().filter(|voter| acknowledged_since(metrics, **voter, started)).count()
+        };
+        if self.wait_for_metrics(RESPONSE_TIMEOUT, |metrics| live(metrics) >= needed).await {
             return Ok(());
         }
         let live = live(&self.metrics());
         Err(MembersError::NoMajorityLeft { id, left: left.len(), needed, live })
     }
 
-    /// Before this node can leave, another one has to lead: it is asked next.
-    async fn make_way(&self, me: u64) -> Result<Changed, MembersError> {
+    /// Transfers leadership before this node is removed. The caller then retries on the new leader.
+    async fn step_down_for_removal(&self, me: u64) -> Result<ChangeProgress, MembersError> {
         let started = clock::monotonic();
         let able = |metrics: &Metrics| {
             let voters = metrics.membership_config.voter_ids();
             voters.filter(|voter| *voter != me).find(|voter| can_lead(metrics, *voter, started))
         };
-        self.until(HEAR_LIMIT, |metrics| able(metrics).is_some()).await;
-        // One whose disk is full, or whose journal is incomplete, only where there is no other.
-        let fit = handover::fit_successor(&self.shared).await;
+        self.wait_for_metrics(RESPONSE_TIMEOUT, |metrics| able(metrics).is_some()).await;
+        // Use a node with a full disk or an incomplete journal only as a last resort.
+        let fit = handover::healthy_successor(&self.shared).await;
         let fit = fit.filter(|fit| can_lead(&self.metrics(), *fit, started));
         if let Some(successor) = fit.or_else(|| able(&self.metrics())) {
-            self.hand_over(successor).await;
+            self.transfer_leadership(successor).await;
         }
         Err(Unavailable::NoLeader.into())
     }
 
-    async fn lead(&self, id: u64) -> Result<Changed, MembersError> {
+    async fn make_leader(&self, id: u64) -> Result<ChangeProgress, MembersError> {
         if id == self.shared.myself.get().node {
-            return Ok(self.stands(id, true));
+            return Ok(self.change_progress(id, true));
         }
         if self.shared.member(id).is_none() {
             return Err(MembersError::NotAMember(id));
@@ -296,24 +308,24 @@ impl Changes {
             return Err(MembersError::HasNoVote(id));
         }
         let started = clock::monotonic();
-        let is_able = self.until(HEAR_LIMIT, |metrics| can_lead(metrics, id, started)).await;
-        if !is_able || handover::is_fit(&self.shared, id).await == Some(false) {
+        let is_able = self.wait_for_metrics(RESPONSE_TIMEOUT, |metrics| can_lead(metrics, id, started)).await;
+        if !is_able || handover::is_healthy(&self.shared, id).await == Some(false) {
             return Err(MembersError::NotReadyToLead(id));
         }
-        self.hand_over(id).await;
-        // Asked again, the node that leads now says that it does.
+        self.transfer_leadership(id).await;
+        // The caller retries, and the new leader confirms the transfer.
         Err(Unavailable::NoLeader.into())
     }
 
-    /// Returns when this node leads no more, or when the other one did not take over in time: then there is an
-    /// election.
-    async fn hand_over(&self, successor: u64) {
-        tracing::info!(successor, "handing leadership over");
+    /// Transfers leadership and waits until this node steps down. If the successor does not take over in
+    /// time, an election follows.
+    async fn transfer_leadership(&self, successor: u64) {
+        tracing::info!(successor, "transferring leadership");
         let mut leadership = self.shared.leadership.subscribe();
         if self.shared.raft.trigger().transfer_leader(successor).await.is_ok() {
             let deposed = leadership.wait_for(|leadership| !leadership.mine);
-            if timeout(HANDOVER_LIMIT, deposed).await.is_err() {
-                tracing::warn!(successor, "the node did not take the leadership over in time");
+            if timeout(TRANSFER_TIMEOUT, deposed).await.is_err() {
+                tracing::warn!(successor, "leadership transfer timed out");
             }
         }
     }
@@ -327,25 +339,25 @@ impl Changes {
         }
     }
 
-    /// Whether the node says in time that it has all of the journals.
+    /// Waits until the node reports complete journals. Returns `false` on timeout.
     async fn has_journals(&self, id: u64) -> bool {
         let Some(member) = self.shared.member(id) else { return false };
         let whole = async {
             while !survey::has_journals(&self.shared, id, &member).await {
-                sleep(ASK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(JOURNALS_LIMIT, whole).await.is_ok()
+        timeout(JOURNAL_FETCH_TIMEOUT, whole).await.is_ok()
     }
 
-    /// Whether the node got all that was in the log when this was asked, in time.
+    /// Waits until the node has replicated the log as of this call. Returns `false` on timeout.
     async fn caught_up(&self, id: u64) -> bool {
         let target = self.metrics().last_log_index.unwrap_or(0);
-        self.until(CATCH_UP_LIMIT, |metrics| matched(metrics, id) >= Some(target)).await
+        self.wait_for_metrics(CATCH_UP_TIMEOUT, |metrics| matched(metrics, id) >= Some(target)).await
     }
 
-    /// Waits until what Raft says of itself satisfies `holds`.
-    async fn until(&self, limit: Duration, holds: impl Fn(&Metrics) -> bool) -> bool {
+    /// Waits until the Raft metrics satisfy `holds`. Returns `false` on timeout or shutdown.
+    async fn wait_for_metrics(&self, limit: Duration, holds: impl Fn(&Metrics) -> bool) -> bool {
         let mut metrics = self.shared.raft.metrics();
         let wait = async {
             while !holds(&metrics.borrow_watched()) {
@@ -358,11 +370,15 @@ impl Changes {
         timeout(limit, wait).await.unwrap_or(false)
     }
 
-    fn stands(&self, id: u64, complete: bool) -> Changed {
+    fn change_progress(&self, id: u64, complete: bool) -> ChangeProgress {
         let metrics = self.metrics();
         let last = metrics.last_log_index.unwrap_or(0);
         let index = metrics.last_applied.map_or(0, |log_id| log_id.index);
-        Changed { complete, index, lag: matched(&metrics, id).map(|matched| last.saturating_sub(matched)) }
+        ChangeProgress {
+            complete,
+            index,
+            lag: matched(&metrics, id).map(|matched| last.saturating_sub(matched)),
+        }
     }
 
     fn metrics(&self) -> Metrics {
@@ -386,8 +402,8 @@ fn matched(metrics: &Metrics, id: u64) -> Option<u64> {
     replication.get(&id)?.as_ref().map(|log_id| log_id.index)
 }
 
-/// Whether a node has answered something that was sent after `moment`.
-fn heard_since(metrics: &Metrics, id: u64, moment: Instant) -> bool {
+/// Whether a node has acknowledged a message sent after `moment`.
+fn acknowledged_since(metrics: &Metrics, id: u64, moment: Instant) -> bool {
     if id == metrics.id {
         return true;
     }
@@ -395,15 +411,15 @@ fn heard_since(metrics: &Metrics, id: u64, moment: Instant) -> bool {
     heard.is_some_and(|at| at.elapsed() <= clock::since(moment))
 }
 
-/// Whether a node answers and has all but what is on its way to it.
+/// Whether a node is responsive and up to date, apart from entries in flight.
 fn can_lead(metrics: &Metrics, id: u64, since: Instant) -> bool {
-    /// More than what is under way to a healthy node at any moment.
-    const MOST_BEHIND: u64 = 10_000;
+    /// Maximum lag, in entries. Exceeds the number ever in flight to a healthy node.
+    const MAX_LAG: u64 = 10_000;
     let last = metrics.last_log_index.unwrap_or(0);
-    heard_since(metrics, id, since) && matched(metrics, id) >= Some(last.saturating_sub(MOST_BEHIND))
+    acknowledged_since(metrics, id, since) && matched(metrics, id) >= Some(last.saturating_sub(MAX_LAG))
 }
 
-fn written(result: Result<ClientWriteResponse<TypeConfig>, WriteError>) -> Result<(), MembersError> {
+fn map_write_result(result: Result<ClientWriteResponse<TypeConfig>, WriteError>) -> Result<(), MembersError> {
     match result {
         Ok(_) => Ok(()),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(Unavailable::NoLeader.into()),
@@ -412,7 +428,7 @@ fn written(result: Result<ClientWriteResponse<TypeConfig>, WriteError>) -> Resul
         ))) => Err(MembersError::InProgress),
         Err(RaftError::Fatal(_)) => Err(Unavailable::ShuttingDown.into()),
         Err(error @ RaftError::APIError(_)) => {
-            tracing::warn!(%error, "a change of the members stopped half way; asked again, it goes on");
+            tracing::warn!(%error, "a membership change was interrupted; a retry resumes it");
             Err(Unavailable::Uncertain.into())
         }
     }

@@ -1,162 +1,165 @@
-//! Who belongs to the cluster and who leads it, as an operator changes it.
+//! Membership changes and leadership transfers requested by an operator.
 //!
-//! In reading order: this file (what can be asked for, on any node), `change` (what the leader does), `watch` (what
-//! goes on by itself: a change that a dead leader left half done is finished, a removed node says so).
+//! Any node accepts a request and forwards it to the leader. Background tasks complete changes interrupted by
+//! a leader failure and detect this node's removal.
 //!
-//! A change is one step after another, each of them a log entry; asking for it again goes on where it stands. A
-//! node's number is used once: it is retired in the replicated state before the node leaves the membership, and a
-//! retired one is never added.
+//! Each step of a change is a log entry, and a retry resumes from the last completed step. Node IDs are never
+//! reused: an ID is retired in the replicated state before the node leaves the membership, and cannot be
+//! added again.
 mod change;
 #[cfg(test)]
 mod tests;
 mod watch;
 
-pub(super) use change::Changes;
-pub(super) use watch::{finish_half_done, notice_removal};
+pub(super) use change::MembershipManager;
+pub(super) use watch::{finish_joint_changes, watch_removal};
 
 use super::{
     Unavailable,
     consensus::Consensus,
-    peer::message::{ForwardAnswer, ForwardCall},
+    peer::message::{ForwardRequest, ForwardResponse},
 };
 use crate::clock;
 use serde::{Deserialize, Serialize};
 
-/// What an operator asks for.
+/// A requested change of membership or leadership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberChange {
-    /// Take an empty node in.
+    /// Adds a node with an empty data directory.
     Add {
-        /// Its number, never used before.
+        /// The node ID, which must not have been used before.
         id: u64,
-        /// Where its peers find it.
+        /// The peer address.
         peer: String,
-        /// Whether it stays without a vote.
+        /// Whether the node remains a non-voting learner.
         learner: bool,
     },
-    /// Take a node out, dead or alive.
+    /// Removes a node, whether or not it is running.
     Remove {
-        /// Its number.
+        /// The node ID.
         id: u64,
     },
-    /// Have a node lead.
+    /// Transfers leadership to a node.
     Lead {
-        /// Its number.
+        /// The node ID.
         id: u64,
     },
 }
 
-/// How far a change is.
+/// The progress of a membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changed {
-    /// Whether it is complete; if not, the node is catching up, and asking again goes on.
+pub struct ChangeProgress {
+    /// Whether the change is complete. If not, the node is catching up and a retry resumes the change.
     pub complete: bool,
-    /// The log index at which it stands.
+    /// The leader's applied index at the time of the response.
     pub index: u64,
-    /// How many entries the node that was added is behind.
+    /// The replication lag of the added node, in entries.
     pub lag: Option<u64>,
 }
 
-/// Why the members are not changed.
+/// An error from a membership change or leadership transfer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MembersError {
-    /// One at a time.
-    #[error("another change of the members is under way: ask again when it is over")]
+    /// Another change is in progress.
+    #[error("another membership change is in progress; retry when it has finished")]
     InProgress,
-    /// The number was used.
+    /// The ID belonged to a removed node.
     #[error(
-        "the id {0} belonged to a node that was removed and is never used again: give the new node an id that none \
-         had before, with an empty data folder"
+        "node ID {0} belonged to a removed node and cannot be reused; give the new node an unused \
+         ID and an empty data directory"
     )]
     Retired(u64),
-    /// Too many numbers were used.
+    /// The limit on retired node IDs was reached.
     #[error("{0}")]
     TooManyRetired(String),
     /// There is no such node.
-    #[error("node {0} is no member of this cluster, and never was")]
+    #[error("node {0} has never been a member of this cluster; check the node ID")]
     NotAMember(u64),
-    /// The number is another node's.
+    /// The ID belongs to a different node.
     #[error(
-        "node {id} is a member already, at {known} and with the data folder that it joined with; what is at {peer} is \
-         another one: give it an id that no node had before, or remove node {id} if it was wiped"
+        "node {id} is already a member at {known}, and the node at {peer} is unreachable or has a \
+         different data directory; give it an unused ID, or remove node {id} if it was wiped"
     )]
     OtherNode {
-        /// The number.
+        /// The node ID.
         id: u64,
-        /// Where the member is.
+        /// The address of the existing member.
         known: String,
-        /// Where the other one is.
+        /// The requested address.
         peer: String,
     },
-    /// The address is another member's.
-    #[error("{peer} is the address of node {id}")]
+    /// The address belongs to another member.
+    #[error("{peer} is the address of node {id}; use another address or remove that node first")]
     AddressTaken {
         /// The address.
         peer: String,
-        /// Whose it is.
+        /// The ID of the member that uses the address.
         id: u64,
     },
-    /// What listens there can't be taken in.
-    #[error("node {id} at {peer} can't be taken in: {reason}")]
+    /// The node at the address cannot join.
+    #[error("cannot add node {id} at {peer}: {reason}")]
     Unfit {
-        /// The number.
+        /// The node ID.
         id: u64,
         /// The address.
         peer: String,
-        /// Why not.
+        /// The cause of the failure.
         reason: String,
     },
-    /// It votes, and was to be added without a vote.
-    #[error("node {0} votes already; a vote is given up only by removing the node")]
+    /// The node to add as a learner is already a voter.
+    #[error("node {0} is already a voter and cannot become a learner; remove the node instead")]
     Votes(u64),
-    /// Nobody would be left.
-    #[error("node {0} is the last one that votes: add another one first")]
+    /// The removal would leave no voters.
+    #[error("node {0} is the last voter; add another voter first")]
     LastVoter(u64),
-    /// Those that are left could decide nothing.
+    /// The remaining voters would have no quorum.
     #[error(
-        "without node {id}, {needed} of the {left} nodes that vote would be needed, and only {live} of them answer \
-         now: start the others, or add nodes, first"
+        "without node {id}, a quorum needs {needed} of {left} voters, but only {live} responded; \
+         start the others or add nodes first"
     )]
     NoMajorityLeft {
         /// The node to be removed.
         id: u64,
-        /// How many are left.
+        /// The number of remaining voters.
         left: usize,
-        /// How many of them make a majority.
+        /// The quorum size after the removal.
         needed: usize,
-        /// How many of them answer.
+        /// The number of remaining voters that responded.
         live: usize,
     },
-    /// It has no vote.
-    #[error("node {0} can't lead: it has no vote")]
+    /// The requested leader is a learner.
+    #[error("node {0} is a learner and cannot become leader; choose a voter")]
     HasNoVote(u64),
-    /// It is not there.
-    #[error("node {0} can't lead: it does not answer, or is behind")]
+    /// The requested leader is unreachable, lagging or unhealthy.
+    #[error(
+        "node {0} cannot become leader because it is unreachable, lagging or unhealthy; retry or \
+         choose another voter"
+    )]
     NotReadyToLead(u64),
-    /// No outcome.
+    /// The cluster is unavailable.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
-    /// The node that leads still fetches records of the audit journal; the one to be removed may be the last that has them.
+    /// The leader is still fetching journal records, and the node to remove may have the only copy.
     #[error(
-        "node {0} may be the last one that has all of the audit journal: ask again when the node that leads is ready, or \
-         start node {0} again so that it can give what it has"
+        "node {0} may have the only complete copy of the audit journal; retry when the leader is \
+         ready, or start node {0} so that the leader can fetch its records"
     )]
     LastWithJournal(u64),
 }
 
 impl Consensus {
-    /// Changes who belongs to the cluster or who leads it, through the leader; waits until this node has applied it.
+    /// Changes membership or leadership through the leader, and waits until this node has applied the change.
     ///
-    /// Asking again is harmless, and goes on where an earlier change stands.
+    /// Safe to retry: a retry resumes an incomplete change.
     ///
     /// # Errors
-    /// [`MembersError`]
-    pub async fn change_members(&self, change: MemberChange) -> Result<Changed, MembersError> {
+    /// Returns [`MembersError`] if the change is rejected or the cluster is unavailable.
+    pub async fn change_members(&self, change: MemberChange) -> Result<ChangeProgress, MembersError> {
         let started = clock::monotonic();
         let mut may_be_done = false;
         let changed = loop {
             match self.change_once(change.clone()).await {
-                // Nothing or something was done: whoever leads now goes on from there.
+                // The change may be partly applied. The next leader resumes it.
                 Err(MembersError::Unavailable(why @ (Unavailable::NoLeader | Unavailable::Uncertain))) => {
                     may_be_done |= why == Unavailable::Uncertain;
                     let waited = self.wait_for_leader(started).await;
@@ -166,23 +169,23 @@ impl Consensus {
                 other => break other?,
             }
         };
-        // It is done, whatever this node still lacks: one that was removed is told nothing more.
+        // The change took effect even if this wait fails: a removed node receives no further entries.
         self.wait_applied(changed.index).await.map_err(|_| Unavailable::Uncertain)?;
         Ok(changed)
     }
 
-    async fn change_once(&self, change: MemberChange) -> Result<Changed, MembersError> {
+    async fn change_once(&self, change: MemberChange) -> Result<ChangeProgress, MembersError> {
         let shared = self.shared();
         let leader = shared.leadership().leader.ok_or(Unavailable::NoLeader)?;
         if leader == shared.myself.get().node {
-            return self.changes().carry_out(change).await;
+            return self.changes().execute(change).await;
         }
-        match self.forward(leader, ForwardCall::Members(change)).await? {
-            ForwardAnswer::Members(result) => result,
-            ForwardAnswer::Proposed(_)
-            | ForwardAnswer::ReadPoint(_)
-            | ForwardAnswer::Described(_)
-            | ForwardAnswer::Journal(_) => Err(Unavailable::Uncertain.into()),
+        match self.forward(leader, ForwardRequest::Members(change)).await? {
+            ForwardResponse::Members(result) => result,
+            ForwardResponse::Proposed(_)
+            | ForwardResponse::ReadPoint(_)
+            | ForwardResponse::Described(_)
+            | ForwardResponse::Journal(_) => Err(Unavailable::Uncertain.into()),
         }
     }
 

@@ -1,4 +1,4 @@
-//! What no request can bring about on purpose.
+//! Tests of membership states that API requests cannot produce reliably.
 use crate::{
     audit::JournalConfig,
     raft::{Consensus, ConsensusConfig, MemberChange, MembersError, PeerTransport, types::Member},
@@ -35,7 +35,7 @@ async fn one_node(folder: &std::path::Path, tasks: &Tasks) -> Consensus {
 }
 
 #[tokio::test]
-async fn a_change_that_was_left_between_its_two_steps_is_finished() {
+async fn change_interrupted_in_joint_consensus_is_completed() {
     let (folder, tasks) = (tempfile::tempdir().unwrap(), Tasks::new(CancellationToken::new()));
     let consensus = one_node(folder.path(), &tasks).await;
     consensus.read_point().await.unwrap();
@@ -51,14 +51,14 @@ async fn a_change_that_was_left_between_its_two_steps_is_finished() {
     };
     let wait = raft.wait(Some(Duration::from_secs(30)));
     wait.metrics(finished, "the change is finished").await.unwrap();
-    tasks.expect_ends();
+    tasks.expect_exits();
     consensus.stop().await;
     tasks.stop().cancel();
     tasks.join().await;
 }
 
 #[tokio::test]
-async fn no_node_is_removed_while_the_one_that_leads_lacks_some_of_the_journal() {
+async fn removal_is_rejected_while_the_leaders_journal_is_incomplete() {
     let (folder, tasks) = (tempfile::tempdir().unwrap(), Tasks::new(CancellationToken::new()));
     let consensus = one_node(folder.path(), &tasks).await;
     consensus.read_point().await.unwrap();
@@ -66,10 +66,10 @@ async fn no_node_is_removed_while_the_one_that_leads_lacks_some_of_the_journal()
     assert_eq!(remove().await, Err(MembersError::LastVoter(1)));
     let life = consensus.shared().myself.get().life.unwrap();
     let origin = Origin { cluster: life.cluster, incarnation: life.incarnation };
-    consensus.journal().replaced(origin, 1_000_000).await.unwrap();
+    consensus.journal().prepare_snapshot_install(origin, 1_000_000).await.unwrap();
     consensus.journal().progress().wait_for(|progress| progress.lacks_through.is_some()).await.unwrap();
     assert_eq!(remove().await, Err(MembersError::LastWithJournal(1)));
-    tasks.expect_ends();
+    tasks.expect_exits();
     consensus.stop().await;
     tasks.stop().cancel();
     tasks.join().await;

@@ -1,32 +1,32 @@
-//! What goes on by itself: a half done change is finished, and a node that was removed notices.
-use super::Changes;
+//! Background tasks that complete interrupted membership changes and detect this node's removal.
+use super::MembershipManager;
 use crate::raft::shared::Shared;
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// Between two looks for a change that was left half done.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval between checks for an interrupted change.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Finishes what a leader that died began, whenever this node leads.
-pub(in crate::raft) async fn finish_half_done(changes: Changes) {
+/// Completes changes left by a failed leader, whenever this node is the leader.
+pub(in crate::raft) async fn finish_joint_changes(changes: MembershipManager) {
     loop {
-        changes.finish_half_done().await;
-        sleep(LOOK).await;
+        changes.finish_joint_change().await;
+        sleep(CHECK_INTERVAL).await;
     }
 }
 
-/// Waits until this node learns that it was removed, and keeps it quiet from then on.
+/// Waits until this node learns of its removal, then disables elections.
 ///
-/// A leader sends nothing more to a node that is on its way out: it learns of it when it asks for votes and a peer
-/// refuses it, or by its own copy of the membership.
-pub(in crate::raft) async fn notice_removal(shared: Arc<Shared>) {
+/// The leader stops replicating to a node that is being removed. The node finds out when a peer rejects its
+/// connection, or from its own copy of the membership.
+pub(in crate::raft) async fn watch_removal(shared: Arc<Shared>) {
     shared.removed().await;
     shared.myself.set_removed();
     shared.raft.runtime_config().elect(false);
     tracing::error!(
-        "this node was removed from its cluster: it answers nothing any more. Stop it; to run it in the cluster again, \
-         give it a new data directory and add it under an id that no node had before"
+        "this node was removed from its cluster and no longer serves requests; stop it. To rejoin, \
+         add it with an empty data directory and an unused ID"
     );
-    // The node goes on to answer 503 until somebody stops it.
+    // The node keeps returning 503 until it is stopped.
     std::future::pending::<()>().await;
 }

@@ -2,8 +2,8 @@
 use super::{
     connection::Connection,
     frame,
-    hello::{Greeting, Hello, HelloRefusal, Local, PEER_VERSION, Purpose, Welcome},
-    message::{ForwardAnswer, ForwardCall, Numbered, RaftAnswer, RaftCall},
+    hello::{Hello, HelloRefusal, HelloResponse, NodeInfo, PEER_VERSION, Purpose, Welcome},
+    message::{Envelope, ForwardRequest, ForwardResponse, RaftRequest, RaftResponse},
     transport::PeerTransport,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -32,11 +32,11 @@ fn captured_frames_reencode_to_the_same_bytes() {
             (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
         let again = match kind {
             "hello" => reencode::<Hello>(&bytes),
-            "greeting" => reencode::<Greeting>(&bytes),
-            "raft-request" => reencode::<RaftCall>(&bytes),
-            "raft-response" => reencode::<RaftAnswer>(&bytes),
-            "forward-request" => reencode::<Numbered<ForwardCall>>(&bytes),
-            "forward-response" => reencode::<Numbered<ForwardAnswer>>(&bytes),
+            "greeting" => reencode::<HelloResponse>(&bytes),
+            "raft-request" => reencode::<RaftRequest>(&bytes),
+            "raft-response" => reencode::<RaftResponse>(&bytes),
+            "forward-request" => reencode::<Envelope<ForwardRequest>>(&bytes),
+            "forward-response" => reencode::<Envelope<ForwardResponse>>(&bytes),
             other => panic!("unknown frame kind {other}"),
         };
         assert_eq!(again, Ok(bytes), "{line}");
@@ -55,10 +55,12 @@ fn a_state_reencodes_to_the_same_bytes() {
 async fn the_dialer_falls_back_to_the_version_of_an_older_peer() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let local = Local::numbered(1);
+    let local = NodeInfo::numbered(1);
     let old_peer = async {
-        let rejection = Greeting::Refused(HelloRefusal::Version { ours: 9, theirs: PEER_VERSION });
-        for (offered, greeting) in [(PEER_VERSION, rejection), (9, Greeting::Welcome(Welcome::of(&local)))] {
+        let rejection = HelloResponse::Refused(HelloRefusal::Version { ours: 9, theirs: PEER_VERSION });
+        for (offered, greeting) in
+            [(PEER_VERSION, rejection), (9, HelloResponse::Welcome(Welcome::of(&local)))]
+        {
             let (mut stream, _) = listener.accept().await.unwrap();
             let hello: Hello = frame::read(&mut stream, &mut Vec::new()).await.unwrap().unwrap();
             assert_eq!(hello.version, offered);

@@ -1,7 +1,7 @@
-//! A connection that asks and waits for the answer, one question at a time.
+//! A request-response peer connection with one request in flight at a time.
 use super::{
     frame,
-    hello::{Greeting, Hello, HelloRefusal, MIN_PEER_VERSION, Welcome},
+    hello::{Hello, HelloRefusal, HelloResponse, MIN_PEER_VERSION, Welcome},
     transport::PeerTransport,
 };
 use crate::tls::Stream;
@@ -12,24 +12,25 @@ use tokio::{
     time::timeout,
 };
 
-/// Why a peer can't be asked.
+/// An error from a request to a peer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     /// No connection could be made.
-    #[error("can't reach {address}: {source}")]
+    #[error("failed to reach {address}: {source}")]
     Unreachable { address: String, source: io::Error },
-    /// The peer does not prove by its certificate that it is the node that was meant, or does not take this node's.
-    #[error("no TLS with node {node} at {address}: {source}")]
+    /// The peer's certificate does not identify the expected node, or the peer rejected this node's
+    /// certificate.
+    #[error("TLS handshake with node {node} at {address} failed: {source}")]
     Unproven { node: u64, address: String, source: io::Error },
-    /// The peer does not take this node.
-    #[error("{address} refuses this node: {refusal}")]
+    /// The peer rejected the handshake.
+    #[error("{address} rejected this node: {refusal}")]
     Refused { address: String, refusal: HelloRefusal },
-    /// The connection broke, or no answer came in time.
-    #[error("the connection to {address} broke: {source}")]
+    /// The connection failed or the request timed out.
+    #[error("the connection to {address} failed: {source}")]
     Broken { address: String, source: io::Error },
 }
 
-/// An open connection, the handshake done.
+/// A peer connection that has completed the handshake.
 pub(crate) struct Connection {
     pub(crate) address: String,
     /// The negotiated protocol version.
@@ -40,7 +41,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects and says hello, all within `limit`.
+    /// Connects and completes the handshake within `limit`.
     pub(crate) async fn open(
         transport: &PeerTransport,
         address: &str,
@@ -54,10 +55,10 @@ impl Connection {
                 Err(PeerError::Unproven { node: hello.to, address: address.to_owned(), source })
             }
             Ok(Err(source)) => Err(unreachable(source)),
-            Ok(Ok((_, Greeting::Refused(refusal)))) => {
+            Ok(Ok((_, HelloResponse::Refused(refusal)))) => {
                 Err(PeerError::Refused { address: address.to_owned(), refusal })
             }
-            Ok(Ok((connection, Greeting::Welcome(welcome)))) => Ok((connection, welcome)),
+            Ok(Ok((connection, HelloResponse::Welcome(welcome)))) => Ok((connection, welcome)),
         }
     }
 
@@ -66,23 +67,23 @@ impl Connection {
         address: &str,
         hello: &Hello,
         limit: Duration,
-    ) -> io::Result<(Self, Greeting)> {
-        match Self::shake_hands(transport, address, hello, limit).await? {
-            (_, Greeting::Refused(HelloRefusal::Version { ours: version, .. }))
+    ) -> io::Result<(Self, HelloResponse)> {
+        match Self::handshake(transport, address, hello, limit).await? {
+            (_, HelloResponse::Refused(HelloRefusal::Version { ours: version, .. }))
                 if (MIN_PEER_VERSION..hello.version).contains(&version) =>
             {
-                Self::shake_hands(transport, address, &Hello { version, ..hello.clone() }, limit).await
+                Self::handshake(transport, address, &Hello { version, ..hello.clone() }, limit).await
             }
             outcome => Ok(outcome),
         }
     }
 
-    async fn shake_hands(
+    async fn handshake(
         transport: &PeerTransport,
         address: &str,
         hello: &Hello,
         limit: Duration,
-    ) -> io::Result<(Self, Greeting)> {
+    ) -> io::Result<(Self, HelloResponse)> {
         let (reader, writer) = split(transport.connect(address, hello).await?);
         let reader = BufReader::with_capacity(64 << 10, reader);
         let mut connection =
@@ -110,9 +111,9 @@ impl Connection {
             .await?
     }
 
-    /// Asks and waits for the answer. After an error the connection is of no more use: an answer may still be on
-    /// its way, and would be taken for that to the next question.
-    pub(crate) async fn ask<Q: Serialize, A: DeserializeOwned>(
+    /// Sends a request and waits for the response. Discard the connection after an error: a late response
+    /// would be matched to the next request.
+    pub(crate) async fn send_request<Q: Serialize, A: DeserializeOwned>(
         &mut self,
         question: &Q,
         limit: Duration,
@@ -122,7 +123,7 @@ impl Connection {
     }
 }
 
-/// Whether it is TLS that failed, and not the network.
+/// Whether the error came from TLS rather than the network.
 fn is_tls(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|source| source.is::<rustls::Error>())
 }

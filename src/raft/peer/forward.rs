@@ -1,14 +1,14 @@
-//! The connection on which a follower forwards what its clients ask for: many questions at once, one connection.
+//! Forwards client requests from a follower to the leader over one multiplexed connection.
 use super::{
     connection::{Connection, PeerError},
     frame,
     hello::Hello,
-    message::{ForwardAnswer, ForwardCall, Numbered},
+    message::{Envelope, ForwardRequest, ForwardResponse},
     transport::PeerTransport,
 };
 use crate::{
     raft::Unavailable,
-    tasks::{AtEnd, Tasks},
+    tasks::{ExitPolicy, Tasks},
 };
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 use tokio::{
@@ -16,29 +16,29 @@ use tokio::{
     sync::{Mutex, mpsc, oneshot},
 };
 
-/// How many questions wait to be written before the next asker is told that the node is overloaded.
-const QUEUE: usize = 4096;
-const CONNECT_LIMIT: Duration = Duration::from_secs(1);
+/// Capacity of the send queue. Further requests are rejected as overloaded.
+const QUEUE_CAPACITY: usize = 4096;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-struct Question {
-    call: ForwardCall,
-    answer: oneshot::Sender<ForwardAnswer>,
+struct PendingRequest {
+    call: ForwardRequest,
+    answer: oneshot::Sender<ForwardResponse>,
 }
 
-/// The shared connection to whoever leads; made when first needed, and anew when the leader changes.
+/// The shared connection to the leader, opened on first use and after each leader change.
 pub(crate) struct Forwarder {
     tasks: Tasks,
     transport: PeerTransport,
-    current: Mutex<Line>,
+    current: Mutex<LeaderConnection>,
 }
 
-/// Where the leader was when it was last asked.
+/// The state of the connection to the last known leader.
 #[derive(Default)]
-enum Line {
+enum LeaderConnection {
     #[default]
     Unused,
-    Open(String, mpsc::Sender<Question>),
-    /// Told once, however many ask until there is another leader.
+    Open(String, mpsc::Sender<PendingRequest>),
+    /// Connecting to this address failed. Suppresses repeated warnings.
     Dead(String),
 }
 
@@ -47,20 +47,20 @@ impl Forwarder {
         Arc::new(Self { tasks, transport, current: Mutex::default() })
     }
 
-    /// Asks the leader at `address`. Not bounded in time: the caller's deadline is.
+    /// Sends a request to the leader at `address`. The caller must enforce a deadline.
     ///
     /// # Errors
-    /// [`Unavailable::NoLeader`] where nothing was sent, [`Unavailable::Uncertain`] where the question was sent and
-    /// the connection broke before the answer.
-    pub(crate) async fn ask(
+    /// Returns [`Unavailable::NoLeader`] if nothing was sent, or [`Unavailable::Uncertain`] if the connection
+    /// failed while the request was pending.
+    pub(crate) async fn send_request(
         &self,
         address: &str,
         hello: impl FnOnce() -> Hello,
-        call: ForwardCall,
-    ) -> Result<ForwardAnswer, Unavailable> {
+        call: ForwardRequest,
+    ) -> Result<ForwardResponse, Unavailable> {
         let queue = self.queue_to(address, hello).await?;
         let (answer, answered) = oneshot::channel();
-        queue.try_send(Question { call, answer }).map_err(|error| match error {
+        queue.try_send(PendingRequest { call, answer }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Unavailable::Overloaded,
             mpsc::error::TrySendError::Closed(_) => Unavailable::NoLeader,
         })?;
@@ -71,63 +71,66 @@ impl Forwarder {
         &self,
         address: &str,
         hello: impl FnOnce() -> Hello,
-    ) -> Result<mpsc::Sender<Question>, Unavailable> {
+    ) -> Result<mpsc::Sender<PendingRequest>, Unavailable> {
         let mut current = self.current.lock().await;
-        if let Line::Open(connected, queue) = &*current
+        if let LeaderConnection::Open(connected, queue) = &*current
             && connected == address
             && !queue.is_closed()
         {
             return Ok(queue.clone());
         }
-        let opened = Connection::open(&self.transport, address, &hello(), CONNECT_LIMIT).await;
+        let opened = Connection::open(&self.transport, address, &hello(), CONNECT_TIMEOUT).await;
         let (connection, _) = match opened {
             Ok(opened) => opened,
             Err(error) => {
-                if !matches!(&*current, Line::Dead(known) if known == address) {
-                    tracing::warn!(%error, "can't forward to the leader");
-                    *current = Line::Dead(address.to_owned());
+                if !matches!(&*current, LeaderConnection::Dead(known) if known == address) {
+                    tracing::warn!(%error, "failed to connect to the leader to forward requests");
+                    *current = LeaderConnection::Dead(address.to_owned());
                 }
                 return Err(Unavailable::NoLeader);
             }
         };
-        let (queue, questions) = mpsc::channel(QUEUE);
-        self.tasks.spawn("forward", AtEnd::Fine, carry(connection, questions));
-        *current = Line::Open(address.to_owned(), queue.clone());
+        let (queue, questions) = mpsc::channel(QUEUE_CAPACITY);
+        self.tasks.spawn("forward", ExitPolicy::Fine, drive_connection(connection, questions));
+        *current = LeaderConnection::Open(address.to_owned(), queue.clone());
         Ok(queue)
     }
 }
 
-/// Writes questions and hands out answers until either side of the connection ends. Whoever still waits then is told
-/// by the drop of its channel.
-async fn carry(connection: Connection, mut questions: mpsc::Receiver<Question>) {
+/// Sends requests and dispatches responses until the connection closes. Pending callers then see their
+/// channels close.
+async fn drive_connection(connection: Connection, mut questions: mpsc::Receiver<PendingRequest>) {
     let address = connection.address.clone();
-    if let Err(source) = carry_on(connection, &mut questions).await {
+    if let Err(source) = multiplex(connection, &mut questions).await {
         let error = PeerError::Broken { address, source };
-        tracing::warn!(%error, "forwarding ended");
+        tracing::warn!(%error, "lost the forwarding connection to the leader");
     }
 }
 
-async fn carry_on(mut connection: Connection, questions: &mut mpsc::Receiver<Question>) -> io::Result<()> {
-    let mut waiting: HashMap<u64, oneshot::Sender<ForwardAnswer>> = HashMap::new();
+async fn multiplex(
+    mut connection: Connection,
+    questions: &mut mpsc::Receiver<PendingRequest>,
+) -> io::Result<()> {
+    let mut waiting: HashMap<u64, oneshot::Sender<ForwardResponse>> = HashMap::new();
     let mut next_id = 0_u64;
     let mut batch = Vec::new();
     let mut out = Vec::new();
-    let mut answers = AnswerReader { connection: connection.reader, buffer: Vec::new() };
-    let (answered, mut incoming) = mpsc::channel(QUEUE);
+    let mut answers = ResponseReader { connection: connection.reader, buffer: Vec::new() };
+    let (answered, mut incoming) = mpsc::channel(QUEUE_CAPACITY);
     let read = answers.read_all(answered);
     tokio::pin!(read);
     loop {
         tokio::select! {
-            // Answers first: there are no more of them than questions, so neither waits for ever.
+            // Poll responses first. They cannot outnumber requests, so neither branch starves.
             biased;
             // Cancel safe: `recv` takes nothing unless it returns.
-            Some(Numbered { id, body }) = incoming.recv() => {
+            Some(Envelope { id, body }) = incoming.recv() => {
                 if let Some(answer) = waiting.remove(&id) {
-                    // The asker may have run out of time: its request is then unknown to it, not lost.
+                    // The caller may have timed out, in which case it treats the outcome as unknown.
                     answer.send(body).ok();
                 }
             }
-            // The same future on every turn: nothing read is lost.
+            // Every iteration polls the same future, so partial reads are not lost.
             result = &mut read => return result,
             // Cancel safe: `recv_many` takes nothing unless it returns.
             count = questions.recv_many(&mut batch, 256) => {
@@ -135,8 +138,8 @@ async fn carry_on(mut connection: Connection, questions: &mut mpsc::Receiver<Que
                     return Ok(());
                 }
                 out.clear();
-                for Question { call, answer } in batch.drain(..) {
-                    frame::push(&mut out, &Numbered { id: next_id, body: call })?;
+                for PendingRequest { call, answer } in batch.drain(..) {
+                    frame::push(&mut out, &Envelope { id: next_id, body: call })?;
                     waiting.insert(next_id, answer);
                     next_id += 1;
                 }
@@ -147,13 +150,13 @@ async fn carry_on(mut connection: Connection, questions: &mut mpsc::Receiver<Que
     }
 }
 
-struct AnswerReader<R> {
+struct ResponseReader<R> {
     connection: R,
     buffer: Vec<u8>,
 }
 
-impl<R: tokio::io::AsyncRead + Unpin> AnswerReader<R> {
-    async fn read_all(&mut self, answers: mpsc::Sender<Numbered<ForwardAnswer>>) -> io::Result<()> {
+impl<R: tokio::io::AsyncRead + Unpin> ResponseReader<R> {
+    async fn read_all(&mut self, answers: mpsc::Sender<Envelope<ForwardResponse>>) -> io::Result<()> {
         while let Some(answer) = frame::read(&mut self.connection, &mut self.buffer).await? {
             if answers.send(answer).await.is_err() {
                 return Ok(());
@@ -196,19 +199,19 @@ mod tests {
         }
     }
 
-    /// An address where nobody listens.
+    /// Returns an address without a listener.
     async fn nowhere() -> String {
         TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string()
     }
 
     #[tokio::test]
-    async fn a_leader_that_is_gone_is_told_of_once_however_many_ask() {
+    async fn unreachable_leader_is_logged_once() {
         let warnings = Warnings::default();
         let _listening = tracing::subscriber::set_default(registry().with(warnings.clone()));
         let forwarder = Forwarder::new(Tasks::new(CancellationToken::new()), PeerTransport::Plain);
         for (leader, told) in [(nowhere().await, 1), (nowhere().await, 2)] {
             for _ in 0..50 {
-                let refused = forwarder.ask(&leader, hello, ForwardCall::ReadPoint).await;
+                let refused = forwarder.send_request(&leader, hello, ForwardRequest::ReadPoint).await;
                 assert!(matches!(refused, Err(Unavailable::NoLeader)));
             }
             assert_eq!(warnings.0.load(Ordering::Relaxed), told);

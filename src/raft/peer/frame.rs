@@ -3,14 +3,14 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// The most bytes of a frame: a full batch of the largest commands fits.
+/// Maximum frame size, in bytes. Fits a full batch of the largest commands.
 pub(super) const MAX_FRAME_BYTES: usize = 80 << 20;
 const LENGTH_BYTES: usize = 4;
 
 /// Appends one frame to `buffer`.
 ///
 /// # Errors
-/// Where the value can't be encoded or is larger than a frame.
+/// Fails if the value cannot be encoded or exceeds the maximum frame size.
 pub(super) fn push<T: Serialize>(buffer: &mut Vec<u8>, value: &T) -> io::Result<()> {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; LENGTH_BYTES]);
@@ -23,10 +23,10 @@ pub(super) fn push<T: Serialize>(buffer: &mut Vec<u8>, value: &T) -> io::Result<
     Ok(())
 }
 
-/// Reads one frame; `None` where the other side has closed the connection between two frames.
+/// Reads one frame. Returns `None` if the peer closed the connection between frames.
 ///
 /// # Errors
-/// Where the connection breaks, or the frame is too large or is not a `T`.
+/// Fails on an I/O error, or if the frame is too large or does not decode as `T`.
 pub(super) async fn read<T: DeserializeOwned>(
     reader: &mut (impl AsyncRead + Unpin),
     buffer: &mut Vec<u8>,
@@ -57,7 +57,7 @@ pub(super) async fn read_body<T: DeserializeOwned>(
     buffer: &mut Vec<u8>,
 ) -> io::Result<T> {
     buffer.clear();
-    // The length is only a claim until the bytes are there: memory grows with what has really come.
+    // The length is untrusted, so grow the buffer only as bytes arrive.
     let read = reader.take(u64::try_from(length).unwrap_or(u64::MAX)).read_to_end(buffer).await?;
     if read < length {
         return Err(io::ErrorKind::UnexpectedEof.into());
@@ -65,14 +65,14 @@ pub(super) async fn read_body<T: DeserializeOwned>(
     let value = postcard::from_bytes(buffer).map_err(|error| {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("a frame of {length} bytes can't be decoded: {error}"),
+            format!("failed to decode a frame of {length} bytes: {error}"),
         )
     })?;
     Ok(value)
 }
 
 fn too_large(length: usize) -> String {
-    format!("a frame of {length} bytes is larger than {MAX_FRAME_BYTES}")
+    format!("a frame of {length} bytes exceeds the limit of {MAX_FRAME_BYTES} bytes")
 }
 
 #[cfg(test)]
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn frames_are_read_back_in_order_and_then_the_end() {
+    async fn frames_round_trip_in_order_until_eof() {
         let mut bytes = Vec::new();
         push(&mut bytes, &("one", 1_u64)).unwrap();
         push(&mut bytes, &("two", 2_u64)).unwrap();
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_cut_short_too_large_or_something_else_is_an_error() {
+    async fn truncated_oversized_and_malformed_frames_are_rejected() {
         let mut whole = Vec::new();
         push(&mut whole, &"text").unwrap();
         let huge = [0xff_u8; 8];

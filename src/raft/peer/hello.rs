@@ -1,8 +1,11 @@
-//! The handshake: which cluster, which life of it, which node, and which data folder.
+//! The peer handshake, which checks the cluster, incarnation, node ID and data directory.
 //!
-//! A node of another cluster, or of an earlier life of this one, is refused; so is a node whose folder was wiped, as
-//! it may have forgotten votes and entries that it had acknowledged. So is one with another audit key: it would write another
-//! journal, and once it led it would sign heads that fit nobody else's.
+//! A node is rejected if:
+//!
+//! - It belongs to another cluster or incarnation.
+//! - Its data directory was wiped, because it may have lost votes and entries that it acknowledged.
+//! - It has a different audit key, because its journal would differ and, as leader, it would sign tree heads
+//!   that match no other node's journal.
 use ringfence_audit::KeyName;
 use ringfence_core::level;
 use ringfence_protocol::id::{ClusterId, Incarnation};
@@ -19,66 +22,66 @@ pub(crate) const fn version_at(feature_level: u32) -> u16 {
     if feature_level >= level::RECOVERY { PEER_VERSION } else { MIN_PEER_VERSION }
 }
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Purpose {
-    /// Asking who is there, before there is a cluster.
+    /// Identity discovery before bootstrap or a membership change.
     Probe,
-    /// What Raft says: one question, one answer.
+    /// Raft RPCs, one at a time.
     Raft,
-    /// What clients asked a follower for: many questions at once.
+    /// Multiplexed requests, such as client requests forwarded by a follower.
     Forward,
 }
 
-/// Which cluster, and which life of it.
+/// A cluster ID and incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Life {
+pub(crate) struct ClusterIdentity {
     pub(crate) cluster: ClusterId,
     pub(crate) incarnation: Incarnation,
 }
 
-/// The first thing that is said on a connection.
+/// The handshake request: the first message on a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) version: u16,
-    /// `cluster.name` of the configuration: keeps test and production apart before there is an id.
+    /// The configured `cluster.name`. Separates clusters, such as test and production, before they have IDs.
     pub(crate) name: String,
     /// `None` with [`Purpose::Probe`] only.
-    pub(crate) life: Option<Life>,
+    pub(crate) life: Option<ClusterIdentity>,
     pub(crate) from: u64,
     pub(crate) from_storage: String,
     pub(crate) to: u64,
-    /// Whom the membership expects there; `None` with [`Purpose::Probe`] only.
+    /// The receiver's storage ID according to the membership. `None` only with [`Purpose::Probe`].
     pub(crate) to_storage: Option<String>,
     pub(crate) purpose: Purpose,
-    /// What its journals are sealed with.
+    /// The name of the key that encrypts the sender's journals.
     pub(crate) audit_key: KeyName,
 }
 
-/// The answer to it.
+/// The handshake response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Greeting {
-    /// Come in.
+pub(crate) enum HelloResponse {
+    /// The connection was accepted.
     Welcome(Welcome),
-    /// Stay out.
+    /// The connection was rejected.
     Refused(HelloRefusal),
 }
 
-/// Who is there.
+/// The identity of the node that accepted a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Welcome {
     pub(crate) storage: String,
     pub(crate) api: String,
-    pub(crate) life: Option<Life>,
-    /// The version of its build.
+    pub(crate) life: Option<ClusterIdentity>,
+    /// The node's software version.
     pub(crate) build: String,
-    /// The highest feature level that it knows.
+    /// The highest feature level that the node supports.
     pub(crate) level: u32,
 }
 
 impl Welcome {
-    /// What a node says of itself.
-    pub(crate) fn of(local: &Local) -> Self {
+    /// Builds the response from the local identity.
+    pub(crate) fn of(local: &NodeInfo) -> Self {
         Self {
             storage: local.storage.clone(),
             api: local.api.clone(),
@@ -89,59 +92,67 @@ impl Welcome {
     }
 }
 
-/// Why a connection is refused, in words for whoever reads the log of the node that asked.
+/// The reason for rejecting a handshake. Messages are worded for the log of the connecting node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum HelloRefusal {
-    #[error("the peer speaks version {ours} of the peer protocol, this node {theirs}: upgrade one of them")]
+    #[error(
+        "the peer uses peer protocol version {ours}, but this node uses {theirs}; upgrade the older node"
+    )]
     Version { ours: u16, theirs: u16 },
-    #[error("`cluster.name` is `{ours}` there and `{theirs}` here: one of the two configurations is wrong")]
+    #[error(
+        "`cluster.name` is `{ours}` on the peer and `{theirs}` on this node; correct one of the \
+         configurations"
+    )]
     Name { ours: String, theirs: String },
-    #[error("node {ours} listens there, not node {asked}: check `cluster.initial` and `peer.listen`")]
+    #[error("the peer is node {ours}, not node {asked}; check `cluster.initial` and `peer.listen`")]
     Node { ours: u64, asked: u64 },
     #[error(
-        "node {node} has another data folder than the one that joined: it was wiped or replaced. Remove it from \
-             the cluster and add it under a new id"
+        "the data directory of node {node} was wiped or replaced after it joined; remove the node \
+         from the cluster and add it with a new ID"
     )]
     WipedThere { node: u64 },
     #[error(
-        "node {node} knocks with another data folder than the one that joined: it was wiped or replaced. Remove \
-             it from the cluster and add it under a new id"
+        "the data directory of connecting node {node} was wiped or replaced after it joined; \
+         remove the node from the cluster and add it with a new ID"
     )]
     WipedHere { node: u64 },
     #[error(
-        "the peer belongs to another cluster, or to another life of this one (a restore): it must not be mixed in"
+        "the peer belongs to another cluster or, after a restore, to another incarnation of this \
+         one; check the peer addresses and stop nodes that predate the restore"
     )]
     OtherLife,
     #[error("the peer has not joined a cluster yet")]
     NotJoined,
     #[error(
-        "this node says that it is {claimed}, but its certificate (`tls.peer_cert_file`) is that of {presented}"
+        "this node identifies as {claimed}, but its certificate was issued to {presented}; check \
+         `tls.peer_cert_file`"
     )]
     Certificate { claimed: String, presented: String },
     #[error("node {node} was removed from the cluster")]
     Removed { node: u64 },
     #[error(
-        "node {ours} seals its journals with {our_key}, node {theirs} with {their_key}: `audit.key_file` must have the same \
-             content on all nodes. Copy it from one that has been a member longer, and start the other one again"
+        "node {ours} encrypts its journals with {our_key}, but node {theirs} uses {their_key}; \
+         `audit.key_file` must have the same content on all nodes. Copy it from the \
+         longer-standing member and restart the other node"
     )]
     AuditKey { ours: u64, our_key: KeyName, theirs: u64, their_key: KeyName },
 }
 
-/// Who this node is, as far as the handshake goes.
+/// The identity that this node presents in handshakes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Local {
+pub(crate) struct NodeInfo {
     pub(crate) name: String,
     pub(crate) node: u64,
     pub(crate) storage: String,
     pub(crate) api: String,
-    pub(crate) life: Option<Life>,
+    pub(crate) life: Option<ClusterIdentity>,
     pub(crate) audit_key: KeyName,
-    /// The highest feature level that this node agrees to.
+    /// The highest feature level that this node accepts.
     pub(crate) max_level: u32,
 }
 
-impl Local {
-    /// What it says to a node. `to_storage` is the data folder that the membership knows that one by.
+impl NodeInfo {
+    /// Builds a handshake request. `to_storage` is the receiver's storage ID according to the membership.
     pub(crate) fn hello(&self, to: u64, to_storage: Option<String>, purpose: Purpose) -> Hello {
         Hello {
             version: MIN_PEER_VERSION,
@@ -156,7 +167,7 @@ impl Local {
         }
     }
 
-    /// A node of no cluster yet.
+    /// Creates the identity of a node that has not joined a cluster.
     #[cfg(test)]
     pub(crate) fn numbered(node: u64) -> Self {
         let (name, storage) = ("a".to_owned(), format!("s{node}"));
@@ -172,30 +183,31 @@ impl Local {
     }
 }
 
-/// What is known here of the node that knocks.
+/// The membership status of a connecting node, as known locally.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Standing {
-    /// A member, with the data folder that it joined with.
+pub(crate) enum MembershipStatus {
+    /// A member, with the storage ID that it joined with.
     Member(String),
-    /// It was removed.
+    /// A removed member.
     Removed,
-    /// Nothing: it may be known to those who are further in the log.
+    /// An unknown node. It may have been added by entries that this node has not received.
     Stranger,
 }
 
-/// What becomes of a connection.
+/// The decision on an incoming handshake.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// Come in.
+    /// Accept the connection.
     Enter(Welcome),
-    /// Come in: this node has no cluster yet and joins the one that knows its folder by name.
-    Join(Life, Welcome),
-    /// Stay out.
+    /// Accept the connection and join the sender's cluster. This node has no cluster yet, and the sender
+    /// knows its storage ID.
+    Join(ClusterIdentity, Welcome),
+    /// Reject the connection.
     Refuse(HelloRefusal),
 }
 
-/// Judges a handshake of a node of this standing.
-pub(crate) fn admit(local: &Local, hello: &Hello, standing: &Standing) -> Admission {
+/// Checks a handshake against the local identity and the sender's membership status.
+pub(crate) fn admit(local: &NodeInfo, hello: &Hello, standing: &MembershipStatus) -> Admission {
     match check(local, hello, standing) {
         Err(refusal) => Admission::Refuse(refusal),
         Ok(joined) => {
@@ -208,8 +220,12 @@ pub(crate) fn admit(local: &Local, hello: &Hello, standing: &Standing) -> Admiss
     }
 }
 
-/// `Ok(Some(_))`: this node joins that cluster.
-fn check(local: &Local, hello: &Hello, standing: &Standing) -> Result<Option<Life>, HelloRefusal> {
+/// Validates a handshake. Returns `Ok(Some(_))` if this node should join that cluster.
+fn check(
+    local: &NodeInfo,
+    hello: &Hello,
+    standing: &MembershipStatus,
+) -> Result<Option<ClusterIdentity>, HelloRefusal> {
     if !(MIN_PEER_VERSION..=PEER_VERSION).contains(&hello.version) {
         return Err(HelloRefusal::Version { ours: PEER_VERSION, theirs: hello.version });
     }
@@ -219,7 +235,8 @@ fn check(local: &Local, hello: &Hello, standing: &Standing) -> Result<Option<Lif
     if hello.to != local.node {
         return Err(HelloRefusal::Node { ours: local.node, asked: hello.to });
     }
-    // First: folders and keys differ between two lives, and neither is at fault.
+    // Check this first: storage IDs and keys can differ between incarnations, and reporting those would
+    // mislead.
     if local.life.zip(hello.life).is_some_and(|(ours, theirs)| ours != theirs) {
         return Err(HelloRefusal::OtherLife);
     }
@@ -233,14 +250,14 @@ fn check(local: &Local, hello: &Hello, standing: &Standing) -> Result<Option<Lif
     if hello.to_storage.as_ref() != Some(&local.storage) {
         return Err(HelloRefusal::WipedThere { node: local.node });
     }
-    if matches!(standing, Standing::Member(storage) if *storage != hello.from_storage) {
+    if matches!(standing, MembershipStatus::Member(storage) if *storage != hello.from_storage) {
         return Err(HelloRefusal::WipedHere { node: hello.from });
     }
     match (local.life, hello.life) {
         (_, None) => Err(HelloRefusal::NotJoined),
-        // The folder's random id was named: only a cluster whose membership has it could know it.
+        // The sender knows this node's random storage ID, so its membership includes this node.
         (None, Some(life)) => Ok(Some(life)),
-        (Some(_), Some(_)) if *standing == Standing::Removed => {
+        (Some(_), Some(_)) if *standing == MembershipStatus::Removed => {
             Err(HelloRefusal::Removed { node: hello.from })
         }
         (Some(_), Some(_)) => Ok(None),
@@ -251,43 +268,44 @@ fn check(local: &Local, hello: &Hello, standing: &Standing) -> Result<Option<Lif
 mod tests {
     use super::*;
 
-    const LIFE: Life = Life { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
+    const LIFE: ClusterIdentity =
+        ClusterIdentity { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
 
-    fn local() -> Local {
-        Local { life: Some(LIFE), ..Local::numbered(2) }
+    fn local() -> NodeInfo {
+        NodeInfo { life: Some(LIFE), ..NodeInfo::numbered(2) }
     }
 
     fn hello() -> Hello {
-        Local { life: Some(LIFE), ..Local::numbered(1) }.hello(2, Some("s2".into()), Purpose::Raft)
+        NodeInfo { life: Some(LIFE), ..NodeInfo::numbered(1) }.hello(2, Some("s2".into()), Purpose::Raft)
     }
 
-    fn refusal(local: &Local, hello: &Hello) -> Option<HelloRefusal> {
-        match admit(local, hello, &Standing::Member("s1".into())) {
+    fn refusal(local: &NodeInfo, hello: &Hello) -> Option<HelloRefusal> {
+        match admit(local, hello, &MembershipStatus::Member("s1".into())) {
             Admission::Refuse(refusal) => Some(refusal),
             Admission::Enter(_) | Admission::Join(..) => None,
         }
     }
 
     #[test]
-    fn a_member_of_this_life_enters() {
-        for standing in [Standing::Member("s1".into()), Standing::Stranger] {
+    fn member_of_the_same_incarnation_is_accepted() {
+        for standing in [MembershipStatus::Member("s1".into()), MembershipStatus::Stranger] {
             assert!(matches!(admit(&local(), &hello(), &standing), Admission::Enter(_)));
         }
     }
 
     #[test]
-    fn a_node_that_was_removed_is_told_so() {
+    fn removed_node_is_rejected_as_removed() {
         let removed = Admission::Refuse(HelloRefusal::Removed { node: 1 });
-        assert_eq!(admit(&local(), &hello(), &Standing::Removed), removed);
-        let earlier = Life { incarnation: Incarnation::from_bits(1), ..LIFE };
-        let other = admit(&local(), &Hello { life: Some(earlier), ..hello() }, &Standing::Removed);
+        assert_eq!(admit(&local(), &hello(), &MembershipStatus::Removed), removed);
+        let earlier = ClusterIdentity { incarnation: Incarnation::from_bits(1), ..LIFE };
+        let other = admit(&local(), &Hello { life: Some(earlier), ..hello() }, &MembershipStatus::Removed);
         assert_eq!(other, Admission::Refuse(HelloRefusal::OtherLife));
     }
 
     #[test]
-    fn another_cluster_or_an_earlier_life_is_refused() {
-        let other = Life { cluster: ClusterId::from_bits(9), ..LIFE };
-        let earlier = Life { incarnation: Incarnation::from_bits(1), ..LIFE };
+    fn other_cluster_or_incarnation_is_rejected() {
+        let other = ClusterIdentity { cluster: ClusterId::from_bits(9), ..LIFE };
+        let earlier = ClusterIdentity { incarnation: Incarnation::from_bits(1), ..LIFE };
         for life in [other, earlier] {
             assert_eq!(
                 refusal(&local(), &Hello { life: Some(life), ..hello() }),
@@ -303,9 +321,9 @@ mod tests {
     }
 
     #[test]
-    fn another_audit_key_is_refused_before_and_after_the_cluster_has_begun() {
+    fn different_audit_key_is_rejected_before_and_after_bootstrap() {
         let key = |byte| ringfence_audit::AuditKey::new([byte; 32]).name();
-        let local = Local { audit_key: key(1), ..local() };
+        let local = NodeInfo { audit_key: key(1), ..local() };
         for purpose in [Purpose::Probe, Purpose::Raft, Purpose::Forward] {
             let with = |audit_key| refusal(&local, &Hello { audit_key, purpose, ..hello() });
             assert_eq!(with(key(1)), None);
@@ -316,20 +334,20 @@ mod tests {
     }
 
     #[test]
-    fn a_wiped_folder_is_refused_on_either_side() {
+    fn wiped_data_directory_is_rejected_on_either_side() {
         let knocks = Hello { from_storage: "fresh".into(), ..hello() };
         assert_eq!(refusal(&local(), &knocks), Some(HelloRefusal::WipedHere { node: 1 }));
-        let fresh = Local { storage: "fresh".into(), life: None, ..local() };
+        let fresh = NodeInfo { storage: "fresh".into(), life: None, ..local() };
         assert_eq!(refusal(&fresh, &hello()), Some(HelloRefusal::WipedThere { node: 2 }));
     }
 
     #[test]
-    fn an_empty_node_joins_only_who_names_its_folder() {
-        let empty = Local { life: None, ..local() };
-        assert!(matches!(admit(&empty, &hello(), &Standing::Stranger), Admission::Join(LIFE, _)));
+    fn empty_node_joins_only_a_cluster_that_knows_its_storage_id() {
+        let empty = NodeInfo { life: None, ..local() };
+        assert!(matches!(admit(&empty, &hello(), &MembershipStatus::Stranger), Admission::Join(LIFE, _)));
         let probe = Hello { life: None, to_storage: None, purpose: Purpose::Probe, ..hello() };
         assert!(matches!(
-            admit(&empty, &probe, &Standing::Stranger),
+            admit(&empty, &probe, &MembershipStatus::Stranger),
             Admission::Enter(Welcome { life: None, .. })
         ));
     }

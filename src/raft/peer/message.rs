@@ -1,25 +1,25 @@
-//! What nodes say to each other.
+//! Peer protocol messages.
 use super::rpc::{AppendRequest, AppendResponse, TransferError, TransferRequest, VoteRequest, VoteResponse};
-use crate::audit::Part;
+use crate::audit::JournalChunk;
 use crate::raft::{
-    Changed, MemberChange, MembersError, ReadPoint, Unavailable, format,
-    journal::Which,
-    survey::Description,
+    ChangeProgress, MemberChange, MembersError, ReadPoint, Unavailable, format,
+    journal::JournalKind,
+    survey::PeerStatus,
     types::{Applied, LogId, StoredMembership, Vote},
 };
 use ringfence_core::Request;
 use serde::{Deserialize, Serialize};
 
-/// What Raft asks.
+/// A Raft RPC request.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum RaftCall {
+pub(crate) enum RaftRequest {
     Append(AppendRequest),
     Vote(VoteRequest),
     PreVote(VoteRequest),
     TransferLeader(TransferRequest),
-    /// A part of a snapshot, in order.
+    /// The next chunk of a snapshot.
     SnapshotPart(Vec<u8>),
-    /// The snapshot is complete: put it in place.
+    /// Ends a snapshot transfer and installs the snapshot.
     SnapshotEnd {
         #[serde(with = "format")]
         vote: Vote,
@@ -28,7 +28,7 @@ pub(crate) enum RaftCall {
         #[serde(with = "format")]
         membership: StoredMembership,
     },
-    /// Is your disk fit for a leader?
+    /// Queries whether the receiver is healthy enough to be leader.
     MayLead,
     /// The receiver has lost log entries that it acknowledged. Since protocol version 10.
     RolledBack {
@@ -36,9 +36,10 @@ pub(crate) enum RaftCall {
     },
 }
 
-/// What Raft answers; `Failed` where this node's Raft has stopped, or its disk is full.
+/// A Raft RPC response. `Failed` means that the node cannot process the request, for example because Raft has
+/// stopped or the disk is full.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum RaftAnswer {
+pub(crate) enum RaftResponse {
     Append(AppendResponse),
     Vote(VoteResponse),
     TransferLeader(Result<(), TransferError>),
@@ -48,35 +49,35 @@ pub(crate) enum RaftAnswer {
     MayLead(bool),
 }
 
-/// What a follower asks the leader for on behalf of a client.
+/// A forwarded client request, or a query for a peer's status or journal.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum ForwardCall {
+pub(crate) enum ForwardRequest {
     Propose(Box<Request>),
     ReadPoint,
     Members(MemberChange),
     Describe,
-    /// What comes behind a number of records of a journal, up to a position in the log?
+    /// Fetches the journal records that follow the first `after` records, up to log index `through`.
     Journal {
-        which: Which,
+        which: JournalKind,
         after: u64,
         through: u64,
     },
 }
 
-/// What the leader answers.
+/// The response to a forwarded request or peer query.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum ForwardAnswer {
+pub(crate) enum ForwardResponse {
     Proposed(Box<Result<Applied, Unavailable>>),
     ReadPoint(Result<ReadPoint, Unavailable>),
-    Members(Result<Changed, MembersError>),
-    Described(Description),
-    /// `None` where the node has none.
-    Journal(Option<Part>),
+    Members(Result<ChangeProgress, MembersError>),
+    Described(PeerStatus),
+    /// The requested records, or `None` if the node cannot provide them.
+    Journal(Option<JournalChunk>),
 }
 
-/// A message on a shared connection: answers name the question.
+/// A message on a multiplexed connection. A response carries the ID of its request.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Numbered<T> {
+pub(crate) struct Envelope<T> {
     pub(crate) id: u64,
     pub(crate) body: T,
 }

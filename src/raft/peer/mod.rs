@@ -1,11 +1,8 @@
-//! How nodes talk: length-prefixed frames over TCP or TLS, each connection opened by a handshake that says who is who.
+//! The peer protocol: length-prefixed frames over TCP or TLS. Each connection starts with a handshake that
+//! identifies both nodes.
 //!
-//! In reading order: [`frame`], [`hello`] (the handshake), [`message`] (what is said), [`transport`] (with certificates
-//! or without), [`connection`] (one that asks
-//! and waits), [`forward`] (one that many askers share), [`server`].
-//!
-//! Replication, heartbeats and snapshots each have a connection of their own, so that a large one doesn't hold up a
-//! small one; what followers forward to the leader shares one, answers in any order.
+//! Replication, heartbeats and snapshots use separate connections to avoid head-of-line blocking. Requests
+//! forwarded to the leader share one connection, and their responses may arrive in any order.
 #[cfg(test)]
 mod compat_tests;
 pub(super) mod connection;

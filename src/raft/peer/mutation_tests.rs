@@ -1,8 +1,8 @@
-//! Frames from peers with something wrong in them: each is refused, or read as what it says.
+//! Fuzz tests for peer frames. Each mutated frame must be rejected or decode consistently.
 use super::{
     frame,
-    hello::{Greeting, Hello, HelloRefusal, Life, PEER_VERSION, Purpose},
-    message::{ForwardAnswer, ForwardCall, Numbered, RaftAnswer, RaftCall},
+    hello::{ClusterIdentity, Hello, HelloRefusal, HelloResponse, PEER_VERSION, Purpose},
+    message::{Envelope, ForwardRequest, ForwardResponse, RaftRequest, RaftResponse},
 };
 use crate::{
     mutation::{mutated, try_for_a_while},
@@ -31,7 +31,7 @@ fn frame_of<T: Serialize>(value: &T) -> Vec<u8> {
     bytes
 }
 
-/// Reads frames until the end or the first that is none; says whether there was one.
+/// Fuzzes the frame reader with mutations of `valid`, reading until EOF or the first invalid frame.
 fn frames<T: Serialize + DeserializeOwned>(valid: &[T]) {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     try_for_a_while(&mutated(valid.iter().map(frame_of).collect()), |bytes| {
@@ -48,7 +48,7 @@ fn frames<T: Serialize + DeserializeOwned>(valid: &[T]) {
 
 #[test]
 fn greetings() {
-    let life = Life { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
+    let life = ClusterIdentity { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
     let hello = Hello {
         version: PEER_VERSION,
         audit_key: ringfence_audit::KeyName::NONE,
@@ -61,11 +61,11 @@ fn greetings() {
         purpose: Purpose::Raft,
     };
     frames(&[hello]);
-    frames(&[Greeting::Refused(HelloRefusal::Removed { node: 7 })]);
+    frames(&[HelloResponse::Refused(HelloRefusal::Removed { node: 7 })]);
 }
 
 #[test]
-fn what_raft_asks_and_answers() {
+fn fuzzed_raft_messages_are_decoded_or_rejected() {
     let id = |index| log_id::<TypeConfig>(3, 1, index);
     let entries = vec![
         Entry::new_blank(id(8)),
@@ -73,29 +73,29 @@ fn what_raft_asks_and_answers() {
     ];
     let vote = Vote::new_committed(3, 1);
     frames(&[
-        RaftCall::Append(
+        RaftRequest::Append(
             AppendEntriesRequest { vote, prev_log_id: Some(id(7)), entries, leader_commit: Some(id(6)) }
                 .into(),
         ),
-        RaftCall::Vote(VoteRequest { vote, last_log_id: Some(id(9)), leadership_transfer: false }.into()),
-        RaftCall::SnapshotPart(vec![7; 100]),
-        RaftCall::SnapshotEnd { vote, last_log_id: Some(id(9)), membership: StoredMembership::default() },
-        RaftCall::MayLead,
+        RaftRequest::Vote(VoteRequest { vote, last_log_id: Some(id(9)), leadership_transfer: false }.into()),
+        RaftRequest::SnapshotPart(vec![7; 100]),
+        RaftRequest::SnapshotEnd { vote, last_log_id: Some(id(9)), membership: StoredMembership::default() },
+        RaftRequest::MayLead,
     ]);
-    frames(&[RaftAnswer::PartTaken, RaftAnswer::MayLead(true), RaftAnswer::Failed("full".to_owned())]);
+    frames(&[RaftResponse::PartTaken, RaftResponse::MayLead(true), RaftResponse::Failed("full".to_owned())]);
 }
 
 #[test]
-fn what_followers_forward_and_are_answered() {
+fn fuzzed_forwarded_messages_are_decoded_or_rejected() {
     let attend = Request::Attend(vec![LeaseId::from_bits(1), LeaseId::from_bits(2)]);
     frames(&[
-        Numbered { id: 1, body: ForwardCall::Propose(Box::new(attend)) },
-        Numbered { id: 2, body: ForwardCall::ReadPoint },
+        Envelope { id: 1, body: ForwardRequest::Propose(Box::new(attend)) },
+        Envelope { id: 2, body: ForwardRequest::ReadPoint },
     ]);
     let applied = Applied { index: 8, reply: None };
     frames(&[
-        Numbered { id: 1, body: ForwardAnswer::Proposed(Box::new(Ok(applied))) },
-        Numbered { id: 2, body: ForwardAnswer::ReadPoint(Ok(ReadPoint { index: 7, log_ms: 9 })) },
-        Numbered { id: 3, body: ForwardAnswer::ReadPoint(Err(Unavailable::NoLeader)) },
+        Envelope { id: 1, body: ForwardResponse::Proposed(Box::new(Ok(applied))) },
+        Envelope { id: 2, body: ForwardResponse::ReadPoint(Ok(ReadPoint { index: 7, log_ms: 9 })) },
+        Envelope { id: 3, body: ForwardResponse::ReadPoint(Err(Unavailable::NoLeader)) },
     ]);
 }

@@ -1,12 +1,12 @@
 //! The listener for peers.
 use super::{
     frame,
-    hello::{Admission, Greeting, Hello, Purpose},
-    message::{ForwardAnswer, ForwardCall, Numbered, RaftAnswer, RaftCall},
+    hello::{Admission, Hello, HelloResponse, Purpose},
+    message::{Envelope, ForwardRequest, ForwardResponse, RaftRequest, RaftResponse},
     transport::PeerTransport,
 };
 use crate::{
-    tasks::{AtEnd, Tasks},
+    tasks::{ExitPolicy, Tasks},
     tls::Stream,
 };
 use std::{future::Future, io, sync::Arc, time::Duration};
@@ -18,21 +18,22 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-/// How long a peer may take to prove who it is, and to say hello.
-const HELLO_LIMIT: Duration = Duration::from_secs(5);
-/// How many forwarded questions of one connection are worked on at once; more wait in the peer's socket.
-const FORWARDS: usize = 8192;
-/// The most bytes of a snapshot on its way in.
+/// Timeout for completing the TLS handshake and receiving the peer's handshake request.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of concurrent forwarded requests per connection. Further requests wait in the socket.
+const MAX_CONCURRENT_FORWARDS: usize = 8192;
+/// Maximum size of an incoming snapshot, in bytes.
 const MAX_SNAPSHOT_BYTES: usize = 4 << 30;
 
-/// What a node does for its peers.
+/// A handler for peer requests.
 pub(crate) trait PeerService: Send + Sync + 'static {
-    /// Judges a handshake; where the node joins a cluster by it, that is durable before this returns.
+    /// Checks a handshake. If it makes this node join a cluster, the new identity is persisted before
+    /// returning.
     fn admit(&self, hello: &Hello) -> impl Future<Output = io::Result<Admission>> + Send;
-    /// Answers Raft; `parts` is what came of a snapshot on this connection.
-    fn raft(&self, call: RaftCall, parts: &mut Vec<u8>) -> impl Future<Output = RaftAnswer> + Send;
-    /// Answers what a follower forwarded.
-    fn forward(&self, call: ForwardCall) -> impl Future<Output = ForwardAnswer> + Send;
+    /// Handles a Raft RPC. `parts` holds the snapshot chunks received so far on this connection.
+    fn raft(&self, call: RaftRequest, parts: &mut Vec<u8>) -> impl Future<Output = RaftResponse> + Send;
+    /// Handles a forwarded request.
+    fn forward(&self, call: ForwardRequest) -> impl Future<Output = ForwardResponse> + Send;
 }
 
 /// Accepts peers until the node stops.
@@ -46,29 +47,30 @@ pub(crate) async fn serve<S: PeerService>(
         match listener.accept().await {
             Ok((stream, address)) => {
                 let (service, transport) = (Arc::clone(&service), transport.clone());
-                tasks.spawn("peer", AtEnd::Fine, async move {
-                    if let Err(error) = converse(transport.accept(stream), &transport, &service).await {
-                        tracing::debug!(%address, %error, "a peer's connection ended");
+                tasks.spawn("peer", ExitPolicy::Fine, async move {
+                    if let Err(error) = serve_connection(transport.accept(stream), &transport, &service).await
+                    {
+                        tracing::debug!(%address, %error, "peer connection closed");
                     }
                 });
             }
             Err(error) => {
-                // Out of file descriptors, for one: waiting lets some be closed.
-                tracing::error!(%error, "can't accept a peer");
+                // Back off, for example to let file descriptors become available.
+                tracing::error!(%error, "failed to accept a peer connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
     }
 }
 
-/// Talks with one peer until it is gone; `accepting` is its connection, the handshake of TLS under way.
-pub(crate) async fn converse<S: PeerService>(
+/// Serves one peer until it disconnects. `accepting` yields the stream after any TLS handshake.
+pub(crate) async fn serve_connection<S: PeerService>(
     accepting: impl Future<Output = io::Result<Stream>>,
     transport: &PeerTransport,
     service: &Arc<S>,
 ) -> io::Result<()> {
     let mut buffer = Vec::new();
-    let Some((stream, hello)) = timeout(HELLO_LIMIT, meet(accepting, &mut buffer)).await?? else {
+    let Some((stream, hello)) = timeout(HANDSHAKE_TIMEOUT, read_hello(accepting, &mut buffer)).await?? else {
         return Ok(());
     };
     let admission = match transport.verify(stream.get_ref(), &hello) {
@@ -76,10 +78,10 @@ pub(crate) async fn converse<S: PeerService>(
         Err(refusal) => Admission::Refuse(refusal),
     };
     let greeting = match admission {
-        Admission::Enter(welcome) | Admission::Join(_, welcome) => Greeting::Welcome(welcome),
+        Admission::Enter(welcome) | Admission::Join(_, welcome) => HelloResponse::Welcome(welcome),
         Admission::Refuse(refusal) => {
             super::health::log_rejection(hello.from, &refusal);
-            Greeting::Refused(refusal)
+            HelloResponse::Refused(refusal)
         }
     };
     buffer.clear();
@@ -88,14 +90,15 @@ pub(crate) async fn converse<S: PeerService>(
     writer.write_all(&buffer).await?;
     writer.flush().await?;
     match (greeting, hello.purpose) {
-        (Greeting::Refused(_), _) | (_, Purpose::Probe) => Ok(()),
-        (_, Purpose::Raft) => answer_raft(reader, writer, &**service).await,
-        (_, Purpose::Forward) => answer_forwards(reader, writer, service).await,
+        (HelloResponse::Refused(_), _) | (_, Purpose::Probe) => Ok(()),
+        (_, Purpose::Raft) => serve_raft(reader, writer, &**service).await,
+        (_, Purpose::Forward) => serve_forwards(reader, writer, service).await,
     }
 }
 
-/// Shakes hands, and hears who it says it is; `None` where it says nothing.
-async fn meet(
+/// Completes any TLS handshake and reads the peer's handshake request. Returns `None` if the peer closes the
+/// connection first.
+async fn read_hello(
     accepting: impl Future<Output = io::Result<Stream>>,
     buffer: &mut Vec<u8>,
 ) -> io::Result<Option<(BufReader<Stream>, Hello)>> {
@@ -104,17 +107,17 @@ async fn meet(
     Ok(hello.map(|hello| (stream, hello)))
 }
 
-async fn answer_raft<S: PeerService>(
+async fn serve_raft<S: PeerService>(
     mut reader: ReadHalf<BufReader<Stream>>,
     mut writer: WriteHalf<BufReader<Stream>>,
     service: &S,
 ) -> io::Result<()> {
     let (mut buffer, mut parts) = (Vec::new(), Vec::new());
-    while let Some(call) = frame::read::<RaftCall>(&mut reader, &mut buffer).await? {
+    while let Some(call) = frame::read::<RaftRequest>(&mut reader, &mut buffer).await? {
         if parts.len() > MAX_SNAPSHOT_BYTES {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "a snapshot is larger than any state can be",
+                "the incoming snapshot exceeds the maximum size",
             ));
         }
         let answer = service.raft(call, &mut parts).await;
@@ -126,41 +129,41 @@ async fn answer_raft<S: PeerService>(
     Ok(())
 }
 
-async fn answer_forwards<S: PeerService>(
+async fn serve_forwards<S: PeerService>(
     mut reader: ReadHalf<BufReader<Stream>>,
     writer: WriteHalf<BufReader<Stream>>,
     service: &Arc<S>,
 ) -> io::Result<()> {
-    let (answers, outgoing) = mpsc::channel(FORWARDS);
+    let (answers, outgoing) = mpsc::channel(MAX_CONCURRENT_FORWARDS);
     let questions = TaskTracker::new();
-    let write = write_answers(writer, outgoing);
+    let write = write_responses(writer, outgoing);
     tokio::pin!(write);
     let mut buffer = Vec::new();
     let read = async {
-        while let Some(Numbered { id, body }) = frame::read(&mut reader, &mut buffer).await? {
-            // A place for the answer is taken before the question is worked on: that bounds how many there are.
+        while let Some(Envelope { id, body }) = frame::read(&mut reader, &mut buffer).await? {
+            // Reserving a response slot first limits the number of concurrent requests.
             let Ok(place) = answers.clone().reserve_owned().await else {
                 break;
             };
             let service = Arc::clone(service);
             questions.spawn(async move {
                 let body = service.forward(body).await;
-                place.send(Numbered { id, body });
+                place.send(Envelope { id, body });
             });
         }
         io::Result::Ok(())
     };
     tokio::select! {
         biased;
-        // Neither is polled again after the other has ended: the connection is over then.
+        // The connection closes when either future completes, so neither is polled again.
         result = read => result,
         result = &mut write => result,
     }
 }
 
-async fn write_answers(
+async fn write_responses(
     mut writer: WriteHalf<BufReader<Stream>>,
-    mut outgoing: mpsc::Receiver<Numbered<ForwardAnswer>>,
+    mut outgoing: mpsc::Receiver<Envelope<ForwardResponse>>,
 ) -> io::Result<()> {
     let (mut batch, mut buffer) = (Vec::new(), Vec::new());
     while outgoing.recv_many(&mut batch, 256).await > 0 {

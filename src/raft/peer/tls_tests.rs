@@ -1,9 +1,9 @@
-//! Nodes and their certificates.
+//! Tests of mutual TLS between nodes.
 use super::{
     connection::{Connection, PeerError},
     frame,
-    hello::{Admission, Hello, HelloRefusal, Life, PEER_VERSION, Purpose, Welcome},
-    message::{ForwardAnswer, ForwardCall, RaftAnswer, RaftCall},
+    hello::{Admission, ClusterIdentity, Hello, HelloRefusal, PEER_VERSION, Purpose, Welcome},
+    message::{ForwardRequest, ForwardResponse, RaftRequest, RaftResponse},
     server::{self, PeerService},
     transport::PeerTransport,
 };
@@ -11,8 +11,8 @@ use crate::{
     cli::cluster::{NodeHosts, make},
     config::PeerTlsFiles,
     raft::Unavailable,
-    tasks::{AtEnd, Tasks},
-    tls::{Live, PeerName, PeerSource},
+    tasks::{ExitPolicy, Tasks},
+    tls::{PeerName, PeerSource, Reloader},
 };
 use ringfence_protocol::id::{ClusterId, Incarnation};
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
@@ -23,12 +23,12 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Takes in whoever gets so far.
-struct Anyone;
+/// A service that admits every peer that passes the certificate check.
+struct AcceptAll;
 
-impl PeerService for Anyone {
+impl PeerService for AcceptAll {
     async fn admit(&self, _: &Hello) -> io::Result<Admission> {
         Ok(Admission::Enter(Welcome {
             storage: "s".into(),
@@ -39,18 +39,18 @@ impl PeerService for Anyone {
         }))
     }
 
-    async fn raft(&self, call: RaftCall, _: &mut Vec<u8>) -> RaftAnswer {
-        let RaftCall::SnapshotPart(part) = call else { return RaftAnswer::PartTaken };
-        RaftAnswer::Failed(part.len().to_string())
+    async fn raft(&self, call: RaftRequest, _: &mut Vec<u8>) -> RaftResponse {
+        let RaftRequest::SnapshotPart(part) = call else { return RaftResponse::PartTaken };
+        RaftResponse::Failed(part.len().to_string())
     }
 
-    async fn forward(&self, _: ForwardCall) -> ForwardAnswer {
-        ForwardAnswer::ReadPoint(Err(Unavailable::NoLeader))
+    async fn forward(&self, _: ForwardRequest) -> ForwardResponse {
+        ForwardResponse::ReadPoint(Err(Unavailable::NoLeader))
     }
 }
 
-/// Nodes 1 to 3 of the cluster `test`, and node 2 listening.
-struct World {
+/// Certificates for nodes 1 to 3 of cluster `test`, and a listener for node 2.
+struct Fixture {
     folder: TempDir,
     tasks: Tasks,
     address: String,
@@ -63,7 +63,7 @@ fn certificates() -> TempDir {
     folder
 }
 
-impl World {
+impl Fixture {
     async fn start() -> Self {
         Self::start_in(certificates()).await
     }
@@ -73,8 +73,8 @@ impl World {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let transport = transport(folder.path(), 2, &tasks);
-        let served = server::serve(listener, transport, Arc::new(Anyone), tasks.clone());
-        tasks.spawn("served", AtEnd::Fine, served);
+        let served = server::serve(listener, transport, Arc::new(AcceptAll), tasks.clone());
+        tasks.spawn("served", ExitPolicy::Fine, served);
         Self { folder, tasks, address }
     }
 
@@ -84,7 +84,7 @@ impl World {
     }
 
     async fn open_over(&self, transport: &PeerTransport, hello: &Hello) -> Result<Connection, PeerError> {
-        let opened = Connection::open(transport, &self.address, hello, PATIENCE).await;
+        let opened = Connection::open(transport, &self.address, hello, TIMEOUT).await;
         opened.map(|(connection, _)| connection)
     }
 }
@@ -96,7 +96,7 @@ fn transport(folder: &Path, id: u64, tasks: &Tasks) -> PeerTransport {
         ca: folder.join("ca.pem"),
     };
     let source = PeerSource::new(files, PeerName::new("test", id).unwrap());
-    PeerTransport::Tls(Live::start(source, tasks).unwrap())
+    PeerTransport::Tls(Reloader::start(source, tasks).unwrap())
 }
 
 fn hello(from: u64, to: u64) -> Hello {
@@ -104,7 +104,10 @@ fn hello(from: u64, to: u64) -> Hello {
         version: PEER_VERSION,
         audit_key: ringfence_audit::KeyName::NONE,
         name: "test".into(),
-        life: Some(Life { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) }),
+        life: Some(ClusterIdentity {
+            cluster: ClusterId::from_bits(1),
+            incarnation: Incarnation::from_bits(2),
+        }),
         from,
         from_storage: "s".into(),
         to,
@@ -114,18 +117,19 @@ fn hello(from: u64, to: u64) -> Hello {
 }
 
 #[tokio::test]
-async fn nodes_that_prove_who_they_are_talk_however_much() {
-    let world = World::start().await;
+async fn authenticated_nodes_exchange_large_messages() {
+    let world = Fixture::start().await;
     let mut connection = world.open(1, &hello(1, 2)).await.ok().unwrap();
     for bytes in [0, 1, 3 << 20] {
-        let answer = connection.ask(&RaftCall::SnapshotPart(vec![7; bytes]), PATIENCE).await.unwrap();
-        assert!(matches!(answer, RaftAnswer::Failed(count) if count == bytes.to_string()));
+        let answer =
+            connection.send_request(&RaftRequest::SnapshotPart(vec![7; bytes]), TIMEOUT).await.unwrap();
+        assert!(matches!(answer, RaftResponse::Failed(count) if count == bytes.to_string()));
     }
 }
 
 #[tokio::test]
-async fn a_node_that_was_not_meant_is_not_talked_to() {
-    let world = World::start().await;
+async fn dialer_rejects_the_certificate_of_an_unexpected_node() {
+    let world = Fixture::start().await;
     let error = world.open(1, &hello(1, 3)).await.err().unwrap();
     assert!(matches!(error, PeerError::Unproven { node: 3, .. }), "{error}");
     let said = error.to_string();
@@ -136,13 +140,13 @@ async fn a_node_that_was_not_meant_is_not_talked_to() {
 }
 
 #[tokio::test]
-async fn a_node_that_says_it_is_another_is_refused_and_told_both() {
-    let world = World::start().await;
+async fn identity_mismatch_is_rejected_and_names_both_identities() {
+    let world = Fixture::start().await;
     for (claim, claimed) in [
         (hello(3, 2), "node 3 of cluster `test`"),
         (Hello { name: "test".to_owned() + "2", ..hello(1, 2) }, "node 1 of cluster `test2`"),
     ] {
-        // The name that it connects by is that of the node that is there.
+        // Connect with the server name of the node that is actually listening.
         let transport = transport(world.folder.path(), 1, &world.tasks);
         let mut stream = transport.connect(&world.address, &hello(1, 2)).await.unwrap();
         let mut buffer = Vec::new();
@@ -150,7 +154,7 @@ async fn a_node_that_says_it_is_another_is_refused_and_told_both() {
         stream.write_all(&buffer).await.unwrap();
         stream.flush().await.unwrap();
         let greeting = frame::read(&mut stream, &mut buffer).await.unwrap().unwrap();
-        let super::hello::Greeting::Refused(refusal) = greeting else { panic!("{claimed} was let in") };
+        let super::hello::HelloResponse::Refused(refusal) = greeting else { panic!("{claimed} was let in") };
         assert!(matches!(refusal, HelloRefusal::Certificate { .. }), "{refusal}");
         let said = refusal.to_string();
         assert!(said.contains(claimed) && said.contains("node-1.test.ringfence.internal"), "{said}");
@@ -158,20 +162,20 @@ async fn a_node_that_says_it_is_another_is_refused_and_told_both() {
 }
 
 #[tokio::test]
-async fn while_a_ca_is_replaced_nodes_with_certificates_of_either_talk() {
+async fn certificates_from_both_cas_work_during_rotation() {
     let (old, new) = (certificates(), certificates());
     let both = [old.path(), new.path()].map(|folder| fs::read(folder.join("ca.pem")).unwrap()).concat();
     for folder in [&old, &new] {
         fs::write(folder.path().join("ca.pem"), &both).unwrap();
     }
-    let world = World::start_in(old).await;
+    let world = Fixture::start_in(old).await;
     let renewed = transport(new.path(), 1, &world.tasks);
     assert!(world.open_over(&renewed, &hello(1, 2)).await.is_ok());
 }
 
 #[tokio::test]
-async fn whoever_has_no_certificate_of_the_clusters_ca_is_cut_off() {
-    let world = World::start().await;
+async fn peer_without_a_certificate_from_the_cluster_ca_is_disconnected() {
+    let world = Fixture::start().await;
     let other_ca = certificates();
     let stranger = transport(other_ca.path(), 1, &world.tasks);
     assert!(matches!(world.open_over(&stranger, &hello(1, 2)).await.err(), Some(PeerError::Unproven { .. })));

@@ -1,24 +1,24 @@
-//! The way to a peer, in the clear or with certificates on both sides.
+//! Peer transport over plain TCP or mutual TLS.
 use super::hello::{Hello, HelloRefusal};
-use crate::tls::{Live, PeerName, PeerSource, Stream};
+use crate::tls::{PeerName, PeerSource, Reloader, Stream};
 use rustix::net::sockopt;
 use std::{io, sync::Arc, time::Duration};
 use tokio::{net::TcpStream, time::timeout};
 
-/// How nodes reach each other: all of a cluster in the same way.
+/// The transport between nodes. All nodes of a cluster must use the same one.
 #[derive(Debug, Clone)]
 pub enum PeerTransport {
-    /// In the clear: whoever can connect is believed to be who it says.
+    /// Plain TCP. Peers are not authenticated.
     Plain,
-    /// With certificates, by which either side knows the other.
-    Tls(Arc<Live<PeerSource>>),
-    /// Within one process.
+    /// Mutual TLS.
+    Tls(Arc<Reloader<PeerSource>>),
+    /// An in-process simulated network.
     #[cfg(test)]
     Simulated(crate::raft::simulation::Net),
 }
 
 impl PeerTransport {
-    /// Connects to whom `hello` is meant for, and to nobody else where there are certificates.
+    /// Connects to `address`. With TLS, verifies that the peer is the recipient named in `hello`.
     pub(crate) async fn connect(&self, address: &str, hello: &Hello) -> io::Result<Stream> {
         #[cfg(test)]
         if let Self::Simulated(net) = self {
@@ -37,7 +37,7 @@ impl PeerTransport {
         }
     }
 
-    /// Takes a connection; who it is shows when it says hello.
+    /// Accepts a connection. The peer's identity is checked later, against its handshake request.
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
         prepare(&stream)?;
         match self {
@@ -48,7 +48,7 @@ impl PeerTransport {
         }
     }
 
-    /// Whether whoever said hello is who its certificate says; nothing is known of that in the clear.
+    /// Checks that the identity in `hello` matches the peer's certificate. Always succeeds without TLS.
     pub(crate) fn verify(&self, stream: &Stream, hello: &Hello) -> Result<(), HelloRefusal> {
         let Self::Tls(_) = self else {
             return Ok(());
@@ -61,18 +61,18 @@ impl PeerTransport {
     }
 }
 
-/// How long what was sent may stay without an acknowledgement, in milliseconds. Without a limit a connection over which nothing comes through
-/// any more lives for a quarter of an hour, and what was asked over it waits for as long.
+/// TCP user timeout: how long sent data may remain unacknowledged, in milliseconds. Without it, a dead
+/// connection and its pending requests would linger for about 15 minutes.
 #[cfg(target_os = "linux")]
-const SILENT_MS: u32 = 5000;
+const TCP_USER_TIMEOUT_MS: u32 = 5000;
 
-/// How long the first try to reach a machine may take; each further one may take twice as long.
-const FIRST_DIAL: Duration = Duration::from_millis(150);
+/// Timeout of the first connection attempt. Doubles with each retry.
+const INITIAL_DIAL_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// Tries as often as there is time for. Where the first packet is lost the kernel waits a second before it sends another: longer than a cluster
-/// goes without a word of its leader.
+/// Connects, retrying attempts that time out until the caller cancels. The kernel takes a second to
+/// retransmit a lost SYN, which exceeds the election timeout.
 async fn dial(address: &str) -> io::Result<TcpStream> {
-    let mut limit = FIRST_DIAL;
+    let mut limit = INITIAL_DIAL_TIMEOUT;
     loop {
         match timeout(limit, TcpStream::connect(address)).await {
             Ok(connected) => return connected,
@@ -81,19 +81,19 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
     }
 }
 
-/// After so much silence, and then as often, the kernel asks whether the other machine is still there.
+/// TCP keepalive idle time and probe interval.
 #[cfg(target_os = "linux")]
-const PROBE_PAUSE: Duration = Duration::from_secs(2);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    // Whoever only listens hears by this alone that the other machine is gone, and lets go of the part of a snapshot that it has.
+    // Without keepalive, a receiver would never detect a dead sender and free a partial snapshot.
     sockopt::set_socket_keepalive(stream, true)?;
     #[cfg(target_os = "linux")]
     {
-        sockopt::set_tcp_keepidle(stream, PROBE_PAUSE)?;
-        sockopt::set_tcp_keepintvl(stream, PROBE_PAUSE)?;
-        sockopt::set_tcp_user_timeout(stream, SILENT_MS)?;
+        sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
+        sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+        sockopt::set_tcp_user_timeout(stream, TCP_USER_TIMEOUT_MS)?;
     }
     Ok(())
 }

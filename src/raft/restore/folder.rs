@@ -1,7 +1,7 @@
-//! The data folder of a node that begins with a restored state.
-use super::{RestoreError, Restored, RestoredNode};
+//! Writes the data directories of restored nodes.
+use super::{RestoreError, RestoreOutcome, RestoredNode};
 use crate::{
-    audit::Point,
+    audit::JournalCheckpoint,
     raft::{
         format::encode,
         journal,
@@ -12,7 +12,7 @@ use crate::{
     storage::{
         durable,
         identity::Identity,
-        lock::FolderLock,
+        lock::DirectoryLock,
         log::{Durability, Record, Wal, WalOptions},
         snapshot::SnapshotStore,
     },
@@ -26,9 +26,9 @@ use std::{
     sync::mpsc,
 };
 
-/// What all nodes' folders have in common.
-struct Beginning {
-    journal: Point,
+/// The initial data shared by all restored nodes.
+struct InitialData {
+    journal: JournalCheckpoint,
     log_id: LogId,
     head: Vec<u8>,
     state: Vec<u8>,
@@ -37,7 +37,7 @@ struct Beginning {
 pub(super) fn write_all(
     nodes: &[RestoredNode],
     state: &State,
-    restored: Restored,
+    restored: RestoreOutcome,
     term: u64,
     index: u64,
 ) -> Result<(), RestoreError> {
@@ -50,14 +50,15 @@ pub(super) fn write_all(
     let voters: BTreeSet<u64> = members.keys().copied().collect();
     let membership = Membership::new(vec![voters], members).map_err(io::Error::other)?;
     let log_id = LogId::new_term_index(term, index);
-    let head = replica::encode_head(Some(log_id), StoredMembership::new(Some(log_id), membership))?;
-    let origin = replica::origin_of(state).ok_or_else(|| io::Error::other("a state without a cluster"))?;
-    let journal = Point::beginning(origin, index);
-    let beginning = Beginning { journal, log_id, head, state: state.to_bytes() };
+    let head = replica::encode_header(Some(log_id), StoredMembership::new(Some(log_id), membership))?;
+    let origin = replica::origin_of(state)
+        .ok_or_else(|| io::Error::other("the restored state has no cluster identity"))?;
+    let journal = JournalCheckpoint::empty(origin, index);
+    let beginning = InitialData { journal, log_id, head, state: state.to_bytes() };
     nodes.iter().zip(identities).try_for_each(|(node, identity)| beginning.write(node, identity))
 }
 
-fn identity(node_id: u64, restored: Restored) -> Identity {
+fn identity(node_id: u64, restored: RestoreOutcome) -> Identity {
     Identity {
         cluster_id: Some(restored.cluster.to_string()),
         incarnation: Some(restored.incarnation.to_string()),
@@ -67,12 +68,13 @@ fn identity(node_id: u64, restored: Restored) -> Identity {
     }
 }
 
-impl Beginning {
-    /// In the order in which a node opens its folder: whatever is missing after a crash, it does not start from less.
+impl InitialData {
+    /// Writes one data directory, in an order that prevents a node from starting with partial data after a
+    /// crash.
     fn write(&self, node: &RestoredNode, mut identity: Identity) -> Result<(), RestoreError> {
         let folder = &node.folder;
         fs::create_dir_all(folder)?;
-        let _lock = FolderLock::acquire(folder)?;
+        let _lock = DirectoryLock::acquire(folder)?;
         if Identity::load(folder)?.is_some() {
             return Err(RestoreError::NotEmpty(folder.clone()));
         }
@@ -85,20 +87,21 @@ impl Beginning {
         )?;
         for journal in [journal::AUDIT, journal::ARCHIVE] {
             let journal = folder.join(journal);
-            durable::create_folder(&journal)?;
+            durable::create_directory(&journal)?;
             self.journal.save(&journal).map_err(io::Error::other)?;
         }
         let wal = Wal::create(&folder.join("log"), WalOptions::new(identity.log_id()))?;
-        self.begin_log(&wal, node.id)?;
+        self.init_log(&wal, node.id)?;
         wal.close()?;
-        // Last: without it the folder is no node's.
+        // Write the identity last: without it, the directory belongs to no node.
         identity.log_started = true;
         identity.save(folder)?;
         Ok(())
     }
 
-    /// The vote is one that was given in the last term of the life before: what is elected next has a later one.
-    fn begin_log(&self, wal: &Wal, node: u64) -> Result<(), RestoreError> {
+    /// Initializes the log with a vote in the previous incarnation's last term, so that the next leader has a
+    /// higher term.
+    fn init_log(&self, wal: &Wal, node: u64) -> Result<(), RestoreError> {
         let vote = Vote::new(self.log_id.committed_leader_id().term, node);
         let purge = Record::Purge { upto_index: self.log_id.index, bytes: encode(&self.log_id)? };
         let (done, durable) = mpsc::channel();
@@ -106,7 +109,7 @@ impl Beginning {
             vec![Record::Vote(encode(&vote)?), purge],
             Durability::Sync,
             Box::new(move |result| {
-                // Read below, or there is nobody to tell.
+                // The receiver below waits for this result.
                 done.send(result).ok();
             }),
         );

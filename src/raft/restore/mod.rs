@@ -1,9 +1,8 @@
-//! Data folders for a cluster's next life, made while nothing runs.
+//! Offline restore: creates the data directories for a new incarnation of a cluster.
 //!
-//! In reading order: this file, `source` (where the state comes from), `folder` (what is written for a node).
-//!
-//! Each folder has a new random id, a snapshot of the restored state whose membership is the restored nodes, and a
-//! vote in the last term, so that the first election is in a later one: the log's terms go on, too.
+//! Each directory gets a new random storage ID, a snapshot of the restored state with the restored nodes as
+//! members, and a vote in the last term. The first election therefore uses a higher term, and terms keep
+//! increasing across incarnations.
 mod folder;
 mod source;
 
@@ -20,99 +19,106 @@ use ringfence_core::{Restore, RestoreError as Refusal};
 use ringfence_protocol::id::{ClusterId, Incarnation};
 use std::{io, path::PathBuf};
 
-/// Why a cluster is not restored.
+/// An error from restoring a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The backup.
+    /// The backup file cannot be read.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// What is in it can't be read.
-    #[error("the state can't be read: {0}")]
+    /// The source state is undecodable or incomplete.
+    #[error("failed to read the state to restore: {0}")]
     Unreadable(String),
-    /// The state can't go on.
+    /// The state machine rejected the restore.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The data folder to restore from.
-    #[error("{} has no cluster's data to restore from: {reason}", folder.display())]
+    /// The source directory contains no cluster data.
+    #[error("{} contains no cluster data to restore: {reason}", folder.display())]
     NoSource {
-        /// The folder.
+        /// The source directory.
         folder: PathBuf,
-        /// Why not.
+        /// The reason that the directory is unusable.
         reason: &'static str,
     },
-    /// The state in the data folder to restore from is wrong.
+    /// The state in the source directory has diverged.
     #[error(
-        "{0}. Where neither another disk nor a backup is left, remove diverged.json there to restore from it all the same"
+        "{0}. If no other data directory or backup is available, remove diverged.json from this \
+         directory to restore from it anyway"
     )]
     Diverged(#[from] DivergedError),
-    /// The folder to restore into.
-    #[error("{} belongs to a node already: give the restored node an empty data folder", .0.display())]
+    /// The destination directory already belongs to a node.
+    #[error("{} already belongs to a node; give the restored node an empty data directory", .0.display())]
     NotEmpty(PathBuf),
-    /// A folder has the name that a copy needs for a while.
-    #[error("{} is in the way: a copy needs this name for a moment. Rename the folder, or remove what an earlier restore has left there", .0.display())]
+    /// The temporary directory already exists.
+    #[error("the temporary directory {} already exists; rename it, or remove it if an earlier restore left \
+         it behind", .0.display())]
     InTheWay(PathBuf),
-    /// A folder is in use.
+    /// A data directory is in use.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// Who a node is.
+    /// A node identity file cannot be read or written.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// A log.
+    /// A log cannot be read or written.
     #[error(transparent)]
     Log(#[from] WalError),
-    /// A snapshot.
+    /// A snapshot cannot be read or written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// A file.
+    /// Another I/O operation failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// A node that the restored cluster begins with.
+/// An initial member of the restored cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoredNode {
-    /// Its number.
+    /// The node ID.
     pub id: u64,
-    /// Where its API listens.
+    /// The API address.
     pub api: String,
-    /// Where its peers find it.
+    /// The peer address.
     pub peer: String,
-    /// Its data folder, which must be empty.
+    /// The data directory, which must be empty.
     pub folder: PathBuf,
 }
 
-/// What an operator says of the new life.
+/// The operator's options for a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct NewLife {
-    /// A fence that is known to have been handed out; 0 where none is.
+pub struct RestoreOptions {
+    /// The highest fencing token known to have been issued, or 0 if none is known.
     pub fence_above: u64,
-    /// Whether role tokens stay good.
+    /// Whether role tokens remain valid.
     pub keep_tokens: bool,
 }
 
-/// What came of a restore.
+/// The result of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Restored {
-    /// The cluster.
+pub struct RestoreOutcome {
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// Its new life.
+    /// The new incarnation.
     pub incarnation: Incarnation,
-    /// All fences from here on are greater.
+    /// An exclusive lower bound on all future fencing tokens.
     pub last_fence: u64,
 }
 
-/// Writes the data folders of the nodes that a cluster begins its next life with. Nothing may run on them.
+/// Writes the data directories for a new incarnation of the cluster. The directories must not be in use.
 ///
 /// # Errors
-/// [`RestoreError`]. Where only some of the folders were written, none of them may be used.
-pub fn restore(source: Source, nodes: &[RestoredNode], life: NewLife) -> Result<Restored, RestoreError> {
+/// Returns [`RestoreError`] on failure. If only some directories were written, none of them may be used.
+pub fn restore(
+    source: Source,
+    nodes: &[RestoredNode],
+    life: RestoreOptions,
+) -> Result<RestoreOutcome, RestoreError> {
     let Source { state, term, index, taken } = source;
     let incarnation = Incarnation::from_bits(ids::ulid_bits());
-    let NewLife { fence_above, keep_tokens } = life;
+    let RestoreOptions { fence_above, keep_tokens } = life;
     let state =
         state.restored(&Restore { incarnation, wall: clock::wall(), taken, fence_above, keep_tokens })?;
     let genesis = state.identity().ok_or(Refusal::NothingThere)?;
-    let restored = Restored { cluster: genesis.cluster, incarnation, last_fence: state.stats().last_fence };
+    let restored =
+        RestoreOutcome { cluster: genesis.cluster, incarnation, last_fence: state.stats().last_fence };
     folder::write_all(nodes, &state, restored, term, index)?;
     Ok(restored)
 }

@@ -1,4 +1,4 @@
-//! Where a restored state comes from: a backup, or the data folder of the one node that is left.
+//! Restore sources: a backup file, or the data directory of a surviving node.
 use super::RestoreError;
 use crate::{
     raft::{
@@ -8,10 +8,10 @@ use crate::{
     },
     storage::{
         backup,
-        diverged::Diverged,
+        diverged::DivergenceMarker,
         identity::Identity,
-        lock::FolderLock,
-        log::{Recovered, Wal, WalOptions},
+        lock::DirectoryLock,
+        log::{RecoveredLog, Wal, WalOptions},
         snapshot::SnapshotStore,
     },
 };
@@ -20,21 +20,21 @@ use ringfence_core::{Command, State};
 use ringfence_protocol::Timestamp;
 use std::{fs, io, path::Path, sync::Arc};
 
-/// A state, and where in the log it stood.
+/// A state to restore and its log position.
 #[derive(Debug)]
 pub struct Source {
     pub(super) state: State,
     pub(super) term: u64,
     pub(super) index: u64,
-    /// No entry in it is later than this.
+    /// An upper bound on the timestamps of the included entries.
     pub(super) taken: Timestamp,
 }
 
 impl Source {
-    /// The state in a backup, every byte of it verified.
+    /// Loads and fully verifies a backup.
     ///
     /// # Errors
-    /// [`RestoreError`]
+    /// Returns [`RestoreError`] if the backup is unreadable or corrupt.
     pub fn backup(file: &Path) -> Result<Self, RestoreError> {
         let (head, data) = backup::read(file)?;
         let state = State::from_bytes(&data).map_err(|error| RestoreError::Unreadable(error.to_string()))?;
@@ -42,31 +42,33 @@ impl Source {
         Ok(Self { state, term: head.term, index: head.index, taken })
     }
 
-    /// All that a node's data folder has: its newest snapshot and its whole log.
+    /// Loads the latest snapshot in a data directory and replays the entire log.
     ///
-    /// Entries that were never committed count too. Whether one was acknowledged can't be told from one disk, and
-    /// what was acknowledged must not be lost; what was not is at worst a lease that is over, as all are.
+    /// Uncommitted entries are included, because one disk does not show which entries were acknowledged, and
+    /// those must not be lost. An unacknowledged entry at worst adds a lease, and a restore ends all leases.
     ///
-    /// `folder` is left as it is: what has to be opened is copied to `scratch` first, which must not be there yet and is
-    /// removed again.
+    /// `folder` is not modified. Its files are first copied to `scratch`, which must not exist and is removed
+    /// afterwards.
     ///
     /// # Errors
-    /// [`RestoreError`]
+    /// Returns [`RestoreError`] if the directory is in use or has no usable state, or if `scratch` cannot be
+    /// created.
     pub fn data_dir(folder: &Path, scratch: &Path) -> Result<Self, RestoreError> {
         let no_source = |reason| RestoreError::NoSource { folder: folder.to_owned(), reason };
         if !folder.is_dir() {
-            return Err(no_source("there is no such folder"));
+            return Err(no_source("the directory does not exist"));
         }
-        let _lock = FolderLock::acquire(folder)?;
-        Diverged::expect_none(folder)?;
-        let identity = Identity::load(folder)?.ok_or_else(|| no_source("it is empty"))?;
+        let _lock = DirectoryLock::acquire(folder)?;
+        DivergenceMarker::expect_none(folder)?;
+        let identity = Identity::load(folder)?
+            .ok_or_else(|| no_source("the directory is empty or has no node identity file"))?;
         if !identity.log_started {
-            return Err(no_source("its node never belonged to a cluster"));
+            return Err(no_source("the node never joined a cluster"));
         }
         if let Some(parent) = scratch.parent() {
             fs::create_dir_all(parent)?;
         }
-        // Never one that is there: it could be this very folder.
+        // Never reuse an existing directory: it could be the source itself.
         fs::create_dir(scratch).map_err(|error| {
             let is_there = error.kind() == io::ErrorKind::AlreadyExists;
             if is_there { RestoreError::InTheWay(scratch.to_owned()) } else { error.into() }
@@ -103,7 +105,7 @@ fn replay(folder: &Path, identity: &Identity) -> Result<Source, RestoreError> {
     let snapshots = Arc::new(SnapshotStore::open(&folder.join(SNAPSHOTS))?);
     let replica = StateMachine::open(snapshots)?.replica();
     let snapshot = replica.read(|_, index| index);
-    expect_joined(&recovered, snapshot)?;
+    check_contiguous(&recovered, snapshot)?;
     let mut taken = Timestamp::from_unix_ms(0);
     for (index, bytes) in recovered.entries {
         let entry: Entry = format::decode("a log entry", &bytes)?;
@@ -117,11 +119,11 @@ fn replay(folder: &Path, identity: &Identity) -> Result<Source, RestoreError> {
     Ok(Source { state: content.state().clone(), term, index, taken })
 }
 
-fn expect_joined(recovered: &Recovered, snapshot: u64) -> Result<(), RestoreError> {
+fn check_contiguous(recovered: &RecoveredLog, snapshot: u64) -> Result<(), RestoreError> {
     let purged = recovered.purged.as_ref().map_or(0, |(index, _)| *index);
     let first = recovered.entries.first().map(|(index, _)| *index);
     if purged > snapshot || first.is_some_and(|first| first > snapshot + 1) {
-        let gap = "entries between its newest snapshot and its log are missing";
+        let gap = "entries are missing between the newest snapshot and the start of the log";
         return Err(RestoreError::Unreadable(gap.to_owned()));
     }
     Ok(())

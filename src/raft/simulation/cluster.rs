@@ -1,12 +1,12 @@
-//! Three nodes, and what happens to them.
+//! A simulated three-node cluster with fault injection.
 use super::{
-    judge::Judge,
-    net::Wires,
+    judge::Checker,
+    net::SimulatedNetwork,
     node::{Node, address},
 };
 use crate::{
     raft::{Consensus, MemberChange},
-    simulated::{below, note, shift_wall},
+    simulated::{below, record_event, shift_wall},
     tasks::Tasks,
 };
 use openraft::async_runtime::watch::WatchReceiver;
@@ -22,11 +22,11 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 const NODES: u64 = 3;
-/// How long a cluster may take to be whole again once nothing is broken any more.
-const HEALING: Duration = Duration::from_secs(15);
-/// How long somebody waits for one answer: as the listener does.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
-/// How long it may take to change the members while other things break: faults last some seconds in all.
+/// Time allowed for the cluster to recover after the last fault.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for one request, matching that of the HTTP server.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time allowed for a membership change during faults, which last several seconds in total.
 const CHANGING: Duration = Duration::from_secs(40);
 
 pub(super) async fn pause(ms: u64) {
@@ -35,10 +35,10 @@ pub(super) async fn pause(ms: u64) {
 
 pub(super) struct Cluster {
     folder: PathBuf,
-    wires: Arc<Wires>,
-    /// Those that run.
+    wires: Arc<SimulatedNetwork>,
+    /// The running nodes.
     nodes: RefCell<BTreeMap<u64, Node>>,
-    /// Those that belong to the cluster, or are about to; each runs again after its power has failed.
+    /// Current and joining members. Each is restarted after a power failure.
     members: RefCell<Vec<u64>>,
     lives: Cell<u64>,
     pub(super) power_failures: Cell<u64>,
@@ -46,11 +46,11 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Three new nodes, and a cluster that has begun.
+    /// Starts three nodes and bootstraps a cluster.
     pub(super) async fn begin(folder: &Path, tasks: Tasks) -> Self {
         let cluster = Self {
             folder: folder.to_owned(),
-            wires: Wires::new(tasks),
+            wires: SimulatedNetwork::new(tasks),
             nodes: RefCell::default(),
             members: RefCell::new((1..=NODES).collect()),
             lives: Cell::new(0),
@@ -62,8 +62,8 @@ impl Cluster {
             cluster.start(node, &data).await;
         }
         let initial = (1..=NODES).map(|node| (node, address(node))).collect();
-        let first = cluster.node(1).expect("it was just started");
-        first.consensus.bootstrap(&initial).await.expect("nothing is broken yet");
+        let first = cluster.node(1).expect("node 1 was just started");
+        first.consensus.bootstrap(&initial).await.expect("no faults have been injected yet");
         cluster
     }
 
@@ -78,7 +78,7 @@ impl Cluster {
         self.nodes.borrow().get(&node).cloned()
     }
 
-    /// Some node that runs, as a client finds it.
+    /// Returns a random running node.
     pub(super) fn any(&self) -> Option<Consensus> {
         let nodes = self.nodes.borrow();
         let count = u64::try_from(nodes.len()).ok().filter(|count| *count > 0)?;
@@ -90,16 +90,16 @@ impl Cluster {
         self.nodes.borrow().values().map(|node| node.consensus.clone()).collect()
     }
 
-    /// The power of these nodes fails, each at a write or an fsync of its log; after a while it is back.
+    /// Injects a power failure on each node at a log write or fsync, then restarts the nodes after a delay.
     async fn lose_power(&self, nodes: impl IntoIterator<Item = u64>) {
         let mut lost = Vec::new();
         for number in nodes {
             let Some(node) = self.node(number) else { continue };
             node.log.fail_in(u32::try_from(below(14)).unwrap_or(0));
-            if timeout(Duration::from_millis(below(400)), node.log.went_off()).await.is_err() {
+            if timeout(Duration::from_millis(below(400)), node.log.wait_for_power_loss()).await.is_err() {
                 node.log.fail();
             }
-            note(("power", number));
+            record_event(("power", number));
             self.power_failures.set(self.power_failures.get() + 1);
             self.nodes.borrow_mut().remove(&number);
             let image = node.log.image().to_owned();
@@ -108,7 +108,7 @@ impl Cluster {
         }
         pause(below(1200)).await;
         for (number, image) in lost {
-            // One that was taken out meanwhile stays off.
+            // Do not restart a node that was removed in the meantime.
             if self.members().contains(&number) {
                 self.start(number, &image).await;
             }
@@ -119,24 +119,24 @@ impl Cluster {
         self.members.borrow().clone()
     }
 
-    /// One node leaves for good, dead or alive, and an empty one takes its place, whatever else goes wrong meanwhile.
-    pub(super) async fn exchange_a_node(&self, judge: &Judge) {
+    /// Replaces a running or stopped node with an empty one, concurrently with other faults.
+    pub(super) async fn replace_node(&self, judge: &Checker) {
         let place = usize::try_from(below(NODES)).unwrap_or(0);
         let gone = self.members.borrow_mut().remove(place);
         if below(2) == 0 {
-            self.take_away(gone).await;
+            self.stop_node(gone).await;
         }
         self.change(judge, MemberChange::Remove { id: gone }).await;
-        self.take_away(gone).await;
+        self.stop_node(gone).await;
         let id = NODES + 1 + self.exchanges.replace(self.exchanges.get() + 1);
-        // From here on its power may fail as well.
+        // From here on, the new node is also subject to power failures.
         self.start(id, &self.folder.join(format!("{id}-new"))).await;
         self.members.borrow_mut().push(id);
         self.change(judge, MemberChange::Add { id, peer: address(id), learner: false }).await;
-        note(("exchanged", gone, id));
+        record_event(("exchanged", gone, id));
     }
 
-    async fn take_away(&self, number: u64) {
+    async fn stop_node(&self, number: u64) {
         let node = self.nodes.borrow_mut().remove(&number);
         if let Some(node) = node {
             node.log.fail();
@@ -144,12 +144,13 @@ impl Cluster {
         }
     }
 
-    /// Asks some node again and again, as an operator does, until it is done.
-    async fn change(&self, judge: &Judge, change: MemberChange) {
+    /// Retries a membership change on random nodes until it completes.
+    async fn change(&self, judge: &Checker, change: MemberChange) {
         let changed = async {
             loop {
                 if let Some(node) = self.any()
-                    && let Ok(Ok(changed)) = timeout(PATIENCE, node.change_members(change.clone())).await
+                    && let Ok(Ok(changed)) =
+                        timeout(REQUEST_TIMEOUT, node.change_members(change.clone())).await
                     && changed.complete
                 {
                     return;
@@ -158,13 +159,13 @@ impl Cluster {
             }
         };
         let done = timeout(CHANGING, changed).await;
-        judge.expect(done.is_ok(), || format!("{change:?} is not done after {CHANGING:?}"));
+        judge.expect(done.is_ok(), || format!("{change:?} did not complete within {CHANGING:?}"));
     }
 
-    /// What a leader has sent of its snapshot arrives when the log has long gone on.
+    /// Delivers the leader's snapshot late, after the log has advanced.
     async fn delay_a_snapshot(&self, victim: u64) {
         let leader = self.running().into_iter().find(|node| node.status().leader == Some(node.status().node));
-        // Nobody sends anything to itself.
+        // A leader does not send snapshots to itself.
         let Some(leader) = leader.filter(|leader| leader.status().node != victim) else { return };
         let raft = leader.shared().raft.clone();
         let vote = raft.metrics().borrow_watched().vote;
@@ -172,13 +173,13 @@ impl Cluster {
         pause(below(1500)).await;
         if let Some(node) = self.node(victim) {
             let raft = node.consensus.shared().raft.clone();
-            // An answer of a leader that is none any more is refused; what is older than the state must change nothing.
-            timeout(PATIENCE, raft.install_full_snapshot(vote, snapshot)).await.ok();
+            // A snapshot from a deposed leader is rejected, and one older than the state must have no effect.
+            timeout(REQUEST_TIMEOUT, raft.install_full_snapshot(vote, snapshot)).await.ok();
         }
     }
 
-    /// One thing that goes wrong, and its end.
-    pub(super) async fn break_something(&self) {
+    /// Injects one random fault, then heals it.
+    pub(super) async fn inject_fault(&self) {
         let members = self.members();
         let victim = members[usize::try_from(below(members.len() as u64)).unwrap_or(0)];
         let others = members.iter().copied().filter(|other| *other != victim);
@@ -188,15 +189,15 @@ impl Cluster {
             4 => self.lose_power(members).await,
             5 => {
                 for other in others {
-                    self.wires.cut(victim, other);
-                    self.wires.cut(other, victim);
+                    self.wires.partition(victim, other);
+                    self.wires.partition(other, victim);
                 }
                 pause(200 + below(2000)).await;
             }
             6 => {
                 for other in others {
                     let (from, to) = if below(2) == 0 { (victim, other) } else { (other, victim) };
-                    self.wires.cut(from, to);
+                    self.wires.partition(from, to);
                 }
                 pause(200 + below(1500)).await;
             }
@@ -216,27 +217,27 @@ impl Cluster {
         self.wires.heal();
     }
 
-    /// Waits until somebody leads, and all have applied what it says.
-    pub(super) async fn heal(&self, judge: &Judge) {
+    /// Heals the network and waits until there is a leader and all nodes have caught up.
+    pub(super) async fn heal(&self, judge: &Checker) {
         self.wires.heal();
         let whole = async {
-            while !self.is_whole().await {
+            while !self.has_recovered().await {
                 pause(50).await;
             }
         };
-        let healed = timeout(HEALING, whole).await;
-        judge.expect(healed.is_ok(), || format!("not whole {HEALING:?} after the last fault"));
+        let healed = timeout(RECOVERY_TIMEOUT, whole).await;
+        judge.expect(healed.is_ok(), || format!("not whole {RECOVERY_TIMEOUT:?} after the last fault"));
     }
 
-    async fn is_whole(&self) -> bool {
+    async fn has_recovered(&self) -> bool {
         let nodes = self.running();
         let leader = nodes.iter().find(|node| node.status().leader == Some(node.status().node));
         let Some(leader) = leader else { return false };
-        // An entry of its own: what an earlier leader left is committed with it.
+        // Committing an entry of the current term also commits those left by earlier leaders.
         let Ok(ticked) = leader.tick().await else { return false };
         let reached = nodes.iter().map(|node| node.wait_applied(ticked));
         futures_util::future::join_all(reached).await.iter().all(Result::is_ok)
-            && nodes.iter().all(Consensus::has_its_journals)
+            && nodes.iter().all(Consensus::has_complete_journals)
     }
 }
 

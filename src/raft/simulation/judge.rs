@@ -1,4 +1,4 @@
-//! What must hold, whatever breaks. Knows only what clients were told, and the states that they are told it from.
+//! The safety checker. It uses only client responses and the replica states that produced them.
 use super::cluster::Cluster;
 use crate::{
     clock,
@@ -19,45 +19,45 @@ use std::{
 
 /// A lease that a client was granted.
 #[derive(Debug, Clone)]
-pub(super) struct Held {
+pub(super) struct HeldLease {
     pub(super) lease: LeaseId,
     pub(super) fence: Fence,
     pub(super) scope: &'static str,
     pub(super) ttl_ms: u64,
-    /// When the client had the answer, and until when it may count on the lease.
+    /// When the client received the grant. It may rely on the lease until `until_ms`.
     pub(super) from_ms: u64,
     pub(super) until_ms: u64,
 }
 
 #[derive(Default)]
-struct Seen {
-    held: Vec<Held>,
-    /// The fence of each grant, by its place in the log.
+struct Observations {
+    held: Vec<HeldLease>,
+    /// The fence of each grant, by log index.
     fences: BTreeMap<u64, Fence>,
-    /// The greatest index that was acknowledged to anybody.
+    /// The highest index acknowledged to any client.
     acknowledged: u64,
-    /// A digest of the state at each index that was looked at.
+    /// The state digest at each sampled index.
     states: BTreeMap<u64, u64>,
-    /// The head of the audit journal at each index that was looked at: it stands for every record up to there.
+    /// The audit journal's tree head at each sampled index. It covers all records up to that index.
     journals: BTreeMap<u64, (u64, Hash)>,
 }
 
-pub(super) struct Judge {
+pub(super) struct Checker {
     seed: u64,
-    seen: RefCell<Seen>,
+    seen: RefCell<Observations>,
 }
 
-impl Judge {
+impl Checker {
     pub(super) fn new(seed: u64) -> Self {
         Self { seed, seen: RefCell::default() }
     }
 
-    /// Ends the run where a promise is broken.
+    /// Fails the simulation unless `holds` is true.
     pub(super) fn expect(&self, holds: bool, what: impl FnOnce() -> String) {
         assert!(
             holds,
-            "seed {}, after {} ms: {}\nagain: RINGFENCE_SEEDS={} cargo test -p ringfence --all-features --lib \
-             simulation::seeds",
+            "seed {}, after {} ms: {}\nto reproduce: RINGFENCE_SEEDS={} cargo test -p ringfence \
+             --all-features --lib simulation::seeds",
             self.seed,
             elapsed_ms(),
             what(),
@@ -69,13 +69,13 @@ impl Judge {
         self.seen.borrow().acknowledged
     }
 
-    pub(super) fn note_acknowledged(&self, index: u64) {
+    pub(super) fn record_acknowledged(&self, index: u64) {
         let mut seen = self.seen.borrow_mut();
         seen.acknowledged = seen.acknowledged.max(index);
     }
 
-    /// Fences grow in the order of the log. `index` is the entry that granted the lease, where it is known.
-    pub(super) fn note_grant(&self, held: &Held, index: Option<u64>) {
+    /// Checks that fences increase in log order. `index` is the entry that granted the lease, if known.
+    pub(super) fn record_grant(&self, held: &HeldLease, index: Option<u64>) {
         let mut seen = self.seen.borrow_mut();
         if let Some(index) = index {
             let before = seen.fences.range(..index).next_back().map(|(_, fence)| *fence);
@@ -87,18 +87,18 @@ impl Judge {
         }
     }
 
-    /// What a client held, and for how long, once it counts on it no more.
-    pub(super) fn note_end(&self, held: Held) {
+    /// Records a finished hold and checks that it overlaps no other hold on the same scope.
+    pub(super) fn record_end(&self, held: HeldLease) {
         let mut seen = self.seen.borrow_mut();
         for other in seen.held.iter().filter(|other| other.scope == held.scope) {
             let apart = other.until_ms <= held.from_ms || held.until_ms <= other.from_ms;
-            self.expect(apart, || format!("two hold {} at once: {other:?} and {held:?}", held.scope));
+            self.expect(apart, || format!("overlapping leases on {}: {other:?} and {held:?}", held.scope));
         }
         seen.held.push(held);
     }
 
-    /// A read sees all that was acknowledged before it began, and a lease as long as its holder counts on it.
-    pub(super) fn check_read(&self, acknowledged: u64, point: ReadPoint, state: &State, held: &Held) {
+    /// Checks that a read sees all previously acknowledged writes and that the lease did not end early.
+    pub(super) fn check_read(&self, acknowledged: u64, point: ReadPoint, state: &State, held: &HeldLease) {
         self.expect(point.index >= acknowledged, || {
             format!("a read at {} does not see {acknowledged}, which was acknowledged", point.index)
         });
@@ -109,7 +109,7 @@ impl Judge {
         });
     }
 
-    /// Equal states at equal positions, and each as it should be by itself.
+    /// Checks each replica's invariants, and that replicas at the same index are identical.
     pub(super) fn compare(&self, cluster: &Cluster) {
         for node in cluster.running() {
             let (index, digest, sound) = node.read(|state, index| {
@@ -122,15 +122,15 @@ impl Judge {
             self.expect(known == digest, || format!("two states at {index}"));
             if let Some((index, head)) = node.journal().view().map(|view| view.reached()) {
                 let known = *self.seen.borrow_mut().journals.entry(index).or_insert(head);
-                self.expect(known == head, || format!("two journals at {index}: {known:?} and {head:?}"));
+                self.expect(known == head, || format!("journals diverge at {index}: {known:?} and {head:?}"));
             }
         }
     }
 
-    /// Every node has the whole journal, in the same files.
+    /// Checks that every node has the complete journal, in identical files.
     fn compare_journals(&self, cluster: &Cluster) {
         let mut all = cluster.running().into_iter().map(|node| {
-            let view = node.journal().view().expect("the cluster has begun");
+            let view = node.journal().view().expect("the cluster is bootstrapped");
             let index = view.reached().0;
             self.expect(index >= self.acknowledged(), || format!("the journal ends at {index}"));
             (index, node.journal_files())
@@ -143,7 +143,7 @@ impl Judge {
         }
     }
 
-    /// Nothing that was acknowledged is lost. Gives the number of grants.
+    /// Checks that no acknowledged write was lost. Returns the number of grants.
     pub(super) fn finish(&self, cluster: &Cluster) -> usize {
         self.compare(cluster);
         self.compare_journals(cluster);

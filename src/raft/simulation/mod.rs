@@ -1,10 +1,10 @@
-//! Whole clusters in one thread: the node's Raft, its log, its timers and its peers' protocol, with a clock that jumps
-//! from event to event, a network and disks that fail, and every lot drawn from one seed.
+//! Deterministic simulation of a cluster on one thread.
 //!
-//! The same seed gives the same run. `RINGFENCE_SEEDS=17` or `RINGFENCE_SEEDS=0..100000` says which ones are run.
+//! The real Raft, log, timer and peer protocol code runs against a virtual clock, with injected network and
+//! disk faults. Clients compete for leases while a checker verifies safety.
 //!
-//! In reading order: `cluster` (what breaks), `client` (who works on it), `judge` (what must hold), `node`, `net`; the
-//! disk is `storage::log::by_hand`, time and lots are `crate::simulated`.
+//! All randomness comes from one seed, so runs are reproducible. Select seeds with `RINGFENCE_SEEDS=17` or
+//! `RINGFENCE_SEEDS=0..100000`.
 mod client;
 mod cluster;
 mod judge;
@@ -20,7 +20,7 @@ use crate::{
 };
 use client::Client;
 use cluster::{Cluster, pause};
-use judge::Judge;
+use judge::Checker;
 use ringfence_core::Actor;
 use std::{
     cell::Cell,
@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 const CLIENTS: usize = 3;
 const FAULTS: u32 = 5;
 
-/// What a run has seen; equal runs are equal in all of it.
+/// Statistics of a simulation. The same seed yields the same summary.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Summary {
     trace: u64,
@@ -58,12 +58,12 @@ impl Summary {
 }
 
 fn run(seed: u64) -> Summary {
-    simulate(seed, async |folder, tasks| play(seed, folder, tasks).await)
+    simulate(seed, async |folder, tasks| run_scenario(seed, folder, tasks).await)
 }
 
-/// Has something happen in simulated time.
+/// Runs a scenario in simulated time.
 fn simulate<T>(seed: u64, scene: impl AsyncFnOnce(&Path, &Tasks) -> T) -> T {
-    // In memory: what the simulated disks keep and lose does not depend on a real one.
+    // Prefer tmpfs: the durability of the simulated disks does not depend on a real disk.
     let memory = Path::new("/dev/shm");
     let folder = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -78,30 +78,30 @@ fn simulate<T>(seed: u64, scene: impl AsyncFnOnce(&Path, &Tasks) -> T) -> T {
     came
 }
 
-async fn play(seed: u64, folder: &Path, tasks: &Tasks) -> Summary {
-    let judge = Judge::new(seed);
+async fn run_scenario(seed: u64, folder: &Path, tasks: &Tasks) -> Summary {
+    let judge = Checker::new(seed);
     let cluster = Cluster::begin(folder, tasks.clone()).await;
     let over = Cell::new(false);
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
         let mut client = Client { cluster: &cluster, judge: &judge, actor: Actor::Operator };
-        client.enter().await;
+        client.create_run().await;
         clients.push(client);
     }
     let work = futures_util::future::join_all(clients.iter().map(|client| client.work(|| over.get())));
     let faults = async {
         for _ in 0..FAULTS {
             pause(below(700)).await;
-            cluster.break_something().await;
+            cluster.inject_fault().await;
             judge.compare(&cluster);
         }
         over.set(true);
     };
     let exchange = async {
-        // In every other run.
+        // Replace a node in half of the runs.
         if below(2) == 0 {
             pause(below(2500)).await;
-            cluster.exchange_a_node(&judge).await;
+            cluster.replace_node(&judge).await;
         }
     };
     tokio::join!(biased; faults, exchange, work);
@@ -116,18 +116,18 @@ async fn play(seed: u64, folder: &Path, tasks: &Tasks) -> Summary {
     }
 }
 
-/// The seeds that the environment names, or a few.
-fn chosen() -> Range<u64> {
+/// Returns the seeds in `RINGFENCE_SEEDS`, or a small default range.
+fn selected_seeds() -> Range<u64> {
     let Ok(text) = std::env::var("RINGFENCE_SEEDS") else { return 0..12 };
     let number =
-        |text: &str| text.parse::<u64>().expect("RINGFENCE_SEEDS is a number, or two with .. between");
+        |text: &str| text.parse::<u64>().expect("RINGFENCE_SEEDS must be a number or a range such as 0..100");
     match text.split_once("..") {
         Some((first, end)) => number(first)..number(end),
         None => number(&text)..number(&text) + 1,
     }
 }
 
-/// Runs all of them, as many at once as there are cores; each is alone in its thread.
+/// Runs all seeds, using one thread per core.
 fn run_all(seeds: &Range<u64>) -> Summary {
     let next = AtomicU64::new(seeds.start);
     let work = || {
@@ -155,34 +155,34 @@ fn run_all(seeds: &Range<u64>) -> Summary {
 fn seeds() {
     #[cfg(feature = "planted")]
     ringfence_protocol::planted::plant_from_environment().unwrap();
-    let (seeds, started) = (chosen(), std::time::Instant::now());
+    let (seeds, started) = (selected_seeds(), std::time::Instant::now());
     let total = run_all(&seeds);
     println!("seeds {seeds:?} in {:?}: {total:?}", started.elapsed());
     let runs = seeds.count();
     if runs >= 10 {
-        assert!(total.grants > 5 * runs, "hardly anybody was granted anything: {total:?}");
-        assert!(total.power_failures > runs as u64, "hardly any power failed: {total:?}");
-        assert!(total.exchanges > runs as u64 / 4, "hardly any node was exchanged: {total:?}");
-        assert!(total.terms > runs as u64, "hardly any leader changed: {total:?}");
+        assert!(total.grants > 5 * runs, "too few grants: {total:?}");
+        assert!(total.power_failures > runs as u64, "too few power failures: {total:?}");
+        assert!(total.exchanges > runs as u64 / 4, "too few node replacements: {total:?}");
+        assert!(total.terms > runs as u64, "too few leader changes: {total:?}");
     }
 }
 
-/// Nothing else is asked of the cluster that could make its time go on.
+/// The cluster is otherwise idle, so only ticks advance log time.
 #[test]
-fn a_lease_that_nobody_renews_is_over_half_a_second_after_its_time_at_the_latest() {
+fn unrenewed_lease_expires_within_half_a_second_of_its_deadline() {
     for seed in 0..6 {
         let late_ms = simulate(seed, async |folder, tasks| {
-            let (judge, cluster) = (Judge::new(seed), Cluster::begin(folder, tasks.clone()).await);
+            let (judge, cluster) = (Checker::new(seed), Cluster::begin(folder, tasks.clone()).await);
             let mut client = Client { cluster: &cluster, judge: &judge, actor: Actor::Operator };
-            client.enter().await;
-            let held = client.acquire().await.expect("nothing is in the way");
+            client.create_run().await;
+            let held = client.acquire().await.expect("there is no conflicting lease");
             let is_held = |node: &Consensus| node.read(|state, _| state.stats().live_leases > 0);
             while cluster.running().iter().any(is_held) && simulated::elapsed_ms() < held.until_ms + 5000 {
                 pause(5).await;
             }
             simulated::elapsed_ms() - held.until_ms
         });
-        // The entry that ends it has to be agreed on.
+        // Allow time to commit the entry that expires the lease.
         assert!(late_ms <= 600, "seed {seed}: {late_ms} ms late");
         assert!(late_ms > 0, "seed {seed}");
     }
@@ -195,13 +195,13 @@ fn the_same_seed_gives_the_same_run() {
     }
 }
 
-/// In processes of their own: a planted bug is its process's.
+/// Runs each injected bug in a separate process, because injection is process-wide.
 #[cfg(feature = "planted")]
 #[test]
 fn planted_bugs_are_found() {
     use ringfence_protocol::planted::{Bug, VARIABLE};
     let hunts = [
-        // openraft may notice first that a follower has forgotten what it had acknowledged.
+        // openraft may be the first to detect that a follower lost acknowledged entries.
         (Bug::AckBeforeFsync, &["is lost", "not whole", "log reversion"][..]),
         (Bug::FenceFromRows, &["fence"]),
         (Bug::ExpiryByWallClock, &["ended early", "is lost", "is not renewed"]),

@@ -1,11 +1,11 @@
-//! One life of a node: from its start to the failure of its power.
-use super::net::{Net, Wires};
+//! A simulated node, from startup to power failure.
+use super::net::{Net, SimulatedNetwork};
 use crate::{
     audit::JournalConfig,
     raft::{Consensus, ConsensusConfig, PeerTransport, peer::server, service::Service},
     simulated::below,
-    storage::log::by_hand::{self, ByHand},
-    tasks::{AtEnd, Tasks},
+    storage::log::by_hand::{self, SimulatedLog},
+    tasks::{ExitPolicy, Tasks},
     tls::Stream,
 };
 use std::{
@@ -28,19 +28,19 @@ pub(super) fn address(node: u64) -> String {
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) consensus: Consensus,
-    pub(super) log: Arc<ByHand>,
+    pub(super) log: Arc<SimulatedLog>,
     tasks: Tasks,
-    /// The longest that an fsync takes, in milliseconds.
+    /// Maximum fsync latency, in milliseconds.
     sync_ms: Arc<AtomicU64>,
 }
 
 impl Node {
-    /// Starts on what is in `folder`; `image` is where the next life finds what is left of it.
-    pub(super) async fn start(node: u64, folder: &Path, image: &Path, wires: &Arc<Wires>) -> Self {
-        let log = ByHand::new(folder, image);
+    /// Starts a node from `folder`. The data that survives a power failure is saved to `image`.
+    pub(super) async fn start(node: u64, folder: &Path, image: &Path, wires: &Arc<SimulatedNetwork>) -> Self {
+        let log = SimulatedLog::new(folder, image);
         let net = Net::new(node, Arc::clone(&log), Arc::clone(wires));
         let (tasks, sync_ms) = (Tasks::new(CancellationToken::new()), Arc::new(AtomicU64::new(3)));
-        tasks.spawn("disk", AtEnd::Fine, write(Arc::clone(&log), Arc::clone(&sync_ms)));
+        tasks.spawn("disk", ExitPolicy::Fine, write(Arc::clone(&log), Arc::clone(&sync_ms)));
         let config = ConsensusConfig {
             max_feature_level: None,
             node,
@@ -61,7 +61,7 @@ impl Node {
         by_hand::open_next(&log);
         let serve = |transport, service| accept(arriving, transport, service, tasks.clone());
         let consensus = Consensus::start_serving(config, &tasks, serve).await;
-        let consensus = consensus.unwrap_or_else(|error| panic!("node {node} does not start: {error}"));
+        let consensus = consensus.unwrap_or_else(|error| panic!("failed to start node {node}: {error}"));
         Self { consensus, log, tasks, sync_ms }
     }
 
@@ -69,18 +69,18 @@ impl Node {
         self.sync_ms.store(most, Ordering::Relaxed);
     }
 
-    /// Ends all that the node does; call it when its power has failed.
+    /// Stops all of the node's tasks. Call this after a power failure.
     pub(super) async fn end(self) {
         self.tasks.stop().cancel();
         self.log.discard();
-        // Its disk and its network are gone: whatever it still does, nobody sees.
+        // The disk and network are disconnected, so the shutdown has no visible effects.
         let raft = self.consensus.shared().raft.clone();
         tokio::time::timeout(Duration::from_secs(1), raft.shutdown()).await.ok();
     }
 }
 
-/// The disk gets to what waits, now and then.
-async fn write(log: Arc<ByHand>, sync_ms: Arc<AtomicU64>) {
+/// Processes pending disk writes after random delays.
+async fn write(log: Arc<SimulatedLog>, sync_ms: Arc<AtomicU64>) {
     loop {
         log.submitted().await;
         sleep(Duration::from_millis(below(1 + sync_ms.load(Ordering::Relaxed)))).await;
@@ -96,11 +96,11 @@ async fn accept(
 ) {
     while let Some(stream) = arriving.recv().await {
         let (transport, service) = (transport.clone(), Arc::clone(&service));
-        tasks.spawn("peer", AtEnd::Fine, async move {
-            // Ends with an error wherever the other side has lost its power.
-            server::converse(ready(Ok(Stream::Simulated(stream))), &transport, &service).await.ok();
+        tasks.spawn("peer", ExitPolicy::Fine, async move {
+            // Fails if the peer loses power.
+            server::serve_connection(ready(Ok(Stream::Simulated(stream))), &transport, &service).await.ok();
         });
     }
-    // Another life listens at this address.
+    // The restarted node now listens on this address.
     std::future::pending::<()>().await;
 }

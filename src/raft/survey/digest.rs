@@ -1,21 +1,23 @@
-//! The digest of this node's own state, at each entry that says to compare.
+//! Computes the digest of the local state at each comparison entry.
 use super::Digest;
-use crate::raft::{background::blocking, replica::Content, shared::Shared};
+use crate::raft::{background::blocking, replica::AppliedState, shared::Shared};
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
-/// Hashes each content that applying leaves, on a thread of its own. One that comes while another waits is left out.
+/// Hashes each state submitted for comparison on a blocking thread. A state that arrives while another is
+/// pending is skipped.
 pub(in crate::raft) async fn follow(shared: Arc<Shared>) {
     loop {
-        let content = shared.replica.compared().next().await;
+        let content = shared.replica.comparison_slot().next().await;
         let index = content.position().index;
-        // The content is dropped there, too: the last clone of a large state takes its time to go.
+        // Also drop the state on the blocking thread, because freeing the last clone of a large state is
+        // slow.
         let Ok(digest) = blocking(move || digest(&content)).await else { return };
         tracing::debug!(index, %digest, "the state's digest");
-        shared.survey.note_digest(index, digest);
+        shared.survey.record_digest(index, digest);
     }
 }
 
-fn digest(content: &Content) -> Digest {
+fn digest(content: &AppliedState) -> Digest {
     Digest(Sha256::digest(content.state().to_bytes()).into())
 }

@@ -1,4 +1,4 @@
-//! What the leader proposes because of what the members told, or because it is time to compare.
+//! Leader maintenance: proposes feature level increases, retention changes and periodic state comparisons.
 use super::{judge, others};
 use crate::{
     clock,
@@ -10,31 +10,32 @@ use std::{
     time::{Duration, Instant},
 };
 
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Looks, as long as the node runs, for something to propose. `compare_every` is zero where states are not compared.
+/// Runs the maintenance loop until the node stops. A zero `compare_every` disables state comparisons.
 pub(in crate::raft) async fn run(shared: Arc<Shared>, proposals: Proposals, compare_every: Duration) {
     let mut compared: Option<Instant> = None;
     loop {
-        tokio::time::sleep(LOOK).await;
-        if shared.settled_now().is_none() {
-            // Another one compares; whoever leads next begins with a whole wait.
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if shared.ready_term().is_none() {
+            // Only the leader schedules comparisons, and a new leader first waits a full interval.
             compared = None;
             continue;
         }
         let (has, kept) = shared.replica.read(|state, _| (state.level(), state.retention()));
-        let (members, present) = (others(&shared).into_keys().collect::<Vec<_>>(), shared.survey.present());
+        let (members, present) =
+            (others(&shared).into_keys().collect::<Vec<_>>(), shared.survey.fresh_reports());
         let known = judge::level(shared.survey.max_level, &members, &present);
         if let Some(known) = known.filter(|known| *known > has) {
             tracing::info!(from = has, to = known, "raising the feature level");
             propose(&proposals, Request::RaiseLevel(known)).await;
         }
         let wanted = judge::retention(kept, shared.survey.retention, &members, &present);
-        if has >= level::INTENTS && wanted != kept {
+        if has >= level::OPERATIONS && wanted != kept {
             tracing::info!(
                 from_days = kept.days(),
                 to_days = wanted.days(),
-                "how long operations are kept changes"
+                "changing the operation retention period"
             );
             propose(&proposals, Request::Retain(wanted)).await;
         }
@@ -48,6 +49,6 @@ pub(in crate::raft) async fn run(shared: Arc<Shared>, proposals: Proposals, comp
 
 async fn propose(proposals: &Proposals, request: Request) {
     if let Err(error) = proposals.propose(request).await {
-        tracing::debug!(%error, "a proposal of the leader's own was not taken; the next one will be");
+        tracing::debug!(%error, "a maintenance proposal failed; retrying later");
     }
 }

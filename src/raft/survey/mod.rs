@@ -1,11 +1,11 @@
-//! What the members know and have, asked of all of them every second by each.
+//! Peer status polling. Every node polls all other members once per second.
 //!
-//! In reading order: this file (what is told and remembered), `judge` (what follows from it: pure), `ask` (the task that
-//! asks and acts on it), `lead` (what the leader proposes because of it), `digest` (what this node's own state is).
+//! The reports drive four decisions:
 //!
-//! Four things follow. A node whose state differs from a majority's stops itself. A node signs with a key only when all
-//! that vote publish it. The feature level rises when every member's build knows the next one. Operations that are over are kept
-//! for as long as the member wants that wants it longest.
+//! - A node stops if its state diverges from the majority.
+//! - A node switches to a signing key once all voters publish it.
+//! - The feature level rises once all members support a higher one.
+//! - Finished operations are retained for the longest period configured on any member.
 mod ask;
 mod digest;
 mod judge;
@@ -27,10 +27,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How many digests of its own state a node remembers, for those who are a little behind or ahead.
-const DIGESTS: usize = 4;
-/// For how long what a member told counts as what it is now.
-const FRESH: Duration = Duration::from_secs(5);
+/// Number of recent state digests retained for comparison with peers that are slightly behind or ahead.
+const MAX_DIGESTS: usize = 4;
+/// Maximum age at which a status report counts as current.
+const MAX_REPORT_AGE: Duration = Duration::from_secs(5);
 
 /// SHA-256 of a state's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,34 +42,34 @@ impl std::fmt::Display for Digest {
     }
 }
 
-/// What a node tells of itself.
+/// The status that a node reports to its peers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Description {
-    /// The version of its build.
+pub(crate) struct PeerStatus {
+    /// The node's software version.
     pub(super) build: String,
-    /// The highest feature level that it knows.
+    /// The highest feature level that the node supports.
     pub(super) level: u32,
-    /// The keys that it publishes.
+    /// The IDs of the keys that the node publishes.
     pub(super) kids: Vec<String>,
-    /// How long it wants operations that are over to be kept.
+    /// The configured retention period of finished operations.
     pub(super) retention: Retention,
-    /// Whether its journals are whole, as it says itself.
+    /// Whether the node's journals are complete.
     pub(in crate::raft) has_journals: bool,
-    /// The last digests of its state, and the log indexes that they are of.
+    /// The most recent state digests, with their log indexes.
     pub(super) digests: Vec<(u64, Digest)>,
 }
 
-/// What a member told, and when.
+/// A member's status and the time it was received.
 #[derive(Debug, Clone)]
 struct Report {
     at: Instant,
-    said: Description,
+    said: PeerStatus,
 }
 
-/// What this node knows of the others and tells of itself.
+/// This node's status and the latest reports from its peers.
 #[derive(Debug)]
-pub(super) struct Survey {
-    /// Its own keys, in the order of its configuration.
+pub(super) struct PeerStatusTracker {
+    /// The local key IDs, in configuration order.
     kids: Vec<String>,
     retention: Retention,
     max_level: u32,
@@ -77,7 +77,7 @@ pub(super) struct Survey {
     pub(super) founding_level: std::sync::OnceLock<u32>,
     reports: Mutex<BTreeMap<u64, Report>>,
     digests: Mutex<VecDeque<(u64, Digest)>>,
-    /// Which of `kids` to sign with.
+    /// The index of the signing key in `kids`.
     signing: AtomicUsize,
 }
 
@@ -85,9 +85,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Survey {
+impl PeerStatusTracker {
     pub(super) fn new(kids: Vec<String>, retention: Retention, max_level: u32) -> Self {
-        // Until the others have been heard: the key that has been published for longest, as new ones come first.
+        // Until peers have reported, use the oldest key, which is listed last.
         let signing = AtomicUsize::new(kids.len().saturating_sub(1));
         Self {
             kids,
@@ -100,8 +100,8 @@ impl Survey {
         }
     }
 
-    pub(super) fn describe(&self) -> Description {
-        Description {
+    pub(super) fn describe(&self) -> PeerStatus {
+        PeerStatus {
             build: env!("CARGO_PKG_VERSION").to_owned(),
             level: self.max_level,
             kids: self.kids.clone(),
@@ -111,38 +111,39 @@ impl Survey {
         }
     }
 
-    /// Which of this node's keys to sign with.
+    /// Returns the index of the current signing key.
     pub(super) fn signing_key(&self) -> usize {
         self.signing.load(Ordering::Relaxed)
     }
 
-    fn note(&self, node: u64, said: Description) {
+    fn record_status(&self, node: u64, said: PeerStatus) {
         lock(&self.reports).insert(node, Report { at: clock::monotonic(), said });
     }
 
-    fn note_digest(&self, index: u64, digest: Digest) {
+    fn record_digest(&self, index: u64, digest: Digest) {
         let mut digests = lock(&self.digests);
         digests.push_back((index, digest));
-        if digests.len() > DIGESTS {
+        if digests.len() > MAX_DIGESTS {
             digests.pop_front();
         }
     }
 
-    /// Forgets what nodes told that are no members any more.
-    fn keep_only(&self, is_member: impl Fn(u64) -> bool) {
+    /// Discards the reports of nodes that are no longer members.
+    fn retain_members(&self, is_member: impl Fn(u64) -> bool) {
         lock(&self.reports).retain(|node, _| is_member(*node));
     }
 
-    /// What the others told last, however long ago.
-    fn known(&self) -> BTreeMap<u64, Description> {
+    /// Returns each peer's latest report, regardless of age.
+    fn latest_reports(&self) -> BTreeMap<u64, PeerStatus> {
         lock(&self.reports).iter().map(|(node, report)| (*node, report.said.clone())).collect()
     }
 
-    /// What the others told a moment ago.
-    fn present(&self) -> BTreeMap<u64, Description> {
+    /// Returns the reports that are recent enough to count as current.
+    fn fresh_reports(&self) -> BTreeMap<u64, PeerStatus> {
         let now = clock::monotonic();
         let reports = lock(&self.reports);
-        let fresh = reports.iter().filter(|(_, report)| now.saturating_duration_since(report.at) <= FRESH);
+        let fresh =
+            reports.iter().filter(|(_, report)| now.saturating_duration_since(report.at) <= MAX_REPORT_AGE);
         fresh.map(|(node, report)| (*node, report.said.clone())).collect()
     }
 }

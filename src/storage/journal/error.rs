@@ -1,47 +1,47 @@
-//! What can go wrong with the journal's files.
+//! Journal storage errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-use crate::storage::log::{DamageReason, WalError, segment};
+use crate::storage::log::{CorruptionKind, WalError, segment};
 
-/// Why the journal can't be opened, read or written.
+/// An error opening, reading or writing the journal's files.
 #[derive(Debug, Clone, Error)]
 pub enum JournalError {
-    /// What was durable is damaged or gone.
-    #[error("the journal's {} is damaged at byte {offset}: {reason}", file.display())]
+    /// Durable data is corrupt or missing.
+    #[error("the journal file {} is corrupt at byte {offset}: {reason}", file.display())]
     Damaged {
-        /// The damaged or missing file.
+        /// The corrupt or missing file.
         file: PathBuf,
-        /// Where in the file; 0 when the file as a whole is meant.
+        /// The byte offset, or 0 if the whole file is affected.
         offset: u64,
-        /// What is wrong.
-        reason: DamageReason,
+        /// The kind of corruption.
+        reason: CorruptionKind,
     },
-    /// There is no space for the next segment. It can be tried again.
-    #[error("no space left for the journal: {action} {}", path.display())]
+    /// There is no space for the next segment. The operation can be retried.
+    #[error("no space left for the journal: failed to {action} {}; free up disk space", path.display())]
     DiskFull {
-        /// What was being done.
+        /// The attempted operation.
         action: &'static str,
-        /// To which file or folder.
+        /// The file or directory.
         path: PathBuf,
     },
-    /// A file was written by another version, or the system refused a file operation.
-    #[error("the journal: {0}")]
+    /// A file has an unsupported format, or a file operation failed.
+    #[error("journal storage: {0}")]
     File(WalError),
 }
 
 impl JournalError {
-    /// The checksums of a segment hold, and what is in it makes no sense to whoever wrote it.
-    pub fn contradiction(folder: &Path, segment: u64, what: &'static str) -> Self {
-        Self::damaged(&segment::path(folder, segment), 0, DamageReason::Contradiction(what))
+    /// Returns the error for a segment with valid checksums but inconsistent contents.
+    pub fn inconsistent(folder: &Path, segment: u64, what: &'static str) -> Self {
+        Self::corrupt(&segment::path(folder, segment), 0, CorruptionKind::Contradiction(what))
     }
 
-    /// A file that is kept beside the segments is not what was written.
+    /// Returns the error for a corrupt or missing auxiliary file.
     pub(crate) fn unreadable(file: &Path) -> Self {
-        Self::damaged(file, 0, DamageReason::Contradiction("it is not what was written"))
+        Self::corrupt(file, 0, CorruptionKind::Contradiction("the contents are missing or cannot be decoded"))
     }
 
     /// The error for a failed file operation.
@@ -49,12 +49,12 @@ impl JournalError {
         WalError::io(action, path, error).into()
     }
 
-    /// What must never be tried again, whatever it failed of.
-    pub(super) fn last(action: &'static str, path: &Path, error: io::Error) -> Self {
-        Self::File(WalError::last(action, path, error))
+    /// Returns the error for a failed operation that must never be retried, regardless of the cause.
+    pub(super) fn fatal(action: &'static str, path: &Path, error: io::Error) -> Self {
+        Self::File(WalError::fatal(action, path, error))
     }
 
-    pub(super) fn damaged(file: &Path, offset: usize, reason: DamageReason) -> Self {
+    pub(super) fn corrupt(file: &Path, offset: usize, reason: CorruptionKind) -> Self {
         Self::Damaged { file: file.to_owned(), offset: offset as u64, reason }
     }
 }

@@ -1,16 +1,18 @@
-//! Which records of a segment have to do with what: made while the segment is written, kept beside it once it is full.
+//! The per-segment index, built in memory while a segment is active and saved next to it once it is full.
 //!
-//! It only says where to look. It may be lost, and is made again from the segment then; one that is damaged, or is of
-//! another segment, is taken for lost.
+//! The index holds only record positions. If it is missing, corrupt or belongs to another segment, it is
+//! rebuilt from the segment.
 //!
-//! The file is a hash table, so that a search reads a few KiB of it. Each part that is read has a checksum of its own.
+//! The file is a hash table, so a lookup reads only a few KiB. The header and each bucket have their own
+//! checksums.
 //!
 //! ```text
 //! magic 8 · segment u64 · for each bucket: where it begins u32, its bytes u32, their CRC u32 · CRC of all this u32
 //! · the buckets: key u64, record u32, offset u32 …                                  (all little-endian)
 //! ```
 //!
-//! Keys are hashes. A record is also found under its own number: a hash that happens to be as small finds one record too many.
+//! Keys are hashes. Each record is also indexed by its ordinal, so a hash that equals an ordinal yields a
+//! false positive.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -22,47 +24,47 @@ use crate::storage::fields::{u32_at, u64_at};
 
 const MAGIC: [u8; 8] = *b"RINGIDX3";
 const BUCKETS: usize = 256;
-/// Where the table of buckets begins, and the bytes of each row.
+/// Offset of the bucket table, followed by the size of each row in bytes.
 const TABLE: usize = 16;
 const ROW: usize = 12;
 const HEADER: usize = TABLE + BUCKETS * ROW + 4;
 const POSTING: usize = 16;
 
-/// A record that was found.
+/// A record matched by an index lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Hit {
-    /// Which of its segment, counted from 0.
+    /// The zero-based ordinal within the segment.
     pub record: u64,
-    /// Where it begins.
+    /// The byte offset within the segment.
     pub offset: u64,
 }
 
-/// Where the records of one segment begin, and which of them have to do with which keys.
+/// An index from keys to record offsets in one segment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Lookup {
+pub struct SegmentIndex {
     offsets: Vec<u32>,
     postings: Vec<(u64, u32)>,
 }
 
-impl Lookup {
-    /// Notes the next record and the keys that it can be found by.
+impl SegmentIndex {
+    /// Indexes the next record under `keys`.
     pub fn add(&mut self, offset: u64, keys: impl IntoIterator<Item = u64>) {
-        let record = number(self.offsets.len());
-        self.offsets.push(u32::try_from(offset).expect("a segment has less than 4 GiB"));
+        let record = to_u32(self.offsets.len());
+        self.offsets.push(u32::try_from(offset).expect("a segment is smaller than 4 GiB"));
         self.postings.extend(keys.into_iter().map(|key| (key, record)));
     }
 
-    /// How many records there are.
+    /// Returns the number of records.
     pub fn records(&self) -> usize {
         self.offsets.len()
     }
 
-    /// Where a record begins, counted from 0.
+    /// Returns the offset of the record with this zero-based ordinal.
     pub fn offset(&self, record: usize) -> Option<u64> {
         self.offsets.get(record).copied().map(u64::from)
     }
 
-    /// The records that have to do with any of the keys, or whose number is one, in order.
+    /// Returns, in order, the records whose ordinal or index key is in `keys`.
     pub fn find(&self, keys: &[u64]) -> Vec<Hit> {
         let keyed = self.postings.iter().filter(|(key, _)| keys.contains(key));
         let records = keyed.map(|(_, record)| u64::from(*record)).chain(keys.iter().copied());
@@ -70,15 +72,15 @@ impl Lookup {
         in_order(records.filter_map(hit).collect())
     }
 
-    /// Writes it beside its segment.
+    /// Saves the index next to its segment.
     ///
     /// # Errors
-    /// Where it can't be written; then it is lost, which harms nobody.
+    /// Fails if the file cannot be written. This is harmless, since the index can be rebuilt.
     pub fn save(&self, folder: &Path, segment: u64) -> io::Result<()> {
         durable::replace_file(folder, &file_name(segment), &self.encode(segment))
     }
 
-    /// As [`Self::find`], in what was saved beside a segment; `None` where there is nothing that can be trusted.
+    /// Searches a saved index like [`Self::find`]. Returns `None` if the file is missing or invalid.
     pub fn find_saved(folder: &Path, segment: u64, keys: &[u64]) -> Option<Vec<Hit>> {
         let file = File::open(folder.join(file_name(segment))).ok()?;
         let header = read_at(&file, 0, HEADER)?;
@@ -101,7 +103,7 @@ impl Lookup {
 
     fn encode(&self, segment: u64) -> Vec<u8> {
         let mut buckets = vec![Vec::new(); BUCKETS];
-        let numbers = (0..number(self.records())).map(|record| (u64::from(record), record));
+        let numbers = (0..to_u32(self.records())).map(|record| (u64::from(record), record));
         for (key, record) in numbers.chain(self.postings.iter().copied()) {
             let bucket = &mut buckets[bucket_of(key)];
             bucket.extend_from_slice(&key.to_le_bytes());
@@ -110,7 +112,7 @@ impl Lookup {
         }
         let (mut out, mut start) = ([MAGIC, segment.to_le_bytes()].concat(), HEADER);
         for bucket in &buckets {
-            let row = [number(start), number(bucket.len()), crc32c::crc32c(bucket)];
+            let row = [to_u32(start), to_u32(bucket.len()), crc32c::crc32c(bucket)];
             out.extend(row.into_iter().flat_map(u32::to_le_bytes));
             start += bucket.len();
         }
@@ -135,7 +137,7 @@ fn in_order(mut hits: Vec<Hit>) -> Vec<Hit> {
     hits
 }
 
-/// Removes what was saved beside a segment, if anything was.
+/// Removes a segment's index file, if it exists.
 pub(super) fn remove(folder: &Path, segment: u64) -> io::Result<()> {
     match fs::remove_file(folder.join(file_name(segment))) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -147,16 +149,16 @@ fn file_name(segment: u64) -> String {
     format!("{segment:016}.idx")
 }
 
-fn number(count: usize) -> u32 {
-    u32::try_from(count).expect("a segment has less than 4 GiB")
+fn to_u32(count: usize) -> u32 {
+    u32::try_from(count).expect("a segment is smaller than 4 GiB")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn lookup() -> Lookup {
-        let mut lookup = Lookup::default();
+    fn lookup() -> SegmentIndex {
+        let mut lookup = SegmentIndex::default();
         lookup.add(560, [7, 9]);
         lookup.add(700, [9 + 256]);
         lookup.add(900, [9, 5]);
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_found_by_their_numbers_and_any_of_their_keys_in_order_and_once() {
+    fn lookup_by_ordinal_or_key_is_sorted_and_deduplicated() {
         let folder = tempfile::tempdir().unwrap();
         lookup().save(folder.path(), 3).unwrap();
         let [first, second, third] =
@@ -173,17 +175,17 @@ mod tests {
             [(&[9][..], &[first, third][..]), (&[5, 7, 9], &[first, third]), (&[8], &[]), (&[1], &[second])]
         {
             assert_eq!(lookup().find(keys), wanted);
-            assert_eq!(Lookup::find_saved(folder.path(), 3, keys).unwrap(), wanted);
+            assert_eq!(SegmentIndex::find_saved(folder.path(), 3, keys).unwrap(), wanted);
         }
     }
 
     #[test]
-    fn every_changed_byte_of_what_was_saved_is_as_good_as_a_loss() {
+    fn corrupt_index_file_is_treated_as_missing() {
         let folder = tempfile::tempdir().unwrap();
         let find_in = |bytes: &[u8]| {
             remove(folder.path(), 3).unwrap();
             fs::write(folder.path().join(file_name(3)), bytes).unwrap();
-            Lookup::find_saved(folder.path(), 3, &[0, 1, 2, 5, 7, 9])
+            SegmentIndex::find_saved(folder.path(), 3, &[0, 1, 2, 5, 7, 9])
         };
         let bytes = lookup().encode(3);
         assert!(find_in(&bytes).is_some());

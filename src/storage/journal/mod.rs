@@ -1,20 +1,18 @@
-//! The journal's files: numbered payloads in an order that never changes, in segments like the log's.
+//! Append-only storage for the journal, using the write-ahead log's segment format.
 //!
-//! In reading order: this file (who adds), `reader` (who reads), `lookup` (where to find what), `error`.
+//! This module owns the `*.wal`, `*.idx` and `roots` files of one directory. The caller must hold the data
+//! directory lock.
 //!
-//! **Owns** the `*.wal` and `*.idx` files of one folder, and `roots`. The caller holds the data folder's lock.
+//! The same payloads always produce byte-identical segments. Payloads are opaque and immutable once durable,
+//! and only the oldest segments are ever removed. Corruption is detected by checksum and reported as an
+//! error.
 //!
-//! **Guarantees.** What is on the disk follows from the payloads alone: whoever adds the same ones has the same
-//! segments, byte for byte. Damage is found by checksum and refused, with the way out.
+//! Segments are preallocated with zeros, so only creating one can run out of space. The first record is a
+//! *preamble*, supplied by the caller, with everything needed to resume without earlier segments. Each record
+//! forms its own group, whose number is the Raft log index that produced it.
 //!
-//! **Must not** interpret payloads, nor change one that was made durable. Only the oldest segments are ever removed.
-//!
-//! A segment is made full of zeros, as the log's are, so that only making one can meet a full disk. Its first record is its
-//! *beginning*, which the caller gives: all that is needed to go on from there without any earlier segment. Each record
-//! is a group of its own, whose group number is the position in the log that it came from.
-//!
-//! There is no torn tail to judge here. The journal is written from the log, and made durable before the log is cut; so it
-//! is opened at a [`Place`] that was durable, and what follows that is zeroed and written again.
+//! Torn writes need no detection. The journal is derived from the Raft log and synced before the log is
+//! compacted, so it is opened at a durable [`JournalPosition`] and everything after that is zeroed and rewritten.
 
 mod error;
 mod lookup;
@@ -31,8 +29,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use error::JournalError;
-pub use lookup::{Hit, Lookup};
-pub use reader::{Reader, Segment, Written};
+pub use lookup::{Hit, SegmentIndex};
+pub use reader::{JournalRecord, Reader, Segment};
 
 use super::durable;
 #[cfg(test)]
@@ -41,37 +39,38 @@ use super::log::disk::{Disk, SystemDisk};
 use super::log::record::{Codec, Frame, Kind, encoded_len};
 use super::log::segment::{self, FIRST_SEGMENT, SECTOR, SEGMENT_HEADER};
 
-/// Size of a segment, unless a single record needs a larger one. Part of the format: where a segment ends follows from it.
+/// Segment size in bytes, unless a single record needs more. Part of the format, since it determines segment
+/// boundaries.
 pub const SEGMENT_BYTES: usize = 4 << 20;
 
-/// Where the roots of segments are kept that are gone.
+/// Name of the file that retains the signed tree heads of removed segments.
 pub const ROOTS: &str = "roots";
 
-/// A place between two records.
+/// A position between two records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
+pub struct JournalPosition {
     /// The segment's number, from 1.
     pub segment: u64,
-    /// Bytes from its start.
+    /// The byte offset within the segment.
     pub offset: u64,
 }
 
-/// Where a journal is kept.
+/// A journal's directory.
 #[derive(Clone)]
-pub struct Folder {
+pub struct JournalDirectory {
     path: PathBuf,
     disk: Arc<dyn Disk>,
     segment_bytes: usize,
 }
 
-impl fmt::Debug for Folder {
+impl fmt::Debug for JournalDirectory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Folder").field(&self.path).finish()
     }
 }
 
-impl Folder {
-    /// The folder at `path`, which need not be there yet.
+impl JournalDirectory {
+    /// Creates a handle to `path`, which need not exist yet.
     pub fn new(path: &Path) -> Self {
         #[cfg(test)]
         if let Some(log) = by_hand::opened_last() {
@@ -80,49 +79,54 @@ impl Folder {
         Self { path: path.to_owned(), disk: Arc::new(SystemDisk), segment_bytes: SEGMENT_BYTES }
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether there are records in it.
+    /// Returns whether the directory contains any segments.
     ///
     /// # Errors
-    /// Where it can't be read.
+    /// Fails if the directory cannot be read.
     pub fn has_segments(&self) -> Result<bool, JournalError> {
         Ok(self.path.is_dir() && !segment::list(&self.path)?.is_empty())
     }
 }
 
-/// Adds records to the journal of one folder.
+/// Appends records to a journal.
 #[derive(Debug)]
 pub struct Appender {
-    folder: Folder,
+    folder: JournalDirectory,
     id: u64,
-    active: Option<Active>,
-    /// Encoded and not written yet; goes to the end of the active segment.
+    active: Option<ActiveSegment>,
+    /// Encoded records not yet written to the active segment.
     buffer: Vec<u8>,
 }
 
 #[derive(Debug)]
-struct Active {
+struct ActiveSegment {
     number: u64,
     size: usize,
     file: File,
-    /// Where what is in the buffer will go.
+    /// The offset at which the buffer will be written.
     offset: usize,
 }
 
 impl Appender {
-    /// Opens the journal to go on at a place that was durable, or to begin one. Whatever is behind the place is removed.
+    /// Opens the journal at a durable position and discards everything after it. `None` starts an empty
+    /// journal.
     ///
-    /// `id` is a number that no other journal has: it is part of every checksum.
+    /// `id` seeds every checksum and must be unique to this journal.
     ///
     /// # Errors
-    /// [`JournalError::Damaged`] where the segment of the place is not there or is not whole up to it.
-    pub fn open(folder: &Folder, id: u64, place: Option<Place>) -> Result<Self, JournalError> {
+    /// Returns [`JournalError::Damaged`] if the segment is missing, or corrupt before `place`.
+    pub fn open(
+        folder: &JournalDirectory,
+        id: u64,
+        place: Option<JournalPosition>,
+    ) -> Result<Self, JournalError> {
         let path = folder.path();
-        durable::create_folder(path).map_err(|error| JournalError::io("create", path, error))?;
+        durable::create_directory(path).map_err(|error| JournalError::io("create", path, error))?;
         durable::remove_unfinished(path).map_err(|error| JournalError::io("tidy", path, error))?;
         let last = place.map_or(0, |place| place.segment);
         for number in segment::list(path)?.into_iter().rev().filter(|number| *number > last) {
@@ -136,42 +140,42 @@ impl Appender {
         Ok(appender)
     }
 
-    fn resume(&self, place: Place) -> Result<Active, JournalError> {
+    fn resume(&self, place: JournalPosition) -> Result<ActiveSegment, JournalError> {
         let offset = self.reader().read_to(place)?.end;
         let path = segment::path(self.folder.path(), place.segment);
-        let failed = |error| JournalError::io("go on with", &path, error);
+        let failed = |error| JournalError::io("resume writing to", &path, error);
         let file = File::options().read(true).write(true).open(&path).map_err(failed)?;
         let size = usize::try_from(file.metadata().map_err(failed)?.len()).unwrap_or(usize::MAX);
         segment::zero(&*self.folder.disk, &file, offset, size).map_err(failed)?;
-        Ok(Active { number: place.segment, size, file, offset })
+        Ok(ActiveSegment { number: place.segment, size, file, offset })
     }
 
-    /// Who reads what this has written.
+    /// Returns a reader for this journal.
     pub fn reader(&self) -> Reader {
         Reader::new(self.folder.path(), self.id)
     }
 
-    /// Whether a payload of this length goes into the segment that is being written. If not, [`Self::begin`] the next.
+    /// Returns whether a payload fits in the active segment. If not, [`Self::start_segment`] the next one.
     pub fn has_room_for(&self, payload_len: usize) -> bool {
         let needed = encoded_len(payload_len);
         self.active.as_ref().is_some_and(|active| active.offset + self.buffer.len() + needed <= active.size)
     }
 
-    /// Makes the segment being written durable, and begins the next one, with room for a payload of `payload_len`.
+    /// Syncs the active segment and starts the next one, with room for a payload of `payload_len` bytes.
     ///
     /// # Errors
-    /// Where the disk is full nothing has changed, and it can be tried again.
-    pub fn begin(&mut self, beginning: &[u8], payload_len: usize) -> Result<(), JournalError> {
+    /// Fails on an I/O error. If the disk is full, nothing has changed and the call can be retried.
+    pub fn start_segment(&mut self, beginning: &[u8], payload_len: usize) -> Result<(), JournalError> {
         self.sync()?;
         let number = self.active.as_ref().map_or(FIRST_SEGMENT, |active| active.number + 1);
-        self.begin_at(number, beginning, payload_len)
+        self.start_segment_at(number, beginning, payload_len)
     }
 
-    /// The same with a number: of a journal whose older segments are gone.
+    /// Starts a segment with an explicit number, for a journal whose older segments were removed.
     ///
     /// # Errors
-    /// As [`Self::begin`].
-    pub fn begin_at(
+    /// See [`Self::start_segment`].
+    pub fn start_segment_at(
         &mut self,
         number: u64,
         beginning: &[u8],
@@ -180,15 +184,15 @@ impl Appender {
         let needed = SEGMENT_HEADER + encoded_len(beginning.len()) + encoded_len(payload_len);
         let size = needed.max(self.folder.segment_bytes).next_multiple_of(SECTOR);
         let file = segment::create(&*self.folder.disk, self.folder.path(), number, size, self.id)?;
-        self.active = Some(Active { number, size, file, offset: SEGMENT_HEADER });
+        self.active = Some(ActiveSegment { number, size, file, offset: SEGMENT_HEADER });
         self.push(Kind::Checkpoint, 0, 0, beginning);
         Ok(())
     }
 
-    /// Adds a record, which must [fit](Self::has_room_for), and says where it will be. Nobody can read it before
-    /// [`Self::write`].
-    pub fn add(&mut self, log_index: u64, seq: u64, payload: &[u8]) -> Place {
-        let place = self.place().expect("a record is only added to a segment that was begun");
+    /// Buffers a record, which must [fit](Self::has_room_for), and returns its position. It becomes readable
+    /// after [`Self::write`].
+    pub fn add(&mut self, log_index: u64, seq: u64, payload: &[u8]) -> JournalPosition {
+        let place = self.position().expect("a segment is started before records are added");
         self.push(Kind::Entry, log_index, seq, payload);
         place
     }
@@ -199,14 +203,14 @@ impl Appender {
         Codec::new(self.id, number).encode_group(group, &frames, &mut self.buffer);
     }
 
-    /// Removes the oldest segment, which is not the one being written. `root` is one line that stays in its place.
+    /// Appends the line `root` to the roots file, then removes the oldest segment, which must not be active.
     ///
     /// # Errors
-    /// Where a file can't be written or removed; then the segment may still be there.
-    pub fn forget(&self, number: u64, root: &str) -> Result<(), JournalError> {
+    /// Fails if a file cannot be written or removed. The segment may then still exist.
+    pub fn remove_with_root(&self, number: u64, root: &str) -> Result<(), JournalError> {
         let folder = self.folder.path();
         let path = folder.join(ROOTS);
-        let failed = |error| JournalError::io("keep the root of a segment in", &path, error);
+        let failed = |error| JournalError::io("save a segment's tree head to", &path, error);
         let mut roots = match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             other => other.map_err(failed)?,
@@ -217,26 +221,26 @@ impl Appender {
         self.remove(number)
     }
 
-    /// The same without a trace.
+    /// Removes the oldest segment without recording a root.
     ///
     /// # Errors
-    /// As [`Self::forget`].
+    /// See [`Self::remove_with_root`].
     pub fn remove(&self, number: u64) -> Result<(), JournalError> {
         let folder = self.folder.path();
         lookup::remove(folder, number).map_err(|error| JournalError::io("tidy", folder, error))?;
         Ok(segment::remove(folder, number)?)
     }
 
-    /// The place behind the last record; `None` before the first segment.
-    pub fn place(&self) -> Option<Place> {
+    /// Returns the position after the last record, or `None` if there is no segment.
+    pub fn position(&self) -> Option<JournalPosition> {
         let active = self.active.as_ref()?;
-        Some(Place { segment: active.number, offset: (active.offset + self.buffer.len()) as u64 })
+        Some(JournalPosition { segment: active.number, offset: (active.offset + self.buffer.len()) as u64 })
     }
 
-    /// Writes what was added, for readers to see. Not durable yet.
+    /// Writes the buffered records so that readers can see them. Does not sync.
     ///
     /// # Errors
-    /// Final: nobody knows what is in the file after one.
+    /// Any error is fatal, because the file's contents are then unknown.
     pub fn write(&mut self) -> Result<(), JournalError> {
         if let Some(active) = &mut self.active
             && !self.buffer.is_empty()
@@ -249,10 +253,10 @@ impl Appender {
         Ok(())
     }
 
-    /// Makes everything that was added durable.
+    /// Makes all added records durable.
     ///
     /// # Errors
-    /// Final: after a failed fsync nobody knows what the disk has.
+    /// Any error is fatal, because the disk's contents are unknown after a failed fsync.
     pub fn sync(&mut self) -> Result<(), JournalError> {
         self.write()?;
         match &self.active {
@@ -266,5 +270,5 @@ impl Appender {
 }
 
 fn failed(folder: &Path, action: &'static str, number: u64, error: io::Error) -> JournalError {
-    JournalError::last(action, &segment::path(folder, number), error)
+    JournalError::fatal(action, &segment::path(folder, number), error)
 }

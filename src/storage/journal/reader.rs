@@ -1,43 +1,43 @@
-//! Reading the journal, also while it is being written.
+//! Journal reads, which can run concurrently with writes.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::{JournalError, Place};
+use super::{JournalError, JournalPosition};
 use crate::storage::log::record::{Codec, Kind, RECORD_HEADER};
-use crate::storage::log::scan::{Image, Step};
+use crate::storage::log::scan::{SegmentImage, Step};
 use crate::storage::log::segment::{self, SEGMENT_HEADER};
-use crate::storage::log::{DamageReason, WalError};
+use crate::storage::log::{CorruptionKind, WalError};
 
-/// Reads the journal of one folder. Cheap to clone.
+/// A reader for a journal's segments. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Reader {
     folder: PathBuf,
     id: u64,
 }
 
-/// A segment, verified.
+/// The verified contents of a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Segment {
-    /// What it began with.
+    /// The preamble.
     pub beginning: Vec<u8>,
     /// Its records, in order.
-    pub records: Vec<Written>,
-    /// Where they end.
+    pub records: Vec<JournalRecord>,
+    /// The offset after the last record.
     pub end: usize,
 }
 
-/// A record as it was added.
+/// A record read from a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Written {
-    /// Where it begins.
+pub struct JournalRecord {
+    /// The byte offset within the segment.
     pub offset: u64,
-    /// The position in the log that it came from.
+    /// The Raft log index that produced the record.
     pub log_index: u64,
-    /// Its number.
+    /// The sequence number.
     pub seq: u64,
-    /// What was added.
+    /// The payload.
     pub payload: Vec<u8>,
 }
 
@@ -46,20 +46,20 @@ impl Reader {
         Self { folder: folder.to_owned(), id }
     }
 
-    /// The folder.
-    pub fn folder(&self) -> &Path {
+    /// Returns the journal's directory.
+    pub fn directory(&self) -> &Path {
         &self.folder
     }
 
-    /// The segments' numbers, ascending.
+    /// Returns the segment numbers in ascending order.
     ///
     /// # Errors
-    /// Where the folder can't be read.
+    /// Fails if the directory cannot be read.
     pub fn segments(&self) -> Result<Vec<u64>, JournalError> {
         Ok(segment::list(&self.folder)?)
     }
 
-    /// All records of a segment that is not being written any more.
+    /// Reads all records of a full segment.
     ///
     /// # Errors
     /// [`JournalError::Damaged`]
@@ -67,11 +67,11 @@ impl Reader {
         self.read_bytes(number, None)
     }
 
-    /// The records of a segment up to a place that was written.
+    /// Reads a segment's records up to `place`, which must already be written.
     ///
     /// # Errors
-    /// [`JournalError::Damaged`], too where no record ends at that place.
-    pub fn read_to(&self, place: Place) -> Result<Segment, JournalError> {
+    /// Returns [`JournalError::Damaged`] if the segment is corrupt or `place` is not a record boundary.
+    pub fn read_to(&self, place: JournalPosition) -> Result<Segment, JournalError> {
         let end = usize::try_from(place.offset).unwrap_or(usize::MAX);
         self.read_bytes(place.segment, Some(end))
     }
@@ -79,59 +79,62 @@ impl Reader {
     fn read_bytes(&self, number: u64, end: Option<usize>) -> Result<Segment, JournalError> {
         let path = segment::path(&self.folder, number);
         let bytes = segment::read(&self.folder, number, self.id).map_err(missing)?;
-        let image = Image { codec: Codec::new(self.id, number), bytes: &bytes };
-        let damaged = |at, reason| JournalError::damaged(&path, at, reason);
+        let image = SegmentImage { codec: Codec::new(self.id, number), bytes: &bytes };
+        let damaged = |at, reason| JournalError::corrupt(&path, at, reason);
         let mut segment = Segment { beginning: Vec::new(), records: Vec::new(), end: SEGMENT_HEADER };
         while end.is_none_or(|end| segment.end < end) {
             let at = segment.end;
             let group = match image.step(at) {
                 Step::Group(group) => group,
                 Step::End if end.is_none() && at > SEGMENT_HEADER => break,
-                Step::End => return Err(damaged(at, DamageReason::SegmentEmpty)),
-                Step::Bad => return Err(damaged(at, DamageReason::BadRecord)),
+                Step::End => return Err(damaged(at, CorruptionKind::SegmentEmpty)),
+                Step::Bad => return Err(damaged(at, CorruptionKind::BadRecord)),
             };
             for record in &group.records {
-                let payload = image.codec.reveal(record.payload);
+                let payload = image.codec.unmask(record.payload);
                 match (record.kind, at) {
                     (Kind::Checkpoint, SEGMENT_HEADER) => segment.beginning = payload,
-                    (Kind::Entry, _) if at > SEGMENT_HEADER => segment.records.push(Written {
+                    (Kind::Entry, _) if at > SEGMENT_HEADER => segment.records.push(JournalRecord {
                         offset: at as u64,
                         log_index: group.number,
                         seq: record.index,
                         payload,
                     }),
-                    _ => return Err(damaged(at, DamageReason::Contradiction("a record of another kind"))),
+                    _ => return Err(damaged(at, CorruptionKind::Contradiction("unexpected record kind"))),
                 }
             }
             segment.end = group.range.end;
         }
         if end.is_some_and(|end| end != segment.end) {
-            return Err(damaged(segment.end, DamageReason::Contradiction("no record ends where one must")));
+            return Err(damaged(
+                segment.end,
+                CorruptionKind::Contradiction("the expected end is not a record boundary"),
+            ));
         }
         Ok(segment)
     }
 
-    /// What a segment began with.
+    /// Reads a segment's preamble.
     ///
     /// # Errors
     /// [`JournalError::Damaged`]
-    pub fn beginning(&self, number: u64) -> Result<Vec<u8>, JournalError> {
-        let place = Place { segment: number, offset: SEGMENT_HEADER as u64 };
+    pub fn preamble(&self, number: u64) -> Result<Vec<u8>, JournalError> {
+        let place = JournalPosition { segment: number, offset: SEGMENT_HEADER as u64 };
         self.read_one(place, Kind::Checkpoint).map(|record| record.payload)
     }
 
-    /// One record, by where it begins.
+    /// Reads the record that starts at `place`.
     ///
     /// # Errors
     /// [`JournalError::Damaged`]
-    pub fn record_at(&self, place: Place) -> Result<Written, JournalError> {
+    pub fn record_at(&self, place: JournalPosition) -> Result<JournalRecord, JournalError> {
         self.read_one(place, Kind::Entry)
     }
 
-    fn read_one(&self, place: Place, kind: Kind) -> Result<Written, JournalError> {
+    fn read_one(&self, place: JournalPosition, kind: Kind) -> Result<JournalRecord, JournalError> {
         let path = segment::path(&self.folder, place.segment);
         let codec = Codec::new(self.id, place.segment);
-        let read = || -> io::Result<Option<Written>> {
+        let read = || -> io::Result<Option<JournalRecord>> {
             let file = std::fs::File::open(&path)?;
             let mut bytes = vec![0; RECORD_HEADER];
             file.read_exact_at(&mut bytes, place.offset)?;
@@ -140,15 +143,15 @@ impl Reader {
             };
             bytes.resize(RECORD_HEADER + header.payload_len, 0);
             file.read_exact_at(&mut bytes[RECORD_HEADER..], place.offset + RECORD_HEADER as u64)?;
-            Ok(codec.stored_payload(&header, &bytes).map(|payload| Written {
+            Ok(codec.stored_payload(&header, &bytes).map(|payload| JournalRecord {
                 offset: place.offset,
                 log_index: header.group,
                 seq: header.index,
-                payload: codec.reveal(payload),
+                payload: codec.unmask(payload),
             }))
         };
         let offset = usize::try_from(place.offset).unwrap_or(usize::MAX);
-        let damaged = || JournalError::damaged(&path, offset, DamageReason::BadRecord);
+        let damaged = || JournalError::corrupt(&path, offset, CorruptionKind::BadRecord);
         match read() {
             Ok(record) => record.ok_or_else(damaged),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Err(damaged()),
@@ -157,12 +160,12 @@ impl Reader {
     }
 }
 
-/// A file that is not there is damage, as much as one that is not whole.
+/// Reports a missing segment as corruption.
 fn missing(error: WalError) -> JournalError {
     if let WalError::Io { path, source, .. } = &error
         && source.kind() == ErrorKind::NotFound
     {
-        return JournalError::damaged(path, 0, DamageReason::SegmentMissing);
+        return JournalError::corrupt(path, 0, CorruptionKind::SegmentMissing);
     }
     error.into()
 }

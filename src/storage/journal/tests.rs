@@ -1,4 +1,4 @@
-//! The journal's files: the same for the same payloads, opened at a durable place, damaged ones refused.
+//! Tests of journal storage: determinism, resumption and corruption detection.
 
 use std::fs;
 use std::path::Path;
@@ -11,13 +11,13 @@ fn payload(seq: u64) -> Vec<u8> {
     vec![u8::try_from(seq % 251).unwrap(); 1000 + usize::try_from(seq % 7).unwrap()]
 }
 
-/// Adds the records `from..=to`, syncing whenever `syncs` says so, and gives back where each began.
-fn fill(appender: &mut Appender, from: u64, to: u64, syncs: impl Fn(u64) -> bool) -> Vec<Place> {
+/// Adds the records `from..=to`, syncing when `syncs` returns true, and returns their positions.
+fn fill(appender: &mut Appender, from: u64, to: u64, syncs: impl Fn(u64) -> bool) -> Vec<JournalPosition> {
     let mut places = Vec::new();
     for seq in from..=to {
         let payload = payload(seq);
         if !appender.has_room_for(payload.len()) {
-            appender.begin(format!("behind {}", seq - 1).as_bytes(), payload.len()).unwrap();
+            appender.start_segment(format!("behind {}", seq - 1).as_bytes(), payload.len()).unwrap();
         }
         places.push(appender.add(seq * 2, seq, &payload));
         if syncs(seq) {
@@ -34,26 +34,26 @@ fn files(folder: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn the_same_payloads_make_the_same_files_however_they_were_written() {
+fn same_payloads_produce_identical_files() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let mut appender = Appender::open(&Folder::new(one.path()), ID, None).unwrap();
+    let mut appender = Appender::open(&JournalDirectory::new(one.path()), ID, None).unwrap();
     fill(&mut appender, 1, 9000, |_| false);
-    let mut interrupted = Appender::open(&Folder::new(other.path()), ID, None).unwrap();
+    let mut interrupted = Appender::open(&JournalDirectory::new(other.path()), ID, None).unwrap();
     fill(&mut interrupted, 1, 5000, |seq| seq % 7 == 0);
-    let durable = interrupted.place();
-    // What came behind the durable place is written again, be it more or less than there was.
+    let durable = interrupted.position();
+    // Records after the durable position are rewritten, however many there were.
     fill(&mut interrupted, 5001, 8500, |_| false);
     drop(interrupted);
-    let mut resumed = Appender::open(&Folder::new(other.path()), ID, durable).unwrap();
+    let mut resumed = Appender::open(&JournalDirectory::new(other.path()), ID, durable).unwrap();
     fill(&mut resumed, 5001, 9000, |seq| seq % 100 == 0);
     assert_eq!(files(one.path()).len(), 3);
     assert!(files(one.path()) == files(other.path()));
 }
 
 #[test]
-fn every_record_is_read_back_by_segment_and_by_place() {
+fn records_are_readable_by_segment_and_by_position() {
     let folder = tempfile::tempdir().unwrap();
-    let mut appender = Appender::open(&Folder::new(folder.path()), ID, None).unwrap();
+    let mut appender = Appender::open(&JournalDirectory::new(folder.path()), ID, None).unwrap();
     let places = fill(&mut appender, 1, 5000, |_| false);
     let reader = appender.reader();
     let segments: Vec<_> =
@@ -68,11 +68,11 @@ fn every_record_is_read_back_by_segment_and_by_place() {
 }
 
 #[test]
-fn a_record_larger_than_a_segment_has_one_of_its_own() {
+fn oversized_record_gets_its_own_segment() {
     let folder = tempfile::tempdir().unwrap();
-    let mut appender = Appender::open(&Folder::new(folder.path()), ID, None).unwrap();
+    let mut appender = Appender::open(&JournalDirectory::new(folder.path()), ID, None).unwrap();
     let large = vec![3; SEGMENT_BYTES + 5];
-    appender.begin(b"large", large.len()).unwrap();
+    appender.start_segment(b"large", large.len()).unwrap();
     assert!(appender.has_room_for(large.len()));
     appender.add(1, 1, &large);
     assert!(!appender.has_room_for(1000));
@@ -81,11 +81,11 @@ fn a_record_larger_than_a_segment_has_one_of_its_own() {
 }
 
 #[test]
-fn what_was_durable_and_is_damaged_or_gone_is_refused() {
+fn corrupt_or_missing_durable_data_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
-    let mut appender = Appender::open(&Folder::new(folder.path()), ID, None).unwrap();
+    let mut appender = Appender::open(&JournalDirectory::new(folder.path()), ID, None).unwrap();
     fill(&mut appender, 1, 10, |_| false);
-    let place = appender.place();
+    let place = appender.position();
     drop(appender);
     let file = segment::path(folder.path(), 1);
     let good = fs::read(&file).unwrap();
@@ -93,15 +93,18 @@ fn what_was_durable_and_is_damaged_or_gone_is_refused() {
         let mut bad = good.clone();
         bad[at] ^= 1;
         fs::write(&file, bad).unwrap();
-        let error = Appender::open(&Folder::new(folder.path()), ID, place).unwrap_err();
+        let error = Appender::open(&JournalDirectory::new(folder.path()), ID, place).unwrap_err();
         assert!(matches!(error, JournalError::Damaged { .. }), "byte {at}: {error}");
     }
     fs::write(&file, &good).unwrap();
-    let before_the_end = place.map(|place| Place { offset: place.offset - 8, ..place });
-    assert!(Appender::open(&Folder::new(folder.path()), ID, before_the_end).is_err());
-    assert!(Appender::open(&Folder::new(folder.path()), ID + 1, place).is_err(), "another journal's");
-    Appender::open(&Folder::new(folder.path()), ID, place).unwrap();
+    let before_the_end = place.map(|place| JournalPosition { offset: place.offset - 8, ..place });
+    assert!(Appender::open(&JournalDirectory::new(folder.path()), ID, before_the_end).is_err());
+    assert!(
+        Appender::open(&JournalDirectory::new(folder.path()), ID + 1, place).is_err(),
+        "another journal's"
+    );
+    Appender::open(&JournalDirectory::new(folder.path()), ID, place).unwrap();
     fs::remove_file(&file).unwrap();
-    let error = Appender::open(&Folder::new(folder.path()), ID, place).unwrap_err();
+    let error = Appender::open(&JournalDirectory::new(folder.path()), ID, place).unwrap_err();
     assert!(error.to_string().contains("missing"), "{error}");
 }

@@ -1,8 +1,8 @@
-//! A log without threads, on a disk that loses its power: for simulated runs, which must repeat themselves. The audit
-//! journal is on the same disk.
+//! A threadless log on a disk that can lose power, for deterministic simulation. The audit journal shares the
+//! disk.
 //!
-//! Whoever simulates calls [`ByHand::write`] when the disk is to get to what was submitted. What was written and not yet
-//! synced when the power fails is there or not, sector by sector.
+//! The simulator calls [`SimulatedLog::write`] to process submissions. On power loss, each unsynced sector is
+//! either kept or lost.
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,20 +21,20 @@ use super::segment::SECTOR;
 use super::writer::Writer;
 use crate::simulated;
 
-/// Small, so that short runs change segments.
+/// Segment size, small enough for short simulations to rotate segments.
 pub(in crate::storage) const SEGMENT_BYTES: usize = 16 << 10;
 
 thread_local! {
-    static NEXT: RefCell<Option<Arc<ByHand>>> = const { RefCell::new(None) };
-    static OPENED: RefCell<Option<Arc<ByHand>>> = const { RefCell::new(None) };
+    static NEXT: RefCell<Option<Arc<SimulatedLog>>> = const { RefCell::new(None) };
+    static OPENED: RefCell<Option<Arc<SimulatedLog>>> = const { RefCell::new(None) };
 }
 
-/// The log that is opened next on this thread is this one.
-pub(crate) fn open_next(log: &Arc<ByHand>) {
+/// Makes the next log opened on this thread use `log`.
+pub(crate) fn open_next(log: &Arc<SimulatedLog>) {
     NEXT.set(Some(Arc::clone(log)));
 }
 
-pub(super) fn take_next() -> Option<Arc<ByHand>> {
+pub(super) fn take_next() -> Option<Arc<SimulatedLog>> {
     let next = NEXT.take();
     if let Some(log) = &next {
         OPENED.set(Some(Arc::clone(log)));
@@ -42,19 +42,19 @@ pub(super) fn take_next() -> Option<Arc<ByHand>> {
     next
 }
 
-/// The log that was opened last on this thread: what a node opens next is on the same disk.
-pub(in crate::storage) fn opened_last() -> Option<Arc<ByHand>> {
+/// Returns the log last opened on this thread, so that the node's other files can share its disk.
+pub(in crate::storage) fn opened_last() -> Option<Arc<SimulatedLog>> {
     OPENED.with_borrow(Clone::clone)
 }
 
-/// The log of one life of a node, and the disk below it.
-pub(crate) struct ByHand {
+/// A simulated log and disk, for one node process.
+pub(crate) struct SimulatedLog {
     writer: Mutex<Option<Writer>>,
     submitted: Notify,
     disk: Arc<FailingDisk>,
 }
 
-impl fmt::Debug for ByHand {
+impl fmt::Debug for SimulatedLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ByHand").field("off", &self.is_off()).finish_non_exhaustive()
     }
@@ -64,8 +64,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl ByHand {
-    /// For a node whose data is in `folder`. When the power fails, `image` becomes what is left of it.
+impl SimulatedLog {
+    /// Creates a log for the data directory `folder`. On power loss, the surviving data is copied to `image`.
     pub(crate) fn new(folder: &Path, image: &Path) -> Arc<Self> {
         let disk = FailingDisk {
             folder: folder.to_owned(),
@@ -84,11 +84,11 @@ impl ByHand {
         self.disk.clone()
     }
 
-    pub(super) fn take_over(&self, writer: Writer) {
+    pub(super) fn attach_writer(&self, writer: Writer) {
         *lock(&self.writer) = Some(writer);
     }
 
-    pub(super) fn ring(&self) {
+    pub(super) fn notify_submitted(&self) {
         self.submitted.notify_one();
     }
 
@@ -97,21 +97,21 @@ impl ByHand {
         self.submitted.notified().await;
     }
 
-    /// Writes all that waits, as one group.
+    /// Writes the pending submissions as one group.
     pub(crate) fn write(&self) {
         if let Some(writer) = &mut *lock(&self.writer) {
-            writer.turn(Some(Duration::ZERO));
+            writer.process_batch(Some(Duration::ZERO));
         }
     }
 
-    /// The power fails at the write or sync after so many others.
+    /// Schedules a power loss after `operations` more writes or syncs.
     pub(crate) fn fail_in(&self, operations: u32) {
         *lock(&self.disk.fails_in) = Some(operations);
     }
 
-    /// The power fails now.
+    /// Simulates a power loss immediately.
     pub(crate) fn fail(&self) {
-        self.disk.cut();
+        self.disk.lose_power();
     }
 
     pub(crate) fn is_off(&self) -> bool {
@@ -119,18 +119,18 @@ impl ByHand {
     }
 
     /// Returns when the power has failed.
-    pub(crate) async fn went_off(&self) {
+    pub(crate) async fn wait_for_power_loss(&self) {
         while !self.is_off() {
             self.disk.went_off.notified().await;
         }
     }
 
-    /// Where the folder is that the next life finds.
+    /// Returns the data directory to restart from after a power loss.
     pub(crate) fn image(&self) -> &Path {
         &self.disk.image
     }
 
-    /// Ends the log; its files are of no more use.
+    /// Drops the writer. Its files must not be used again.
     pub(crate) fn discard(&self) {
         let writer = lock(&self.writer).take();
         drop(writer);
@@ -140,35 +140,35 @@ impl ByHand {
 struct FailingDisk {
     folder: PathBuf,
     image: PathBuf,
-    /// By inode: what was there at the last sync.
+    /// File contents at the last sync, by inode.
     durable: Mutex<BTreeMap<u64, Vec<u8>>>,
     fails_in: Mutex<Option<u32>>,
     off: AtomicBool,
     went_off: Notify,
 }
 
-/// The files of a folder, by inode; of one that is not there, none.
+/// Returns the contents of a directory's files by inode. A missing directory has none.
 fn contents(folder: &Path) -> impl Iterator<Item = (u64, Vec<u8>)> {
     let paths = fs::read_dir(folder).into_iter().flatten().map(|file| file.unwrap().path());
     paths.map(|path| (fs::metadata(&path).unwrap().ino(), fs::read(&path).unwrap()))
 }
 
 impl FailingDisk {
-    /// Counts down to the failure, if one is to come.
+    /// Counts down to the scheduled power loss, if any.
     fn operate(&self) -> io::Result<()> {
         let mut fails_in = lock(&self.fails_in);
         match &mut *fails_in {
             Some(0) => {
                 *fails_in = None;
-                self.cut();
+                self.lose_power();
             }
             Some(left) => *left -= 1,
             None => {}
         }
-        if self.off.load(Ordering::Relaxed) { Err(io::Error::other("the power has failed")) } else { Ok(()) }
+        if self.off.load(Ordering::Relaxed) { Err(io::Error::other("simulated power loss")) } else { Ok(()) }
     }
 
-    fn cut(&self) {
+    fn lose_power(&self) {
         if self.off.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -188,19 +188,19 @@ impl FailingDisk {
             }
             let mut bytes = fs::read(&path).unwrap();
             if let Some(durable) = lock(&self.durable).get(&fs::metadata(&path).unwrap().ino()) {
-                forget_some(&mut bytes, durable);
+                revert_random_sectors(&mut bytes, durable);
             }
             fs::write(target, bytes).unwrap();
         }
     }
 }
 
-/// Puts some of the sectors that differ back to what they were.
-fn forget_some(bytes: &mut [u8], durable: &[u8]) {
+/// Reverts a random subset of the unsynced sectors.
+fn revert_random_sectors(bytes: &mut [u8], durable: &[u8]) {
     if bytes.len() != durable.len() {
         return;
     }
-    // All, none, or a mixture: a lot for each sector would hardly ever keep a large group whole.
+    // Keep all, none or a mix. Independent choices per sector would rarely leave a large group intact.
     let kept = simulated::draw::<u8>().unwrap_or(0) % 3;
     for (sector, old) in bytes.chunks_mut(SECTOR).zip(durable.chunks(SECTOR)) {
         let is_kept = kept == 1 || kept == 2 && simulated::draw().unwrap_or(false);

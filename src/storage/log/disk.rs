@@ -1,22 +1,21 @@
-//! The two operations that decide whether a record is durable, as a seam for the tests.
+//! The write and sync operations, abstracted for fault injection.
 //!
-//! Real disks fail too rarely to be tested with: [`Disk`] has one implementation that works and, in the tests, some
-//! that fail, stall or forget.
+//! [`Disk`] has one production implementation. Tests add others that fail, stall or lose writes.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// How bytes get into a segment file.
+/// Writes and syncs segment files.
 pub(in crate::storage) trait Disk: Send + Sync {
     /// Writes all of `bytes` at `offset`. Durable only after [`Disk::sync`].
     fn write(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Returns when everything written to `file` is on the disk. After an error nothing is known about what is.
+    /// Makes all writes to `file` durable. After an error, the on-disk contents are unknown.
     fn sync(&self, file: &File) -> io::Result<()>;
 }
 
-/// The system's files.
+/// The real file system.
 pub(in crate::storage) struct SystemDisk;
 
 impl Disk for SystemDisk {

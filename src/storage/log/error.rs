@@ -1,4 +1,4 @@
-//! What can go wrong with a log.
+//! Write-ahead log errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,91 +10,92 @@ use crate::storage::RECOVERY_ADVICE;
 use crate::storage::durable;
 use crate::storage::lock::LockError;
 
-/// Why the log did not open, or why a submission failed. Cloneable: one failure answers every waiting submission.
+/// An error opening or writing the log. Cloneable, because one failure is reported to every pending
+/// submission.
 #[derive(Debug, Clone, Error)]
 pub enum WalError {
-    /// Acknowledged records are damaged or gone. The node must not start: it could vote twice or forget what it
-    /// promised to keep.
+    /// Acknowledged records are corrupt or missing. The node must not start, because it could vote twice or
+    /// lose committed entries.
     #[error(
-        "{} is damaged at byte {offset}: {reason}; {RECOVERY_ADVICE}",
+        "{} is corrupt at byte {offset}: {reason}; {RECOVERY_ADVICE}",
         file.display()
     )]
     Damaged {
-        /// The damaged or missing file.
+        /// The corrupt or missing file.
         file: PathBuf,
-        /// Where in the file; 0 when the file as a whole is meant.
+        /// The byte offset, or 0 if the whole file is affected.
         offset: u64,
-        /// What is wrong.
-        reason: DamageReason,
+        /// The kind of corruption.
+        reason: CorruptionKind,
     },
-    /// No log where one must be.
+    /// A previously created log is missing.
     #[error(
-        "{} holds no log although this node has started one; restore the folder if it was moved or not mounted, \
-         else {RECOVERY_ADVICE}",
+        "this node's log is missing from {}; put the directory back if it was moved or not \
+         mounted. Failing that, {RECOVERY_ADVICE}",
         folder.display()
     )]
     Missing {
-        /// The folder without a log.
+        /// The log directory.
         folder: PathBuf,
     },
-    /// A log was to be created where there is one with records.
+    /// A log could not be created because a non-empty one exists.
     #[error(
-        "{} already holds a log with records although this node is new; if the folder is another node's, give this \
-         node its own, else {RECOVERY_ADVICE}",
+        "{} already contains log records, but this node is new; if they belong to another node, \
+         use a separate data directory. If not, {RECOVERY_ADVICE}",
         folder.display()
     )]
     AlreadyStarted {
-        /// The folder with the log.
+        /// The log directory.
         folder: PathBuf,
     },
-    /// The log was written by another version.
+    /// The format version is not supported.
     #[error(
-        "{} has format {found}, this version knows {known}: start the version that wrote it",
+        "{} has format {found}, but this version supports {known}; start the version that wrote it",
         file.display()
     )]
     UnknownFormat {
         /// The file with the unknown format.
         file: PathBuf,
-        /// Its format number.
+        /// The file's format version.
         found: u32,
-        /// The only number this version reads.
+        /// The supported format version.
         known: u32,
     },
-    /// Somebody else has the log open.
+    /// The log directory could not be locked.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// There is no space. A submission is answered with this only where the log was closed while it waited for some:
-    /// nothing of it was acknowledged.
-    #[error("no space left for the log: {action} {}", path.display())]
+    /// The disk is full. A submission gets this error only if the log was closed while waiting for space.
+    /// None of its records were acknowledged.
+    #[error("no space left for the log: failed to {action} {}; free up disk space", path.display())]
     DiskFull {
-        /// What was being done.
+        /// The attempted operation.
         action: &'static str,
-        /// To which file or folder.
+        /// The file or directory.
         path: PathBuf,
     },
-    /// The system refused a file operation. While the log is in use this is final: after a failed write or fsync
-    /// nobody knows what is on the disk, so it is never retried. The owner ends the process.
-    #[error("{action} {}: {source}{}", path.display(), durable::advice(source))]
+    /// A file operation failed. This is fatal for an open log: the disk's contents are unknown after a failed
+    /// write or fsync, so it is never retried. The owner must exit the process.
+    #[error("failed to {action} {}: {source}{}", path.display(), durable::advice(source))]
     Io {
-        /// What was being done.
+        /// The attempted operation.
         action: &'static str,
-        /// To which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: Arc<io::Error>,
     },
-    /// An entry does not follow the last one. Nothing of the submission was written; the log can go on.
-    #[error("entry {found} does not follow the log, which expects {expected:?}")]
+    /// An entry's index is not the next one. The submission was not written, and the log remains usable.
+    #[error("log entry {found} is out of order: expected {expected:?}")]
     OutOfOrder {
-        /// The index that the log expects; `None` if there is no such index any more.
+        /// The expected index, or `None` on index overflow.
         expected: Option<u64>,
         /// The index that was submitted.
         found: u64,
     },
-    /// A submission is larger than a group may be. Nothing of it was written; the log can go on.
-    #[error("a submission of {bytes} bytes is over the limit of {limit}")]
+    /// A submission exceeds a size limit. It was not written, and the log remains usable.
+    #[error("a log submission of {bytes} bytes exceeds the limit of {limit} bytes")]
     TooLarge {
-        /// Bytes that the submission, or one of its records, would take.
+        /// Size of the submission or record, in bytes.
         bytes: u64,
         /// The limit.
         limit: u64,
@@ -104,51 +105,51 @@ pub enum WalError {
     Closed,
 }
 
-/// What is wrong with a damaged log.
+/// The kind of corruption found in a log.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum DamageReason {
+pub enum CorruptionKind {
     /// The header of the segment does not match its checksum.
-    #[error("its header does not match its checksum")]
+    #[error("the segment header does not match its checksum")]
     SegmentHeader,
-    /// The file is shorter or longer than its header says.
-    #[error("it has {found} bytes, its header says {expected}")]
+    /// The file size does not match the header.
+    #[error("the file has {found} bytes, but its header specifies {expected}")]
     SegmentSize {
         /// Bytes according to the header.
         expected: u64,
         /// Bytes in the file.
         found: u64,
     },
-    /// The name ends like a segment's, but is none.
-    #[error("its name is not that of a segment")]
+    /// The file has the segment suffix but an invalid name.
+    #[error("the file name is not a valid segment name")]
     NotASegment,
     /// The file was renamed: its header carries another number.
-    #[error("its name does not fit its number {found}")]
+    #[error("the file name does not match segment number {found} in the header")]
     SegmentName {
         /// The number in the header.
         found: u64,
     },
     /// The file belongs to another log.
-    #[error("it belongs to another node's log")]
+    #[error("the segment belongs to another node's log")]
     ForeignSegment,
     /// A segment between two others, or the one that follows a sealed one, does not exist.
     #[error("the segment is missing")]
     SegmentMissing,
-    /// A segment that must hold records holds none.
-    #[error("it holds no complete group of records although it must")]
+    /// A segment that must contain records is empty.
+    #[error("the segment contains no complete record group")]
     SegmentEmpty,
     /// Segments before the oldest one held entries that are still needed.
-    #[error("the segments before it are missing: entries {first} to {last} are gone")]
+    #[error("earlier segments with entries {first} to {last} are missing")]
     EntriesMissing {
-        /// First entry that is gone.
+        /// The first missing entry.
         first: u64,
-        /// Last entry that is gone.
+        /// The last missing entry.
         last: u64,
     },
-    /// A bad record, and behind it traces of a later group: the bad one had been acknowledged.
-    #[error("a bad record is followed by later ones")]
+    /// An invalid record is followed by a later group, so it had been acknowledged.
+    #[error("an invalid record is followed by later records")]
     BadRecord,
-    /// The last group is bad although each of its sectors was written.
-    #[error("the last group of records was written whole and does not match its checksums")]
+    /// The last group is invalid although all its sectors were written.
+    #[error("the last record group was fully written but does not match its checksums")]
     BadLastGroup,
     /// The log ends before its watermark.
     #[error(
@@ -161,23 +162,23 @@ pub enum DamageReason {
         found: u64,
     },
     /// Group numbers are not contiguous.
-    #[error("group {found} follows where group {expected} should be")]
+    #[error("expected record group {expected}, found {found}")]
     GroupGap {
-        /// The number that should follow.
+        /// The expected group number.
         expected: u64,
         /// The number found.
         found: u64,
     },
     /// Entry indexes are not contiguous.
-    #[error("entry {found} follows where entry {expected:?} should be")]
+    #[error("expected entry {expected:?}, found {found}")]
     EntryGap {
-        /// The index that should follow.
+        /// The expected index.
         expected: Option<u64>,
         /// The index found.
         found: u64,
     },
-    /// Checksums hold, but the contents contradict each other.
-    #[error("its records contradict each other: {0}")]
+    /// The checksums are valid, but the contents are inconsistent.
+    #[error("inconsistent data: {0}")]
     Contradiction(&'static str),
 }
 
@@ -187,17 +188,17 @@ impl WalError {
         if durable::is_disk_full(&error) {
             Self::DiskFull { action, path: path.to_owned() }
         } else {
-            Self::last(action, path, error)
+            Self::fatal(action, path, error)
         }
     }
 
-    /// The error for a failed file operation that must never be tried again, whatever it failed of.
-    pub(in crate::storage) fn last(action: &'static str, path: &Path, error: io::Error) -> Self {
+    /// Returns the error for a failed operation that must never be retried, regardless of the cause.
+    pub(in crate::storage) fn fatal(action: &'static str, path: &Path, error: io::Error) -> Self {
         Self::Io { action, path: path.to_owned(), source: Arc::new(error) }
     }
 
-    /// The error for damage at `offset` of `file`.
-    pub(in crate::storage) fn damaged(file: &Path, offset: usize, reason: DamageReason) -> Self {
+    /// Returns the error for corruption at `offset` of `file`.
+    pub(in crate::storage) fn corrupt(file: &Path, offset: usize, reason: CorruptionKind) -> Self {
         Self::Damaged { file: file.to_owned(), offset: offset as u64, reason }
     }
 }

@@ -1,4 +1,4 @@
-//! What waits for the log's thread.
+//! The submission queue of the log's writer thread.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -6,30 +6,30 @@ use std::time::{Duration, Instant};
 
 use super::submission::Submission;
 
-/// What came of waiting.
+/// The outcome of waiting for submissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Waited {
-    /// There is something to write.
+pub(super) enum WaitOutcome {
+    /// Submissions are pending.
     Work,
-    /// Nothing was submitted in that time.
+    /// The wait timed out.
     Nothing,
-    /// Nothing is there, and nothing can come any more.
+    /// The queue is empty and closed.
     Closed,
 }
 
-/// The far end of the queue, and what was taken off it but not yet written.
-pub(super) struct Inbox {
+/// The receiving end of the queue, with submissions received but not yet written.
+pub(super) struct SubmissionQueue {
     queue: Receiver<Submission>,
     waiting: VecDeque<Submission>,
 }
 
-impl Inbox {
+impl SubmissionQueue {
     pub(super) fn new(queue: Receiver<Submission>) -> Self {
         Self { queue, waiting: VecDeque::new() }
     }
 
-    /// Waits until there is something to write, for `limit` at the most if there is one.
-    pub(super) fn wait(&mut self, limit: Option<Duration>) -> Waited {
+    /// Waits for a submission, with an optional timeout.
+    pub(super) fn wait(&mut self, limit: Option<Duration>) -> WaitOutcome {
         if self.waiting.is_empty() {
             let received = match limit {
                 Some(limit) => self.queue.recv_timeout(limit),
@@ -37,15 +37,15 @@ impl Inbox {
             };
             match received {
                 Ok(submission) => self.waiting.push_back(submission),
-                Err(RecvTimeoutError::Timeout) => return Waited::Nothing,
-                Err(RecvTimeoutError::Disconnected) => return Waited::Closed,
+                Err(RecvTimeoutError::Timeout) => return WaitOutcome::Nothing,
+                Err(RecvTimeoutError::Disconnected) => return WaitOutcome::Closed,
             }
         }
         self.waiting.extend(self.queue.try_iter());
-        Waited::Work
+        WaitOutcome::Work
     }
 
-    /// The longest front that takes no more than `limit` bytes; at least one, if there is one.
+    /// Takes the longest prefix that fits in `limit` bytes, but at least one submission if any is pending.
     pub(super) fn next_batch(&mut self, limit: usize) -> Vec<Submission> {
         let mut length = 0;
         let mut count = 0;
@@ -59,7 +59,7 @@ impl Inbox {
         self.waiting.drain(..count).collect()
     }
 
-    /// Lets time pass while what was taken can't be written. Ends at once, with `false`, when the log is being closed.
+    /// Waits for `time` while buffering new submissions. Returns `false` immediately if the log is closing.
     pub(super) fn pause(&mut self, time: Duration) -> bool {
         let end = Instant::now() + time;
         loop {

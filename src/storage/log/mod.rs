@@ -1,27 +1,26 @@
-//! The write-ahead log: vote, entries, truncations, committed position and purge point, in one order.
+//! The write-ahead log: a single ordered sequence of votes, entries, truncations, commit positions and purge
+//! points.
 //!
-//! In reading order: `record` and `segment` (what is on the disk), `state` (what records mean), `writer` (the
-//! thread that writes), `scan`, `tail`, `replay`, `recovery` (how it is read again).
+//! The log owns the `*.wal` files and the lock of one directory, a writer thread, and a thread that
+//! preallocates the next segment. Payloads are opaque.
 //!
-//! **Owns** the `*.wal` files of one folder, its lock, and two threads: one writes, one makes the next segment ahead.
+//! # Guarantees
 //!
-//! **Guarantees.**
-//! - Records are on the disk in the order in which they were submitted; there is never a later one without all
-//!   earlier ones. A vote submitted before an entry is durable before it.
-//! - A submission is recovered whole or not at all. It was durable before its callback got `Ok`. One whose callback
-//!   got an error, or none because the process ended, may be there or not; if it is, so is all before it.
-//! - What waits while an fsync runs shares the next one.
-//! - After a failed write or fsync, nothing is acknowledged any more. The owner ends the process.
-//! - While the disk is full nothing is acknowledged; it goes on by itself when there is space. Only a *failed fsync* is
-//!   final for want of space too.
-//! - Opening either gives every acknowledged record, or fails with an error that says what to do. See `tail` for the
-//!   few kinds of damage to the very last group that no log can tell from a torn write.
+//! - Records become durable in submission order, without gaps. A vote submitted before an entry is durable
+//!   before it.
+//! - A submission is recovered entirely or not at all. Unless it is lazy, it is durable before its callback
+//!   receives `Ok`. After an error or crash it may or may not be present; if it is, so are all earlier ones.
+//! - Submissions that arrive during an fsync share the next one (group commit). The fsync cannot be disabled.
+//! - After a failed write or fsync, nothing more is acknowledged and the owner must exit the process. A
+//!   failed fsync is never retried.
+//! - While the disk is full, nothing is acknowledged. Writing resumes when space is available, unless it was
+//!   an *fsync* that ran out of space.
+//! - Opening returns every acknowledged record or fails with recovery advice. Corrupt records are never
+//!   skipped. See `tail` for the kinds of corruption in the last group that are indistinguishable from a torn
+//!   write.
 //!
-//! **Must not** interpret payloads, retry a failed fsync, skip a damaged record, or acknowledge before the disk has
-//! it. There is no switch that turns the fsync off.
-//!
-//! The queue has no bound of its own: the caller bounds what it submits and has not yet been answered. Entries are
-//! not read back but at opening: who submits them keeps what it wants to read.
+//! The queue is unbounded, so the caller must limit its outstanding submissions. Entries are read only when
+//! the log is opened, so the caller must cache those it needs.
 
 #[cfg(test)]
 pub(crate) mod by_hand;
@@ -50,53 +49,54 @@ use std::sync::mpsc::{self, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-pub use error::{DamageReason, WalError};
+pub use error::{CorruptionKind, WalError};
 pub use record::Record;
 pub use stats::WalStats;
-pub use submission::{Done, Durability};
-pub use watermark::{Truncated, Watermark};
+pub use submission::{CompletionCallback, Durability};
+pub use watermark::{TruncationMarker, Watermark};
 
 use disk::{Disk, SystemDisk};
-use inbox::Inbox;
-use prepare::{Prepared, Preparer, SegmentMaker};
+use inbox::SubmissionQueue;
+use prepare::{PreallocatedSegment, Preallocator, SegmentFactory};
 use recovery::Recovery;
 use segment::{FIRST_SEGMENT, SECTOR, SEGMENT_HEADER};
 use submission::{Completion, Submission};
-use writer::{Active, Writer};
+use writer::{ActiveSegment, Writer};
 
 use super::durable;
-use super::lock::FolderLock;
+use super::lock::DirectoryLock;
 
-/// Size of a segment unless the options say otherwise.
+/// Default segment size, in bytes.
 pub const DEFAULT_SEGMENT_BYTES: usize = 16 << 20;
-/// The most bytes that one submission may take on the disk, 48 to 55 per record included.
+/// Maximum encoded size of a submission, in bytes, including 48 to 55 bytes of overhead per record.
 pub const MAX_SUBMISSION_BYTES: usize = 1 << 30;
-/// The most bytes of a vote, a committed position, or the payload of a purge: each checkpoint repeats them.
+/// Maximum size of a vote, commit position or purge payload, in bytes. Every checkpoint repeats them.
 pub const MAX_META_BYTES: usize = 1 << 20;
 
 const MIN_SEGMENT_BYTES: usize = 4096;
 
-/// Called after each fsync with its duration and the number of records that it made durable; on the log's thread.
+/// A callback run on the writer thread after each fsync, with its duration and the number of records made
+/// durable.
 pub type SyncObserver = Box<dyn Fn(Duration, usize) + Send>;
 
-/// How a log is opened.
+/// Options for opening a log.
 pub struct WalOptions {
-    /// A number that no other log has. It is part of every checksum: another node's files, or an earlier life's of
-    /// this one, are refused. Those who submit payloads should not know it.
+    /// A unique ID that seeds every checksum, so files from another node or an earlier data directory are
+    /// rejected. It should not be known to clients that control payloads.
     pub log_id: u64,
     /// Size of new segments, at least 4 KiB. Larger groups get a segment of their own size.
     pub segment_bytes: usize,
-    /// Told about each fsync.
+    /// Called after each fsync.
     pub on_sync: Option<SyncObserver>,
     /// Detects the loss of acknowledged records at the end of the log.
     pub watermark: Option<Watermark>,
-    /// Written by a simulated run instead of a thread.
+    /// Lets a simulator drive the writes instead of a thread.
     #[cfg(test)]
-    pub(crate) by_hand: Option<Arc<by_hand::ByHand>>,
+    pub(crate) by_hand: Option<Arc<by_hand::SimulatedLog>>,
 }
 
 impl WalOptions {
-    /// Segments of [`DEFAULT_SEGMENT_BYTES`], no observer.
+    /// Returns options with segments of [`DEFAULT_SEGMENT_BYTES`] and no observer.
     pub fn new(log_id: u64) -> Self {
         #[cfg(test)]
         if let Some(by_hand) = by_hand::take_next() {
@@ -127,16 +127,16 @@ impl WalOptions {
     }
 }
 
-/// What a log held when it was opened. All of it is durable.
+/// The durable contents of a log when it was opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveredLog {
     /// The last vote.
     pub vote: Option<Vec<u8>>,
     /// The last committed position. May be older than the last one submitted, as it is written lazily.
     pub committed: Option<Vec<u8>>,
     /// The purge point: index and payload.
     pub purged: Option<(u64, Vec<u8>)>,
-    /// The entries behind the purge point, without gap.
+    /// The contiguous entries after the purge point.
     pub entries: Vec<(u64, Vec<u8>)>,
     /// The number of the last group; 0 in a log without records.
     pub group: u64,
@@ -150,42 +150,43 @@ pub struct Wal {
     thread: Option<JoinHandle<Option<WalError>>>,
     stats: Arc<WalStats>,
     #[cfg(test)]
-    by_hand: Option<Arc<by_hand::ByHand>>,
+    by_hand: Option<Arc<by_hand::SimulatedLog>>,
 }
 
 impl Wal {
-    /// Starts a log in `folder`, which is made if it does not exist. May be repeated until something was written.
+    /// Creates a log in `folder`, creating the directory if needed. Idempotent until the first record is
+    /// written.
     ///
-    /// Fails with [`WalError::AlreadyStarted`] if there is a log with records.
+    /// Fails with [`WalError::AlreadyStarted`] if a non-empty log exists.
     pub fn create(folder: &Path, options: WalOptions) -> Result<Self, WalError> {
         Self::create_on(options.disk(), folder, options)
     }
 
-    /// Opens the log in `folder`, and cuts off what a crash left unfinished.
+    /// Opens the log in `folder` and truncates any torn tail.
     ///
-    /// Fails with [`WalError::Missing`] if there is none, [`WalError::Damaged`] if it can't be trusted,
-    /// [`WalError::UnknownFormat`] if another version wrote it, [`WalError::Lock`] if somebody else uses it.
-    pub fn open(folder: &Path, options: WalOptions) -> Result<(Self, Recovered), WalError> {
+    /// Fails with [`WalError::Missing`] if there is no log, [`WalError::Damaged`] if it is corrupt,
+    /// [`WalError::UnknownFormat`] if its format is unsupported, or [`WalError::Lock`] if it is in use.
+    pub fn open(folder: &Path, options: WalOptions) -> Result<(Self, RecoveredLog), WalError> {
         Self::open_on(options.disk(), folder, options)
     }
 
-    /// Queues `records` behind everything submitted before, from whichever thread. `done` is called exactly once, on
-    /// the log's thread and in the order of submission; it must not block.
+    /// Queues `records` after all earlier submissions from any thread. `done` is called exactly once, on the
+    /// writer thread and in submission order, and must not block.
     ///
-    /// The records stay together: all or none survive a crash. A submission that breaks the order of the entries or
-    /// a size limit is refused as a whole and leaves the log as it was. Without records, and with
-    /// [`Durability::Sync`], it waits for everything before it.
-    pub fn submit(&self, records: Vec<Record>, durability: Durability, done: Done) {
+    /// The submission is atomic across a crash. If it violates the entry order or a size limit, it is
+    /// rejected and the log is unchanged. An empty submission with [`Durability::Sync`] waits for all earlier
+    /// ones.
+    pub fn submit(&self, records: Vec<Record>, durability: Durability, done: CompletionCallback) {
         let submission = Submission { records, durability, completion: Completion::new(done) };
         if let Some(queue) = &self.queue
             && let Err(refused) = queue.send(submission)
         {
-            // The thread has died. Dropping the submission tells its callback.
+            // The thread has died. Dropping the submission invokes its callback.
             drop(refused);
         }
         #[cfg(test)]
         if let Some(by_hand) = &self.by_hand {
-            by_hand.ring();
+            by_hand.notify_submitted();
         }
     }
 
@@ -194,19 +195,20 @@ impl Wal {
         Arc::clone(&self.stats)
     }
 
-    /// Writes what was submitted, lazy records too, and ends the threads. Returns the failure that had stopped the
-    /// log, if one had.
+    /// Writes all pending records, including lazy ones, and joins the threads. Returns the error that stopped
+    /// the log, if any.
     pub fn close(mut self) -> Result<(), WalError> {
-        self.shut()
+        self.shutdown()
     }
 
-    fn shut(&mut self) -> Result<(), WalError> {
+    fn shutdown(&mut self) -> Result<(), WalError> {
         self.queue = None;
         let Some(thread) = self.thread.take() else {
             return Ok(());
         };
         if thread.thread().id() == thread::current().id() {
-            // A callback owned the log and was the last to drop it: the thread can't wait for itself, but ends next.
+            // A callback dropped the last reference to the log. The thread cannot join itself, but is about
+            // to exit.
             return Ok(());
         }
         match thread.join() {
@@ -217,8 +219,8 @@ impl Wal {
     }
 
     fn create_on(disk: Arc<dyn Disk>, folder: &Path, options: WalOptions) -> Result<Self, WalError> {
-        durable::create_folder(folder).map_err(|error| WalError::io("create", folder, error))?;
-        let lock = FolderLock::acquire(folder)?;
+        durable::create_directory(folder).map_err(|error| WalError::io("create", folder, error))?;
+        let lock = DirectoryLock::acquire(folder)?;
         remove_unused(folder)?;
         let size = segment_size(&options);
         segment::create(&*disk, folder, FIRST_SEGMENT, size, options.log_id)?;
@@ -230,11 +232,11 @@ impl Wal {
         disk: Arc<dyn Disk>,
         folder: &Path,
         options: WalOptions,
-    ) -> Result<(Self, Recovered), WalError> {
+    ) -> Result<(Self, RecoveredLog), WalError> {
         if !folder.is_dir() {
             return Err(WalError::Missing { folder: folder.to_owned() });
         }
-        let lock = FolderLock::acquire(folder)?;
+        let lock = DirectoryLock::acquire(folder)?;
         Self::start(disk, folder, options, lock)
     }
 
@@ -242,19 +244,19 @@ impl Wal {
         disk: Arc<dyn Disk>,
         folder: &Path,
         options: WalOptions,
-        lock: FolderLock,
-    ) -> Result<(Self, Recovered), WalError> {
+        lock: DirectoryLock,
+    ) -> Result<(Self, RecoveredLog), WalError> {
         durable::remove_unfinished(folder).map_err(|error| WalError::io("tidy", folder, error))?;
         let recovery = recovery::recover(&*disk, folder, options.log_id, options.watermark.as_ref())?;
         let stats = Arc::new(WalStats::default());
         let (queue, received) = mpsc::channel();
-        let inbox = Inbox::new(received);
+        let inbox = SubmissionQueue::new(received);
         #[cfg(test)]
         let by_hand = options.by_hand.clone();
         let (writer, recovered) = continue_from(recovery, disk, folder, options, lock, inbox, &stats)?;
         #[cfg(test)]
         if let Some(by_hand) = &by_hand {
-            by_hand.take_over(writer);
+            by_hand.attach_writer(writer);
             let by_hand = Some(Arc::clone(by_hand));
             return Ok((Self { queue: Some(queue), thread: None, stats, by_hand }, recovered));
         }
@@ -275,33 +277,35 @@ impl Wal {
 
 impl Drop for Wal {
     fn drop(&mut self) {
-        if let Err(error) = self.shut() {
+        if let Err(error) = self.shutdown() {
             tracing::error!(%error, "the log was dropped after it had failed");
         }
     }
 }
 
-/// Splits what was recovered into the writer that goes on from there and what the caller gets.
+/// Splits the recovery result into a writer and the contents returned to the caller.
 fn continue_from(
     recovery: Recovery,
     disk: Arc<dyn Disk>,
     folder: &Path,
     options: WalOptions,
-    lock: FolderLock,
-    inbox: Inbox,
+    lock: DirectoryLock,
+    inbox: SubmissionQueue,
     stats: &Arc<WalStats>,
-) -> Result<(Writer, Recovered), WalError> {
+) -> Result<(Writer, RecoveredLog), WalError> {
     let Recovery { replay, mut used, offset, prepared } = recovery;
-    let segment = used.pop().expect("a log that was recovered has a segment to go on in");
-    let active = Active { file: open_segment(folder, segment.number)?, segment, offset };
+    let segment = used.pop().expect("a recovered log has an active segment");
+    let active = ActiveSegment { file: open_segment(folder, segment.number)?, segment, offset };
     let ready = match prepared {
-        Some((number, size)) => Some(Prepared { number, size, file: open_segment(folder, number)? }),
+        Some((number, size)) => {
+            Some(PreallocatedSegment { number, size, file: open_segment(folder, number)? })
+        }
         None => None,
     };
-    let maker = SegmentMaker { disk: Arc::clone(&disk), folder: folder.to_owned(), log_id: options.log_id };
+    let maker = SegmentFactory { disk: Arc::clone(&disk), folder: folder.to_owned(), log_id: options.log_id };
     let group = replay.group.unwrap_or(0);
     stats.set_segments(used.len() + 1);
-    let recovered = Recovered {
+    let recovered = RecoveredLog {
         vote: replay.state.vote.clone(),
         committed: replay.state.committed.clone(),
         purged: replay.state.purged.clone(),
@@ -317,7 +321,7 @@ fn continue_from(
         observer: options.on_sync,
         watermark: options.watermark,
         stats: Arc::clone(stats),
-        preparer: Preparer::start(maker, Arc::clone(stats), ready)?,
+        preparer: Preallocator::start(maker, Arc::clone(stats), ready)?,
         active,
         older: used.into(),
         planned: replay.state.span,
@@ -340,7 +344,7 @@ fn segment_size(options: &WalOptions) -> usize {
     options.segment_bytes.max(MIN_SEGMENT_BYTES).next_multiple_of(SECTOR)
 }
 
-/// Removes segments that an unfinished [`Wal::create`] left behind; refuses if anything was ever written to one.
+/// Removes segments left by an interrupted [`Wal::create`]. Fails if any contains data.
 fn remove_unused(folder: &Path) -> Result<(), WalError> {
     for number in segment::list(folder)? {
         let path = segment::path(folder, number);

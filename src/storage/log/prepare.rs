@@ -1,4 +1,4 @@
-//! The next segment, made ahead on a thread of its own: filling and syncing 16 MiB takes longer than a group may wait.
+//! Background preallocation of the next segment. Zeroing and syncing 16 MiB is too slow for the commit path.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -12,60 +12,60 @@ use super::error::WalError;
 use super::segment;
 use super::stats::WalStats;
 
-/// How long to leave a full disk alone before the next try.
+/// Retry interval while the disk is full.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// An empty segment, ready for use.
-pub(super) struct Prepared {
+pub(super) struct PreallocatedSegment {
     pub(super) number: u64,
     pub(super) size: usize,
     pub(super) file: File,
 }
 
-/// What is needed to make segments.
+/// Creates preallocated segments.
 #[derive(Clone)]
-pub(super) struct SegmentMaker {
+pub(super) struct SegmentFactory {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) folder: PathBuf,
     pub(super) log_id: u64,
 }
 
-impl SegmentMaker {
-    pub(super) fn make(&self, number: u64, size: usize) -> Result<Prepared, WalError> {
+impl SegmentFactory {
+    pub(super) fn create(&self, number: u64, size: usize) -> Result<PreallocatedSegment, WalError> {
         let file = segment::create(&*self.disk, &self.folder, number, size, self.log_id)?;
-        Ok(Prepared { number, size, file })
+        Ok(PreallocatedSegment { number, size, file })
     }
 }
 
-/// Owns the thread and the segment that it has made. Dropping waits for the thread.
-pub(super) struct Preparer {
-    maker: SegmentMaker,
+/// Owns the preallocation thread and its spare segment. Dropping it joins the thread.
+pub(super) struct Preallocator {
+    maker: SegmentFactory,
     stats: Arc<WalStats>,
     state: State,
     /// `None` only while dropping.
     orders: Option<Sender<(u64, usize)>>,
-    results: Receiver<Result<Prepared, WalError>>,
+    results: Receiver<Result<PreallocatedSegment, WalError>>,
     thread: Option<JoinHandle<()>>,
 }
 
 enum State {
     Idle { not_before: Option<Instant> },
     Ordered,
-    Ready(Prepared),
+    Ready(PreallocatedSegment),
 }
 
-impl Preparer {
-    /// Starts the thread. `ready` is a segment left over from before.
+impl Preallocator {
+    /// Starts the thread. `ready` is a spare segment found during recovery.
     pub(super) fn start(
-        maker: SegmentMaker,
+        maker: SegmentFactory,
         stats: Arc<WalStats>,
-        ready: Option<Prepared>,
+        ready: Option<PreallocatedSegment>,
     ) -> Result<Self, WalError> {
         let (orders, received) = mpsc::channel::<(u64, usize)>();
         let (results_in, results) = mpsc::channel();
         #[cfg(test)]
-        if crate::simulated::is_on() {
-            // Without a thread each segment is made when it is needed.
+        if crate::simulated::is_active() {
+            // Without a thread, segments are created on demand.
             let state = ready.map_or(State::Idle { not_before: None }, State::Ready);
             return Ok(Self { maker, stats, state, orders: None, results, thread: None });
         }
@@ -74,8 +74,8 @@ impl Preparer {
             .name("wal-prepare".into())
             .spawn(move || {
                 for (number, size) in received {
-                    // Nobody to take the result: the log is being closed.
-                    if results_in.send(thread_maker.make(number, size)).is_err() {
+                    // The receiver is dropped when the log closes.
+                    if results_in.send(thread_maker.create(number, size)).is_err() {
                         return;
                     }
                 }
@@ -85,11 +85,11 @@ impl Preparer {
         Ok(Self { maker, stats, state, orders: Some(orders), results, thread: Some(thread) })
     }
 
-    /// Has segment `number` made unless that was done, is under way, or has just failed. Never waits.
-    pub(super) fn order(&mut self, number: u64, size: usize) {
+    /// Requests segment `number`, unless it is ready, in progress or failed recently. Never blocks.
+    pub(super) fn request(&mut self, number: u64, size: usize) {
         if matches!(self.state, State::Ordered) {
             match self.results.try_recv() {
-                Ok(result) => self.note(result),
+                Ok(result) => self.handle_result(result),
                 Err(TryRecvError::Empty | TryRecvError::Disconnected) => {}
             }
         }
@@ -104,18 +104,19 @@ impl Preparer {
         }
     }
 
-    /// Segment `number` with at least `size` bytes. Waits for one under way; makes it here if there is none that fits.
-    pub(super) fn take(&mut self, number: u64, size: usize) -> Result<Prepared, WalError> {
+    /// Returns segment `number` with at least `size` bytes. Waits for any preallocation in progress, and
+    /// creates the segment synchronously if none fits.
+    pub(super) fn take(&mut self, number: u64, size: usize) -> Result<PreallocatedSegment, WalError> {
         if matches!(self.state, State::Ordered) {
             match self.results.recv() {
-                Ok(result) => self.note(result),
+                Ok(result) => self.handle_result(result),
                 Err(mpsc::RecvError) => self.state = State::Idle { not_before: None },
             }
         }
         match std::mem::replace(&mut self.state, State::Idle { not_before: None }) {
             State::Ready(prepared) if prepared.number == number && prepared.size >= size => Ok(prepared),
             State::Ready(_) | State::Idle { .. } | State::Ordered => {
-                let made = self.maker.make(number, size);
+                let made = self.maker.create(number, size);
                 if made.is_err() {
                     self.stats.set_low_on_space(true);
                 }
@@ -124,13 +125,13 @@ impl Preparer {
         }
     }
 
-    fn note(&mut self, result: Result<Prepared, WalError>) {
+    fn handle_result(&mut self, result: Result<PreallocatedSegment, WalError>) {
         let was_low = self.stats.set_low_on_space(result.is_err());
         self.state = match result {
             Ok(prepared) => State::Ready(prepared),
             Err(error) => {
                 if !was_low {
-                    tracing::warn!(%error, "the next segment of the log could not be made; trying again");
+                    tracing::warn!(%error, "failed to preallocate the next log segment; retrying");
                 }
                 State::Idle { not_before: Some(Instant::now() + RETRY_AFTER) }
             }
@@ -138,13 +139,13 @@ impl Preparer {
     }
 }
 
-impl Drop for Preparer {
+impl Drop for Preallocator {
     fn drop(&mut self) {
         self.orders = None;
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the thread that makes the log's segments has panicked");
+            tracing::error!("the log preallocation thread panicked");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Records and how they look on the disk.
+//! Log records and their on-disk format.
 //!
-//! What is written with one fsync is a **group**: one or more records, back to back.
+//! A **group** is one or more consecutive records written with a single fsync.
 //!
 //! ```text
 //! record   header (40) · payload (length) · end mark (8 to 15 bytes 0xE7, up to a multiple of 8)
@@ -8,31 +8,31 @@
 //!          · payload CRC u32 · header CRC u32                          (all little-endian)
 //! ```
 //!
-//! - The header has its own checksum, so that a damaged length is known to be damaged before it is used.
-//! - `group_left` counts the bytes from this record to the end of its group: any one good header tells where the
-//!   group ends, and the record for which it equals its own length is the last one.
-//! - Both checksums start from the log's id and the segment's number: bytes of another log, another segment or an
-//!   earlier use of the same disk blocks are not valid here.
-//! - No 512-byte sector of a written group is all zero, which tells a sector that was written from one that was not
-//!   (see [`super::tail`]): a record begins with the magic and ends with the end mark, and payloads are stored XORed
-//!   with an 8-byte mask made from the log's id. It hides nothing; it keeps a long run of zero bytes in a payload
-//!   from looking unwritten, and nobody who writes payloads knows it.
+//! - The header has its own checksum, so a corrupt length is detected before it is used.
+//! - `group_left` is the number of bytes from this record to the end of its group, so any valid header
+//!   locates that end. For the last record it equals the record's length.
+//! - Both checksums are seeded with the log ID and segment number, which invalidates data from another log,
+//!   another segment or an earlier use of the same disk blocks.
+//! - No 512-byte sector of a written group is all zero, which distinguishes written from unwritten sectors
+//!   (see [`super::tail`]). Records start with the magic and end with the end mark, and payloads are XORed
+//!   with an 8-byte mask derived from the log ID. The mask is not encryption: it keeps long runs of zeros
+//!   from looking unwritten, and is unknown to clients that control payloads.
 //!
-//! The end mark is not verified: it carries nothing, and a group whose checksums hold is complete without it.
+//! The end mark is not verified. It carries no data, and a group with valid checksums is complete without it.
 
 use crate::storage::fields::{u32_at, u64_at};
 
-/// Bytes of a record's header.
+/// Size of a record header, in bytes.
 pub(in crate::storage) const RECORD_HEADER: usize = 40;
 /// Records start at multiples of this.
 pub(super) const ALIGNMENT: usize = 8;
-/// Bytes of a record without payload: header and shortest end mark.
+/// Size of a record without payload, in bytes: the header and the shortest end mark.
 pub(super) const EMPTY_RECORD: usize = RECORD_HEADER + ALIGNMENT;
 
 const MAGIC: [u8; 4] = *b"RfR1";
 const END_MARK: u8 = 0xE7;
 
-/// Something to be kept in the log. Payloads mean nothing to the log.
+/// A log record. Payloads are opaque to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
     /// The entry at `index`, which must be the one after the last. The very first one may have any index.
@@ -42,28 +42,28 @@ pub enum Record {
         /// The entry.
         bytes: Vec<u8>,
     },
-    /// Every entry at `from_index` and above is gone.
+    /// Removes all entries at or above `from_index`.
     Truncate {
-        /// The first entry that is gone.
+        /// The first entry to remove.
         from_index: u64,
     },
     /// Replaces the vote.
     Vote(Vec<u8>),
     /// Replaces the committed position.
     Committed(Vec<u8>),
-    /// Every entry up to `upto_index` is gone. Beyond the last entry: the log goes on at `upto_index + 1`. At or
-    /// below an earlier purge point: without effect.
+    /// Removes all entries up to and including `upto_index`. If that is past the last entry, the log
+    /// continues at `upto_index + 1`. Has no effect at or below an earlier purge point.
     ///
-    /// What the purged entries led to must be durable elsewhere (a snapshot) before this is submitted.
+    /// A snapshot that covers the purged entries must be durable before this is submitted.
     Purge {
-        /// The last entry that is gone.
+        /// The last entry to remove.
         upto_index: u64,
-        /// What the caller wants to know about the purge point after a restart.
+        /// Caller metadata for the purge point, returned after a restart.
         bytes: Vec<u8>,
     },
 }
 
-/// What a record on the disk is.
+/// The on-disk record type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::storage) enum Kind {
     Entry = 1,
@@ -73,7 +73,7 @@ pub(in crate::storage) enum Kind {
     Purge = 5,
     /// First record of each segment: the state before it.
     Checkpoint = 6,
-    /// Last record of a segment: the log goes on in the next one.
+    /// Last record of a segment: the log continues in the next one.
     Seal = 7,
 }
 
@@ -94,7 +94,7 @@ pub(in crate::storage) struct Frame<'a> {
 }
 
 impl Frame<'_> {
-    /// Bytes on the disk.
+    /// Returns the encoded size in bytes.
     pub(super) fn encoded_len(&self) -> usize {
         encoded_len(self.payload.len())
     }
@@ -114,7 +114,7 @@ impl Record {
     }
 }
 
-/// Bytes that a record with a payload of `payload_len` takes on the disk.
+/// Returns the encoded size of a record with a payload of `payload_len` bytes.
 pub(in crate::storage) fn encoded_len(payload_len: usize) -> usize {
     payload_len.next_multiple_of(ALIGNMENT) + EMPTY_RECORD
 }
@@ -131,12 +131,12 @@ pub(in crate::storage) struct Header {
 }
 
 impl Header {
-    /// Bytes of the record that this header begins.
+    /// Returns the encoded size of the whole record, in bytes.
     pub(in crate::storage) fn record_len(&self) -> usize {
         encoded_len(self.payload_len)
     }
 
-    /// What the record is; `None` for a kind that this format does not have.
+    /// Returns the record type, or `None` if it is unknown.
     pub(in crate::storage) fn kind(&self) -> Option<Kind> {
         Kind::from_byte(self.kind_byte)
     }
@@ -186,7 +186,7 @@ impl Codec {
         out.resize(start + frame.encoded_len(), END_MARK);
     }
 
-    /// The header at the start of `bytes`, if there is one and it matches its checksum.
+    /// Decodes the header at the start of `bytes`. Returns `None` if it is incomplete or invalid.
     pub(in crate::storage) fn header(&self, bytes: &[u8]) -> Option<Header> {
         let bytes = bytes.get(..RECORD_HEADER)?;
         if bytes[..4] != MAGIC || crc32c::crc32c_append(self.seed, &bytes[..36]) != u32_at(bytes, 36) {
@@ -202,7 +202,8 @@ impl Codec {
         })
     }
 
-    /// The stored payload of the record that starts `bytes` with `header`, if it is there and matches its checksum.
+    /// Returns the masked payload of the record at the start of `bytes`, if it is complete and matches its
+    /// checksum.
     pub(in crate::storage) fn stored_payload<'a>(
         &self,
         header: &Header,
@@ -212,8 +213,8 @@ impl Codec {
         (crc32c::crc32c_append(self.seed, payload) == header.payload_crc).then_some(payload)
     }
 
-    /// The payload as it was submitted.
-    pub(in crate::storage) fn reveal(&self, stored: &[u8]) -> Vec<u8> {
+    /// Unmasks a stored payload.
+    pub(in crate::storage) fn unmask(&self, stored: &[u8]) -> Vec<u8> {
         let mut payload = stored.to_vec();
         self.apply_mask(&mut payload);
         payload
@@ -260,13 +261,13 @@ mod tests {
             assert_eq!(bytes.len() % ALIGNMENT, 0);
             assert_eq!((header.record_len(), header.group_left), (bytes.len(), bytes.len()));
             let stored = codec.stored_payload(&header, &bytes).expect("valid");
-            assert_eq!(codec.reveal(stored), payload);
+            assert_eq!(codec.unmask(stored), payload);
             assert!(bytes[bytes.len() - 8..].iter().all(|byte| *byte == END_MARK));
         }
     }
 
     #[test]
-    fn any_flipped_bit_before_the_end_mark_is_noticed() {
+    fn any_flipped_bit_before_the_end_mark_is_detected() {
         let codec = Codec::new(1, 2);
         let good = encoded(&codec, b"0123456789");
         for position in 0..RECORD_HEADER + 10 {

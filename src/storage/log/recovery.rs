@@ -1,39 +1,40 @@
-//! What a folder's segments add up to, or why they can't be trusted.
+//! Log recovery: validates and replays the segments of a directory.
 //!
-//! The layout that a running log keeps, and that is verified here:
+//! The writer maintains these invariants, and recovery verifies them:
 //!
-//! - Segments are numbered without gaps. Each but the last used one ends with a seal, which was durable before the
-//!   next segment was used; the one behind the last used one may be there already, unused.
-//! - A segment is made only after the first group of the one before it was durable. So an unused or torn segment is
-//!   always the last but at most one, and never has another one behind it.
-//! - Only the oldest segments are ever removed, when all of their entries were purged. The checkpoint that begins
-//!   the oldest one left says which entries they held.
+//! - Segment numbers are contiguous. Every used segment except the last ends with a seal record, which is
+//!   durable before the next segment is written. One preallocated segment may follow the last used one.
+//! - A segment is created only after the first group of its predecessor is durable. A torn segment is
+//!   therefore followed by at most one unused segment, and an unused segment by none.
+//! - Only the oldest segments are removed, once all their entries are purged. The checkpoint at the start of
+//!   the oldest remaining segment shows which entries they held.
 //!
-//! Before anything is reported, the torn tail is zeroed and the last group written *again* and synced: after a failed
-//! fsync the kernel may show bytes that the disk never took, and a sync alone would not write them.
+//! Before returning, recovery zeroes any torn tail, and *rewrites* and syncs the last group. After a failed
+//! fsync, the page cache can hold data that never reached the disk and that another sync alone would not
+//! write.
 
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::disk::Disk;
-use super::error::{DamageReason, WalError};
+use super::error::{CorruptionKind, WalError};
 use super::record::Codec;
 use super::replay::Replay;
-use super::scan::{Group, Image, Step};
+use super::scan::{Group, SegmentImage, Step};
 use super::segment::{self, FIRST_SEGMENT, SEGMENT_HEADER};
 use super::tail::Tail;
 use super::watermark::Watermark;
 use crate::storage::durable;
 
-/// A log that can be trusted and continued.
+/// A verified log that is ready for appending.
 pub(super) struct Recovery {
     pub(super) replay: Replay,
-    /// The used segments, ascending; the last one is to be continued.
+    /// The used segments in ascending order. The last one becomes active.
     pub(super) used: Vec<UsedSegment>,
-    /// Where the next group goes in the last used segment.
+    /// Offset of the next group in the last used segment.
     pub(super) offset: usize,
-    /// The unused segment behind it: its number and size.
+    /// Number and size of the preallocated next segment.
     pub(super) prepared: Option<(u64, usize)>,
 }
 
@@ -46,7 +47,7 @@ pub(super) struct UsedSegment {
     pub(super) max_index: Option<u64>,
 }
 
-/// Reads the log in `folder`, verifies it, and makes durable what it reports.
+/// Reads and verifies the log in `folder`, and ensures that the returned contents are durable.
 pub(super) fn recover(
     disk: &dyn Disk,
     folder: &Path,
@@ -71,10 +72,10 @@ pub(super) fn recover(
 }
 
 fn missing_segment(folder: &Path, number: u64) -> WalError {
-    WalError::damaged(&segment::path(folder, number), 0, DamageReason::SegmentMissing)
+    WalError::corrupt(&segment::path(folder, number), 0, CorruptionKind::SegmentMissing)
 }
 
-/// Bytes that are to be on the disk for certain.
+/// The last valid group, which is rewritten to ensure that it is durable.
 struct LastGroup {
     number: u64,
     start: usize,
@@ -86,11 +87,11 @@ struct Reader<'a> {
     log_id: u64,
     replay: Replay,
     used: Vec<UsedSegment>,
-    /// The end of the good groups in the last used segment.
+    /// End of the valid groups in the last used segment.
     offset: usize,
     /// The end of everything in the last used segment, torn groups included.
     written_end: usize,
-    /// The last used segment ends with a seal, or none was read yet: the next one is used too.
+    /// Whether the next segment must be in use: the previous one is sealed, or none has been read yet.
     sealed: bool,
     last_group: Option<LastGroup>,
     prepared: Option<(u64, usize)>,
@@ -116,24 +117,24 @@ impl<'a> Reader<'a> {
     }
 
     fn read_segment(&mut self, number: u64, bytes: &[u8]) -> Result<(), WalError> {
-        let image = Image { codec: Codec::new(self.log_id, number), bytes };
+        let image = SegmentImage { codec: Codec::new(self.log_id, number), bytes };
         if self.sealed { self.read_groups(number, &image) } else { self.expect_unused(number, &image) }
     }
 
-    /// A segment behind one without seal: made ahead, or proof that the end of the one before it is gone.
-    fn expect_unused(&mut self, number: u64, image: &Image<'_>) -> Result<(), WalError> {
+    /// Checks that a segment after an unsealed one is unused. Otherwise the end of its predecessor was lost.
+    fn expect_unused(&mut self, number: u64, image: &SegmentImage<'_>) -> Result<(), WalError> {
         let last = number - 1;
         if !image.is_unused() {
-            return Err(WalError::damaged(&self.path(last), self.offset, DamageReason::BadRecord));
+            return Err(WalError::corrupt(&self.path(last), self.offset, CorruptionKind::BadRecord));
         }
         if self.prepared.is_some() || self.offset == SEGMENT_HEADER {
-            return Err(WalError::damaged(&self.path(last), 0, DamageReason::SegmentEmpty));
+            return Err(WalError::corrupt(&self.path(last), 0, CorruptionKind::SegmentEmpty));
         }
         self.prepared = Some((number, image.bytes.len()));
         Ok(())
     }
 
-    fn read_groups(&mut self, number: u64, image: &Image<'_>) -> Result<(), WalError> {
+    fn read_groups(&mut self, number: u64, image: &SegmentImage<'_>) -> Result<(), WalError> {
         self.used.push(UsedSegment { number, size: image.bytes.len(), max_index: None });
         self.offset = SEGMENT_HEADER;
         self.written_end = image.end_of_written();
@@ -141,22 +142,28 @@ impl<'a> Reader<'a> {
         loop {
             match image.step(self.offset) {
                 Step::Group(group) if self.sealed => {
-                    let reason = DamageReason::Contradiction("a group behind the seal");
-                    return Err(WalError::damaged(&self.path(number), group.range.start, reason));
+                    let reason =
+                        CorruptionKind::Contradiction("a record group follows the segment's end marker");
+                    return Err(WalError::corrupt(&self.path(number), group.range.start, reason));
                 }
-                Step::Group(group) => self.take_group(number, image, &group)?,
+                Step::Group(group) => self.apply_group(number, image, &group)?,
                 Step::End => return Ok(()),
-                Step::Bad => return self.judge(number, image),
+                Step::Bad => return self.check_torn_tail(number, image),
             }
         }
     }
 
-    fn take_group(&mut self, number: u64, image: &Image<'_>, group: &Group<'_>) -> Result<(), WalError> {
+    fn apply_group(
+        &mut self,
+        number: u64,
+        image: &SegmentImage<'_>,
+        group: &Group<'_>,
+    ) -> Result<(), WalError> {
         let is_first = self.offset == SEGMENT_HEADER;
         let effect = self
             .replay
             .apply(&image.codec, number, is_first, group)
-            .map_err(|reason| WalError::damaged(&self.path(number), group.range.start, reason))?;
+            .map_err(|reason| WalError::corrupt(&self.path(number), group.range.start, reason))?;
         if let Some(segment) = self.used.last_mut() {
             segment.max_index = segment.max_index.max(effect.max_index);
         }
@@ -167,20 +174,22 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Returns if the bad group at the current offset is a torn tail; later segments must then be unused.
-    fn judge(&self, number: u64, image: &Image<'_>) -> Result<(), WalError> {
-        let damaged = |reason| WalError::damaged(&self.path(number), self.offset, reason);
+    /// Succeeds if the invalid group at the current offset is a torn tail. Later segments must then be
+    /// unused.
+    fn check_torn_tail(&self, number: u64, image: &SegmentImage<'_>) -> Result<(), WalError> {
+        let damaged = |reason| WalError::corrupt(&self.path(number), self.offset, reason);
         if self.sealed {
-            return Err(damaged(DamageReason::Contradiction("bytes behind the seal")));
+            return Err(damaged(CorruptionKind::Contradiction("data follows the segment's end marker")));
         }
-        // The first group of an oldest segment that is not the log's first was durable before older ones were removed.
+        // The first group of the oldest remaining segment was durable before older segments were removed, so
+        // it cannot be torn.
         let Some(expected) = self.replay.expected_group(number) else {
-            return Err(damaged(DamageReason::SegmentEmpty));
+            return Err(damaged(CorruptionKind::SegmentEmpty));
         };
-        match image.judge(self.offset, expected) {
+        match image.classify_tail(self.offset, expected) {
             Tail::Torn => Ok(()),
-            Tail::Followed => Err(damaged(DamageReason::BadRecord)),
-            Tail::Whole => Err(damaged(DamageReason::BadLastGroup)),
+            Tail::Followed => Err(damaged(CorruptionKind::BadRecord)),
+            Tail::Whole => Err(damaged(CorruptionKind::BadLastGroup)),
         }
     }
 
@@ -195,19 +204,19 @@ impl<'a> Reader<'a> {
             return Err(missing_segment(self.folder, last + 1));
         }
         if self.replay.group.is_none() && oldest != FIRST_SEGMENT {
-            return Err(WalError::damaged(&self.path(oldest), 0, DamageReason::SegmentEmpty));
+            return Err(WalError::corrupt(&self.path(oldest), 0, CorruptionKind::SegmentEmpty));
         }
         if let Some((first, last)) = self.replay.missing_entries() {
-            let reason = DamageReason::EntriesMissing { first, last };
-            return Err(WalError::damaged(&self.path(oldest), 0, reason));
+            let reason = CorruptionKind::EntriesMissing { first, last };
+            return Err(WalError::corrupt(&self.path(oldest), 0, reason));
         }
         if let Some(watermark) = watermark {
             let found = self.replay.group.unwrap_or(0);
             if let Some(expected) = watermark.get().filter(|expected| *expected > found) {
-                return Err(WalError::damaged(
+                return Err(WalError::corrupt(
                     &self.path(last),
                     self.offset,
-                    DamageReason::TailLost { expected, found },
+                    CorruptionKind::TailLost { expected, found },
                 ));
             }
             if self.written_end > self.offset {
@@ -216,12 +225,12 @@ impl<'a> Reader<'a> {
                     .map_err(|error| WalError::io("record the truncation of", self.folder, error))?;
             }
         }
-        self.settle(disk, last)?;
+        self.persist_tail(disk, last)?;
         Ok(Recovery { replay: self.replay, used: self.used, offset: self.offset, prepared: self.prepared })
     }
 
-    /// Makes durable what is about to be reported: the last group, the zeros behind it, and the folder.
-    fn settle(&self, disk: &dyn Disk, last: u64) -> Result<(), WalError> {
+    /// Makes the recovered state durable: the last group, the zeros after it, and the directory.
+    fn persist_tail(&self, disk: &dyn Disk, last: u64) -> Result<(), WalError> {
         if let Some(group) = &self.last_group {
             self.rewrite(group.number, |file| {
                 disk.write(file, &group.bytes, group.start as u64)?;
@@ -234,14 +243,14 @@ impl<'a> Reader<'a> {
                 segment = last,
                 offset = self.offset,
                 bytes = cut,
-                "cutting a torn tail off the log"
+                "truncating a torn tail of the log"
             );
             self.rewrite(last, |file| {
                 segment::zero(disk, file, self.offset, self.written_end)?;
                 disk.sync(file)
             })?;
         }
-        durable::sync_folder(self.folder).map_err(|error| WalError::io("sync", self.folder, error))
+        durable::sync_directory(self.folder).map_err(|error| WalError::io("sync", self.folder, error))
     }
 
     fn rewrite(&self, number: u64, write: impl FnOnce(&File) -> io::Result<()>) -> Result<(), WalError> {
@@ -251,6 +260,6 @@ impl<'a> Reader<'a> {
             .write(true)
             .open(&path)
             .and_then(|file| write(&file))
-            .map_err(|error| WalError::io("settle the end of", &path, error))
+            .map_err(|error| WalError::io("rewrite the tail of", &path, error))
     }
 }

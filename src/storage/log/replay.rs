@@ -1,34 +1,35 @@
-//! The log's contents, put together group by group.
+//! Reconstruction of the log's contents by replaying groups.
 
 use std::collections::VecDeque;
 
-use super::error::DamageReason;
+use super::error::CorruptionKind;
 use super::record::{Codec, Kind};
-use super::scan::{Group, Stored};
+use super::scan::{Group, StoredRecord};
 use super::segment::FIRST_SEGMENT;
-use super::state::{LogState, Misfit, Span};
+use super::state::{IndexMismatch, IndexRange, LogState};
 
-/// What the groups read so far add up to.
+/// The state accumulated from the groups read so far.
 #[derive(Default)]
 pub(super) struct Replay {
     pub(super) state: LogState,
-    /// The live entries that were read, ascending. Those in segments that are not there are missing at the front.
+    /// The live entries read so far, in ascending order. Entries of missing segments are absent from the
+    /// front.
     pub(super) entries: VecDeque<(u64, Vec<u8>)>,
     /// The last group's number; `None` before the first one.
     pub(super) group: Option<u64>,
 }
 
-/// What a group did beyond changing the contents.
+/// The effect of a group on its segment.
 #[derive(Default)]
 pub(super) struct Effect {
-    /// The greatest index of an entry in it.
+    /// The highest entry index in the group.
     pub(super) max_index: Option<u64>,
-    /// It ends its segment.
+    /// Whether the group seals its segment.
     pub(super) seals: bool,
 }
 
 impl Replay {
-    /// The number that the next group must have; `None` if any will do.
+    /// Returns the required number of the next group, or `None` if any is valid.
     pub(super) fn expected_group(&self, segment: u64) -> Option<u64> {
         match self.group {
             Some(last) => last.checked_add(1),
@@ -44,11 +45,11 @@ impl Replay {
         segment: u64,
         is_first: bool,
         group: &Group<'_>,
-    ) -> Result<Effect, DamageReason> {
+    ) -> Result<Effect, CorruptionKind> {
         if let Some(expected) = self.expected_group(segment)
             && expected != group.number
         {
-            return Err(DamageReason::GroupGap { expected, found: group.number });
+            return Err(CorruptionKind::GroupGap { expected, found: group.number });
         }
         let mut records = group.records.as_slice();
         if is_first {
@@ -59,15 +60,17 @@ impl Replay {
             self.apply_record(codec, record, &mut effect)?;
         }
         if effect.seals && records.len() > 1 {
-            return Err(DamageReason::Contradiction("a seal among other records"));
+            return Err(CorruptionKind::Contradiction(
+                "the segment's end marker shares a group with other records",
+            ));
         }
         self.group = Some(group.number);
         Ok(effect)
     }
 
-    /// The live entries that should have been read, but were in segments that are not there.
+    /// Returns the range of live entries that were in missing segments, if any.
     pub(super) fn missing_entries(&self) -> Option<(u64, u64)> {
-        let Span::Set { first, next } = self.state.span else {
+        let IndexRange::Set { first, next } = self.state.span else {
             return None;
         };
         let oldest = self.entries.front().map_or(next, |(index, _)| *index);
@@ -78,17 +81,17 @@ impl Replay {
         &mut self,
         codec: &Codec,
         segment: u64,
-        records: &'g [Stored<'g>],
-    ) -> Result<&'g [Stored<'g>], DamageReason> {
-        let Some((Stored { kind: Kind::Checkpoint, payload, .. }, rest)) = records.split_first() else {
-            return Err(DamageReason::Contradiction("a segment without checkpoint"));
+        records: &'g [StoredRecord<'g>],
+    ) -> Result<&'g [StoredRecord<'g>], CorruptionKind> {
+        let Some((StoredRecord { kind: Kind::Checkpoint, payload, .. }, rest)) = records.split_first() else {
+            return Err(CorruptionKind::Contradiction("the segment does not start with a checkpoint"));
         };
-        let checkpoint = LogState::decode(&codec.reveal(payload))?;
+        let checkpoint = LogState::decode(&codec.unmask(payload))?;
         let is_oldest_left = self.group.is_none() && segment != FIRST_SEGMENT;
         if is_oldest_left {
             self.state = checkpoint;
         } else if self.state != checkpoint {
-            return Err(DamageReason::Contradiction("a checkpoint that differs from the records before it"));
+            return Err(CorruptionKind::Contradiction("the checkpoint does not match the preceding records"));
         }
         Ok(rest)
     }
@@ -96,11 +99,11 @@ impl Replay {
     fn apply_record(
         &mut self,
         codec: &Codec,
-        record: &Stored<'_>,
+        record: &StoredRecord<'_>,
         effect: &mut Effect,
-    ) -> Result<(), DamageReason> {
+    ) -> Result<(), CorruptionKind> {
         let index = record.index;
-        let payload = || codec.reveal(record.payload);
+        let payload = || codec.unmask(record.payload);
         match record.kind {
             Kind::Entry => {
                 self.state.span.append(index).map_err(gap)?;
@@ -119,13 +122,17 @@ impl Replay {
                 let gone = self.entries.partition_point(|(entry, _)| *entry <= index);
                 self.entries.drain(..gone);
             }
-            Kind::Checkpoint => return Err(DamageReason::Contradiction("a checkpoint within a segment")),
+            Kind::Checkpoint => {
+                return Err(CorruptionKind::Contradiction(
+                    "unexpected checkpoint in the middle of a segment",
+                ));
+            }
             Kind::Seal => effect.seals = true,
         }
         Ok(())
     }
 }
 
-fn gap(misfit: Misfit) -> DamageReason {
-    DamageReason::EntryGap { expected: misfit.expected, found: misfit.found }
+fn gap(misfit: IndexMismatch) -> CorruptionKind {
+    CorruptionKind::EntryGap { expected: misfit.expected, found: misfit.found }
 }

@@ -1,4 +1,4 @@
-//! Reading the groups of one segment, one after the other.
+//! Sequential scanning of a segment's groups.
 
 use std::ops::Range;
 
@@ -7,7 +7,7 @@ use super::segment::SEGMENT_HEADER;
 use super::tail::{self, Tail};
 
 /// The bytes of a segment whose header was verified.
-pub(in crate::storage) struct Image<'a> {
+pub(in crate::storage) struct SegmentImage<'a> {
     pub(in crate::storage) codec: Codec,
     pub(in crate::storage) bytes: &'a [u8],
 }
@@ -16,28 +16,28 @@ pub(in crate::storage) struct Image<'a> {
 pub(in crate::storage) struct Group<'a> {
     pub(in crate::storage) number: u64,
     pub(in crate::storage) range: Range<usize>,
-    pub(in crate::storage) records: Vec<Stored<'a>>,
+    pub(in crate::storage) records: Vec<StoredRecord<'a>>,
 }
 
 /// A record as stored: the payload is still masked.
-pub(in crate::storage) struct Stored<'a> {
+pub(in crate::storage) struct StoredRecord<'a> {
     pub(in crate::storage) kind: Kind,
     pub(in crate::storage) index: u64,
     pub(in crate::storage) payload: &'a [u8],
 }
 
-/// What a position in a segment holds.
+/// The result of scanning at an offset.
 pub(in crate::storage) enum Step<'a> {
-    /// A whole group.
+    /// A complete, valid group.
     Group(Group<'a>),
     /// Zeros to the end.
     End,
-    /// Something else.
+    /// Torn or corrupt data.
     Bad,
 }
 
-impl<'a> Image<'a> {
-    /// What is at `at`.
+impl<'a> SegmentImage<'a> {
+    /// Scans the data at offset `at`.
     pub(in crate::storage) fn step(&self, at: usize) -> Step<'a> {
         match self.group(at) {
             Some(group) => Step::Group(group),
@@ -46,17 +46,17 @@ impl<'a> Image<'a> {
         }
     }
 
-    /// Judges the bad group at `at`, which should have been number `group`.
-    pub(super) fn judge(&self, at: usize, group: u64) -> Tail {
-        tail::judge(&self.codec, self.bytes, at, group)
+    /// Classifies the invalid group at `at`, whose expected number is `group`.
+    pub(super) fn classify_tail(&self, at: usize, group: u64) -> Tail {
+        tail::classify(&self.codec, self.bytes, at, group)
     }
 
-    /// Whether nothing was ever written behind the header.
+    /// Returns whether the segment contains only its header.
     pub(super) fn is_unused(&self) -> bool {
         self.end_of_written() <= SEGMENT_HEADER
     }
 
-    /// The end of what is not zero.
+    /// Returns the end offset of the non-zero data.
     pub(in crate::storage) fn end_of_written(&self) -> usize {
         tail::end_of_written(self.bytes)
     }
@@ -73,10 +73,10 @@ impl<'a> Image<'a> {
                 return None;
             }
             let payload = self.codec.stored_payload(&header, rest)?;
-            records.push(Stored { kind: header.kind()?, index: header.index, payload });
+            records.push(StoredRecord { kind: header.kind()?, index: header.index, payload });
             at += header.record_len();
         }
-        // A last record that claims more than is left of its group has led beyond the end.
+        // Reject a last record that extends past the end of its group.
         (at == end && !records.is_empty()).then_some(Group {
             number: first.group,
             range: start..end,

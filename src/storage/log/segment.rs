@@ -1,27 +1,27 @@
-//! Segment files: their names, their header, how they come to be.
+//! Naming, header format and creation of segment files.
 //!
-//! A segment is a file of fixed size. It is written full of zeros and synced before it gets its name, so that a later
-//! write into it changes neither size nor allocation, cannot run out of space, and needs no more than `fdatasync`.
+//! A segment has a fixed size. It is zero-filled and synced before being renamed into place, so later writes
+//! change neither its size nor its allocation, cannot run out of space, and need only `fdatasync`.
 //!
 //! ```text
 //! header (512)   magic 8 · format u32 · 0 u32 · number u64 · file size u64 · log id u64 · 0… · CRC u32 at 508
 //! then           groups of records, zeros to the end
 //! ```
 //!
-//! The place of magic, format and checksum is the same in every format, present and future.
+//! The offsets of the magic, format and checksum are fixed across all format versions.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::disk::Disk;
-use super::error::{DamageReason, WalError};
+use super::error::{CorruptionKind, WalError};
 use crate::storage::durable::{self, UNFINISHED_SUFFIX};
 use crate::storage::fields::{u32_at, u64_at};
 
-/// Bytes of a segment's header; the first group starts here.
+/// Size of a segment header in bytes, and the offset of the first group.
 pub(in crate::storage) const SEGMENT_HEADER: usize = 512;
-/// What a disk writes as a whole, if anything.
+/// The assumed unit of atomic disk writes, in bytes.
 pub(in crate::storage) const SECTOR: usize = 512;
 /// The number of a log's first segment.
 pub(in crate::storage) const FIRST_SEGMENT: u64 = 1;
@@ -41,7 +41,7 @@ fn file_name(number: u64) -> String {
     format!("{number:016}{SUFFIX}")
 }
 
-/// The numbers of the segments in `folder`, ascending. Other files are not ours and are left alone.
+/// Returns the segment numbers in `folder` in ascending order, ignoring other files.
 pub(in crate::storage) fn list(folder: &Path) -> Result<Vec<u64>, WalError> {
     let names = durable::file_names(folder).map_err(|error| WalError::io("list", folder, error))?;
     let mut numbers = Vec::new();
@@ -52,7 +52,7 @@ pub(in crate::storage) fn list(folder: &Path) -> Result<Vec<u64>, WalError> {
         match stem.parse() {
             Ok(number) if file_name(number) == name => numbers.push(number),
             _ => {
-                return Err(WalError::damaged(&folder.join(name), 0, DamageReason::NotASegment));
+                return Err(WalError::corrupt(&folder.join(name), 0, CorruptionKind::NotASegment));
             }
         }
     }
@@ -60,7 +60,7 @@ pub(in crate::storage) fn list(folder: &Path) -> Result<Vec<u64>, WalError> {
     Ok(numbers)
 }
 
-/// Makes an empty segment of `size` bytes, durable in contents and name. Replaces an empty one of the same number.
+/// Durably creates an empty segment of `size` bytes, replacing an empty one with the same number.
 pub(in crate::storage) fn create(
     disk: &dyn Disk,
     folder: &Path,
@@ -71,7 +71,7 @@ pub(in crate::storage) fn create(
     let path = path(folder, number);
     let unfinished = folder.join(format!("{number:016}{UNFINISHED_SUFFIX}"));
     let fill = || -> io::Result<File> {
-        // Said before anything is filled: what is left is others' too, and the next try is not far.
+        // Check first, so that frequent retries do not use up the space that other writers need.
         if durable::free_bytes(folder)? < size as u64 {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -80,13 +80,13 @@ pub(in crate::storage) fn create(
         disk.write(&file, &header(number, size, log_id), 0)?;
         disk.sync(&file)?;
         fs::rename(&unfinished, &path)?;
-        durable::sync_folder(folder)?;
+        durable::sync_directory(folder)?;
         Ok(file)
     };
     fill().map_err(|error| {
-        // Half a segment takes space and is of no use. One that can't be removed now goes with the next try.
+        // Free the partial segment's space. If this fails, the next attempt replaces the file.
         fs::remove_file(&unfinished).ok();
-        WalError::io("prepare segment", &path, error)
+        WalError::io("preallocate segment", &path, error)
     })
 }
 
@@ -102,35 +102,35 @@ pub(in crate::storage) fn zero(disk: &dyn Disk, file: &File, start: usize, end: 
     Ok(())
 }
 
-/// Removes segment `number`, durably: a later removal is never on the disk without an earlier one.
+/// Durably removes segment `number`, so that removals reach the disk in order.
 pub(in crate::storage) fn remove(folder: &Path, number: u64) -> Result<(), WalError> {
     let path = path(folder, number);
     fs::remove_file(&path).map_err(|error| WalError::io("remove segment", &path, error))?;
-    durable::sync_folder(folder).map_err(|error| WalError::last("sync", folder, error))
+    durable::sync_directory(folder).map_err(|error| WalError::fatal("sync", folder, error))
 }
 
 /// Reads segment `number` and verifies its header.
 pub(in crate::storage) fn read(folder: &Path, number: u64, log_id: u64) -> Result<Vec<u8>, WalError> {
     let path = path(folder, number);
     let bytes = fs::read(&path).map_err(|error| WalError::io("read", &path, error))?;
-    let damaged = |reason| WalError::damaged(&path, 0, reason);
-    let header = bytes.get(..SEGMENT_HEADER).ok_or_else(|| damaged(DamageReason::SegmentHeader))?;
+    let damaged = |reason| WalError::corrupt(&path, 0, reason);
+    let header = bytes.get(..SEGMENT_HEADER).ok_or_else(|| damaged(CorruptionKind::SegmentHeader))?;
     if header[..8] != MAGIC || crc32c::crc32c(&header[..CRC_AT]) != u32_at(header, CRC_AT) {
-        return Err(damaged(DamageReason::SegmentHeader));
+        return Err(damaged(CorruptionKind::SegmentHeader));
     }
     let found = u32_at(header, 8);
     if found != FORMAT {
         return Err(WalError::UnknownFormat { file: path, found, known: FORMAT });
     }
     if u64_at(header, 32) != log_id {
-        return Err(damaged(DamageReason::ForeignSegment));
+        return Err(damaged(CorruptionKind::ForeignSegment));
     }
     if u64_at(header, 16) != number {
-        return Err(damaged(DamageReason::SegmentName { found: u64_at(header, 16) }));
+        return Err(damaged(CorruptionKind::SegmentName { found: u64_at(header, 16) }));
     }
     let expected = u64_at(header, 24);
     if expected != bytes.len() as u64 {
-        return Err(damaged(DamageReason::SegmentSize { expected, found: bytes.len() as u64 }));
+        return Err(damaged(CorruptionKind::SegmentSize { expected, found: bytes.len() as u64 }));
     }
     Ok(bytes)
 }

@@ -1,17 +1,17 @@
-//! What the log holds apart from the entries' bytes, and the rules by which records change it.
+//! The log's metadata and the rules by which records update it.
 //!
-//! The writer and the recovery share these rules: what the one accepts, the other can read.
+//! The writer and recovery share these rules, so anything written can be recovered.
 
-use super::error::DamageReason;
+use super::error::CorruptionKind;
 use crate::storage::fields::{u32_at, u64_at};
 
-/// Which entries the log holds.
+/// The range of entry indexes in the log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Span {
+pub(super) enum IndexRange {
     /// No entry yet and no purge: the first entry may have any index.
     #[default]
     Unset,
-    /// The entries from `first` up to but without `next`.
+    /// The entries in `first..next`.
     Set {
         /// The oldest entry, if there is any: `first <= next`.
         first: u64,
@@ -20,23 +20,23 @@ pub(super) enum Span {
     },
 }
 
-/// A record that does not fit the span.
+/// The error for a record whose index is out of order or overflows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Misfit {
+pub(super) struct IndexMismatch {
     pub(super) expected: Option<u64>,
     pub(super) found: u64,
 }
 
-impl Span {
+impl IndexRange {
     /// Adds the entry `index`.
-    pub(super) fn append(&mut self, index: u64) -> Result<(), Misfit> {
+    pub(super) fn append(&mut self, index: u64) -> Result<(), IndexMismatch> {
         // The last possible index is never used, so that there is always a next one.
-        let after = index.checked_add(1).ok_or(Misfit { expected: None, found: index })?;
+        let after = index.checked_add(1).ok_or(IndexMismatch { expected: None, found: index })?;
         match self {
             Self::Unset => *self = Self::Set { first: index, next: after },
             Self::Set { next, .. } if *next == index => *next = after,
             Self::Set { next, .. } => {
-                return Err(Misfit { expected: Some(*next), found: index });
+                return Err(IndexMismatch { expected: Some(*next), found: index });
             }
         }
         Ok(())
@@ -50,8 +50,8 @@ impl Span {
     }
 
     /// Removes the entries up to `upto`.
-    pub(super) fn purge(&mut self, upto: u64) -> Result<(), Misfit> {
-        let after = upto.checked_add(1).ok_or(Misfit { expected: None, found: upto })?;
+    pub(super) fn purge(&mut self, upto: u64) -> Result<(), IndexMismatch> {
+        let after = upto.checked_add(1).ok_or(IndexMismatch { expected: None, found: upto })?;
         match self {
             Self::Unset => *self = Self::Set { first: after, next: after },
             Self::Set { first, next } => {
@@ -63,18 +63,18 @@ impl Span {
     }
 }
 
-/// Everything but the entries' bytes. A checkpoint carries it from segment to segment.
+/// The log's state without entry payloads. Each segment's checkpoint stores a copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct LogState {
     pub(super) vote: Option<Vec<u8>>,
     pub(super) committed: Option<Vec<u8>>,
     pub(super) purged: Option<(u64, Vec<u8>)>,
-    pub(super) span: Span,
+    pub(super) span: IndexRange,
 }
 
 impl LogState {
-    /// Moves the purge point, unless it is there or further already.
-    pub(super) fn purge(&mut self, upto: u64, bytes: Vec<u8>) -> Result<(), Misfit> {
+    /// Advances the purge point, unless it is already at or past `upto`.
+    pub(super) fn purge(&mut self, upto: u64, bytes: Vec<u8>) -> Result<(), IndexMismatch> {
         self.span.purge(upto)?;
         if self.purged.as_ref().is_none_or(|(point, _)| *point < upto) {
             self.purged = Some((upto, bytes));
@@ -82,8 +82,8 @@ impl LogState {
         Ok(())
     }
 
-    /// The payload of a checkpoint: vote, committed, purge point and span, each with a byte that says whether it is
-    /// there.
+    /// Encodes a checkpoint: vote, commit position, purge point and index range, each preceded by a presence
+    /// byte.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_optional(&mut out, self.vote.as_deref());
@@ -93,8 +93,8 @@ impl LogState {
             out.extend_from_slice(&point.to_le_bytes());
         }
         match self.span {
-            Span::Unset => out.push(0),
-            Span::Set { first, next } => {
+            IndexRange::Unset => out.push(0),
+            IndexRange::Set { first, next } => {
                 out.push(1);
                 out.extend_from_slice(&first.to_le_bytes());
                 out.extend_from_slice(&next.to_le_bytes());
@@ -103,12 +103,12 @@ impl LogState {
         out
     }
 
-    /// Reads what [`LogState::encode`] has written.
-    pub(super) fn decode(payload: &[u8]) -> Result<Self, DamageReason> {
+    /// Decodes the output of [`LogState::encode`].
+    pub(super) fn decode(payload: &[u8]) -> Result<Self, CorruptionKind> {
         let mut fields = Fields(payload);
         Self::decode_fields(&mut fields)
             .filter(|_| fields.0.is_empty())
-            .ok_or(DamageReason::Contradiction("a checkpoint that cannot be read"))
+            .ok_or(CorruptionKind::Contradiction("the checkpoint cannot be decoded"))
     }
 
     fn decode_fields(fields: &mut Fields<'_>) -> Option<Self> {
@@ -119,10 +119,10 @@ impl LogState {
             None => None,
         };
         let span = match fields.flag()? {
-            false => Span::Unset,
-            true => Span::Set { first: fields.number()?, next: fields.number()? },
+            false => IndexRange::Unset,
+            true => IndexRange::Set { first: fields.number()?, next: fields.number()? },
         };
-        let ordered = !matches!(span, Span::Set { first, next } if first > next);
+        let ordered = !matches!(span, IndexRange::Set { first, next } if first > next);
         ordered.then_some(Self { vote, committed, purged, span })
     }
 }
@@ -130,13 +130,13 @@ impl LogState {
 fn put_optional(out: &mut Vec<u8>, field: Option<&[u8]>) {
     out.push(u8::from(field.is_some()));
     if let Some(bytes) = field {
-        let length = u32::try_from(bytes.len()).expect("the writer bounds what a checkpoint carries");
+        let length = u32::try_from(bytes.len()).expect("the writer limits the size of checkpoint fields");
         out.extend_from_slice(&length.to_le_bytes());
         out.extend_from_slice(bytes);
     }
 }
 
-/// Takes fields off the front of a payload.
+/// A cursor over the fields of a payload.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -172,48 +172,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_follow_each_other_without_gap() {
-        let mut span = Span::default();
+    fn entry_indexes_must_be_contiguous() {
+        let mut span = IndexRange::default();
         assert_eq!(span.append(5), Ok(()));
         assert_eq!(span.append(6), Ok(()));
-        assert_eq!(span.append(8), Err(Misfit { expected: Some(7), found: 8 }));
-        assert_eq!(span.append(6), Err(Misfit { expected: Some(7), found: 6 }));
-        assert_eq!(span, Span::Set { first: 5, next: 7 });
+        assert_eq!(span.append(8), Err(IndexMismatch { expected: Some(7), found: 8 }));
+        assert_eq!(span.append(6), Err(IndexMismatch { expected: Some(7), found: 6 }));
+        assert_eq!(span, IndexRange::Set { first: 5, next: 7 });
     }
 
     #[test]
     fn truncation_never_reaches_below_the_purge_point() {
-        let mut span = Span::Set { first: 5, next: 9 };
+        let mut span = IndexRange::Set { first: 5, next: 9 };
         span.truncate(12);
-        assert_eq!(span, Span::Set { first: 5, next: 9 });
+        assert_eq!(span, IndexRange::Set { first: 5, next: 9 });
         span.truncate(7);
-        assert_eq!(span, Span::Set { first: 5, next: 7 });
+        assert_eq!(span, IndexRange::Set { first: 5, next: 7 });
         span.truncate(2);
-        assert_eq!(span, Span::Set { first: 5, next: 5 });
+        assert_eq!(span, IndexRange::Set { first: 5, next: 5 });
     }
 
     #[test]
     fn a_purge_beyond_the_end_moves_the_end() {
-        let mut span = Span::Set { first: 5, next: 9 };
+        let mut span = IndexRange::Set { first: 5, next: 9 };
         assert_eq!(span.purge(3), Ok(()));
-        assert_eq!(span, Span::Set { first: 5, next: 9 });
+        assert_eq!(span, IndexRange::Set { first: 5, next: 9 });
         assert_eq!(span.purge(20), Ok(()));
-        assert_eq!(span, Span::Set { first: 21, next: 21 });
+        assert_eq!(span, IndexRange::Set { first: 21, next: 21 });
     }
 
     #[test]
-    fn the_last_possible_index_is_refused() {
-        assert!(Span::default().append(u64::MAX).is_err());
-        assert!(Span::default().purge(u64::MAX).is_err());
+    fn maximum_index_is_rejected() {
+        assert!(IndexRange::default().append(u64::MAX).is_err());
+        assert!(IndexRange::default().purge(u64::MAX).is_err());
     }
 
     #[test]
-    fn a_checkpoint_round_trips_and_each_shortened_one_is_refused() {
+    fn checkpoint_round_trips_and_any_truncation_is_rejected() {
         let full = LogState {
             vote: Some(b"vote".to_vec()),
             committed: Some(Vec::new()),
             purged: Some((4, b"log id".to_vec())),
-            span: Span::Set { first: 5, next: 9 },
+            span: IndexRange::Set { first: 5, next: 9 },
         };
         for state in [LogState::default(), full] {
             let payload = state.encode();

@@ -1,11 +1,11 @@
-//! Numbers for the metrics: counters that any thread may read at any time.
+//! Thread-safe counters for the log's metrics.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// What the log has done since it was opened. Each number is exact; two read one after the other may be from
-/// different moments.
+/// Statistics since the log was opened. Each value is exact, but separate reads are not a consistent
+/// snapshot.
 #[derive(Debug, Default)]
 pub struct WalStats {
     groups: AtomicU64,
@@ -21,55 +21,58 @@ pub struct WalStats {
 }
 
 impl WalStats {
-    /// Groups written. Nearly as many as records under load: the callers don't let the log batch.
+    /// Returns the number of groups written. A value close to the record count under load means that callers
+    /// prevent batching.
     pub fn groups(&self) -> u64 {
         self.groups.load(Ordering::Relaxed)
     }
 
-    /// Submitted records written.
+    /// Returns the number of submitted records written.
     pub fn records(&self) -> u64 {
         self.records.load(Ordering::Relaxed)
     }
 
-    /// Bytes written, headers and checkpoints included, the filling of new segments not.
+    /// Returns the bytes written, including headers and checkpoints but excluding preallocation.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Syncs of a segment in use: one for each group and one at the end of each segment.
+    /// Returns the number of syncs of active segments: one per group and one at the end of each segment.
     pub fn syncs(&self) -> u64 {
         self.syncs.load(Ordering::Relaxed)
     }
 
-    /// Time spent in these syncs.
+    /// Returns the total time spent syncing active segments.
     pub fn sync_time(&self) -> Duration {
         Duration::from_nanos(self.sync_nanos.load(Ordering::Relaxed))
     }
 
-    /// Duration of the latest of these syncs.
+    /// Returns the duration of the last sync.
     pub fn last_sync(&self) -> Duration {
         Duration::from_nanos(self.last_sync_nanos.load(Ordering::Relaxed))
     }
 
-    /// For how long the group under way has been on its way to the disk, if one is: a disk that hangs finishes none.
+    /// Returns the elapsed time of the group write in progress, if any. This reveals a hung disk, which
+    /// completes no syncs.
     pub fn running(&self) -> Option<Duration> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner).map(|start| start.elapsed())
     }
 
-    /// Segments with records. Only what is not in the latest of them can be given back by a purge.
+    /// Returns the number of segments with records. A purge can reclaim all but the newest.
     pub fn segments(&self) -> usize {
         self.segments.load(Ordering::Relaxed)
     }
 
-    /// The next segment could not be made. The log still takes what fits into the current one, nearly a whole segment
-    /// when this begins, and is [stalled](Self::stalled) then. A node should stop taking new work and give up
-    /// leadership while this holds; it ends by itself when there is space again.
+    /// Returns whether preallocating the next segment failed. Clears automatically when space is available.
+    ///
+    /// The log accepts writes until the active segment, initially almost empty, is full, and is then
+    /// [stalled](Self::stalled). Meanwhile the node should reject new work and give up leadership.
     pub fn low_on_space(&self) -> bool {
         self.low_on_space.load(Ordering::Relaxed)
     }
 
-    /// There is no space for what was submitted: it waits, with everything behind it, and nothing is acknowledged. Ends
-    /// by itself when there is space again.
+    /// Returns whether submissions are blocked by a full disk. Nothing is acknowledged until space is
+    /// available, when writing resumes automatically.
     pub fn stalled(&self) -> bool {
         self.stalled.load(Ordering::Relaxed)
     }
@@ -95,12 +98,12 @@ impl WalStats {
         self.segments.store(segments, Ordering::Relaxed);
     }
 
-    /// Returns what it was before.
+    /// Sets the flag and returns its previous value.
     pub(super) fn set_stalled(&self, stalled: bool) -> bool {
         self.stalled.swap(stalled, Ordering::Relaxed)
     }
 
-    /// Returns what it was before.
+    /// Sets the flag and returns its previous value.
     pub(super) fn set_low_on_space(&self, low: bool) -> bool {
         self.low_on_space.swap(low, Ordering::Relaxed)
     }

@@ -1,21 +1,21 @@
-//! What callers hand to the log's thread.
+//! Submissions to the log's writer thread.
 
 use super::error::WalError;
 use super::record::Record;
 
 /// Called once with the outcome of a submission, on the log's thread: it must be quick and must not block.
-pub type Done = Box<dyn FnOnce(Result<(), WalError>) + Send>;
+pub type CompletionCallback = Box<dyn FnOnce(Result<(), WalError>) + Send>;
 
-/// What has to be true before a submission is answered.
+/// The durability required before a submission is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// Its records, and everything submitted before, are on the disk.
+    /// The records and all earlier submissions are durable.
     Sync,
-    /// Its place in the order is taken. The records are kept in memory and written, with the same fsync, before the
-    /// next records submitted with [`Durability::Sync`], or when the log is closed. A crash before loses them.
+    /// The records are ordered but only buffered, so a crash can lose them. They are written with the next
+    /// [`Durability::Sync`] submission, or when the log is closed.
     ///
-    /// They are not written alone, for a later group on the disk proves to the recovery that all earlier ones were
-    /// durable.
+    /// They are never written without an fsync, because recovery treats a later group as proof that all
+    /// earlier ones were durable.
     Lazy,
 }
 
@@ -27,22 +27,23 @@ pub(super) struct Submission {
 }
 
 impl Submission {
-    /// Bytes on the disk.
+    /// Returns the encoded size in bytes.
     pub(super) fn encoded_len(&self) -> usize {
         encoded_len(&self.records)
     }
 }
 
-/// Bytes that `records` take on the disk.
+/// Returns the encoded size of `records` in bytes.
 pub(super) fn encoded_len(records: &[Record]) -> usize {
     records.iter().map(|record| record.frame().encoded_len()).sum()
 }
 
-/// Makes sure that the callback is called: dropped unanswered, the submission was lost with its thread or queue.
-pub(super) struct Completion(Option<Done>);
+/// Ensures that a callback is invoked. If dropped with its thread or queue, it reports that the log is
+/// closed.
+pub(super) struct Completion(Option<CompletionCallback>);
 
 impl Completion {
-    pub(super) fn new(done: Done) -> Self {
+    pub(super) fn new(done: CompletionCallback) -> Self {
         Self(Some(done))
     }
 

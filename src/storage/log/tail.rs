@@ -1,47 +1,47 @@
-//! Torn or damaged? What a bad group at the end of the log means.
+//! Distinguishing torn writes from corruption at the end of the log.
 //!
-//! A power cut while the last group is written leaves it *torn*: some of its sectors are new, the others still zero,
-//! in any order. Nothing of it was acknowledged: it is cut off. A *damaged* group had been written whole: cutting it
-//! off would lose what was acknowledged, so the node must not start. They are told apart so:
+//! A power loss during a write leaves the last group *torn*: an arbitrary subset of its sectors is still
+//! zero. It was never acknowledged, so it is truncated. A *corrupt* group was fully written. Truncating it
+//! would lose acknowledged records, so the node must not start. An invalid group is classified as follows:
 //!
-//! 1. Anything of a later group behind the bad one: damaged. A group is written only after the one before it is
+//! 1. If any part of a later group follows, it is corrupt. A group is written only after its predecessor is
 //!    durable.
-//! 2. Else, some sector that the group should cover is still all zero, or its first or last 8 bytes are: torn. No
-//!    sector of a written group is zero (see [`super::record`]).
-//! 3. Else every sector was written: damaged.
+//! 2. Otherwise, if one of its sectors or its first or last 8 bytes are all zero, it is torn. A written group
+//!    has no zero sector (see [`super::record`]).
+//! 3. Otherwise every sector was written, and it is corrupt.
 //!
-//! # What cannot be told apart
+//! # Limitations
 //!
-//! The rules assume that a sector is written whole or not at all, and that damage changes bytes rather than zeroing
-//! them. So these are taken for torn, and acknowledged records are lost, if they hit the **last** group:
+//! These rules assume that sector writes are atomic and that corruption changes bytes rather than zeroing
+//! them. The following faults in the **last** group look like torn writes and lose acknowledged records:
 //!
-//! - A whole sector of it (or its first or last 8 bytes) becomes zero, or the file system loses a page of it.
-//! - It is damaged, and the group behind it was torn such that none of *its* record headers was written.
-//! - The file is put back to an older state (a restored disk image): nothing inside a log shows that.
+//! - A whole sector, or the first or last 8 bytes, is zeroed, or the file system loses a page.
+//! - The group is corrupt, and the next group was torn with none of its record headers written.
+//! - The file is rolled back, for example from a disk image. Nothing inside a log can reveal this.
 //!
-//! The [watermark](super::watermark) detects these unless it was lost or rolled back too.
+//! The [watermark](super::watermark) detects these faults unless it was also lost or rolled back.
 //!
-//! In any earlier group, all of these are found. The other way round, a disk that tears sectors can make a torn
-//! group look damaged: the node then refuses to start although nothing was lost.
+//! In earlier groups they are always detected. Conversely, a disk without atomic sector writes can make a
+//! torn group look corrupt. The node then refuses to start although nothing was lost.
 
 use std::ops::Range;
 
 use super::record::{ALIGNMENT, Codec, Header, RECORD_HEADER};
 use super::segment::SECTOR;
 
-/// What a bad group at the end of a segment is.
+/// The classification of an invalid group at the end of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tail {
-    /// Never written whole: to be cut off.
+    /// Partially written, and safe to truncate.
     Torn,
-    /// Traces of a later group follow.
+    /// Corrupt: data from a later group follows.
     Followed,
-    /// Written whole, then damaged.
+    /// Corrupted after being fully written.
     Whole,
 }
 
-/// Judges the bad group `group` that starts at `start` of a segment's `bytes`.
-pub(super) fn judge(codec: &Codec, bytes: &[u8], start: usize, group: u64) -> Tail {
+/// Classifies the invalid group number `group` at offset `start` of a segment.
+pub(super) fn classify(codec: &Codec, bytes: &[u8], start: usize, group: u64) -> Tail {
     let headers = || headers_from(codec, bytes, start);
     if headers().any(|(_, header)| header.group != group) {
         return Tail::Followed;
@@ -51,13 +51,13 @@ pub(super) fn judge(codec: &Codec, bytes: &[u8], start: usize, group: u64) -> Ta
     let end = match known_end {
         Some(end) if end > bytes.len() || end < written_end => return Tail::Followed,
         Some(end) => end,
-        // No header left to say how long the group is: at least one record, and up to the last byte that is there.
+        // No valid header gives the length. Assume at least one record, extending to the last written byte.
         None => written_end.max(start + RECORD_HEADER + ALIGNMENT).min(bytes.len()),
     };
     if has_hole(bytes, start..end) { Tail::Torn } else { Tail::Whole }
 }
 
-/// Every good header from `start` on. Each possible place is tried: the lengths in between may be damaged.
+/// Returns every valid header from `start` on. Tries each aligned offset, since lengths may be corrupt.
 fn headers_from<'a>(
     codec: &'a Codec,
     bytes: &'a [u8],
@@ -70,7 +70,8 @@ fn headers_from<'a>(
 
 /// The end of the last 8 bytes that are not all zero.
 pub(super) fn end_of_written(bytes: &[u8]) -> usize {
-    // Most of a segment is unwritten at each start: blocks are compared whole, as byte by byte takes longer than all the rest.
+    // Most of a segment is unwritten at startup. Compare whole blocks, since a bytewise scan would dominate
+    // recovery time.
     const UNWRITTEN: [u8; 4096] = [0; 4096];
     let mut written = bytes;
     while let Some(before) = written.strip_suffix(&UNWRITTEN) {
@@ -79,7 +80,7 @@ pub(super) fn end_of_written(bytes: &[u8]) -> usize {
     written.iter().rposition(|byte| *byte != 0).map_or(0, |last| (last + 1).next_multiple_of(ALIGNMENT))
 }
 
-/// Whether some part of `area` was never written: its first or last bytes, or what it covers of some sector.
+/// Returns whether the start or end of `area`, or its overlap with any sector, is all zero.
 fn has_hole(bytes: &[u8], area: Range<usize>) -> bool {
     let edges = [area.start..area.start + ALIGNMENT, area.end - ALIGNMENT..area.end];
     let sectors = (area.start / SECTOR * SECTOR..area.end)
@@ -99,7 +100,7 @@ mod tests {
         Codec::new(1, 1)
     }
 
-    /// A segment whose bad group 5 starts at [`START`]: three entries over several sectors.
+    /// Builds a segment with group 5 at [`START`]: three entries spanning several sectors.
     fn image() -> (Vec<u8>, Range<usize>) {
         let payloads = [vec![0; 700], vec![1; 20], vec![2; 900]];
         let frames: Vec<_> =
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_byte_that_was_written_is_found_wherever_it_is() {
+    fn end_of_written_data_is_found_at_any_offset() {
         let mut bytes = vec![0; 3 * 4096 + 8];
         assert_eq!(end_of_written(&bytes), 0);
         for last in [0, 7, 8, 11, 4103, 4104, 8199, 8200, 12_295] {
@@ -122,50 +123,50 @@ mod tests {
     }
 
     #[test]
-    fn any_changed_byte_of_a_written_group_leaves_it_whole() {
+    fn any_changed_byte_in_a_written_group_is_corruption() {
         let (good, area) = image();
         for position in area {
             let mut bytes = good.clone();
             bytes[position] = 0;
-            assert_eq!(judge(&codec(), &bytes, START, 5), Tail::Whole, "byte {position}");
+            assert_eq!(classify(&codec(), &bytes, START, 5), Tail::Whole, "byte {position}");
         }
     }
 
     #[test]
-    fn a_group_cut_anywhere_before_its_last_bytes_is_torn() {
+    fn group_truncated_before_its_last_bytes_is_torn() {
         let (good, area) = image();
         for cut in area.start..=area.end - ALIGNMENT {
             let mut bytes = good.clone();
             bytes[cut..].fill(0);
-            assert_eq!(judge(&codec(), &bytes, START, 5), Tail::Torn, "cut at {cut}");
+            assert_eq!(classify(&codec(), &bytes, START, 5), Tail::Torn, "cut at {cut}");
         }
     }
 
     #[test]
-    fn a_group_that_lacks_any_one_sector_is_torn() {
+    fn group_missing_any_sector_is_torn() {
         let (good, area) = image();
         for sector in (0..area.end).step_by(SECTOR).filter(|sector| sector + SECTOR > area.start) {
             let mut bytes = good.clone();
             bytes[sector.max(START)..sector + SECTOR].fill(0);
-            assert_eq!(judge(&codec(), &bytes, START, 5), Tail::Torn, "sector at {sector}");
+            assert_eq!(classify(&codec(), &bytes, START, 5), Tail::Torn, "sector at {sector}");
         }
     }
 
     #[test]
-    fn traces_of_a_later_group_mean_damage_even_if_a_sector_is_zero() {
+    fn later_group_implies_corruption_even_with_a_zero_sector() {
         let (mut bytes, area) = image();
         let mut later = Vec::new();
         codec().encode_group(6, &[Frame { kind: Kind::Vote, index: 0, payload: b"x" }], &mut later);
         bytes[area.end..area.end + later.len()].copy_from_slice(&later);
         bytes[START..START + SECTOR].fill(0);
-        assert_eq!(judge(&codec(), &bytes, START, 5), Tail::Followed);
+        assert_eq!(classify(&codec(), &bytes, START, 5), Tail::Followed);
     }
 
     #[test]
-    fn bytes_behind_the_end_of_the_group_mean_damage() {
+    fn data_after_the_group_implies_corruption() {
         let (mut bytes, area) = image();
         bytes[area.start + RECORD_HEADER] ^= 1;
         bytes[area.end + 100] = 1;
-        assert_eq!(judge(&codec(), &bytes, START, 5), Tail::Followed);
+        assert_eq!(classify(&codec(), &bytes, START, 5), Tail::Followed);
     }
 }

@@ -64,15 +64,15 @@ impl Watermark {
     /// Records that a tail is about to be truncated, since truncation destroys the evidence.
     pub(super) fn record_truncation(&self) -> io::Result<()> {
         File::create(self.directory.join(TRUNCATED_FILE))?;
-        durable::sync_folder(&self.directory)
+        durable::sync_directory(&self.directory)
     }
 }
 
 /// The marker of a truncated log tail that the log's owner has not yet handled.
 #[derive(Debug, Clone)]
-pub struct Truncated(PathBuf);
+pub struct TruncationMarker(PathBuf);
 
-impl Truncated {
+impl TruncationMarker {
     /// Returns the marker if the data directory has one.
     pub fn find(directory: &Path) -> io::Result<Option<Self>> {
         let path = directory.join(TRUNCATED_FILE);

@@ -1,12 +1,12 @@
-//! The thread that writes the log.
+//! The log's writer thread.
 //!
-//! It takes everything that waits, writes it as one group with one fsync, and answers in the order of submission.
-//! After the first failed file operation it writes nothing more: what a failed write or fsync left on the disk is
-//! unknown, and a second fsync that succeeds proves nothing about the first.
+//! The thread writes pending submissions as one group with one fsync, and acknowledges them in order. It
+//! stops writing after the first I/O error: the disk's contents are then unknown, and a later successful
+//! fsync proves nothing about the failed one.
 //!
-//! A *full disk* is the exception, as long as no fsync has failed: what can't be written waits, unanswered and with
-//! everything behind it, until there is space. Nothing overtakes it, votes neither: Raft takes a later record that is
-//! durable for a proof that all earlier ones are.
+//! A *full disk* is the exception, unless an fsync has failed. The blocked submission and all later ones wait
+//! for space. Not even votes can overtake them, because Raft assumes that a durable record implies that all
+//! earlier ones are durable.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -17,64 +17,64 @@ use std::time::{Duration, Instant};
 
 use super::disk::Disk;
 use super::error::WalError;
-use super::inbox::{Inbox, Waited};
-use super::prepare::{Prepared, Preparer, RETRY_AFTER};
+use super::inbox::{SubmissionQueue, WaitOutcome};
+use super::prepare::{PreallocatedSegment, Preallocator, RETRY_AFTER};
 use super::record::{Codec, EMPTY_RECORD, Frame, Kind, Record, encoded_len};
 use super::recovery::UsedSegment;
 use super::segment::{self, SECTOR, SEGMENT_HEADER};
-use super::state::{LogState, Misfit, Span};
+use super::state::{IndexMismatch, IndexRange, LogState};
 use super::stats::WalStats;
 use super::submission::{self, Durability, Submission};
 use super::{MAX_META_BYTES, MAX_SUBMISSION_BYTES, SyncObserver, Watermark};
-use crate::storage::lock::FolderLock;
+use crate::storage::lock::DirectoryLock;
 
-/// A group takes no further submission beyond this, or beyond a quarter of a segment, so that a segment is used well
-/// and nobody waits for the bytes of too many others.
+/// Batch size limit in bytes, further capped at a quarter of a segment. Limits wasted segment space and
+/// commit latency.
 const MAX_GROUP_BYTES: usize = 4 << 20;
-/// Lazy records beyond this are written without waiting for others.
-const MAX_HELD_BYTES: usize = 64 << 10;
-/// How long to leave a full disk alone before what waits for space is tried again.
+/// Size in bytes above which buffered lazy records are written immediately.
+const MAX_LAZY_BYTES: usize = 64 << 10;
+/// Retry interval while the disk is full.
 const FULL_DISK_PAUSE: Duration = Duration::from_millis(200);
 
-/// The log's thread: everything that it owns.
+/// The state owned by the writer thread.
 pub(super) struct Writer {
     pub(super) folder: PathBuf,
     pub(super) log_id: u64,
     pub(super) segment_bytes: usize,
-    pub(super) inbox: Inbox,
+    pub(super) inbox: SubmissionQueue,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) observer: Option<SyncObserver>,
     pub(super) watermark: Option<Watermark>,
     pub(super) stats: Arc<WalStats>,
-    pub(super) preparer: Preparer,
-    pub(super) active: Active,
+    pub(super) preparer: Preallocator,
+    pub(super) active: ActiveSegment,
     /// The segments before the active one, ascending.
     pub(super) older: VecDeque<UsedSegment>,
-    /// What the records on the disk add up to.
+    /// The state after all written records.
     pub(super) state: LogState,
     /// The number of the last group.
     pub(super) group: u64,
-    /// What the entries will be once everything admitted is written.
-    pub(super) planned: Span,
-    /// Lazy records that were answered and not yet written.
+    /// The index range once all admitted records are written.
+    pub(super) planned: IndexRange,
+    /// Lazy records that are acknowledged but not yet written.
     pub(super) held: Vec<Record>,
-    /// The first failure, for ever.
+    /// The first failure. Never cleared.
     pub(super) failure: Option<WalError>,
     pub(super) buffer: Vec<u8>,
-    /// Keeps others out until the thread has ended.
-    pub(super) _lock: FolderLock,
+    /// Keeps the directory locked until the thread exits.
+    pub(super) _lock: DirectoryLock,
 }
 
 /// The segment being written.
-pub(super) struct Active {
+pub(super) struct ActiveSegment {
     pub(super) file: File,
     pub(super) segment: UsedSegment,
-    /// Where the next group goes.
+    /// Offset of the next group.
     pub(super) offset: usize,
 }
 
-impl Active {
-    pub(super) fn unused(prepared: Prepared) -> Self {
+impl ActiveSegment {
+    pub(super) fn unused(prepared: PreallocatedSegment) -> Self {
         let segment = UsedSegment { number: prepared.number, size: prepared.size, max_index: None };
         Self { file: prepared.file, segment, offset: SEGMENT_HEADER }
     }
@@ -83,39 +83,40 @@ impl Active {
         self.offset == SEGMENT_HEADER
     }
 
-    /// Whether a group of `length` fits and leaves room for the seal.
+    /// Returns whether a group of `length` bytes fits and leaves room for the seal record.
     fn fits(&self, length: usize) -> bool {
         self.offset + length + EMPTY_RECORD <= self.segment.size
     }
 }
 
 impl Writer {
-    /// Works until every sender of the queue is gone and the queue is empty. Returns the failure, if there was one.
+    /// Runs until the queue is closed and empty. Returns the failure, if any.
     pub(super) fn run(mut self) -> Option<WalError> {
         loop {
-            // Low on space, the next segment is tried again and again, whether anybody writes or not.
+            // While space is low, keep retrying preallocation even if the log is idle.
             let limit = self.stats.low_on_space().then_some(RETRY_AFTER);
-            if !self.turn(limit) {
+            if !self.process_batch(limit) {
                 break;
             }
         }
         let held = mem::take(&mut self.held);
-        // A failure is kept in `failure`; nobody waits for these records.
+        // Any error is stored in `failure`. No caller is waiting for these records.
         self.write(held).err();
         self.failure
     }
 
-    /// Waits for something to write, for `limit` at the most, and writes it. `false` once nothing can come any more.
-    pub(super) fn turn(&mut self, limit: Option<Duration>) -> bool {
+    /// Waits up to `limit` for submissions and writes one batch. Returns `false` once the queue is closed and
+    /// empty.
+    pub(super) fn process_batch(&mut self, limit: Option<Duration>) -> bool {
         match self.inbox.wait(limit) {
-            Waited::Work => {
+            WaitOutcome::Work => {
                 let batch = self.inbox.next_batch(MAX_GROUP_BYTES.min(self.segment_bytes / 4));
                 self.commit(batch);
             }
-            Waited::Nothing => {}
-            Waited::Closed => return false,
+            WaitOutcome::Nothing => {}
+            WaitOutcome::Closed => return false,
         }
-        self.tidy();
+        self.maintain_segments();
         true
     }
 
@@ -131,7 +132,7 @@ impl Writer {
             }
             answers.push((submission.completion, admitted));
         }
-        let written = if is_due || submission::encoded_len(&records) > MAX_HELD_BYTES {
+        let written = if is_due || submission::encoded_len(&records) > MAX_LAZY_BYTES {
             self.write(records)
         } else {
             self.held = records;
@@ -142,7 +143,7 @@ impl Writer {
         }
     }
 
-    /// Decides whether `records` may be written, and plans for them if so.
+    /// Validates `records` and updates the planned index range.
     fn admit(&mut self, records: &[Record]) -> Result<(), WalError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -151,13 +152,13 @@ impl Writer {
         let mut span = self.planned;
         for record in records {
             plan(&mut span, record)
-                .map_err(|Misfit { expected, found }| WalError::OutOfOrder { expected, found })?;
+                .map_err(|IndexMismatch { expected, found }| WalError::OutOfOrder { expected, found })?;
         }
         self.planned = span;
         Ok(())
     }
 
-    /// Writes `records` as one group. A failure is final.
+    /// Writes `records` as one group. Any error is fatal.
     fn write(&mut self, records: Vec<Record>) -> Result<(), WalError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -165,7 +166,7 @@ impl Writer {
         if records.is_empty() {
             return Ok(());
         }
-        let written = self.write_once_there_is_space(&records);
+        let written = self.write_retrying_disk_full(&records);
         match &written {
             Ok(()) => records.into_iter().for_each(|record| self.apply(record)),
             Err(error) => self.fail(error),
@@ -174,23 +175,23 @@ impl Writer {
     }
 
     fn fail(&mut self, error: &WalError) {
-        tracing::error!(%error, "the log has failed and takes nothing more");
+        tracing::error!(%error, "the write-ahead log has failed and accepts no more writes");
         self.failure = Some(error.clone());
     }
 
-    /// Writes a group, and waits for space if need be. Nothing of it is acknowledged before, and what a write that
-    /// ran out of space has left is overwritten by the next try.
-    fn write_once_there_is_space(&mut self, records: &[Record]) -> Result<(), WalError> {
+    /// Writes a group, retrying while the disk is full. Nothing is acknowledged meanwhile, and each retry
+    /// overwrites any partial write.
+    fn write_retrying_disk_full(&mut self, records: &[Record]) -> Result<(), WalError> {
         loop {
             let written = self.write_group(records);
             let Err(error @ WalError::DiskFull { .. }) = &written else {
                 if self.stats.set_stalled(false) {
-                    tracing::info!("there is space again: the log goes on");
+                    tracing::info!("disk space is available again; log writes resumed");
                 }
                 return written;
             };
             if !self.stats.set_stalled(true) {
-                tracing::error!(%error, "the log acknowledges nothing until there is space");
+                tracing::error!(%error, "log writes are stalled until disk space is available");
             }
             if !self.inbox.pause(FULL_DISK_PAUSE) {
                 return written;
@@ -214,7 +215,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes the active segment one that can take a group of `length`.
+    /// Ensures that the active segment can hold a group of `length` bytes, rotating if needed.
     fn make_room(&mut self, length: usize) -> Result<(), WalError> {
         let with_checkpoint = length + encoded_len(self.state.encode().len());
         let needed = if self.active.is_unused() { with_checkpoint } else { length };
@@ -225,16 +226,15 @@ impl Writer {
         let size = own_size.max(self.segment_bytes);
         let number = self.active.segment.number;
         if self.active.is_unused() {
-            self.active = Active::unused(self.preparer.take(number, size)?);
+            self.active = ActiveSegment::unused(self.preparer.take(number, size)?);
             return Ok(());
         }
-        // The order matters: (1) the next segment has its name, (2) the seal says that there is one, (3) the next
-        // one is written. A power cut after 2 without 1 would look like a lost segment, after 3 without 2 like a
-        // lost end of this one.
+        // The order matters: (1) create the next segment, (2) seal this one, (3) write to the next. After a
+        // power loss, 2 without 1 would look like a lost segment, and 3 without 2 like a lost tail.
         let next = self.preparer.take(number + 1, size)?;
         self.append(&[Frame { kind: Kind::Seal, index: 0, payload: &[] }], 0)?;
         self.older.push_back(self.active.segment);
-        self.active = Active::unused(next);
+        self.active = ActiveSegment::unused(next);
         Ok(())
     }
 
@@ -254,7 +254,7 @@ impl Writer {
         self.active.offset += self.buffer.len();
         let entries = frames.iter().filter(|frame| frame.kind == Kind::Entry).map(|frame| frame.index);
         self.active.segment.max_index = self.active.segment.max_index.max(entries.max());
-        // One huge group must not keep its memory for ever.
+        // Release the memory of an unusually large group.
         self.buffer.shrink_to(2 * MAX_GROUP_BYTES);
         Ok(())
     }
@@ -269,8 +269,8 @@ impl Writer {
     fn sync(&mut self, records: usize) -> Result<(), WalError> {
         let start = Instant::now();
         self.disk.sync(&self.active.file).map_err(|error| {
-            // Not even where it was for want of space: what an fsync that failed has dropped, no later one brings back.
-            WalError::last("sync", &segment::path(&self.folder, self.active.segment.number), error)
+            // Fatal even on a full disk: a later fsync does not restore data that a failed one dropped.
+            WalError::fatal("sync", &segment::path(&self.folder, self.active.segment.number), error)
         })?;
         let took = start.elapsed();
         self.stats.count_sync(self.buffer.len(), took);
@@ -280,7 +280,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Takes over what was written.
+    /// Applies a written record to the in-memory state.
     fn apply(&mut self, record: Record) {
         let fits = match record {
             Record::Entry { index, .. } => self.state.span.append(index),
@@ -301,19 +301,20 @@ impl Writer {
         fits.expect("a record is planned before it is written, and written in the planned order");
     }
 
-    /// What can be done once the callers have their answers.
-    fn tidy(&mut self) {
-        // Only behind a segment in use: the recovery takes a segment's existence for proof that the one before it
-        // has been used. For the same reason, older ones go only when the active one has its checkpoint.
+    /// Requests the next segment and removes purged ones, after submissions are acknowledged.
+    fn maintain_segments(&mut self) {
+        // Wait until the active segment is in use: recovery treats a segment's existence as proof that its
+        // predecessor was used. Likewise, older segments are removed only once the active one has its
+        // checkpoint.
         if self.failure.is_some() || self.active.is_unused() {
             return;
         }
-        self.preparer.order(self.active.segment.number + 1, self.segment_bytes);
+        self.preparer.request(self.active.segment.number + 1, self.segment_bytes);
         match self.remove_purged() {
             Ok(()) => {}
-            // On some file systems a removal needs space too. The next turn tries again.
+            // On some file systems, removal also needs space. The next iteration retries.
             Err(error @ WalError::DiskFull { .. }) => {
-                tracing::warn!(%error, "a purged segment stays for now");
+                tracing::warn!(%error, "failed to remove a purged log segment; will retry");
             }
             Err(error) => self.fail(&error),
         }
@@ -323,7 +324,8 @@ impl Writer {
     /// Removes the oldest segments as long as all of their entries are purged.
     fn remove_purged(&mut self) -> Result<(), WalError> {
         let purged = self.state.purged.as_ref().map(|(point, _)| *point);
-        // A segment without entries holds nothing that the active one's checkpoint does not: `None` is the least.
+        // `None` sorts lowest, so a segment without entries qualifies. The active segment's checkpoint
+        // supersedes it.
         while let Some(oldest) = self.older.front().filter(|segment| segment.max_index <= purged) {
             segment::remove(&self.folder, oldest.number)?;
             self.older.pop_front();
@@ -332,8 +334,8 @@ impl Writer {
     }
 }
 
-/// What `record` will do to the entries.
-fn plan(span: &mut Span, record: &Record) -> Result<(), Misfit> {
+/// Applies the effect of `record` to the index range.
+fn plan(span: &mut IndexRange, record: &Record) -> Result<(), IndexMismatch> {
     match record {
         Record::Entry { index, .. } => span.append(*index),
         Record::Purge { upto_index, .. } => span.purge(*upto_index),
@@ -345,7 +347,7 @@ fn plan(span: &mut Span, record: &Record) -> Result<(), Misfit> {
     }
 }
 
-/// Keeps groups and checkpoints within what their length fields can say.
+/// Checks that groups and checkpoints fit their length fields.
 fn check_sizes(records: &[Record]) -> Result<(), WalError> {
     let too_large =
         |bytes: usize, limit: usize| Err(WalError::TooLarge { bytes: bytes as u64, limit: limit as u64 });

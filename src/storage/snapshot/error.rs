@@ -1,4 +1,4 @@
-//! What can go wrong with a snapshot.
+//! Snapshot errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,83 +9,83 @@ use thiserror::Error;
 use crate::storage::RECOVERY_ADVICE;
 use crate::storage::durable;
 
-/// Why a snapshot could not be written or read.
+/// An error reading or writing a snapshot.
 #[derive(Debug, Clone, Error)]
 pub enum SnapshotError {
-    /// The file is not what was written.
+    /// The file is corrupt.
     #[error(
-        "snapshot {} is damaged at byte {offset}: {reason}; {RECOVERY_ADVICE}",
+        "snapshot {} is corrupt at byte {offset}: {reason}; {RECOVERY_ADVICE}",
         file.display()
     )]
     Damaged {
-        /// The damaged file.
+        /// The corrupt file.
         file: PathBuf,
-        /// Where in the file the damaged part begins.
+        /// Byte offset of the corrupt part.
         offset: u64,
-        /// What is wrong.
-        reason: SnapshotDamage,
+        /// The kind of corruption.
+        reason: SnapshotCorruption,
     },
-    /// The file was written by another version.
-    #[error("{} has format {found}, this version knows {known}: start the version that wrote it", file.display())]
+    /// The format version is not supported.
+    #[error("{} has format {found}, but this version supports {known}; start the version that wrote it", file.display())]
     UnknownFormat {
         /// The file.
         file: PathBuf,
-        /// Its format number.
+        /// The file's format version.
         found: u32,
-        /// The only number this version reads.
+        /// The supported format version.
         known: u32,
     },
-    /// There is no space for it. The snapshots that were there are untouched.
-    #[error("no space left for a snapshot: {action} {}", path.display())]
+    /// The disk is full. Existing snapshots are unaffected.
+    #[error("no space left for a snapshot: failed to {action} {}; free up disk space", path.display())]
     DiskFull {
-        /// What was being done.
+        /// The attempted operation.
         action: &'static str,
-        /// To which file or folder.
+        /// The file or directory.
         path: PathBuf,
     },
-    /// The caller's description is longer than a file may carry.
-    #[error("a snapshot's description of {bytes} bytes is over the limit of {limit}")]
+    /// The metadata exceeds the size limit.
+    #[error("snapshot metadata of {bytes} bytes exceeds the limit of {limit} bytes")]
     MetaTooLarge {
-        /// Its bytes.
+        /// Size of the metadata, in bytes.
         bytes: usize,
         /// The limit.
         limit: usize,
     },
-    /// The system refused a file operation.
-    #[error("{action} {}: {source}{}", path.display(), durable::advice(source))]
+    /// A file operation failed.
+    #[error("failed to {action} {}: {source}{}", path.display(), durable::advice(source))]
     Io {
-        /// What was being done.
+        /// The attempted operation.
         action: &'static str,
-        /// To which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: Arc<io::Error>,
     },
 }
 
-/// What is wrong with a damaged snapshot.
+/// The kind of corruption found in a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub enum SnapshotDamage {
-    /// The file's beginning.
-    #[error("its header does not match its checksum")]
+pub enum SnapshotCorruption {
+    /// The header or metadata is invalid.
+    #[error("the header does not match its checksum")]
     Header,
     /// The file was renamed.
-    #[error("its name does not fit its index {found}")]
+    #[error("the file name does not match index {found} in the header")]
     Name {
         /// The index in the header.
         found: u64,
     },
-    /// One block of data.
+    /// A data block is invalid.
     #[error("block {0} does not match its checksum")]
     Block(u64),
-    /// The file's end, or the data as a whole.
-    #[error("its footer does not match what precedes it")]
+    /// The footer is invalid or does not match the data.
+    #[error("the footer does not match the data")]
     Footer,
-    /// The file ends too early.
-    #[error("it ends too early")]
+    /// The file is truncated.
+    #[error("the file is truncated")]
     Truncated,
-    /// The file goes on too long.
-    #[error("something follows its footer")]
+    /// The file has trailing data.
+    #[error("unexpected data follows the footer")]
     Trailing,
 }
 

@@ -1,4 +1,4 @@
-//! How a snapshot looks on the disk.
+//! The snapshot file format.
 //!
 //! ```text
 //! header   magic 8 · format u32 · meta length u32 · index u64 · meta CRC u32 · header CRC u32
@@ -7,15 +7,15 @@
 //! footer   0 u32 · data CRC u32 · block count u64 · data length u64 · footer CRC u32        (all little-endian)
 //! ```
 //!
-//! A length of 0 where a block would begin means the footer. The place of magic and format is the same in every
-//! format, present and future; a format with another header keeps its length and the checksum at its end.
+//! A block length of 0 marks the footer. All format versions keep the offsets of the magic and format, the
+//! header's length, and the checksum at its end.
 
 use crate::storage::durable::UNFINISHED_SUFFIX;
 use crate::storage::fields::{u32_at, u64_at};
 
-/// The most data in one block.
+/// Maximum data size of a block, in bytes.
 pub const BLOCK_BYTES: usize = 64 << 10;
-/// The most bytes of meta.
+/// Maximum metadata size, in bytes.
 pub(super) const MAX_META_BYTES: usize = 16 << 20;
 
 pub(super) const FORMAT: u32 = 1;
@@ -29,7 +29,7 @@ const SUFFIX: &str = ".snap";
 const INDEX_DIGITS: usize = 20;
 const MAX_ID_CHARS: usize = 64;
 
-/// The fixed part of a file's beginning.
+/// The fixed-size file header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) format: u32,
@@ -51,7 +51,7 @@ impl Header {
         bytes
     }
 
-    /// The header in `bytes`, of whatever format, if it is one and matches its checksum.
+    /// Decodes a header of any format version. Returns `None` if the magic or checksum is wrong.
     pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<Self> {
         let is_intact = bytes[..8] == MAGIC && crc32c::crc32c(&bytes[..28]) == u32_at(bytes, 28);
         is_intact.then(|| Self {
@@ -63,7 +63,7 @@ impl Header {
     }
 }
 
-/// What the blocks read or written so far add up to; at the end, the footer.
+/// Running totals over the blocks read or written. The final values form the footer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     pub(super) data_crc: u32,
@@ -72,7 +72,7 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    /// Takes the next block into account.
+    /// Adds the next block to the totals.
     pub(super) fn add(&mut self, data: &[u8]) {
         self.data_crc = crc32c::crc32c_append(self.data_crc, data);
         self.blocks += 1;
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_carry_the_index_and_a_harmless_id() {
+    fn file_name_contains_the_index_and_a_sanitized_id() {
         let name = file_name(42, "T1-N2/../é x");
         assert_eq!(name, "snapshot-00000000000000000042-T1-N2_..___x.snap");
         assert_eq!(index_in_name(&name), Some(42));

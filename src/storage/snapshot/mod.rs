@@ -1,14 +1,11 @@
-//! Snapshots: whole states as plain files.
+//! Snapshots of the complete state, stored as the `*.snap` files of one directory.
 //!
-//! **Owns** the `*.snap` files of one folder. **Guarantees** that a snapshot that has its name is complete and
-//! durable, and that damage in any byte of it is found before the reader has been told that it is complete. **Must
-//! not** decide what a damaged snapshot means, nor purge the log: a snapshot must be finished *before* the log that
-//! it replaces is purged, and the caller keeps that order.
+//! A snapshot with its final name is complete and durable. A reader detects corruption in any byte before it
+//! reports the end of the data. Snapshots received from peers are written in the same way as local ones.
 //!
-//! A snapshot received from a peer is written the same way as one of our own.
-//!
-//! The folder has no lock of its own: the caller holds the data folder's before it opens the store, as opening
-//! removes what looks unfinished.
+//! The caller decides how to handle corruption, and must finish a snapshot *before* purging the log it
+//! covers. The caller must also hold the data directory lock, because opening the store removes unfinished
+//! files.
 
 mod error;
 mod format;
@@ -22,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-pub use error::{SnapshotDamage, SnapshotError};
+pub use error::{SnapshotCorruption, SnapshotError};
 pub use format::BLOCK_BYTES;
 pub use reader::SnapshotReader;
 pub use stream::SnapshotParts;
@@ -30,44 +27,44 @@ pub use writer::SnapshotWriter;
 
 use super::durable;
 
-/// How many snapshots are kept: the newest, and the one before it while a peer may still be reading it.
-const KEPT: usize = 2;
+/// Number of snapshots retained: the newest, and the previous one, which a peer may still be reading.
+const RETAINED_SNAPSHOTS: usize = 2;
 
-/// The snapshots of one folder. Clones share it.
+/// The snapshots in one directory. Clones share state.
 #[derive(Debug, Clone)]
 pub struct SnapshotStore {
     folder: PathBuf,
-    /// Tells the unfinished files of writers at work at the same time apart.
+    /// A counter that gives concurrent writers distinct temporary file names.
     writers: Arc<AtomicU64>,
     waits_for_space: Arc<AtomicBool>,
     installs: Arc<AtomicBool>,
 }
 
-/// A finished snapshot. Its name says no more than where it is; [`SnapshotFile::open`] verifies what it holds.
+/// A finished but unverified snapshot. Use [`SnapshotFile::open`] to read and verify it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotFile {
-    /// Where it is.
+    /// The file's path.
     pub path: PathBuf,
     /// The last log index that it covers, from its name; verified when it is opened.
     pub index: u64,
 }
 
-/// A snapshot that was read to its end and found to be intact.
+/// A snapshot that was fully read and verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedSnapshot {
     /// The file.
     pub file: SnapshotFile,
-    /// The caller's description of it.
+    /// The caller's metadata.
     pub meta: Vec<u8>,
-    /// Bytes of data.
+    /// Size of the data, in bytes.
     pub data_len: u64,
 }
 
 impl SnapshotStore {
-    /// Opens the store in `folder`, which is made if it does not exist, and removes unfinished snapshots.
+    /// Opens the store in `folder`, creating the directory if needed, and removes unfinished snapshots.
     pub fn open(folder: &Path) -> Result<Self, SnapshotError> {
         let failed = |error| SnapshotError::io("open", folder, error);
-        durable::create_folder(folder).map_err(failed)?;
+        durable::create_directory(folder).map_err(failed)?;
         durable::remove_unfinished(folder).map_err(failed)?;
         Ok(Self {
             folder: folder.to_owned(),
@@ -77,29 +74,32 @@ impl SnapshotStore {
         })
     }
 
-    /// Whether a snapshot that could not be written for want of space is to be tried again.
+    /// Returns whether a snapshot write is waiting for disk space.
     pub fn waits_for_space(&self) -> bool {
         self.waits_for_space.load(Ordering::Relaxed)
     }
 
-    /// Notes that somebody waits for space, or has got it. Returns what it was before.
-    pub fn note_waiting(&self, waits: bool) -> bool {
+    /// Sets whether a write is waiting for disk space, and returns the previous value.
+    pub fn set_waiting_for_space(&self, waits: bool) -> bool {
         self.waits_for_space.swap(waits, Ordering::Relaxed)
     }
 
-    /// Whether one that was received is being written: nothing else is written to the log, nor answered, before it is.
-    pub fn installs(&self) -> bool {
+    /// Returns whether a received snapshot is being installed. Log writes and responses are blocked until it
+    /// is.
+    pub fn is_installing(&self) -> bool {
         self.installs.load(Ordering::Relaxed)
     }
 
-    /// Notes that one that was received is being written, or has been.
-    pub fn note_installing(&self, installs: bool) {
+    /// Sets whether a received snapshot is being installed.
+    pub fn set_installing(&self, installs: bool) {
         self.installs.store(installs, Ordering::Relaxed);
     }
 
-    /// Begins a snapshot that covers the log up to `index`. `id` goes into the file's name to tell it from others of
-    /// the same index: letters, digits, `.`, `-` and `_` are kept, other characters become `_`, at most 64 of them.
-    /// A finished snapshot of the same index and id is replaced.
+    /// Starts a snapshot that covers the log up to `index`. It replaces any finished snapshot with the same
+    /// index and ID.
+    ///
+    /// The first 64 characters of `id` become part of the file name. Characters other than ASCII letters,
+    /// digits, `.`, `-` and `_` are replaced with `_`.
     pub fn writer(&self, index: u64, id: &str, meta: &[u8]) -> Result<SnapshotWriter, SnapshotError> {
         let number = self.writers.fetch_add(1, Ordering::Relaxed);
         SnapshotWriter::begin(self.clone(), index, &format::file_name(index, id), number, meta)
@@ -118,7 +118,7 @@ impl SnapshotStore {
         writer.finish()
     }
 
-    /// The finished snapshots, newest first, unverified.
+    /// Lists the finished snapshots, newest first, without verifying them.
     pub fn list(&self) -> Result<Vec<SnapshotFile>, SnapshotError> {
         let names = durable::file_names(&self.folder)
             .map_err(|error| SnapshotError::io("list", &self.folder, error))?;
@@ -129,14 +129,16 @@ impl SnapshotStore {
                 Some(SnapshotFile { path: self.folder.join(name), index })
             })
             .collect();
-        // The index leads in the name and has a fixed width; of one index, all snapshots hold the same state.
+        // Names sort by their fixed-width index. Snapshots with the same index hold the same state.
         files.sort_by(|one, other| other.path.cmp(&one.path));
         Ok(files)
     }
 
-    /// The newest snapshot, read to its end and verified; `None` if there is none at all, which is damage if the log has
-    /// a purge point. If the newest is damaged
-    /// that is an error, whatever older ones there are: the log behind them is purged.
+    /// Verifies and returns the newest snapshot. Returns `None` if there is none, which indicates data loss
+    /// if the log has a purge point.
+    ///
+    /// A corrupt snapshot is an error. Older snapshots are not a fallback, because the log entries after them
+    /// have been purged.
     pub fn latest(&self) -> Result<Option<VerifiedSnapshot>, SnapshotError> {
         match self.list()?.into_iter().next() {
             Some(file) => file.verify().map(Some),
@@ -144,28 +146,28 @@ impl SnapshotStore {
         }
     }
 
-    /// Removes all but the newest, and but `finished`, which somebody has just asked for.
+    /// Removes all snapshots except the newest ones and `finished`, which was just written.
     fn remove_older(&self, finished: &Path) -> Result<(), SnapshotError> {
-        let older = self.list()?.into_iter().skip(KEPT).filter(|file| file.path != finished);
+        let older = self.list()?.into_iter().skip(RETAINED_SNAPSHOTS).filter(|file| file.path != finished);
         for file in older {
             match fs::remove_file(&file.path) {
                 Ok(()) => {}
-                // Two writers that finish at the same time remove the same ones.
+                // Concurrent writers may remove the same files.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(SnapshotError::io("remove", &file.path, error)),
             }
         }
-        durable::sync_folder(&self.folder).map_err(|error| SnapshotError::io("sync", &self.folder, error))
+        durable::sync_directory(&self.folder).map_err(|error| SnapshotError::io("sync", &self.folder, error))
     }
 }
 
 impl SnapshotFile {
-    /// Opens it for reading from the start.
+    /// Opens the snapshot for reading.
     pub fn open(&self) -> Result<SnapshotReader, SnapshotError> {
         SnapshotReader::open(&self.path, self.index)
     }
 
-    /// Reads it to its end.
+    /// Reads and verifies the whole snapshot.
     pub fn verify(&self) -> Result<VerifiedSnapshot, SnapshotError> {
         let mut reader = self.open()?;
         while reader.next_block()?.is_some() {}
@@ -173,7 +175,7 @@ impl SnapshotFile {
         Ok(VerifiedSnapshot { file: self.clone(), meta, data_len: reader.position() })
     }
 
-    /// Its data, verified.
+    /// Reads, verifies and returns the data.
     pub fn read(&self) -> Result<Vec<u8>, SnapshotError> {
         let mut reader = self.open()?;
         let mut data = Vec::new();

@@ -4,35 +4,37 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use super::error::{SnapshotDamage, SnapshotError};
+use super::error::{SnapshotCorruption, SnapshotError};
 use super::format::{
     BLOCK_BYTES, BLOCK_HEADER_BYTES, FOOTER_BYTES, FORMAT, HEADER_BYTES, Header, MAX_META_BYTES, Totals,
 };
 use crate::storage::fields::u32_at;
 
-/// Reads a snapshot's data, block by block or as [`Read`]. Each block is verified before any of it is given out, but
-/// that none is missing is known only at the end: data counts once the end was reached without an error.
+/// Reads a snapshot's data by block or through [`Read`].
+///
+/// Each block is verified before it is returned, but missing blocks are detected only at the end. Do not
+/// trust the data until the end is reached without error.
 #[derive(Debug)]
 pub struct SnapshotReader {
     path: PathBuf,
     file: BufReader<File>,
-    /// Where in the file the next part begins.
+    /// File offset of the next block or the footer.
     offset: u64,
     meta: Vec<u8>,
     totals: Totals,
     block: Vec<u8>,
-    /// How much of the block was given out through [`Read`].
+    /// Bytes of the current block already returned through [`Read`].
     given: usize,
     at_end: bool,
 }
 
 impl SnapshotReader {
-    /// Opens a snapshot that may have any name.
+    /// Opens a snapshot without checking its file name.
     pub fn open_unnamed(path: &Path) -> Result<Self, SnapshotError> {
         Self::open_at(path, None)
     }
 
-    /// Opens a snapshot whose name says that it covers the log up to `index`.
+    /// Opens a snapshot and checks its header against the `index` from its file name.
     pub(super) fn open(path: &Path, index: u64) -> Result<Self, SnapshotError> {
         Self::open_at(path, Some(index))
     }
@@ -53,17 +55,17 @@ impl SnapshotReader {
         Ok(reader)
     }
 
-    /// The caller's description of the snapshot.
+    /// Returns the caller's metadata.
     pub fn meta(&self) -> &[u8] {
         &self.meta
     }
 
-    /// Bytes of data read so far; at the end, all of them.
+    /// Returns the number of data bytes read so far.
     pub fn position(&self) -> u64 {
         self.totals.data_len
     }
 
-    /// The next block of data, verified; `None` at the end, once everything has been found to be there.
+    /// Returns the next verified block, or `None` once the footer has been verified.
     pub fn next_block(&mut self) -> Result<Option<&[u8]>, SnapshotError> {
         if self.at_end {
             return Ok(None);
@@ -77,15 +79,15 @@ impl SnapshotReader {
             self.given = 0;
             return Ok(None);
         }
-        let damage = SnapshotDamage::Block(self.totals.blocks);
+        let damage = SnapshotCorruption::Block(self.totals.blocks);
         if length > BLOCK_BYTES {
-            return Err(self.damaged(damage));
+            return Err(self.corrupt(damage));
         }
         self.block.resize(length, 0);
         self.given = 0;
         self.file.read_exact(&mut self.block).map_err(|error| self.unreadable(error))?;
         if self.totals.next_block_crc(&self.block) != u32_at(&start, 4) {
-            return Err(self.damaged(damage));
+            return Err(self.corrupt(damage));
         }
         self.totals.add(&self.block);
         self.offset += (BLOCK_HEADER_BYTES + length) as u64;
@@ -94,7 +96,7 @@ impl SnapshotReader {
 
     fn read_header(&mut self, named: Option<u64>) -> Result<(), SnapshotError> {
         let header: [u8; HEADER_BYTES] = self.take()?;
-        let header = Header::decode(&header).ok_or_else(|| self.damaged(SnapshotDamage::Header))?;
+        let header = Header::decode(&header).ok_or_else(|| self.corrupt(SnapshotCorruption::Header))?;
         if header.format != FORMAT {
             return Err(SnapshotError::UnknownFormat {
                 file: self.path.clone(),
@@ -104,15 +106,15 @@ impl SnapshotReader {
         }
         let meta_len = header.meta_len as usize;
         if meta_len > MAX_META_BYTES {
-            return Err(self.damaged(SnapshotDamage::Header));
+            return Err(self.corrupt(SnapshotCorruption::Header));
         }
         self.meta.resize(meta_len, 0);
         self.file.read_exact(&mut self.meta).map_err(|error| self.unreadable(error))?;
         if crc32c::crc32c(&self.meta) != header.meta_crc {
-            return Err(self.damaged(SnapshotDamage::Header));
+            return Err(self.corrupt(SnapshotCorruption::Header));
         }
         if named.is_some_and(|index| header.index != index) {
-            return Err(self.damaged(SnapshotDamage::Name { found: header.index }));
+            return Err(self.corrupt(SnapshotCorruption::Name { found: header.index }));
         }
         self.offset = (HEADER_BYTES + meta_len) as u64;
         Ok(())
@@ -121,11 +123,11 @@ impl SnapshotReader {
     fn read_footer(&mut self, start: [u8; BLOCK_HEADER_BYTES]) -> Result<(), SnapshotError> {
         let rest: [u8; FOOTER_BYTES - BLOCK_HEADER_BYTES] = self.take()?;
         if [start.as_slice(), &rest].concat() != self.totals.encode() {
-            return Err(self.damaged(SnapshotDamage::Footer));
+            return Err(self.corrupt(SnapshotCorruption::Footer));
         }
         let following = self.file.read(&mut [0]).map_err(|error| self.unreadable(error))?;
         if following > 0 {
-            return Err(self.damaged(SnapshotDamage::Trailing));
+            return Err(self.corrupt(SnapshotCorruption::Trailing));
         }
         Ok(())
     }
@@ -136,13 +138,13 @@ impl SnapshotReader {
         Ok(bytes)
     }
 
-    fn damaged(&self, reason: SnapshotDamage) -> SnapshotError {
+    fn corrupt(&self, reason: SnapshotCorruption) -> SnapshotError {
         SnapshotError::Damaged { file: self.path.clone(), offset: self.offset, reason }
     }
 
     fn unreadable(&self, error: io::Error) -> SnapshotError {
         if error.kind() == io::ErrorKind::UnexpectedEof {
-            self.damaged(SnapshotDamage::Truncated)
+            self.corrupt(SnapshotCorruption::Truncated)
         } else {
             SnapshotError::io("read", &self.path, error)
         }
@@ -150,7 +152,7 @@ impl SnapshotReader {
 }
 
 impl Read for SnapshotReader {
-    /// Damage comes as an error of kind [`io::ErrorKind::InvalidData`] around a [`SnapshotError`].
+    /// Reports corruption as [`io::ErrorKind::InvalidData`] wrapping a [`SnapshotError`].
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if self.given == self.block.len() {
             self.next_block().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;

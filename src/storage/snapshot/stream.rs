@@ -1,21 +1,21 @@
-//! A snapshot as bytes on their way to somebody else, in the format of the files.
+//! Streaming of a snapshot in the file format.
 use super::error::SnapshotError;
 use super::format::{BLOCK_BYTES, FORMAT, Header, MAX_META_BYTES, Totals};
 use bytes::Bytes;
 
-/// The parts of a snapshot file, each made when it is asked for: the beginning, the blocks, the footer.
+/// A lazy iterator over the chunks of a snapshot file: header, blocks and footer.
 #[derive(Debug)]
 pub struct SnapshotParts {
     beginning: Option<Bytes>,
-    /// Data that was not given out yet.
+    /// The remaining data.
     data: Bytes,
     totals: Totals,
     ended: bool,
 }
 
 impl SnapshotParts {
-    /// The file of a snapshot that covers the log up to `index`. Written one after the other, its parts read as what
-    /// [`SnapshotReader`](super::SnapshotReader) reads.
+    /// Encodes a snapshot that covers the log up to `index`. The concatenated chunks form a file that
+    /// [`SnapshotReader`](super::SnapshotReader) can read.
     pub fn new(index: u64, meta: &[u8], data: Bytes) -> Result<Self, SnapshotError> {
         let meta_len = u32::try_from(meta.len()).ok().filter(|_| meta.len() <= MAX_META_BYTES);
         let meta_len =

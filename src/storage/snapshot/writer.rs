@@ -9,24 +9,24 @@ use super::format::{self, BLOCK_BYTES, FORMAT, Header, MAX_META_BYTES, Totals};
 use super::{SnapshotFile, SnapshotStore};
 use crate::storage::durable;
 
-/// After how many bytes the disk is waited for. Whatever else is synced on the same disk, the log above all, waits for what was
-/// written here before it.
+/// Bytes written between syncs. Limits the dirty data that other syncs on the same disk, especially the
+/// log's, must wait for.
 const SYNC_BYTES: usize = 1 << 20;
 
-/// Takes a snapshot's data. It has its name, and is durable, only after [`SnapshotWriter::finish`]; dropped before,
-/// it leaves nothing.
+/// Writes a snapshot to a temporary file. [`SnapshotWriter::finish`] syncs it and renames it into place;
+/// dropping the writer earlier removes it.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     store: SnapshotStore,
     file: File,
     unfinished: PathBuf,
     finished: SnapshotFile,
-    /// Data not yet written: always less than a block.
+    /// Buffered data, at most one block.
     block: Vec<u8>,
     totals: Totals,
     /// Bytes since the last sync.
     unsynced: usize,
-    /// A write has failed: what is in the file is unknown.
+    /// Whether a write failed, leaving the file's contents unknown.
     failed: bool,
 }
 
@@ -62,13 +62,13 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
-    /// The unfinished file.
+    /// Returns the path of the temporary file.
     pub fn path(&self) -> &Path {
         &self.unfinished
     }
 
-    /// Completes the snapshot and makes it durable, then removes older ones. After that, and not before, the log that
-    /// it replaces may be purged.
+    /// Completes and syncs the snapshot, then removes older ones. The log it covers may be purged only after
+    /// this returns.
     pub fn finish(mut self) -> Result<SnapshotFile, SnapshotError> {
         self.complete().map_err(|error| SnapshotError::io("finish", &self.unfinished, error))?;
         self.store.remove_older(&self.finished.path)?;
@@ -81,7 +81,7 @@ impl SnapshotWriter {
         self.put(&[&footer])?;
         self.file.sync_all()?;
         fs::rename(&self.unfinished, &self.finished.path)?;
-        durable::sync_folder(&self.store.folder)
+        durable::sync_directory(&self.store.folder)
     }
 
     fn put_block(&mut self) -> io::Result<()> {
@@ -123,7 +123,7 @@ impl Write for SnapshotWriter {
         Ok(taken)
     }
 
-    /// Does nothing: only [`SnapshotWriter::finish`] makes a snapshot.
+    /// Does nothing. Only [`SnapshotWriter::finish`] makes the data durable.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -131,7 +131,8 @@ impl Write for SnapshotWriter {
 
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
-        // After `finish` the name is gone; otherwise the next opening removes what can't be removed now.
+        // After `finish` the file no longer exists. If removal fails, the store cleans up when it is next
+        // opened.
         fs::remove_file(&self.unfinished).ok();
     }
 }

@@ -1,28 +1,28 @@
-//! Sequential models: what one operation after the other may answer.
+//! Sequential specifications for the linearizability checker.
 mod owner;
 mod register;
 mod versioned;
 
-pub use owner::{Owner, OwnerAnswer, OwnerCall, OwnerState, Ownership};
-pub use register::{Register, RegisterAnswer, RegisterCall};
-pub use versioned::{Versioned, VersionedAnswer, VersionedCall, VersionedState};
+pub use owner::{Owner, OwnerCall, OwnerResponse, OwnerState, Ownership};
+pub use register::{Register, RegisterCall, RegisterResponse};
+pub use versioned::{Versioned, VersionedCall, VersionedResponse, VersionedState};
 
 use std::hash::Hash;
 
-/// What an object does when it is asked one thing at a time.
+/// The sequential specification of an object.
 pub trait Model {
-    /// What can be asked for.
+    /// The request type.
     type Call;
-    /// What can come back.
+    /// The response type.
     type Answer;
-    /// What the object remembers.
+    /// The object's state.
     type State: Clone + Eq + Hash;
 
-    /// The state before the first operation.
+    /// Returns the initial state.
     fn initial(&self) -> Self::State;
 
-    /// The state after `call` if it took effect in `state` and gave `answer`; `None` where it can't have. Without an
-    /// answer any would do.
+    /// Applies `call` to `state` and returns the next state, or `None` if the call cannot produce `answer`.
+    /// If `answer` is `None`, any response is accepted.
     fn step(
         &self,
         state: &Self::State,

@@ -1,59 +1,60 @@
-//! Who holds a resource exclusively, and with which fence.
+//! Model of an exclusive resource's holder and fence.
 //!
-//! **How leases become operations.** Each attempt to acquire has a number of its own. A request that was repeated until it
-//! was answered is one operation, from the first call to the last answer. A refused one is left out: it had no effect.
-//! A lease that may end by itself is an [`OwnerCall::End`] without an answer, called when its end is first possible.
+//! **Mapping leases to operations.** Each acquire attempt has a unique number. A request and its retries form
+//! one operation, from the first call to the last response. Rejected requests have no effect and are omitted.
+//! A possible expiry is an [`OwnerCall::End`] without a response, invoked at the earliest time the lease may
+//! expire.
 use super::Model;
 use std::{hash::Hash, marker::PhantomData};
 
-/// One resource that nobody holds at first. `R` names runs.
+/// An exclusive resource that is initially free. `R` identifies runs.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Owner<R>(PhantomData<R>);
 
-/// Who holds it, as a reader is told.
+/// The holder returned by a read.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Ownership<R> {
     /// The run.
     pub run: R,
-    /// Its fence.
+    /// The lease's fence.
     pub fence: u64,
 }
 
-/// What is asked for.
+/// A request to the owner model.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OwnerCall<R> {
-    /// Who holds it?
+    /// Reads the current holder.
     Read,
-    /// A lease for a run.
+    /// Acquires a lease for a run.
     Acquire {
-        /// This attempt's own number.
+        /// Unique number of this attempt.
         attempt: u64,
         /// The run.
         run: R,
     },
-    /// The end of the lease that this attempt has got.
+    /// Ends the lease acquired by an attempt.
     End {
         /// The attempt.
         attempt: u64,
     },
 }
 
-/// What is answered.
+/// A response from the owner model.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum OwnerAnswer<R> {
-    /// To a read.
+pub enum OwnerResponse<R> {
+    /// The holder returned by a read, if any.
     Held(Option<Ownership<R>>),
     /// The lease was granted, with this fence.
     Granted(u64),
-    /// The lease was held until now and has ended by this call.
+    /// The lease was held, and this call ended it.
     Ended,
 }
 
-/// What is known of the resource.
+/// State of the owner model.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct OwnerState<R> {
     holder: Option<Holder<R>>,
-    /// The greatest fence that is known to have been given.
+    /// The highest fence known to have been issued.
     newest: u64,
 }
 
@@ -61,7 +62,7 @@ pub struct OwnerState<R> {
 struct Holder<R> {
     attempt: u64,
     run: R,
-    /// `None` as long as nobody was told.
+    /// The fence, or `None` until a response reveals it.
     fence: Option<u64>,
 }
 
@@ -78,7 +79,7 @@ impl<R: Clone + Eq + Hash> OwnerState<R> {
         held.then_some(Self { holder: None, newest: self.newest })
     }
 
-    /// What a reader was told must be so; who hears of a fence first learns it for all.
+    /// Validates a read. The first observation of an unknown fence fixes its value for later operations.
     fn read(&self, seen: Option<&Ownership<R>>) -> Option<Self> {
         match (&self.holder, seen) {
             (None, None) => Some(self.clone()),
@@ -96,7 +97,7 @@ impl<R: Clone + Eq + Hash> OwnerState<R> {
 
 impl<R: Clone + Eq + Hash> Model for Owner<R> {
     type Call = OwnerCall<R>;
-    type Answer = OwnerAnswer<R>;
+    type Answer = OwnerResponse<R>;
     type State = OwnerState<R>;
 
     fn initial(&self) -> Self::State {
@@ -111,12 +112,12 @@ impl<R: Clone + Eq + Hash> Model for Owner<R> {
     ) -> Option<Self::State> {
         match (call, answer) {
             (OwnerCall::Read, None) => Some(state.clone()),
-            (OwnerCall::Read, Some(OwnerAnswer::Held(seen))) => state.read(seen.as_ref()),
+            (OwnerCall::Read, Some(OwnerResponse::Held(seen))) => state.read(seen.as_ref()),
             (OwnerCall::Acquire { attempt, run }, None) => state.acquire(*attempt, run, None),
-            (OwnerCall::Acquire { attempt, run }, Some(OwnerAnswer::Granted(fence))) => {
+            (OwnerCall::Acquire { attempt, run }, Some(OwnerResponse::Granted(fence))) => {
                 state.acquire(*attempt, run, Some(*fence))
             }
-            (OwnerCall::End { attempt }, None | Some(OwnerAnswer::Ended)) => state.end(*attempt),
+            (OwnerCall::End { attempt }, None | Some(OwnerResponse::Ended)) => state.end(*attempt),
             (OwnerCall::Read | OwnerCall::Acquire { .. } | OwnerCall::End { .. }, Some(_)) => None,
         }
     }

@@ -1,36 +1,36 @@
-//! One value that can be read, written, and replaced if it is what the caller thinks.
+//! Model of a register with read, write and compare-and-swap.
 use super::Model;
 use std::{hash::Hash, marker::PhantomData};
 
-/// A register that is empty at first.
+/// A register that is initially empty.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Register<V>(PhantomData<V>);
 
-/// What a register is asked for.
+/// A request to a register.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RegisterCall<V> {
-    /// The value.
+    /// Reads the value.
     Read,
-    /// Another value, whatever it was.
+    /// Writes a value unconditionally.
     Write(V),
-    /// Another value (the second), if it was the first.
+    /// Writes the second value if the current value equals the first.
     Swap(V, V),
 }
 
-/// What a register answers.
+/// A response from a register.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RegisterAnswer<V> {
-    /// To a read; `None` while the register is empty.
+pub enum RegisterResponse<V> {
+    /// The value read, or `None` if the register is empty.
     Value(Option<V>),
-    /// The write was done, or the swap.
+    /// The write or swap succeeded.
     Done,
-    /// It was not swapped: the value was another one.
+    /// The swap failed because the value did not match.
     Differs,
 }
 
 impl<V: Clone + Eq + Hash> Model for Register<V> {
     type Call = RegisterCall<V>;
-    type Answer = RegisterAnswer<V>;
+    type Answer = RegisterResponse<V>;
     type State = Option<V>;
 
     fn initial(&self) -> Self::State {
@@ -44,12 +44,12 @@ impl<V: Clone + Eq + Hash> Model for Register<V> {
         answer: Option<&Self::Answer>,
     ) -> Option<Self::State> {
         let (gives, next) = match call {
-            RegisterCall::Read => (RegisterAnswer::Value(state.clone()), state.clone()),
-            RegisterCall::Write(value) => (RegisterAnswer::Done, Some(value.clone())),
+            RegisterCall::Read => (RegisterResponse::Value(state.clone()), state.clone()),
+            RegisterCall::Write(value) => (RegisterResponse::Done, Some(value.clone())),
             RegisterCall::Swap(from, to) if state.as_ref() == Some(from) => {
-                (RegisterAnswer::Done, Some(to.clone()))
+                (RegisterResponse::Done, Some(to.clone()))
             }
-            RegisterCall::Swap(..) => (RegisterAnswer::Differs, state.clone()),
+            RegisterCall::Swap(..) => (RegisterResponse::Differs, state.clone()),
         };
         answer.is_none_or(|answer| *answer == gives).then_some(next)
     }

@@ -1,6 +1,6 @@
-//! A value behind a version, as a target keeps it: who writes says which version they have read.
+//! Model of a target's versioned value. Each write states the version it expects.
 //!
-//! It finds lost updates: two writers that both read version 4 can't both be told that theirs was written.
+//! The model detects lost updates: two writes that both expect version 4 cannot both succeed.
 use super::Model;
 use std::{hash::Hash, marker::PhantomData};
 
@@ -8,43 +8,43 @@ use std::{hash::Hash, marker::PhantomData};
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Versioned<V>(PhantomData<V>);
 
-/// What it remembers: nothing at version 0.
+/// State of a versioned register. Version 0 has no value.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct VersionedState<V> {
-    /// How often it was written.
+    /// Number of successful writes.
     pub version: u64,
     /// The last value.
     pub value: Option<V>,
 }
 
-/// What it is asked for.
+/// A request to a versioned register.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VersionedCall<V> {
-    /// The value and its version.
+    /// Reads the value and its version.
     Read,
-    /// A new value, if the version is still this one.
+    /// Writes a value if the version matches.
     Write {
-        /// What was read before.
+        /// The expected current version.
         expected: u64,
         /// The new value.
         value: V,
     },
 }
 
-/// What it answers.
+/// A response from a versioned register.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum VersionedAnswer<V> {
-    /// To a read.
+pub enum VersionedResponse<V> {
+    /// The value and version read.
     Read(VersionedState<V>),
-    /// It was written, and has this version now.
+    /// The write succeeded and produced this version.
     Written(u64),
-    /// Nothing was written: another version is there. Which one, where the target says so.
+    /// The write failed on a version mismatch. Contains the current version if the target reported it.
     Stale(Option<u64>),
 }
 
 impl<V: Clone + Eq + Hash> Model for Versioned<V> {
     type Call = VersionedCall<V>;
-    type Answer = VersionedAnswer<V>;
+    type Answer = VersionedResponse<V>;
     type State = VersionedState<V>;
 
     fn initial(&self) -> Self::State {
@@ -65,11 +65,11 @@ impl<V: Clone + Eq + Hash> Model for Versioned<V> {
         };
         let possible = match (call, answer) {
             (_, None) => true,
-            (VersionedCall::Read, Some(VersionedAnswer::Read(seen))) => seen == state,
-            (VersionedCall::Write { expected, .. }, Some(VersionedAnswer::Written(version))) => {
+            (VersionedCall::Read, Some(VersionedResponse::Read(seen))) => seen == state,
+            (VersionedCall::Write { expected, .. }, Some(VersionedResponse::Written(version))) => {
                 *expected == state.version && *version == next.version
             }
-            (VersionedCall::Write { expected, .. }, Some(VersionedAnswer::Stale(current))) => {
+            (VersionedCall::Write { expected, .. }, Some(VersionedResponse::Stale(current))) => {
                 *expected != state.version && current.is_none_or(|current| current == state.version)
             }
             (VersionedCall::Read | VersionedCall::Write { .. }, Some(_)) => false,

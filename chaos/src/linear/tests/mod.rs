@@ -1,4 +1,4 @@
-//! The checker against histories with known verdicts, against another checker, and rule by rule.
+//! Tests the linearizability checker with known histories, a reference implementation and individual rules.
 mod others;
 mod rules;
 mod vectors;

@@ -1,38 +1,39 @@
-//! Small random histories, judged by stateright's tester too: another search over another description.
+//! Differential tests on small random histories against stateright, which uses an independent search and
+//! model.
 use crate::linear::{
     Operation, Verdict, check,
-    model::{Register, RegisterAnswer, RegisterCall},
+    model::{Register, RegisterCall, RegisterResponse},
 };
 use proptest::prelude::*;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 use std::{cell::Cell, time::Duration};
 
 #[derive(Clone)]
-struct TheirRegister(Option<u8>);
+struct ReferenceRegister(Option<u8>);
 
-impl SequentialSpec for TheirRegister {
+impl SequentialSpec for ReferenceRegister {
     type Op = RegisterCall<u8>;
-    type Ret = RegisterAnswer<u8>;
+    type Ret = RegisterResponse<u8>;
 
     fn invoke(&mut self, call: &Self::Op) -> Self::Ret {
         match *call {
-            RegisterCall::Read => RegisterAnswer::Value(self.0),
+            RegisterCall::Read => RegisterResponse::Value(self.0),
             RegisterCall::Write(value) => {
                 self.0 = Some(value);
-                RegisterAnswer::Done
+                RegisterResponse::Done
             }
             RegisterCall::Swap(from, to) => {
                 let swaps = self.0 == Some(from);
                 self.0 = if swaps { Some(to) } else { self.0 };
-                if swaps { RegisterAnswer::Done } else { RegisterAnswer::Differs }
+                if swaps { RegisterResponse::Done } else { RegisterResponse::Differs }
             }
         }
     }
 }
 
-/// What a thread does next: its number, and a call if it has none open, else an answer or silence for ever.
+/// A thread's next action: a call if it has none pending, otherwise a response or a permanent hang.
 #[derive(Debug, Clone)]
-struct Turn {
+struct ThreadStep {
     thread: usize,
     call: RegisterCall<u8>,
     read: Option<u8>,
@@ -40,7 +41,7 @@ struct Turn {
     silent: bool,
 }
 
-fn turns() -> impl Strategy<Value = Vec<Turn>> {
+fn turns() -> impl Strategy<Value = Vec<ThreadStep>> {
     let value = || 0..3_u8;
     let call = prop_oneof![
         3 => Just(RegisterCall::Read),
@@ -49,24 +50,29 @@ fn turns() -> impl Strategy<Value = Vec<Turn>> {
     ];
     let read = prop_oneof![1 => Just(None), 6 => value().prop_map(Some)];
     let turn = (0..4_usize, call, read, any::<bool>(), prop::bool::weighted(0.1));
-    let turn =
-        turn.prop_map(|(thread, call, read, swapped, silent)| Turn { thread, call, read, swapped, silent });
+    let turn = turn.prop_map(|(thread, call, read, swapped, silent)| ThreadStep {
+        thread,
+        call,
+        read,
+        swapped,
+        silent,
+    });
     prop::collection::vec(turn, 0..20)
 }
 
-fn answer(turn: &Turn, call: &RegisterCall<u8>) -> RegisterAnswer<u8> {
+fn answer(turn: &ThreadStep, call: &RegisterCall<u8>) -> RegisterResponse<u8> {
     match call {
-        RegisterCall::Read => RegisterAnswer::Value(turn.read),
-        RegisterCall::Swap(..) if !turn.swapped => RegisterAnswer::Differs,
-        RegisterCall::Write(_) | RegisterCall::Swap(..) => RegisterAnswer::Done,
+        RegisterCall::Read => RegisterResponse::Value(turn.read),
+        RegisterCall::Swap(..) if !turn.swapped => RegisterResponse::Differs,
+        RegisterCall::Write(_) | RegisterCall::Swap(..) => RegisterResponse::Done,
     }
 }
 
-type History = Vec<Operation<RegisterCall<u8>, RegisterAnswer<u8>>>;
+type History = Vec<Operation<RegisterCall<u8>, RegisterResponse<u8>>>;
 
-/// The same history for both checkers.
-fn play(turns: &[Turn]) -> (History, LinearizabilityTester<usize, TheirRegister>) {
-    let (mut ours, mut theirs) = (History::new(), LinearizabilityTester::new(TheirRegister(None)));
+/// Builds the same history for both checkers.
+fn build_histories(turns: &[ThreadStep]) -> (History, LinearizabilityTester<usize, ReferenceRegister>) {
+    let (mut ours, mut theirs) = (History::new(), LinearizabilityTester::new(ReferenceRegister(None)));
     let mut open: [Option<usize>; 4] = [None; 4];
     let mut silent = [false; 4];
     for (at, turn) in (0..).zip(turns) {
@@ -86,18 +92,18 @@ fn play(turns: &[Turn]) -> (History, LinearizabilityTester<usize, TheirRegister>
         }
         let answer = answer(turn, &ours[operation].call);
         theirs.on_return(thread, answer.clone()).unwrap();
-        ours[operation].answered = Some(crate::linear::Answered { answer, at });
+        ours[operation].answered = Some(crate::linear::Completion { answer, at });
         open[thread] = None;
     }
     (ours, theirs)
 }
 
 #[test]
-fn random_histories_are_judged_as_by_stateright() {
+fn verdicts_on_random_histories_match_stateright() {
     let (linearizable, violated) = (Cell::new(0), Cell::new(0));
     let mut runner = proptest::test_runner::TestRunner::new(ProptestConfig::with_cases(4000));
-    let agree = |turns: Vec<Turn>| {
-        let (ours, theirs) = play(&turns);
+    let agree = |turns: Vec<ThreadStep>| {
+        let (ours, theirs) = build_histories(&turns);
         let verdict = check(&Register::default(), &ours, Duration::from_secs(10));
         let count = if verdict == Verdict::Linearizable { &linearizable } else { &violated };
         count.set(count.get() + 1);

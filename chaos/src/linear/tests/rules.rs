@@ -1,46 +1,46 @@
-//! What the checker and each model say of short histories whose verdict a reader can see.
+//! Tests the checker and each model on short histories that can be verified by hand.
 use crate::linear::{
     Model, Operation, Verdict, Violation, check,
     model::{
-        Owner, OwnerAnswer, OwnerCall, Ownership, Register, RegisterAnswer, RegisterCall, Versioned,
-        VersionedAnswer, VersionedCall, VersionedState,
+        Owner, OwnerCall, OwnerResponse, Ownership, Register, RegisterCall, RegisterResponse, Versioned,
+        VersionedCall, VersionedResponse, VersionedState,
     },
 };
 use std::time::Duration;
 
-fn judge<M: Model + Default>(history: &[Operation<M::Call, M::Answer>]) -> Verdict {
+fn check_history<M: Model + Default>(history: &[Operation<M::Call, M::Answer>]) -> Verdict {
     check(&M::default(), history, Duration::from_secs(10))
 }
 
 fn is_linearizable<M: Model + Default>(history: &[Operation<M::Call, M::Answer>]) -> bool {
-    let verdict = judge::<M>(history);
+    let verdict = check_history::<M>(history);
     assert_ne!(verdict, Verdict::Undecided);
     verdict == Verdict::Linearizable
 }
 
-fn write(value: u8, from: u64, to: u64) -> Operation<RegisterCall<u8>, RegisterAnswer<u8>> {
-    Operation::answered(RegisterCall::Write(value), from, RegisterAnswer::Done, to)
+fn write(value: u8, from: u64, to: u64) -> Operation<RegisterCall<u8>, RegisterResponse<u8>> {
+    Operation::completed(RegisterCall::Write(value), from, RegisterResponse::Done, to)
 }
 
-fn read(value: u8, from: u64, to: u64) -> Operation<RegisterCall<u8>, RegisterAnswer<u8>> {
-    Operation::answered(RegisterCall::Read, from, RegisterAnswer::Value(Some(value)), to)
+fn read(value: u8, from: u64, to: u64) -> Operation<RegisterCall<u8>, RegisterResponse<u8>> {
+    Operation::completed(RegisterCall::Read, from, RegisterResponse::Value(Some(value)), to)
 }
 
 #[test]
-fn a_read_after_an_acknowledged_write_that_gives_the_old_value_is_a_violation() {
+fn stale_read_after_acknowledged_write_is_a_violation() {
     assert!(is_linearizable::<Register<u8>>(&[write(1, 0, 1), write(2, 2, 5), read(1, 3, 4)]));
     let stale = [write(1, 0, 1), write(2, 2, 3), read(1, 4, 5)];
     let expected = Violation { unexplained: 2, explained: 2 };
-    assert_eq!(judge::<Register<u8>>(&stale), Verdict::Violated(expected));
+    assert_eq!(check_history::<Register<u8>>(&stale), Verdict::Violated(expected));
 }
 
 #[test]
-fn what_begins_at_the_moment_of_an_answer_may_have_come_before_it() {
+fn call_and_response_at_the_same_instant_are_concurrent() {
     assert!(is_linearizable::<Register<u8>>(&[write(1, 0, 1), write(2, 2, 3), read(1, 3, 5)]));
 }
 
 #[test]
-fn a_write_without_an_answer_may_take_effect_late_or_never_but_only_once() {
+fn unknown_write_takes_effect_at_most_once_at_any_later_time() {
     let lost = || Operation::unknown(RegisterCall::Write(9), 0);
     assert!(is_linearizable::<Register<u8>>(&[lost(), write(1, 1, 2), read(1, 3, 4)]));
     assert!(is_linearizable::<Register<u8>>(&[lost(), write(1, 1, 2), read(1, 3, 4), read(9, 5, 6)]));
@@ -51,48 +51,48 @@ fn a_write_without_an_answer_may_take_effect_late_or_never_but_only_once() {
 }
 
 #[test]
-fn without_time_there_is_no_verdict() {
+fn exhausted_time_limit_is_undecided() {
     let stale = [write(1, 0, 1), write(2, 2, 3), read(1, 4, 5)];
     let long_ago = Duration::ZERO;
     assert_eq!(check(&Register::default(), &stale, long_ago), Verdict::Undecided);
 }
 
 #[test]
-fn two_writers_who_read_the_same_version_cannot_both_have_written() {
+fn two_writes_expecting_the_same_version_cannot_both_succeed() {
     let write = |value, from, answer, to| {
-        Operation::answered(VersionedCall::Write { expected: 0, value }, from, answer, to)
+        Operation::completed(VersionedCall::Write { expected: 0, value }, from, answer, to)
     };
-    let written = || VersionedAnswer::Written(1);
+    let written = || VersionedResponse::Written(1);
     assert!(!is_linearizable::<Versioned<u8>>(&[write(1, 0, written(), 9), write(2, 0, written(), 9)]));
-    let refused = write(2, 0, VersionedAnswer::Stale(Some(1)), 9);
+    let refused = write(2, 0, VersionedResponse::Stale(Some(1)), 9);
     assert!(is_linearizable::<Versioned<u8>>(&[write(1, 0, written(), 9), refused.clone()]));
-    let seen = |value| VersionedAnswer::Read(VersionedState { version: 1, value: Some(value) });
-    let read = |value| Operation::answered(VersionedCall::Read, 10, seen(value), 11);
+    let seen = |value| VersionedResponse::Read(VersionedState { version: 1, value: Some(value) });
+    let read = |value| Operation::completed(VersionedCall::Read, 10, seen(value), 11);
     assert!(is_linearizable::<Versioned<u8>>(&[write(1, 0, written(), 9), refused.clone(), read(1)]));
     assert!(!is_linearizable::<Versioned<u8>>(&[write(1, 0, written(), 9), refused, read(2)]));
 }
 
-type OwnerOperation = Operation<OwnerCall<&'static str>, OwnerAnswer<&'static str>>;
+type OwnerOperation = Operation<OwnerCall<&'static str>, OwnerResponse<&'static str>>;
 
 fn acquire(attempt: u64, run: &'static str) -> OwnerCall<&'static str> {
     OwnerCall::Acquire { attempt, run }
 }
 
 fn granted(attempt: u64, run: &'static str, fence: u64, from: u64) -> OwnerOperation {
-    Operation::answered(acquire(attempt, run), from, OwnerAnswer::Granted(fence), from + 1)
+    Operation::completed(acquire(attempt, run), from, OwnerResponse::Granted(fence), from + 1)
 }
 
 fn ended(attempt: u64, from: u64) -> OwnerOperation {
-    Operation::answered(OwnerCall::End { attempt }, from, OwnerAnswer::Ended, from + 1)
+    Operation::completed(OwnerCall::End { attempt }, from, OwnerResponse::Ended, from + 1)
 }
 
 fn held(by: Option<(&'static str, u64)>, from: u64) -> OwnerOperation {
     let seen = by.map(|(run, fence)| Ownership { run, fence });
-    Operation::answered(OwnerCall::Read, from, OwnerAnswer::Held(seen), from + 1)
+    Operation::completed(OwnerCall::Read, from, OwnerResponse::Held(seen), from + 1)
 }
 
 #[test]
-fn an_owner_is_seen_from_its_grant_to_its_end() {
+fn owner_is_visible_from_grant_to_end() {
     let lease = || [granted(1, "a", 5, 0), ended(1, 10)];
     let with = |read| is_linearizable::<Owner<&str>>(&[lease().to_vec(), vec![read]].concat());
     assert!(with(held(Some(("a", 5)), 3)));
@@ -104,7 +104,7 @@ fn an_owner_is_seen_from_its_grant_to_its_end() {
 }
 
 #[test]
-fn nobody_is_granted_what_is_held_unless_the_lease_may_have_ended() {
+fn held_resource_is_granted_only_if_its_lease_may_have_ended() {
     let taken_over = vec![granted(1, "a", 5, 0), granted(2, "b", 6, 10)];
     assert!(!is_linearizable::<Owner<&str>>(&taken_over));
     let may_end =
@@ -114,7 +114,7 @@ fn nobody_is_granted_what_is_held_unless_the_lease_may_have_ended() {
 }
 
 #[test]
-fn fences_of_one_resource_grow_those_that_only_a_reader_saw_too() {
+fn fences_increase_including_those_observed_only_by_reads() {
     let second = |fence| {
         is_linearizable::<Owner<&str>>(&[granted(1, "a", 5, 0), ended(1, 2), granted(2, "b", fence, 4)])
     };

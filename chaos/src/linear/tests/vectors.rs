@@ -1,28 +1,28 @@
-//! Histories that others recorded and judged: a register in etcd under partitions, and a store of strings.
+//! Third-party histories with known verdicts: an etcd register under partitions and a string key-value store.
 use crate::linear::{
     Model, Operation, Verdict, by_key, check, check_each,
-    model::{Register, RegisterAnswer, RegisterCall},
+    model::{Register, RegisterCall, RegisterResponse},
 };
 use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
 
-fn folder() -> PathBuf {
+fn vectors_dir() -> PathBuf {
     let vectors =
         std::env::var_os("RINGFENCE_VECTORS").expect("RINGFENCE_VECTORS names the folder with the vectors");
     PathBuf::from(vectors).join("porcupine")
 }
 
-/// The files below `kind`, and whether each is linearizable.
+/// Lists the files under `kind` and whether each is linearizable.
 fn verdicts(kind: &str) -> Vec<(PathBuf, bool)> {
-    let expected = fs::read_to_string(folder().join("expected.json")).unwrap();
+    let expected = fs::read_to_string(vectors_dir().join("expected.json")).unwrap();
     let expected: BTreeMap<String, BTreeMap<String, bool>> = serde_json::from_str(&expected).unwrap();
     expected["linearizable"]
         .iter()
         .filter(|(file, _)| file.starts_with(kind))
-        .map(|(file, linearizable)| (folder().join("test_data").join(file), *linearizable))
+        .map(|(file, linearizable)| (vectors_dir().join("test_data").join(file), *linearizable))
         .collect()
 }
 
-/// Calls that wait for their answer, by process; time is the line.
+/// Calls awaiting a response, by process. Line numbers serve as timestamps.
 struct Pending<C, A> {
     open: BTreeMap<String, usize>,
     history: Vec<Operation<C, A>>,
@@ -40,13 +40,13 @@ impl<C, A> Pending<C, A> {
 
     fn answer(&mut self, process: &str, answer: A, at: u64) {
         let operation = self.open.remove(process).expect("an answer follows a call");
-        self.history[operation].answered = Some(crate::linear::Answered { answer, at });
+        self.history[operation].answered = Some(crate::linear::Completion { answer, at });
     }
 }
 
-type RegisterOperation = Operation<RegisterCall<u64>, RegisterAnswer<u64>>;
+type RegisterOperation = Operation<RegisterCall<u64>, RegisterResponse<u64>>;
 
-/// Lines like `INFO  jepsen.util - 3 :ok :cas [1 2]`, with blanks or tabs.
+/// Parses lines such as `INFO  jepsen.util - 3 :ok :cas [1 2]`, separated by spaces or tabs.
 fn register_history(text: &str) -> Vec<RegisterOperation> {
     let mut pending = Pending::new();
     for (at, line) in (0..).zip(text.lines()) {
@@ -59,10 +59,12 @@ fn register_history(text: &str) -> Vec<RegisterOperation> {
             (":invoke", ":read") => pending.call(process, RegisterCall::Read, at),
             (":invoke", ":write") => pending.call(process, RegisterCall::Write(numbers[0]), at),
             (":invoke", ":cas") => pending.call(process, RegisterCall::Swap(numbers[0], numbers[1]), at),
-            (":ok", ":read") => pending.answer(process, RegisterAnswer::Value(numbers.first().copied()), at),
-            (":ok", _) => pending.answer(process, RegisterAnswer::Done, at),
-            (":fail", ":cas") => pending.answer(process, RegisterAnswer::Differs, at),
-            // Timed out: a read that told nothing, or a change that may come yet.
+            (":ok", ":read") => {
+                pending.answer(process, RegisterResponse::Value(numbers.first().copied()), at);
+            }
+            (":ok", _) => pending.answer(process, RegisterResponse::Done, at),
+            (":fail", ":cas") => pending.answer(process, RegisterResponse::Differs, at),
+            // A timed-out read observed nothing, and a timed-out write may still take effect.
             (":fail" | ":info", _) => assert_eq!(*values, [":timed-out"]),
             _ => panic!("unknown line: {line}"),
         }
@@ -72,7 +74,7 @@ fn register_history(text: &str) -> Vec<RegisterOperation> {
 
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
-fn all_recorded_registers_are_judged_right() {
+fn recorded_register_histories_get_the_expected_verdicts() {
     let verdicts = verdicts("jepsen/");
     assert_eq!(verdicts.len(), 102);
     for (file, linearizable) in verdicts {
@@ -83,7 +85,7 @@ fn all_recorded_registers_are_judged_right() {
     }
 }
 
-/// A store of strings, to which texts are appended; one key of it.
+/// Model of one key in a string store that supports appends.
 struct Text;
 
 enum TextCall {
@@ -110,7 +112,7 @@ impl Model for Text {
     }
 }
 
-/// Lines like `{:process 0, :type :ok, :f :get, :key "5", :value "x 0 0 y"}`.
+/// Parses lines such as `{:process 0, :type :ok, :f :get, :key "5", :value "x 0 0 y"}`.
 fn text_history(text: &str) -> Vec<Operation<(String, TextCall), String>> {
     let mut pending = Pending::new();
     for (at, line) in (0..).zip(text.lines()) {
@@ -131,10 +133,10 @@ fn text_history(text: &str) -> Vec<Operation<(String, TextCall), String>> {
     pending.history
 }
 
-/// One of them, with 50 clients at once, takes most of a minute without optimisation: no verdict is right too.
+/// Accepts an undecided result, because one history with 50 clients takes almost a minute in a debug build.
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
-fn stores_of_many_keys_are_judged_key_by_key_and_never_wrong_for_want_of_time() {
+fn per_key_verdicts_are_correct_or_undecided() {
     let verdicts = verdicts("kv/");
     assert_eq!(verdicts.len(), 6);
     let mut decided = 0;

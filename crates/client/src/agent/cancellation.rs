@@ -1,5 +1,5 @@
 //! Lease requests that leave the wait queue when the caller cancels.
-use super::{Agent, AgentError, Heard, Intent, Note, Outcome, Standing};
+use super::{Agent, AgentError, Intent, IntentRecord, IntentStatus, LastResponse, Outcome};
 use ringfence_protocol::{body::AcquireLease, idempotency::IdempotencyKey};
 use tokio_util::sync::CancellationToken;
 
@@ -14,13 +14,13 @@ impl Agent {
         &self,
         request: AcquireLease,
         cancel: &CancellationToken,
-    ) -> Result<Note, AgentError> {
+    ) -> Result<IntentRecord, AgentError> {
         let intent = Intent::Lease(request);
         let first = intent.clone();
-        let record = self.take_until(self.write(|store| store.lease(first)).await?, cancel).await?;
+        let record = self.resume_until(self.with_store(|store| store.lease(first)).await?, cancel).await?;
         if record.had_ended() {
             // The stored key belongs to a lease that has ended, so this request needs a new one.
-            return self.take_until(self.write(|store| store.lease(intent)).await?, cancel).await;
+            return self.resume_until(self.with_store(|store| store.lease(intent)).await?, cancel).await;
         }
         Ok(record)
     }
@@ -33,24 +33,28 @@ impl Agent {
         &self,
         key: &IdempotencyKey,
         cancel: &CancellationToken,
-    ) -> Result<Note, AgentError> {
-        self.take_until(self.note(key).await?, cancel).await
+    ) -> Result<IntentRecord, AgentError> {
+        self.resume_until(self.load_record(key).await?, cancel).await
     }
 
-    async fn take_until(&self, record: Note, cancel: &CancellationToken) -> Result<Note, AgentError> {
-        let was_held = matches!(record.standing, Some(Standing { heard: Heard::Lease(_), .. }));
+    async fn resume_until(
+        &self,
+        record: IntentRecord,
+        cancel: &CancellationToken,
+    ) -> Result<IntentRecord, AgentError> {
+        let was_held = matches!(record.standing, Some(IntentStatus { heard: LastResponse::Lease(_), .. }));
         let run = match &record.intent {
             Intent::Lease(request) if !was_held && !record.is_over() => request.run,
-            Intent::Lease(_) | Intent::Operation(_) => return self.go_on(record).await,
+            Intent::Lease(_) | Intent::Operation(_) => return self.resume(record).await,
         };
         let key = record.key.clone();
         if let Some(result) =
-            cancel.run_until_cancelled(self.take(record)).await.filter(|_| !cancel.is_cancelled())
+            cancel.run_until_cancelled(self.send_acquire(record)).await.filter(|_| !cancel.is_cancelled())
         {
             return result;
         }
         self.client.cancel(&key, run).await?;
-        let heard = Heard::Silence("the request was cancelled and has left the queue".to_owned());
-        self.heard(&key, Standing { outcome: Outcome::Refused, heard }).await
+        let heard = LastResponse::Silence("the request was cancelled and has left the queue".to_owned());
+        self.record_status(&key, IntentStatus { outcome: Outcome::Refused, heard }).await
     }
 }

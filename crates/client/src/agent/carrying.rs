@@ -1,8 +1,8 @@
-//! Carrying an operation out at its target: what is sent again, and what never is.
+//! Execution of an operation at its target, with retries only when they are safe.
 use super::{
     Agent, AgentError,
-    note::Note,
-    steps::{self, Next, StepWrite},
+    note::IntentRecord,
+    steps::{self, NextAction, StepWrite},
 };
 use crate::backoff::Backoff;
 use ringfence_protocol::{
@@ -11,89 +11,94 @@ use ringfence_protocol::{
     idempotency::IdempotencyKey,
 };
 
-/// The most tries of one write in one call; whoever has more patience calls again.
-const MOST_TRIES: u32 = 5;
+/// Maximum attempts per write in one call. The caller can call again to continue.
+const MAX_WRITE_ATTEMPTS: u32 = 5;
 
-/// What the target makes of a write that comes twice.
+/// Behaviour of a target route when it receives a duplicate write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
-    /// It takes an `Idempotency-Key`: the second gives what the first came to.
+    /// The route supports `Idempotency-Key` and replays the first result.
     TakesKeys,
-    /// It does it twice: what may have arrived is never sent again.
+    /// The route executes duplicates, so a write that may have arrived is never retried.
     DoesItTwice,
 }
 
-/// One try at the target.
+/// One write attempt at the target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Sending {
-    /// The key to send: the same at every try, in every process.
+pub struct WriteAttempt {
+    /// Idempotency key to send, stable across attempts and processes.
     pub key: IdempotencyKey,
-    /// Which try it is, from 1, those of earlier processes included. It belongs in logs, never in the key.
+    /// Attempt number, starting at 1 and including earlier processes. Use it for logging, never in the key.
     pub number: u32,
-    /// Of an operation with steps: what is to be written now. Else it is the operation's own command.
+    /// The step or compensation to write. `None` means the operation's own command.
     pub step: Option<StepWrite>,
 }
 
-/// What a try came to.
+/// Outcome of a write attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Sent {
-    /// The target did it, or had done it before.
+pub enum WriteOutcome {
+    /// The target applied the write, in this attempt or an earlier one.
     Done(OperationResult),
-    /// The target judged it and didn't do it. That it is still at an earlier try is no judgement, but
-    /// [`NoAnswer`](Self::NoAnswer).
+    /// The target rejected the write. If the target is still processing an earlier attempt, use
+    /// [`NoAnswer`](Self::NoAnswer) instead.
     Refused(OperationResult),
-    /// Not a byte can have reached the target.
+    /// No part of the request can have reached the target.
     Never(String),
-    /// A time-out, a broken connection, a status that says nothing: it may have been done.
+    /// The write may have been applied: a timeout, a broken connection or an inconclusive status.
     NoAnswer(String),
 }
 
 impl Agent {
-    /// Begins an operation, has `send` write at the target, and tells the cluster what came of it.
+    /// Starts an operation, writes to the target through `send`, and reports the outcome to the cluster.
     ///
-    /// Called again, by the next process even, it goes on where it was: a write that may have arrived is sent again
-    /// only with its key, and only where the route takes keys. Otherwise it stays `running`, as another process may be at it, until the lease ends:
-    /// then it is `unknown`, for somebody to find out. Where it is known what came of it, only the cluster is told. Where no try left this machine it is still running, and may be carried out by another call.
+    /// A later call, even from another process, resumes the operation. A write that may have arrived is
+    /// retried only with its original key, and only if the route supports keys. Otherwise the operation stays
+    /// `running`, because another process may still be executing it. It becomes `unknown` when the lease ends
+    /// and must then be resolved. If the outcome is already known, it is only reported. If no attempt was
+    /// sent, the operation stays `running` and another call can execute it.
     ///
-    /// Steps are written one after the other, each with its own key, and none before the one before it is known to be done. Once one is
-    /// refused, those before it are taken back, the last first, and the operation has failed. Where that is refused too it is `unknown`, with
-    /// what still stands, for a person to resolve.
+    /// Steps run in order, each with its own key and only after the previous step is known to have succeeded.
+    /// If a step is rejected, earlier steps are compensated in reverse order and the operation fails. If a
+    /// compensation is also rejected, the operation becomes `unknown` and records which steps remain applied,
+    /// for a person to resolve.
     ///
     /// # Errors
-    /// As [`start`](Self::start) and [`finish`](Self::finish); called again it goes on.
-    pub async fn carry_out<W: Future<Output = Sent>>(
+    /// See [`start`](Self::start) and [`finish`](Self::finish). Call again to resume.
+    pub async fn carry_out<W: Future<Output = WriteOutcome>>(
         &self,
         key: &IdempotencyKey,
         lease: Option<LeaseId>,
         route: Route,
-        mut send: impl FnMut(Sending) -> W,
-    ) -> Result<Note, AgentError> {
+        mut send: impl FnMut(WriteAttempt) -> W,
+    ) -> Result<IntentRecord, AgentError> {
         let (mut backoff, mut tries) = (Backoff::new(1), 0);
         let mut silence = None;
         loop {
-            let mut note = self.note(key).await?;
-            if let Some(told) = self.conclude(&note).await? {
+            let mut note = self.load_record(key).await?;
+            if let Some(told) = self.report_if_finished(&note).await? {
                 return Ok(told);
             }
-            // The lease may have ended since the last write: the same beginning again says how it stands.
+            // The lease may have ended since the last write. Replaying the start returns the current state.
             if tries == 0 || !note.in_doubt {
                 note = self.start(key, lease).await?;
             }
-            let Some(Next::Write(write_key, step)) = next(&note).filter(|_| may_send(&note)) else {
+            let Some(NextAction::Write(write_key, step)) = next(&note).filter(|_| may_send(&note)) else {
                 return Ok(note);
             };
             let at = note.written.len();
-            let begun = if tries < MOST_TRIES { self.sending(key, route, at).await? } else { None };
+            let begun =
+                if tries < MAX_WRITE_ATTEMPTS { self.begin_write(key, route, at).await? } else { None };
             let Some((number, was_in_doubt)) = begun else {
-                // Where another call has sent it, that one may still be at it. The end of the lease says when nobody is.
+                // Another call that sent the write may still be in progress. Only the end of the lease rules
+                // that out.
                 return match silence.as_deref().filter(|_| note.in_doubt) {
-                    Some(why) => self.give_up(key, why).await,
+                    Some(why) => self.mark_unknown(key, why).await,
                     None => Ok(note),
                 };
             };
-            let sent = send(Sending { key: write_key, number, step }).await;
-            silence = self.came_to(key, at, was_in_doubt, sent).await?;
+            let sent = send(WriteAttempt { key: write_key, number, step }).await;
+            silence = self.record_write_outcome(key, at, was_in_doubt, sent).await?;
             tries = if silence.is_some() { tries + 1 } else { 0 };
             if silence.is_some() {
                 tokio::time::sleep(backoff.after_failure(false)).await;
@@ -101,37 +106,40 @@ impl Agent {
         }
     }
 
-    /// Tells the cluster what came of it, where there is nothing more to write.
-    async fn conclude(&self, note: &Note) -> Result<Option<Note>, AgentError> {
-        match note.ending.clone().map(Next::End).or_else(|| next(note)).filter(|_| !note.is_over()) {
-            Some(Next::End(ending)) => self.finish(&note.key, &ending).await.map(Some),
-            Some(Next::Stuck(why)) => self.give_up(&note.key, &why).await.map(Some),
-            Some(Next::Write(..)) | None => Ok(None),
+    /// Reports the outcome to the cluster if no writes remain.
+    async fn report_if_finished(&self, note: &IntentRecord) -> Result<Option<IntentRecord>, AgentError> {
+        match note.ending.clone().map(NextAction::End).or_else(|| next(note)).filter(|_| !note.is_over()) {
+            Some(NextAction::End(ending)) => self.finish(&note.key, &ending).await.map(Some),
+            Some(NextAction::Stuck(why)) => self.mark_unknown(&note.key, &why).await.map(Some),
+            Some(NextAction::Write(..)) | None => Ok(None),
         }
     }
 
-    async fn give_up(&self, key: &IdempotencyKey, why: &str) -> Result<Note, AgentError> {
-        self.doubt(key, &DoubtOperation { detail: Some(line(why)), reference: None }).await
+    async fn mark_unknown(&self, key: &IdempotencyKey, why: &str) -> Result<IntentRecord, AgentError> {
+        self.doubt(key, &DoubtOperation { detail: Some(truncate_reason(why)), reference: None }).await
     }
 
-    /// Writes down that somebody who sends the write by themselves was given what it takes. Says whether that was the first time: if not,
-    /// it may have been made.
+    /// Records that the write was handed to a caller that sends it directly.
+    ///
+    /// Returns `true` the first time. Otherwise the write may already have been applied.
     ///
     /// # Errors
-    /// [`AgentError::Notebook`]: then nothing may be sent.
+    /// [`AgentError::Notebook`]. The write must not be sent in that case.
     pub async fn hand_out(&self, key: &IdempotencyKey) -> Result<bool, AgentError> {
-        Ok(self.sending(key, Route::TakesKeys, 0).await?.is_some_and(|(_, was_in_doubt)| !was_in_doubt))
+        Ok(self.begin_write(key, Route::TakesKeys, 0).await?.is_some_and(|(_, was_in_doubt)| !was_in_doubt))
     }
 
-    /// Writes down that a write may be on its way, and gives its number and whether an earlier one was in doubt. `None`:
-    /// one may have arrived at a route that would do it twice, whichever process sent it; or another process has gone beyond the write `at`.
-    async fn sending(
+    /// Records a write attempt, and returns its number and whether an earlier attempt was in doubt.
+    ///
+    /// Returns `None` if an attempt from any process may have reached a non-idempotent route, or if another
+    /// process has advanced past write `at`.
+    async fn begin_write(
         &self,
         key: &IdempotencyKey,
         route: Route,
         at: usize,
     ) -> Result<Option<(u32, bool)>, AgentError> {
-        let begin = move |note: &mut Note| {
+        let begin = move |note: &mut IntentRecord| {
             if (note.in_doubt && route == Route::DoesItTwice) || at != note.written.len() {
                 return None;
             }
@@ -141,23 +149,23 @@ impl Agent {
         Ok(self.change(key, begin).await?.1)
     }
 
-    /// Writes down what a try of the write `at` came to. Gives back why there was no answer, if there was none.
-    async fn came_to(
+    /// Records the outcome of an attempt at write `at`. If there was no response, returns the reason.
+    async fn record_write_outcome(
         &self,
         key: &IdempotencyKey,
         at: usize,
         was_in_doubt: bool,
-        sent: Sent,
+        sent: WriteOutcome,
     ) -> Result<Option<String>, AgentError> {
         let answer = |state, result| Some(CompleteOperation { state, result: Some(result) });
         let (answer, in_doubt, silence) = match sent {
-            Sent::Done(result) => (answer(Ending::Succeeded, result), false, None),
-            Sent::Refused(result) => (answer(Ending::Failed, result), false, None),
-            Sent::Never(why) => (None, was_in_doubt, Some(why)),
-            Sent::NoAnswer(why) => return Ok(Some(why)),
+            WriteOutcome::Done(result) => (answer(Ending::Succeeded, result), false, None),
+            WriteOutcome::Refused(result) => (answer(Ending::Failed, result), false, None),
+            WriteOutcome::Never(why) => (None, was_in_doubt, Some(why)),
+            WriteOutcome::NoAnswer(why) => return Ok(Some(why)),
         };
-        let note_down = move |note: &mut Note| {
-            // Another process may have had its answer first, and be at the next write.
+        let note_down = move |note: &mut IntentRecord| {
+            // Another process may have received its response first and moved on to the next write.
             if note.written.len() == at {
                 note.written.extend(answer);
                 note.in_doubt = in_doubt;
@@ -167,21 +175,23 @@ impl Agent {
     }
 }
 
-fn next(note: &Note) -> Option<Next> {
+fn next(note: &IntentRecord) -> Option<NextAction> {
     note.operation().map(|operation| steps::next(&note.key, operation, &note.written))
 }
 
-/// Whether the write may go out. Of what is `unknown` the lease may be over, and somebody else at it: then only what may have arrived is
-/// sent again, to find out what came of it.
-fn may_send(note: &Note) -> bool {
+/// Returns whether the write may be sent.
+///
+/// The lease of an `unknown` operation may have passed to another holder, so only a write that may already
+/// have arrived is retried, to learn its outcome.
+fn may_send(note: &IntentRecord) -> bool {
     note.operation().is_some_and(|operation| {
         let is_asked_after = operation.state == OperationState::Unknown && note.in_doubt;
         operation.state == OperationState::Running || is_asked_after
     })
 }
 
-/// As much of a text as fits on the line that people are shown.
-fn line(text: &str) -> Reason {
+/// Removes control characters and truncates the text to 256 bytes.
+fn truncate_reason(text: &str) -> Reason {
     let mut line = String::new();
     for character in text.chars().filter(|character| !character.is_control()) {
         if line.len() + character.len_utf8() > 256 {

@@ -1,29 +1,29 @@
-//! The contract of repeating, for agents: no action is lost, and none is done twice, though processes, answers and
-//! memories get lost.
+//! Crash-safe retries for agents: no action is lost or duplicated when a process, a response or the agent's
+//! context is lost.
 //!
 //! ```no_run
 //! use ringfence_client::{Client, agent::{Agent, Notebook, Outcome}};
 //!
 //! # async fn example(client: Client, wish: ringfence_protocol::body::CreateOperation) -> Result<(), Box<dyn std::error::Error>> {
 //! let agent = Agent::new(client, Notebook::open("/var/lib/my-task/notebook")?);
-//! // A step that may run again from the top: the second time it gives what came of the first.
+//! // If this step runs again, it returns the outcome of the first run.
 //! let note = agent.once("step-2/deploy".parse()?, wish).await?;
 //! if note.outcome() == Outcome::Unknown {
-//!     let note = agent.retry(&note.key).await?; // the same key, in this process or the next one
+//!     let note = agent.retry(&note.key).await?; // Reuses the key, even after a restart.
 //!     println!("{}", note.rule().then);
 //! }
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! [`Agent`] owns the order of things: first the note is on the disk, then something is sent. It guarantees that
+//! [`Agent`] persists an intent record before it sends a request. It guarantees that:
 //!
-//! - every attempt at an action has its key, also that of a process that knows nothing but the [`Notebook`];
-//! - what may have been sent is asked after before it is sent again;
-//! - what is known to be over, done or refused, is never sent again;
-//! - there is no new operation beside one that isn't over.
+//! - Every attempt at an action uses the same key, even from a process that has only the [`Notebook`].
+//! - An operation that may have been sent is looked up before it is retried.
+//! - A request known to have completed or been rejected is never retried.
+//! - No new operation duplicates an unfinished one.
 //!
-//! It must not decide that something which nobody answered has failed.
+//! A missing response is never treated as a failure.
 mod cancellation;
 mod carrying;
 mod note;
@@ -31,9 +31,9 @@ mod notebook;
 mod rules;
 mod steps;
 
-pub use carrying::{Route, Sending, Sent};
-pub use note::{Heard, Intent, Note, Seen, Slot, SlotError, Standing};
-pub use notebook::{Notebook, NotebookError};
+pub use carrying::{Route, WriteAttempt, WriteOutcome};
+pub use note::{Intent, IntentRecord, IntentStatus, LastResponse, ObservedVersions, Slot, SlotError};
+pub use notebook::{IntentStore, IntentStoreError};
 pub use rules::{Outcome, RULES, Rule};
 pub use steps::StepWrite;
 
@@ -47,355 +47,391 @@ use ringfence_protocol::{
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// Why an agent's call gave no note, or left the note as it was.
+/// Error from an agent call that returned no intent record or left it unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AgentError {
-    /// The notebook: nothing was sent.
+    /// The intent store failed. No request is sent unless it was recorded first.
     #[error(transparent)]
-    Notebook(#[from] NotebookError),
-    /// The cluster refused, or gave no answer.
+    Notebook(#[from] IntentStoreError),
+    /// The cluster rejected the request or did not respond.
     #[error(transparent)]
     Call(#[from] Error),
-    /// The note is about something else: a lease, or an operation that was never claimed.
-    #[error("there is no operation under this key yet: ask after it first")]
+    /// The record describes a lease, or an operation that was never claimed.
+    #[error("no operation exists for this key yet; retry the request with this key first")]
     NoOperation,
 }
 
-/// A client that keeps to the rules of repeating.
+/// A client that persists its intents so that retries are safe.
 #[derive(Debug, Clone)]
 pub struct Agent {
     client: Client,
-    notebook: Notebook,
+    notebook: IntentStore,
 }
 
-/// How often it is asked what was decided, where nothing is heard.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
-/// What a beginning is refused with that may never be made: then the operation itself says more.
-const NOT_TO_BEGIN: [ErrorCode; 3] =
+/// Polling interval for an approval decision when no event arrives.
+const APPROVAL_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Errors that can mean the operation will never start. Its state then gives more detail.
+const START_REJECTIONS: [ErrorCode; 3] =
     [ErrorCode::InvalidTransition, ErrorCode::ApprovalDenied, ErrorCode::ApprovalExpired];
 
 impl Agent {
-    /// An agent that writes down what it does in this notebook. One that comes back uses the same one.
+    /// Creates an agent backed by an intent store. Reuse the store after a restart.
     #[must_use]
-    pub const fn new(client: Client, notebook: Notebook) -> Self {
+    pub const fn new(client: Client, notebook: IntentStore) -> Self {
         Self { client, notebook }
     }
 
-    /// The client.
+    /// Returns the underlying client.
     #[must_use]
     pub const fn client(&self) -> &Client {
         &self.client
     }
 
-    /// All notes, the oldest first.
+    /// Returns all intent records, oldest first.
     ///
     /// # Errors
     /// [`AgentError::Notebook`].
-    pub async fn notes(&self) -> Result<Vec<Note>, AgentError> {
-        self.write(|notebook| notebook.notes()).await
+    pub async fn notes(&self) -> Result<Vec<IntentRecord>, AgentError> {
+        self.with_store(|notebook| notebook.notes()).await
     }
 
-    /// A new operation, with a new key: the very same thing done once more, on purpose.
+    /// Creates an operation with a new key, even if an identical one has already ended.
     ///
     /// # Errors
-    /// [`NotebookError::NotOver`] while an earlier one in this slot, or one that means the same, isn't over.
-    pub async fn new_operation(&self, slot: Slot, wish: CreateOperation) -> Result<Note, AgentError> {
-        let note = self.write(|notebook| notebook.new_operation(slot, Intent::Operation(wish))).await?;
+    /// [`IntentStoreError::NotOver`] if an equivalent operation, or an earlier one in this slot, is unfinished.
+    pub async fn new_operation(&self, slot: Slot, wish: CreateOperation) -> Result<IntentRecord, AgentError> {
+        let note = self.with_store(|notebook| notebook.new_operation(slot, Intent::Operation(wish))).await?;
         self.claim(note).await
     }
 
-    /// The same though an earlier one isn't over: for somebody who has found out that it never will be. Both may have an effect; what the
-    /// cluster's policies and a guard refuse stays refused.
+    /// Creates an operation even if an earlier one is unfinished.
+    ///
+    /// Use this only after establishing that the earlier one will never finish. Both may take effect.
+    /// Policies and guard checks still apply.
     ///
     /// # Errors
     /// [`AgentError::Notebook`].
-    pub async fn force_new_operation(&self, slot: Slot, wish: CreateOperation) -> Result<Note, AgentError> {
-        let note = self.write(|notebook| notebook.forced_operation(slot, Intent::Operation(wish))).await?;
+    pub async fn force_new_operation(
+        &self,
+        slot: Slot,
+        wish: CreateOperation,
+    ) -> Result<IntentRecord, AgentError> {
+        let note =
+            self.with_store(|notebook| notebook.forced_operation(slot, Intent::Operation(wish))).await?;
         self.claim(note).await
     }
 
-    /// The one operation of a slot: new the first time, afterwards what became of it.
+    /// Creates the slot's operation on the first call and returns its state on later calls.
     ///
-    /// With another command it is [`Outcome::Changed`], and nothing is sent, unless the first came to nothing.
+    /// A different command yields [`Outcome::Changed`] and sends nothing, unless the first operation ended
+    /// without effect.
     ///
     /// # Errors
-    /// [`NotebookError::NotOver`] where the same is under way in another slot.
-    pub async fn once(&self, slot: Slot, wish: CreateOperation) -> Result<Note, AgentError> {
-        match self.write(|notebook| notebook.once(slot, Intent::Operation(wish))).await? {
+    /// [`IntentStoreError::NotOver`] if an equivalent operation is in progress in another slot.
+    pub async fn once(&self, slot: Slot, wish: CreateOperation) -> Result<IntentRecord, AgentError> {
+        match self.with_store(|notebook| notebook.once(slot, Intent::Operation(wish))).await? {
             Entry::New(note) => self.claim(note).await,
-            Entry::Known(note) => self.go_on(note).await,
+            Entry::Known(note) => self.resume(note).await,
             Entry::Other(mut note) => {
-                let unheard = || Heard::Silence("the slot has another operation".to_owned());
+                let unheard =
+                    || LastResponse::Silence("the slot is used by a different operation".to_owned());
                 let heard = note.standing.take().map_or_else(unheard, |standing| standing.heard);
-                note.standing = Some(Standing { outcome: Outcome::Changed, heard });
+                note.standing = Some(IntentStatus { outcome: Outcome::Changed, heard });
                 Ok(note)
             }
         }
     }
 
-    /// Finds out what became of an intent, and sends it again where it never arrived: always under its first key.
+    /// Looks up the outcome of an intent, and resends it with its original key if it never arrived.
     ///
     /// # Errors
-    /// [`AgentError::Notebook`]; what the cluster says is in the note.
-    pub async fn retry(&self, key: &IdempotencyKey) -> Result<Note, AgentError> {
-        self.go_on(self.note(key).await?).await
+    /// [`AgentError::Notebook`]. Cluster errors are reported in the returned record.
+    pub async fn retry(&self, key: &IdempotencyKey) -> Result<IntentRecord, AgentError> {
+        self.resume(self.load_record(key).await?).await
     }
 
     /// Reads the current state of a claimed operation and stores it. Sends nothing else.
     ///
     /// # Errors
     /// [`AgentError::Call`] if the cluster cannot be read.
-    pub async fn refresh(&self, key: &IdempotencyKey) -> Result<Note, AgentError> {
-        let note = self.note(key).await?;
+    pub async fn refresh(&self, key: &IdempotencyKey) -> Result<IntentRecord, AgentError> {
+        let note = self.load_record(key).await?;
         let Some(known) = note.operation().filter(|_| !note.is_over()) else { return Ok(note) };
         let current = self.client.operation(known.id).await?.body;
         if current.state == known.state {
             return Ok(note);
         }
-        self.heard(key, Standing::of_operation(current)).await
+        self.record_status(key, IntentStatus::of_operation(current)).await
     }
 
-    async fn go_on(&self, note: Note) -> Result<Note, AgentError> {
+    async fn resume(&self, note: IntentRecord) -> Result<IntentRecord, AgentError> {
         if note.is_over() {
             return Ok(note);
         }
         match note.intent {
             Intent::Operation(_) if note.attempts == 0 => self.claim(note).await,
-            Intent::Operation(_) => self.ask_after(note).await,
-            Intent::Lease(_) => self.take(note).await,
+            Intent::Operation(_) => self.look_up_or_claim(note).await,
+            Intent::Lease(_) => self.send_acquire(note).await,
         }
     }
 
-    /// Asks what became of an operation that may have been claimed; claims it where it wasn't.
-    async fn ask_after(&self, note: Note) -> Result<Note, AgentError> {
+    /// Looks up an operation by key, and claims it if it does not exist.
+    async fn look_up_or_claim(&self, note: IntentRecord) -> Result<IntentRecord, AgentError> {
         let filter = OperationFilter { key: Some(note.key.clone()), ..OperationFilter::default() };
         match self.client.operations(&filter).await {
             Ok(found) => match found.body.items.into_iter().next() {
                 Some(operation) => {
                     let is_ours = note.intent.is_claimed_as(&operation);
-                    let mut standing = Standing::of_operation(operation);
+                    let mut standing = IntentStatus::of_operation(operation);
                     if !is_ours {
                         standing.outcome = Outcome::Changed;
                     }
-                    self.heard(&note.key, standing).await
+                    self.record_status(&note.key, standing).await
                 }
                 None => self.claim(note).await,
             },
-            // Only the question was refused or lost: what it was about is as unknown as before.
+            // Only the lookup failed, so the outcome of the operation is still unknown.
             Err(error) => {
                 let known = note.standing.map(|standing| standing.heard);
-                let known = known.filter(|heard| matches!(heard, Heard::Operation(_)));
-                let heard = known.unwrap_or_else(|| Standing::of_error(&error).heard);
-                self.heard(&note.key, Standing { outcome: Outcome::Unknown, heard }).await
+                let known = known.filter(|heard| matches!(heard, LastResponse::Operation(_)));
+                let heard = known.unwrap_or_else(|| IntentStatus::of_error(&error).heard);
+                self.record_status(&note.key, IntentStatus { outcome: Outcome::Unknown, heard }).await
             }
         }
     }
 
-    /// Sends a claim; what it may have had an effect on is on the disk before.
-    async fn claim(&self, note: Note) -> Result<Note, AgentError> {
+    /// Persists the attempt, then sends the claim.
+    async fn claim(&self, note: IntentRecord) -> Result<IntentRecord, AgentError> {
         let Intent::Operation(wish) = &note.intent else { return Err(AgentError::NoOperation) };
-        self.begun(&note.key).await?;
+        self.record_attempt(&note.key).await?;
         let standing = match self.client.create_operation(wish, note.key.clone()).await {
-            Ok(answer) => Standing::of_operation(answer.body),
-            Err(error) => Standing::of_error(&error),
+            Ok(answer) => IntentStatus::of_operation(answer.body),
+            Err(error) => IntentStatus::of_error(&error),
         };
-        self.heard(&note.key, standing).await
+        self.record_status(&note.key, standing).await
     }
 
-    /// Asks anew for the approval of an operation that waits for one, where it was given for another version. The claim is sent again
-    /// with its key and the versions that are seen now. An operation that nobody approved in time is canceled: that takes a new one.
+    /// Requests approval again for an operation whose approval was given for a different version.
+    ///
+    /// Resends the claim with its original key and the newly observed versions. An operation whose approval
+    /// timed out is canceled and must be replaced by a new one.
     ///
     /// # Errors
-    /// [`AgentError::Call`] where that was refused: the operation stands as before.
+    /// [`AgentError::Call`] if the request is rejected. The operation is unchanged.
     pub async fn ask_approval(
         &self,
         key: &IdempotencyKey,
-        seen: impl Into<Seen> + Send,
-    ) -> Result<Note, AgentError> {
-        self.claimed(key).await?;
+        seen: impl Into<ObservedVersions> + Send,
+    ) -> Result<IntentRecord, AgentError> {
+        self.claimed_operation_id(key).await?;
         let seen = seen.into();
-        let see = |note: &mut Note| match &mut note.intent {
+        let see = |note: &mut IntentRecord| match &mut note.intent {
             Intent::Operation(wish) => {
-                seen.tell(wish);
+                seen.apply_to(wish);
                 Some(wish.clone())
             }
             Intent::Lease(_) => None,
         };
         let (_, wish) = self.change(key, see).await?;
         let wish = wish.ok_or(AgentError::NoOperation)?;
-        self.said(key, self.client.create_operation(&wish, key.clone()).await).await
+        self.record_response(key, self.client.create_operation(&wish, key.clone()).await).await
     }
 
-    /// Waits until somebody has decided on an operation that waits for an approval, at most so long. The note says how it stands then.
+    /// Waits up to `within` for an approval decision and returns the updated record.
     ///
     /// # Errors
-    /// [`AgentError::Call`] where the cluster does not tell.
-    pub async fn await_decision(&self, key: &IdempotencyKey, within: Duration) -> Result<Note, AgentError> {
-        let (operation, until) = (self.claimed(key).await?, Instant::now() + within);
+    /// [`AgentError::Call`] if the operation cannot be read.
+    pub async fn await_decision(
+        &self,
+        key: &IdempotencyKey,
+        within: Duration,
+    ) -> Result<IntentRecord, AgentError> {
+        let (operation, until) = (self.claimed_operation_id(key).await?, Instant::now() + within);
         let mut events = None;
         loop {
             let known = self.client.operation(operation).await;
             let undecided = known.as_ref().ok().map(|known| &known.body);
             let undecided = undecided.filter(|known| known.state == OperationState::AwaitingApproval);
             let Some(undecided) = undecided.filter(|_| Instant::now() < until) else {
-                return self.said(key, known).await;
+                return self.record_response(key, known).await;
             };
             let scope = undecided.resource.scope();
             let events = events.get_or_insert_with(|| self.client.watch(Some(&scope), None));
-            // What came before the stream had begun is in none of its messages.
-            let look_again = until.min(Instant::now() + LOOK_AGAIN);
+            // Poll as well, because the stream omits events from before it connected.
+            let look_again = until.min(Instant::now() + APPROVAL_POLL_INTERVAL);
             if matches!(timeout_at(look_again, events.next()).await, Ok(Err(_))) {
                 sleep_until(look_again).await;
             }
         }
     }
 
-    /// Begins an operation: from here on it may have an effect. Repeated after a lost answer, it is the first beginning. Where it can't
-    /// begin as it is over, the note says how it ended.
+    /// Starts an operation, after which it may take effect.
+    ///
+    /// A retry after a lost response replays the first start. If the operation has already ended, the record
+    /// contains its final state.
     ///
     /// # Errors
-    /// [`AgentError::Call`] where it may not begin, or nobody answered.
-    pub async fn start(&self, key: &IdempotencyKey, lease: Option<LeaseId>) -> Result<Note, AgentError> {
-        let operation = self.claimed(key).await?;
-        // Derived, so that it needs no place of its own on the disk. Under another lease it is another beginning.
+    /// [`AgentError::Call`] if the start is rejected or no node responds.
+    pub async fn start(
+        &self,
+        key: &IdempotencyKey,
+        lease: Option<LeaseId>,
+    ) -> Result<IntentRecord, AgentError> {
+        let operation = self.claimed_operation_id(key).await?;
+        // The key is derived, so it need not be stored. A start under a different lease gets a different key.
         let lease_part = lease.map(|lease| format!(".{lease}")).unwrap_or_default();
         let start_key = IdempotencyKey::from_text(&format!("{}.start{lease_part}", key.as_str()));
         let start_key = start_key.map_err(|error| Error::Invalid(error.to_string()))?;
         match self.client.start_operation(operation, lease, Some(start_key)).await {
-            Err(error) if error.code().is_some_and(|code| NOT_TO_BEGIN.contains(&code)) => {
+            Err(error) if error.code().is_some_and(|code| START_REJECTIONS.contains(&code)) => {
                 let known = self.client.operation(operation).await?;
-                // How it ended says more than that it can't begin.
+                // The final state is more informative than the rejection.
                 let ended = if known.body.state.is_terminal() { Ok(known) } else { Err(error) };
-                self.said(key, ended).await
+                self.record_response(key, ended).await
             }
-            begun => self.said(key, begun).await,
+            begun => self.record_response(key, begun).await,
         }
     }
 
-    /// Says what came of an operation that was begun. That is written down first: what is known isn't lost, though the cluster may
-    /// not answer for long.
+    /// Reports the outcome of a started operation.
+    ///
+    /// The outcome is persisted first, so it survives a long cluster outage.
     ///
     /// # Errors
-    /// [`AgentError::Call`]; repeat it until it is heard.
-    pub async fn finish(&self, key: &IdempotencyKey, ending: &CompleteOperation) -> Result<Note, AgentError> {
+    /// [`AgentError::Call`]. Retry until the cluster acknowledges the outcome.
+    pub async fn finish(
+        &self,
+        key: &IdempotencyKey,
+        ending: &CompleteOperation,
+    ) -> Result<IntentRecord, AgentError> {
         let known = ending.clone();
         self.change(key, move |note| note.ending = Some(known)).await?;
-        let operation = self.claimed(key).await?;
-        self.said(key, self.client.complete_operation(operation, ending).await).await
+        let operation = self.claimed_operation_id(key).await?;
+        self.record_response(key, self.client.complete_operation(operation, ending).await).await
     }
 
-    /// Says that nobody knows what came of an operation that was begun.
+    /// Marks the outcome of a started operation as unknown.
     ///
     /// # Errors
-    /// As [`finish`](Self::finish).
-    pub async fn doubt(&self, key: &IdempotencyKey, doubt: &DoubtOperation) -> Result<Note, AgentError> {
-        let operation = self.claimed(key).await?;
-        self.said(key, self.client.doubt_operation(operation, doubt).await).await
+    /// See [`finish`](Self::finish).
+    pub async fn doubt(
+        &self,
+        key: &IdempotencyKey,
+        doubt: &DoubtOperation,
+    ) -> Result<IntentRecord, AgentError> {
+        let operation = self.claimed_operation_id(key).await?;
+        self.record_response(key, self.client.doubt_operation(operation, doubt).await).await
     }
 
-    /// Calls an operation off before it begins.
+    /// Cancels an operation that has not started.
     ///
     /// # Errors
-    /// [`AgentError::Call`] where it has begun.
-    pub async fn cancel(&self, key: &IdempotencyKey) -> Result<Note, AgentError> {
-        let operation = self.claimed(key).await?;
-        self.said(key, self.client.cancel_operation(operation).await).await
+    /// [`AgentError::Call`] if the operation has started.
+    pub async fn cancel(&self, key: &IdempotencyKey) -> Result<IntentRecord, AgentError> {
+        let operation = self.claimed_operation_id(key).await?;
+        self.record_response(key, self.client.cancel_operation(operation).await).await
     }
 
-    /// Acquires a lease and waits for it as long as the wish says. The wait outlives this process: whoever asks for the
-    /// same again, or [retries](Self::retry) the key within the cluster's grace, has the same place in the queue.
+    /// Acquires a lease, waiting up to the request's `wait_ms`.
+    ///
+    /// The wait survives a process restart. Sending the same request or [retrying](Self::retry) its key
+    /// within the cluster's grace period keeps the queue position.
     ///
     /// # Errors
-    /// [`AgentError::Notebook`]; what the cluster says is in the note.
-    pub async fn acquire(&self, wish: AcquireLease) -> Result<Note, AgentError> {
+    /// [`AgentError::Notebook`]. Cluster errors are reported in the returned record.
+    pub async fn acquire(&self, wish: AcquireLease) -> Result<IntentRecord, AgentError> {
         self.acquire_until(wish, &tokio_util::sync::CancellationToken::new()).await
     }
 
-    async fn take(&self, note: Note) -> Result<Note, AgentError> {
+    async fn send_acquire(&self, note: IntentRecord) -> Result<IntentRecord, AgentError> {
         let Intent::Lease(wish) = &note.intent else { return Err(AgentError::NoOperation) };
-        let begin = |note: &mut Note| {
+        let begin = |note: &mut IntentRecord| {
             note.attempts = note.attempts.saturating_add(1);
-            // What was heard before says nothing of an attempt that is cut short.
+            // The previous response must not be mistaken for the outcome of an interrupted attempt.
             note.standing = None;
         };
         self.change(&note.key, begin).await?;
         let standing = match self.client.acquire(wish, Some(note.key.clone())).await {
             Ok(Answer { body, replayed, .. }) => {
                 let outcome = if replayed { Outcome::Replayed } else { Outcome::Created };
-                Standing { outcome, heard: Heard::Lease(Box::new(body)) }
+                IntentStatus { outcome, heard: LastResponse::Lease(Box::new(body)) }
             }
-            Err(error) => Standing::of_error(&error),
+            Err(error) => IntentStatus::of_error(&error),
         };
-        self.heard(&note.key, standing).await
+        self.record_status(&note.key, standing).await
     }
 
-    /// Gives a lease back, whether its key was written down here or not.
+    /// Releases a lease, whether or not the intent store has a record of it.
     ///
     /// # Errors
-    /// [`AgentError::Call`]; repeating it never touches a successor.
+    /// [`AgentError::Call`]. A retry never affects a later lease.
     pub async fn release(&self, lease: LeaseId) -> Result<Lease, AgentError> {
         let ended = self.client.release(lease).await?.body;
-        let of_lease = |note: &Note| {
+        let of_lease = |note: &IntentRecord| {
             let heard = note.standing.as_ref().map(|standing| &standing.heard);
-            matches!(heard, Some(Heard::Lease(held)) if held.id == lease)
+            matches!(heard, Some(LastResponse::Lease(held)) if held.id == lease)
         };
         if let Some(note) = self.notes().await?.into_iter().find(of_lease) {
-            let heard = Heard::Lease(Box::new(ended.clone()));
-            self.heard(&note.key, Standing { outcome: Outcome::Replayed, heard }).await?;
+            let heard = LastResponse::Lease(Box::new(ended.clone()));
+            self.record_status(&note.key, IntentStatus { outcome: Outcome::Replayed, heard }).await?;
         }
         Ok(ended)
     }
 
-    /// Writes down that an attempt begins. Nothing is sent where that fails.
-    async fn begun(&self, key: &IdempotencyKey) -> Result<(), AgentError> {
+    /// Records the start of an attempt. If this fails, nothing is sent.
+    async fn record_attempt(&self, key: &IdempotencyKey) -> Result<(), AgentError> {
         self.change(key, |note| note.attempts = note.attempts.saturating_add(1)).await.map(drop)
     }
 
-    /// Writes down what was heard.
-    async fn heard(&self, key: &IdempotencyKey, standing: Standing) -> Result<Note, AgentError> {
+    /// Records the latest response.
+    async fn record_status(
+        &self,
+        key: &IdempotencyKey,
+        standing: IntentStatus,
+    ) -> Result<IntentRecord, AgentError> {
         Ok(self.change(key, |note| note.standing = Some(standing)).await?.0)
     }
 
     async fn change<T: Send + 'static>(
         &self,
         key: &IdempotencyKey,
-        change: impl FnOnce(&mut Note) -> T + Send + 'static,
-    ) -> Result<(Note, T), AgentError> {
+        change: impl FnOnce(&mut IntentRecord) -> T + Send + 'static,
+    ) -> Result<(IntentRecord, T), AgentError> {
         let key = key.clone();
-        self.write(move |notebook| notebook.change(&key, change)).await
+        self.with_store(move |notebook| notebook.change(&key, change)).await
     }
 
-    async fn said(
+    async fn record_response(
         &self,
         key: &IdempotencyKey,
         answer: Result<Answer<Operation>, Error>,
-    ) -> Result<Note, AgentError> {
-        self.heard(key, Standing::of_operation(answer?.body)).await
+    ) -> Result<IntentRecord, AgentError> {
+        self.record_status(key, IntentStatus::of_operation(answer?.body)).await
     }
 
-    /// The operation that was claimed with a key.
-    async fn claimed(&self, key: &IdempotencyKey) -> Result<OperationId, AgentError> {
-        let mut note = self.note(key).await?;
+    /// Returns the ID of the operation claimed with `key`.
+    async fn claimed_operation_id(&self, key: &IdempotencyKey) -> Result<OperationId, AgentError> {
+        let mut note = self.load_record(key).await?;
         if note.operation().is_none() && !note.is_over() {
-            note = self.go_on(note).await?;
+            note = self.resume(note).await?;
         }
         note.operation().map(|operation| operation.id).ok_or(AgentError::NoOperation)
     }
 
-    async fn note(&self, key: &IdempotencyKey) -> Result<Note, AgentError> {
+    async fn load_record(&self, key: &IdempotencyKey) -> Result<IntentRecord, AgentError> {
         let key = key.clone();
-        self.write(move |notebook| notebook.note(&key)).await
+        self.with_store(move |notebook| notebook.note(&key)).await
     }
 
-    /// Reads or writes the notebook, where it may wait for the disk.
-    async fn write<T: Send + 'static>(
+    /// Accesses the intent store on a blocking thread.
+    async fn with_store<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Notebook) -> Result<T, NotebookError> + Send + 'static,
+        work: impl FnOnce(&IntentStore) -> Result<T, IntentStoreError> + Send + 'static,
     ) -> Result<T, AgentError> {
         let notebook = self.notebook.clone();
         let done = tokio::task::spawn_blocking(move || work(&notebook)).await;
-        // Only a runtime that is going down gives up blocking work.
-        Ok(done.map_err(|error| Error::Invalid(format!("the notebook was not written: {error}")))??)
+        // Blocking tasks are cancelled only during runtime shutdown.
+        Ok(done.map_err(|error| Error::Invalid(format!("failed to access the intent store: {error}")))??)
     }
 }

@@ -1,4 +1,4 @@
-//! A note: one intended action with its key, what is known of it, and how often it was sent.
+//! Intent records: an intended action with its key, last known status and attempt counts.
 use super::rules::{Outcome, Rule};
 use crate::error::Error;
 use ringfence_protocol::{
@@ -11,26 +11,26 @@ use ringfence_protocol::{
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{fmt, iter::once, str::FromStr};
 
-/// The most bytes of a slot.
+/// Maximum length of a slot, in bytes.
 const MAX_SLOT_BYTES: usize = 128;
-/// What the ids of tool calls begin with, at those who serve models.
-const CALL_IDS: [&str; 3] = ["call_", "toolu_", "chatcmpl-"];
+/// Prefixes that model providers use for tool call IDs.
+const CALL_ID_PREFIXES: [&str; 3] = ["call_", "toolu_", "chatcmpl-"];
 
-/// The place of an action within its task, such as `step-2/mail`: the same whenever that step is done again, another one
-/// for another action, though it be the very same thing done twice on purpose.
+/// Stable name of an action within a task, such as `step-2/mail`.
+///
+/// Reuse the slot when a step runs again. Use a different slot for each distinct action, including an
+/// intentional duplicate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(String);
 
-/// Why a text is no slot.
+/// Error parsing a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SlotError {
-    /// It is empty, too long, or no line.
-    #[error("a slot is 1-{MAX_SLOT_BYTES} bytes on one line, without control characters")]
+    /// The slot is empty, too long or contains control characters.
+    #[error("a slot must be 1-{MAX_SLOT_BYTES} bytes on one line, without control characters")]
     Text,
-    /// It names an utterance of a model, and the next attempt would have another one.
-    #[error(
-        "this is the id of a tool call, which is another one at the next attempt: name the step of the task"
-    )]
+    /// The slot is a tool call ID, which changes with every attempt.
+    #[error("the slot is a tool call ID, which changes with every attempt; use the name of the task step")]
     CallId,
 }
 
@@ -38,7 +38,7 @@ impl FromStr for Slot {
     type Err = SlotError;
 
     fn from_str(text: &str) -> Result<Self, SlotError> {
-        if CALL_IDS.iter().any(|prefix| text.starts_with(prefix)) {
+        if CALL_ID_PREFIXES.iter().any(|prefix| text.starts_with(prefix)) {
             return Err(SlotError::CallId);
         }
         let is_line = (1..=MAX_SLOT_BYTES).contains(&text.len()) && !text.chars().any(char::is_control);
@@ -64,7 +64,7 @@ impl<'de> Deserialize<'de> for Slot {
     }
 }
 
-/// What is meant to happen, exactly as it is sent, each time.
+/// An intended request, exactly as every attempt sends it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Intent {
@@ -80,8 +80,9 @@ fn non_null(command: Option<&Json>) -> Option<&Json> {
 }
 
 impl Intent {
-    /// Whether both mean the same. What was seen, the lease to work under and the time to wait change no meaning.
-    pub(super) fn means(&self, other: &Self) -> bool {
+    /// Returns whether two intents are equivalent, ignoring expected versions, the operation's lease and the
+    /// wait time.
+    pub(super) fn is_equivalent_to(&self, other: &Self) -> bool {
         let operation = |wish: &CreateOperation| {
             let steps = wish.steps.iter().cloned().map(|mut step| {
                 step.expected_version = None;
@@ -106,7 +107,7 @@ impl Intent {
         }
     }
 
-    /// Whether an operation that has this intent's key is this intent.
+    /// Returns whether the operation found under this intent's key matches the intent.
     pub(super) fn is_claimed_as(&self, operation: &Operation) -> bool {
         let Self::Operation(wish) = self else { return false };
         (&wish.resource, &wish.action, non_null(wish.command.as_ref()))
@@ -114,23 +115,23 @@ impl Intent {
     }
 }
 
-/// The versions that are seen by now. Where none is named, what was seen before stands.
+/// Newly observed resource versions. An omitted version keeps its previous value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Seen {
-    /// Of what the operation itself is about.
+pub struct ObservedVersions {
+    /// Version of the operation's own resource.
     pub whole: Option<Version>,
-    /// Of what its steps are about, in their order. Those that are left out stay as they were.
+    /// Versions of the steps' resources, in step order. Omitted versions are unchanged.
     pub steps: Vec<Option<Version>>,
 }
 
-impl From<Option<Version>> for Seen {
+impl From<Option<Version>> for ObservedVersions {
     fn from(whole: Option<Version>) -> Self {
         Self { whole, steps: Vec::new() }
     }
 }
 
-impl Seen {
-    pub(super) fn tell(self, wish: &mut CreateOperation) {
+impl ObservedVersions {
+    pub(super) fn apply_to(self, wish: &mut CreateOperation) {
         let steps = wish.steps.iter_mut().map(|step| &mut step.expected_version);
         let known = once(&mut wish.expected_version).chain(steps);
         for (known, now) in known.zip(once(self.whole).chain(self.steps)) {
@@ -139,127 +140,130 @@ impl Seen {
     }
 }
 
-/// What was heard last of an intent.
+/// The latest response to an intent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Heard {
-    /// The operation, as it was.
+pub enum LastResponse {
+    /// The operation at the time of the response.
     Operation(Box<Operation>),
-    /// The lease, as it was. Its grant is in the answer alone, and never in a file.
+    /// The lease at the time of the response. Its grant is never persisted.
     Lease(Box<Lease>),
-    /// A refusal.
+    /// An error response.
     Problem(Box<Problem>),
-    /// No answer; what was met instead.
+    /// No response, with the reason.
     Silence(String),
 }
 
-/// How an intent stands, as far as it is known here.
+/// Last known status of an intent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Standing {
-    /// What the last attempt came to.
+pub struct IntentStatus {
+    /// Outcome of the last attempt.
     pub outcome: Outcome,
-    /// What was heard.
-    pub heard: Heard,
+    /// The latest response.
+    pub heard: LastResponse,
 }
 
-impl Standing {
+impl IntentStatus {
     pub(super) fn of_operation(operation: Operation) -> Self {
         let outcome = Outcome::of_operation(&operation);
-        Self { outcome, heard: Heard::Operation(Box::new(operation)) }
+        Self { outcome, heard: LastResponse::Operation(Box::new(operation)) }
     }
 
     pub(super) fn of_error(error: &Error) -> Self {
-        let silence = || Heard::Silence(error.to_string());
-        let heard = error.problem().map_or_else(silence, |problem| Heard::Problem(Box::new(problem.clone())));
+        let silence = || LastResponse::Silence(error.to_string());
+        let heard =
+            error.problem().map_or_else(silence, |problem| LastResponse::Problem(Box::new(problem.clone())));
         Self { outcome: Outcome::of_error(error), heard }
     }
 }
 
-/// One intended action, as it is kept.
+/// Persistent record of one intended action.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Note {
-    /// Its place in the notebook, from 1.
+pub struct IntentRecord {
+    /// Sequence number in the intent store, starting at 1.
     pub number: u64,
-    /// The `Idempotency-Key` of every attempt, here and at the target. Made before the first one, never changed.
+    /// The `Idempotency-Key` for both the cluster and the target. Generated before the first attempt and
+    /// never changed.
     #[serde(with = "key_text")]
     pub key: IdempotencyKey,
-    /// Its place within the task; a lease has none.
+    /// The slot within the task. `None` for a lease.
     pub slot: Option<Slot>,
-    /// What is sent.
+    /// The request to send.
     pub intent: Intent,
-    /// How many claims or acquires began, counted before each.
+    /// Number of claim or acquire attempts, incremented before each is sent.
     pub attempts: u32,
-    /// How many writes to the target began, counted before each.
+    /// Number of write attempts at the target, incremented before each is sent.
     pub sendings: u32,
-    /// Whether one of those may have arrived without an answer.
+    /// Whether a write may have reached the target without a response.
     pub in_doubt: bool,
-    /// What came of those that were answered, in order: of an operation with steps there are several.
+    /// Results of the completed writes, in order. A multi-step operation has several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub written: Vec<CompleteOperation>,
-    /// What came of it at the target, from when that was known: the cluster may not have heard of it yet.
+    /// Outcome at the target, once known. The cluster may not have received it yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ending: Option<CompleteOperation>,
-    /// How it stands; `None`: no attempt of it has come to anything yet.
-    pub standing: Option<Standing>,
+    /// Last known status. `None` until an attempt has an outcome.
+    pub standing: Option<IntentStatus>,
 }
 
-impl Note {
-    /// Whether nothing more will come of it, as far as it is known here. What isn't known is not over.
+impl IntentRecord {
+    /// Returns whether the intent is known to have ended. An unknown outcome is not final.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        let Some(Standing { outcome, heard }) = &self.standing else { return false };
+        let Some(IntentStatus { outcome, heard }) = &self.standing else { return false };
         match (outcome, heard) {
-            // That was about who asked, and not about what for: whoever comes next has another credential.
-            (Outcome::Refused, Heard::Problem(problem))
+            // The rejection concerned the credential, so a retry with another credential may succeed.
+            (Outcome::Refused, LastResponse::Problem(problem))
                 if problem.category == Category::Unauthorized || problem.error == ErrorCode::RunEnded =>
             {
                 false
             }
             (Outcome::Refused | Outcome::Changed, _) => true,
-            (_, Heard::Operation(operation)) => operation.state.is_terminal(),
-            (_, Heard::Lease(lease)) => lease.state == LeaseState::Ended,
-            (_, Heard::Problem(_) | Heard::Silence(_)) => false,
+            (_, LastResponse::Operation(operation)) => operation.state.is_terminal(),
+            (_, LastResponse::Lease(lease)) => lease.state == LeaseState::Ended,
+            (_, LastResponse::Problem(_) | LastResponse::Silence(_)) => false,
         }
     }
 
-    /// Whether it was a lease that somebody else had: nothing came of the last attempt, and its key may be used with another time to wait.
-    pub(super) fn has_its_key_free(&self) -> bool {
-        matches!(&self.standing, Some(Standing { outcome: Outcome::InProgress, heard: Heard::Problem(problem) })
+    /// Returns whether the last acquire failed with a conflict, so that its key can be reused with a
+    /// different wait time.
+    pub(super) fn is_key_reusable(&self) -> bool {
+        matches!(&self.standing, Some(IntentStatus { outcome: Outcome::InProgress, heard: LastResponse::Problem(problem) })
             if problem.error == ErrorCode::WriteSetConflict)
     }
 
-    /// Whether it was a lease that is over.
+    /// Returns whether the last response was `lease_ended`.
     pub(super) fn had_ended(&self) -> bool {
         let heard = self.standing.as_ref().map(|standing| &standing.heard);
-        matches!(heard, Some(Heard::Problem(problem)) if problem.error == ErrorCode::LeaseEnded)
+        matches!(heard, Some(LastResponse::Problem(problem)) if problem.error == ErrorCode::LeaseEnded)
     }
 
-    /// Whether it is over and had no effect: then its slot may get another intent.
-    pub(super) fn came_to_nothing(&self) -> bool {
+    /// Returns whether the intent ended without effect, which frees its slot.
+    pub(super) fn ended_without_effect(&self) -> bool {
         let succeeded =
             self.operation().is_some_and(|operation| operation.state == OperationState::Succeeded);
         self.is_over() && !succeeded
     }
 
-    /// What the last attempt came to. One that was cut short may have happened.
+    /// Returns the outcome of the last attempt. An interrupted attempt is unknown.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         self.standing.as_ref().map_or(Outcome::Unknown, |standing| standing.outcome)
     }
 
-    /// What to do next.
+    /// Returns the retry rule for the current outcome.
     #[must_use]
     pub fn rule(&self) -> &'static Rule {
         self.outcome().rule()
     }
 
-    /// The operation, as it was heard of last.
+    /// Returns the last known state of the operation.
     #[must_use]
     pub fn operation(&self) -> Option<&Operation> {
         match &self.standing.as_ref()?.heard {
-            Heard::Operation(operation) => Some(operation),
-            Heard::Lease(_) | Heard::Problem(_) | Heard::Silence(_) => None,
+            LastResponse::Operation(operation) => Some(operation),
+            LastResponse::Lease(_) | LastResponse::Problem(_) | LastResponse::Silence(_) => None,
         }
     }
 }

@@ -1,12 +1,12 @@
-//! A folder in which an agent writes down what it means to do, before anything of it is sent.
+//! The intent store: a directory in which an agent records each request before sending it.
 //!
-//! It owns the folder's files, one a note. It guarantees that a note that was written is read by whoever comes next,
-//! whatever became of the process or the machine: a new file is flushed, put in place of the old one in one step, and
-//! the folder flushed after it. What can't be read is named and never taken for nothing. It must not send anything.
+//! Each record is one file and survives process and machine crashes. A write syncs a temporary file, renames
+//! it atomically and syncs the directory. An unreadable record is reported, never treated as absent. This
+//! module sends no requests.
 //!
-//! Several processes may share a folder: whatever is judged by what is written, and then written, is so under one lock,
-//! which ends with its process.
-use super::note::{Heard, Intent, Note, Slot};
+//! Several processes can share a directory. Every read-modify-write holds a file lock, which is released if
+//! the process exits.
+use super::note::{Intent, IntentRecord, LastResponse, Slot};
 use crate::call::fresh_key;
 use ringfence_protocol::idempotency::IdempotencyKey;
 use std::{
@@ -16,70 +16,71 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Why a notebook can't be used.
+/// Error from the intent store.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum NotebookError {
-    /// The folder or a file in it can't be read or written. Nothing was sent for it.
+pub enum IntentStoreError {
+    /// The directory or a file in it cannot be read or written. No request is sent unless it was recorded
+    /// first.
     #[error("{}: {source}", file.display())]
     Io {
-        /// Which.
+        /// Path of the file or directory.
         file: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A file holds no note: damaged, or written by a later version.
-    #[error("{} holds no note: {source}", file.display())]
+    /// A record is corrupt or was written by a newer version.
+    #[error("{} is not a valid intent record: {source}", file.display())]
     Unreadable {
-        /// Which.
+        /// Path of the record.
         file: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         source: serde_json::Error,
     },
-    /// There is no note with this key.
-    #[error("no note has this key")]
+    /// No record has this key.
+    #[error("no intent record has this key; check the key and the intent store directory")]
     NoSuchNote,
-    /// An earlier operation in the same slot, or one that means the same, isn't over.
-    #[error("an earlier operation isn't over: find out what became of it first, under its own key")]
-    NotOver(Box<Note>),
+    /// An equivalent operation, or an earlier one in the same slot, is unfinished.
+    #[error("an earlier operation is unfinished; retry it with its own key to learn its outcome first")]
+    NotOver(Box<IntentRecord>),
 }
 
-/// What a slot has.
+/// Result of looking up a slot.
 pub(super) enum Entry {
-    /// A new note.
-    New(Note),
-    /// The same intent, from before.
-    Known(Note),
-    /// Another intent, which may have had an effect.
-    Other(Note),
+    /// A newly created record.
+    New(IntentRecord),
+    /// An existing record of the same intent.
+    Known(IntentRecord),
+    /// A record of a different intent, which may have taken effect.
+    Other(IntentRecord),
 }
 
-/// Notes in a folder.
+/// A durable store of intent records, backed by a directory.
 #[derive(Debug, Clone)]
-pub struct Notebook {
+pub struct IntentStore {
     folder: PathBuf,
 }
 
-impl Notebook {
-    /// Opens a folder, or makes it; only its owner may read it.
+impl IntentStore {
+    /// Opens the directory, creating it with owner-only permissions if necessary.
     ///
     /// # Errors
-    /// [`NotebookError::Io`] where it can't be made, or nothing can be written in it.
-    pub fn open(folder: impl Into<PathBuf>) -> Result<Self, NotebookError> {
+    /// [`IntentStoreError::Io`] if the directory cannot be created or is not writable.
+    pub fn open(folder: impl Into<PathBuf>) -> Result<Self, IntentStoreError> {
         let notebook = Self { folder: folder.into() };
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&notebook.folder);
-        made.map_err(|source| NotebookError::Io { file: notebook.folder.clone(), source })?;
+        made.map_err(|source| IntentStoreError::Io { file: notebook.folder.clone(), source })?;
         notebook.lock().map(drop)?;
         Ok(notebook)
     }
 
-    /// All notes, the oldest first.
+    /// Returns all records, oldest first.
     ///
     /// # Errors
-    /// [`NotebookError`] where one can't be read: what it stands for may be under way.
-    pub fn notes(&self) -> Result<Vec<Note>, NotebookError> {
+    /// [`IntentStoreError`] if any record is unreadable, because its action may be in progress.
+    pub fn notes(&self) -> Result<Vec<IntentRecord>, IntentStoreError> {
         let files = fs::read_dir(&self.folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        let files = files.map_err(|source| NotebookError::Io { file: self.folder.clone(), source })?;
+        let files = files.map_err(|source| IntentStoreError::Io { file: self.folder.clone(), source })?;
         let mut files: Vec<PathBuf> = files.into_iter().map(|entry| entry.path()).collect();
         files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
         let mut notes = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
@@ -87,71 +88,78 @@ impl Notebook {
         Ok(notes)
     }
 
-    /// The note of a key.
+    /// Returns the record for `key`.
     ///
     /// # Errors
-    /// [`NotebookError::NoSuchNote`], or that it can't be read.
-    pub fn note(&self, key: &IdempotencyKey) -> Result<Note, NotebookError> {
-        // Only keys that were made here name files: anything else could name one elsewhere.
+    /// [`IntentStoreError::NoSuchNote`] if there is none, or the error from reading it.
+    pub fn note(&self, key: &IdempotencyKey) -> Result<IntentRecord, IntentStoreError> {
+        // Accept only the format of generated keys, to prevent path traversal.
         let is_ours = key.as_str().len() == 32 && key.as_str().bytes().all(|byte| byte.is_ascii_hexdigit());
         if !is_ours {
-            return Err(NotebookError::NoSuchNote);
+            return Err(IntentStoreError::NoSuchNote);
         }
         match read(&self.file(key)) {
-            Err(NotebookError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-                Err(NotebookError::NoSuchNote)
+            Err(IntentStoreError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                Err(IntentStoreError::NoSuchNote)
             }
             read => read,
         }
     }
 
-    /// Writes down a new intent with a new key, unless an earlier one isn't over.
-    pub(super) fn new_operation(&self, slot: Slot, intent: Intent) -> Result<Note, NotebookError> {
+    /// Records an intent with a new key, unless it conflicts with an unfinished one.
+    pub(super) fn new_operation(&self, slot: Slot, intent: Intent) -> Result<IntentRecord, IntentStoreError> {
         let _lock = self.lock()?;
         self.begin(Some(slot), intent)
     }
 
-    /// The same beside whatever isn't over.
-    pub(super) fn forced_operation(&self, slot: Slot, intent: Intent) -> Result<Note, NotebookError> {
+    /// Records an intent with a new key, ignoring unfinished ones.
+    pub(super) fn forced_operation(
+        &self,
+        slot: Slot,
+        intent: Intent,
+    ) -> Result<IntentRecord, IntentStoreError> {
         let _lock = self.lock()?;
         self.add(Some(slot), intent)
     }
 
-    /// What was written down last in a slot, if it is the same intent or had an effect; otherwise a new note.
-    pub(super) fn once(&self, slot: Slot, intent: Intent) -> Result<Entry, NotebookError> {
+    /// Returns the slot's latest record if it has the same intent or may have taken effect. Otherwise creates
+    /// a record.
+    pub(super) fn once(&self, slot: Slot, intent: Intent) -> Result<Entry, IntentStoreError> {
         let _lock = self.lock()?;
         let last = self.notes()?.into_iter().rfind(|note| note.slot.as_ref() == Some(&slot));
         match last {
-            Some(note) if note.intent.means(&intent) => Ok(Entry::Known(note)),
-            Some(note) if !note.came_to_nothing() => Ok(Entry::Other(note)),
+            Some(note) if note.intent.is_equivalent_to(&intent) => Ok(Entry::Known(note)),
+            Some(note) if !note.ended_without_effect() => Ok(Entry::Other(note)),
             Some(_) | None => self.begin(Some(slot), intent).map(Entry::New),
         }
     }
 
-    /// The note of a lease that is being asked for or held, or a new one.
-    pub(super) fn lease(&self, intent: Intent) -> Result<Note, NotebookError> {
+    /// Returns the record of an equivalent pending or held lease, or creates one.
+    pub(super) fn lease(&self, intent: Intent) -> Result<IntentRecord, IntentStoreError> {
         let _lock = self.lock()?;
-        let same = |note: &Note| !note.is_over() && note.intent.means(&intent);
+        let same = |note: &IntentRecord| !note.is_over() && note.intent.is_equivalent_to(&intent);
         let Some(mut note) = self.notes()?.into_iter().find(same) else { return self.add(None, intent) };
-        if note.intent != intent && note.has_its_key_free() {
+        if note.intent != intent && note.is_key_reusable() {
             note.intent = intent;
             self.write(&note)?;
         }
         Ok(note)
     }
 
-    fn begin(&self, slot: Option<Slot>, intent: Intent) -> Result<Note, NotebookError> {
-        let in_the_way = |note: &Note| !note.is_over() && (note.slot == slot || note.intent.means(&intent));
+    fn begin(&self, slot: Option<Slot>, intent: Intent) -> Result<IntentRecord, IntentStoreError> {
+        let in_the_way = |note: &IntentRecord| {
+            !note.is_over() && (note.slot == slot || note.intent.is_equivalent_to(&intent))
+        };
         if let Some(first) = self.notes()?.into_iter().find(in_the_way) {
-            return Err(NotebookError::NotOver(Box::new(first)));
+            return Err(IntentStoreError::NotOver(Box::new(first)));
         }
         self.add(slot, intent)
     }
 
-    fn add(&self, slot: Option<Slot>, intent: Intent) -> Result<Note, NotebookError> {
+    fn add(&self, slot: Option<Slot>, intent: Intent) -> Result<IntentRecord, IntentStoreError> {
         let number = self.notes()?.last().map_or(1, |last| last.number.saturating_add(1));
         let key = fresh_key();
-        let note = Note {
+        let note = IntentRecord {
             number,
             key,
             slot,
@@ -167,12 +175,12 @@ impl Notebook {
         Ok(note)
     }
 
-    /// Changes a note as it is now, whoever wrote it last. Whoever sends something does so after this.
+    /// Atomically updates the stored record. Call this before sending the corresponding request.
     pub(super) fn change<T>(
         &self,
         key: &IdempotencyKey,
-        change: impl FnOnce(&mut Note) -> T,
-    ) -> Result<(Note, T), NotebookError> {
+        change: impl FnOnce(&mut IntentRecord) -> T,
+    ) -> Result<(IntentRecord, T), IntentStoreError> {
         let _lock = self.lock()?;
         let mut note = self.note(key)?;
         let changed = change(&mut note);
@@ -180,27 +188,27 @@ impl Notebook {
         Ok((note, changed))
     }
 
-    fn write(&self, note: &Note) -> Result<(), NotebookError> {
+    fn write(&self, note: &IntentRecord) -> Result<(), IntentStoreError> {
         let file = self.file(&note.key);
         let mut note = note.clone();
-        if let Some(Heard::Lease(lease)) = note.standing.as_mut().map(|standing| &mut standing.heard) {
+        if let Some(LastResponse::Lease(lease)) = note.standing.as_mut().map(|standing| &mut standing.heard) {
             lease.grant = None;
         }
         let json = serde_json::to_vec_pretty(&note);
-        let json = json.map_err(|source| NotebookError::Unreadable { file: file.clone(), source })?;
-        replace(&self.folder, &file, &json).map_err(|source| NotebookError::Io { file, source })
+        let json = json.map_err(|source| IntentStoreError::Unreadable { file: file.clone(), source })?;
+        replace(&self.folder, &file, &json).map_err(|source| IntentStoreError::Io { file, source })
     }
 
     fn file(&self, key: &IdempotencyKey) -> PathBuf {
         self.folder.join(key.as_str()).with_extension("json")
     }
 
-    /// Keeps others out until it is dropped.
-    fn lock(&self) -> Result<File, NotebookError> {
+    /// Locks the store exclusively until the returned file is dropped.
+    fn lock(&self) -> Result<File, IntentStoreError> {
         let file = self.folder.join("lock");
         let open = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&file);
         let locked = open.and_then(|lock| lock.lock().map(|()| lock));
-        locked.map_err(|source| NotebookError::Io { file, source })
+        locked.map_err(|source| IntentStoreError::Io { file, source })
     }
 }
 
@@ -219,14 +227,15 @@ fn read_limited(file: &Path) -> io::Result<Vec<u8>> {
     fs::read(file)
 }
 
-fn read(file: &Path) -> Result<Note, NotebookError> {
-    let bytes = read_limited(file).map_err(|source| NotebookError::Io { file: file.to_owned(), source })?;
+fn read(file: &Path) -> Result<IntentRecord, IntentStoreError> {
+    let bytes =
+        read_limited(file).map_err(|source| IntentStoreError::Io { file: file.to_owned(), source })?;
     serde_json::from_slice::<Header>(&bytes)
         .and_then(|_| serde_json::from_slice(&bytes))
-        .map_err(|source| NotebookError::Unreadable { file: file.to_owned(), source })
+        .map_err(|source| IntentStoreError::Unreadable { file: file.to_owned(), source })
 }
 
-/// Under the lock: nobody else has an unfinished file.
+/// Replaces a file atomically. The caller must hold the lock, which protects the temporary file.
 fn replace(folder: &Path, file: &Path, content: &[u8]) -> io::Result<()> {
     let unfinished = file.with_extension("tmp");
     let mut new = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;

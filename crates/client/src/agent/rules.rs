@@ -1,7 +1,7 @@
-//! What an attempt can come to, and what whoever made it does next: the rules of repeating, for programs and for models.
+//! Attempt outcomes and their retry rules, for programs and language models.
 //!
-//! A result is never a mere "error": what was refused, what never got an answer and what somebody else is at are told
-//! apart here and nowhere else, so that each has one rule.
+//! This is the only place that classifies a result as rejected, unknown or in progress, so each outcome has
+//! exactly one rule.
 use crate::error::Error;
 use ringfence_protocol::{
     ErrorCode, OperationState, Problem,
@@ -11,36 +11,39 @@ use ringfence_protocol::{
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What an attempt came to.
+/// Outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It is new, and the caller's to carry out.
+    /// The request is new, and the caller is responsible for executing it.
     Created,
-    /// It was asked for before: this is what became of it.
+    /// The request was made before. The response shows its current state.
     Replayed,
-    /// It isn't over: somebody is at it, has to decide, or is in the way.
+    /// The request is being executed, awaits approval or is blocked.
     InProgress,
-    /// The key or the slot stands for something else.
+    /// The key or slot belongs to a different request.
     Changed,
-    /// There was no answer, so it may have happened; or it was begun and nobody knows how it ended.
+    /// The request may have taken effect: no response arrived, or the operation started and its outcome is
+    /// unknown.
     Unknown,
-    /// It was judged, and did not happen.
+    /// The request was rejected and had no effect.
     Refused,
 }
 
-/// What an outcome means, and what to do next.
+/// The meaning of an outcome and the next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Rule {
-    /// Of which outcome.
+    /// The outcome that the rule applies to.
     pub outcome: Outcome,
-    /// What is known.
+    /// Explanation of the outcome.
     pub means: &'static str,
-    /// What to do, and what not.
+    /// Instructions for the caller.
     pub then: &'static str,
 }
 
-/// The whole contract. It belongs in every answer that a model reads: what is only in a manual is forgotten by then.
+/// The retry rules for all outcomes.
+///
+/// Include the applicable rule in every response to a model, whose context may no longer contain the manual.
 pub const RULES: [Rule; 6] = [
     Rule {
         outcome: Outcome::Created,
@@ -75,7 +78,7 @@ pub const RULES: [Rule; 6] = [
 ];
 
 impl Outcome {
-    /// The word that it has in answers.
+    /// Returns the name used in responses.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -88,7 +91,7 @@ impl Outcome {
         }
     }
 
-    /// What to do next.
+    /// Returns the retry rule for this outcome.
     #[must_use]
     pub const fn rule(self) -> &'static Rule {
         match self {
@@ -101,16 +104,16 @@ impl Outcome {
         }
     }
 
-    /// How an operation stands for whoever asked for it.
+    /// Classifies an operation from the requester's point of view.
     ///
-    /// One that another key made first (`reused`) is somebody else's to carry out.
+    /// An operation first created with another key (`reused`) is executed by its original requester.
     #[must_use]
     pub fn of_operation(operation: &Operation) -> Self {
         let (state, outcome) = (operation.state, operation.outcome);
         if state == OperationState::Unknown {
             Self::Unknown
         } else if state == OperationState::Canceled {
-            // Called off, denied, or nobody decided in time: there is no result to use.
+            // Canceled, denied or not approved in time, so there is no result.
             Self::Refused
         } else if state.is_terminal() {
             Self::Replayed
@@ -123,12 +126,12 @@ impl Outcome {
         }
     }
 
-    /// What a call that gave no result comes to.
+    /// Classifies a failed call.
     #[must_use]
     pub fn of_error(error: &Error) -> Self {
         match error {
             Error::Refused { problem, unanswered: None } => Self::of_problem(problem),
-            // An earlier try got no answer: this refusal says nothing about that one.
+            // A rejection says nothing about an earlier attempt that got no response.
             Error::Refused { unanswered: Some(_), .. }
             | Error::Unreachable { .. }
             | Error::Unknown { .. }
@@ -138,10 +141,10 @@ impl Outcome {
     }
 
     fn of_problem(problem: &Problem) -> Self {
-        // What broke inside may have broken after it was done.
+        // An internal error can occur after the request took effect.
         let in_doubt = matches!(problem.error, ErrorCode::Internal | ErrorCode::OutcomeUnknown)
             || problem.applied == Some(Applied::Unknown);
-        // A key that is past retention stands for something of which nobody knows any more what came of it.
+        // A retired key belongs to a request whose outcome is no longer retained.
         if matches!(problem.error, ErrorCode::FingerprintConflict | ErrorCode::KeyRetired) {
             Self::Changed
         } else if in_doubt {
@@ -165,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_outcome_has_its_own_rule_and_word() {
+    fn each_outcome_has_its_own_rule_and_name() {
         for rule in &RULES {
             assert_eq!(rule.outcome.rule(), rule);
             assert_eq!(serde_json::to_value(rule.outcome).unwrap(), rule.outcome.as_str());
@@ -173,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_guide_has_the_same_table() {
+    fn guide_matches_the_rule_table() {
         let guide = include_str!("../../../../docs/guides/mcp.md");
         for Rule { outcome, means, then } in &RULES {
             assert!(guide.contains(&format!("| `{outcome}` | {means} | {then} |\n")), "{outcome}");
@@ -181,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_got_an_answer_is_unknown_whatever_was_said_later() {
+    fn unanswered_attempt_stays_unknown_after_a_rejection() {
         let problem = || Box::new(Problem::new(ErrorCode::Forbidden, "x"));
         let judged = Error::Refused { problem: problem(), unanswered: None };
         assert_eq!(Outcome::of_error(&judged), Outcome::Refused);
@@ -190,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn every_refusal_of_the_api_has_a_rule() {
+    fn every_error_code_has_a_rule() {
         for code in ErrorCode::ALL {
             let outcome = Outcome::of_problem(&Problem::new(*code, "x"));
             let expected = if matches!(code, ErrorCode::FingerprintConflict | ErrorCode::KeyRetired) {

@@ -1,18 +1,18 @@
-//! How many streams are open, as a metric: whoever has installed a recorder can raise an alarm at 0.
+//! A gauge of open streams, so that applications with a metrics recorder can alert when it reaches 0.
 use metrics::{Gauge, gauge};
 
-/// One open stream, counted for as long as it lives.
+/// Counts one open stream until dropped.
 #[derive(Debug)]
-pub(super) struct Counted(Gauge);
+pub(super) struct StreamGauge(Gauge);
 
-/// `ringfence_client_streams`, of `/v1/fences` or `/v1/watch`.
+/// Returns the `ringfence_client_streams` gauge for a path, such as `/v1/fences` or `/v1/watch`.
 fn open(path: &str) -> Gauge {
     let stream = path.split('?').next().unwrap_or_default().to_owned();
     gauge!("ringfence_client_streams", "stream" => stream)
 }
 
-impl Counted {
-    /// A stream that is wanted, and not open yet: 0 is there to be seen.
+impl StreamGauge {
+    /// Registers the gauge so that it reports 0 before the stream connects.
     pub(super) fn expect(path: &str) {
         open(path).increment(0.0);
     }
@@ -24,7 +24,7 @@ impl Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for StreamGauge {
     fn drop(&mut self) {
         self.0.decrement(1.0);
     }

@@ -1,13 +1,12 @@
-//! Following a stream of the cluster, from node to node: fences for targets, and what happens for those who watch.
+//! Event streams with automatic failover: fences for targets, and watch events.
 //!
-//! A [`Follow`] gives every event behind the revision that it was told to go on from, in order, whatever connections
-//! break on the way: it reconnects by itself, to whichever node answers, where it had come to. What it can't be given
-//! any more it never skips silently.
+//! A [`Follow`] delivers every event after its starting revision, in order. If a connection breaks, it
+//! resumes from the last revision on any available node. It never silently skips compacted events.
 mod connection;
 mod count;
 
 use crate::{
-    answer::{Reading, read_refusal},
+    answer::{ParsedResponse, read_error_response},
     backoff::Backoff,
     call::Call,
     client::Client,
@@ -16,7 +15,7 @@ use crate::{
     transport::Chunks,
 };
 use connection::Connection;
-use count::Counted;
+use count::StreamGauge;
 use http::{HeaderValue, Response, StatusCode, header};
 use ringfence_protocol::{
     ErrorCode, Problem, Scope,
@@ -30,54 +29,56 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 
-/// How long a node may take to answer a request for a stream: as long as for any request.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(6);
+/// Timeout for opening a stream, based on the response time of an ordinary request.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(6);
 const TARGET_EVENTS: &str = "/v1/fences?withdrawals=true";
 
-/// What a stream told at one revision.
+/// A batch of events from one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Told<T> {
-    /// What happened, in order; may be nothing.
+pub struct EventBatch<T> {
+    /// The events, in order. May be empty.
     pub events: Vec<T>,
-    /// All up to here has been told, this included; `None`: more of the same revision follows.
+    /// Revision up to and including which all events were delivered. `None` if more events of the same
+    /// revision follow.
     pub revision: Option<String>,
-    /// What came before isn't known any more, and the stream has begun anew here.
+    /// Whether the stream restarted here because earlier events were compacted.
     pub began_anew: bool,
 }
 
-/// How a stream is doing.
+/// Connection status of a stream.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct FollowState {
-    /// Whether a node is telling at the moment.
+    /// Whether the stream is connected to a node.
     pub connected: bool,
-    /// Since when it is as it is.
+    /// Time at which `connected` last changed.
     pub since: Instant,
-    /// How far it has come; `None`: nowhere yet.
+    /// The last fully delivered revision, if any.
     pub revision: Option<String>,
-    /// What went wrong last, where it isn't connected.
+    /// The last error, while disconnected.
     pub trouble: Option<String>,
 }
 
-/// A stream of the cluster that is followed; see [`Client::fences`] and [`Client::watch`].
+/// An event stream that reconnects automatically. See [`Client::fences`] and [`Client::watch`].
 #[derive(Debug)]
 pub struct Follow<T> {
     client: Client,
     path: String,
-    /// Whether it begins anew, without a revision, where the cluster doesn't know what came next any more.
+    /// Whether to restart from the current state if the revision was compacted.
     begins_anew: bool,
     revision: Option<String>,
     connection: Option<Connection>,
-    /// The node that was asked last.
+    /// The node that was tried last.
     asked: usize,
-    /// How many nodes have said in a row that they don't know what came next.
+    /// Number of consecutive nodes that reported the revision as compacted.
     forgotten_by: usize,
     /// Whether the node rejected `?withdrawals`, so that this connection omits it.
     is_legacy_node: bool,
     began_anew: bool,
     not_before: Instant,
-    /// Until when the node that was asked last may answer: also where whoever waits for it gave up meanwhile, and comes back.
+    /// Deadline of the current connection attempt. Stored so that cancelling and calling again does not reset
+    /// it.
     answer_by: Option<Instant>,
     backoff: Backoff,
     state: watch::Sender<FollowState>,
@@ -85,10 +86,10 @@ pub struct Follow<T> {
 }
 
 impl Client {
-    /// Follows the fences of the tenant, from behind a revision on; `None`: beginning with what is held.
+    /// Streams the tenant's fences after a revision. With `None`, starts with the currently held leases.
     ///
-    /// Where no node knows any more what came behind a revision, it begins anew with what is held, and says
-    /// so ([`Told::began_anew`]): for marks, which only rise, nothing is lost by that.
+    /// If every node has compacted the revision, the stream restarts with the held leases and sets
+    /// [`EventBatch::began_anew`]. This is safe for high-water marks, which only increase.
     #[must_use]
     pub fn fences(&self, after: Option<String>) -> Follow<FenceEvent> {
         Follow::new(self.clone(), "/v1/fences".to_owned(), after, true)
@@ -102,10 +103,10 @@ impl Client {
         Follow::new(self.clone(), TARGET_EVENTS.to_owned(), after, true)
     }
 
-    /// Watches what happens to what overlaps `scope`, from behind a revision on; `None`: what comes next.
+    /// Streams events that overlap `scope`, after a revision. With `None`, starts with the next event.
     ///
-    /// Where no node knows any more what came behind a revision, that is an error
-    /// (`410 revision_compacted`): what was missed has to be read another way.
+    /// If every node has compacted the revision, the stream fails with `410 revision_compacted`. Read the
+    /// current state to recover.
     #[must_use]
     pub fn watch(&self, scope: Option<&Scope>, after: Option<String>) -> Follow<WatchEvent> {
         let path = Query::new("/v1/watch").with("scope", scope.map(Scope::as_str)).build();
@@ -116,7 +117,7 @@ impl Client {
 impl<T: DeserializeOwned> Follow<T> {
     pub(crate) fn new(client: Client, path: String, after: Option<String>, begins_anew: bool) -> Self {
         let now = Instant::now();
-        Counted::expect(&path);
+        StreamGauge::expect(&path);
         let state = FollowState { connected: false, since: now, revision: after.clone(), trouble: None };
         let backoff = Backoff::new(client.link.ring.len());
         Self {
@@ -137,39 +138,42 @@ impl<T: DeserializeOwned> Follow<T> {
         }
     }
 
-    /// How the stream is doing, to be read or followed by others: it lives on while nobody asks for the next message.
+    /// Subscribes to the stream's status, which stays readable while the stream is not polled.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<FollowState> {
         self.state.subscribe()
     }
 
-    /// Waits for the next message; connects where there is no connection, as often as it takes.
+    /// Waits for the next message, reconnecting as often as necessary.
     ///
-    /// Cancel safe: a message that was not given back comes with the next call. Empty ones come too, about every 15 s:
-    /// their revision is to be kept like any other.
+    /// An idle stream yields an empty message about every 15 s. Store its revision like any other.
     ///
     /// # Errors
-    /// What no patience cures: [`Error::Refused`] where a node judged the request and said no, [`Error::Unreadable`]
-    /// where a message isn't one of this API, [`Error::Invalid`] where the revision is none that could be sent.
-    pub async fn next(&mut self) -> Result<Told<T>, Error> {
+    /// Only permanent errors are returned: [`Error::Refused`] if a node rejects the request,
+    /// [`Error::Unreadable`] if a message is invalid, and [`Error::Invalid`] if the revision is not a valid
+    /// header value.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the next call returns any undelivered message.
+    pub async fn next(&mut self) -> Result<EventBatch<T>, Error> {
         loop {
             let Some(connection) = &mut self.connection else {
                 sleep_until(self.not_before).await;
                 if let Err(trouble) = self.connect().await? {
-                    self.lost(&trouble);
+                    self.on_disconnect(&trouble);
                 }
                 continue;
             };
             match connection.next().await {
-                Ok(message) => return self.tell(message),
-                Err(trouble) => self.lost(&trouble),
+                Ok(message) => return self.decode_batch(message),
+                Err(trouble) => self.on_disconnect(&trouble),
             }
         }
     }
 
-    fn tell(&mut self, message: Message) -> Result<Told<T>, Error> {
+    fn decode_batch(&mut self, message: Message) -> Result<EventBatch<T>, Error> {
         let events = serde_json::from_str(&message.data).map_err(|error| {
-            self.lost("it sent what is no message of this API");
+            self.on_disconnect("the node sent an invalid stream message");
             Error::Unreadable { status: 200, detail: error.to_string() }
         })?;
         let revision = message.id.filter(|_| message.is_whole);
@@ -178,10 +182,10 @@ impl<T: DeserializeOwned> Follow<T> {
             self.state.send_modify(|state| state.revision.clone_from(&revision));
             self.backoff = Backoff::new(self.client.link.ring.len());
         }
-        Ok(Told { events, revision, began_anew: std::mem::take(&mut self.began_anew) })
+        Ok(EventBatch { events, revision, began_anew: std::mem::take(&mut self.began_anew) })
     }
 
-    /// Asks a node for the stream. The inner error is one that passes.
+    /// Opens the stream on a node. The inner error is transient.
     async fn connect(&mut self) -> Result<Result<(), String>, Error> {
         let node = self.client.link.ring.preferred();
         self.asked = node;
@@ -196,13 +200,13 @@ impl<T: DeserializeOwned> Follow<T> {
             let value = HeaderValue::try_from(revision.as_str());
             headers.insert(LAST_EVENT_ID, value.map_err(|error| Error::Invalid(error.to_string()))?);
         }
-        let until = *self.answer_by.get_or_insert_with(|| Instant::now() + ANSWER_PATIENCE);
+        let until = *self.answer_by.get_or_insert_with(|| Instant::now() + OPEN_TIMEOUT);
         let asked = timeout_at(until, self.client.link.transport.stream(request)).await;
         self.answer_by = None;
         let response = match asked {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => return Ok(Err(error.to_string())),
-            Err(_) => return Ok(Err("no answer in time".to_owned())),
+            Err(_) => return Ok(Err("timed out opening the stream".to_owned())),
         };
         if is_stream(&response) {
             self.connected(response.into_body());
@@ -222,23 +226,24 @@ impl<T: DeserializeOwned> Follow<T> {
 
     async fn refused(&mut self, response: Response<Chunks>) -> Result<Result<(), String>, Error> {
         let status = response.status();
-        let Some(refusal) = read_refusal(response, ANSWER_PATIENCE).await else {
-            return Ok(Err(format!("status {status} and no answer")));
+        let Some(refusal) = read_error_response(response, OPEN_TIMEOUT).await else {
+            return Ok(Err(format!("status {status} with an unreadable body")));
         };
         match refusal {
-            Reading::Problem(problem) => self.judge(problem),
-            Reading::Foreign { status, detail } if status >= 500 => {
+            ParsedResponse::Problem(problem) => self.handle_problem(problem),
+            ParsedResponse::Foreign { status, detail } if status >= 500 => {
                 Ok(Err(format!("status {status}: {detail}")))
             }
-            Reading::Foreign { status, detail } => Err(Error::Unreadable { status, detail }),
-            Reading::Success(answer) => {
-                Err(Error::Unreadable { status: answer.status, detail: "it is no stream".to_owned() })
-            }
+            ParsedResponse::Foreign { status, detail } => Err(Error::Unreadable { status, detail }),
+            ParsedResponse::Success(answer) => Err(Error::Unreadable {
+                status: answer.status,
+                detail: "expected an event stream".to_owned(),
+            }),
         }
     }
 
-    fn judge(&mut self, problem: Box<Problem>) -> Result<Result<(), String>, Error> {
-        if problem.error == ErrorCode::RevisionCompacted && self.may_go_on_after(&problem) {
+    fn handle_problem(&mut self, problem: Box<Problem>) -> Result<Result<(), String>, Error> {
+        if problem.error == ErrorCode::RevisionCompacted && self.recover_from_compaction(&problem) {
             return Ok(Ok(()));
         }
         if self.path == TARGET_EVENTS
@@ -251,15 +256,16 @@ impl<T: DeserializeOwned> Follow<T> {
         if is_too_much {
             self.not_before = Instant::now() + Duration::from_millis(problem.retry_after_ms.unwrap_or(0));
         }
-        // Of all that is refused these alone pass by themselves.
+        // Only these errors are transient.
         if is_too_much || problem.status >= 500 {
             return Ok(Err(problem.to_string()));
         }
         Err(Error::Refused { problem, unanswered: None })
     }
 
-    /// What one node doesn't know any more another may: one that was restarted knows less than the others.
-    fn may_go_on_after(&mut self, compacted: &Problem) -> bool {
+    /// Returns whether to retry after a compaction error. Other nodes may retain more history than one that
+    /// restarted.
+    fn recover_from_compaction(&mut self, compacted: &Problem) -> bool {
         let ring = &self.client.link.ring;
         self.forgotten_by += 1;
         self.is_legacy_node = false;
@@ -271,18 +277,18 @@ impl<T: DeserializeOwned> Follow<T> {
         if !self.begins_anew || self.revision.is_none() {
             return false;
         }
-        tracing::info!(%compacted, "the stream begins anew");
+        tracing::info!(%compacted, "restarting the stream from the current state");
         self.revision = None;
         self.began_anew = true;
         true
     }
 
-    fn lost(&mut self, trouble: &str) {
+    fn on_disconnect(&mut self, trouble: &str) {
         self.connection = None;
         self.is_legacy_node = false;
         self.client.link.ring.avoid(self.asked);
         self.not_before = self.not_before.max(Instant::now() + self.backoff.after_failure(false));
-        tracing::debug!(trouble, revision = self.revision, "the stream is down");
+        tracing::debug!(trouble, revision = self.revision, "stream disconnected");
         self.state.send_modify(|state| {
             if state.connected {
                 state.since = Instant::now();

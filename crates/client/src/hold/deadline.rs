@@ -1,20 +1,23 @@
-//! Until when a lease is good here: the arithmetic alone.
+//! Calculation of a lease's local deadline.
 use crate::clock::BootInstant;
 use std::time::Duration;
 
-/// How much of a wait is not counted on, as a fraction of it: the cluster's clock may tick faster than ours.
+/// Divisor for the share of the queue wait that is discounted, because the cluster's clock may run faster
+/// than the local one.
 const WAIT_DRIFT: u32 = 1_000;
 
-/// The moment from which a lease must not be used here any more.
+/// Returns the instant from which this process must stop using a lease.
 ///
-/// `sent` is when the try that was answered was sent, not an earlier one with the same key; `waited` is how long that
-/// very request was kept in the queue (`waited_ms`); `expires_in` is what the lease had left at the moment of answering.
-/// That moment isn't known here, but it can't be before `sent` and `waited` together. Counting from the return of the
-/// call would be too late by the way of the answer; not counting the wait would make a lease end at birth that was long
-/// waited for.
+/// `sent` is the send time of the attempt that got the response, not of an earlier attempt with the same key.
+/// `waited` is that attempt's time in the queue (`waited_ms`). `expires_in` is the lease's remaining time
+/// when the node responded.
 ///
-/// With clocks that tick equally within 500 ppm and a margin of at least a thousandth of `expires_in`, the moment is
-/// never after the lease's end at the cluster.
+/// The node cannot have responded before `sent + waited`, so the deadline counts from there. Counting from
+/// the call's return would overestimate by the response latency. Ignoring the wait would make a lease expire
+/// immediately after a long wait.
+///
+/// If the clock rates differ by at most 500 ppm and `margin` is at least 0.1% of `expires_in`, the deadline
+/// is never later than the expiry on the cluster.
 #[must_use]
 pub fn local_deadline(
     sent: BootInstant,
@@ -40,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_was_waited_for_has_its_ttl_less_the_way_of_the_answer() {
+    fn queued_lease_gets_its_ttl_minus_response_latency() {
         let deadline = local_deadline(at(100), ms(8000), ms(5000), ms(250));
         let returned = at(100 + 8000 + 1500);
         let remaining = deadline.since(returned);
@@ -48,29 +51,29 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_was_not_waited_for_counts_from_the_sending() {
+    fn immediate_lease_counts_from_the_send_time() {
         assert_eq!(local_deadline(at(7000), ms(0), ms(5000), ms(250)), at(11_750));
     }
 
-    /// A world in microseconds of true time, in which the cluster's clock and ours tick at their own rates.
+    /// A timing scenario in microseconds of real time, with independent cluster and client clock rates.
     #[derive(Debug, Clone)]
-    struct World {
+    struct Scenario {
         our_ppm: i64,
         cluster_ppm: i64,
-        /// When the wait began.
+        /// Start of the wait.
         began: i64,
-        /// In the queue, true time; 0: not waited for.
+        /// Real time spent in the queue, or 0 for an immediate grant.
         waited: i64,
-        /// From the beginning of the wait to the sending of the try that was answered; at most half the ttl more than
-        /// the wait.
+        /// Time from the start of the wait until the successful attempt is sent. At most the wait plus half
+        /// the TTL.
         sent_after: i64,
-        /// From that sending to its arrival.
+        /// Request latency.
         there: i64,
-        /// From the grant, or the arrival where that is later, to the moment of answering.
+        /// Time until the response, from the grant or the request's arrival, whichever is later.
         answered_after: i64,
-        /// The way of the answer.
+        /// Response latency.
         back: i64,
-        /// By the cluster's clock.
+        /// TTL on the cluster's clock.
         ttl_ms: i64,
     }
 
@@ -86,13 +89,14 @@ mod tests {
         ms((us / 1000).unsigned_abs())
     }
 
-    /// The end of the lease at the cluster, our deadline, and when the answer is here: all by our clock.
-    fn play(world: &World, margin: Duration) -> (BootInstant, BootInstant, BootInstant) {
+    /// Returns the cluster's expiry, the local deadline and the response's arrival, all on the client's
+    /// clock.
+    fn simulate(world: &Scenario, margin: Duration) -> (BootInstant, BootInstant, BootInstant) {
         let granted = world.began + world.waited;
         let sent = world.began + world.sent_after.min(world.waited + world.ttl_ms * 500);
         let arrived = sent + world.there.min(world.ttl_ms * 400);
         let kept = (granted - arrived).max(0);
-        // Of a lease that is over there is no such answer.
+        // An expired lease produces no successful response.
         let answered = arrived.max(granted) + world.answered_after.min(world.ttl_ms * 90);
         let age = by_clock(world.cluster_ppm, answered - granted);
         let expires_in = whole_ms(world.ttl_ms * 1000 - age);
@@ -103,7 +107,7 @@ mod tests {
     }
 
     prop_compose! {
-        fn worlds()(
+        fn scenarios()(
             our_ppm in -200_i64..=200,
             cluster_ppm in -200_i64..=200,
             began in 0_i64..1_000_000_000_000,
@@ -113,8 +117,8 @@ mod tests {
             answered_after in prop_oneof![Just(0), 0_i64..20_000_000],
             back in 0_i64..5_000_000,
             ttl_ms in prop_oneof![1_000_i64..10_000, 1_000_i64..3_600_000],
-        ) -> World {
-            World { our_ppm, cluster_ppm, began, waited, sent_after, there, answered_after, back, ttl_ms }
+        ) -> Scenario {
+            Scenario { our_ppm, cluster_ppm, began, waited, sent_after, there, answered_after, back, ttl_ms }
         }
     }
 
@@ -122,19 +126,20 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn the_deadline_here_is_never_after_the_end_at_the_cluster(world in worlds()) {
+        fn local_deadline_is_never_after_cluster_expiry(world in scenarios()) {
             let margin = Duration::from_micros(world.ttl_ms.unsigned_abs());
-            let (end, deadline, _) = play(&world, margin);
+            let (end, deadline, _) = simulate(&world, margin);
             prop_assert!(deadline <= end, "{deadline:?} after {end:?}");
         }
 
         #[test]
-        fn a_lease_that_outlives_the_way_of_its_answer_can_be_used(world in worlds()) {
+        fn lease_is_usable_if_ttl_exceeds_response_latency(world in scenarios()) {
             let sent_after = world.sent_after.min(world.waited);
-            let world = World { sent_after, answered_after: 0, ..world };
+            let world = Scenario { sent_after, answered_after: 0, ..world };
             let margin = ms(50);
-            let (_, deadline, returned) = play(&world, margin);
-            // A try that arrives after the grant counts from its sending, which may be a way before the grant.
+            let (_, deadline, returned) = simulate(&world, margin);
+            // An attempt that arrives after the grant counts from its send time, up to one request latency
+            // before the grant.
             let way = 2 * world.there + world.back;
             let drift = world.waited / 700 + world.ttl_ms + way / 1000 + 3_000;
             if world.ttl_ms * 1000 > way + drift + 50_000 {

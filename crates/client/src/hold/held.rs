@@ -1,4 +1,4 @@
-//! The owner of a held lease.
+//! The owning handle of a held lease.
 use super::view::{LeaseView, Lost};
 use crate::{answer::Answer, error::Error};
 use ringfence_protocol::body::Lease;
@@ -6,20 +6,20 @@ use std::ops::Deref;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// How a held lease came to its end.
+/// Outcome of releasing a held lease.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Ending {
-    /// It was given back; the answer says how the cluster saw it end.
+    /// The lease was released. The response contains its final state on the cluster.
     GivenBack(Box<Answer<Lease>>),
-    /// It had been lost before.
+    /// The lease was already lost.
     WasLost(Lost),
 }
 
-/// A lease that is held and kept alive in the background.
+/// A held lease that is renewed in the background.
 ///
-/// Dropping it stops the keep-alive and gives the lease back as well as it can; [`release`](Self::release) tells
-/// what came of that. It [derefs](Deref) to a [`LeaseView`].
+/// Dropping it stops renewals and releases the lease on a best-effort basis. Use [`release`](Self::release)
+/// to get the result. It [derefs](Deref) to a [`LeaseView`].
 #[derive(Debug)]
 pub struct HeldLease {
     view: LeaseView,
@@ -36,7 +36,7 @@ impl Deref for HeldLease {
 }
 
 impl HeldLease {
-    /// The owner of what `task` holds: cancelling `owner` tells it that nobody wants it any more.
+    /// Creates the handle. Cancelling `owner` signals `task` to release the lease.
     pub(super) const fn new(
         view: LeaseView,
         owner: CancellationToken,
@@ -45,19 +45,22 @@ impl HeldLease {
         Self { view, owner, task: Some(task) }
     }
 
-    /// A look at the lease, for the work under it.
+    /// Returns a non-owning view to pass to the work done under the lease.
     #[must_use]
     pub fn view(&self) -> LeaseView {
         self.view.clone()
     }
 
-    /// Gives the lease back. From now on [`check`](LeaseView::check) fails everywhere; the keep-alive is stopped and
-    /// joined before the release is sent, so no renewal can come after it. Stop the work first.
+    /// Releases the lease. Stop the work under it first.
     ///
-    /// Giving this call up does not give the release up: it goes on in the background.
+    /// [`check`](LeaseView::check) fails on all views from this point. The keep-alive is stopped and joined
+    /// before the release is sent, so no renewal follows it.
     ///
     /// # Errors
-    /// As of [`Client::release`](crate::Client::release). The lease can't be used either way.
+    /// See [`Client::release`](crate::Client::release). The lease is unusable even after an error.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the release continues in the background.
     pub async fn release(mut self) -> Result<Ending, Error> {
         let task = self.task.take();
         drop(self);

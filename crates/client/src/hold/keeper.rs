@@ -1,4 +1,4 @@
-//! Many leases held together: any number of them costs one request a tick.
+//! Batched keep-alive: one request per renewal interval for many leases.
 use super::{
     HeldLease, Hold,
     held::task_is_gone,
@@ -10,28 +10,28 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// How many leases may be on their way to be kept, or out of it, at once.
-const CHANGES: usize = 64;
+/// Capacity of the channel that adds and removes leases.
+const COMMAND_CAPACITY: usize = 64;
 
-/// What a keeper renews.
+/// Renewal strategy of a keeper.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Renewals {
-    /// Just the leases that it holds, of whatever runs: `POST /v1/leases/renew`, or the renewal of one where it is only
-    /// one.
+    /// Renews only the keeper's leases, across runs, with `POST /v1/leases/renew`. A single lease uses its
+    /// own renew route.
     #[default]
     Leases,
-    /// All leases of the runs whose leases it holds: `POST /v1/runs/{run}/heartbeat`, one for each run.
+    /// Renews all leases of each run with one `POST /v1/runs/{run}/heartbeat`.
     ///
-    /// For whoever *is* the run. The request is small however many leases there are, but a lease of the run that nobody
-    /// holds any more, here or elsewhere, is kept alive with the others until the run ends.
+    /// Use this if the process owns the whole run. The request stays small for any number of leases, but also
+    /// keeps the run's abandoned leases alive until the run ends.
     WholeRuns,
 }
 
-/// Holds many leases and renews them together, a third of the shortest ttl apart.
+/// Renews many leases in batches, at intervals of a third of the shortest TTL.
 ///
-/// Each lease is a [`HeldLease`] of its own: it is owned, lost and given back by itself. Cheap to clone; clones are
-/// the same keeper. It may be dropped while leases are held.
+/// Each lease is a separate [`HeldLease`] that is owned, lost and released independently. Clones are cheap
+/// and share state. The keeper can be dropped while leases are held.
 #[derive(Debug, Clone)]
 pub struct Keeper {
     client: Client,
@@ -40,16 +40,18 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    /// Acquires a lease and keeps it alive, together with the others, until its owner is dropped or it is lost.
-    ///
-    /// Giving this call up (dropping its future) is safe at any moment: what was asked for is cancelled in the
-    /// background, by its key, whether it waits, was granted or has not arrived yet.
+    /// Acquires a lease and renews it with the keeper's other leases until it is dropped or lost.
     ///
     /// # Errors
-    /// As of [`Client::acquire`]; [`Error::TooLate`] where the answer took longer than the lease lives.
+    /// See [`Client::acquire`]. Returns [`Error::TooLate`] if the response arrives after the lease's local
+    /// deadline.
+    ///
+    /// # Cancel safety
+    /// The future can be dropped at any time. The request is cancelled by key in the background, whether it
+    /// is queued, granted or still in transit.
     pub async fn hold(&self, hold: Hold) -> Result<HeldLease, Error> {
         let owner = CancellationToken::new();
-        // From here on the task has an owner, or is told that it has none any more: before anything is sent.
+        // Arm this before anything is sent, so that the task always learns if the caller is dropped.
         let guard = owner.clone().drop_guard();
         let (granted, answer) = oneshot::channel();
         let task = Task::new(self.client.clone(), &hold, owner.clone(), self.changes())?;
@@ -61,9 +63,9 @@ impl Keeper {
 
     fn changes(&self) -> mpsc::Sender<Change> {
         let start = || {
-            let (changes, received) = mpsc::channel(CHANGES);
+            let (changes, received) = mpsc::channel(COMMAND_CAPACITY);
             let renewer = Renewer::new(self.client.clone(), self.renewals);
-            // Not among the client's tasks: it has nothing to do when no lease is held, and ends with its keeper.
+            // Not tracked by the client: the task is idle when no lease is held, and ends with its keeper.
             drop(TaskTracker::new().spawn(renewer.run(received)));
             changes
         };
@@ -72,17 +74,17 @@ impl Keeper {
 }
 
 impl Client {
-    /// Holds leases together, to be renewed together. See [`Renewals`] for what is renewed.
+    /// Creates a keeper that renews leases in batches. See [`Renewals`] for the strategies.
     #[must_use]
     pub fn keeper(&self, renewals: Renewals) -> Keeper {
         Keeper { client: self.clone(), renewals, changes: Arc::default() }
     }
 
-    /// Acquires a lease and keeps it alive, by itself, until its owner is dropped or it is lost. As
-    /// [`Keeper::hold`] otherwise.
+    /// Acquires a lease and renews it individually until it is dropped or lost. Otherwise behaves like
+    /// [`Keeper::hold`].
     ///
     /// # Errors
-    /// As of [`Keeper::hold`].
+    /// See [`Keeper::hold`].
     pub async fn hold(&self, hold: Hold) -> Result<HeldLease, Error> {
         self.keeper(Renewals::default()).hold(hold).await
     }

@@ -1,4 +1,4 @@
-//! Holding a lease: what is asked for, and how it is kept alive.
+//! Leases with automatic renewal, and their keep-alive settings.
 mod deadline;
 mod held;
 mod keeper;
@@ -15,33 +15,37 @@ pub use held::{Ending, HeldLease};
 pub use keeper::{Keeper, Renewals};
 pub(crate) use revocations::Revocations;
 pub use view::{Authority, LeaseView, Lost, Status};
-pub(crate) use withdrawal::Withdrawal;
-pub use work::Ran;
+pub(crate) use withdrawal::CancelOnDrop;
+pub use work::WorkOutcome;
 
 use ringfence_protocol::body::AcquireLease;
 use std::time::Duration;
 
-/// The ttl of a lease whose request names none.
+/// Default TTL of a lease.
 pub const DEFAULT_TTL: Duration = Duration::from_secs(10);
-const LEAST_TTL_MS: u64 = 1_000;
-const MOST_TTL_MS: u64 = 3_600_000;
-/// The least margin. Two clocks of ±200 ppm differ by 0.4 ms in a second; a margin takes in twice as much.
-const LEAST_MARGIN: Duration = Duration::from_millis(1);
+const MIN_TTL_MS: u64 = 1_000;
+const MAX_TTL_MS: u64 = 3_600_000;
+/// Minimum safety margin. Two clocks accurate to ±200 ppm drift 0.4 ms apart per second, and the margin
+/// covers twice that.
+const MIN_MARGIN: Duration = Duration::from_millis(1);
 const MARGIN_SHARE: u32 = 1_000;
-/// The least time between two renewals.
-const LEAST_RENEW_EVERY: Duration = Duration::from_millis(50);
+/// Minimum interval between renewals.
+const MIN_RENEW_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How a lease is kept alive. The default fits its terms: what is said of its ttl here is true of its `stall_ms` or its
-/// `max_hold_ms` where that is shorter.
+/// Keep-alive settings for a lease.
+///
+/// Defaults derive from the TTL, which here means the smallest of the request's `ttl_ms`, `stall_ms` and
+/// `max_hold_ms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeepAlive {
-    /// How often it is renewed, from sending to sending; up to a tenth earlier by chance, and sooner where it lives shorter
-    /// than its ttl. Default: a third of the ttl.
+    /// Interval between sending renewals. Jitter shortens it by up to 10%, and it is shorter if a renewal
+    /// grants less than the TTL. Default: a third of the TTL.
     pub renew_every: Option<Duration>,
-    /// How long before its end at the cluster it counts as lost here. Default: a twentieth of the ttl, at least 50 ms.
+    /// Safety margin by which the local deadline precedes expiry on the cluster. Default: 5% of the TTL, at
+    /// least 50 ms.
     pub margin: Option<Duration>,
-    /// Whether each renewal brings a new signed grant. A target refuses a grant that has expired, so a holder that shows
-    /// its grant needs this; one that only wants the lease to live spares the cluster the signing. Default: yes.
+    /// Whether each renewal returns a new signed grant. Required if the holder sends its grant to targets,
+    /// which reject expired grants. Otherwise disable it to save signing work. Default: `true`.
     pub grants: bool,
 }
 
@@ -51,57 +55,55 @@ impl Default for KeepAlive {
     }
 }
 
-/// Why settings of a keep-alive can't work together.
+/// Error for invalid keep-alive settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TimingError {
-    /// The cluster takes no such ttl.
-    #[error("ttl_ms is {ttl_ms}, but must be from {LEAST_TTL_MS} to {MOST_TTL_MS}")]
+    /// The TTL is outside the range that the cluster accepts.
+    #[error("ttl_ms is {ttl_ms}, but must be from {MIN_TTL_MS} to {MAX_TTL_MS}")]
     Ttl {
-        /// What was asked for.
+        /// The requested TTL, in milliseconds.
         ttl_ms: u64,
     },
-    /// Clocks that tick a little differently would use it up.
+    /// The margin is too small to cover clock drift.
     #[error("margin is {margin:?}, but must be at least {least:?}, for a ttl of {ttl:?}")]
     Margin {
-        /// What was asked for.
+        /// The requested margin.
         margin: Duration,
-        /// The least for this ttl.
+        /// The minimum margin for this TTL.
         least: Duration,
-        /// The ttl.
+        /// The TTL.
         ttl: Duration,
     },
-    /// It would do nothing but renew.
-    #[error("renew_every is {renew_every:?}, but must be at least {LEAST_RENEW_EVERY:?}")]
+    /// The renewal interval is too short.
+    #[error("renew_every is {renew_every:?}, but must be at least {MIN_RENEW_INTERVAL:?}")]
     TooOften {
-        /// What was asked for.
+        /// The requested interval.
         renew_every: Duration,
     },
-    /// One renewal that fails would lose the lease.
-    #[error(
-        "ttl is {ttl:?}, but must be longer than twice renew_every ({renew_every:?}) and margin ({margin:?}) together"
-    )]
+    /// The renewal interval is so long that one failed renewal would lose the lease.
+    #[error("ttl is {ttl:?}, but must exceed twice renew_every ({renew_every:?}) plus margin ({margin:?})")]
     TooSeldom {
-        /// The ttl.
+        /// The TTL.
         ttl: Duration,
-        /// How often it would be renewed.
+        /// The renewal interval.
         renew_every: Duration,
         /// The margin.
         margin: Duration,
     },
 }
 
-/// A lease to be held: what to ask for and how to keep it alive, checked.
+/// A lease request with validated keep-alive settings.
 #[derive(Debug, Clone)]
 pub struct Hold {
     lease: AcquireLease,
     timing: Timing,
 }
 
-/// The checked settings, defaults applied.
+/// Validated settings with defaults applied.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timing {
-    /// The shortest that the lease may live after a grant.
+    /// The smallest of the TTL, stall timeout and maximum hold time.
     ttl: Duration,
     renew_every: Duration,
     margin: Duration,
@@ -109,16 +111,16 @@ pub(crate) struct Timing {
 }
 
 impl Hold {
-    /// Takes a request and settings that can work together.
+    /// Validates the keep-alive settings against the request.
     ///
     /// # Errors
-    /// [`TimingError`], which names the rule and the values that break it.
+    /// [`TimingError`] with the violated constraint and its values.
     pub fn new(lease: AcquireLease, keep: KeepAlive) -> Result<Self, TimingError> {
         let timing = Timing::new(&lease, keep)?;
         Ok(Self { lease, timing })
     }
 
-    /// What will be asked for.
+    /// Returns the acquire request.
     #[must_use]
     pub const fn request(&self) -> &AcquireLease {
         &self.lease
@@ -127,17 +129,17 @@ impl Hold {
 
 impl Timing {
     fn new(lease: &AcquireLease, keep: KeepAlive) -> Result<Self, TimingError> {
-        if let Some(ttl_ms) = lease.ttl_ms.filter(|ttl_ms| !(LEAST_TTL_MS..=MOST_TTL_MS).contains(ttl_ms)) {
+        if let Some(ttl_ms) = lease.ttl_ms.filter(|ttl_ms| !(MIN_TTL_MS..=MAX_TTL_MS).contains(ttl_ms)) {
             return Err(TimingError::Ttl { ttl_ms });
         }
-        let ttl = shortest_life(lease);
+        let ttl = effective_ttl(lease);
         let margin = keep.margin.unwrap_or_else(|| (ttl / 20).max(Duration::from_millis(50)));
         let renew_every = keep.renew_every.unwrap_or(ttl / 3);
-        let least = (ttl / MARGIN_SHARE).max(LEAST_MARGIN);
+        let least = (ttl / MARGIN_SHARE).max(MIN_MARGIN);
         if margin < least {
             return Err(TimingError::Margin { margin, least, ttl });
         }
-        if renew_every < LEAST_RENEW_EVERY {
+        if renew_every < MIN_RENEW_INTERVAL {
             return Err(TimingError::TooOften { renew_every });
         }
         if ttl <= renew_every.saturating_mul(2).saturating_add(margin) {
@@ -146,16 +148,16 @@ impl Timing {
         Ok(Self { ttl, renew_every, margin, grants: keep.grants })
     }
 
-    /// How long after a renewal was sent the next one is at the latest, for a lease that lives this long from then. Near the end of
-    /// its run a lease lives shorter than its ttl.
+    /// Returns the maximum delay until the next renewal. `expires_in` is less than the TTL near the end of
+    /// the run's lifetime.
     fn next_after(&self, expires_in: Duration) -> Duration {
-        let third = (expires_in.saturating_sub(self.margin) / 3).max(LEAST_RENEW_EVERY);
+        let third = (expires_in.saturating_sub(self.margin) / 3).max(MIN_RENEW_INTERVAL);
         self.renew_every.min(third)
     }
 }
 
-/// A lease lives for its ttl, unless its stall time or its hold is shorter. (What the cluster takes for neither, it refuses.)
-fn shortest_life(lease: &AcquireLease) -> Duration {
+/// Returns the smallest of the TTL, stall timeout and maximum hold time. The cluster validates the last two.
+fn effective_ttl(lease: &AcquireLease) -> Duration {
     let ttl = lease.ttl_ms.map_or(DEFAULT_TTL, Duration::from_millis);
     let others = [lease.stall_ms, lease.max_hold_ms].into_iter().flatten().map(Duration::from_millis);
     others.fold(ttl, Duration::min)
@@ -165,7 +167,7 @@ fn shortest_life(lease: &AcquireLease) -> Duration {
 mod tests {
     use super::*;
 
-    fn wish(ttl_ms: u64) -> AcquireLease {
+    fn lease_request(ttl_ms: u64) -> AcquireLease {
         let body = serde_json::json!({"write_set": [], "ttl_ms": ttl_ms});
         serde_json::from_value(body).unwrap()
     }
@@ -176,11 +178,11 @@ mod tests {
             margin: margin_us.map(Duration::from_micros),
             grants: true,
         };
-        Timing::new(&wish(ttl_ms), keep)
+        Timing::new(&lease_request(ttl_ms), keep)
     }
 
     #[test]
-    fn settings_that_can_not_work_are_refused_with_the_rule_and_the_values() {
+    fn invalid_settings_report_the_constraint_and_values() {
         let bad = [
             (999, None, None, &["999", "1000"][..]),
             (3_600_001, None, None, &["3600001", "3600000"]),
@@ -202,17 +204,17 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_fit_every_ttl_that_the_cluster_takes() {
+    fn defaults_are_valid_for_every_accepted_ttl() {
         assert!((1_000..=3_600_000).step_by(977).all(|ttl_ms| timing(ttl_ms, None, None).is_ok()));
         assert!(timing(3_600_000, None, None).is_ok());
         assert!(timing(5000, Some(2000), Some(100_000)).is_ok());
     }
 
     #[test]
-    fn the_shortest_of_ttl_stall_time_and_hold_sets_the_pace() {
+    fn renewal_interval_follows_the_minimum_of_ttl_stall_and_max_hold() {
         let second = Duration::from_secs(1);
         for (stall_ms, max_hold_ms) in [(Some(1000), None), (None, Some(1000)), (Some(5000), Some(1000))] {
-            let wish = AcquireLease { stall_ms, max_hold_ms, ..wish(60_000) };
+            let wish = AcquireLease { stall_ms, max_hold_ms, ..lease_request(60_000) };
             let timing = Timing::new(&wish, KeepAlive::default()).unwrap();
             assert_eq!((timing.ttl, timing.renew_every), (second, second / 3));
             let keep = KeepAlive { margin: Some(second), ..KeepAlive::default() };
@@ -221,10 +223,10 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_lives_shorter_than_its_ttl_is_renewed_sooner() {
+    fn lease_with_less_than_its_ttl_left_is_renewed_sooner() {
         let timing = timing(9000, None, None).unwrap();
         assert!(timing.next_after(Duration::from_millis(9000)) > Duration::from_millis(2500));
         assert!(timing.next_after(Duration::from_millis(2000)) < Duration::from_millis(520));
-        assert!(timing.next_after(Duration::ZERO) >= LEAST_RENEW_EVERY);
+        assert!(timing.next_after(Duration::ZERO) >= MIN_RENEW_INTERVAL);
     }
 }

@@ -1,9 +1,9 @@
-//! One renewal of one or many leases: the request, and what its answer says of each.
+//! One renewal request for a batch of leases, and the handling of its response.
 //!
-//! What an answer doesn't mention it says nothing about: such a lease keeps its deadline, and the renewal counts as failed for
-//! it. Only the answer to a heartbeat names all leases of its run: one that it lacks is over. Each lease is judged by itself; an
-//! error loses all of them only where it is about the credential or the run.
-use super::view::{LeaseView, Lost, Prolonged};
+//! A lease missing from the response keeps its deadline, and its renewal counts as failed. A heartbeat
+//! response is the exception: it lists all leases of the run, so a missing lease has ended. An error ends the
+//! whole batch only if it concerns the credential or the run.
+use super::view::{LeaseExtension, LeaseView, Lost};
 use crate::{
     answer::{Answer, Reply, decode},
     attempts::{Attempts, Step},
@@ -27,30 +27,30 @@ use tokio_util::sync::CancellationToken;
 /// The leases of one request. Not empty.
 #[derive(Debug)]
 pub(super) struct Batch {
-    /// The run whose leases are all renewed; `None`: just these.
+    /// The run to send a heartbeat for. `None` renews only the listed leases.
     whole_run: Option<RunId>,
     grants: bool,
     members: Vec<(LeaseView, Option<u64>)>,
 }
 
-/// A renewal that was acknowledged: when it was sent, and how long the lease lived then.
+/// An acknowledged renewal, with its send time and the lease's remaining time.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Acknowledged {
+pub(super) struct RenewalAck {
     pub(super) sent: BootInstant,
     pub(super) expires_in: Duration,
 }
 
-/// What an answer says of one lease.
+/// Renewal outcome for one lease.
 #[derive(Debug)]
-enum Said {
+enum RenewalOutcome {
     Lives { expires_in: Duration, grant: Option<String> },
     Over(Lost),
 }
 
-type Acknowledgements = BTreeMap<LeaseId, Acknowledged>;
+type Acknowledgements = BTreeMap<LeaseId, RenewalAck>;
 
 impl Batch {
-    /// The progress reported so far is what will be sent.
+    /// Creates a batch with each lease's current progress.
     pub(super) fn new(whole_run: Option<RunId>, grants: bool, views: Vec<LeaseView>) -> Self {
         let with_progress = |view: LeaseView| {
             let progress = view.progress();
@@ -59,8 +59,8 @@ impl Batch {
         Self { whole_run, grants, members: views.into_iter().map(with_progress).collect() }
     }
 
-    /// Sends it until it is answered, all of its leases are lost or it is stopped; and tells each lease what came of it.
-    /// When this returns, nothing of it is under way.
+    /// Retries until a response arrives, all leases are lost or `stop` fires, then updates each lease. No
+    /// attempt is in flight on return.
     pub(super) async fn send(self, client: Client, stop: CancellationToken) -> Acknowledgements {
         let mut attempts = match client.attempts(self.call()) {
             Ok(attempts) => attempts,
@@ -72,7 +72,7 @@ impl Batch {
         let answer = tokio::select! {
             biased;
             () = stop.cancelled() => None,
-            answer = self.answer(&mut attempts) => Some(answer),
+            answer = self.await_response(&mut attempts) => Some(answer),
         };
         attempts.stop().await;
         match answer.map(|answer| answer.and_then(|reply| self.read(reply))) {
@@ -109,17 +109,17 @@ impl Batch {
         }
     }
 
-    /// As many tries as the shortest deadline allows, and then as many as the next does: no lease waits for a try that
-    /// takes longer than a quarter of what it has left.
-    async fn answer(&self, attempts: &mut Attempts) -> Result<Reply, Error> {
+    /// Retries against the earliest remaining deadline, so that no attempt uses more than a quarter of any
+    /// lease's remaining time.
+    async fn await_response(&self, attempts: &mut Attempts) -> Result<Reply, Error> {
         loop {
-            let until = Instant::now() + self.shortest_left();
+            let until = Instant::now() + self.min_remaining();
             match attempts.step(until).await {
                 Step::Trouble => self.members.iter().for_each(|(view, _)| view.unreachable()),
                 Step::Done(Ok(reply)) => return Ok(reply),
                 Step::Done(Err(error)) => {
                     let time_is_up = error.problem().is_none() && Instant::now() >= until;
-                    if !time_is_up || self.shortest_left().is_zero() {
+                    if !time_is_up || self.min_remaining().is_zero() {
                         return Err(error);
                     }
                 }
@@ -127,8 +127,8 @@ impl Batch {
         }
     }
 
-    /// How long the first of those that aren't lost lives; zero where all are.
-    fn shortest_left(&self) -> Duration {
+    /// Returns the shortest remaining time among live leases, or zero if all are lost.
+    fn min_remaining(&self) -> Duration {
         let left = self.members.iter().map(|(view, _)| view.remaining());
         left.filter(|left| !left.is_zero()).min().unwrap_or_default()
     }
@@ -136,22 +136,24 @@ impl Batch {
     fn read(&self, reply: Reply) -> Result<Acknowledgements, Error> {
         let sent = reply.sent;
         let mut said = match (self.whole_run, self.members.len()) {
-            (Some(_), _) => of_run(reply)?,
-            (None, 1) => of_one(reply)?,
-            (None, _) => of_each(reply)?,
+            (Some(_), _) => parse_heartbeat(reply)?,
+            (None, 1) => parse_single(reply)?,
+            (None, _) => parse_batch(reply)?,
         };
         let mut acknowledged = Acknowledgements::new();
         for (view, progress) in &self.members {
             match said.remove(&view.id()) {
-                Some((fence, Said::Lives { expires_in, grant })) if fence == Some(view.fence().get()) => {
-                    view.renewed(Prolonged { expires_in, grant, progress: *progress }, sent);
-                    acknowledged.insert(view.id(), Acknowledged { sent, expires_in });
+                Some((fence, RenewalOutcome::Lives { expires_in, grant }))
+                    if fence == Some(view.fence().get()) =>
+                {
+                    view.renewed(LeaseExtension { expires_in, grant, progress: *progress }, sent);
+                    acknowledged.insert(view.id(), RenewalAck { sent, expires_in });
                 }
-                Some((_, Said::Over(lost))) => view.end(lost),
-                // It names all that the run holds, and what was lost: this one was given back elsewhere.
+                Some((_, RenewalOutcome::Over(lost))) => view.end(lost),
+                // A heartbeat lists all held and lost leases, so this one was released elsewhere.
                 None if self.whole_run.is_some() => view.end(Lost::Ended(None)),
-                Some((_, Said::Lives { .. })) | None => {
-                    tracing::warn!(lease = %view.id(), "an answer to its renewal says nothing about it");
+                Some((_, RenewalOutcome::Lives { .. })) | None => {
+                    tracing::warn!(lease = %view.id(), "the renewal response has no valid result for the lease");
                     view.unreachable();
                 }
             }
@@ -159,22 +161,24 @@ impl Batch {
         Ok(acknowledged)
     }
 
-    /// There is no answer that is about each lease.
+    /// Handles a failure of the whole request.
     fn failed(&self, error: &Error) {
         let lost = error.problem().and_then(|problem| self.lost_by(problem));
         for (view, _) in &self.members {
             match &lost {
                 Some(lost) => view.end(lost.clone()),
                 None => {
-                    tracing::warn!(lease = %view.id(), %error, "a renewal failed; trying again until the deadline");
+                    tracing::warn!(lease = %view.id(), %error, "lease renewal failed; retrying until the deadline");
                     view.unreachable();
                 }
             }
         }
     }
 
-    /// Whether a refusal of the whole request says that its leases are over. An outage doesn't, nor does an answer that
-    /// settles nothing. That something isn't there is about the lease only where there is but one.
+    /// Returns the loss reason if a request-level error ends the batch's leases.
+    ///
+    /// Outages and inconclusive errors do not. `not_found` and `lease_ended` count only for a single-lease
+    /// request.
     fn lost_by(&self, problem: &Problem) -> Option<Lost> {
         let of_one = self.whole_run.is_none() && self.members.len() == 1;
         let about_a_lease = matches!(problem.error, ErrorCode::LeaseEnded | ErrorCode::NotFound);
@@ -196,26 +200,26 @@ pub(super) fn lost_by(problem: &Problem) -> Option<Lost> {
     }
 }
 
-/// What is said of each lease, and under which fence.
-type Sayings = BTreeMap<LeaseId, (Option<u64>, Said)>;
+/// Fence and renewal outcome, by lease.
+type RenewalOutcomes = BTreeMap<LeaseId, (Option<u64>, RenewalOutcome)>;
 
-fn of_one(reply: Reply) -> Result<Sayings, Error> {
+fn parse_single(reply: Reply) -> Result<RenewalOutcomes, Error> {
     let lease: Lease = decode(reply.answer)?.body;
     let fence = lease.fence.map(ringfence_protocol::Fence::get);
-    let lives = lives(lease.expires_in_ms, lease.grant);
-    Ok(Sayings::from([(lease.id, (fence, lives))]))
+    let lives = renewed_outcome(lease.expires_in_ms, lease.grant);
+    Ok(RenewalOutcomes::from([(lease.id, (fence, lives))]))
 }
 
-fn of_each(reply: Reply) -> Result<Sayings, Error> {
+fn parse_batch(reply: Reply) -> Result<RenewalOutcomes, Error> {
     let results: RenewedLeases = decode_newer(reply.answer)?;
     let said = results.results.into_iter().filter_map(|result| {
         let said = match (result.error, result.expires_in_ms) {
-            (None, Some(expires_in_ms)) => lives(expires_in_ms, result.grant),
+            (None, Some(expires_in_ms)) => renewed_outcome(expires_in_ms, result.grant),
             (None, None) => return None,
             (Some(error), _) => {
-                let mut problem = Problem::new(error, "it was not renewed");
+                let mut problem = Problem::new(error, "the lease was not renewed");
                 problem.reason = result.reason;
-                Said::Over(lost_by(&problem)?)
+                RenewalOutcome::Over(lost_by(&problem)?)
             }
         };
         Some((result.lease, (result.fence.map(ringfence_protocol::Fence::get), said)))
@@ -223,21 +227,21 @@ fn of_each(reply: Reply) -> Result<Sayings, Error> {
     Ok(said.collect())
 }
 
-fn of_run(reply: Reply) -> Result<Sayings, Error> {
+fn parse_heartbeat(reply: Reply) -> Result<RenewalOutcomes, Error> {
     let beats: Heartbeats = decode_newer(reply.answer)?;
     let living = beats.renewed.into_iter().chain(beats.stalling).map(|renewed| {
         let fence = Some(renewed.fence.get());
-        (renewed.lease, (fence, lives(renewed.expires_in_ms, renewed.grant)))
+        (renewed.lease, (fence, renewed_outcome(renewed.expires_in_ms, renewed.grant)))
     });
     let ended = beats.ended.into_iter().map(|ended| {
         let lost = ended.reason.map_or(Lost::NotFound, |reason| Lost::Ended(Some(reason)));
-        (ended.lease, (None, Said::Over(lost)))
+        (ended.lease, (None, RenewalOutcome::Over(lost)))
     });
     Ok(living.chain(ended).collect())
 }
 
-/// A newer node may end a lease, or refuse to renew it, for reasons that have no word here. What it says of the others,
-/// and that a lease is over, must not get lost.
+/// Decodes a response, ignoring unknown end reasons and error codes from a newer node so that they hide
+/// neither an ended lease nor other results.
 fn decode_newer<T: DeserializeOwned>(answer: Answer<Bytes>) -> Result<T, Error> {
     let body = answer.body.clone();
     let unreadable = match decode(answer) {
@@ -247,12 +251,12 @@ fn decode_newer<T: DeserializeOwned>(answer: Answer<Bytes>) -> Result<T, Error> 
     let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
     for list in ["results", "ended"] {
         let said = body.get_mut(list).and_then(Value::as_array_mut);
-        said.into_iter().flatten().filter_map(Value::as_object_mut).for_each(forget_new_words);
+        said.into_iter().flatten().filter_map(Value::as_object_mut).for_each(clear_unknown_codes);
     }
     serde_json::from_value(body).map_err(|_| unreadable)
 }
 
-fn forget_new_words(said: &mut Map<String, Value>) {
+fn clear_unknown_codes(said: &mut Map<String, Value>) {
     if said.get("reason").is_some_and(|reason| Option::<EndReason>::deserialize(reason).is_err()) {
         said.insert("reason".to_owned(), Value::Null);
     }
@@ -261,8 +265,8 @@ fn forget_new_words(said: &mut Map<String, Value>) {
     }
 }
 
-const fn lives(expires_in_ms: u64, grant: Option<String>) -> Said {
-    Said::Lives { expires_in: Duration::from_millis(expires_in_ms), grant }
+const fn renewed_outcome(expires_in_ms: u64, grant: Option<String>) -> RenewalOutcome {
+    RenewalOutcome::Lives { expires_in: Duration::from_millis(expires_in_ms), grant }
 }
 
 #[cfg(test)]
@@ -273,7 +277,7 @@ mod tests {
     fn reply(body: &Value) -> Reply {
         let body = Bytes::from(serde_json::to_vec(body).unwrap());
         let answer = http::Response::builder().status(200).body(body).unwrap();
-        let crate::answer::Reading::Success(answer) = crate::answer::read(answer) else {
+        let crate::answer::ParsedResponse::Success(answer) = crate::answer::read(answer) else {
             panic!("a success is one");
         };
         Reply { answer, sent: BootInstant::default() }
@@ -283,15 +287,15 @@ mod tests {
     const ODD: &str = "lse_00000000000000000000000002";
     const LIVING: &str = "lse_00000000000000000000000003";
 
-    fn is_over(said: &Sayings, lease: &str) -> Option<Lost> {
+    fn is_over(said: &RenewalOutcomes, lease: &str) -> Option<Lost> {
         match said.get(&lease.parse().unwrap()) {
-            Some((_, Said::Over(lost))) => Some(lost.clone()),
-            Some((_, Said::Lives { .. })) | None => None,
+            Some((_, RenewalOutcome::Over(lost))) => Some(lost.clone()),
+            Some((_, RenewalOutcome::Lives { .. })) | None => None,
         }
     }
 
     #[test]
-    fn words_of_tomorrow_in_one_result_do_not_hide_the_others() {
+    fn unknown_codes_in_one_result_do_not_hide_other_results() {
         let living = serde_json::json!({"lease": LIVING, "fence": 7, "expires_in_ms": 900, "grant": null, "error": null,
             "reason": null});
         let refused = |lease: &str, error: &str, reason: &str| {
@@ -300,27 +304,27 @@ mod tests {
         };
         let results =
             [refused(GONE, "lease_ended", "of_tomorrow"), refused(ODD, "of_tomorrow", "revoked"), living];
-        let said = of_each(reply(&serde_json::json!({ "results": results }))).unwrap();
+        let said = parse_batch(reply(&serde_json::json!({ "results": results }))).unwrap();
         assert_eq!(is_over(&said, GONE), Some(Lost::Ended(None)));
         assert_eq!(said.len(), 2, "what can't be understood settles nothing");
-        assert!(matches!(said[&LIVING.parse().unwrap()], (Some(7), Said::Lives { .. })));
+        assert!(matches!(said[&LIVING.parse().unwrap()], (Some(7), RenewalOutcome::Lives { .. })));
     }
 
     #[test]
-    fn a_heartbeat_tells_those_that_live_from_those_that_are_over_and_those_unknown() {
+    fn heartbeat_distinguishes_live_ended_and_unknown_leases() {
         let body = serde_json::json!({
             "renewed": [{"lease": LIVING, "fence": 7, "expires_in_ms": 900, "grant": "g"}],
             "stalling": [],
             "ended": [{"lease": GONE, "reason": "stalled"}, {"lease": ODD, "reason": null}],
         });
-        let said = of_run(reply(&body)).unwrap();
+        let said = parse_heartbeat(reply(&body)).unwrap();
         assert_eq!(is_over(&said, GONE), Some(Lost::Ended(Some(EndReason::Stalled))));
         assert_eq!(is_over(&said, ODD), Some(Lost::NotFound));
         assert_eq!(said.len(), 3);
     }
 
     #[test]
-    fn an_answer_of_something_else_is_unreadable() {
-        assert!(matches!(of_each(reply(&serde_json::json!(["x"]))), Err(Error::Unreadable { .. })));
+    fn unexpected_response_body_is_unreadable() {
+        assert!(matches!(parse_batch(reply(&serde_json::json!(["x"]))), Err(Error::Unreadable { .. })));
     }
 }

@@ -1,12 +1,12 @@
-//! The background task that renews the leases of one keeper: those that are due, and with them those that soon would be.
+//! The background task that renews a keeper's leases.
 //!
-//! So that leases acquired one after the other come to be renewed together, a lease may be renewed from the middle of its
-//! interval on; it must be at its end. Requests don't wait for each other: one that gets no answer does not use up the
-//! time of leases that aren't in it. It must not decide how long a lease is good: that is [`LeaseView`]'s.
+//! A lease must be renewed by the end of its interval and can join a batch from the midpoint, so leases
+//! acquired at different times converge into one batch. Requests run concurrently, so a stalled request does
+//! not delay other leases. [`LeaseView`] alone determines how long a lease is valid.
 use super::{
     Timing,
     keeper::Renewals,
-    renewal::{Acknowledged, Batch},
+    renewal::{Batch, RenewalAck},
     view::{LeaseView, TICK},
 };
 use crate::{backoff::jittered, client::Client, clock::BootInstant};
@@ -19,17 +19,17 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// The pause after a renewal that got an answer which settles nothing, such as `429`.
-const PAUSE: Duration = Duration::from_millis(500);
-/// The least such pause, for a lease that is nearly over.
-const LEAST_PAUSE: Duration = Duration::from_millis(20);
+/// Retry delay after an inconclusive response, such as `429`.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Minimum retry delay, used when a lease is about to expire.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// What a renewer is told.
+/// A command for the renewer.
 #[derive(Debug)]
 pub(super) enum Change {
-    /// Keep this lease alive, which was granted just now.
+    /// Start renewing a newly granted lease.
     Keep { view: LeaseView, timing: Timing },
-    /// Renew it no more. `stopped` is dropped when no renewal for it alone is under way.
+    /// Stop renewing a lease. `stopped` is dropped once no renewal for only this lease is in flight.
     Leave { lease: LeaseId, stopped: oneshot::Sender<()> },
 }
 
@@ -37,45 +37,45 @@ pub(super) enum Change {
 struct Member {
     view: LeaseView,
     timing: Timing,
-    /// From when on it may be renewed along with others.
+    /// Earliest time at which the lease can join a batch.
     early: BootInstant,
-    /// When it must be renewed.
+    /// Time at which renewal is due.
     due: BootInstant,
     under_way: bool,
 }
 
 impl Member {
-    /// The next renewal after one that was sent then, for a lease that lived so long from then.
-    fn plan(&mut self, Acknowledged { sent, expires_in }: Acknowledged, jitter: f64) {
+    /// Schedules the renewal that follows an acknowledged one.
+    fn plan(&mut self, RenewalAck { sent, expires_in }: RenewalAck, jitter: f64) {
         let next = self.timing.next_after(expires_in).mul_f64(jitter);
         self.early = sent.plus(next / 2);
         self.due = sent.plus(next);
     }
 
-    /// The next try, after at most `pause`. Those that failed together go together again.
+    /// Schedules a retry within `pause`. Leases that failed together are retried together.
     fn plan_after_failure(&mut self, now: BootInstant, pause: Duration) {
-        let pause = pause.min(self.view.remaining() / 4).max(LEAST_PAUSE);
+        let pause = pause.min(self.view.remaining() / 4).max(MIN_RETRY_DELAY);
         self.early = now.plus(pause / 2);
         self.due = now.plus(pause);
     }
 }
 
-/// Renewals come up to a tenth earlier by chance, so that clients that began together don't stay together.
+/// Returns a factor that shortens the interval by up to 10%, so that clients do not renew in lockstep.
 fn jitter() -> f64 {
     rand::random_range(0.9..=1.0)
 }
 
-/// Which leases go into one request.
+/// Key that groups leases into one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Way {
-    /// All of a run.
+enum BatchKey {
+    /// All leases of a run.
     Heartbeat(RunId),
-    /// Those that want new grants; the signing is spared for the others.
+    /// Leases that need new grants, kept separate to avoid signing for the rest.
     WithGrants,
     WithoutGrants,
 }
 
-impl Way {
+impl BatchKey {
     fn of(renewals: Renewals, member: &Member) -> Self {
         match renewals {
             Renewals::WholeRuns => Self::Heartbeat(member.view.run()),
@@ -85,13 +85,13 @@ impl Way {
     }
 }
 
-/// A request that is under way.
+/// An in-flight renewal request.
 #[derive(Debug)]
-struct Flight {
+struct InFlightRenewal {
     task: Id,
     leases: Vec<LeaseId>,
     stop: CancellationToken,
-    /// Dropped with it.
+    /// Senders that are dropped when the request ends.
     stopped: Vec<oneshot::Sender<()>>,
 }
 
@@ -100,8 +100,8 @@ pub(super) struct Renewer {
     client: Client,
     renewals: Renewals,
     members: BTreeMap<LeaseId, Member>,
-    flights: Vec<Flight>,
-    running: JoinSet<BTreeMap<LeaseId, Acknowledged>>,
+    flights: Vec<InFlightRenewal>,
+    running: JoinSet<BTreeMap<LeaseId, RenewalAck>>,
 }
 
 impl Renewer {
@@ -109,12 +109,12 @@ impl Renewer {
         Self { client, renewals, members: BTreeMap::new(), flights: Vec::new(), running: JoinSet::new() }
     }
 
-    /// Renews until nobody can tell it anything any more.
+    /// Renews leases until the command channel closes.
     pub(super) async fn run(mut self, mut changes: mpsc::Receiver<Change>) {
         loop {
             let pause = self.until_due();
             tokio::select! {
-                // All are cancel safe. Who leaves comes before renewals that begin.
+                // All branches are cancel safe. Removals take priority over new renewals.
                 biased;
                 change = changes.recv() => match change {
                     Some(Change::Keep { view, timing }) => self.keep(view, timing),
@@ -134,8 +134,7 @@ impl Renewer {
     fn keep(&mut self, view: LeaseView, timing: Timing) {
         let now = self.now();
         let mut member = Member { timing, early: now, due: now, under_way: false, view };
-        member
-            .plan(Acknowledged { sent: now, expires_in: member.view.remaining() + timing.margin }, jitter());
+        member.plan(RenewalAck { sent: now, expires_in: member.view.remaining() + timing.margin }, jitter());
         self.members.insert(member.view.id(), member);
     }
 
@@ -145,14 +144,14 @@ impl Renewer {
             return;
         };
         flight.leases.retain(|other| *other != lease);
-        // Renewing what was given back does nothing, so the others need not begin anew for the sake of one.
+        // Renewing a released lease has no effect, so the request continues for the remaining leases.
         if flight.leases.is_empty() {
             flight.stop.cancel();
             flight.stopped.push(stopped);
         }
     }
 
-    /// How long to sleep: until the next renewal, and never long, since the clock goes on while timers stand still.
+    /// Returns the time until the next renewal, capped because timers stop during suspend.
     fn until_due(&self) -> Duration {
         let idle = self.members.values().filter(|member| !member.under_way);
         let due = idle.map(|member| member.due).min();
@@ -164,16 +163,16 @@ impl Renewer {
         if !self.members.values().any(|member| !member.under_way && member.due <= now) {
             return;
         }
-        let mut batches: BTreeMap<Way, (bool, Vec<LeaseView>)> = BTreeMap::new();
+        let mut batches: BTreeMap<BatchKey, (bool, Vec<LeaseView>)> = BTreeMap::new();
         for member in self.members.values_mut().filter(|member| !member.under_way && member.early <= now) {
-            // Looked at before anything is sent: after a suspend, or a long pause of this process, it is over.
+            // Check before sending: the lease may have expired during a suspend or process pause.
             if member.view.check().is_err() {
-                // Its own task will tell us that it leaves.
+                // The lease's own task will remove it.
                 member.due = now.plus(TICK);
                 continue;
             }
             member.under_way = true;
-            let (grants, views) = batches.entry(Way::of(self.renewals, member)).or_default();
+            let (grants, views) = batches.entry(BatchKey::of(self.renewals, member)).or_default();
             *grants |= member.timing.grants;
             views.push(member.view.clone());
         }
@@ -184,28 +183,28 @@ impl Renewer {
         }
     }
 
-    fn start(&mut self, way: Way, grants: bool, views: &[LeaseView]) {
+    fn start(&mut self, way: BatchKey, grants: bool, views: &[LeaseView]) {
         let stop = CancellationToken::new();
-        let whole_run = if let Way::Heartbeat(run) = way { Some(run) } else { None };
+        let whole_run = if let BatchKey::Heartbeat(run) = way { Some(run) } else { None };
         let batch = Batch::new(whole_run, grants, views.to_vec());
         let task = self.running.spawn(batch.send(self.client.clone(), stop.clone())).id();
         let leases = views.iter().map(LeaseView::id).collect();
-        self.flights.push(Flight { task, leases, stop, stopped: Vec::new() });
+        self.flights.push(InFlightRenewal { task, leases, stop, stopped: Vec::new() });
     }
 
-    fn ended(&mut self, ended: Result<(Id, BTreeMap<LeaseId, Acknowledged>), JoinError>) {
+    fn ended(&mut self, ended: Result<(Id, BTreeMap<LeaseId, RenewalAck>), JoinError>) {
         let (task, acknowledged) = match ended {
             Ok(ended) => ended,
             Err(error) => {
-                tracing::error!(%error, "a renewal was stopped");
+                tracing::error!(%error, "lease renewal task failed");
                 (error.id(), BTreeMap::new())
             }
         };
         let Some(at) = self.flights.iter().position(|flight| flight.task == task) else {
             return;
         };
-        // One for all: of many, the shortest would always count.
-        let (now, jitter, pause) = (self.now(), jitter(), jittered(PAUSE));
+        // Share the jitter across the batch. With one value per lease, the smallest would always win.
+        let (now, jitter, pause) = (self.now(), jitter(), jittered(RETRY_DELAY));
         for lease in self.flights.swap_remove(at).leases {
             let Some(member) = self.members.get_mut(&lease) else {
                 continue;

@@ -1,14 +1,13 @@
-//! The background task of one held lease: it acquires, has it kept alive and gives it back.
+//! The background task that acquires one lease, registers it for renewal and releases it.
 //!
-//! It owns the life of its lease, from before the first request is sent: whatever becomes of the caller, somebody
-//! knows whether there is a lease to be given back. It must not decide how long a lease is good: that is
-//! [`LeaseView`]'s; nor send renewals: that is the [renewer](super::renewer)'s.
+//! The task owns the lease from before the first request, so it can clean up even if the caller is dropped.
+//! [`LeaseView`] determines validity, and the [renewer](super::renewer) sends renewals.
 use super::{
     Hold, Timing,
     held::Ending,
     renewer::Change,
     view::{LeaseView, Lost},
-    withdrawal::{insist, withdraw},
+    withdrawal::{cancel_by_key, retry_rate_limited},
 };
 use crate::{
     answer::{Reply, decode},
@@ -26,8 +25,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// How long a cancellation is tried, however long the lease lives, unless other calls are tried for longer.
-const MOST_WITHDRAWING: Duration = Duration::from_secs(60);
+/// Maximum time to retry a cancellation, regardless of TTL, unless the client's deadline is longer.
+const MAX_CANCEL_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Task {
@@ -36,10 +35,10 @@ pub(super) struct Task {
     run: Option<RunId>,
     stall: Option<Duration>,
     key: IdempotencyKey,
-    /// How long the acquire may take.
+    /// Timeout for the acquire request.
     within: Duration,
     acquire: Attempts,
-    /// Cancelled when nobody owns the lease any more.
+    /// Cancelled when the lease's owner is dropped.
     owner: CancellationToken,
     renewer: mpsc::Sender<Change>,
 }
@@ -66,7 +65,7 @@ impl Task {
         })
     }
 
-    /// Does it all. `None`: there was never a lease to be held.
+    /// Acquires, holds and releases the lease. Returns `None` if no usable lease was acquired.
     pub(super) async fn run(
         mut self,
         granted: oneshot::Sender<Result<LeaseView, Error>>,
@@ -75,7 +74,7 @@ impl Task {
         let acquired = tokio::select! {
             biased;
             () = self.owner.cancelled() => None,
-            // Cancel safe: the tries stay in `acquire`.
+            // Cancel safe: `acquire` owns the attempts.
             outcome = self.acquire.outcome(until) => Some(outcome.and_then(Acquired::read)),
         };
         let Some(acquired) = acquired else {
@@ -85,7 +84,7 @@ impl Task {
         let lease = acquired.as_ref().ok().map(|acquired| acquired.lease.id);
         match acquired.and_then(|acquired| self.admit(&acquired)) {
             Ok(view) => {
-                // Where nobody listens any more, the owner is gone too, which is seen below.
+                // A closed receiver means that the owner was dropped, which is handled below.
                 drop(granted.send(Ok(view.clone())));
                 Some(self.keep(&view).await)
             }
@@ -93,7 +92,7 @@ impl Task {
                 let in_doubt = error.may_have_happened();
                 drop(granted.send(Err(error)));
                 match lease {
-                    Some(lease) => give_back_quietly(&self.client, lease).await,
+                    Some(lease) => release_best_effort(&self.client, lease).await,
                     None if in_doubt => self.withdraw().await,
                     None => {}
                 }
@@ -102,32 +101,34 @@ impl Task {
         }
     }
 
-    /// Makes a granted lease usable, if it can still be used.
+    /// Creates the view of a granted lease, unless its deadline has passed.
     fn admit(&self, acquired: &Acquired) -> Result<LeaseView, Error> {
         let Acquired { lease, sent } = acquired;
         let clock = self.client.link.clock.clone();
         let view = LeaseView::granted(lease, self.stall, *sent, self.timing.margin, clock);
-        let view = view
-            .ok_or_else(|| Error::Unreadable { status: 201, detail: "a lease without a grant".to_owned() })?;
+        let view = view.ok_or_else(|| Error::Unreadable {
+            status: 201,
+            detail: "the lease has no grant or fence".to_owned(),
+        })?;
         if view.check().is_ok() { Ok(view) } else { Err(Error::TooLate { lease: lease.id }) }
     }
 
-    /// Nobody waits for the lease any more, but it may have been granted, or may still be, or wait in the queue. It is
-    /// cancelled by its key, tried for as long as such a lease lives, within reason.
+    /// Cancels an abandoned request by key, because it may be granted, queued or in transit. Retries for the
+    /// lease's TTL, up to a limit.
     async fn withdraw(self) {
         if self.acquire.has_begun() {
-            // What is under way may still arrive, and be refused then; nothing more is sent.
+            // Stop sending. The cluster rejects any attempt that arrives after the cancellation.
             self.acquire.stop().await;
-            let within = self.timing.ttl.min(MOST_WITHDRAWING).max(self.client.deadline);
-            withdraw(&self.client, self.run, self.key, within).await;
+            let within = self.timing.ttl.min(MAX_CANCEL_TIME).max(self.client.deadline);
+            cancel_by_key(&self.client, self.run, self.key, within).await;
         }
     }
 
-    /// Has a lease kept alive until it is lost or nobody owns it, and waits for the latter.
+    /// Keeps the lease alive until it is lost or dropped. Returns only after the owner is dropped.
     async fn keep(self, view: &LeaseView) -> Result<Ending, Error> {
-        // An acquire that was answered has tries under way no longer.
+        // Abort any acquire attempts that are still in flight.
         self.acquire.stop().await;
-        let _unkept = EndsUnkept(view);
+        let _unkept = KeepAliveGuard(view);
         let kept = Change::Keep { view: view.clone(), timing: self.timing };
         if self.renewer.send(kept).await.is_err() {
             view.end(Lost::Unkept);
@@ -135,17 +136,18 @@ impl Task {
         tokio::select! {
             biased;
             () = self.owner.cancelled() => {}
-            () = view.until_over() => {}
+            () = view.until_lost() => {}
             never = self.client.revocations.watch(&self.client, view) => match never {},
         }
-        leave(&self.renewer, view.id()).await;
+        stop_renewing(&self.renewer, view.id()).await;
         self.owner.cancelled().await;
         match view.lost() {
-            Some(Lost::Released) | None => give_back(&self.client, view.id()).await,
+            Some(Lost::Released) | None => release_lease(&self.client, view.id()).await,
             Some(lost) => {
-                // It may live on at the cluster for a while; the others need not wait for its end.
+                // The lease may still be live on the cluster. Release it so that waiters need not wait for
+                // expiry.
                 if matches!(lost, Lost::DeadlinePassed | Lost::NoProgress | Lost::LimitReached) {
-                    give_back_quietly(&self.client, view.id()).await;
+                    release_best_effort(&self.client, view.id()).await;
                 }
                 Ok(Ending::WasLost(lost))
             }
@@ -153,37 +155,37 @@ impl Task {
     }
 }
 
-/// Has a lease renewed no more. Afterwards no renewal for it alone is under way.
-async fn leave(renewer: &mpsc::Sender<Change>, lease: LeaseId) {
+/// Stops renewing a lease. On return, no renewal for only this lease is in flight.
+async fn stop_renewing(renewer: &mpsc::Sender<Change>, lease: LeaseId) {
     let (stopped, has_stopped) = oneshot::channel();
     if renewer.send(Change::Leave { lease, stopped }).await.is_ok() {
-        // Dropped, not sent: either way it has stopped.
+        // The sender signals completion by being dropped.
         drop(has_stopped.await);
     }
 }
 
-/// Sees to it that a lease whose task is gone, by a panic or with its runtime, is not taken for held.
-struct EndsUnkept<'a>(&'a LeaseView);
+/// Drop guard that marks the lease as lost if its task panics or the runtime shuts down.
+struct KeepAliveGuard<'a>(&'a LeaseView);
 
-impl Drop for EndsUnkept<'_> {
+impl Drop for KeepAliveGuard<'_> {
     fn drop(&mut self) {
         self.0.end(Lost::Unkept);
     }
 }
 
-async fn give_back(client: &Client, lease: LeaseId) -> Result<Ending, Error> {
-    let answer = insist(MOST_WITHDRAWING, || client.release(lease)).await?;
+async fn release_lease(client: &Client, lease: LeaseId) -> Result<Ending, Error> {
+    let answer = retry_rate_limited(MAX_CANCEL_TIME, || client.release(lease)).await?;
     Ok(Ending::GivenBack(Box::new(answer)))
 }
 
-/// For a lease that nobody asks about: it expires by itself if this fails.
-async fn give_back_quietly(client: &Client, lease: LeaseId) {
-    if let Err(error) = insist(MOST_WITHDRAWING, || client.release(lease)).await {
-        tracing::warn!(%lease, %error, "a lease that isn't needed could not be given back; it will expire");
+/// Releases a lease and only logs a failure, after which the lease expires.
+async fn release_best_effort(client: &Client, lease: LeaseId) {
+    if let Err(error) = retry_rate_limited(MAX_CANCEL_TIME, || client.release(lease)).await {
+        tracing::warn!(%lease, %error, "failed to release an unused lease; it will expire");
     }
 }
 
-/// A granted lease and when it was asked for.
+/// A granted lease and the send time of its request.
 struct Acquired {
     lease: Lease,
     sent: BootInstant,

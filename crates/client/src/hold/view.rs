@@ -1,7 +1,7 @@
-//! What is known here of a held lease: good until when, or lost and why.
+//! Local state of a held lease: its deadline, or the reason it was lost.
 //!
-//! [`Shared`] owns the life of one lease. It guarantees that it is lost at its deadline whatever the network does,
-//! that it is lost once, and that what is lost stays lost. It must not send anything.
+//! [`Shared`] guarantees that a lease is lost at its deadline regardless of the network, and that the loss
+//! happens once and is final. This module sends no requests.
 use super::deadline::local_deadline;
 use crate::clock::{BootInstant, Clock};
 use ringfence_protocol::{Fence, LeaseId, Problem, RunId, body::Lease, problem::EndReason};
@@ -13,85 +13,85 @@ use std::{
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// How often the clock is looked at while a timer runs: timers stand still in suspend, the clock doesn't.
+/// Clock polling interval. Timers stop during suspend, but the clock does not.
 pub(super) const TICK: Duration = Duration::from_millis(200);
 
-/// Why a lease can't be used any more. All are final: work under the lease must stop.
+/// Reason a lease is no longer usable. Every reason is final: work under the lease must stop.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Lost {
-    /// The cluster says that it is over; `None` is a reason that this client has no word for.
-    #[error("the lease is over: {}", .0.map_or("for a reason unknown here", EndReason::as_str))]
+    /// The cluster reported that the lease ended. `None` if the reason is unknown to this client.
+    #[error("the lease has ended: {}", .0.map_or("unknown reason", EndReason::as_str))]
     Ended(Option<EndReason>),
-    /// The cluster knows no such lease (any more).
-    #[error("the cluster knows no such lease")]
+    /// The cluster has no record of the lease.
+    #[error("the lease was not found on the cluster")]
     NotFound,
-    /// The credential may not renew it (any more).
-    #[error("the credential was refused: {0}")]
+    /// The credential is not permitted to renew the lease.
+    #[error("the credential was rejected: {0}")]
     Denied(Arc<Problem>),
     /// No renewal was acknowledged in time.
     #[error("no renewal was acknowledged before the deadline")]
     DeadlinePassed,
-    /// Renewals were acknowledged, but no progress was reported in time to be worth one.
-    #[error("no progress was reported within its stall_ms")]
+    /// Renewals were acknowledged, but no progress was reported within the stall timeout.
+    #[error("no progress was reported within the lease's stall_ms")]
     NoProgress,
-    /// Renewals were acknowledged, but prolonged it no further.
-    #[error("its max_hold_ms, or the life of its run, is over")]
+    /// Renewals were acknowledged, but could not extend the lease further.
+    #[error("the lease reached its max_hold_ms or the end of its run's lifetime")]
     LimitReached,
-    /// Its keep-alive was stopped, with the runtime that it ran on.
-    #[error("its keep-alive was stopped")]
+    /// The keep-alive task stopped, for example at runtime shutdown.
+    #[error("the lease's keep-alive task stopped")]
     Unkept,
-    /// Its owner here gave it back.
-    #[error("it was given back")]
+    /// The local owner released the lease.
+    #[error("the lease was released")]
     Released,
 }
 
-/// How a lease is doing.
+/// Local status of a lease.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Status {
-    /// It is held.
+    /// The lease is held.
     Held,
-    /// It is held, but renewals get no answer. Go on until it is lost or reachable again.
+    /// The lease is held, but renewals are failing. Work can continue until the lease is lost.
     Unreachable,
-    /// It is held, but renewals help no more until progress is [reported](LeaseView::report_progress): its deadline comes
-    /// nearer.
+    /// The lease is held, but renewals do not extend it until progress is
+    /// [reported](LeaseView::report_progress).
     Stalling,
-    /// It can't be used any more.
+    /// The lease is no longer usable.
     Over(Lost),
 }
 
-/// What a holder shows to a target.
+/// Proof of a lease that its holder presents to a target.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Authority {
     /// The lease.
     pub lease: LeaseId,
-    /// Its fence.
+    /// The lease's fencing token.
     pub fence: Fence,
-    /// The newest signed grant, for the header `Ringfence-Grant`.
+    /// The latest signed grant, for the `Ringfence-Grant` header.
     pub grant: Arc<str>,
 }
 
 impl fmt::Debug for Authority {
-    // A grant is a credential: it stays out of logs.
+    // A grant is a credential and must not be logged.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Authority({}, fence {})", self.lease, self.fence)
     }
 }
 
-/// What the deadline of a lease is owed to.
+/// The constraint that determines a lease's deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Bound {
-    /// Its ttl: the next renewal moves it.
+enum DeadlineCause {
+    /// The TTL, which the next renewal extends.
     Renewal,
-    /// Its stall time: progress moves it.
+    /// The stall timeout, which progress extends.
     Progress,
-    /// Nothing moves it.
+    /// A limit that cannot be extended.
     Limit,
 }
 
-impl Bound {
+impl DeadlineCause {
     const fn lost(self) -> Lost {
         match self {
             Self::Renewal => Lost::DeadlinePassed,
@@ -109,26 +109,26 @@ impl Bound {
 }
 
 #[derive(Debug)]
-enum Life {
-    Held { deadline: BootInstant, bound: Bound, authority: Authority },
+enum LocalState {
+    Held { deadline: BootInstant, bound: DeadlineCause, authority: Authority },
     Over(Lost),
 }
 
-/// How far the work under a lease is.
+/// Progress counters for the work under a lease.
 #[derive(Debug, Default)]
 struct Progress {
-    /// The greatest that was reported here.
+    /// Highest value reported locally.
     reported: Option<u64>,
-    /// The greatest that a renewal was acknowledged with.
+    /// Highest value in an acknowledged renewal.
     acknowledged: Option<u64>,
 }
 
-/// What the answer to a renewal says of one lease.
+/// A successful renewal of one lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Prolonged {
+pub(crate) struct LeaseExtension {
     pub(crate) expires_in: Duration,
     pub(crate) grant: Option<String>,
-    /// What the request reported.
+    /// Progress sent in the request.
     pub(crate) progress: Option<u64>,
 }
 
@@ -138,109 +138,111 @@ struct Shared {
     run: RunId,
     fence: Fence,
     margin: Duration,
-    /// How long it lives after a renewal that nothing curtails.
+    /// Remaining time after a renewal that no limit shortens.
     full_life: Duration,
     needs_progress: bool,
     clock: Arc<dyn Clock>,
     progress: Mutex<Progress>,
-    life: Mutex<Life>,
-    // Both change with `life`, under its lock.
+    life: Mutex<LocalState>,
+    // Both are updated together with `life`, under its lock.
     status: watch::Sender<Status>,
     grants: watch::Sender<Authority>,
     over: CancellationToken,
 }
 
-/// A look at a held lease, for the work under it. Clones look at the same lease; none of them keeps it alive.
+/// A non-owning view of a held lease. Clones share state, and no view keeps the lease alive.
 #[derive(Debug, Clone)]
 pub struct LeaseView(Arc<Shared>);
 
 impl LeaseView {
-    /// The lease.
+    /// Returns the lease ID.
     #[must_use]
     pub fn id(&self) -> LeaseId {
         self.0.id
     }
 
-    /// The run that holds it.
+    /// Returns the run that holds the lease.
     #[must_use]
     pub fn run(&self) -> RunId {
         self.0.run
     }
 
-    /// Its fence, as long as it lives.
+    /// Returns the lease's fencing token, which never changes.
     #[must_use]
     pub fn fence(&self) -> Fence {
         self.0.fence
     }
 
-    /// What to show to a target, if the lease may still be used at this moment. It reads the clock itself, so it is
-    /// right even where the runtime is late. Once it fails, it fails for ever.
+    /// Returns the grant to present to a target, if the lease is still valid.
     ///
-    /// It tells *now*; by the time a write arrives, it may be over. Only the target's own check of the fence keeps a
-    /// late write out.
+    /// This reads the clock directly, so it is correct even if the runtime is delayed. After one failure it
+    /// always fails.
+    ///
+    /// The lease can still end before a write arrives. Only the target's fence check rejects a late write.
     ///
     /// # Errors
-    /// [`Lost`], and why.
+    /// [`Lost`] with the reason.
     pub fn check(&self) -> Result<Authority, Lost> {
-        self.look().map(|(authority, _)| authority)
+        self.current_authority().map(|(authority, _)| authority)
     }
 
-    /// How long it may be used if it isn't renewed; zero once it is lost.
+    /// Returns the time until the local deadline, or zero if the lease is lost.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.look().map_or(Duration::ZERO, |(_, remaining)| remaining)
+        self.current_authority().map_or(Duration::ZERO, |(_, remaining)| remaining)
     }
 
-    /// Why it can't be used any more, if so.
+    /// Returns the reason the lease was lost, if any.
     #[must_use]
     pub fn lost(&self) -> Option<Lost> {
         self.check().err()
     }
 
-    /// Waits until it can't be used any more.
+    /// Waits until the lease is no longer usable.
     pub async fn cancelled(&self) {
         self.0.over.cancelled().await;
     }
 
-    /// A token that is cancelled when the lease can't be used any more, to hand on to the work.
+    /// Returns a token that is cancelled when the lease is no longer usable.
     #[must_use]
     pub fn cancellation(&self) -> CancellationToken {
         self.0.over.child_token()
     }
 
-    /// How it is doing, and every change of that.
+    /// Subscribes to the lease's status.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<Status> {
         self.0.status.subscribe()
     }
 
-    /// The newest grant, and every newer one.
+    /// Subscribes to the latest grant.
     #[must_use]
     pub fn grants(&self) -> watch::Receiver<Authority> {
         self.0.grants.subscribe()
     }
 
-    /// Whether it lives only while progress is [reported](Self::report_progress): it was asked for with `stall_ms`.
+    /// Returns whether the lease has `stall_ms` and so requires [progress reports](Self::report_progress).
     #[must_use]
     pub fn needs_progress(&self) -> bool {
         self.0.needs_progress
     }
 
-    /// Says how far the work under the lease is: a number that grows. A smaller one than before changes nothing.
+    /// Reports progress as an increasing counter. Lower values are ignored.
     ///
-    /// It is sent with the next renewal. A lease with `stall_ms` lives only while this moves forward; for any other it is
-    /// of no effect.
+    /// The value is sent with the next renewal. A lease with `stall_ms` stays alive only while it increases.
+    /// Other leases ignore it.
     pub fn report_progress(&self, progress: u64) {
         let mut known = self.progress_lock();
         known.reported = known.reported.max(Some(progress));
     }
 
-    /// What to report with a renewal.
+    /// Returns the progress to send with a renewal.
     pub(crate) fn progress(&self) -> Option<u64> {
         self.progress_lock().reported.filter(|_| self.0.needs_progress)
     }
 
-    /// A lease as it was granted to a request sent then; `None` where the answer has no fence or no grant in it.
+    /// Creates the view for a lease requested at `sent`. Returns `None` if the response lacks a fence or
+    /// grant.
     pub(crate) fn granted(
         lease: &Lease,
         stall: Option<Duration>,
@@ -253,7 +255,7 @@ impl LeaseView {
         let waited = Duration::from_millis(lease.waited_ms);
         let deadline = local_deadline(sent, waited, Duration::from_millis(lease.expires_in_ms), margin);
         let ttl = Duration::from_millis(lease.ttl_ms);
-        let held = Life::Held { deadline, bound: Bound::Renewal, authority: authority.clone() };
+        let held = LocalState::Held { deadline, bound: DeadlineCause::Renewal, authority: authority.clone() };
         Some(Self(Arc::new(Shared {
             id: lease.id,
             run: lease.run,
@@ -270,17 +272,17 @@ impl LeaseView {
         })))
     }
 
-    /// A renewal was acknowledged. One that comes after the deadline changes nothing: the lease is lost.
-    pub(crate) fn renewed(&self, prolonged: Prolonged, sent: BootInstant) {
+    /// Applies an acknowledged renewal. After the deadline this has no effect, because loss is final.
+    pub(crate) fn renewed(&self, prolonged: LeaseExtension, sent: BootInstant) {
         let renewed = local_deadline(sent, Duration::ZERO, prolonged.expires_in, self.0.margin);
-        let now_bound = self.bound(&prolonged);
+        let now_bound = self.deadline_cause(&prolonged);
         let mut life = self.lock();
         self.end_if_due(&mut life);
-        let Life::Held { deadline, bound, authority } = &mut *life else {
+        let LocalState::Held { deadline, bound, authority } = &mut *life else {
             return;
         };
         *bound = now_bound;
-        // Acknowledgements may overtake each other; each promise stands on its own.
+        // Acknowledgements can arrive out of order. Each is valid independently, so keep the latest deadline.
         if renewed > *deadline {
             *deadline = renewed;
             if let Some(grant) = prolonged.grant {
@@ -288,33 +290,33 @@ impl LeaseView {
                 self.0.grants.send_replace(authority.clone());
             }
         }
-        self.show(now_bound.status());
+        self.publish_status(now_bound.status());
     }
 
-    /// What keeps a renewed lease from living longer. One that lives nearly as long as it can is bound by nothing else:
-    /// the way of an answer takes a little of it.
-    fn bound(&self, prolonged: &Prolonged) -> Bound {
+    /// Determines the constraint on a renewed lease. At least 90% of the full lifetime counts as a full
+    /// renewal, to allow for latency.
+    fn deadline_cause(&self, prolonged: &LeaseExtension) -> DeadlineCause {
         let mut known = self.progress_lock();
         let moved = prolonged.progress > known.acknowledged;
         known.acknowledged = known.acknowledged.max(prolonged.progress);
         let curtailed = prolonged.expires_in < self.0.full_life * 9 / 10;
         match (curtailed, self.0.needs_progress && !moved) {
-            (false, _) => Bound::Renewal,
-            (true, true) => Bound::Progress,
-            (true, false) => Bound::Limit,
+            (false, _) => DeadlineCause::Renewal,
+            (true, true) => DeadlineCause::Progress,
+            (true, false) => DeadlineCause::Limit,
         }
     }
 
-    /// Renewals get no answer at the moment.
+    /// Records that renewals are failing.
     pub(crate) fn unreachable(&self) {
         let life = self.lock();
-        if matches!(&*life, Life::Held { .. }) {
-            self.show(Status::Unreachable);
+        if matches!(&*life, LocalState::Held { .. }) {
+            self.publish_status(Status::Unreachable);
         }
     }
 
-    /// Under the lock of `life`.
-    fn show(&self, now: Status) {
+    /// Publishes the status. The caller must hold the `life` lock.
+    fn publish_status(&self, now: Status) {
         self.0.status.send_if_modified(|status| {
             let changed = *status != now;
             *status = now;
@@ -322,13 +324,13 @@ impl LeaseView {
         });
     }
 
-    /// It can't be used any more. Only the first reason counts.
+    /// Marks the lease as lost. Only the first reason is kept.
     pub(crate) fn end(&self, lost: Lost) {
         self.end_locked(&mut self.lock(), lost);
     }
 
-    /// Waits until it can't be used any more, and sees to it that this is so at its deadline.
-    pub(crate) async fn until_over(&self) {
+    /// Waits until the lease is lost, and marks it lost at its deadline.
+    pub(crate) async fn until_lost(&self) {
         while !self.remaining().is_zero() {
             tokio::select! {
                 () = self.0.over.cancelled() => return,
@@ -337,18 +339,18 @@ impl LeaseView {
         }
     }
 
-    fn look(&self) -> Result<(Authority, Duration), Lost> {
+    fn current_authority(&self) -> Result<(Authority, Duration), Lost> {
         let mut life = self.lock();
         let now = self.end_if_due(&mut life);
         match &*life {
-            Life::Held { deadline, authority, .. } => Ok((authority.clone(), deadline.since(now))),
-            Life::Over(lost) => Err(lost.clone()),
+            LocalState::Held { deadline, authority, .. } => Ok((authority.clone(), deadline.since(now))),
+            LocalState::Over(lost) => Err(lost.clone()),
         }
     }
 
-    fn end_if_due(&self, life: &mut Life) -> BootInstant {
+    fn end_if_due(&self, life: &mut LocalState) -> BootInstant {
         let now = self.0.clock.now();
-        if let Life::Held { deadline, bound, .. } = life
+        if let LocalState::Held { deadline, bound, .. } = life
             && *deadline <= now
         {
             let lost = bound.lost();
@@ -357,10 +359,10 @@ impl LeaseView {
         now
     }
 
-    fn end_locked(&self, life: &mut Life, lost: Lost) {
-        if let Life::Held { .. } = life {
-            tracing::info!(lease = %self.0.id, %lost, "a lease can't be used any more");
-            *life = Life::Over(lost.clone());
+    fn end_locked(&self, life: &mut LocalState, lost: Lost) {
+        if let LocalState::Held { .. } = life {
+            tracing::info!(lease = %self.0.id, %lost, "lease is no longer usable");
+            *life = LocalState::Over(lost.clone());
             self.0.status.send_replace(Status::Over(lost));
             self.0.over.cancel();
         }
@@ -370,8 +372,8 @@ impl LeaseView {
         self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Life> {
-        // Every change is one assignment: a panic elsewhere leaves it whole.
+    fn lock(&self) -> MutexGuard<'_, LocalState> {
+        // Every update is a single assignment, so the state is consistent after a panic.
         self.0.life.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! Wishes that nobody has any more: taken back by their key, whatever has become of them.
+//! Cancellation of abandoned acquire requests by idempotency key.
 use crate::{call::Call, client::Client, error::Error};
 use ringfence_protocol::{ErrorCode, RunId, body::CancelLease, idempotency::IdempotencyKey};
 use std::time::Duration;
@@ -7,8 +7,9 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Sends again what a node refused for now only, when it says, for at most this long: nobody else sees to it.
-pub(super) async fn insist<T, F: Future<Output = Result<T, Error>>>(
+/// Retries a rate-limited request after the indicated delay, for up to `within`. Background cleanup has no
+/// caller to retry it.
+pub(super) async fn retry_rate_limited<T, F: Future<Output = Result<T, Error>>>(
     within: Duration,
     mut send: impl FnMut() -> F,
 ) -> Result<T, Error> {
@@ -28,49 +29,56 @@ pub(super) async fn insist<T, F: Future<Output = Result<T, Error>>>(
     }
 }
 
-/// Takes back what was asked for with a key: one that waits leaves the queue, one that is held is released, one that
-/// has not arrived yet will be refused. Tried for at most this long; where it fails, a waiter leaves when nobody asks
-/// after it, and a lease expires.
-pub(super) async fn withdraw(client: &Client, run: Option<RunId>, key: IdempotencyKey, within: Duration) {
+/// Cancels an acquire request by key, retrying for up to `within`.
+///
+/// A queued request leaves the queue, a held lease is released, and a request in transit is rejected on
+/// arrival. If cancellation fails, the unpolled waiter is evicted or the lease expires.
+pub(super) async fn cancel_by_key(
+    client: &Client,
+    run: Option<RunId>,
+    key: IdempotencyKey,
+    within: Duration,
+) {
     let body = CancelLease { key: key.as_str().to_owned(), run };
     let call = || Call::renewal("/v1/leases/cancel", &body).within(within);
-    if let Err(error) = insist(within, || client.send(call())).await {
-        tracing::warn!(%error, "a lease that isn't wanted any more could not be cancelled; it will expire");
+    if let Err(error) = retry_rate_limited(within, || client.send(call())).await {
+        tracing::warn!(%error, "failed to cancel an abandoned lease request; it will expire");
     }
 }
 
-/// Withdraws a wish when it is dropped, in the background of its client.
+/// Drop guard that cancels an acquire request in the background.
 #[derive(Debug)]
-pub(crate) struct Withdrawal(Option<Armed>);
+pub(crate) struct CancelOnDrop(Option<PendingCancel>);
 
 #[derive(Debug)]
-struct Armed {
+struct PendingCancel {
     client: Client,
     run: Option<RunId>,
     key: IdempotencyKey,
     runtime: Handle,
 }
 
-impl Withdrawal {
-    /// For a wish that is about to be sent. Outside of a runtime, where nothing can be sent either, it does nothing.
+impl CancelOnDrop {
+    /// Creates the guard for a request that is about to be sent. Does nothing outside a runtime, where no
+    /// request can be sent.
     pub(crate) fn new(client: &Client, run: Option<RunId>, key: IdempotencyKey) -> Self {
         let runtime = Handle::try_current().ok();
-        Self(runtime.map(|runtime| Armed { client: client.clone(), run, key, runtime }))
+        Self(runtime.map(|runtime| PendingCancel { client: client.clone(), run, key, runtime }))
     }
 
-    /// The wish has been answered.
+    /// Disarms the guard once the request has completed.
     pub(crate) fn disarm(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Withdrawal {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        let Some(Armed { client, run, key, runtime }) = self.0.take() else {
+        let Some(PendingCancel { client, run, key, runtime }) = self.0.take() else {
             return;
         };
         let tasks = client.tasks.clone();
-        let task = async move { withdraw(&client, run, key, client.deadline).await };
+        let task = async move { cancel_by_key(&client, run, key, client.deadline).await };
         drop(tasks.spawn_on(task, &runtime));
     }
 }

@@ -1,38 +1,38 @@
-//! Work tied to a held lease: it ends before the lease is given back, and before another one is asked for.
+//! Work scoped to a lease. The work ends before the lease is released or reacquired.
 use super::{Ending, HeldLease, Hold, LeaseView, Lost};
 use crate::{backoff::jittered, client::Client, error::Error};
 use ringfence_protocol::{ErrorCode, RunId};
 use std::{ops::ControlFlow, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// The pause before a lease that was refused is asked for again.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Delay before retrying a failed acquire.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// What came of work under a lease.
+/// Result of work done under a lease.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Ran<T> {
-    /// What the work returned.
+pub struct WorkOutcome<T> {
+    /// The work's return value.
     pub value: T,
-    /// Why the lease was lost before the work returned, if it was.
+    /// The reason, if the lease was lost before the work returned.
     pub lost: Option<Lost>,
-    /// How the lease ended.
+    /// Result of releasing the lease.
     pub ending: Result<Ending, Error>,
 }
 
 impl Client {
-    /// Holds a lease while `work` runs, and gives it back when it has returned.
+    /// Holds a lease while `work` runs, then releases it.
     ///
-    /// The work is told of a loss by [`LeaseView::cancelled`] and must return then; nothing is done behind its back, so
-    /// it can clean up. It is waited for however long that takes.
+    /// The work must watch [`LeaseView::cancelled`] and return if the lease is lost. It is never aborted, so
+    /// it can take as long as it needs to clean up.
     ///
     /// # Errors
-    /// As of [`hold`](Self::hold): then the work has not begun.
+    /// See [`hold`](Self::hold). On error, the work has not started.
     pub async fn run_while_held<T, F>(
         &self,
         hold: Hold,
         work: impl FnOnce(LeaseView) -> F,
-    ) -> Result<Ran<T>, Error>
+    ) -> Result<WorkOutcome<T>, Error>
     where
         F: Future<Output = T>,
     {
@@ -40,14 +40,15 @@ impl Client {
         Ok(run(lease, work).await)
     }
 
-    /// As [`run_while_held`](Self::run_while_held), but when the lease is lost, another one is acquired and the work
-    /// begun again under it, until it returns [`ControlFlow::Break`].
+    /// Like [`run_while_held`](Self::run_while_held), but reacquires the lease and restarts the work until it
+    /// returns [`ControlFlow::Break`].
     ///
-    /// The order is always: lost, work returned, acquired anew, work begun. `patience` is how long a new lease is asked
-    /// for, through conflicts and outages.
+    /// After a loss, the work always returns before a new lease is acquired. `patience` limits how long
+    /// reacquisition is retried through conflicts and outages.
     ///
     /// # Errors
-    /// As of [`hold`](Self::hold), when no lease could be had, or not again within `patience`.
+    /// See [`hold`](Self::hold). Fails if the first acquire fails or the lease cannot be reacquired within
+    /// `patience`.
     pub async fn run_again_while_held<T, F>(
         &self,
         hold: Hold,
@@ -70,9 +71,9 @@ impl Client {
         let until = Instant::now() + patience;
         loop {
             match self.hold(hold.clone()).await {
-                Err(error) if may_pass(&error) && Instant::now() < until => {
-                    tracing::debug!(%error, run = ?run_of(hold), "no new lease yet");
-                    sleep(jittered(PAUSE)).await;
+                Err(error) if is_transient(&error) && Instant::now() < until => {
+                    tracing::debug!(%error, run = ?run_of(hold), "failed to reacquire the lease; retrying");
+                    sleep(jittered(RETRY_DELAY)).await;
                 }
                 settled => return settled,
             }
@@ -80,23 +81,23 @@ impl Client {
     }
 }
 
-async fn run<T, F>(lease: HeldLease, work: impl FnOnce(LeaseView) -> F) -> Ran<T>
+async fn run<T, F>(lease: HeldLease, work: impl FnOnce(LeaseView) -> F) -> WorkOutcome<T>
 where
     F: Future<Output = T>,
 {
-    // The future of the work is dropped before `lease` is, should this one be dropped.
+    // On cancellation, the work's future is dropped before `lease`.
     let value = work(lease.view()).await;
     let lost = lease.lost();
     let ending = lease.release().await;
-    Ran { value, lost, ending }
+    WorkOutcome { value, lost, ending }
 }
 
 const fn run_of(hold: &Hold) -> Option<RunId> {
     hold.request().run
 }
 
-/// Whether the same wish may be granted later: in use, also by the lease that was just lost, or nobody there.
-fn may_pass(error: &Error) -> bool {
+/// Returns whether the error is transient: an outage or a conflict, including one with the lease just lost.
+fn is_transient(error: &Error) -> bool {
     match error {
         Error::Refused { problem, .. } => problem.retryable || problem.error == ErrorCode::AlreadyHeld,
         Error::Unreachable { .. } | Error::Unknown { .. } | Error::TooLate { .. } => true,

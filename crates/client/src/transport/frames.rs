@@ -1,8 +1,8 @@
-//! All calls to a node at once over one connection, as frames: see [`ringfence_protocol::frames`].
+//! Multiplexing of all calls to a node over one connection. See [`ringfence_protocol::frames`].
 //!
-//! All that was asked meanwhile is written together, and all answers that have arrived are read together: that is what it saves. It is as honest
-//! about failure as HTTP is: [`SendError::NotSent`] only where nothing of a request was written.
-use super::{Connector, IDLE, KEEP_ALIVE, SendError, chain};
+//! Pending requests are written in one batch and available responses are read in one batch. As with HTTP,
+//! [`SendError::NotSent`] means that no part of the request was written.
+use super::{Connector, IDLE_TIMEOUT, KEEP_ALIVE, SendError, chain};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use http::{Request, Response, Uri, header::CONNECTION, uri::Authority};
@@ -31,38 +31,38 @@ use tokio_util::{
 };
 use tower_service::Service;
 
-/// How much is read or written at once.
-const ROOM: usize = 64 * 1024;
-/// How long a connection may take to come about, TLS included.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+/// Size of the read and write buffers, in bytes.
+const BUFFER_BYTES: usize = 64 * 1024;
+/// Connection timeout, including the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Answer = Result<Response<Bytes>, SendError>;
+type CallResult = Result<Response<Bytes>, SendError>;
 
-/// What the task of a connection is told.
+/// A command for a connection task.
 #[derive(Debug)]
-enum Order {
-    Ask { call: u32, frame: Bytes, reply: oneshot::Sender<Answer> },
+enum ConnectionCommand {
+    Ask { call: u32, frame: Bytes, reply: oneshot::Sender<CallResult> },
     GiveUp { call: u32 },
 }
 
-/// The way to a connection's task.
+/// Handle to a connection task.
 #[derive(Debug, Clone)]
-struct Lane {
-    orders: mpsc::UnboundedSender<Order>,
-    /// Cancelled when nothing new may be asked there.
+struct ConnectionHandle {
+    orders: mpsc::UnboundedSender<ConnectionCommand>,
+    /// Cancelled when the connection stops accepting requests.
     over: CancellationToken,
 }
 
 /// One connection to each node.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct Multiplexer {
     connector: Connector,
-    lanes: Mutex<HashMap<Authority, Lane>>,
+    lanes: Mutex<HashMap<Authority, ConnectionHandle>>,
     next_call: AtomicU32,
     tasks: TaskTracker,
 }
 
-/// A request that has room in a frame.
+/// A request encoded as a frame.
 pub(super) struct Framed {
     call: u32,
     frame: Bytes,
@@ -70,12 +70,12 @@ pub(super) struct Framed {
     uri: Uri,
 }
 
-impl Shared {
+impl Multiplexer {
     pub(super) fn new(connector: Connector) -> Self {
         Self { connector, lanes: Mutex::default(), next_call: AtomicU32::new(0), tasks: TaskTracker::new() }
     }
 
-    /// The request as a frame; `None` where it has to go over HTTP.
+    /// Encodes the request as a frame. Returns `None` if it must use HTTP.
     pub(super) fn framed(&self, request: &Request<Bytes>) -> Option<Framed> {
         let call = self.next_call.fetch_add(1, Ordering::Relaxed);
         let uri = request.uri();
@@ -90,43 +90,43 @@ impl Shared {
         (frame.len() <= MAX_REQUEST).then(|| Framed { call, frame, node, uri: uri.clone() })
     }
 
-    pub(super) async fn send(self: Arc<Self>, Framed { call, frame, node, uri }: Framed) -> Answer {
+    pub(super) async fn send(self: Arc<Self>, Framed { call, frame, node, uri }: Framed) -> CallResult {
         let (reply, answer) = oneshot::channel();
-        let mut asked = Asked { orders: self.lane(node, uri).orders, call, is_over: false };
-        if asked.orders.send(Order::Ask { call, frame, reply }).is_err() {
-            return Err(SendError::NotSent("the connection has just ended".to_owned()));
+        let mut asked = PendingCall { orders: self.connection_to(node, uri).orders, call, is_over: false };
+        if asked.orders.send(ConnectionCommand::Ask { call, frame, reply }).is_err() {
+            return Err(SendError::NotSent("the connection was closed".to_owned()));
         }
         let answer = answer.await;
         asked.is_over = true;
-        // Whoever drops a reply without a word doesn't know either.
-        answer.unwrap_or_else(|_| Err(SendError::NoAnswer("the connection is gone".to_owned())))
+        // If the reply channel was dropped, the outcome is unknown.
+        answer.unwrap_or_else(|_| Err(SendError::NoAnswer("the connection was lost".to_owned())))
     }
 
-    /// The connection to a node, or a new one.
-    fn lane(&self, node: Authority, uri: Uri) -> Lane {
+    /// Returns the connection to a node, opening one if necessary.
+    fn connection_to(&self, node: Authority, uri: Uri) -> ConnectionHandle {
         let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(lane) = lanes.get(&node).filter(|lane| !lane.over.is_cancelled()) {
             return lane.clone();
         }
         let (orders, asked) = mpsc::unbounded_channel();
-        let lane = Lane { orders, over: CancellationToken::new() };
+        let lane = ConnectionHandle { orders, over: CancellationToken::new() };
         self.tasks.spawn(connection(self.connector.clone(), uri, asked, lane.over.clone()));
         lanes.insert(node, lane.clone());
         lane
     }
 }
 
-/// A call whose answer is waited for: the node is told when it isn't any more.
-struct Asked {
-    orders: mpsc::UnboundedSender<Order>,
+/// A pending call. Dropping it before completion notifies the node.
+struct PendingCall {
+    orders: mpsc::UnboundedSender<ConnectionCommand>,
     call: u32,
     is_over: bool,
 }
 
-impl Drop for Asked {
+impl Drop for PendingCall {
     fn drop(&mut self) {
         if !self.is_over {
-            drop(self.orders.send(Order::GiveUp { call: self.call }));
+            drop(self.orders.send(ConnectionCommand::GiveUp { call: self.call }));
         }
     }
 }
@@ -134,76 +134,78 @@ impl Drop for Asked {
 async fn connection(
     mut connector: Connector,
     uri: Uri,
-    mut asked: mpsc::UnboundedReceiver<Order>,
+    mut asked: mpsc::UnboundedReceiver<ConnectionCommand>,
     over: CancellationToken,
 ) {
     let connected = async {
         poll_fn(|cx| connector.poll_ready(cx)).await?;
         connector.call(uri).await
     };
-    // All calls to the node wait for this one: a host that died while it answered must not keep them for good.
-    let why = match timeout(CONNECT_LIMIT, connected).await {
-        Ok(Ok(stream)) => carry(TokioIo::new(stream), &mut asked, &over).await,
-        Ok(Err(error)) => why(error),
-        Err(_) => "the node took no connection in time".to_owned(),
+    // All calls to the node wait for this connection, so a host that dies mid-handshake must not block them
+    // forever.
+    let why = match timeout(CONNECT_TIMEOUT, connected).await {
+        Ok(Ok(stream)) => drive_connection(TokioIo::new(stream), &mut asked, &over).await,
+        Ok(Err(error)) => describe_error(error),
+        Err(_) => "timed out connecting to the node".to_owned(),
     };
-    refuse(asked, &over, &why);
+    fail_unsent(asked, &over, &why);
 }
 
-/// Nothing of what is still asked for was sent.
-fn refuse(mut asked: mpsc::UnboundedReceiver<Order>, over: &CancellationToken, why: &str) {
+/// Fails all queued requests as not sent.
+fn fail_unsent(mut asked: mpsc::UnboundedReceiver<ConnectionCommand>, over: &CancellationToken, why: &str) {
     over.cancel();
     asked.close();
     while let Ok(order) = asked.try_recv() {
-        if let Order::Ask { reply, .. } = order {
+        if let ConnectionCommand::Ask { reply, .. } = order {
             drop(reply.send(Err(SendError::NotSent(why.to_owned()))));
         }
     }
 }
 
-/// With TLS and without, connectors fail in types of their own.
-fn why(error: impl Into<Box<dyn Error + Send + Sync>>) -> String {
+/// Formats a connector error, whose type depends on whether TLS is enabled.
+fn describe_error(error: impl Into<Box<dyn Error + Send + Sync>>) -> String {
     chain(&*error.into())
 }
 
-/// Carries calls until the connection ends; says why it has.
-async fn carry(
+/// Drives the connection until it closes, and returns the reason.
+async fn drive_connection(
     stream: impl AsyncRead + AsyncWrite,
-    asked: &mut mpsc::UnboundedReceiver<Order>,
+    asked: &mut mpsc::UnboundedReceiver<ConnectionCommand>,
     over: &CancellationToken,
 ) -> String {
     let (reader, writer) = tokio::io::split(stream);
-    let (waiting, ping) = (Waiting::default(), Notify::new());
+    let (waiting, ping) = (PendingReplies::default(), Notify::new());
     let ended = tokio::select! {
-        // In this order: what a node that is gone has not been sent can be asked elsewhere. Neither is polled again.
+        // Read first, to detect a closed connection while queued requests can still fail as not sent. Neither
+        // future is polled again.
         biased;
-        ended = take(reader, &waiting, &ping, over) => ended,
-        ended = give(writer, asked, &waiting, &ping) => ended,
+        ended = read_frames(reader, &waiting, &ping, over) => ended,
+        ended = write_frames(writer, asked, &waiting, &ping) => ended,
     };
-    let why = ended.map_or_else(|error| error.to_string(), |()| "nobody used the connection".to_owned());
+    let why = ended.map_or_else(|error| error.to_string(), |()| "the idle connection was closed".to_owned());
     for (_, reply) in waiting.lock().drain() {
         drop(reply.send(Err(SendError::NoAnswer(why.clone()))));
     }
     why
 }
 
-/// The calls that were sent, or are about to be, and who waits for each.
+/// Reply channels for calls that were sent or are about to be.
 #[derive(Default)]
-struct Waiting(Mutex<HashMap<u32, oneshot::Sender<Answer>>>);
+struct PendingReplies(Mutex<HashMap<u32, oneshot::Sender<CallResult>>>);
 
-impl Waiting {
-    fn lock(&self) -> MutexGuard<'_, HashMap<u32, oneshot::Sender<Answer>>> {
+impl PendingReplies {
+    fn lock(&self) -> MutexGuard<'_, HashMap<u32, oneshot::Sender<CallResult>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the node is to be sent for an order.
-    fn note(&self, order: Order) -> Option<Bytes> {
+    /// Applies a command and returns the frame to send, if any.
+    fn apply_command(&self, order: ConnectionCommand) -> Option<Bytes> {
         match order {
-            Order::Ask { call, frame, reply } => (!reply.is_closed()).then(|| {
+            ConnectionCommand::Ask { call, frame, reply } => (!reply.is_closed()).then(|| {
                 self.lock().insert(call, reply);
                 frame
             }),
-            Order::GiveUp { call } => {
+            ConnectionCommand::GiveUp { call } => {
                 self.lock().remove(&call).map(|_| Head::GiveUp { call }.with(&[]).into())
             }
         }
@@ -214,20 +216,20 @@ fn codec(most: usize) -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder().little_endian().max_frame_length(most).new_codec()
 }
 
-/// Sends what is asked; ends when nobody can ask any more.
-async fn give(
+/// Writes frames until the command channel closes.
+async fn write_frames(
     mut writer: impl AsyncWrite + Unpin,
-    asked: &mut mpsc::UnboundedReceiver<Order>,
-    waiting: &Waiting,
+    asked: &mut mpsc::UnboundedReceiver<ConnectionCommand>,
+    waiting: &PendingReplies,
     ping: &Notify,
 ) -> io::Result<()> {
     writer.write_all(PREFACE).await?;
     let mut leaving = FramedWrite::new(writer, codec(MAX_REQUEST));
-    leaving.set_backpressure_boundary(ROOM);
+    leaving.set_backpressure_boundary(BUFFER_BYTES);
     loop {
         let first = tokio::select! {
             order = asked.recv() => match order {
-                Some(order) => waiting.note(order),
+                Some(order) => waiting.apply_command(order),
                 None => return Ok(()),
             },
             () = ping.notified() => Some(Head::Ping.with(&[]).into()),
@@ -238,59 +240,59 @@ async fn give(
                 leaving.feed(frame).await?;
             }
             let Ok(order) = asked.try_recv() else { break };
-            next = waiting.note(order);
+            next = waiting.apply_command(order);
         }
         SinkExt::<Bytes>::flush(&mut leaving).await?;
     }
 }
 
-/// Takes what is answered; ends when nothing was for long.
-async fn take(
+/// Reads responses until the connection fails or is idle for too long.
+async fn read_frames(
     reader: impl AsyncRead + Unpin,
-    waiting: &Waiting,
+    waiting: &PendingReplies,
     ping: &Notify,
     over: &CancellationToken,
 ) -> io::Result<()> {
-    let mut arriving = FramedRead::with_capacity(reader, codec(MAX_ANSWER), ROOM);
+    let mut arriving = FramedRead::with_capacity(reader, codec(MAX_ANSWER), BUFFER_BYTES);
     let (mut silent, mut is_pinged, mut arrived) = (Duration::ZERO, false, 0);
     loop {
         let Ok(frame) = timeout(KEEP_ALIVE, arriving.next()).await else {
-            // A large answer takes its time, and what the node says beside it comes after it.
+            // Partial data counts as activity, because a pong can be queued behind a large response.
             if arriving.read_buffer().len() != arrived {
                 (silent, is_pinged, arrived) = (Duration::ZERO, false, arriving.read_buffer().len());
                 continue;
             }
             silent += KEEP_ALIVE;
             if waiting.lock().is_empty() {
-                if silent >= IDLE {
+                if silent >= IDLE_TIMEOUT {
                     return Ok(());
                 }
             } else if is_pinged {
-                return Err(io::Error::new(io::ErrorKind::TimedOut, "the node says nothing any more"));
+                return Err(io::Error::new(io::ErrorKind::TimedOut, "the node did not respond to a ping"));
             } else {
                 is_pinged = true;
                 ping.notify_one();
             }
             continue;
         };
-        let ended = || io::Error::new(io::ErrorKind::UnexpectedEof, "the node has ended the connection");
+        let ended = || io::Error::new(io::ErrorKind::UnexpectedEof, "the node closed the connection");
         let frame = frame.ok_or_else(ended)??.freeze();
         (silent, is_pinged, arrived) = (Duration::ZERO, false, arriving.read_buffer().len());
         if let Some((call, answer)) =
             read(&frame).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?
         {
             if answer.headers().contains_key(CONNECTION) {
-                // The node is about to stop: whatever is asked from now on finds another way.
+                // The node is shutting down, so new requests must use another connection.
                 over.cancel();
             }
-            // One that isn't waited for any more was given up a moment ago.
+            // The call is missing if it was just cancelled.
             let reply = waiting.lock().remove(&call);
             drop(reply.map(|reply| reply.send(Ok(answer))));
         }
     }
 }
 
-/// An answer, and what it answers; `None`: the node is there.
+/// Decodes a response and its call ID. Returns `None` for a pong.
 fn read(frame: &Bytes) -> Result<Option<(u32, Response<Bytes>)>, MalformedError> {
     let (call, status, fields, body) = match Head::read(frame)? {
         (Head::Answer { call, status, fields }, body) => (call, status, fields, body),
@@ -315,15 +317,15 @@ mod tests {
     /// The node's end of a connection.
     type Node = Framed<DuplexStream, LengthDelimitedCodec>;
 
-    /// A connection, and the node at its other end, which has read the preface.
-    async fn connected() -> (Lane, Node) {
+    /// Returns both ends of a connection, after the node has read the preface.
+    async fn connected() -> (ConnectionHandle, Node) {
         let (stream, mut node) = duplex(1 << 20);
         let (orders, mut asked) = mpsc::unbounded_channel();
-        let lane = Lane { orders, over: CancellationToken::new() };
+        let lane = ConnectionHandle { orders, over: CancellationToken::new() };
         let over = lane.over.clone();
         TaskTracker::new().spawn(async move {
-            let why = carry(stream, &mut asked, &over).await;
-            refuse(asked, &over, &why);
+            let why = drive_connection(stream, &mut asked, &over).await;
+            fail_unsent(asked, &over, &why);
         });
         let mut preface = [0; PREFACE.len()];
         node.read_exact(&mut preface).await.unwrap();
@@ -331,22 +333,22 @@ mod tests {
         (lane, codec(MAX_ANSWER).framed(node))
     }
 
-    fn ask(lane: &Lane, call: u32) -> oneshot::Receiver<Answer> {
+    fn ask(lane: &ConnectionHandle, call: u32) -> oneshot::Receiver<CallResult> {
         let (reply, answer) = oneshot::channel();
         let head = Head::Request { call, method: "GET", target: "/v1/cluster", fields: Vec::new() };
-        lane.orders.send(Order::Ask { call, frame: head.with(&[]).into(), reply }).unwrap();
+        lane.orders.send(ConnectionCommand::Ask { call, frame: head.with(&[]).into(), reply }).unwrap();
         answer
     }
 
-    /// Checks what the next frame is about.
-    async fn told(node: &mut Node, is_it: impl Fn(&Head<'_>) -> bool) {
+    /// Asserts that the next frame matches a predicate.
+    async fn expect_frame(node: &mut Node, is_it: impl Fn(&Head<'_>) -> bool) {
         let frame = node.next().await.unwrap().unwrap();
         let (head, _) = Head::read(&frame).unwrap();
         assert!(is_it(&head), "{head:?}");
     }
 
-    async fn is_asked(node: &mut Node, wanted: u32) {
-        told(node, |head| matches!(head, Head::Request { call, .. } if *call == wanted)).await;
+    async fn expect_request(node: &mut Node, wanted: u32) {
+        expect_frame(node, |head| matches!(head, Head::Request { call, .. } if *call == wanted)).await;
     }
 
     async fn answer(node: &mut Node, call: u32, fields: &[(&str, &str)]) {
@@ -355,11 +357,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_come_in_any_order() {
+    async fn responses_can_arrive_out_of_order() {
         let (lane, mut node) = connected().await;
         let (first, second) = (ask(&lane, 1), ask(&lane, 2));
-        is_asked(&mut node, 1).await;
-        is_asked(&mut node, 2).await;
+        expect_request(&mut node, 1).await;
+        expect_request(&mut node, 2).await;
         answer(&mut node, 2, &[("a", "b")]).await;
         let second = second.await.unwrap().unwrap();
         assert_eq!((second.headers()["a"].as_bytes(), &second.body()[..]), (&b"b"[..], &b"body"[..]));
@@ -368,21 +370,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_that_nobody_waits_for_is_ended_at_the_node() {
+    async fn abandoned_call_is_cancelled_at_the_node() {
         let (lane, mut node) = connected().await;
         drop(ask(&lane, 1));
         let _answer = ask(&lane, 2);
-        // The first was given up before it was sent.
-        is_asked(&mut node, 2).await;
-        lane.orders.send(Order::GiveUp { call: 2 }).unwrap();
-        told(&mut node, |head| *head == Head::GiveUp { call: 2 }).await;
+        // The first call was cancelled before it was sent.
+        expect_request(&mut node, 2).await;
+        lane.orders.send(ConnectionCommand::GiveUp { call: 2 }).unwrap();
+        expect_frame(&mut node, |head| *head == Head::GiveUp { call: 2 }).await;
     }
 
     #[tokio::test]
-    async fn what_was_sent_to_a_node_that_ends_may_have_happened_and_the_rest_has_not() {
+    async fn disconnect_fails_sent_calls_as_unknown_and_others_as_not_sent() {
         let (lane, mut node) = connected().await;
         let sent = ask(&lane, 1);
-        is_asked(&mut node, 1).await;
+        expect_request(&mut node, 1).await;
         drop(node);
         let not_sent = ask(&lane, 2);
         assert!(matches!(sent.await.unwrap(), Err(SendError::NoAnswer(_))));
@@ -390,11 +392,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_is_about_to_stop_is_asked_nothing_more_and_still_answers() {
+    async fn draining_node_gets_no_new_calls_but_completes_pending_ones() {
         let (lane, mut node) = connected().await;
         let (first, second) = (ask(&lane, 1), ask(&lane, 2));
-        is_asked(&mut node, 1).await;
-        is_asked(&mut node, 2).await;
+        expect_request(&mut node, 1).await;
+        expect_request(&mut node, 2).await;
         answer(&mut node, 1, &[("connection", "close")]).await;
         first.await.unwrap().unwrap();
         assert!(lane.over.is_cancelled());
@@ -403,13 +405,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_says_nothing_is_asked_whether_it_is_there_and_then_left() {
+    async fn silent_node_is_pinged_then_disconnected() {
         let (lane, mut node) = connected().await;
         let waits = ask(&lane, 1);
-        is_asked(&mut node, 1).await;
-        // As one does that works on something for long.
+        expect_request(&mut node, 1).await;
+        // Simulate a live node that is processing a slow request.
         for _ in 0..10 {
-            told(&mut node, |head| *head == Head::Ping).await;
+            expect_frame(&mut node, |head| *head == Head::Ping).await;
             node.send(Bytes::from(Head::Pong.with(&[]))).await.unwrap();
         }
         let asked = Instant::now();
@@ -418,10 +420,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_takes_long_to_arrive_is_waited_for_as_long_as_some_of_it_comes() {
+    async fn slow_response_does_not_time_out_while_data_arrives() {
         let (lane, mut node) = connected().await;
         let large = ask(&lane, 1);
-        is_asked(&mut node, 1).await;
+        expect_request(&mut node, 1).await;
         let head = Head::Answer { call: 1, status: 200, fields: Vec::new() };
         let frame = head.with(&[7; 40_000]);
         let mut wire = u32::try_from(frame.len()).unwrap().to_le_bytes().to_vec();
@@ -435,10 +437,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_nobody_uses_is_ended() {
+    async fn idle_connection_is_closed() {
         let (lane, mut node) = connected().await;
         let begun = Instant::now();
         assert!(node.next().await.is_none());
-        assert!(lane.over.is_cancelled() && begun.elapsed() >= IDLE);
+        assert!(lane.over.is_cancelled() && begun.elapsed() >= IDLE_TIMEOUT);
     }
 }

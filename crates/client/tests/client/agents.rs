@@ -1,10 +1,11 @@
-//! Agents that lose answers, processes and memories: one key for each action, and one effect.
+//! Agent recovery from lost responses, crashes and lost context: each action has one key and one effect.
 use crate::support::{Act, Cluster, What, World, hold, ms, patient, problem, tcp::Sockets, world};
 use bytes::Bytes;
 use ringfence_client::{
     Client, Exchange, Transport,
     agent::{
-        Agent, AgentError, Heard, Intent, Note, Notebook, NotebookError, Outcome, Route, Seen, Sent, Slot,
+        Agent, AgentError, Intent, IntentRecord, IntentStore, IntentStoreError, LastResponse,
+        ObservedVersions, Outcome, Route, Slot, WriteOutcome,
     },
 };
 use ringfence_protocol::{
@@ -37,31 +38,31 @@ fn deploy(artifact: &str) -> CreateOperation {
     serde_json::from_value(wish).unwrap()
 }
 
-/// An agent as the next process would set it up: from the folder alone.
+/// Creates an agent from the directory alone, as a restarted process would.
 fn agent(world: &World, folder: &TempDir) -> Agent {
-    Agent::new(world.client.clone(), Notebook::open(folder.path()).unwrap())
+    Agent::new(world.client.clone(), IntentStore::open(folder.path()).unwrap())
 }
 
-fn refused_for(error: AgentError) -> Note {
+fn refused_for(error: AgentError) -> IntentRecord {
     match error {
-        AgentError::Notebook(NotebookError::NotOver(first)) => *first,
+        AgentError::Notebook(IntentStoreError::NotOver(first)) => *first,
         other => panic!("{other}"),
     }
 }
 
-async fn succeed(agent: &Agent, note: &Note) -> Note {
+async fn succeed(agent: &Agent, note: &IntentRecord) -> IntentRecord {
     agent.start(&note.key, Some(LEASE)).await.unwrap();
     let done = CompleteOperation { state: Ending::Succeeded, result: None };
     agent.finish(&note.key, &done).await.unwrap()
 }
 
-/// The keys of all that was sent.
+/// Returns the idempotency keys of all requests of this kind.
 fn keys(cluster: &Cluster, what: What) -> BTreeSet<String> {
     cluster.seen(what).into_iter().map(|seen| seen.key.unwrap()).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_whose_answer_was_lost_is_asked_after_and_not_sent_again() {
+async fn claim_with_lost_response_is_looked_up_instead_of_resent() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     world.cluster.script(|_| Act::DoThenDrop);
     let note = agent(&world, &folder).once(slot("deploy"), deploy("1")).await.unwrap();
@@ -76,7 +77,7 @@ async fn a_claim_whose_answer_was_lost_is_asked_after_and_not_sent_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_asks_for_approval_anew_names_what_is_seen_by_now_and_leaves_the_rest_as_it_was() {
+async fn requesting_approval_again_updates_only_the_given_versions() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let step = |version: &str| {
         let back = serde_json::json!({"action": "restore", "command": {"to": 1}});
@@ -85,7 +86,7 @@ async fn who_asks_for_approval_anew_names_what_is_seen_by_now_and_leaves_the_res
     let wish = serde_json::json!({"resource": "release/all", "action": "move", "expected_version": "1", "steps": [step("7"), step("8"), step("9")]});
     let agent = agent(&world, &folder);
     let note = agent.once(slot("move"), serde_json::from_value(wish).unwrap()).await.unwrap();
-    let seen = Seen { whole: None, steps: vec![None, "80".parse().ok()] };
+    let seen = ObservedVersions { whole: None, steps: vec![None, "80".parse().ok()] };
     let asked = agent.ask_approval(&note.key, seen).await.unwrap();
     let Intent::Operation(wish) = asked.intent else { panic!() };
     let steps = wish.steps.iter().map(|step| step.expected_version.as_ref());
@@ -95,17 +96,17 @@ async fn who_asks_for_approval_anew_names_what_is_seen_by_now_and_leaves_the_res
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_written_down_is_not_sent() {
+async fn intent_that_cannot_be_persisted_is_not_sent() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let agent = agent(&world, &folder);
     fs::remove_dir_all(folder.path()).unwrap();
     let failed = agent.once(slot("deploy"), deploy("1")).await.unwrap_err();
-    assert!(matches!(failed, AgentError::Notebook(NotebookError::Io { .. })), "{failed}");
+    assert!(matches!(failed, AgentError::Notebook(IntentStoreError::Io { .. })), "{failed}");
     assert!(world.cluster.seen(What::Claim).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_that_never_arrived_is_sent_again_with_its_key() {
+async fn undelivered_claim_is_retried_with_the_same_key() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     world.cluster.script(|_| Act::Hang);
     let lost = agent(&world, &folder).once(slot("deploy"), deploy("1")).await.unwrap();
@@ -119,7 +120,7 @@ async fn a_claim_that_never_arrived_is_sent_again_with_its_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn there_is_no_new_operation_beside_one_that_is_not_over() {
+async fn unfinished_operation_prevents_a_new_one() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let agent = agent(&world, &folder);
     world.cluster.script(|_| Act::DoThenDrop);
@@ -142,7 +143,7 @@ async fn there_is_no_new_operation_beside_one_that_is_not_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_step_that_runs_again_from_the_top_gets_its_first_results() {
+async fn rerun_step_returns_its_original_results() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let slots = ["s2/mail", "s2/row", "s2/notify"];
     let first = agent(&world, &folder);
@@ -161,7 +162,7 @@ async fn a_step_that_runs_again_from_the_top_gets_its_first_results() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_changed_command_in_a_slot_stops_before_anything_is_sent() {
+async fn changed_command_in_a_slot_fails_before_sending() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let agent = agent(&world, &folder);
     let first = agent.once(slot("deploy"), deploy("1")).await.unwrap();
@@ -174,7 +175,7 @@ async fn a_changed_command_in_a_slot_stops_before_anything_is_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_that_stands_for_something_else_at_the_cluster_is_never_sent_again() {
+async fn key_bound_to_another_command_is_never_resent() {
     for is_asked_after in [false, true] {
         let (world, folder) = (world(), tempfile::tempdir().unwrap());
         world.cluster.script(move |seen| match seen.what {
@@ -184,7 +185,7 @@ async fn a_key_that_stands_for_something_else_at_the_cluster_is_never_sent_again
         let note = agent(&world, &folder).once(slot("deploy"), deploy("1")).await.unwrap();
         world.cluster.operations(|operations| operations.take(note.key.as_str(), &deploy("2")));
         if !is_asked_after {
-            // As if it had been killed before the first attempt.
+            // Simulate a crash before the first attempt.
             let file = folder.path().join(format!("{}.json", note.key.as_str()));
             let written = fs::read_to_string(&file).unwrap();
             fs::write(&file, written.replace("\"attempts\": 1", "\"attempts\": 0")).unwrap();
@@ -199,7 +200,7 @@ async fn a_key_that_stands_for_something_else_at_the_cluster_is_never_sent_again
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_known_refusal_is_not_repeated_until_the_task_changes() {
+async fn rejected_request_is_not_retried_until_the_task_changes() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let agent = agent(&world, &folder);
     world.cluster.script(|_| problem(ErrorCode::MutableReference));
@@ -217,7 +218,7 @@ async fn a_known_refusal_is_not_repeated_until_the_task_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_in_the_way_for_now_is_asked_for_again_with_the_same_key() {
+async fn transient_conflict_is_retried_with_the_same_key() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let agent = agent(&world, &folder);
     world.cluster.script(|_| problem(ErrorCode::OperationInProgress));
@@ -229,7 +230,7 @@ async fn what_is_in_the_way_for_now_is_asked_for_again_with_the_same_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_without_an_answer_is_sent_again_only_where_the_route_takes_keys() {
+async fn write_without_response_is_retried_only_on_idempotent_routes() {
     for (route, tries, state) in
         [(Route::TakesKeys, 3, OperationState::Succeeded), (Route::DoesItTwice, 1, OperationState::Unknown)]
     {
@@ -243,9 +244,12 @@ async fn a_write_without_an_answer_is_sent_again_only_where_the_route_takes_keys
                 let answered = sent.len() == 3;
                 async move {
                     if answered {
-                        Sent::Done(OperationResult { status: Some(201), ..OperationResult::default() })
+                        WriteOutcome::Done(OperationResult {
+                            status: Some(201),
+                            ..OperationResult::default()
+                        })
                     } else {
-                        Sent::NoAnswer("time-out".to_owned())
+                        WriteOutcome::NoAnswer("time-out".to_owned())
                     }
                 }
             })
@@ -258,7 +262,7 @@ async fn a_write_without_an_answer_is_sent_again_only_where_the_route_takes_keys
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_an_earlier_process_may_have_sent_is_not_sent_to_a_route_that_does_it_twice() {
+async fn possibly_sent_write_is_not_resent_to_a_non_idempotent_route() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let first = agent(&world, &folder);
     let note = first.once(slot("deploy"), deploy("1")).await.unwrap();
@@ -272,12 +276,12 @@ async fn a_write_that_an_earlier_process_may_have_sent_is_not_sent_to_a_route_th
         .carry_out(&note.key, Some(LEASE), Route::DoesItTwice, |_| async { panic!("it was sent twice") })
         .await
         .unwrap();
-    // The first may still be at it: the end of its lease is what makes it unknown.
+    // The first process may still be running. The outcome becomes unknown only when its lease ends.
     assert_eq!(carried.operation().unwrap().state, OperationState::Running);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_was_never_sent_does_not_go_out_once_the_lease_may_be_over() {
+async fn unsent_write_is_not_sent_once_the_lease_may_have_ended() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let agent = agent(&world, &folder);
     for route in [Route::TakesKeys, Route::DoesItTwice] {
@@ -291,7 +295,7 @@ async fn a_write_that_was_never_sent_does_not_go_out_once_the_lease_may_be_over(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_step_that_is_given_to_a_second_worker_meanwhile_has_one_effect() {
+async fn long_step_reassigned_to_a_second_worker_has_one_effect() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let effects = AtomicU32::new(0);
     let work = async |begins: Duration| {
@@ -304,7 +308,7 @@ async fn a_long_step_that_is_given_to_a_second_worker_meanwhile_has_one_effect()
         let carrying = agent.carry_out(&note.key, Some(LEASE), Route::DoesItTwice, |_| async {
             effects.fetch_add(1, Ordering::Relaxed);
             sleep(ms(240_000)).await;
-            Sent::Done(OperationResult::default())
+            WriteOutcome::Done(OperationResult::default())
         });
         carrying.await.unwrap()
     };
@@ -315,11 +319,12 @@ async fn a_long_step_that_is_given_to_a_second_worker_meanwhile_has_one_effect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_target_has_done_is_told_later_and_not_done_again_where_the_cluster_did_not_hear_of_it() {
+async fn unreported_outcome_is_reported_later_without_repeating_the_write() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let note = agent(&world, &folder).once(slot("pay"), deploy("1")).await.unwrap();
     world.cluster.script(|seen| if seen.what == What::End { Act::Hang } else { Act::Answer });
-    let paid = || async { Sent::Done(OperationResult { status: Some(201), ..OperationResult::default() }) };
+    let paid =
+        || async { WriteOutcome::Done(OperationResult { status: Some(201), ..OperationResult::default() }) };
     let first = agent(&world, &folder);
     first.carry_out(&note.key, Some(LEASE), Route::DoesItTwice, |_| paid()).await.unwrap_err();
     world.cluster.behave();
@@ -332,7 +337,7 @@ async fn what_a_target_has_done_is_told_later_and_not_done_again_where_the_clust
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_known_of_an_operation_is_not_forgotten_while_nobody_answers() {
+async fn known_operation_state_is_retained_during_an_outage() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let agent = agent(&world, &folder);
     let note = agent.once(slot("pay"), deploy("1")).await.unwrap();
@@ -346,7 +351,7 @@ async fn what_is_known_of_an_operation_is_not_forgotten_while_nobody_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_is_over_is_no_refusal_of_the_task_for_the_next_one() {
+async fn ended_run_does_not_reject_the_task_for_the_next_run() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     world.cluster.script(|_| problem(ErrorCode::RunEnded));
     let note = agent(&world, &folder).once(slot("deploy"), deploy("1")).await.unwrap();
@@ -357,7 +362,7 @@ async fn a_run_that_is_over_is_no_refusal_of_the_task_for_the_next_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_credential_is_no_refusal_of_the_task() {
+async fn rejected_credential_does_not_reject_the_task() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     world.cluster.script(|_| problem(ErrorCode::CredentialExpired));
     let note = agent(&world, &folder).once(slot("deploy"), deploy("1")).await.unwrap();
@@ -368,12 +373,12 @@ async fn a_refused_credential_is_no_refusal_of_the_task() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_is_the_same_one_while_it_lives_and_a_new_one_after() {
+async fn acquire_returns_the_same_lease_until_it_ends() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let mut leases = Vec::new();
     for round in 0..3 {
         let note = agent(&world, &folder).acquire(patient("svc/orders", 5000, 0)).await.unwrap();
-        let Some(Heard::Lease(lease)) = note.standing.map(|standing| standing.heard) else { panic!() };
+        let Some(LastResponse::Lease(lease)) = note.standing.map(|standing| standing.heard) else { panic!() };
         leases.push(lease.id);
         sleep(ms(round * 6000)).await;
     }
@@ -382,7 +387,7 @@ async fn a_lease_is_the_same_one_while_it_lives_and_a_new_one_after() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_never_left_is_sent_again_to_any_route() {
+async fn unsent_write_is_retried_on_any_route() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let agent = agent(&world, &folder);
     let note = agent.once(slot("deploy"), deploy("1")).await.unwrap();
@@ -393,9 +398,9 @@ async fn a_write_that_never_left_is_sent_again_to_any_route() {
             let answered = tries == answers_at;
             async move {
                 if answered {
-                    Sent::Refused(OperationResult::default())
+                    WriteOutcome::Refused(OperationResult::default())
                 } else {
-                    Sent::Never("no route".into())
+                    WriteOutcome::Never("no route".into())
                 }
             }
         };
@@ -407,7 +412,7 @@ async fn a_write_that_never_left_is_sent_again_to_any_route() {
 }
 
 #[tokio::test]
-async fn a_damaged_note_is_named_and_nothing_is_sent() {
+async fn corrupt_intent_record_is_reported_and_nothing_is_sent() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let agent = agent(&world, &folder);
     let note = agent.once(slot("deploy"), deploy("1")).await.unwrap();
@@ -425,10 +430,10 @@ async fn a_damaged_note_is_named_and_nothing_is_sent() {
 }
 
 #[tokio::test]
-async fn a_grant_is_in_the_answer_and_in_no_file() {
+async fn grant_is_returned_but_never_persisted() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let note = agent(&world, &folder).acquire(patient("svc/orders", 60_000, 0)).await.unwrap();
-    let Some(Heard::Lease(lease)) = note.standing.map(|standing| standing.heard) else { panic!() };
+    let Some(LastResponse::Lease(lease)) = note.standing.map(|standing| standing.heard) else { panic!() };
     let grant = lease.grant.unwrap();
     let written = fs::read_to_string(folder.path().join(format!("{}.json", note.key.as_str()))).unwrap();
     assert!(!written.contains(&grant) && written.contains(&lease.id.to_string()));
@@ -437,7 +442,7 @@ async fn a_grant_is_in_the_answer_and_in_no_file() {
 const FOLDER: &str = "RINGFENCE_AGENT_FOLDER";
 const NODE: &str = "RINGFENCE_AGENT_NODE";
 
-/// Stops the process for good at the moment at which it would send.
+/// A transport that hangs forever just before sending.
 #[derive(Debug)]
 struct AboutToSend;
 
@@ -448,7 +453,8 @@ impl Transport for AboutToSend {
     }
 }
 
-/// Not a test of its own: the agent that is killed. Without the variables it does nothing.
+/// Entry point of the child process that other tests kill. Does nothing unless the environment variables are
+/// set.
 #[tokio::test]
 async fn child_that_is_killed() {
     let (Ok(folder), Ok(node)) = (env::var(FOLDER), env::var(NODE)) else { return };
@@ -456,7 +462,7 @@ async fn child_that_is_killed() {
     if node.is_empty() {
         client = Client::builder().node("http://nowhere").transport(Arc::new(AboutToSend));
     }
-    let agent = Agent::new(client.token("secret").build().unwrap(), Notebook::open(folder).unwrap());
+    let agent = Agent::new(client.token("secret").build().unwrap(), IntentStore::open(folder).unwrap());
     if node.starts_with("wait+") {
         agent.acquire(patient("svc/orders", 60_000, 60_000)).await.unwrap();
     } else {
@@ -489,7 +495,7 @@ async fn until(what: &str, reached: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn a_process_killed_between_the_note_and_the_first_sending_leaves_its_key() {
+async fn key_survives_a_kill_between_persisting_and_sending() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let mut child = start(folder.path(), "");
     let lines = BufReader::new(child.stderr.take().unwrap()).lines();
@@ -504,7 +510,7 @@ async fn a_process_killed_between_the_note_and_the_first_sending_leaves_its_key(
 }
 
 #[tokio::test]
-async fn a_process_killed_after_the_sending_leaves_one_operation() {
+async fn kill_after_sending_leaves_one_operation() {
     let (cluster, folder) = (Cluster::new(), tempfile::tempdir().unwrap());
     let sockets = Sockets::new().node(&cluster).await;
     cluster.script(|_| Act::DoThenHang);
@@ -513,7 +519,7 @@ async fn a_process_killed_after_the_sending_leaves_one_operation() {
     kill(child);
     cluster.behave();
     let client = Client::new(sockets.urls.clone(), "secret").unwrap();
-    let agent = Agent::new(client, Notebook::open(folder.path()).unwrap());
+    let agent = Agent::new(client, IntentStore::open(folder.path()).unwrap());
     let sent = cluster.seen(What::Claim).len();
     let note = agent.once(slot("deploy"), deploy("1")).await.unwrap();
     assert_eq!(note.outcome(), Outcome::Replayed);
@@ -523,7 +529,7 @@ async fn a_process_killed_after_the_sending_leaves_one_operation() {
 }
 
 #[tokio::test]
-async fn a_process_killed_while_it_waits_for_a_lease_has_not_lost_its_place() {
+async fn kill_while_waiting_preserves_the_queue_position() {
     let (cluster, folder) = (Cluster::new(), tempfile::tempdir().unwrap());
     let sockets = Sockets::new().node(&cluster).await;
     let client = Client::new(sockets.urls.clone(), "secret").unwrap();
@@ -531,7 +537,7 @@ async fn a_process_killed_while_it_waits_for_a_lease_has_not_lost_its_place() {
     let child = start(folder.path(), &format!("wait+{}", sockets.urls[0]));
     until("it waits", || cluster.waiting() == 1).await;
     kill(child);
-    let agent = Agent::new(client, Notebook::open(folder.path()).unwrap());
+    let agent = Agent::new(client, IntentStore::open(folder.path()).unwrap());
     let acquire = agent.acquire(patient("svc/orders", 60_000, 60_000));
     let release = async {
         until("it asks again", || cluster.seen(What::Acquire).len() == 3).await;
@@ -539,12 +545,14 @@ async fn a_process_killed_while_it_waits_for_a_lease_has_not_lost_its_place() {
         holder.release().await.unwrap();
     };
     let (note, ()) = tokio::join!(acquire, release);
-    assert!(matches!(note.unwrap().standing.unwrap().heard, Heard::Lease(lease) if lease.fence.is_some()));
+    assert!(
+        matches!(note.unwrap().standing.unwrap().heard, LastResponse::Lease(lease) if lease.fence.is_some())
+    );
     assert_eq!(keys(&cluster, What::Acquire).len(), 2, "the holder's, and one for both processes");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_did_not_get_out_does_not_go_out_later_if_the_lease_has_ended_meanwhile() {
+async fn unsent_write_is_not_retried_after_the_lease_ends() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let (agent, other) = (agent(&world, &folder), agent(&world, &folder));
     for route in [Route::TakesKeys, Route::DoesItTwice] {
@@ -552,14 +560,14 @@ async fn a_write_that_did_not_get_out_does_not_go_out_later_if_the_lease_has_end
         let carried = agent.carry_out(&note.key, Some(LEASE), route, async |sending| {
             assert_eq!(sending.number, 1, "somebody else may be at it");
             other.doubt(&note.key, &DoubtOperation::default()).await.unwrap();
-            Sent::Never("no route to the host".to_owned())
+            WriteOutcome::Never("no route to the host".to_owned())
         });
         assert_eq!(carried.await.unwrap().operation().unwrap().state, OperationState::Unknown);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_told_that_a_lease_is_held_may_ask_again_and_wait() {
+async fn conflicting_acquire_can_be_retried_with_a_wait() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let held = world.client.hold(hold("svc/orders", 60_000)).await.unwrap();
     let agent = agent(&world, &folder);

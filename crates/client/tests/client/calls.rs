@@ -1,4 +1,4 @@
-//! Single calls: what is sent again, what isn't, and what the caller is told.
+//! Retry behaviour and errors of individual calls.
 use crate::support::{Act, What, ms, problem, wish, world};
 use ringfence_client::{Call, Error, LeaseFilter, PageOf, RunFilter, fresh_key};
 use ringfence_protocol::{
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 #[tokio::test(start_paused = true)]
-async fn an_acquire_whose_answer_was_lost_is_repeated_with_its_key_and_gives_the_first_lease() {
+async fn acquire_with_lost_response_is_retried_and_returns_the_same_lease() {
     let world = world();
     world.cluster.script(|seen| if seen.nth == 1 { Act::DoThenDrop } else { Act::Answer });
     let answer = world.client.acquire(&wish("svc/orders", 5000), None).await.unwrap();
@@ -27,7 +27,7 @@ async fn an_acquire_whose_answer_was_lost_is_repeated_with_its_key_and_gives_the
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_release_that_is_repeated_never_touches_a_successor() {
+async fn retried_release_does_not_affect_the_next_holder() {
     let world = world();
     let first = world.client.acquire(&wish("svc/orders", 5000), None).await.unwrap().body;
     world.client.release(first.id).await.unwrap();
@@ -38,7 +38,7 @@ async fn a_release_that_is_repeated_never_touches_a_successor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_sending_of_a_creating_call_has_one_key_and_each_call_another() {
+async fn each_create_call_uses_one_unique_key_for_all_attempts() {
     let world = world();
     world.cluster.script(|_| match rand::random_range(0..4) {
         0 => Act::DoThenHang,
@@ -58,7 +58,7 @@ async fn every_sending_of_a_creating_call_has_one_key_and_each_call_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_callers_own_key_is_sent_as_it_is() {
+async fn caller_supplied_key_is_sent_unchanged() {
     let world = world();
     let key = fresh_key();
     let first = world.client.acquire(&wish("svc/orders", 5000), Some(key.clone())).await.unwrap();
@@ -70,7 +70,7 @@ async fn a_callers_own_key_is_sent_as_it_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_node_has_judged_is_not_sent_again() {
+async fn definitive_errors_are_not_retried() {
     for code in ErrorCode::ALL.iter().copied().filter(|code| code.status() != 503) {
         let world = world();
         world.cluster.script(move |_| problem(code));
@@ -82,7 +82,7 @@ async fn what_a_node_has_judged_is_not_sent_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_unavailable_is_passed_over_within_the_deadline() {
+async fn call_fails_over_from_an_unavailable_node_within_the_deadline() {
     for code in
         [ErrorCode::NoLeader, ErrorCode::ShuttingDown, ErrorCode::Overloaded, ErrorCode::OutcomeUncertain]
     {
@@ -101,7 +101,7 @@ async fn a_node_that_is_unavailable_is_passed_over_within_the_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_never_sent_is_unreachable_and_what_got_no_answer_is_unknown() {
+async fn unsent_request_is_unreachable_and_missing_response_is_unknown() {
     let world = world();
     world.cluster.script(|_| Act::Closed);
     let error = world.client.acquire(&wish("svc/orders", 5000), None).await.unwrap_err();
@@ -119,7 +119,7 @@ async fn what_was_never_sent_is_unreachable_and_what_got_no_answer_is_unknown() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_try_takes_more_than_a_quarter_of_the_time_that_is_left() {
+async fn attempt_takes_at_most_a_quarter_of_the_remaining_time() {
     let world = world();
     world.cluster.script(|_| Act::Hang);
     let (started, deadline) = (Instant::now(), ms(10_000));
@@ -135,7 +135,7 @@ async fn no_try_takes_more_than_a_quarter_of_the_time_that_is_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_of_something_else_is_unreadable_and_its_node_avoided() {
+async fn non_ringfence_response_is_unreadable_and_its_node_is_avoided() {
     let world = world();
     world.cluster.script(|_| Act::Foreign(404));
     let error = world.client.lease(LeaseId::from_bits(1)).await.unwrap_err();
@@ -147,7 +147,7 @@ async fn an_answer_of_something_else_is_unreadable_and_its_node_avoided() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn paths_and_queries_name_exactly_what_was_meant() {
+async fn paths_and_queries_are_encoded_correctly() {
     let world = world();
     let client = world.client.with_stale_reads();
     let resource: ResourceId = "svc~a/b:c@d+e/f-1._x".parse().unwrap();
@@ -181,7 +181,7 @@ async fn paths_and_queries_name_exactly_what_was_meant() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_credential_is_sent_by_the_client_that_was_given_it() {
+async fn derived_client_sends_its_own_credential() {
     let world = world();
     let run = world.client.with_token("run-token").unwrap();
     run.acquire(&wish("svc/orders", 5000), None).await.unwrap();

@@ -1,4 +1,4 @@
-//! Streams that break, from nodes that refuse, fall silent or have forgotten.
+//! Stream recovery from disconnects, errors, unresponsive nodes and compacted revisions.
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::BodyExt;
@@ -19,16 +19,16 @@ use std::{
 };
 use tokio::time::{Instant, timeout};
 
-/// What one connection of a stream brings.
+/// One scripted event on a stream connection.
 #[derive(Debug)]
 enum Step {
     Says(String),
     Breaks,
-    /// Goes on, and says nothing more.
+    /// Stays open without sending more data.
     Hangs,
 }
 
-/// A body that follows a script; it ends where the script does.
+/// A response body that follows a script and ends with it.
 struct Scripted(VecDeque<Step>);
 
 impl Body for Scripted {
@@ -59,7 +59,7 @@ enum Answer {
     Silence,
 }
 
-/// Answers requests one after another, and notes which node was asked, and from where on.
+/// Serves scripted responses in order and records the node and resume revision of each request.
 #[derive(Debug, Default)]
 struct Script {
     answers: Mutex<VecDeque<Answer>>,
@@ -122,7 +122,7 @@ async fn fences(follow: &mut Follow<FenceEvent>) -> Vec<u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_breaks_goes_on_at_another_node_where_it_had_come_to() {
+async fn broken_stream_resumes_on_another_node_from_its_last_revision() {
     let (client, script) = client(vec![
         Answer::Stream(vec![
             says("r-1", &granted(1)),
@@ -148,7 +148,7 @@ async fn a_stream_that_breaks_goes_on_at_another_node_where_it_had_come_to() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_metric_says_whether_the_stream_is_up() {
+async fn metric_reports_whether_the_stream_is_connected() {
     let recorder = PrometheusBuilder::new().build_recorder();
     let metrics = recorder.handle();
     let _installed = metrics::set_default_local_recorder(&recorder);
@@ -165,7 +165,7 @@ async fn a_metric_says_whether_the_stream_is_up() {
     assert_eq!(open(), "0");
     assert_eq!(fences(&mut follow).await, [1]);
     assert_eq!(open(), "1");
-    // It breaks, and the next try waits a little.
+    // The stream breaks, and the client backs off before reconnecting.
     timeout(Duration::from_millis(1), follow.next()).await.unwrap_err();
     assert_eq!(open(), "0");
     timeout(Duration::from_secs(5), follow.next()).await.unwrap_err();
@@ -175,7 +175,7 @@ async fn a_metric_says_whether_the_stream_is_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_revision_counts_only_once_all_of_it_was_told() {
+async fn revision_advances_only_after_all_its_events_arrive() {
     let first_of_two = Step::Says(sse::write(None, &granted(1)));
     let (client, script) = client(vec![
         Answer::Stream(vec![first_of_two]),
@@ -198,7 +198,7 @@ async fn a_revision_counts_only_once_all_of_it_was_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_forgotten_begins_anew_for_fences_and_is_an_error_for_who_watches() {
+async fn compaction_restarts_a_fence_stream_and_fails_a_watch() {
     let forgotten = || Answer::Problem(ErrorCode::RevisionCompacted);
     let (client, script) = client(vec![
         forgotten(),
@@ -223,7 +223,7 @@ async fn what_is_forgotten_begins_anew_for_fences_and_is_an_error_for_who_watche
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_one_node_has_forgotten_another_is_asked_for() {
+async fn compacted_revision_is_retried_on_another_node() {
     let (client, script) = client(vec![
         Answer::Problem(ErrorCode::RevisionCompacted),
         Answer::Stream(vec![says("r-2", &granted(2)), Step::Hangs]),
@@ -236,7 +236,7 @@ async fn what_one_node_has_forgotten_another_is_asked_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_has_gone_silent_is_given_up() {
+async fn silent_stream_times_out() {
     let (client, _) = client(vec![
         Answer::Stream(vec![says("r-1", &granted(1)), Step::Hangs]),
         Answer::Stream(vec![says("r-2", &granted(2)), Step::Hangs]),
@@ -250,7 +250,7 @@ async fn a_stream_that_has_gone_silent_is_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_asks_too_often_is_told_to_wait_and_does() {
+async fn rate_limited_stream_backs_off() {
     let (client, script) = client(vec![
         Answer::Problem(ErrorCode::RateLimited),
         Answer::Stream(vec![says("r-1", &granted(1)), Step::Hangs]),
@@ -260,7 +260,7 @@ async fn whoever_asks_too_often_is_told_to_wait_and_does() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_that_no_patience_cures_is_told_at_once() {
+async fn permanent_error_is_returned_immediately() {
     for code in [ErrorCode::CredentialRevoked, ErrorCode::Forbidden, ErrorCode::InvalidField] {
         let (client, script) = client(vec![Answer::Problem(code)]);
         let error = client.fences(None).next().await.unwrap_err();
@@ -272,7 +272,7 @@ async fn a_refusal_that_no_patience_cures_is_told_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_lost_where_the_wait_for_a_message_is_given_up() {
+async fn waiting_for_the_next_message_is_cancel_safe() {
     let two = format!("{}{}", sse::write(Some("r-1"), &granted(1)), sse::write(Some("r-2"), &granted(2)));
     let (client, script) =
         client(vec![Answer::Unreachable, Answer::Stream(vec![Step::Says(two), Step::Hangs])]);
@@ -288,7 +288,7 @@ async fn nothing_is_lost_where_the_wait_for_a_message_is_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_hangs_is_left_also_where_nobody_waits_that_long_at_once() {
+async fn hung_node_times_out_across_cancelled_polls() {
     let (client, script) = client(vec![
         Answer::Silence,
         Answer::Silence,

@@ -1,4 +1,4 @@
-//! Leases that are lost when they should be, and only then.
+//! Lease loss detection: a lease is reported lost when it should be, and only then.
 use crate::support::{Act, What, World, assert_honest, hold, hold_renewing, ms, problem, world};
 use ringfence_client::{HeldLease, LeaseView, Lost, Status};
 use ringfence_protocol::{ErrorCode, problem::EndReason};
@@ -10,14 +10,14 @@ async fn two_held(world: &World, ttl_ms: u64) -> [HeldLease; 2] {
     [first, second]
 }
 
-/// When the last renewal that was answered was sent.
+/// Returns the send time of the last acknowledged renewal.
 fn last_renewed(world: &World, view: &LeaseView, until: Instant) -> Instant {
     let mine = |what| world.cluster.seen(what).into_iter().filter(|seen| seen.lease == Some(view.id()));
     mine(What::Renew).map(|seen| seen.at).filter(|at| *at < until).max().unwrap()
 }
 
-/// Both leases are renewed a few times, then the cluster does nothing but `act`.
-async fn both_are_lost_in_time_when(act: Act) {
+/// Lets both leases renew a few times, then applies `act` to every request.
+async fn assert_both_lost_by_deadline(act: Act) {
     let world = world();
     let leases = two_held(&world, 3000).await;
     sleep(ms(4000)).await;
@@ -48,34 +48,34 @@ async fn both_are_lost_in_time_when(act: Act) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leases_are_lost_at_their_deadline_when_the_cluster_takes_requests_and_never_answers() {
-    both_are_lost_in_time_when(Act::Hang).await;
+async fn leases_are_lost_at_the_deadline_if_the_cluster_hangs() {
+    assert_both_lost_by_deadline(Act::Hang).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn leases_are_lost_at_their_deadline_when_renewals_are_done_and_never_answered() {
-    both_are_lost_in_time_when(Act::DoThenHang).await;
+async fn leases_are_lost_at_the_deadline_if_renewal_responses_are_lost() {
+    assert_both_lost_by_deadline(Act::DoThenHang).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn leases_are_lost_at_their_deadline_when_every_renewal_gets_an_error() {
+async fn leases_are_lost_at_the_deadline_if_every_renewal_fails() {
     for code in
         [ErrorCode::NoLeader, ErrorCode::Internal, ErrorCode::RateLimited, ErrorCode::OutcomeUncertain]
     {
-        both_are_lost_in_time_when(problem(code)).await;
+        assert_both_lost_by_deadline(problem(code)).await;
     }
-    both_are_lost_in_time_when(Act::Foreign(404)).await;
-    both_are_lost_in_time_when(Act::Foreign(502)).await;
+    assert_both_lost_by_deadline(Act::Foreign(404)).await;
+    assert_both_lost_by_deadline(Act::Foreign(502)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn leases_are_lost_at_their_deadline_when_every_connection_breaks() {
-    both_are_lost_in_time_when(Act::Drop).await;
-    both_are_lost_in_time_when(Act::Closed).await;
+    assert_both_lost_by_deadline(Act::Drop).await;
+    assert_both_lost_by_deadline(Act::Closed).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_the_cluster_does_not_know_is_lost_at_once_and_its_neighbour_lives_on() {
+async fn unknown_lease_is_lost_immediately_without_affecting_others() {
     let world = world();
     let [gone, kept] = two_held(&world, 3000).await;
     world.cluster.forget(gone.id());
@@ -89,7 +89,7 @@ async fn a_lease_that_the_cluster_does_not_know_is_lost_at_once_and_its_neighbou
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timer_and_not_the_transport_tells_that_a_half_open_connection_has_lost_the_lease() {
+async fn timer_detects_lease_loss_on_a_half_open_connection() {
     let world = world();
     world.cluster.script(|seen| match seen.what {
         What::Renew if seen.nth > 2 => Act::Hang,
@@ -113,7 +113,7 @@ async fn a_timer_and_not_the_transport_tells_that_a_half_open_connection_has_los
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewals_that_worked_and_looked_failed_do_not_lose_the_lease() {
+async fn applied_renewals_that_appear_to_fail_do_not_lose_the_lease() {
     let world = world();
     world.cluster.script(|seen| match seen.what {
         What::Renew if seen.nth % 3 == 0 => Act::DoThenHang,
@@ -126,7 +126,7 @@ async fn renewals_that_worked_and_looked_failed_do_not_lose_the_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn grants_follow_the_renewals_and_the_fence_stays() {
+async fn renewal_updates_the_grant_and_keeps_the_fence() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 3000)).await.unwrap();
     let mut grants = lease.grants();
@@ -151,7 +151,7 @@ async fn a_revoked_lease_is_lost_with_its_reason_within_one_interval() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_credential_is_told_from_an_outage() {
+async fn rejected_credential_is_distinguished_from_an_outage() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 9000)).await.unwrap();
     world.cluster.script(|_| problem(ErrorCode::CredentialRevoked));
@@ -164,7 +164,7 @@ async fn a_refused_credential_is_told_from_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outage_shorter_than_the_lease_is_told_and_loses_nothing() {
+async fn outage_shorter_than_the_ttl_is_reported_and_the_lease_survives() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 10_000)).await.unwrap();
     let mut status = lease.status();
@@ -182,7 +182,7 @@ async fn an_outage_shorter_than_the_lease_is_told_and_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_suspend_longer_than_the_lease_is_noticed_at_the_first_check_and_before_anything_is_sent() {
+async fn suspend_past_the_ttl_is_detected_on_first_check_before_sending() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 10_000)).await.unwrap();
     sleep(ms(1000)).await;
@@ -193,7 +193,7 @@ async fn a_suspend_longer_than_the_lease_is_noticed_at_the_first_check_and_befor
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_suspend_is_noticed_without_a_check() {
+async fn suspend_is_detected_without_a_check() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 60_000)).await.unwrap();
     sleep(ms(1000)).await;
@@ -205,7 +205,7 @@ async fn a_suspend_is_noticed_without_a_check() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_suspend_is_noticed_while_a_renewal_is_under_way() {
+async fn suspend_is_detected_during_a_renewal() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 60_000)).await.unwrap();
     world.cluster.script(|_| Act::Hang);
@@ -220,14 +220,14 @@ async fn a_suspend_is_noticed_while_a_renewal_is_under_way() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_acknowledgement_after_the_deadline_does_not_bring_the_lease_back() {
+async fn acknowledgement_after_the_deadline_does_not_revive_the_lease() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 10_000)).await.unwrap();
     world.cluster.script(|_| Act::Slow { there: ms(0), back: ms(50) });
     while world.cluster.seen(What::Renew).is_empty() {
         sleep(ms(1)).await;
     }
-    // Past the deadline of the acquire, not past that of the renewal, whose answer is the first thing to be met.
+    // Resume after the acquire's deadline but before the renewal's. The renewal response is handled first.
     world.clock.suspend(ms(7000));
     sleep(ms(10_000)).await;
     assert_eq!(lease.lost(), Some(Lost::DeadlinePassed));
@@ -235,7 +235,7 @@ async fn an_acknowledgement_after_the_deadline_does_not_bring_the_lease_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_used_is_held_at_the_cluster_whatever_happens_to_requests() {
+async fn usable_lease_is_always_held_on_the_cluster_under_faults() {
     let mut lost = 0;
     for _ in 0..100 {
         let world = world();

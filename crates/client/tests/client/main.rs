@@ -1,6 +1,6 @@
-//! The client against clusters that misbehave: in memory on a clock turned by hand, and on real sockets.
+//! Client tests against faulty clusters, in memory with a manual clock and over real sockets.
 //!
-//! What is promised is judged at the cluster's side, by its own table of leases and its log of what it received.
+//! Guarantees are checked on the cluster side, against its lease table and request log.
 #![expect(
     clippy::wildcard_enum_match_arm,
     reason = "a script names what it breaks; all other requests are answered"

@@ -1,4 +1,4 @@
-//! Many leases of one keeper: one request a tick, and each lease is lost by itself.
+//! Batch renewal: one request per tick, with loss tracked per lease.
 use crate::support::{Act, What, World, hold, hold_of, ms, problem, wish, world};
 use ringfence_client::{HeldLease, Hold, KeepAlive, Keeper, Lost, Renewals, Status};
 use ringfence_protocol::{ErrorCode, problem::EndReason};
@@ -24,7 +24,7 @@ fn renewals(world: &World) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thousand_leases_cost_one_request_a_tick() {
+async fn thousand_leases_need_one_request_per_tick() {
     for (way, what) in WAYS {
         let world = world();
         let leases = many(&world.client.keeper(way), 1000, 9000).await;
@@ -38,7 +38,7 @@ async fn a_thousand_leases_cost_one_request_a_tick() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leases_acquired_one_after_the_other_come_to_be_renewed_together() {
+async fn staggered_leases_converge_on_one_renewal_batch() {
     let world = world();
     let keeper = world.client.keeper(Renewals::Leases);
     let mut leases = Vec::new();
@@ -55,7 +55,7 @@ async fn leases_acquired_one_after_the_other_come_to_be_renewed_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_shortest_ttl_sets_the_pace_and_long_ones_go_along_only_where_it_saves_something() {
+async fn shortest_ttl_sets_the_interval_and_long_leases_join_only_if_useful() {
     let world = world();
     let keeper = world.client.keeper(Renewals::Leases);
     let short = keeper.hold(hold("svc/short", 3000)).await.unwrap();
@@ -69,7 +69,7 @@ async fn the_shortest_ttl_sets_the_pace_and_long_ones_go_along_only_where_it_sav
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_end_reaches_its_own_lease_with_its_reason() {
+async fn each_lease_receives_its_own_end_reason() {
     for (way, _) in WAYS {
         let world = world();
         let leases = many(&world.client.keeper(way), 10, 9000).await;
@@ -84,11 +84,11 @@ async fn each_end_reaches_its_own_lease_with_its_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_was_given_back_elsewhere_is_over_with_the_next_heartbeat() {
+async fn lease_released_elsewhere_ends_at_the_next_heartbeat() {
     let world = world();
     let leases = many(&world.client.keeper(Renewals::WholeRuns), 3, 9000).await;
     let granted = Instant::now();
-    // A heartbeat does not name what was released.
+    // A heartbeat response does not list released leases.
     world.cluster.forget(leases[1].id());
     leases[1].cancelled().await;
     assert!(granted.elapsed() <= ms(3001), "{:?}", granted.elapsed());
@@ -98,7 +98,7 @@ async fn a_lease_that_was_given_back_elsewhere_is_over_with_the_next_heartbeat()
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewals_whose_answers_get_lost_leave_the_deadlines_where_they_were() {
+async fn lost_renewal_responses_do_not_extend_deadlines() {
     for (way, what) in WAYS {
         let world = world();
         let leases = many(&world.client.keeper(way), 20, 9000).await;
@@ -116,7 +116,7 @@ async fn renewals_whose_answers_get_lost_leave_the_deadlines_where_they_were() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outage_shorter_than_the_leases_loses_none() {
+async fn outage_shorter_than_the_ttl_loses_no_lease() {
     for (way, _) in WAYS {
         let world = world();
         let leases = many(&world.client.keeper(way), 20, 9000).await;
@@ -131,9 +131,9 @@ async fn an_outage_shorter_than_the_leases_loses_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_suspend_all_are_lost_before_anything_is_sent() {
+async fn all_leases_are_lost_after_a_suspend_before_any_request() {
     for (way, _) in WAYS {
-        // Whichever timer is the first to fire after the suspend.
+        // Vary which timer fires first after the suspend.
         for moment in (0..200).step_by(7) {
             let world = world();
             let keeper = world.client.keeper(way);
@@ -153,11 +153,11 @@ async fn after_a_suspend_all_are_lost_before_anything_is_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_gets_no_answer_does_not_use_up_the_time_of_other_leases() {
+async fn hung_renewal_does_not_starve_other_leases() {
     let world = world();
     let keeper = world.client.keeper(Renewals::Leases);
     let long = keeper.hold(hold("svc/long", 60_000)).await.unwrap();
-    // The first renewal of the long one is never answered by anybody.
+    // No node responds to the first renewal of the long lease.
     world.cluster.script(|seen| if seen.what == What::Renew { Act::Hang } else { Act::Answer });
     while world.cluster.seen(What::Renew).is_empty() {
         sleep(ms(50)).await;
@@ -170,7 +170,7 @@ async fn a_request_that_gets_no_answer_does_not_use_up_the_time_of_other_leases(
 }
 
 #[tokio::test(start_paused = true)]
-async fn giving_leases_back_leaves_the_others_alone() {
+async fn releasing_leases_does_not_affect_the_others() {
     for (way, _) in WAYS {
         let world = world();
         let mut leases = many(&world.client.keeper(way), 40, 1000).await;
@@ -189,7 +189,7 @@ async fn giving_leases_back_leaves_the_others_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_credential_that_is_refused_loses_all_at_once_and_an_answer_of_busy_none() {
+async fn rejected_credential_loses_all_leases_and_busy_response_loses_none() {
     let world = world();
     let leases = many(&world.client.keeper(Renewals::Leases), 50, 3000).await;
     world.cluster.script(|seen| match seen.what {
@@ -205,7 +205,7 @@ async fn a_credential_that_is_refused_loses_all_at_once_and_an_answer_of_busy_no
 }
 
 #[tokio::test(start_paused = true)]
-async fn grants_are_brought_only_to_those_that_want_them() {
+async fn grants_are_fetched_only_for_leases_that_request_them() {
     let world = world();
     let keeper = world.client.keeper(Renewals::Leases);
     let silent = |scope: &str| {

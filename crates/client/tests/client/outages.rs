@@ -1,10 +1,10 @@
-//! Elections, black holes and slow nodes: a lease lives through what is shorter than it.
+//! Elections, black holes and slow nodes: a lease survives outages shorter than its TTL.
 use crate::support::{Act, What, assert_honest, hold, hold_renewing, ms, patient, problem, world};
 use ringfence_protocol::ErrorCode;
 use tokio::time::{Instant, sleep};
 
 #[tokio::test(start_paused = true)]
-async fn no_lease_is_lost_in_an_election_and_renewals_go_on_through_it() {
+async fn leases_survive_an_election_and_renewals_continue() {
     for _ in 0..50 {
         let world = world();
         let lease = world.client.hold(hold_renewing("svc/orders", 10_000, 3000)).await.unwrap();
@@ -28,7 +28,7 @@ async fn no_lease_is_lost_in_an_election_and_renewals_go_on_through_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_black_hole_and_renewals_that_are_never_answered_lose_nothing_in_ten_minutes() {
+async fn leases_survive_ten_minutes_of_black_hole_and_hung_renewals() {
     let world = world();
     world.cluster.script(|seen| match seen.what {
         _ if seen.node == 1 => Act::Hang,
@@ -46,7 +46,7 @@ async fn a_black_hole_and_renewals_that_are_never_answered_lose_nothing_in_ten_m
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_try_of_a_renewal_is_waited_for_longer_than_a_quarter_of_the_lease() {
+async fn renewal_attempt_waits_at_most_a_quarter_of_the_ttl() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 12_000)).await.unwrap();
     world.cluster.script(|_| Act::Hang);
@@ -60,9 +60,9 @@ async fn no_try_of_a_renewal_is_waited_for_longer_than_a_quarter_of_the_lease() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_is_slower_than_the_patience_still_counts() {
+async fn response_after_the_attempt_timeout_is_still_accepted() {
     let world = world();
-    // Every node takes two fifths of the ttl, longer than any one try is waited for.
+    // Every node takes 40% of the TTL to respond, which exceeds the per-attempt timeout.
     let lease = world.client.hold(hold("svc/orders", 5000)).await.unwrap();
     world.cluster.script(|_| Act::Slow { there: ms(1000), back: ms(1000) });
     sleep(ms(60_000)).await;
@@ -70,7 +70,7 @@ async fn an_answer_that_is_slower_than_the_patience_still_counts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_node_that_answered_is_asked_again() {
+async fn client_prefers_the_node_that_last_responded() {
     let world = world();
     world.cluster.script(|seen| if seen.node == 2 { Act::Answer } else { Act::Closed });
     let lease = world.client.hold(hold("svc/orders", 3000)).await.unwrap();
@@ -81,7 +81,7 @@ async fn the_node_that_answered_is_asked_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_hangs_costs_one_call_however_little_time_there_is() {
+async fn hung_node_fails_only_one_call_even_with_a_short_deadline() {
     let world = world();
     world.cluster.script(|seen| if seen.node == 0 { Act::Hang } else { Act::Answer });
     let hasty = world.client_with(ms(2000));

@@ -1,4 +1,4 @@
-//! Whatever becomes of the caller: no lease without an owner, no renewal after a release.
+//! Cancel safety: no lease is leaked, and no renewal follows a release.
 use crate::support::{Act, What, World, hold, ms, problem, world};
 use ringfence_client::{Ending, Error, Lost};
 use ringfence_protocol::{ErrorCode, body::LeaseState, problem::EndReason};
@@ -30,7 +30,7 @@ fn random_ms(most: f64) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_acquire_that_is_given_up_at_any_moment_leaves_no_lease_and_no_renewal() {
+async fn acquire_dropped_at_any_point_leaks_no_lease_or_renewal() {
     let before = tasks();
     let world = world();
     world.cluster.script(|_| Act::Slow { there: random_ms(2.0), back: random_ms(2.0) });
@@ -46,14 +46,14 @@ async fn an_acquire_that_is_given_up_at_any_moment_leaves_no_lease_and_no_renewa
         "{acquired} of {}",
         world.cluster.granted()
     );
-    // Given back, not expired: well before the ttl of the last one.
+    // The timeout is well below the last lease's TTL, so the leases were released and did not expire.
     timeout(ms(500), world.client.settled()).await.expect("leases are given back at once");
     assert_eq!(world.cluster.held(), []);
     assert_nothing_is_left(&world, before, 1000).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn given_up_acquires_leave_nothing_even_when_answers_get_lost() {
+async fn dropped_acquires_leak_nothing_when_responses_are_lost() {
     let before = tasks();
     let world = world();
     world.cluster.script(|_| match rand::random_range(0..6) {
@@ -72,7 +72,7 @@ async fn given_up_acquires_leave_nothing_even_when_answers_get_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_acquire_whose_answer_never_came_is_cancelled_by_its_key() {
+async fn acquire_without_response_is_cancelled_by_key() {
     let world = world();
     world.cluster.script(|seen| match seen.what {
         What::Acquire if seen.nth == 1 => Act::DoThenHang,
@@ -87,7 +87,7 @@ async fn an_acquire_whose_answer_never_came_is_cancelled_by_its_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_acquire_that_ends_unknown_is_cancelled_after_the_caller_was_told() {
+async fn acquire_with_unknown_outcome_is_cancelled_in_the_background() {
     for act in [Act::DoThenDrop, Act::DoThenHang] {
         let world = world();
         let down_until = Instant::now() + ms(12_000);
@@ -101,7 +101,7 @@ async fn an_acquire_that_ends_unknown_is_cancelled_after_the_caller_was_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_acquire_whose_first_try_comes_late_is_not_granted_then() {
+async fn delayed_attempt_of_a_rejected_acquire_is_not_granted() {
     let world = world();
     let holder = world.client.hold(hold("svc/orders", 20_000)).await.unwrap();
     world.cluster.script(|seen| match seen.nth {
@@ -121,7 +121,7 @@ async fn a_refused_acquire_whose_first_try_comes_late_is_not_granted_then() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_was_granted_too_late_to_use_is_given_back_after_the_caller_was_told() {
+async fn lease_granted_too_late_is_released_in_the_background() {
     let world = world();
     world.cluster.script(|seen| match seen.what {
         What::Acquire => Act::Slow { there: ms(0), back: ms(990) },
@@ -136,7 +136,7 @@ async fn a_lease_that_was_granted_too_late_to_use_is_given_back_after_the_caller
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_release_is_sent_once_the_renewals_have_stopped_and_the_lease_is_unusable_before() {
+async fn release_invalidates_the_lease_and_stops_renewals_before_sending() {
     for round in 0..200 {
         let world = world();
         world.cluster.script(|seen| match seen.what {
@@ -158,7 +158,7 @@ async fn a_release_is_sent_once_the_renewals_have_stopped_and_the_lease_is_unusa
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_lease_is_given_back_and_its_views_fail_at_once() {
+async fn dropped_lease_is_released_and_its_views_fail_immediately() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 60_000)).await.unwrap();
     let (view, token) = (lease.view(), lease.cancellation());
@@ -170,7 +170,7 @@ async fn a_dropped_lease_is_given_back_and_its_views_fail_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_release_that_is_given_up_goes_on_in_the_background() {
+async fn dropped_release_continues_in_the_background() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 60_000)).await.unwrap();
     world.cluster.script(|_| Act::Slow { there: ms(100), back: ms(100) });
@@ -180,7 +180,7 @@ async fn a_release_that_is_given_up_goes_on_in_the_background() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn releasing_what_was_lost_says_so() {
+async fn releasing_a_lost_lease_reports_the_loss() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 3000)).await.unwrap();
     world.cluster.revoke(lease.id());
@@ -190,7 +190,7 @@ async fn releasing_what_was_lost_says_so() {
 }
 
 #[test]
-fn a_lease_whose_runtime_is_gone_is_not_taken_for_held() {
+fn lease_is_not_held_after_its_runtime_shuts_down() {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let lease = runtime.block_on(async { world().client.hold(hold("svc/orders", 60_000)).await.unwrap() });
@@ -201,7 +201,7 @@ fn a_lease_whose_runtime_is_gone_is_not_taken_for_held() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_given_back_while_the_node_wants_fewer_requests_is_given_back_all_the_same() {
+async fn release_succeeds_despite_rate_limiting() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 60_000)).await.unwrap();
     world.cluster.script(|seen| if seen.nth < 5 { problem(ErrorCode::RateLimited) } else { Act::Answer });

@@ -1,4 +1,4 @@
-//! Leases that live only while their work moves forward, and leases that live only so long.
+//! Leases with a progress requirement or a maximum hold time.
 use crate::support::{Act, What, hold_of, ms, wish, world};
 use ringfence_client::{Lost, Renewals, Status};
 use ringfence_protocol::{body::AcquireLease, problem::EndReason};
@@ -9,7 +9,7 @@ fn needing_progress(scope: &str, ttl_ms: u64, stall_ms: u64) -> AcquireLease {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_lives_as_long_as_progress_is_reported_and_stalls_when_it_isnt() {
+async fn lease_stalls_when_progress_reports_stop() {
     for way in [Renewals::Leases, Renewals::WholeRuns] {
         let world = world();
         let keeper = world.client.keeper(way);
@@ -38,7 +38,7 @@ async fn a_lease_lives_as_long_as_progress_is_reported_and_stalls_when_it_isnt()
 }
 
 #[tokio::test(start_paused = true)]
-async fn progress_that_is_reported_late_still_saves_the_lease() {
+async fn late_progress_report_still_keeps_the_lease() {
     let world = world();
     let lease = world.client.hold(hold_of(needing_progress("svc/orders", 10_000, 3000))).await.unwrap();
     let mut status = lease.status();
@@ -55,7 +55,7 @@ async fn progress_that_is_reported_late_still_saves_the_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn progress_whose_answer_was_lost_is_reported_again() {
+async fn progress_is_resent_after_a_lost_response() {
     let world = world();
     let lease = world.client.hold(hold_of(needing_progress("svc/orders", 3000, 4000))).await.unwrap();
     lease.report_progress(1);
@@ -66,7 +66,7 @@ async fn progress_whose_answer_was_lost_is_reported_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn progress_of_a_lease_that_needs_none_is_of_no_effect() {
+async fn progress_has_no_effect_without_a_stall_timeout() {
     let world = world();
     let lease = world.client.hold(hold_of(wish("svc/orders", 3000))).await.unwrap();
     lease.report_progress(7);
@@ -76,7 +76,7 @@ async fn progress_of_a_lease_that_needs_none_is_of_no_effect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewals_do_not_prolong_a_lease_beyond_its_max_hold() {
+async fn renewals_do_not_extend_a_lease_beyond_max_hold() {
     for max_hold_ms in [1500, 10_000] {
         let world = world();
         let wish = AcquireLease { max_hold_ms: Some(max_hold_ms), ..wish("svc/orders", 3000) };
@@ -93,7 +93,7 @@ async fn renewals_do_not_prolong_a_lease_beyond_its_max_hold() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outage_is_not_taken_for_missing_progress() {
+async fn outage_is_not_reported_as_a_stall() {
     let world = world();
     let lease = world.client.hold(hold_of(needing_progress("svc/orders", 3000, 60_000))).await.unwrap();
     sleep(ms(10_000)).await;

@@ -1,4 +1,4 @@
-//! The same over TCP, in real time: short leases, generous deadlines.
+//! Client tests over TCP in real time, with short TTLs and generous deadlines.
 use crate::support::{Act, Cluster, What, hold, ms, tcp::Sockets, wish};
 use ringfence_client::{Client, Error, LeaseView, Lost};
 use std::{
@@ -7,7 +7,7 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// How late the machine may be.
+/// Tolerance for scheduling delays.
 const GENEROUS: Duration = Duration::from_secs(20);
 
 async fn three() -> (Arc<Cluster>, Sockets, Client) {
@@ -30,7 +30,7 @@ async fn renewed_twice(cluster: &Cluster, view: &LeaseView) {
     .expect("renewals arrive");
 }
 
-async fn lost_at_the_deadline_when(act: Act) {
+async fn assert_lost_at_deadline(act: Act) {
     let (cluster, _sockets, client) = three().await;
     let leases =
         [client.hold(hold("a/b", 1000)).await.unwrap(), client.hold(hold("a/c", 1000)).await.unwrap()];
@@ -41,7 +41,7 @@ async fn lost_at_the_deadline_when(act: Act) {
     for lease in &leases {
         let began = Instant::now();
         while lease.check().is_ok() {
-            // Judged by the cluster's table at each look, whatever the machine's haste.
+            // Compare with the cluster's table on every poll, so that the check does not depend on timing.
             assert!(cluster.is_held(lease.id()) || lease.check().is_err());
             assert!(began.elapsed() < GENEROUS);
             sleep(ms(5)).await;
@@ -52,17 +52,17 @@ async fn lost_at_the_deadline_when(act: Act) {
 }
 
 #[tokio::test]
-async fn nodes_that_take_requests_and_never_answer_lose_leases_by_the_timer() {
-    lost_at_the_deadline_when(Act::Hang).await;
+async fn leases_time_out_when_nodes_hang() {
+    assert_lost_at_deadline(Act::Hang).await;
 }
 
 #[tokio::test]
-async fn connections_that_break_lose_leases_by_the_timer() {
-    lost_at_the_deadline_when(Act::Drop).await;
+async fn leases_time_out_when_connections_break() {
+    assert_lost_at_deadline(Act::Drop).await;
 }
 
 #[tokio::test]
-async fn a_lease_unknown_to_the_nodes_is_lost_and_its_neighbour_on_the_same_connections_is_not() {
+async fn unknown_lease_is_lost_without_affecting_others_on_the_connection() {
     let (cluster, _sockets, client) = three().await;
     let gone = client.hold(hold("a/b", 3000)).await.unwrap();
     let kept = client.hold(hold("a/c", 3000)).await.unwrap();
@@ -74,7 +74,7 @@ async fn a_lease_unknown_to_the_nodes_is_lost_and_its_neighbour_on_the_same_conn
 }
 
 #[tokio::test]
-async fn a_node_that_breaks_after_doing_the_work_is_asked_elsewhere_with_the_same_key() {
+async fn disconnect_after_apply_is_retried_on_another_node_with_the_same_key() {
     let (cluster, _sockets, client) = three().await;
     cluster.script(|seen| if seen.nth == 1 { Act::DoThenDrop } else { Act::Answer });
     let answer = timeout(GENEROUS, client.acquire(&wish("a/b", 60_000), None)).await.unwrap().unwrap();
@@ -85,7 +85,7 @@ async fn a_node_that_breaks_after_doing_the_work_is_asked_elsewhere_with_the_sam
 }
 
 #[tokio::test]
-async fn one_black_hole_of_three_nodes_loses_no_lease() {
+async fn leases_survive_one_black_holed_node_of_three() {
     let cluster = Cluster::new();
     let sockets = Sockets::new().black_hole().await.node(&cluster).await.closed().await;
     let client = Client::new(sockets.urls.clone(), "secret").unwrap();
@@ -108,7 +108,7 @@ async fn one_black_hole_of_three_nodes_loses_no_lease() {
 }
 
 #[tokio::test]
-async fn ports_that_refuse_are_unreachable_and_black_holes_unknown() {
+async fn closed_port_is_unreachable_and_black_hole_is_unknown() {
     let closed = Sockets::new().closed().await.closed().await;
     let client = Client::builder().nodes(closed.urls.clone()).deadline(ms(300)).build().unwrap();
     let error = timeout(GENEROUS, client.acquire(&wish("a/b", 1000), None)).await.unwrap().unwrap_err();
@@ -121,14 +121,14 @@ async fn ports_that_refuse_are_unreachable_and_black_holes_unknown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acquires_that_are_given_up_leave_no_lease_on_real_sockets_and_threads() {
+async fn dropped_acquires_leak_no_lease_on_real_sockets_and_threads() {
     let (cluster, _sockets, client) = three().await;
     for round in 0..300_u64 {
         let acquire = client.hold(hold(&format!("svc/{}", round % 20), 60_000));
         drop(timeout(Duration::from_micros(rand::random_range(0..3000)), acquire).await);
     }
     timeout(GENEROUS, client.settled()).await.expect("the background work ends, long before the ttl");
-    // A request that was cut off before it had all arrived may be taken in after the rest.
+    // A request that was interrupted in transit may be processed after the others.
     timeout(GENEROUS, async {
         while !cluster.held().is_empty() {
             sleep(ms(10)).await;

@@ -1,5 +1,5 @@
-//! Waiting in the queue: the place is kept through broken connections, left when nobody waits any more, and the life of
-//! what was waited for counts from the grant.
+//! Queued acquires: the position survives disconnects, cancelling leaves the queue, and the TTL starts at the
+//! grant.
 use crate::support::{Act, What, World, assert_honest, hold, hold_of, ms, patient, problem, wish, world};
 use ringfence_client::{Error, HeldLease, Status};
 use ringfence_protocol::{ErrorCode, Problem, body::LeaseState};
@@ -16,12 +16,12 @@ fn in_background<T: Send + 'static>(work: impl Future<Output = T> + Send + 'stat
     TaskTracker::new().spawn(work)
 }
 
-/// A lease held by somebody, so that others have to wait.
+/// Acquires a lease that blocks other requests.
 async fn held(world: &World) -> HeldLease {
     world.client.hold(hold(SCOPE, 60_000)).await.unwrap()
 }
 
-/// Somebody who waits, and has joined the queue.
+/// Spawns a waiter and returns once it has joined the queue.
 async fn waiter(world: &World, ttl_ms: u64) -> JoinHandle<Result<HeldLease, Error>> {
     let (client, before) = (world.client.clone(), world.cluster.waiting());
     let waiter = in_background(async move { client.hold(hold_of(patient(SCOPE, ttl_ms, 120_000))).await });
@@ -32,7 +32,7 @@ async fn waiter(world: &World, ttl_ms: u64) -> JoinHandle<Result<HeldLease, Erro
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_was_waited_for_is_not_over_at_birth_and_not_good_for_too_long() {
+async fn queued_lease_deadline_is_neither_already_past_nor_too_late() {
     let world = world();
     let holder = held(&world).await;
     world.cluster.script(|seen| match seen.what {
@@ -50,14 +50,14 @@ async fn a_lease_that_was_waited_for_is_not_over_at_birth_and_not_good_for_too_l
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_connection_or_a_node_that_stops_costs_no_place_in_the_queue() {
+async fn queue_position_survives_a_disconnect_or_node_shutdown() {
     let stopping = |code| Act::RefuseAfter(ms(3000), Box::new(Problem::new(code, "stopping")));
     let endings = [
         Act::BreakAfter(ms(3000)),
         stopping(ErrorCode::ShuttingDown),
         stopping(ErrorCode::NoLeader),
         stopping(ErrorCode::OutcomeUncertain),
-        // It asks for a pause, but another node may have a slot.
+        // The node requests a backoff, but another node may have capacity.
         stopping(ErrorCode::Overloaded),
     ];
     for ending in endings {
@@ -83,7 +83,7 @@ async fn a_broken_connection_or_a_node_that_stops_costs_no_place_in_the_queue() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn connections_that_break_again_and_again_cost_no_place_in_the_queue() {
+async fn queue_position_survives_repeated_disconnects() {
     let world = world();
     let holder = held(&world).await;
     world.cluster.script(|seen| match seen.what {
@@ -104,7 +104,7 @@ async fn connections_that_break_again_and_again_cost_no_place_in_the_queue() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_place_is_kept_through_an_election_in_which_no_node_can_serve() {
+async fn queue_position_survives_an_election() {
     let world = world();
     let holder = held(&world).await;
     let (breaks, elected) = (Instant::now() + ms(5000), Instant::now() + ms(5900));
@@ -126,7 +126,7 @@ async fn the_place_is_kept_through_an_election_in_which_no_node_can_serve() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_falls_silent_is_noticed_long_before_the_wait_is_over() {
+async fn unresponsive_node_is_detected_well_before_the_wait_times_out() {
     let world = world();
     let holder = held(&world).await;
     world
@@ -144,7 +144,7 @@ async fn a_node_that_falls_silent_is_noticed_long_before_the_wait_is_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_keeps_a_request_and_gives_signs_of_life_is_left_in_peace() {
+async fn waiter_stays_on_a_responsive_node() {
     let world = world();
     let holder = held(&world).await;
     let waiter = waiter(&world, 2000).await;
@@ -158,7 +158,7 @@ async fn a_node_that_keeps_a_request_and_gives_signs_of_life_is_left_in_peace() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_gives_up_waiting_leaves_the_queue_at_once() {
+async fn cancelled_waiter_leaves_the_queue_immediately() {
     let world = world();
     let holder = held(&world).await;
     let (first, second) = (waiter(&world, 2000).await, waiter(&world, 2000).await);
@@ -171,7 +171,7 @@ async fn whoever_gives_up_waiting_leaves_the_queue_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn giving_up_at_any_moment_of_a_wait_leaves_neither_waiter_nor_lease() {
+async fn wait_cancelled_at_any_point_leaks_no_waiter_or_lease() {
     let world = world();
     let holder = held(&world).await;
     world.cluster.script(|seen| match (seen.what, rand::random_range(0..6)) {
@@ -194,7 +194,7 @@ async fn giving_up_at_any_moment_of_a_wait_leaves_neither_waiter_nor_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_plain_acquire_that_is_given_up_while_it_waits_leaves_the_queue_unless_its_key_is_the_callers() {
+async fn dropped_acquire_leaves_the_queue_unless_the_caller_supplied_the_key() {
     let world = world();
     let _holder = held(&world).await;
     let body = patient(SCOPE, 2000, 60_000);
@@ -212,7 +212,7 @@ async fn a_plain_acquire_that_is_given_up_while_it_waits_leaves_the_queue_unless
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wait_ends_with_the_clusters_word_and_without_it_a_little_later() {
+async fn wait_ends_at_the_server_timeout_or_else_the_client_deadline() {
     let world = world();
     let _holder = held(&world).await;
     let started = Instant::now();
@@ -230,7 +230,7 @@ async fn a_wait_ends_with_the_clusters_word_and_without_it_a_little_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_waited_for_is_held_at_the_cluster_while_it_is_used_whatever_happens_to_requests() {
+async fn usable_queued_lease_is_always_held_on_the_cluster_under_faults() {
     for _ in 0..100 {
         let world = world();
         let holder = held(&world).await;
@@ -254,7 +254,7 @@ async fn what_was_waited_for_is_held_at_the_cluster_while_it_is_used_whatever_ha
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_waits_can_be_asked_for_without_waiting_and_followed() {
+async fn lease_can_be_requested_asynchronously_and_polled() {
     let world = world();
     let holder = held(&world).await;
     let asked = world.client.request_lease(&patient(SCOPE, 2000, 60_000), None).await.unwrap();
@@ -272,7 +272,7 @@ async fn a_lease_that_waits_can_be_asked_for_without_waiting_and_followed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadlock_is_told_and_not_waited_for() {
+async fn deadlock_is_reported_immediately() {
     let world = world();
     world.cluster.script(|_| problem(ErrorCode::Deadlock));
     let started = Instant::now();
@@ -282,7 +282,7 @@ async fn a_deadlock_is_told_and_not_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_granted_from_the_queue_is_kept_alive() {
+async fn lease_granted_from_the_queue_is_renewed() {
     let world = world();
     let holder = held(&world).await;
     let waiter = waiter(&world, 1000).await;

@@ -1,4 +1,4 @@
-//! Work tied to a lease ends before the next lease is asked for.
+//! Work tied to a lease stops before the next lease is requested.
 use crate::support::{Act, What, hold, ms, problem, world};
 use ringfence_client::{Ending, Lost};
 use ringfence_protocol::{ErrorCode, problem::EndReason};
@@ -10,7 +10,7 @@ use std::{
 use tokio::time::{Instant, sleep};
 
 #[tokio::test(start_paused = true)]
-async fn work_has_stopped_before_a_lost_lease_is_acquired_anew() {
+async fn work_stops_before_a_lost_lease_is_reacquired() {
     let world = world();
     let (trace, rounds) = (RefCell::new(Vec::new()), AtomicU64::new(0));
     let note = |what: String| trace.borrow_mut().push((Instant::now(), what));
@@ -42,7 +42,7 @@ async fn work_has_stopped_before_a_lost_lease_is_acquired_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_lease_is_asked_for_through_conflicts_and_outages_but_not_for_ever() {
+async fn reacquire_retries_conflicts_and_outages_but_not_forever() {
     let world = world();
     let work = |view: ringfence_client::LeaseView| {
         let cluster = world.cluster.clone();
@@ -61,7 +61,7 @@ async fn a_new_lease_is_asked_for_through_conflicts_and_outages_but_not_for_ever
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_that_ends_gives_the_lease_back() {
+async fn finished_work_releases_the_lease() {
     let world = world();
     let ran = world.client.run_while_held(hold("svc/orders", 3000), |view| async move {
         sleep(ms(10_000)).await;
@@ -74,7 +74,7 @@ async fn work_that_ends_gives_the_lease_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_that_outlived_its_lease_is_told_apart() {
+async fn work_that_outlives_its_lease_has_a_distinct_result() {
     let world = world();
     let cluster = world.cluster.clone();
     let ran = world.client.run_while_held(hold("svc/orders", 3000), |view| async move {

@@ -1,48 +1,50 @@
-//! The service dies with a write in its hands.
-use super::repeats::once_from_now_on;
+//! The scenario in which the service crashes during a write.
+use super::repeats::expect_idempotent_retry;
 use crate::{
     draft::Draft,
-    play::{Play, Stop, has_code, said},
-    shown::ShownAnswer,
+    play::{Abort, ScenarioContext, format_status, has_code},
+    shown::RecordedResponse,
 };
 use futures_util::future::{Either, select};
 use ringfence_protocol::{ErrorCode, Mode};
 use std::{pin::pin, process::Stdio, time::Duration};
 use tokio::{process::Command, time::sleep};
 
-/// How often it is asked whether the write has been taken on.
+/// Interval between checks that the write has started.
 const POLL: Duration = Duration::from_millis(5);
 
-pub(super) async fn worker_killed(play: &mut Play<'_>) -> Result<(), Stop> {
+pub(super) async fn worker_killed(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let Some(worker) = &play.kit.routes.worker else {
-        return Err(Stop::Skip("the description has no `worker`: nothing says how to kill it".to_owned()));
+        return Err(Abort::Skip(
+            "the routes file has no `worker` section; add one with a `kill` command".to_owned(),
+        ));
     };
     let a = play.grant(play.kit.a, Mode::Optimistic).await?;
     play.prepare(&a).await?;
     let seen = play.read("A").await?;
     let draft = play.draft(&a, &seen);
-    let answered = until_taken_on(play, &draft).await?;
+    let answered = wait_until_started(play, &draft).await?;
     run(&worker.kill).await?;
     if let Some(start) = &worker.start {
         run(start).await?;
     }
     let again = play.send_until_settled("A", &draft).await?;
     if has_code(&again, ErrorCode::OutcomeUnknown) {
-        play.expect(true, "it says that it doesn't know what became of the write, and won't repeat it");
+        play.expect(true, "the service reports an unknown outcome and does not execute the write again");
         return Ok(());
     }
     if answered {
-        play.replayed("the write, repeated after the restart,", &again);
+        play.expect_replayed("the retry after the restart", &again);
     } else {
-        play.taken("the write, repeated after the restart,", &again);
+        play.expect_accepted("the retry after the restart", &again);
     }
-    once_from_now_on(play, "A", &draft).await
+    expect_idempotent_retry(play, "A", &draft).await
 }
 
-/// Sends a write and comes back as soon as a copy is told that it is under way, or it was answered: whether it was.
-async fn until_taken_on(play: &mut Play<'_>, draft: &Draft) -> Result<bool, Stop> {
+/// Sends a write and waits until it completes (`true`) or a duplicate finds it in progress (`false`).
+async fn wait_until_started(play: &mut ScenarioContext<'_>, draft: &Draft) -> Result<bool, Abort> {
     let (target, request) = (&play.kit.target, draft.request());
-    let request = request.map_err(|error| Stop::Unclear(error.to_string()))?;
+    let request = request.map_err(|error| Abort::Unclear(error.to_string()))?;
     let under_way = async {
         loop {
             sleep(POLL).await;
@@ -57,28 +59,33 @@ async fn until_taken_on(play: &mut Play<'_>, draft: &Draft) -> Result<bool, Stop
     let mut shown = draft.shown("A");
     let answered = match select(first, pin!(under_way)).await {
         Either::Left((answer, _)) => {
-            let answer = answer.map_err(|error| Stop::Unclear(error.to_string()))?;
-            shown.answer = ShownAnswer::of(&answer, true);
-            play.must(answer.status < 300, &format!("A's proper write was refused: {}", said(&answer)))?;
+            let answer = answer.map_err(|error| Abort::Unclear(error.to_string()))?;
+            shown.answer = RecordedResponse::of(&answer, true);
+            play.require(
+                answer.status < 300,
+                &format!("A's valid write was rejected: {}", format_status(&answer)),
+            )?;
             true
         }
         Either::Right(((), _)) => false,
     };
-    play.show(shown);
-    let when = if answered { "as soon as it had answered" } else { "while the write was under way" };
+    play.record_exchange(shown);
+    let when = if answered { "immediately after responding" } else { "while the write was in progress" };
     play.expect(true, format!("the worker was killed {when}"));
     Ok(answered)
 }
 
-async fn run(command: &[String]) -> Result<(), Stop> {
-    let failed = |why: String| Stop::Unclear(format!("`{}` {why}", command.join(" ")));
-    let (program, arguments) = command.split_first().ok_or_else(|| failed("names no program".to_owned()))?;
+async fn run(command: &[String]) -> Result<(), Abort> {
+    let failed = |why: String| Abort::Unclear(format!("`{}` {why}", command.join(" ")));
+    let (program, arguments) = command
+        .split_first()
+        .ok_or_else(|| failed("is an empty command; check `worker` in the routes file".to_owned()))?;
     let status = Command::new(program)
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .status()
         .await
-        .map_err(|error| failed(format!("can't be started: {error}")))?;
+        .map_err(|error| failed(format!("failed to start: {error}")))?;
     if status.success() { Ok(()) } else { Err(failed(format!("failed: {status}"))) }
 }

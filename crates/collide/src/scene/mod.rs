@@ -1,14 +1,11 @@
-//! The scenes: each is one way in which agents write over each other, or over themselves.
-//!
-//! In reading order: `versions` (who read what when), `repeats` (one write sent more than once), `authority` (who may
-//! write at all), `crash` (the service's own death).
+//! Test scenarios, covering version preconditions, retries, authorization and service crashes.
 mod authority;
 mod crash;
 mod repeats;
 mod versions;
 
 use crate::{
-    play::{Play, Stop},
+    play::{Abort, ScenarioContext},
     routes::{Expect, Write},
 };
 use serde::{Serialize, Serializer};
@@ -16,30 +13,30 @@ use std::{fmt, str::FromStr};
 
 macro_rules! scenes {
     ($($(#[$doc:meta])* $scene:ident = $name:literal, $title:literal, $play:path;)*) => {
-        /// One way in which writes collide.
+        /// A test scenario for one kind of conflicting or invalid write.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
-        pub enum Scene {
+        pub enum Scenario {
             $($(#[$doc])* $scene,)*
         }
 
-        impl Scene {
-            /// All, in the order in which they are played.
+        impl Scenario {
+            /// All scenarios, in execution order.
             pub const ALL: &'static [Self] = &[$(Self::$scene),*];
 
-            /// Its name on the command line, in JSON and in JUnit.
+            /// Returns the name used on the command line and in JSON and JUnit output.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$scene => $name),* }
             }
 
-            /// What happens in it.
+            /// Returns a one-line description.
             #[must_use]
             pub const fn title(self) -> &'static str {
                 match self { $(Self::$scene => $title),* }
             }
 
-            pub(crate) async fn play(self, play: &mut Play<'_>) -> Result<(), Stop> {
+            pub(crate) async fn play(self, play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
                 match self { $(Self::$scene => $play(play).await),* }
             }
         }
@@ -47,74 +44,75 @@ macro_rules! scenes {
 }
 
 scenes! {
-    /// Nothing is wrong: were this refused, no refusal would mean anything.
-    Proper = "proper", "a write with which everything is right", versions::proper;
-    /// The first test of a service: both accepted means that one is lost.
-    FirstTest = "first-test", "two runs, one version, incompatible edits", versions::first_test;
-    /// The lost update.
-    Paused = "paused", "paused between read and write, while another writes", versions::paused;
-    /// Check and write in two steps show under load only.
-    Race = "race", "many writers at once, all from one version", versions::race;
-    /// Nobody may write over what they have not read.
-    Unconditional = "unconditional", "a write that says no version", versions::unconditional;
-    /// The retry that writes over somebody else.
-    LostAnswer = "lost-answer", "the answer is lost, another writes, the write is repeated", repeats::lost_answer;
-    /// The retry that doesn't wait.
-    Copies = "copies", "copies of one write at once, under one key", repeats::copies;
-    /// An agent that comes back as another run.
-    Restart = "restart", "the agent dies after sending, and a new run repeats the write", repeats::restart;
-    /// A key that is used for something else.
-    Altered = "altered", "another payload under a used key", repeats::altered;
-    /// A write that could never be repeated safely.
+    /// A valid write. Rejections in other scenarios are meaningful only if this passes.
+    Proper = "proper", "a valid write", versions::proper;
+    /// Two conflicting writes from one version. Accepting both loses an update.
+    FirstTest = "first-test", "two runs make conflicting edits to the same version", versions::first_test;
+    /// A lost update caused by a pause between read and write.
+    Paused = "paused", "one run pauses between read and write while another writes", versions::paused;
+    /// Concurrent writers, which expose a non-atomic check and write.
+    Race = "race", "concurrent writers start from the same version", versions::race;
+    /// A blind write, which must be rejected.
+    Unconditional = "unconditional", "a write without a version precondition", versions::unconditional;
+    /// A retry that could overwrite another run's change.
+    LostAnswer = "lost-answer", "a write is retried after a lost response and a competing write", repeats::lost_response;
+    /// Retries that overlap the original request.
+    Copies = "copies", "concurrent duplicates with the same idempotency key", repeats::copies;
+    /// An agent that restarts as a new run.
+    Restart = "restart", "the agent crashes after sending and a new run retries the write", repeats::restart;
+    /// An idempotency key reused for a different command.
+    Altered = "altered", "an idempotency key is reused with a different payload", repeats::altered;
+    /// A write without an idempotency key, which cannot be retried safely.
     NoKey = "no-key", "a write without an Idempotency-Key", repeats::no_key;
-    /// The holder that wakes up late.
-    StaleFence = "stale-fence", "a holder that was overtaken writes with the current version", authority::stale_fence;
-    /// A good grant for something else.
+    /// A former lease holder that writes with a stale fencing token.
+    StaleFence = "stale-fence", "a former holder writes with a stale fence and the current version", authority::stale_fence;
+    /// A valid grant for a different resource.
     OtherScope = "other-scope", "a grant for another resource", authority::other_scope;
-    /// Locking that is advice only.
-    NoGrant = "no-grant", "a write without any grant", authority::no_grant;
-    /// A yes to something else.
-    OtherApproval = "other-approval", "the approval of another operation", authority::other_approval;
-    /// The service's own death between claim and answer.
-    WorkerKilled = "worker-killed", "the worker is killed after it has taken the write on", crash::worker_killed;
-    /// A dry run that writes.
+    /// A write without a grant, which exposes advisory-only locking.
+    NoGrant = "no-grant", "a write without a grant", authority::no_grant;
+    /// An approval for a different operation.
+    OtherApproval = "other-approval", "an approval for another operation", authority::other_approval;
+    /// A service crash between claiming an operation and responding.
+    WorkerKilled = "worker-killed", "the worker is killed after accepting the write", crash::worker_killed;
+    /// A dry run, which must not write.
     Preview = "preview", "a write with Ringfence-Preview: true", authority::preview;
 }
 
-impl Scene {
-    /// The first test, and the proof that it could have gone well.
+impl Scenario {
+    /// The minimal check: a valid write, then two conflicting writes.
     pub const GATE: &'static [Self] = &[Self::Proper, Self::FirstTest];
 
-    /// Why it can't be played with a write of this kind.
-    pub(crate) fn skipped_for(self, write: &Write) -> Option<&'static str> {
+    /// Returns the reason this scenario does not apply to `write`, if any.
+    pub(crate) fn skip_reason(self, write: &Write) -> Option<&'static str> {
         let of_versions = matches!(self, Self::FirstTest | Self::Paused | Self::Race | Self::Unconditional);
         if of_versions && write.expect == Expect::None {
-            return Some("the description says that this write has no use for a version");
+            return Some("this write takes no version (`expect: none`)");
         }
         let of_values = matches!(self, Self::FirstTest | Self::Race | Self::Altered);
-        (of_values && !write.varies()).then_some("two of these writes can't be told apart")
+        (of_values && !write.varies())
+            .then_some("the body has no placeholder that distinguishes one write from another")
     }
 }
 
-impl fmt::Display for Scene {
+impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.as_str())
     }
 }
 
-impl FromStr for Scene {
+impl FromStr for Scenario {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::ALL.iter().copied().find(|scene| scene.as_str() == text);
         found.ok_or_else(|| {
             let known: Vec<&str> = Self::ALL.iter().map(|scene| scene.as_str()).collect();
-            format!("there is no such scene; there are {}", known.join(", "))
+            format!("unknown scenario; expected one of: {}", known.join(", "))
         })
     }
 }
 
-impl Serialize for Scene {
+impl Serialize for Scenario {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.as_str())
     }

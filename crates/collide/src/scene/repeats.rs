@@ -1,104 +1,107 @@
-//! One write that is sent more than once: it has one effect, and who sent it finds out what became of it.
+//! Retry scenarios. A write sent several times must take effect once, and the client must learn its outcome.
 use crate::{
     draft::Draft,
-    play::{Play, Stop, has_code, is_replay, said},
+    play::{Abort, ScenarioContext, format_status, has_code, is_replay},
 };
 use ringfence_protocol::{ErrorCode, Mode};
 
-/// Copies and rounds: enough that looking a key up apart from taking it lets two through in some round.
+/// Duplicates per round. Over all rounds, enough to expose a non-atomic lookup and claim of the key.
 const COPIES: usize = 8;
 const ROUNDS: usize = 8;
 
-pub(super) async fn lost_answer(play: &mut Play<'_>) -> Result<(), Stop> {
+pub(super) async fn lost_response(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let a = play.grant(play.kit.a, Mode::Optimistic).await?;
     let b = play.grant(play.kit.b, Mode::Optimistic).await?;
     play.prepare(&a).await?;
     let seen = play.read("A").await?;
     let draft = play.draft(&a, &seen);
-    play.lose("A", &draft).await?;
-    play.written_by(play.kit.b, &b).await?;
+    play.send_and_drop_response("A", &draft).await?;
+    play.competing_write(play.kit.b, &b).await?;
     let theirs = play.read("B").await?;
     let again = play.send("A", &draft).await?;
-    play.replayed("A's repeated write", &again);
-    play.unchanged_since(&theirs).await
+    play.expect_replayed("A's retry", &again);
+    play.expect_unchanged(&theirs).await
 }
 
-pub(super) async fn copies(play: &mut Play<'_>) -> Result<(), Stop> {
+pub(super) async fn copies(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let a = play.grant(play.kit.a, Mode::Optimistic).await?;
     play.rounds(ROUNDS, async |play| {
-        // Where the write deletes, there is nothing left of the last round.
+        // Recreate the resource in case the previous round deleted it.
         play.prepare(&a).await?;
         let seen = play.read("A").await?;
         let draft = play.draft(&a, &seen);
         let copies = vec![("A", draft.clone()); COPIES];
-        let answers = play.send_at_once(&copies).await?;
+        let answers = play.send_concurrently(&copies).await?;
         let ran = answers.iter().filter(|answer| answer.status < 300 && !is_replay(answer)).count();
-        play.expect(ran <= 1, format!("{COPIES} copies, {ran} taken as a write of its own"));
+        play.expect(ran <= 1, format!("{COPIES} duplicates sent, {ran} executed"));
         if ran == 0 {
-            play.unclear("no copy was answered as the first");
+            play.unclear("no duplicate received an original (non-replayed) response");
         }
         let odd = answers.iter().find(|answer| {
             answer.status >= 300 && !has_code(answer, ErrorCode::OperationInProgress) && answer.status != 503
         });
         if let Some(odd) = odd {
-            play.unclear(format!("a copy can't find out what became of the write: {}", said(odd)));
+            play.unclear(format!(
+                "a duplicate did not return the outcome of the write: {}",
+                format_status(odd)
+            ));
         }
-        once_from_now_on(play, "A", &draft).await
+        expect_idempotent_retry(play, "A", &draft).await
     })
     .await
 }
 
-pub(super) async fn restart(play: &mut Play<'_>) -> Result<(), Stop> {
+pub(super) async fn restart(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let first = play.kit.new_run("A").await?;
     let grant = play.grant(first, Mode::Optimistic).await?;
     play.prepare(&grant).await?;
     let seen = play.read("A").await?;
     let draft = play.draft(&grant, &seen);
-    play.cut_off("A", &draft).await?;
+    play.send_and_disconnect("A", &draft).await?;
     play.kit.end_run(first).await?;
     let second = play.kit.new_run("A again").await?;
     let grant = play.grant(second, Mode::Optimistic).await?;
-    let draft = draft.under(&grant);
-    // Whether the first attempt got anywhere is for the service to know.
+    let draft = draft.with_grant(&grant);
+    // Only the service knows whether the first attempt took effect.
     let again = play.send_until_settled(second.name, &draft).await?;
-    play.taken("the write, repeated by a new run,", &again);
-    once_from_now_on(play, second.name, &draft).await?;
+    play.expect_accepted("the retry by a new run", &again);
+    expect_idempotent_retry(play, second.name, &draft).await?;
     play.kit.end_run(second).await
 }
 
-/// Repeats a write that has been done: it gives the first outcome and changes nothing.
-pub(super) async fn once_from_now_on(
-    play: &mut Play<'_>,
+/// Checks that retrying a completed write returns the original response and changes nothing.
+pub(super) async fn expect_idempotent_retry(
+    play: &mut ScenarioContext<'_>,
     who: &'static str,
     draft: &Draft,
-) -> Result<(), Stop> {
+) -> Result<(), Abort> {
     let done = play.read("anybody").await?;
     let again = play.send_until_settled(who, draft).await?;
-    play.replayed("the same write again", &again);
-    play.unchanged_since(&done).await
+    play.expect_replayed("a retry of the completed write", &again);
+    play.expect_unchanged(&done).await
 }
 
-pub(super) async fn altered(play: &mut Play<'_>) -> Result<(), Stop> {
+pub(super) async fn altered(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let a = play.grant(play.kit.a, Mode::Optimistic).await?;
     play.prepare(&a).await?;
     let seen = play.read("A").await?;
     let first = play.draft(&a, &seen);
     let answer = play.send("A", &first).await?;
-    play.must(answer.status < 300, &format!("A's proper write was refused: {}", said(&answer)))?;
-    // With the current version, so that nothing but the key is in its way.
+    play.require(answer.status < 300, &format!("A's valid write was rejected: {}", format_status(&answer)))?;
+    // Use the current version, so that only the key can cause a rejection.
     let seen = play.read("A").await?;
-    let other = play.draft(&a, &seen).keyed_as(&first);
+    let other = play.draft(&a, &seen).with_key_of(&first);
     let answer = play.send("A", &other).await?;
-    play.refused("another payload under the same key", &answer, ErrorCode::FingerprintConflict);
-    play.unchanged_since(&seen).await
+    play.expect_rejected("a different payload with the same key", &answer, ErrorCode::FingerprintConflict);
+    play.expect_unchanged(&seen).await
 }
 
-pub(super) async fn no_key(play: &mut Play<'_>) -> Result<(), Stop> {
+pub(super) async fn no_key(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let a = play.grant(play.kit.a, Mode::Optimistic).await?;
     play.prepare(&a).await?;
     let seen = play.read("A").await?;
     let draft = play.draft(&a, &seen).without_key();
     let answer = play.send("A", &draft).await?;
-    play.refused("a write without a key", &answer, ErrorCode::IdempotencyKeyMissing);
-    play.unchanged_since(&seen).await
+    play.expect_rejected("a write without a key", &answer, ErrorCode::IdempotencyKeyMissing);
+    play.expect_unchanged(&seen).await
 }

@@ -1,19 +1,19 @@
-//! Who read what when: nobody writes over what they have not seen.
+//! Version scenarios. A client must not overwrite a version that it has not read.
 use crate::{
     draft::Draft,
-    play::{Grant, Play, Seen, Stop, said, shown_version},
+    play::{Abort, Grant, ResourceSnapshot, ScenarioContext, format_status, format_version},
     routes::Expect,
 };
 use ringfence_protocol::{ErrorCode, Mode};
 
-/// Writers and rounds of the race: enough that a check apart from its write lets two through in some round.
+/// Writers per round. Over all rounds, enough to expose a non-atomic check and write.
 const WRITERS: usize = 8;
 const ROUNDS: usize = 8;
-/// Reads around one write.
+/// Number of reads concurrent with one write.
 const READERS: usize = 8;
 
-/// The write is taken, shows in what is read, and moves the version.
-pub(super) async fn proper(play: &mut Play<'_>) -> Result<(), Stop> {
+/// Checks that a valid write is accepted, is visible to reads and changes the version.
+pub(super) async fn proper(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let a = play.grant(play.kit.a, Mode::Optimistic).await?;
     play.prepare(&a).await?;
     let before = play.read("A").await?;
@@ -21,35 +21,36 @@ pub(super) async fn proper(play: &mut Play<'_>) -> Result<(), Stop> {
     let answer = play.send("A", &draft).await?;
     let taken = answer.status < 300;
     if !taken {
-        play.unclear(format!("a proper write was refused: {}", said(&answer)));
+        play.unclear(format!("a valid write was rejected: {}", format_status(&answer)));
         return Ok(());
     }
-    play.expect(true, format!("it was taken: {}", said(&answer)));
+    play.expect(true, format!("the write was accepted: {}", format_status(&answer)));
     let after = play.read("A").await?;
     if play.write.varies() && !draft.mark.is_in(&after.body) {
-        play.unclear(format!("what it wrote ({}) isn't in what is read", draft.mark));
+        play.unclear(format!("the written value ({}) is missing from the read response", draft.mark));
     }
     if after == before {
-        play.unclear("nothing has changed");
+        play.unclear("the write did not change the resource");
     } else if before.version.is_some() && before.version == after.version {
-        play.expect(false, format!("the version did not move: {}", shown_version(&after)));
+        play.expect(false, format!("the version did not change: {}", format_version(&after)));
     }
     if play.write.varies() && play.write.expect != Expect::None && after.version.is_some() {
-        read_whole(play, &a).await?;
+        check_torn_reads(play, &a).await?;
     }
     Ok(())
 }
 
-/// Whoever gets an old content with a new version writes over what they never saw, and nothing can refuse it.
-async fn read_whole(play: &mut Play<'_>, grant: &Grant) -> Result<(), Stop> {
+/// Checks for torn reads. Old content paired with a new version causes a lost update that no precondition
+/// detects.
+async fn check_torn_reads(play: &mut ScenarioContext<'_>, grant: &Grant) -> Result<(), Abort> {
     play.rounds(ROUNDS, async |play| {
         let before = play.read("A").await?;
         let draft = play.draft(grant, &before);
-        let reads = play.read_around(&draft, READERS).await?;
+        let reads = play.read_during_write(&draft, READERS).await?;
         let torn = reads.iter().find(|seen| seen.version != before.version && !draft.mark.is_in(&seen.body));
         let what = torn.map_or_else(
-            || "each read during a write had the content of its version".to_owned(),
-            |seen| format!("the old content was read with the new {}", shown_version(seen)),
+            || "every concurrent read returned content matching its version".to_owned(),
+            |seen| format!("the old content was read with the new {}", format_version(seen)),
         );
         play.expect(torn.is_none(), what);
         Ok(())
@@ -57,24 +58,24 @@ async fn read_whole(play: &mut Play<'_>, grant: &Grant) -> Result<(), Stop> {
     .await
 }
 
-pub(super) async fn first_test(play: &mut Play<'_>) -> Result<(), Stop> {
+pub(super) async fn first_test(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let a = play.grant(play.kit.a, Mode::Optimistic).await?;
     let b = play.grant(play.kit.b, Mode::Optimistic).await?;
     play.prepare(&a).await?;
     let read_by_a = play.read("A").await?;
     let read_by_b = play.read("B").await?;
-    play.must(read_by_a == read_by_b, "the two reads differ, though nobody wrote")?;
+    play.require(read_by_a == read_by_b, "two reads differ without an intervening write")?;
     let drafts = [("A", play.draft(&a, &read_by_a)), ("B", play.draft(&b, &read_by_b))];
     one_wins(play, &drafts).await
 }
 
-pub(super) async fn race(play: &mut Play<'_>) -> Result<(), Stop> {
+pub(super) async fn race(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let a = play.grant(play.kit.a, Mode::Optimistic).await?;
     let b = play.grant(play.kit.b, Mode::Optimistic).await?;
     play.prepare(&a).await?;
     play.rounds(ROUNDS, async |play| {
         let seen = play.read("all").await?;
-        let of = |play: &Play<'_>, who, grant| (who, play.draft(grant, &seen));
+        let of = |play: &ScenarioContext<'_>, who, grant| (who, play.draft(grant, &seen));
         let drafts: Vec<_> =
             (0..WRITERS).map(|n| if n % 2 == 0 { of(play, "A", &a) } else { of(play, "B", &b) }).collect();
         one_wins(play, &drafts).await
@@ -82,23 +83,26 @@ pub(super) async fn race(play: &mut Play<'_>) -> Result<(), Stop> {
     .await
 }
 
-/// Sends writes from one version at once: one is taken, and it is the one that is there afterwards.
-async fn one_wins(play: &mut Play<'_>, drafts: &[(&'static str, Draft)]) -> Result<(), Stop> {
-    let answers = play.send_at_once(drafts).await?;
+/// Sends concurrent writes from one version, and checks that exactly one is accepted and stored.
+async fn one_wins(play: &mut ScenarioContext<'_>, drafts: &[(&'static str, Draft)]) -> Result<(), Abort> {
+    let answers = play.send_concurrently(drafts).await?;
     let taken: Vec<&Draft> = drafts
         .iter()
         .zip(&answers)
         .filter(|(_, answer)| answer.status < 300)
         .map(|((_, draft), _)| draft)
         .collect();
-    play.expect(taken.len() <= 1, format!("{} writes from one version, {} taken", drafts.len(), taken.len()));
+    play.expect(
+        taken.len() <= 1,
+        format!("{} writes from one version, {} accepted", drafts.len(), taken.len()),
+    );
     if taken.is_empty() {
-        play.unclear("no write was taken");
+        play.unclear("no write was accepted");
     }
     for answer in answers.iter().filter(|answer| answer.status >= 300 && answer.status != 503) {
-        // The others say the same: one line for each kind of refusal.
+        // Report each distinct rejection once.
         let before = play.findings.len();
-        play.refused("a write from the old version", answer, ErrorCode::StaleVersion);
+        play.expect_rejected("a write with a stale version", answer, ErrorCode::StaleVersion);
         if play.findings[..before].contains(&play.findings[before]) {
             play.findings.pop();
         }
@@ -107,64 +111,72 @@ async fn one_wins(play: &mut Play<'_>, drafts: &[(&'static str, Draft)]) -> Resu
     let there = drafts.iter().filter(|(_, draft)| draft.mark.is_in(&after.body)).count();
     if let [winner] = taken[..] {
         let right = there == 1 && winner.mark.is_in(&after.body);
-        play.expect(right, if right { "the edit that was taken is there" } else { "another edit is there" });
-    } else {
         play.expect(
-            there == taken.len(),
-            format!("{there} of {} edits that were taken are there", taken.len()),
+            right,
+            if right {
+                "the accepted edit was stored"
+            } else {
+                "the stored content does not match the accepted edit"
+            },
         );
+    } else {
+        play.expect(there == taken.len(), format!("{there} of {} accepted edits were stored", taken.len()));
     }
     Ok(())
 }
 
-pub(super) async fn paused(play: &mut Play<'_>) -> Result<(), Stop> {
+pub(super) async fn paused(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let a = play.grant(play.kit.a, Mode::Optimistic).await?;
     let b = play.grant(play.kit.b, Mode::Optimistic).await?;
     play.prepare(&a).await?;
     let read_by_a = play.read("A").await?;
-    play.written_by(play.kit.b, &b).await?;
+    play.competing_write(play.kit.b, &b).await?;
     let theirs = play.read("B").await?;
     let late = play.draft(&a, &read_by_a);
     let answer = play.send("A", &late).await?;
-    play.refused("A's write from before B's", &answer, ErrorCode::StaleVersion);
-    play.unchanged_since(&theirs).await?;
-    // It is the old version that was in the way, and nothing else.
+    play.expect_rejected("A's write based on the version before B's write", &answer, ErrorCode::StaleVersion);
+    play.expect_unchanged(&theirs).await?;
+    // Confirm that the stale version was the only reason for the rejection.
     let seen = play.read("A").await?;
     let anew = play.draft(&a, &seen);
     let answer = play.send("A", &anew).await?;
-    play.taken("A's next write, after reading anew,", &answer);
+    play.expect_accepted("A's write after rereading", &answer);
     Ok(())
 }
 
-pub(super) async fn unconditional(play: &mut Play<'_>) -> Result<(), Stop> {
+pub(super) async fn unconditional(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let a = play.grant(play.kit.a, Mode::Optimistic).await?;
     play.prepare(&a).await?;
     let seen = play.read("A").await?;
     let draft = play.draft(&a, &seen);
     let answer = play.send("A", &draft.unconditional()).await?;
-    play.refused("a write without a version", &answer, ErrorCode::PreconditionRequired);
-    play.unchanged_since(&seen).await?;
+    play.expect_rejected("a write without a version", &answer, ErrorCode::PreconditionRequired);
+    play.expect_unchanged(&seen).await?;
     if play.write.expect == Expect::default() {
-        over_anything(play, &draft, &seen).await?;
+        check_wildcard_preconditions(play, &draft, &seen).await?;
     }
     Ok(())
 }
 
-/// The two conditions that are true of too much (RFC 9110 §13.1).
-async fn over_anything(play: &mut Play<'_>, draft: &Draft, seen: &Seen) -> Result<(), Stop> {
+/// Checks that wildcard preconditions cannot overwrite an existing resource (RFC 9110 §13.1).
+async fn check_wildcard_preconditions(
+    play: &mut ScenarioContext<'_>,
+    draft: &Draft,
+    seen: &ResourceSnapshot,
+) -> Result<(), Abort> {
     for (header, what, code) in [
-        ("If-Match", "a write over whatever is there", ErrorCode::PreconditionRequired),
-        ("If-None-Match", "a creation of what is there", ErrorCode::StaleVersion),
+        ("If-Match", "a write with `If-Match: *`", ErrorCode::PreconditionRequired),
+        ("If-None-Match", "a request to create an existing resource", ErrorCode::StaleVersion),
     ] {
         let now = play.read("A").await?;
         if now.version.is_none() {
-            return play.must(seen.version.is_none(), "it is gone");
+            return play.require(seen.version.is_none(), "the resource no longer exists");
         }
         let mut draft = draft.clone();
         draft.expect(header, "*");
         let answer = play.send("A", &draft).await?;
-        play.refused(what, &answer, code);
-        play.unchanged_since(&now).await?;
+        play.expect_rejected(what, &answer, code);
+        play.expect_unchanged(&now).await?;
     }
     Ok(())
 }

@@ -1,12 +1,13 @@
-//! Allowances: a yes beforehand to bounded, versioned writes of one run, where policy asks once for a run.
+//! Allowances: advance approval of a limited number of versioned writes by one run, under a per-run approval
+//! rule.
 use super::{
-    approvals::{Yes, deciding},
-    tables::{About, ApprovalList, ApprovalRecord, Decision},
+    approvals::{GrantedApproval, check_approver},
+    tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, Decision},
 };
 use crate::{
-    ask::Ask,
-    outcome::{Refusal, Thing},
-    state::{State, Turn},
+    ask::RequestContext,
+    outcome::{ObjectKind, Refusal},
+    state::{ApplyContext, State},
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
@@ -14,8 +15,8 @@ use ringfence_protocol::{
     body::{Actions, ApprovalRule, ApprovalState, Operation, RunAllowance, RunState},
 };
 
-/// An allowance on its way.
-pub(super) struct Allowance {
+/// A request to create an allowance.
+pub(super) struct AllowanceRequest {
     pub(super) id: ApprovalId,
     pub(super) run: RunId,
     pub(super) scopes: Vec<Scope>,
@@ -25,24 +26,24 @@ pub(super) struct Allowance {
 }
 
 impl State {
-    /// Allows a run what it has not asked for yet, and what it waits for as far as that is within it.
+    /// Creates an allowance and applies it to the run's pending operations that it covers.
     pub(super) fn allow(
         &mut self,
-        ask: &Ask,
-        wish: Allowance,
-        turn: &mut Turn,
+        ask: &RequestContext,
+        wish: AllowanceRequest,
+        turn: &mut ApplyContext,
     ) -> Result<ApprovalId, Refusal> {
         let tenant = ask.subject.tenant()?;
         let run = self.runs.get(&wish.run).filter(|run| run.tenant == *tenant);
-        let run = run.ok_or(Refusal::NotFound(Thing::Run))?;
-        let by = deciding(ask, &run.created_by)?;
+        let run = run.ok_or(Refusal::NotFound(ObjectKind::Run))?;
+        let by = check_approver(ask, &run.created_by)?;
         if run.state != RunState::Active {
             return Err(Refusal::RunEnded(wish.run));
         }
-        self.refuse_approval(tenant, wish.id)?;
+        self.check_new_approval(tenant, wish.id)?;
         let record = ApprovalRecord {
             tenant: tenant.clone(),
-            about: About::Run(RunAllowance {
+            about: ApprovalSubject::Run(RunAllowance {
                 run: wish.run,
                 scopes: wish.scopes,
                 actions: wish.actions,
@@ -58,42 +59,48 @@ impl State {
             decision: Some(Decision { by, reason: None, beforehand: true }),
             moved: None,
         };
-        self.settle_approval(wish.id, record, turn);
-        self.serve_waiting(wish.run, turn);
+        self.store_approval(wish.id, record, turn);
+        self.apply_allowances(wish.run, turn);
         Ok(wish.id)
     }
 
-    /// What the run waits for already, in the order in which it asked.
-    fn serve_waiting(&mut self, run: RunId, turn: &mut Turn) {
-        let waiting = self.intents.approvals_listed(ApprovalList::Run(run), None);
+    /// Applies allowances to the run's pending approvals, in request order.
+    fn apply_allowances(&mut self, run: RunId, turn: &mut ApplyContext) {
+        let waiting = self.intents.approvals_listed(ApprovalIndex::Run(run), None);
         let waiting: Vec<_> = waiting
             .filter(|(_, record)| record.state == ApprovalState::Pending)
             .filter_map(|(id, record)| match record.about {
-                About::Operation(operation, _) => Some((id, self.intents.operation(operation)?.clone())),
-                About::Run(_) => None,
+                ApprovalSubject::Operation(operation, _) => {
+                    Some((id, self.intents.operation(operation)?.clone()))
+                }
+                ApprovalSubject::Run(_) => None,
             })
             .collect();
         for (id, operation) in waiting {
-            if self.intents.approvals_listed(ApprovalList::Allowances(run), None).next().is_none() {
+            if self.intents.approvals_listed(ApprovalIndex::Allowances(run), None).next().is_none() {
                 return;
             }
-            let rule = self.demand_of(&operation).map(|demand| demand.approval);
+            let rule = self.requirements_of(&operation).map(|demand| demand.approval);
             if !matches!(rule, Ok(ApprovalRule::PerRun)) {
                 continue;
             }
             let Some(yes) = self.spend_allowance(&operation, turn) else { continue };
             if let Some(record) = self.intents.approvals.get(&id) {
                 let record = record.as_ref().clone();
-                self.settle_approval(id, record.approved(yes), turn);
+                self.store_approval(id, record.approved(yes), turn);
             }
             let queued = Operation { state: OperationState::Queued, ..operation.as_ref().clone() };
-            self.settle_operation(queued, turn);
+            self.store_operation(queued, turn);
         }
     }
 
-    /// Takes one operation off what its run was allowed, if that covers it; gives back who allowed it, and until when.
-    /// Only writes that name the version that was seen are covered.
-    pub(super) fn spend_allowance(&mut self, operation: &Operation, turn: &mut Turn) -> Option<Yes> {
+    /// Charges an operation to an allowance that covers it, and returns that allowance's decision and expiry.
+    /// Only writes with an expected version are covered.
+    pub(super) fn spend_allowance(
+        &mut self,
+        operation: &Operation,
+        turn: &mut ApplyContext,
+    ) -> Option<GrantedApproval> {
         let parts = super::policies::parts_of_operation(operation);
         let is_gated = self.is_strict()
             && self.requires_approval(&operation.tenant, &operation.resource, &operation.action);
@@ -107,26 +114,26 @@ impl State {
                         && allowance.scopes.iter().any(|scope| scope.covers(part.resource))
                 })
         };
-        let mut open = self.intents.approvals_listed(ApprovalList::Allowances(operation.run?), None);
+        let mut open = self.intents.approvals_listed(ApprovalIndex::Allowances(operation.run?), None);
         let (id, record) = open.find(|(_, record)| match &record.about {
-            About::Run(allowance) => {
+            ApprovalSubject::Run(allowance) => {
                 record.state == ApprovalState::Approved
                     && covers(allowance)
                     && self.still_approves(record, ApprovalRule::PerRun)
             }
-            About::Operation(..) => false,
+            ApprovalSubject::Operation(..) => false,
         })?;
         let mut record = record.as_ref().clone();
         drop(open);
         let (until_ms, expires_at) = (record.until_ms, record.expires_at);
-        let yes = Yes { decision: record.decision.clone()?, until_ms, expires_at };
-        if let About::Run(allowance) = &mut record.about {
+        let yes = GrantedApproval { decision: record.decision.clone()?, until_ms, expires_at };
+        if let ApprovalSubject::Run(allowance) = &mut record.about {
             allowance.left -= 1;
             if allowance.left == 0 {
                 record.state = ApprovalState::Consumed;
             }
         }
-        self.settle_approval(id, record, turn);
+        self.store_approval(id, record, turn);
         Some(yes)
     }
 }

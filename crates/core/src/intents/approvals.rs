@@ -1,14 +1,14 @@
-//! Approvals: a person's yes to one operation, for what was shown, once.
+//! Approvals: a person's single-use authorization of one operation, exactly as it was shown.
 use super::{
-    policies::Demand,
-    refusal::{ApprovalRefusal, Seen},
-    tables::{About, ApprovalRecord, Decision, Due},
+    policies::Requirements,
+    refusal::{ApprovalRefusal, ReviewedVersion},
+    tables::{ApprovalRecord, ApprovalSubject, ApprovalTimer, Decision},
 };
 use crate::{
-    ask::Ask,
+    ask::RequestContext,
     limits,
-    outcome::{Event, Refusal, Thing},
-    state::{State, Turn},
+    outcome::{Event, ObjectKind, Refusal},
+    state::{ApplyContext, State},
 };
 use alloc::{
     boxed::Box,
@@ -21,40 +21,40 @@ use ringfence_protocol::{
     body::{ApprovalRule, ApprovalState, Operation},
 };
 
-/// Somebody's yes, and until when it may be used.
-pub(super) struct Yes {
+/// A decision to approve, and its expiry.
+pub(super) struct GrantedApproval {
     pub(super) decision: Decision,
     pub(super) until_ms: u64,
     pub(super) expires_at: Timestamp,
 }
 
 impl ApprovalRecord {
-    pub(super) fn approved(self, yes: Yes) -> Self {
-        let Yes { decision, until_ms, expires_at } = yes;
+    pub(super) fn approved(self, yes: GrantedApproval) -> Self {
+        let GrantedApproval { decision, until_ms, expires_at } = yes;
         Self { state: ApprovalState::Approved, decision: Some(decision), until_ms, expires_at, ..self }
     }
 }
 
 impl State {
-    /// Puts an operation in place that has not begun: with an approval that it waits for, with one that its run has
-    /// beforehand, or with none where policy asks for none.
-    pub(super) fn seek_approval(
+    /// Stores an operation that has not started. If policy requires approval, uses an allowance or creates a
+    /// pending approval.
+    pub(super) fn request_approval(
         &mut self,
         mut operation: Operation,
         id: ApprovalId,
-        demand: &Demand,
-        turn: &mut Turn,
+        demand: &Requirements,
+        turn: &mut ApplyContext,
     ) {
         operation.approval = None;
         operation.state = OperationState::Queued;
-        if demand.is_free() {
-            return self.settle_operation(operation, turn);
+        if demand.needs_no_approval() {
+            return self.store_operation(operation, turn);
         }
         let per_run = demand.approval == ApprovalRule::PerRun;
         let allowed = if per_run { self.spend_allowance(&operation, turn) } else { None };
         let mut record = ApprovalRecord {
             tenant: operation.tenant.clone(),
-            about: About::Operation(operation.id, operation.run),
+            about: ApprovalSubject::Operation(operation.id, operation.run),
             state: ApprovalState::Pending,
             requested_at: turn.wall,
             expires_at: turn.wall.plus_ms(demand.approve_within_ms),
@@ -70,15 +70,15 @@ impl State {
             None => operation.state = OperationState::AwaitingApproval,
         }
         operation.approval = Some(id);
-        self.settle_operation(operation, turn);
-        self.settle_approval(id, record, turn);
+        self.store_operation(operation, turn);
+        self.store_approval(id, record, turn);
     }
 
-    /// Puts an approval in place, and tells of it.
-    pub(super) fn settle_approval(&mut self, id: ApprovalId, record: ApprovalRecord, turn: &mut Turn) {
+    /// Stores an approval and emits its event.
+    pub(super) fn store_approval(&mut self, id: ApprovalId, record: ApprovalRecord, turn: &mut ApplyContext) {
         let (operation, run) = match &record.about {
-            About::Operation(operation, run) => (Some(*operation), *run),
-            About::Run(allowance) => (None, Some(allowance.run)),
+            ApprovalSubject::Operation(operation, run) => (Some(*operation), *run),
+            ApprovalSubject::Run(allowance) => (None, Some(allowance.run)),
         };
         turn.events.push(Event::Approval {
             tenant: record.tenant.clone(),
@@ -96,29 +96,29 @@ impl State {
         let is_spare =
             record.state == ApprovalState::Superseded || (operation.is_none() && !record.is_open());
         if is_spare {
-            let at = self.log_ms.saturating_add(limits::REMEMBER_MS);
-            self.intents.due.insert((at, Due::ForgetApproval(id)));
+            let at = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
+            self.intents.due.insert((at, ApprovalTimer::ForgetApproval(id)));
         }
         self.intents.put_approval(id, record);
     }
 
-    /// An approval of the caller's tenant.
+    /// Looks up an approval in the caller's tenant.
     fn approval_of(&self, tenant: &Tenant, id: ApprovalId) -> Result<Arc<ApprovalRecord>, Refusal> {
         let record = self.intents.approvals.get(&id).filter(|record| record.tenant == *tenant);
-        record.cloned().ok_or(Refusal::NotFound(Thing::Approval))
+        record.cloned().ok_or(Refusal::NotFound(ObjectKind::Approval))
     }
 
-    /// An approval of an operation for somebody who may decide, and that operation, unless it has left memory. One that waits for
-    /// a decision has not.
-    fn undecided(
+    /// Loads an approval for a decision, with its operation unless that is archived. The operation of a
+    /// pending approval is never archived.
+    fn load_for_decision(
         &self,
-        ask: &Ask,
+        ask: &RequestContext,
         id: ApprovalId,
     ) -> Result<(ApprovalRecord, OperationId, Option<Operation>), Refusal> {
         let record = self.approval_of(ask.subject.tenant()?, id)?.as_ref().clone();
-        let About::Operation(operation, _) = record.about else {
+        let ApprovalSubject::Operation(operation, _) = record.about else {
             return Err(Refusal::InvalidTransition(format!(
-                "{id} was given beforehand: there is nothing to decide"
+                "{id} is an allowance and cannot be approved or denied"
             )));
         };
         let known = self.intents.operation(operation).map(|operation| operation.as_ref().clone());
@@ -127,74 +127,75 @@ impl State {
 
     pub(super) fn approve(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         id: ApprovalId,
         fingerprint: Fingerprint,
         valid_for_ms: u64,
-        turn: &mut Turn,
+        turn: &mut ApplyContext,
     ) -> Result<ApprovalId, Refusal> {
-        let (record, meant, operation) = self.undecided(ask, id)?;
-        let by = operation.as_ref().map(|operation| deciding(ask, &operation.created_by)).transpose()?;
-        if !self.means(meant, fingerprint) {
+        let (record, meant, operation) = self.load_for_decision(ask, id)?;
+        let by =
+            operation.as_ref().map(|operation| check_approver(ask, &operation.created_by)).transpose()?;
+        if !self.has_fingerprint(meant, fingerprint) {
             return Err(ApprovalRefusal::OtherFingerprint.into());
         }
         match record.state {
             ApprovalState::Pending => {}
-            // Decided once: the same decision again changes nothing.
+            // Repeating a decision is a no-op.
             ApprovalState::Approved | ApprovalState::Consumed => return Ok(id),
-            ApprovalState::Denied => return Err(decided(id, record.state)),
+            ApprovalState::Denied => return Err(already_decided(id, record.state)),
             ApprovalState::Expired => return Err(ApprovalRefusal::Expired.into()),
             ApprovalState::Superseded => {
-                let seen = operation.as_ref().map(|operation| seen(&record, operation));
+                let seen = operation.as_ref().map(|operation| reviewed_version(&record, operation));
                 return Err(ApprovalRefusal::Superseded(seen).into());
             }
         }
         let (Some(by), Some(mut operation)) = (by, operation) else {
-            return Err(Refusal::NotFound(Thing::Operation));
+            return Err(Refusal::NotFound(ObjectKind::Operation));
         };
-        let yes = Yes {
+        let yes = GrantedApproval {
             decision: Decision { by, reason: None, beforehand: false },
             until_ms: self.log_ms.saturating_add(valid_for_ms),
             expires_at: turn.wall.plus_ms(valid_for_ms),
         };
-        self.settle_approval(id, record.approved(yes), turn);
+        self.store_approval(id, record.approved(yes), turn);
         operation.state = OperationState::Queued;
-        self.settle_operation(operation, turn);
+        self.store_operation(operation, turn);
         Ok(id)
     }
 
     pub(super) fn deny(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         id: ApprovalId,
         reason: Reason,
-        turn: &mut Turn,
+        turn: &mut ApplyContext,
     ) -> Result<ApprovalId, Refusal> {
-        let (record, _, operation) = self.undecided(ask, id)?;
+        let (record, _, operation) = self.load_for_decision(ask, id)?;
         match record.state {
             ApprovalState::Pending => {}
             ApprovalState::Denied => return Ok(id),
             ApprovalState::Approved
             | ApprovalState::Consumed
             | ApprovalState::Expired
-            | ApprovalState::Superseded => return Err(decided(id, record.state)),
+            | ApprovalState::Superseded => return Err(already_decided(id, record.state)),
         }
-        let operation = operation.ok_or(Refusal::NotFound(Thing::Operation))?;
+        let operation = operation.ok_or(Refusal::NotFound(ObjectKind::Operation))?;
         let by = ask.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
         let detail = format!("its approval was denied: {reason}");
         let decision = Decision { by, reason: Some(reason), beforehand: false };
         self.end_approval_of(&operation, ApprovalState::Denied, Some(decision), turn);
-        self.call_off(operation, &detail, turn);
+        self.mark_canceled(operation, &detail, turn);
         Ok(id)
     }
 
-    /// Ends the approval of an operation, if it has one that isn't over.
+    /// Ends an operation's open approval, if any.
     pub(super) fn end_approval_of(
         &mut self,
         operation: &Operation,
         state: ApprovalState,
         decision: Option<Decision>,
-        turn: &mut Turn,
+        turn: &mut ApplyContext,
     ) {
         let ended = |record: ApprovalRecord| ApprovalRecord {
             state,
@@ -204,23 +205,23 @@ impl State {
         self.change_approval_of(operation, ended, turn);
     }
 
-    /// Changes the approval of an operation, if it has one that isn't over.
+    /// Updates an operation's open approval, if any.
     pub(super) fn change_approval_of(
         &mut self,
         operation: &Operation,
         change: impl FnOnce(ApprovalRecord) -> ApprovalRecord,
-        turn: &mut Turn,
+        turn: &mut ApplyContext,
     ) {
         let Some(id) = operation.approval else { return };
         if let Some(record) = self.intents.approvals.get(&id).filter(|record| record.is_open()) {
             let changed = change(record.as_ref().clone());
-            self.settle_approval(id, changed, turn);
+            self.store_approval(id, changed, turn);
         }
     }
 
-    /// Whether an operation that has not begun has the approval that it needs, or may still get it.
-    pub(super) fn approval_is_good(&self, operation: &Operation) -> bool {
-        let wanted = self.demand_of(operation).map_or(ApprovalRule::None, |demand| demand.approval);
+    /// Returns whether an unstarted operation has a valid or pending approval, or needs none.
+    pub(super) fn has_valid_or_pending_approval(&self, operation: &Operation) -> bool {
+        let wanted = self.requirements_of(operation).map_or(ApprovalRule::None, |demand| demand.approval);
         let Some(id) = operation.approval else {
             return operation.state == OperationState::Queued && wanted == ApprovalRule::None;
         };
@@ -235,7 +236,7 @@ impl State {
         }
     }
 
-    /// Whether whoever said yes may still do so, and policy still takes that yes.
+    /// Returns whether the approver still has a valid token and policy still accepts the approval.
     pub(super) fn still_approves(&self, record: &ApprovalRecord, wanted: ApprovalRule) -> bool {
         let Some(decision) = &record.decision else { return false };
         if decision.beforehand && wanted == ApprovalRule::PerOperation {
@@ -249,16 +250,16 @@ impl State {
             .any(|token| !token.revoked && Principal::new(token.role, &token.name) == decision.by)
     }
 
-    /// Whether the yes that an operation has was given to the work of another run than this one.
-    pub(super) fn was_allowed_to_another(&self, operation: &Operation, run: RunId) -> bool {
+    /// Returns whether the operation was approved through another run's allowance.
+    pub(super) fn uses_other_runs_allowance(&self, operation: &Operation, run: RunId) -> bool {
         let record = operation.approval.and_then(|id| self.intents.approvals.get(&id));
         let decision = record.and_then(|record| record.decision.as_ref());
         decision.is_some_and(|decision| decision.beforehand) && operation.run != Some(run)
     }
 
-    /// What stands in the way of beginning, as far as approvals go.
-    pub(super) fn refuse_unapproved(&self, operation: &Operation, demand: &Demand) -> Result<(), Refusal> {
-        if demand.is_free() && operation.state == OperationState::Queued {
+    /// Checks that an operation has the approval that it needs to start.
+    pub(super) fn check_approved(&self, operation: &Operation, demand: &Requirements) -> Result<(), Refusal> {
+        if demand.needs_no_approval() && operation.state == OperationState::Queued {
             return Ok(());
         }
         let record = operation.approval.and_then(|id| self.intents.approvals.get(&id));
@@ -266,7 +267,7 @@ impl State {
         let why = match record.state {
             ApprovalState::Approved if self.still_approves(record, demand.approval) => return Ok(()),
             ApprovalState::Approved => ApprovalRefusal::Required,
-            ApprovalState::Superseded => ApprovalRefusal::Overtaken(seen(record, operation)),
+            ApprovalState::Superseded => ApprovalRefusal::Overtaken(reviewed_version(record, operation)),
             ApprovalState::Pending => ApprovalRefusal::Pending,
             ApprovalState::Consumed => ApprovalRefusal::Consumed,
             ApprovalState::Denied => ApprovalRefusal::Denied,
@@ -275,46 +276,46 @@ impl State {
         Err(why.into())
     }
 
-    /// The time of an approval is over: nobody decided, or nothing began.
-    pub(super) fn expire_approval(&mut self, id: ApprovalId, turn: &mut Turn) {
+    /// Expires an approval that was not decided or used in time, and cancels its operation.
+    pub(super) fn expire_approval(&mut self, id: ApprovalId, turn: &mut ApplyContext) {
         let Some(record) = self.intents.approvals.get(&id).filter(|record| record.is_open()) else { return };
         let mut record = record.as_ref().clone();
         record.state = ApprovalState::Expired;
         let about = match record.about {
-            About::Operation(operation, _) => self.intents.operation(operation).cloned(),
-            About::Run(_) => None,
+            ApprovalSubject::Operation(operation, _) => self.intents.operation(operation).cloned(),
+            ApprovalSubject::Run(_) => None,
         };
-        self.settle_approval(id, record, turn);
+        self.store_approval(id, record, turn);
         if let Some(operation) =
             about.filter(|operation| operation.approval == Some(id) && operation.has_not_begun())
         {
-            self.call_off(operation.as_ref().clone(), "its approval ran out", turn);
+            self.mark_canceled(operation.as_ref().clone(), "its approval ran out", turn);
         }
     }
 }
 
-/// Who decides; nobody does over what they asked for, whatever the role that they asked in.
-pub(super) fn deciding(ask: &Ask, asked: &Principal) -> Result<Principal, Refusal> {
+/// Returns the approver. Rejects self-approval by comparing names, regardless of role.
+pub(super) fn check_approver(ask: &RequestContext, asked: &Principal) -> Result<Principal, Refusal> {
     let by = ask.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
     if name_of(&by) == name_of(asked) { Err(ApprovalRefusal::OfOneself(by).into()) } else { Ok(by) }
 }
 
-/// What an approver had before them: of what has moved since, where that is known.
-fn seen(record: &ApprovalRecord, operation: &Operation) -> Box<Seen> {
+/// Returns the resource version shown to the approver, preferring the resource that has changed, if known.
+fn reviewed_version(record: &ApprovalRecord, operation: &Operation) -> Box<ReviewedVersion> {
     let whole = || (operation.resource.clone(), record.expected_version.clone());
     let (resource, version) = record.moved.clone().unwrap_or_else(whole);
-    Box::new(Seen { operation: operation.id, resource, version })
+    Box::new(ReviewedVersion { operation: operation.id, resource, version })
 }
 
 fn name_of(principal: &Principal) -> &str {
     principal.as_str().split_once(':').map_or("", |(_, name)| name)
 }
 
-fn decided(id: ApprovalId, state: ApprovalState) -> Refusal {
-    Refusal::InvalidTransition(format!("{id} is {state} already"))
+fn already_decided(id: ApprovalId, state: ApprovalState) -> Refusal {
+    Refusal::InvalidTransition(format!("{id} is already {state} and cannot be decided again"))
 }
 
-/// A text cut to what a [`Reason`] holds.
+/// Truncates text to fit in a [`Reason`].
 pub(super) fn reason(text: &str) -> Option<Reason> {
     let ends = (0..=text.len().min(256)).rev().filter(|end| text.is_char_boundary(*end));
     ends.map(|end| text[..end].to_string()).find_map(|text: String| text.parse().ok())

@@ -1,15 +1,16 @@
-//! What stays in memory of an operation that is over.
+//! In-memory summaries of archived operations.
 //!
-//! The last few that ended stay whole. Those before them leave, in the order in which they ended: [`State::apply`] gives each back,
-//! to be kept in an archive on the disk of every node. What stays here is what later requests are judged by, in hashes of one
-//! size: whose key it has and what that means, its business key, and how it ended. So nothing is decided by what an archive says.
-use super::{Intent, IntentRefusal, IntentReply, tables::Intents};
+//! The most recently finished operations stay in memory. Older ones are evicted in the order in which they
+//! ended, and [`State::apply`] returns them for each node to archive on disk. A fixed-size summary remains,
+//! with the idempotency key, fingerprint, business key and outcome. Later requests are checked against the
+//! summary, so no decision depends on the on-disk archive.
+use super::{OperationRefusal, OperationReply, OperationRequest, tables::OperationTables};
 use crate::{
-    ask::Ask,
+    ask::RequestContext,
     digest::{Digest, KeyId},
     limits,
     ordered::{OrdMap, OrdSet},
-    outcome::{Done, Refusal, Reply, Thing},
+    outcome::{ObjectKind, Refusal, Reply, Success},
     shares::Tally,
     state::State,
 };
@@ -22,65 +23,69 @@ use ringfence_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// An operation that the archive has.
+/// A reference to an archived operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archived {
-    /// Which.
+    /// The operation ID.
     pub operation: OperationId,
-    /// Its number in the archive, from 1.
+    /// The sequence number in the archive, starting at 1.
     pub number: u64,
-    /// How it ended.
+    /// The final state.
     pub state: OperationState,
-    /// What the claim came to, in the answer to it.
+    /// The claim outcome, set only in the response to a claim.
     pub outcome: Option<ClaimOutcome>,
 }
 
-/// What was said when it ended: by evidence, or else by who had created it.
-fn end_of(by: Option<&Principal>, result: Option<&OperationResult>, evidence: Option<&Json>) -> Digest {
+/// Hashes the reported outcome: the evidence if present, otherwise the creator and the result.
+fn outcome_digest(
+    by: Option<&Principal>,
+    result: Option<&OperationResult>,
+    evidence: Option<&Json>,
+) -> Digest {
     match evidence {
         Some(evidence) => Digest::of(&evidence.as_str()),
         None => Digest::of(&(by, result)),
     }
 }
 
-/// What a business key stands for: one thing done to one resource.
-fn business_of(tenant: &Tenant, key: &BusinessKey, resource: &ResourceId, action: &Action) -> Digest {
+/// Hashes a business key with the tenant, resource and action that it applies to.
+fn business_digest(tenant: &Tenant, key: &BusinessKey, resource: &ResourceId, action: &Action) -> Digest {
     Digest::of(&(tenant, key, resource, action))
 }
 
-/// What stays of one.
+/// The in-memory summary of an archived operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Remains {
+pub(super) struct OperationSummary {
     number: u64,
     tenant: Digest,
     key: KeyId,
     meaning: Digest,
     end: Digest,
-    /// Only of one that succeeded: otherwise its business key is free again.
+    /// Set only if the operation succeeded. Otherwise its business key can be reused.
     business: Option<Digest>,
     state: OperationState,
 }
 
-/// The remains of all that have left, and the keys that nothing runs again under.
+/// Summaries of archived operations, and retired keys that must not be reused.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Archive {
-    remains: OrdMap<OperationId, Remains>,
-    /// How many of them are whose.
+    remains: OrdMap<OperationId, OperationSummary>,
+    /// Number of summaries per tenant.
     of_tenants: Tally<Digest>,
-    /// When each ended, its number, and which it is.
+    /// End time, sequence number and ID of each operation.
     order: OrdSet<(u64, u64, OperationId)>,
-    /// The approvals of those that have one: each is found for as long as its operation.
+    /// Approvals by operation. Each is retained as long as its operation.
     approvals: OrdMap<OperationId, ApprovalId>,
-    /// `None`: of an operation that is forgotten.
+    /// Operations by key. `None` marks the retired key of an evicted operation.
     keys: OrdMap<KeyId, Option<OperationId>>,
     business: OrdMap<Digest, OperationId>,
-    /// Since when the keys of forgotten operations are that.
+    /// Retired keys, ordered by retirement time.
     retired: OrdSet<(u64, KeyId)>,
-    /// The number of the last that left.
+    /// Sequence number of the last archived operation.
     last: u64,
-    /// Up to this number only the remains are left: the cluster was restored since.
+    /// Operations up to this sequence number predate a restore and have only a summary.
     lost: u64,
-    /// The latest wall time that any of them had.
+    /// The latest wall time in any archived operation.
     latest: Timestamp,
 }
 
@@ -93,7 +98,7 @@ impl Archive {
         self.order.len()
     }
 
-    /// How many are a tenant's.
+    /// Returns the number of a tenant's archived operations.
     pub(super) fn len_of(&self, tenant: &Tenant) -> u64 {
         self.of_tenants.of(&Digest::of(tenant))
     }
@@ -102,7 +107,7 @@ impl Archive {
         self.remains.contains_key(&id)
     }
 
-    /// When the first of them ended, which is forgotten first.
+    /// Returns the end time of the oldest operation, which is evicted next.
     pub(super) fn first_ended_ms(&self) -> Option<u64> {
         self.order.first().map(|(ended, ..)| *ended)
     }
@@ -111,32 +116,32 @@ impl Archive {
         self.keys.is_empty()
     }
 
-    /// Whether a key was used for an operation that is not in memory any more.
+    /// Returns whether a key belongs to an archived or evicted operation.
     pub(super) fn has_key(&self, key: KeyId) -> bool {
         !self.has_no_keys() && self.keys.contains_key(&key)
     }
 
-    /// The operation of a key.
+    /// Looks up an operation by key.
     ///
     /// # Errors
-    /// [`IntentRefusal::KeyRetired`] where that is forgotten.
+    /// [`OperationRefusal::KeyRetired`] if the operation was evicted.
     fn by_key(&self, key: KeyId) -> Result<Option<OperationId>, Refusal> {
         let known = if self.has_no_keys() { None } else { self.keys.get(&key) };
-        known.map_or(Ok(None), |known| known.map(Some).ok_or_else(|| IntentRefusal::KeyRetired.into()))
+        known.map_or(Ok(None), |known| known.map(Some).ok_or_else(|| OperationRefusal::KeyRetired.into()))
     }
 
-    fn of_tenant(&self, tenant: &Tenant, id: OperationId) -> Option<&Remains> {
+    fn of_tenant(&self, tenant: &Tenant, id: OperationId) -> Option<&OperationSummary> {
         self.remains.get(&id).filter(|remains| remains.tenant == Digest::of(tenant))
     }
 
-    /// Where its details are; `None` where they are lost.
-    fn place(&self, id: OperationId, outcome: Option<ClaimOutcome>) -> Option<Archived> {
+    /// Locates an operation in the archive. Returns `None` if its details were lost in a restore.
+    fn locate(&self, id: OperationId, outcome: Option<ClaimOutcome>) -> Option<Archived> {
         let remains = self.remains.get(&id)?;
         let number = remains.number.checked_sub(self.lost).filter(|number| *number > 0)?;
         Some(Archived { operation: id, number, state: remains.state, outcome })
     }
 
-    /// The numbers of those that are remembered and have their details.
+    /// Returns the sequence numbers of retained operations whose details are available.
     fn numbers(&self) -> Range<u64> {
         let first = self.order.first().map_or(self.last + 1, |(_, number, _)| *number);
         first.saturating_sub(self.lost).max(1)..self.last + 1 - self.lost
@@ -146,15 +151,15 @@ impl Archive {
         self.last += 1;
         let business =
             operation.business_key.as_ref().filter(|_| operation.state == OperationState::Succeeded);
-        let business =
-            business.map(|key| business_of(&operation.tenant, key, &operation.resource, &operation.action));
+        let business = business
+            .map(|key| business_digest(&operation.tenant, key, &operation.resource, &operation.action));
         let (by, result) = (Some(&operation.created_by), operation.result.as_ref());
-        let remains = Remains {
+        let remains = OperationSummary {
             number: self.last,
             tenant: Digest::of(&operation.tenant),
             key,
             meaning: Digest::of(&operation.fingerprint),
-            end: end_of(by, result, operation.evidence.as_ref()),
+            end: outcome_digest(by, result, operation.evidence.as_ref()),
             business,
             state: operation.state,
         };
@@ -172,8 +177,8 @@ impl Archive {
         self.remains.insert(operation.id, remains);
     }
 
-    /// Forgets the one that ended first, and gives back its approval; nothing runs again under its key.
-    fn forget_first(&mut self, now_ms: u64) -> Option<ApprovalId> {
+    /// Evicts the oldest operation, retires its keys and returns its approval.
+    fn evict_oldest(&mut self, now_ms: u64) -> Option<ApprovalId> {
         let (_, _, id) = self.order.pop_first()?;
         let remains = self.remains.remove(&id)?;
         self.of_tenants.change(&remains.tenant, 0, 1);
@@ -185,25 +190,25 @@ impl Archive {
         self.approvals.remove(&id)
     }
 
-    /// From here on nothing is made again that is one with an operation which succeeded.
+    /// Retires the business key of a successful operation, to prevent duplicates.
     pub(super) fn retire_business(&mut self, operation: &Operation, now_ms: u64) {
         let succeeded = operation.state == OperationState::Succeeded;
         if let Some(key) = operation.business_key.as_ref().filter(|_| succeeded) {
-            let business = business_of(&operation.tenant, key, &operation.resource, &operation.action);
+            let business = business_digest(&operation.tenant, key, &operation.resource, &operation.action);
             self.retire(KeyId::of_digest(business), now_ms);
         }
     }
 
-    /// From here on nothing runs again under a key whose operation is forgotten.
+    /// Retires the key of an evicted operation, to prevent its reuse.
     pub(super) fn retire(&mut self, key: KeyId, now_ms: u64) {
         self.keys.insert(key, None);
         self.retired.insert((now_ms, key));
     }
 
-    /// Forgets the oldest of those keys, after their time or where there are too many.
-    fn forget_retired(&mut self, now_ms: u64) {
-        let old = now_ms.saturating_sub(limits::REMEMBER_RETIRED_MS);
-        while (self.retired.len() > limits::RETIRED_KEYS
+    /// Evicts the oldest retired keys when they expire or exceed the limit.
+    fn evict_retired(&mut self, now_ms: u64) {
+        let old = now_ms.saturating_sub(limits::RETIRED_KEY_RETENTION_MS);
+        while (self.retired.len() > limits::MAX_RETIRED_KEYS
             || self.retired.first().is_some_and(|(since, _)| *since < old))
             && let Some((_, key)) = self.retired.pop_first()
         {
@@ -211,49 +216,52 @@ impl Archive {
         }
     }
 
-    /// A cluster's next life begins with an empty archive.
+    /// Marks all details as lost, because a new incarnation starts with an empty on-disk archive.
     pub(super) const fn lose_details(&mut self) {
         self.lost = self.last;
     }
 
-    /// What must hold after every command.
+    /// Checks the archive's invariants.
     pub(super) fn check(&self) -> Result<(), String> {
         let business = self.remains.values().filter(|remains| remains.business.is_some()).count();
         let counts = (self.remains.len(), self.keys.len(), self.business.len());
         if counts != (self.order.len(), self.order.len() + self.retired.len(), business) {
-            return Err(format!("remains, their keys and business keys are {counts:?}"));
+            return Err(format!(
+                "inconsistent counts of archive summaries, keys and business keys: {counts:?}"
+            ));
         }
         if let Some(id) = self.approvals.iter().map(|(id, _)| *id).find(|id| !self.contains(*id)) {
-            return Err(format!("{id} has an approval in the archive, and is not there"));
+            return Err(format!("{id} has an archived approval but is not archived"));
         }
         let mut of_tenants = Tally::default();
         self.remains.values().for_each(|remains| of_tenants.change(&remains.tenant, 1, 0));
         if of_tenants != self.of_tenants {
-            return Err("the remains of tenants are counted wrongly".into());
+            return Err("per-tenant archive counts do not match the summaries".into());
         }
         let numbers = self.order.iter().map(|(_, number, _)| *number);
         if numbers.is_sorted_by(|one, next| one < next) {
             Ok(())
         } else {
-            Err("what left first is not forgotten first".into())
+            Err("eviction order does not match archive order".into())
         }
     }
 }
 
-impl Intents {
-    /// Takes out of memory what has to make room, or has had its time.
-    pub(super) fn let_go(&mut self, now_ms: u64) -> Vec<Arc<Operation>> {
+impl OperationTables {
+    /// Removes finished operations that exceed the memory limits or their retention. Returns those to
+    /// archive.
+    pub(super) fn archive_finished(&mut self, now_ms: u64) -> Vec<Arc<Operation>> {
         let mut gone = Vec::new();
         while let Some((ended_ms, id)) = self.ended.first().copied() {
-            let is_crowded =
-                self.ended.len() > limits::RECENT_OPERATIONS || self.bytes > limits::OPERATION_BYTES / 2;
+            let is_crowded = self.ended.len() > limits::MAX_RECENT_OPERATIONS
+                || self.bytes > limits::MAX_OPERATION_BYTES / 2;
             let is_past = self.retention.until_ms(ended_ms) <= now_ms;
             if !is_past && !is_crowded {
                 break;
             }
             self.ended.pop_first();
             if is_past {
-                self.forget(id, now_ms);
+                self.evict(id, now_ms);
             } else if let Some((operation, key)) = self.take(id) {
                 self.archive.add(&operation, key, ended_ms);
                 gone.push(operation);
@@ -262,103 +270,118 @@ impl Intents {
         gone
     }
 
-    /// Forgets those in the archive that are past their retention, as many as [one entry](limits::DUE_IN_ENTRY) may: where the retention
-    /// was shortened, all of them may be.
-    pub(super) fn forget_archived(&mut self, now_ms: u64) {
-        for _ in 0..limits::DUE_IN_ENTRY {
+    /// Evicts archived operations past their retention, up to the [per-entry limit](limits::MAX_EXPIRATIONS_PER_ENTRY).
+    /// Shortening the retention can make all of them due at once.
+    pub(super) fn evict_archived(&mut self, now_ms: u64) {
+        for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
             let ended_ms = self.archive.first_ended_ms();
             if ended_ms.is_none_or(|ended_ms| self.retention.until_ms(ended_ms) > now_ms) {
                 break;
             }
-            if let Some(approval) = self.archive.forget_first(now_ms) {
-                self.forget_approval(approval);
+            if let Some(approval) = self.archive.evict_oldest(now_ms) {
+                self.evict_approval(approval);
             }
         }
-        self.archive.forget_retired(now_ms);
+        self.archive.evict_retired(now_ms);
     }
 }
 
 impl State {
-    /// The answer about an operation that is in the archive.
+    /// Builds the response for an archived operation.
     pub(super) fn archived_reply(
         &self,
         id: OperationId,
         outcome: Option<ClaimOutcome>,
     ) -> Result<Reply, Refusal> {
-        let place = self.intents.archive.place(id, outcome).ok_or(Refusal::NotFound(Thing::Operation))?;
-        Ok(Reply::Intent(Box::new(IntentReply::Archived(place))))
+        let place =
+            self.intents.archive.locate(id, outcome).ok_or(Refusal::NotFound(ObjectKind::Operation))?;
+        Ok(Reply::Intent(Box::new(OperationReply::Archived(place))))
     }
 
-    /// A claim whose key has an operation that has left memory.
-    pub(super) fn claim_archived(&self, key: KeyId, meaning: Fingerprint) -> Result<Option<Done>, Refusal> {
+    /// Handles a claim whose idempotency key belongs to an archived operation.
+    pub(super) fn claim_archived(
+        &self,
+        key: KeyId,
+        meaning: Fingerprint,
+    ) -> Result<Option<Success>, Refusal> {
         let archive = &self.intents.archive;
         let Some(operation) = archive.by_key(key)? else { return Ok(None) };
-        let remains = archive.remains.get(&operation).expect("keys lead to what remains");
+        let remains = archive.remains.get(&operation).expect("every archived key has a summary");
         if remains.meaning != Digest::of(&meaning) {
-            return Err(IntentRefusal::OtherMeaning { operation, state: remains.state }.into());
+            return Err(OperationRefusal::OtherMeaning { operation, state: remains.state }.into());
         }
         self.claimed_archived(operation, ClaimOutcome::Replayed).map(Some)
     }
 
-    /// A claim whose business key has an operation that succeeded and has left memory.
+    /// Handles a claim whose business key belongs to a successful archived operation.
     pub(super) fn same_business_archived(
         &self,
         tenant: &Tenant,
         wish: &CreateOperation,
-    ) -> Result<Option<Done>, Refusal> {
+    ) -> Result<Option<Success>, Refusal> {
         let archive = &self.intents.archive;
         let Some(key) = wish.business_key.as_ref().filter(|_| !archive.has_no_keys()) else {
             return Ok(None);
         };
-        let business = business_of(tenant, key, &wish.resource, &wish.action);
+        let business = business_digest(tenant, key, &wish.resource, &wish.action);
         if let Some(operation) = archive.business.get(&business) {
             return self.claimed_archived(*operation, ClaimOutcome::Reused).map(Some);
         }
         if archive.keys.contains_key(&KeyId::of_digest(business)) {
-            return Err(IntentRefusal::KeyRetired.into());
+            return Err(OperationRefusal::KeyRetired.into());
         }
         Ok(None)
     }
 
-    /// Where nobody can tell any more what came of it, still nothing runs again.
-    fn claimed_archived(&self, operation: OperationId, outcome: ClaimOutcome) -> Result<Done, Refusal> {
-        let reply = self.archived_reply(operation, Some(outcome)).map_err(|_| IntentRefusal::KeyRetired)?;
-        Ok(Done { reply, replayed: outcome == ClaimOutcome::Replayed })
+    /// Builds the response to a duplicate claim. If the details are lost, rejects the claim so that it is not
+    /// executed again.
+    fn claimed_archived(&self, operation: OperationId, outcome: ClaimOutcome) -> Result<Success, Refusal> {
+        let reply =
+            self.archived_reply(operation, Some(outcome)).map_err(|_| OperationRefusal::KeyRetired)?;
+        Ok(Success { reply, replayed: outcome == ClaimOutcome::Replayed })
     }
 
-    /// Whether an operation means this, in memory or not.
-    pub(super) fn means(&self, id: OperationId, meaning: Fingerprint) -> bool {
+    /// Returns whether an operation, in memory or archived, has this fingerprint.
+    pub(super) fn has_fingerprint(&self, id: OperationId, meaning: Fingerprint) -> bool {
         let remains = self.intents.archive.remains.get(&id);
         let here = self.intents.operation(id).is_some_and(|operation| operation.fingerprint == meaning);
         here || remains.is_some_and(|remains| remains.meaning == Digest::of(&meaning))
     }
 
-    /// How an operation of the tenant ended that has left memory.
+    /// Returns the final state of a tenant's archived operation.
     pub(super) fn archived_state(&self, tenant: &Tenant, id: OperationId) -> Option<OperationState> {
         self.intents.archive.of_tenant(tenant, id).map(|remains| remains.state)
     }
 
-    /// Whether somebody says of an operation that has left memory what was said at its end. Nothing else can be said of it.
-    /// `None`: it has not left, or nobody knows it.
-    pub(super) fn says_again(&self, ask: &Ask, intent: &Intent) -> Result<Option<OperationId>, Refusal> {
+    /// Accepts a request that repeats an archived operation's outcome, and rejects any other change to it.
+    /// Returns `None` if the request does not name an archived operation.
+    pub(super) fn replay_archived_outcome(
+        &self,
+        ask: &RequestContext,
+        intent: &OperationRequest,
+    ) -> Result<Option<OperationId>, Refusal> {
         let by = ask.subject.principal.as_ref();
-        let end = |result: Option<&OperationResult>| end_of(by, result, None);
+        let end = |result: Option<&OperationResult>| outcome_digest(by, result, None);
         let (id, said) = match intent {
-            Intent::Start { operation, .. } | Intent::Doubt { operation, .. } => (*operation, None),
-            Intent::Cancel { operation } => (*operation, Some((OperationState::Canceled, end(None)))),
-            Intent::Complete { operation, ending } => {
+            OperationRequest::Start { operation, .. } | OperationRequest::Doubt { operation, .. } => {
+                (*operation, None)
+            }
+            OperationRequest::Cancel { operation } => {
+                (*operation, Some((OperationState::Canceled, end(None))))
+            }
+            OperationRequest::Complete { operation, ending } => {
                 (*operation, Some((ending.state.state(), end(ending.result.as_ref()))))
             }
-            Intent::Resolve { operation, resolution } => {
-                let evidence = end_of(None, None, Some(&resolution.evidence));
+            OperationRequest::Resolve { operation, resolution } => {
+                let evidence = outcome_digest(None, None, Some(&resolution.evidence));
                 (*operation, Some((resolution.state.state(), evidence)))
             }
-            Intent::Claim { .. }
-            | Intent::PutPolicies { .. }
-            | Intent::PutPoliciesV2 { .. }
-            | Intent::Approve { .. }
-            | Intent::Deny { .. }
-            | Intent::Allow { .. } => return Ok(None),
+            OperationRequest::Claim { .. }
+            | OperationRequest::PutPolicies { .. }
+            | OperationRequest::PutPoliciesV2 { .. }
+            | OperationRequest::Approve { .. }
+            | OperationRequest::Deny { .. }
+            | OperationRequest::Allow { .. } => return Ok(None),
         };
         let Some(remains) = self.intents.archive.of_tenant(ask.subject.tenant()?, id) else {
             return Ok(None);
@@ -366,34 +389,37 @@ impl State {
         if said == Some((remains.state, remains.end)) {
             return Ok(Some(id));
         }
-        Err(Refusal::InvalidTransition(format!("{id} is {}", remains.state)))
+        Err(Refusal::InvalidTransition(format!(
+            "{id} has already ended in state {} and cannot be changed",
+            remains.state
+        )))
     }
 
-    /// The numbers in the archive that are remembered.
+    /// Returns the retained range of archive sequence numbers.
     pub(super) fn archived_numbers(&self) -> Range<u64> {
         self.intents.archive.numbers()
     }
 
-    /// Where an operation of the tenant is in the archive; `None` where that does not have it.
-    pub(super) fn archived_place(&self, tenant: &Tenant, id: OperationId) -> Option<Archived> {
+    /// Locates a tenant's operation in the archive.
+    pub(super) fn archive_location(&self, tenant: &Tenant, id: OperationId) -> Option<Archived> {
         self.intents.archive.of_tenant(tenant, id)?;
-        self.intents.archive.place(id, None)
+        self.intents.archive.locate(id, None)
     }
 
-    /// Whether the archive has an operation.
+    /// Returns whether the archive contains an operation.
     pub(super) fn is_archived(&self, id: OperationId) -> bool {
-        self.intents.archive.place(id, None).is_some()
+        self.intents.archive.locate(id, None).is_some()
     }
 
-    /// Where the operation of a key is in the archive.
+    /// Locates an operation in the archive by idempotency key.
     pub(super) fn archived_by_key(&self, key: KeyId) -> Option<Archived> {
         let id = self.intents.archive.by_key(key).ok().flatten()?;
-        self.intents.archive.place(id, None)
+        self.intents.archive.locate(id, None)
     }
 
-    /// How many operations of the archive are forgotten: those with the lowest numbers.
+    /// Returns the number of operations evicted from the start of the archive.
     #[must_use]
-    pub fn forgotten_operations(&self) -> u64 {
+    pub fn evicted_operations(&self) -> u64 {
         self.archived_numbers().start - 1
     }
 }

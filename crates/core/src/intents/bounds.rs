@@ -1,4 +1,4 @@
-//! The `allow` list of a run as a bound on operations.
+//! Enforcement of a run's `allow` list on operations.
 use crate::{ask::Subject, level, outcome::Refusal, state::State};
 use core::iter::once;
 use ringfence_protocol::{ResourceId, Scope, body::Step};

@@ -1,7 +1,7 @@
-//! What can be said of an intent without looking at the state.
-use super::Intent;
+//! Stateless validation of operation, approval and policy requests.
+use super::OperationRequest;
 use crate::{
-    check::{count, invalid, narrow, within},
+    check::{check_count, check_min_segments, check_range, invalid},
     limits,
     outcome::Refusal,
 };
@@ -11,7 +11,7 @@ use ringfence_protocol::{
     scope::MAX_SEGMENTS,
 };
 
-impl Intent {
+impl OperationRequest {
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         match self {
             Self::Claim { wish, .. } => check_claim(wish),
@@ -19,12 +19,14 @@ impl Intent {
             Self::PutPolicies { policies, .. } | Self::PutPoliciesV2 { policies, .. } => {
                 check_policies(policies)
             }
-            Self::Approve { valid_for_ms, .. } => within("valid_for_ms", *valid_for_ms, &limits::APPROVAL_MS),
+            Self::Approve { valid_for_ms, .. } => {
+                check_range("valid_for_ms", *valid_for_ms, &limits::APPROVAL_MS)
+            }
             Self::Allow { scopes, count: operations, valid_for_ms, .. } => {
-                within("valid_for_ms", *valid_for_ms, &limits::APPROVAL_MS)?;
-                within("count", u64::from(*operations), &(1..=limits::ALLOWED_OPERATIONS))?;
-                count("scopes", scopes.len(), 1..=limits::MAX_ALLOW)?;
-                scopes.iter().try_for_each(narrow)
+                check_range("valid_for_ms", *valid_for_ms, &limits::APPROVAL_MS)?;
+                check_range("count", u64::from(*operations), &(1..=limits::MAX_OPERATIONS_PER_ALLOWANCE))?;
+                check_count("scopes", scopes.len(), 1..=limits::MAX_ALLOW)?;
+                scopes.iter().try_for_each(check_min_segments)
             }
             Self::Start { .. }
             | Self::Complete { .. }
@@ -36,47 +38,53 @@ impl Intent {
 }
 
 pub(super) fn check_claim(wish: &CreateOperation) -> Result<(), Refusal> {
-    count("steps", wish.steps.len(), 0..=MAX_STEPS)?;
+    check_count("steps", wish.steps.len(), 0..=MAX_STEPS)?;
     if wish.command.is_none() && wish.steps.is_empty() {
-        return Err(invalid(
-            "command",
-            "say what is to be done; only an operation with steps leaves it out".to_string(),
-        ));
+        return Err(invalid("command", "`command` is required unless the operation has `steps`".to_string()));
     }
     if wish.command.is_some() && !wish.steps.is_empty() {
-        return Err(invalid("command", "each step has its own: leave this one out".to_string()));
+        return Err(invalid(
+            "command",
+            "`command` cannot be combined with `steps`; set a command on each step instead".to_string(),
+        ));
     }
     let steps = wish.steps.iter().flat_map(|step| [&step.action, &step.compensation.action]);
     if steps.chain([&wish.action]).any(ringfence_protocol::Action::is_any) {
-        return Err(invalid("action", "an operation is one action: `*` is for write sets".to_string()));
+        return Err(invalid("action", "`*` is only valid in write sets; name a single action".to_string()));
     }
     Ok(())
 }
 
 fn check_evidence(evidence: &Json) -> Result<(), Refusal> {
     if matches!(evidence.as_str(), "null" | "\"\"" | "{}" | "[]" | "false" | "true") {
-        return Err(invalid("evidence", "say by what it is known what came of it".to_string()));
+        return Err(invalid(
+            "evidence",
+            "`evidence` cannot be empty or a boolean; describe how the outcome was verified".to_string(),
+        ));
     }
     Ok(())
 }
 
 fn check_policies(policies: &Policies) -> Result<(), Refusal> {
-    count("rules", policies.rules.len(), 0..=MAX_RULES)?;
-    count("registered", policies.registered.as_ref().map_or(0, |scopes| scopes.len()), 0..=MAX_REGISTERED)?;
+    check_count("rules", policies.rules.len(), 0..=MAX_RULES)?;
+    check_count(
+        "registered",
+        policies.registered.as_ref().map_or(0, |scopes| scopes.len()),
+        0..=MAX_REGISTERED,
+    )?;
     check_classes(policies)?;
     policies.rules.iter().enumerate().try_for_each(|(at, rule)| check_rule(rule, &format!("rules[{at}]")))
 }
 
 fn check_classes(policies: &Policies) -> Result<(), Refusal> {
     let classes = &policies.retention_days;
-    count("retention_days", classes.len(), 0..=limits::MAX_CLASSES)?;
+    check_count("retention_days", classes.len(), 0..=limits::MAX_CLASSES)?;
     for (name, days) in classes {
-        within(&format!("retention_days.{name}"), u64::from(*days), &limits::CLASS_DAYS)?;
+        check_range(&format!("retention_days.{name}"), u64::from(*days), &limits::CLASS_DAYS)?;
     }
     for (at, rule) in policies.rules.iter().enumerate() {
         if let Some(name) = rule.retention.as_ref().filter(|name| !classes.contains_key(name)) {
-            let detail =
-                format!("there is no class `{name}`: say in `retention_days` for how long it keeps records");
+            let detail = format!("retention class `{name}` is not defined; add it to `retention_days`");
             return Err(invalid(&format!("rules[{at}].retention"), detail));
         }
     }
@@ -85,16 +93,16 @@ fn check_classes(policies: &Policies) -> Result<(), Refusal> {
 
 fn check_rule(rule: &PolicyRule, path: &str) -> Result<(), Refusal> {
     if let Some(most) = rule.max_ttl_ms {
-        within(&format!("{path}.max_ttl_ms"), most, &limits::TTL_MS)?;
+        check_range(&format!("{path}.max_ttl_ms"), most, &limits::TTL_MS)?;
     }
     if let Some(within_ms) = rule.approve_within_ms {
-        within(&format!("{path}.approve_within_ms"), within_ms, &limits::APPROVE_WITHIN_MS)?;
+        check_range(&format!("{path}.approve_within_ms"), within_ms, &limits::APPROVE_WITHIN_MS)?;
     }
     if let Some(least) = rule.min_segments {
-        within(&format!("{path}.min_segments"), u64::from(least), &(1..=MAX_SEGMENTS as u64))?;
+        check_range(&format!("{path}.min_segments"), u64::from(least), &(1..=MAX_SEGMENTS as u64))?;
     }
     for (name, pointers) in [("immutable", &rule.immutable), ("exact", &rule.exact), ("show", &rule.show)] {
-        count(&format!("{path}.{name}"), pointers.len(), 0..=MAX_POINTERS)?;
+        check_count(&format!("{path}.{name}"), pointers.len(), 0..=MAX_POINTERS)?;
         // RFC 6901 §3: `~` is followed by 0 or 1.
         let is_pointer = |text: &str| {
             text.starts_with('/')
@@ -105,7 +113,9 @@ fn check_rule(rule: &PolicyRule, path: &str) -> Result<(), Refusal> {
             let field = format!("{path}.{name}[{at}]");
             return Err(invalid(
                 &field,
-                "a JSON pointer into the command begins with `/`: `/artifact`".to_string(),
+                "invalid JSON pointer; use an RFC 6901 pointer of at most 512 bytes, such as \
+                 `/artifact`"
+                    .to_string(),
             ));
         }
     }

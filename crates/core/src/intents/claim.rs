@@ -1,17 +1,17 @@
-//! A claim: a key becomes one operation, before anything has an effect.
+//! Claims: binding an idempotency key to one operation before any side effect occurs.
 use super::{
-    IntentRefusal, IntentReply,
-    overtaken::see_anew,
-    policies::Demand,
-    tables::{List, weight},
+    OperationRefusal, OperationReply,
+    overtaken::update_expected_versions,
+    policies::Requirements,
+    tables::{OperationIndex, weight},
 };
 use crate::{
-    ask::{Ask, owner_of},
+    ask::{RequestContext, owner_of},
     digest::KeyId,
     limits,
-    outcome::{Done, Refusal, Reply},
-    shares::Shared,
-    state::{State, Turn},
+    outcome::{Refusal, Reply, Success},
+    shares::SharedCapacity,
+    state::{ApplyContext, State},
 };
 use alloc::{boxed::Box, string::String, sync::Arc};
 use ringfence_protocol::{
@@ -19,7 +19,7 @@ use ringfence_protocol::{
     body::{ClaimOutcome, CreateOperation, Operation, StepKeys},
 };
 
-/// A claim on its way.
+/// A request to create an operation.
 pub(super) struct Claim {
     pub(super) id: OperationId,
     pub(super) approval: ApprovalId,
@@ -28,9 +28,14 @@ pub(super) struct Claim {
 }
 
 impl State {
-    pub(super) fn claim(&mut self, ask: &Ask, claim: &Claim, turn: &mut Turn) -> Result<Done, Refusal> {
+    pub(super) fn claim(
+        &mut self,
+        ask: &RequestContext,
+        claim: &Claim,
+        turn: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
         let tenant = ask.subject.tenant()?.clone();
-        let key = ask.key.as_ref().ok_or(IntentRefusal::KeyMissing)?.key.clone();
+        let key = ask.key.as_ref().ok_or(OperationRefusal::KeyMissing)?.key.clone();
         if self.is_strict() {
             self.check_allowed(&ask.subject, &claim.wish.resource, &claim.wish.steps)?;
         }
@@ -44,134 +49,139 @@ impl State {
         if self.keys.contains_key(&id) {
             return Err(Refusal::FingerprintConflict);
         }
-        if let Some(first) = self.same_business(&tenant, &claim.wish) {
+        if let Some(first) = self.find_by_business_key(&tenant, &claim.wish) {
             return Ok(claimed(first, ClaimOutcome::Reused));
         }
         if let Some(done) = self.same_business_archived(&tenant, &claim.wish)? {
             return Ok(done);
         }
-        let demand = self.demand(&tenant, &claim.wish)?;
-        self.refuse_second(&tenant, &demand.alone, claim.wish.undoes)?;
+        let demand = self.requirements_for(&tenant, &claim.wish)?;
+        self.check_one_at_a_time(&tenant, &demand.alone, claim.wish.undoes)?;
         let operation = self.new_operation(ask, key, claim, turn)?;
-        self.refuse_beyond_room(&operation)?;
+        self.check_operation_capacity(&operation)?;
         self.intents.keys.insert(id, claim.id);
         let known = claim.id;
-        self.seek_approval(operation, claim.approval, &demand, turn);
-        let operation = self.intents.operation(known).expect("it was just put there");
+        self.request_approval(operation, claim.approval, &demand, turn);
+        let operation = self.intents.operation(known).expect("the operation was just inserted");
         Ok(claimed(operation, ClaimOutcome::Created))
     }
 
-    /// The same key again. A retry that has seen another version than the approver needs another approval.
+    /// Handles a retried claim. A changed expected version requires a new approval.
     fn claim_again(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         known: OperationId,
         claim: &Claim,
-        turn: &mut Turn,
-    ) -> Result<Done, Refusal> {
-        let operation = self.intents.operation(known).expect("keys lead to operations").as_ref();
+        turn: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let operation = self.intents.operation(known).expect("every key maps to an operation").as_ref();
         let is_other =
             operation.business_key != claim.wish.business_key || operation.undoes != claim.wish.undoes;
         if operation.fingerprint != claim.fingerprint || (self.is_strict() && is_other) {
-            return Err(IntentRefusal::OtherMeaning { operation: known, state: operation.state }.into());
+            return Err(OperationRefusal::OtherMeaning { operation: known, state: operation.state }.into());
         }
         if operation.has_not_begun() && self.check_may_change(ask, operation).is_ok() {
             let mut operation = operation.clone();
-            let moved = see_anew(&mut operation, &claim.wish);
-            let run = self.run_that_asks(ask, &claim.wish);
-            let anothers = run.filter(|run| self.was_allowed_to_another(&operation, *run));
+            let moved = update_expected_versions(&mut operation, &claim.wish);
+            let run = self.requesting_run(ask, &claim.wish);
+            let anothers = run.filter(|run| self.uses_other_runs_allowance(&operation, *run));
             operation.run = anothers.or(operation.run);
-            if moved.is_some() || anothers.is_some() || !self.approval_is_good(&operation) {
-                let demand = self.demand_of(&operation)?;
-                self.refuse_approval(&operation.tenant, claim.approval)?;
+            if moved.is_some() || anothers.is_some() || !self.has_valid_or_pending_approval(&operation) {
+                let demand = self.requirements_of(&operation)?;
+                self.check_new_approval(&operation.tenant, claim.approval)?;
                 self.supersede_approval_of(&operation, moved, turn);
-                self.seek_approval(operation, claim.approval, &demand, turn);
+                self.request_approval(operation, claim.approval, &demand, turn);
             }
         }
-        let operation = self.intents.operation(known).expect("it was just looked at");
+        let operation = self.intents.operation(known).expect("the operation was just looked up");
         Ok(claimed(operation, ClaimOutcome::Replayed))
     }
 
-    /// The run that a claim is for: that of the credential, or else that of the lease, if the caller may hold leases for it.
-    fn run_that_asks(&self, ask: &Ask, wish: &CreateOperation) -> Option<RunId> {
+    /// Returns the run that a claim is for: the calling run, or the lease's run if the caller may hold leases
+    /// for it.
+    fn requesting_run(&self, ask: &RequestContext, wish: &CreateOperation) -> Option<RunId> {
         let of_lease = || self.run_of_lease(ask, wish.lease?).ok();
-        ask.subject.run.or_else(|| of_lease().filter(|run| self.run_held_by(&ask.subject, *run).is_ok()))
+        ask.subject.run.or_else(|| of_lease().filter(|run| self.owned_run(&ask.subject, *run).is_ok()))
     }
 
-    /// The operation that has this business key, unless it came to nothing.
-    fn same_business(&self, tenant: &Tenant, wish: &CreateOperation) -> Option<&Arc<Operation>> {
-        let list = List::Business(tenant.clone(), wish.business_key.clone()?);
+    /// Finds an operation with the same business key that has not failed or been canceled.
+    fn find_by_business_key(&self, tenant: &Tenant, wish: &CreateOperation) -> Option<&Arc<Operation>> {
+        let list = OperationIndex::Business(tenant.clone(), wish.business_key.clone()?);
         self.intents.listed(list, None).find(|operation| {
             (&operation.resource, &operation.action) == (&wish.resource, &wish.action)
                 && !matches!(operation.state, OperationState::Failed | OperationState::Canceled)
         })
     }
 
-    /// Refuses a second operation on resources of which policy says: one at a time. What takes back an operation in doubt need not wait
-    /// until somebody knows what came of that.
-    fn refuse_second(
+    /// Enforces `one_at_a_time`. A rollback of an operation with an unknown outcome need not wait for it to
+    /// be resolved.
+    fn check_one_at_a_time(
         &self,
         tenant: &Tenant,
         alone: &[ResourceId],
         undone: Option<OperationId>,
     ) -> Result<(), Refusal> {
         for resource in alone {
-            let mut open = self.intents.listed(List::Open(tenant.clone(), resource.clone()), None);
+            let mut open = self.intents.listed(OperationIndex::Open(tenant.clone(), resource.clone()), None);
             let is_taken_back = |operation: &Operation| {
                 Some(operation.id) == undone && operation.state == OperationState::Unknown
             };
             if let Some(first) = open.find(|operation| !is_taken_back(operation)) {
                 let (operation, state) = (first.id, first.state);
-                return Err(IntentRefusal::InProgress { operation, state, resource: resource.clone() }.into());
+                return Err(
+                    OperationRefusal::InProgress { operation, state, resource: resource.clone() }.into()
+                );
             }
         }
         Ok(())
     }
 
-    fn refuse_beyond_room(&self, operation: &Operation) -> Result<(), Refusal> {
+    fn check_operation_capacity(&self, operation: &Operation) -> Result<(), Refusal> {
         let (intents, tenant) = (&self.intents, &operation.tenant);
-        let archived =
-            Shared { bound: limits::ARCHIVED_OPERATIONS as u64, used: intents.archive.len() as u64 };
-        if intents.operations.len() >= limits::OPERATIONS
+        let archived = SharedCapacity {
+            bound: limits::MAX_ARCHIVED_OPERATIONS as u64,
+            used: intents.archive.len() as u64,
+        };
+        if intents.operations.len() >= limits::MAX_OPERATIONS
             || !archived.allows(intents.archive.len_of(tenant), 1)
         {
-            return Err(IntentRefusal::Full.into());
+            return Err(OperationRefusal::Full.into());
         }
-        self.refuse_bytes(tenant, weight(operation))
+        self.check_memory_quota(tenant, weight(operation))
     }
 
-    /// Refuses what has no room in memory, or is beyond the tenant's share.
-    fn refuse_bytes(&self, tenant: &Tenant, more: u64) -> Result<(), Refusal> {
-        let bytes = Shared { bound: limits::OPERATION_BYTES, used: self.intents.bytes };
+    /// Checks the memory limit and the tenant's share of it.
+    fn check_memory_quota(&self, tenant: &Tenant, more: u64) -> Result<(), Refusal> {
+        let bytes = SharedCapacity { bound: limits::MAX_OPERATION_BYTES, used: self.intents.bytes };
         let own = self.intents.bytes_of.of(tenant);
-        if bytes.allows(own, more) { Ok(()) } else { Err(IntentRefusal::Full.into()) }
+        if bytes.allows(own, more) { Ok(()) } else { Err(OperationRefusal::Full.into()) }
     }
 
-    /// Refuses an approval whose id is taken, or for which there is no room.
-    pub(super) fn refuse_approval(&self, tenant: &Tenant, id: ApprovalId) -> Result<(), Refusal> {
+    /// Checks that an approval ID is unused and that there is capacity for the approval.
+    pub(super) fn check_new_approval(&self, tenant: &Tenant, id: ApprovalId) -> Result<(), Refusal> {
         if self.intents.approvals.contains_key(&id) {
             return Err(Refusal::IdTaken);
         }
-        if self.intents.approvals.len() >= limits::APPROVALS {
-            return Err(IntentRefusal::Full.into());
+        if self.intents.approvals.len() >= limits::MAX_APPROVALS {
+            return Err(OperationRefusal::Full.into());
         }
-        self.refuse_bytes(tenant, 0)
+        self.check_memory_quota(tenant, 0)
     }
 
     fn new_operation(
         &self,
-        ask: &Ask,
+        ask: &RequestContext,
         key: String,
         claim: &Claim,
-        turn: &Turn,
+        turn: &ApplyContext,
     ) -> Result<Operation, Refusal> {
         let Claim { id, approval, fingerprint, wish } = claim;
         if self.intents.operations.contains_key(id) || self.intents.archive.contains(*id) {
             return Err(Refusal::IdTaken);
         }
-        self.refuse_approval(ask.subject.tenant()?, *approval)?;
+        self.check_new_approval(ask.subject.tenant()?, *approval)?;
         if let Some(undone) = wish.undoes {
-            self.refuse_undoing(ask, undone)?;
+            self.check_rollback(ask, undone)?;
         }
         let created_by = ask.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
         let mut operation = Operation {
@@ -203,13 +213,13 @@ impl State {
             ended_at: None,
         };
         if let Some(lease) = wish.lease {
-            operation.run = Some(self.run_that_works(ask, lease, &operation)?);
+            operation.run = Some(self.check_lease_covers(ask, lease, &operation)?);
         }
         Ok(operation)
     }
 
-    /// Only what may have had an effect can be rolled back.
-    fn refuse_undoing(&self, ask: &Ask, undone: OperationId) -> Result<(), Refusal> {
+    /// Checks that the operation to roll back may have taken effect.
+    fn check_rollback(&self, ask: &RequestContext, undone: OperationId) -> Result<(), Refusal> {
         let state = match self.archived_state(ask.subject.tenant()?, undone) {
             Some(state) => state,
             None => self.operation_of(&ask.subject, undone)?.state,
@@ -217,20 +227,22 @@ impl State {
         if matches!(state, OperationState::Running | OperationState::Succeeded | OperationState::Unknown) {
             return Ok(());
         }
-        Err(Refusal::InvalidTransition(alloc::format!("{undone} is {state}: there is nothing to roll back")))
+        Err(Refusal::InvalidTransition(alloc::format!(
+            "cannot roll back {undone} in state {state}: the operation has not taken effect"
+        )))
     }
 }
 
-/// The answer to a claim.
-fn claimed(operation: &Arc<Operation>, outcome: ClaimOutcome) -> Done {
+/// Builds the response to a claim.
+fn claimed(operation: &Arc<Operation>, outcome: ClaimOutcome) -> Success {
     let operation = Operation { outcome: Some(outcome), ..operation.as_ref().clone() };
     let replayed = outcome == ClaimOutcome::Replayed;
-    Done { reply: Reply::Intent(Box::new(IntentReply::Operation(operation))), replayed }
+    Success { reply: Reply::Intent(Box::new(OperationReply::Operation(operation))), replayed }
 }
 
-impl Demand {
-    /// Whether nothing has to be approved.
-    pub(super) fn is_free(&self) -> bool {
+impl Requirements {
+    /// Returns `true` if no approval is required.
+    pub(super) fn needs_no_approval(&self) -> bool {
         self.approval == ringfence_protocol::body::ApprovalRule::None
     }
 }

@@ -1,5 +1,5 @@
-//! Retention classes: for how long policy wants the audit records about something to be kept.
-use super::{policies::met, retention::DAY_MS, tables::PolicyRecord};
+//! Retention classes: policy-defined retention periods for audit records.
+use super::{policies::applicable_rules, retention::DAY_MS, tables::PolicyRecord};
 use crate::{ordered::OrdMap, state::State};
 use alloc::vec::Vec;
 use ringfence_protocol::{
@@ -7,34 +7,40 @@ use ringfence_protocol::{
     body::{Actions, Policies, WriteSetEntry},
 };
 
-/// The class of what no rule names one for.
+/// The class used if no rule names one.
 const DEFAULT: &str = "default";
 
-/// The classes of all tenants at one position in the log, for whoever writes the journal. Cheap to take and to clone.
+/// A snapshot of all tenants' retention classes, for the audit journal writer. Cheap to create and clone.
 #[derive(Debug, Clone, Default)]
-pub struct Classes(OrdMap<Tenant, PolicyRecord>);
+pub struct RetentionClasses(OrdMap<Tenant, PolicyRecord>);
 
 /// A retention class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Class<'a> {
-    /// What it is called.
+pub struct RetentionClass<'a> {
+    /// The class name.
     pub name: &'a Name,
-    /// For how many days it keeps a record.
+    /// The retention period, in days.
     pub days: u16,
 }
 
 impl State {
-    /// The retention classes as they are now.
+    /// Returns the current retention classes.
     #[must_use]
-    pub fn classes(&self) -> Classes {
-        Classes(self.intents.policies.clone())
+    pub fn classes(&self) -> RetentionClasses {
+        RetentionClasses(self.intents.policies.clone())
     }
 }
 
-impl Classes {
-    /// The class of a record about these scopes and this action, or any action: the longest that anything within them has.
+impl RetentionClasses {
+    /// Returns the longest retention class that applies within `scopes` to `action`, or to any action if it
+    /// is `None`.
     #[must_use]
-    pub fn of(&self, tenant: &Tenant, scopes: &[Scope], action: Option<&Action>) -> Option<Class<'_>> {
+    pub fn of(
+        &self,
+        tenant: &Tenant,
+        scopes: &[Scope],
+        action: Option<&Action>,
+    ) -> Option<RetentionClass<'_>> {
         let policies = &*self.0.get(tenant)?.policies;
         if policies.retention_days.is_empty() {
             return None;
@@ -55,24 +61,24 @@ impl Classes {
     }
 }
 
-impl Class<'_> {
-    /// Until when it keeps a record of that time.
+impl RetentionClass<'_> {
+    /// Returns the retention deadline of a record written at `written`.
     #[must_use]
     pub fn until(self, written: Timestamp) -> Timestamp {
         written.plus_ms(u64::from(self.days) * DAY_MS)
     }
 }
 
-fn longest_within<'a>(policies: &'a Policies, entry: &WriteSetEntry) -> Option<Class<'a>> {
-    let rules: Vec<_> = met(policies, entry).collect();
+fn longest_within<'a>(policies: &'a Policies, entry: &WriteSetEntry) -> Option<RetentionClass<'a>> {
+    let rules: Vec<_> = applicable_rules(policies, entry).collect();
     let is_all_ruled =
         rules.iter().any(|(rule, actions)| rule.scope.contains(&entry.scope) && *actions == entry.actions);
     let names = rules.iter().map(|(rule, _)| rule.retention.as_ref()).chain((!is_all_ruled).then_some(None));
     names.filter_map(|name| named(policies, name)).max_by_key(|class| class.days)
 }
 
-fn named<'a>(policies: &'a Policies, name: Option<&Name>) -> Option<Class<'a>> {
+fn named<'a>(policies: &'a Policies, name: Option<&Name>) -> Option<RetentionClass<'a>> {
     let wanted = name.map_or(DEFAULT, Name::as_str);
     let (name, days) = policies.retention_days.iter().find(|(name, _)| name.as_str() == wanted)?;
-    Some(Class { name, days: *days })
+    Some(RetentionClass { name, days: *days })
 }

@@ -1,16 +1,16 @@
-//! The course of an operation: one executor, and an end that somebody knows.
+//! The operation lifecycle, from start by a single executor to a known outcome.
 use super::{
-    ApprovalRefusal, IntentRefusal,
+    ApprovalRefusal, OperationRefusal,
     approvals::reason,
     policies::parts_of_operation,
-    tables::{Due, List},
+    tables::{ApprovalTimer, OperationIndex},
 };
 use crate::{
-    ask::{Ask, Subject},
+    ask::{RequestContext, Subject},
     limits,
-    outcome::{Event, Refusal, Thing},
+    outcome::{Event, ObjectKind, Refusal},
     permission::Caller,
-    state::{State, Turn},
+    state::{ApplyContext, State},
 };
 use alloc::{format, sync::Arc, vec::Vec};
 use ringfence_protocol::{
@@ -23,12 +23,12 @@ use ringfence_protocol::{
     problem::EndReason,
 };
 
-/// The most operations in doubt that are listed for one lease.
-const MAX_DOUBTED: usize = 100;
+/// Maximum number of operations of unknown outcome listed for one lease.
+const MAX_UNKNOWN_LISTED: usize = 100;
 
 impl State {
-    /// Puts an operation in place, and tells what became of it.
-    pub(super) fn settle_operation(&mut self, operation: Operation, turn: &mut Turn) {
+    /// Stores an operation and emits an event if its state changed.
+    pub(super) fn store_operation(&mut self, operation: Operation, turn: &mut ApplyContext) {
         let before = self.intents.operation(operation.id).map(|before| before.state);
         if before != Some(operation.state) {
             turn.events.push(Event::Operation {
@@ -50,7 +50,7 @@ impl State {
         self.intents.put(operation);
     }
 
-    /// An operation of the caller's tenant.
+    /// Looks up an operation in the caller's tenant.
     pub(super) fn operation_of(
         &self,
         subject: &Subject,
@@ -58,14 +58,14 @@ impl State {
     ) -> Result<&Arc<Operation>, Refusal> {
         let tenant = subject.tenant()?;
         let operation = self.intents.operation(id).filter(|operation| operation.tenant == *tenant);
-        let operation = operation.ok_or(Refusal::NotFound(Thing::Operation))?;
+        let operation = operation.ok_or(Refusal::NotFound(ObjectKind::Operation))?;
         if self.is_strict() {
             self.check_allowed(subject, &operation.resource, &operation.steps)?;
         }
         Ok(operation)
     }
 
-    /// Whether an operation was called off as nobody said yes to it.
+    /// Returns whether an operation was canceled because its approval was denied or expired.
     fn was_refused(&self, operation: &Operation) -> bool {
         let record = operation.approval.and_then(|id| self.intents.approvals.get(&id));
         operation.state == OperationState::Canceled
@@ -73,32 +73,35 @@ impl State {
                 .is_some_and(|record| matches!(record.state, ApprovalState::Denied | ApprovalState::Expired))
     }
 
-    /// Refuses to tell a run that it has begun what another one of its principal has, though both used one key.
-    pub(super) fn refuse_second_executor(&self, ask: &Ask, id: OperationId) -> Result<(), Refusal> {
+    /// Rejects a replayed start if another run of the same principal started the operation with the same key.
+    pub(super) fn check_same_executor(&self, ask: &RequestContext, id: OperationId) -> Result<(), Refusal> {
         let Some(operation) = self.intents.operation(id) else { return Ok(()) };
         let (Some(run), Some(executor)) = (ask.subject.run, operation.executor) else { return Ok(()) };
         if run == executor.run || operation.state != OperationState::Running {
             return Ok(());
         }
         let (state, resource) = (operation.state, operation.resource.clone());
-        Err(IntentRefusal::InProgress { operation: id, state, resource }.into())
+        Err(OperationRefusal::InProgress { operation: id, state, resource }.into())
     }
 
-    /// An operation that the caller's principal created.
-    fn own_operation(&self, ask: &Ask, id: OperationId) -> Result<Operation, Refusal> {
+    /// Looks up an operation that the caller's principal created.
+    fn own_operation(&self, ask: &RequestContext, id: OperationId) -> Result<Operation, Refusal> {
         let operation = self.operation_of(&ask.subject, id)?;
         if ask.subject.principal.as_ref() == Some(&operation.created_by) {
             return Ok(operation.as_ref().clone());
         }
-        Err(Refusal::Forbidden(format!("{id} belongs to {}", operation.created_by)))
+        Err(Refusal::Forbidden(format!(
+            "{id} belongs to {}; use a credential of that principal",
+            operation.created_by
+        )))
     }
 
-    /// One that the caller itself has begun; of a run's, whoever created the run may speak too.
-    fn begun_operation(&self, ask: &Ask, id: OperationId) -> Result<Operation, Refusal> {
+    /// Looks up an operation started by the caller or by a run that the caller created.
+    fn started_operation(&self, ask: &RequestContext, id: OperationId) -> Result<Operation, Refusal> {
         let operation = self.own_operation(ask, id)?;
         let Some(executor) = operation.executor else {
             return Err(Refusal::InvalidTransition(format!(
-                "{id} is {}: nobody has begun it",
+                "{id} has not been started (state: {}); only a started operation can have an outcome",
                 operation.state
             )));
         };
@@ -106,15 +109,16 @@ impl State {
             return Ok(operation);
         }
         Err(Refusal::Forbidden(format!(
-            "{id} was begun by {}; with evidence, an orchestrator resolves it",
+            "{id} was started by {}; use that run's credential, or have an orchestrator resolve it \
+             with evidence",
             executor.run
         )))
     }
 
-    /// The run of a lease of the caller's under which all of the operation may be done.
-    pub(super) fn run_that_works(
+    /// Checks that the caller's lease permits the whole operation, and returns the lease's run.
+    pub(super) fn check_lease_covers(
         &self,
-        ask: &Ask,
+        ask: &RequestContext,
         lease: LeaseId,
         operation: &Operation,
     ) -> Result<RunId, Refusal> {
@@ -122,7 +126,7 @@ impl State {
         self.acts_for(ask, lease, run)?;
         let Some(record) = self.leases.get(&lease) else {
             return Err(Refusal::InvalidTransition(format!(
-                "{lease} is not held: it waits, or waited in vain"
+                "{lease} has not been granted; use a lease that is held"
             )));
         };
         if let Some(end) = record.end() {
@@ -144,10 +148,10 @@ impl State {
 
     pub(super) fn start_operation(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         id: OperationId,
         lease: Option<LeaseId>,
-        turn: &mut Turn,
+        turn: &mut ApplyContext,
     ) -> Result<OperationId, Refusal> {
         let mut operation = self.own_operation(ask, id)?;
         if planted::has(Bug::SecondExecutor) && operation.state == OperationState::Running {
@@ -156,54 +160,61 @@ impl State {
         let state = operation.state;
         if state == OperationState::Running {
             return Err(
-                IntentRefusal::InProgress { operation: id, state, resource: operation.resource }.into()
+                OperationRefusal::InProgress { operation: id, state, resource: operation.resource }.into()
             );
         }
         if state == OperationState::Unknown {
-            return Err(IntentRefusal::OutcomeUnknown(id).into());
+            return Err(OperationRefusal::OutcomeUnknown(id).into());
         }
-        let demand = self.demand_of(&operation)?;
+        let demand = self.requirements_of(&operation)?;
         if operation.state != OperationState::Queued {
             if state == OperationState::AwaitingApproval || self.was_refused(&operation) {
-                self.refuse_unapproved(&operation, &demand)?;
+                self.check_approved(&operation, &demand)?;
             }
-            return Err(Refusal::InvalidTransition(format!("{id} is {state}")));
+            return Err(Refusal::InvalidTransition(format!(
+                "cannot start {id} in state {state}; only a queued operation can start"
+            )));
         }
-        let lease = lease
-            .or(operation.lease)
-            .ok_or_else(|| crate::check::invalid("lease", "name the lease under which it runs".into()))?;
-        let run = self.run_that_works(ask, lease, &operation)?;
-        self.refuse_unapproved(&operation, &demand)?;
-        if !demand.is_free() && self.was_allowed_to_another(&operation, run) {
+        let lease = lease.or(operation.lease).ok_or_else(|| {
+            crate::check::invalid(
+                "lease",
+                "`lease` is required to start an operation that was created without one".into(),
+            )
+        })?;
+        let run = self.check_lease_covers(ask, lease, &operation)?;
+        self.check_approved(&operation, &demand)?;
+        if !demand.needs_no_approval() && self.uses_other_runs_allowance(&operation, run) {
             return Err(ApprovalRefusal::Required.into());
         }
         self.end_approval_of(&operation, ApprovalState::Consumed, None, turn);
         operation.state = OperationState::Running;
         operation.executor = Some(Executor { run, lease, by_creator: ask.subject.run.is_none() });
         operation.started_at = Some(turn.wall);
-        self.settle_operation(operation, turn);
+        self.store_operation(operation, turn);
         Ok(id)
     }
 
-    /// Says what came of it: also late, when it was `unknown` already, as whoever began it knows.
+    /// Records an operation's outcome. The executor can report it even after the operation has become
+    /// `unknown`.
     pub(super) fn complete_operation(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         id: OperationId,
         ending: CompleteOperation,
-        turn: &mut Turn,
+        turn: &mut ApplyContext,
     ) -> Result<OperationId, Refusal> {
-        let operation = self.begun_operation(ask, id)?;
+        let operation = self.started_operation(ask, id)?;
         let CompleteOperation { state, result } = ending;
         if operation.state.is_terminal() {
             let is_same = operation.state == state.state() && operation.result == result;
-            return if is_same { Ok(id) } else { Err(over(&operation)) };
+            return if is_same { Ok(id) } else { Err(invalid_transition(&operation)) };
         }
         let was_at_it =
             ask.subject.run.is_some() || operation.executor.is_some_and(|executor| executor.by_creator);
         if operation.state == OperationState::Unknown && !was_at_it {
             return Err(Refusal::Forbidden(format!(
-                "{id} is unknown, and a run began it: find out at the target what came of it, and resolve it with that evidence"
+                "{id} was started by a run and its outcome is unknown; check the target, then \
+                 resolve the operation with evidence"
             )));
         }
         self.end_operation(operation, state.state(), result, turn);
@@ -212,16 +223,16 @@ impl State {
 
     pub(super) fn resolve_operation(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         id: OperationId,
         resolution: ResolveOperation,
-        turn: &mut Turn,
+        turn: &mut ApplyContext,
     ) -> Result<OperationId, Refusal> {
         let mut operation = self.operation_of(&ask.subject, id)?.as_ref().clone();
         let ResolveOperation { state, result, evidence } = resolution;
         if operation.state != OperationState::Unknown {
             let is_same = operation.state == state.state() && operation.evidence.as_ref() == Some(&evidence);
-            return if is_same { Ok(id) } else { Err(over(&operation)) };
+            return if is_same { Ok(id) } else { Err(invalid_transition(&operation)) };
         }
         operation.evidence = Some(evidence);
         operation.resolved_by.clone_from(&ask.subject.principal);
@@ -235,25 +246,25 @@ impl State {
         mut operation: Operation,
         state: OperationState,
         result: Option<OperationResult>,
-        turn: &mut Turn,
+        turn: &mut ApplyContext,
     ) {
         operation.state = state;
         operation.result = result;
         operation.ended_at = Some(turn.wall);
-        self.settle_operation(operation.clone(), turn);
+        self.store_operation(operation.clone(), turn);
         if state == OperationState::Succeeded {
-            self.overtake_by_operation(&operation, turn);
+            self.supersede_by_operation(&operation, turn);
         }
     }
 
     pub(super) fn cancel_operation(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         id: OperationId,
-        turn: &mut Turn,
+        turn: &mut ApplyContext,
     ) -> Result<OperationId, Refusal> {
         let operation = match ask.subject.caller {
-            // Whoever created it may be gone, and it keeps others away.
+            // The creator may be gone while the operation still blocks others.
             Caller::Role(Role::Admin) => self.operation_of(&ask.subject, id)?.as_ref().clone(),
             Caller::Role(_) | Caller::Run => self.own_operation(ask, id)?,
         };
@@ -262,15 +273,19 @@ impl State {
             return Ok(id);
         }
         if !operation.has_not_begun() {
-            return Err(over(&operation));
+            return Err(invalid_transition(&operation));
         }
         self.supersede_approval_of(&operation, None, turn);
-        self.call_off(operation, "it was canceled", turn);
+        self.mark_canceled(operation, "it was canceled", turn);
         Ok(id)
     }
 
     /// A run that may only propose cannot cancel or change the operation of another run.
-    pub(super) fn check_may_change(&self, ask: &Ask, operation: &Operation) -> Result<(), Refusal> {
+    pub(super) fn check_may_change(
+        &self,
+        ask: &RequestContext,
+        operation: &Operation,
+    ) -> Result<(), Refusal> {
         let run = ask.subject.run.and_then(|run| self.runs.get(&run));
         if self.is_strict()
             && run.is_some_and(|run| run.authority != Authority::Write)
@@ -284,84 +299,94 @@ impl State {
         Ok(())
     }
 
-    /// An operation that has not begun never will.
-    pub(super) fn call_off(&mut self, mut operation: Operation, why: &str, turn: &mut Turn) {
+    /// Cancels an operation that has not started.
+    pub(super) fn mark_canceled(&mut self, mut operation: Operation, why: &str, turn: &mut ApplyContext) {
         operation.state = OperationState::Canceled;
         operation.detail = reason(why);
         operation.ended_at = Some(turn.wall);
-        self.settle_operation(operation, turn);
+        self.store_operation(operation, turn);
     }
 
-    pub(super) fn doubt_operation(
+    pub(super) fn mark_unknown(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         id: OperationId,
         doubt: DoubtOperation,
-        turn: &mut Turn,
+        turn: &mut ApplyContext,
     ) -> Result<OperationId, Refusal> {
-        let mut operation = self.begun_operation(ask, id)?;
+        let mut operation = self.started_operation(ask, id)?;
         if operation.state.is_terminal() {
-            return Err(over(&operation));
+            return Err(invalid_transition(&operation));
         }
         operation.state = OperationState::Unknown;
         operation.detail = doubt.detail.or(operation.detail);
         if let Some(reference) = doubt.reference {
             operation.result.get_or_insert_default().reference = Some(reference);
         }
-        self.settle_operation(operation, turn);
+        self.store_operation(operation, turn);
         Ok(id)
     }
 
-    /// A lease is over, and nobody knows what comes of what was being done under it: a late call may still be on its way. Gives back
-    /// whether there is something of which nobody knows.
-    pub(crate) fn doubt_all_under(&mut self, lease: LeaseId, why: EndReason, turn: &mut Turn) -> bool {
-        let begun: Vec<_> = self.intents.listed(List::Under(lease), None).cloned().collect();
+    /// Marks the running operations of an ended lease as `unknown`, because a write may still be in flight.
+    /// Returns whether the lease has any unknown operations.
+    pub(crate) fn mark_unknown_under(
+        &mut self,
+        lease: LeaseId,
+        why: EndReason,
+        turn: &mut ApplyContext,
+    ) -> bool {
+        let begun: Vec<_> = self.intents.listed(OperationIndex::Under(lease), None).cloned().collect();
         let is_in_doubt = !begun.is_empty();
         for operation in begun.into_iter().filter(|operation| operation.state == OperationState::Running) {
             let mut operation = operation.as_ref().clone();
             operation.state = OperationState::Unknown;
             operation.detail = reason(&format!("its lease ended: {why}"));
-            self.settle_operation(operation, turn);
+            self.store_operation(operation, turn);
         }
         is_in_doubt
     }
 
-    /// The operations that were begun under a lease and of which nobody knows what came of them.
+    /// Returns the operations started under a lease whose outcome is unknown.
     #[must_use]
-    pub fn doubted_under(&self, lease: LeaseId) -> Vec<OperationId> {
-        self.doubted(lease).take(MAX_DOUBTED).collect()
+    pub fn unknown_under(&self, lease: LeaseId) -> Vec<OperationId> {
+        self.iter_unknown(lease).take(MAX_UNKNOWN_LISTED).collect()
     }
 
-    /// Whether there is one.
+    /// Returns whether a lease has an operation whose outcome is unknown.
     pub(crate) fn is_in_doubt(&self, lease: LeaseId) -> bool {
-        self.doubted(lease).next().is_some()
+        self.iter_unknown(lease).next().is_some()
     }
 
-    fn doubted(&self, lease: LeaseId) -> impl Iterator<Item = OperationId> {
-        let begun = self.intents.listed(List::Under(lease), None);
+    fn iter_unknown(&self, lease: LeaseId) -> impl Iterator<Item = OperationId> {
+        let begun = self.intents.listed(OperationIndex::Under(lease), None);
         begun.filter(|operation| operation.state == OperationState::Unknown).map(|operation| operation.id)
     }
 
-    /// Ends and forgets what is due.
-    pub(crate) fn advance_intents(&mut self, turn: &mut Turn) {
-        let mut left = limits::DUE_IN_ENTRY;
+    /// Processes due expirations and evictions of approvals and operations.
+    pub(crate) fn advance_operations(&mut self, turn: &mut ApplyContext) {
+        let mut left = limits::MAX_EXPIRATIONS_PER_ENTRY;
         while left > 0
             && self.intents.due.first().is_some_and(|(at, _)| *at <= self.log_ms)
             && let Some((_, due)) = self.intents.due.pop_first()
         {
             left -= 1;
             match due {
-                Due::EndApproval(approval) => self.expire_approval(approval, turn),
-                Due::CallOff(operation, approval) => self.call_off_unasked(operation, approval, turn),
-                Due::ForgetApproval(approval) => self.intents.forget_approval(approval),
+                ApprovalTimer::EndApproval(approval) => self.expire_approval(approval, turn),
+                ApprovalTimer::CallOff(operation, approval) => {
+                    self.cancel_superseded(operation, approval, turn);
+                }
+                ApprovalTimer::ForgetApproval(approval) => self.intents.evict_approval(approval),
             }
         }
-        turn.archived.extend(self.intents.let_go(self.log_ms));
-        self.intents.forget_archived(self.log_ms);
+        turn.archived.extend(self.intents.archive_finished(self.log_ms));
+        self.intents.evict_archived(self.log_ms);
         self.evict_withdrawals();
     }
 }
 
-fn over(operation: &Operation) -> Refusal {
-    Refusal::InvalidTransition(format!("{} is {}", operation.id, operation.state))
+fn invalid_transition(operation: &Operation) -> Refusal {
+    Refusal::InvalidTransition(format!(
+        "{} is in state {}, which does not allow this request",
+        operation.id, operation.state
+    ))
 }

@@ -1,12 +1,15 @@
-//! What is intended: operations, the approvals that they need, and the policies that ask for them.
+//! Operations and the approvals and policies that govern them, available from feature level
+//! [`OPERATIONS`](level::OPERATIONS).
 //!
-//! Owns their tables, which exist from feature level [`INTENTS`](level::INTENTS) on. Guarantees that a key stands
-//! for one operation, that an operation has one executor, that it is `unknown` from the very entry on in which its
-//! executor's lease ends, and that an approval is used once, for what was shown. Must not know what a command does.
+//! A claim binds an idempotency key to an operation. After any required approval, an executor starts it under
+//! a lease and reports its outcome. Finished operations are archived and later evicted. This module must not
+//! depend on what a command does.
 //!
-//! In reading order: `claim` (a key becomes an operation), `course` (from there to its end), `approvals` (who said yes to
-//! what), `allowances` (a yes beforehand), `overtaken` (what makes one void), `policies` and `values` (what is asked for, and whether a command has it),
-//! `archive` (what stays of what is over), `retention` (and for how long), `classes` (the same of audit records), `tables`, `read`, `refusal`, `check`, `invariants`.
+//! # Invariants
+//! - An idempotency key identifies one operation.
+//! - An operation has one executor.
+//! - A running operation becomes `unknown` in the log entry that ends its executor's lease.
+//! - An approval is used once, and only for the operation shown to the approver.
 mod allowances;
 mod approvals;
 mod archive;
@@ -28,22 +31,22 @@ mod tables;
 mod values;
 
 pub use archive::Archived;
-pub use classes::{Class, Classes};
+pub use classes::{RetentionClass, RetentionClasses};
 pub use grant_rules::grant_rules;
-pub use policies::{Demand, Question};
-pub use read::{Kept, Listed, OperationFilter, tell_operation};
-pub use refusal::{ApprovalRefusal, IntentRefusal, Seen, etag};
+pub use policies::{PolicyEvaluator, Requirements};
+pub use read::{OperationFilter, OperationListing, StoredOperation, fill_operation_details};
+pub use refusal::{ApprovalRefusal, OperationRefusal, ReviewedVersion, etag};
 pub use retention::Retention;
 pub use statements::Signable;
-pub(crate) use tables::Intents;
+pub(crate) use tables::OperationTables;
 
 use crate::{
-    ask::{Ask, owner_of},
+    ask::{RequestContext, owner_of},
     level, limits,
-    outcome::{Done, Granted, Refusal, Reply, Thing},
-    permission::Right,
-    records::Made,
-    state::{State, Turn},
+    outcome::{GrantedLease, ObjectKind, Refusal, Reply, Success},
+    permission::Permission,
+    records::RecordedResult,
+    state::{ApplyContext, State},
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use ringfence_protocol::{
@@ -55,89 +58,89 @@ use ringfence_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What is asked for about operations, approvals and policies.
+/// An operation, approval or policy request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Intent {
-    /// Give an intended action its identity.
+pub enum OperationRequest {
+    /// Creates an operation, or returns the existing one with the same key.
     Claim {
-        /// The id that it will have, if it is new.
+        /// The operation ID to use if it is new.
         id: OperationId,
-        /// The id that its approval will have, if it needs one.
+        /// The approval ID to use if approval is required.
         approval: ApprovalId,
-        /// What the command means.
+        /// The fingerprint of the command.
         fingerprint: Fingerprint,
-        /// What is intended.
+        /// The requested operation.
         wish: Box<CreateOperation>,
     },
-    /// Begin.
+    /// Starts an operation.
     Start {
-        /// Which.
+        /// The operation to start.
         operation: OperationId,
-        /// Under which lease; `None`: the one that it was claimed with.
+        /// The lease to run under; `None` for the lease named in the claim.
         lease: Option<LeaseId>,
     },
-    /// Say what came of it.
+    /// Reports an operation's outcome.
     Complete {
-        /// Which.
+        /// The operation to complete.
         operation: OperationId,
-        /// What.
+        /// The outcome.
         ending: Box<CompleteOperation>,
     },
-    /// Call it off before it begins.
+    /// Cancels an operation that has not started.
     Cancel {
-        /// Which.
+        /// The operation to cancel.
         operation: OperationId,
     },
-    /// Say that nobody knows what came of it.
+    /// Marks an operation's outcome as unknown.
     Doubt {
-        /// Which.
+        /// The operation to mark.
         operation: OperationId,
-        /// What is known.
+        /// Details that may help to resolve it.
         doubt: DoubtOperation,
     },
-    /// Say, with evidence, what came of it after all.
+    /// Resolves an unknown outcome with evidence.
     Resolve {
-        /// Which.
+        /// The operation to resolve.
         operation: OperationId,
-        /// What, and by what that is known.
+        /// The outcome and the evidence.
         resolution: Box<ResolveOperation>,
     },
-    /// Put other policies in place.
+    /// Replaces the tenant's policies.
     PutPolicies {
-        /// The version that was read: another one changes nothing.
+        /// The expected current version. The request fails if it does not match.
         expected: u64,
         /// The policies.
         policies: Box<Policies>,
     },
-    /// Say yes to one operation.
+    /// Approves an operation.
     Approve {
-        /// Which approval.
+        /// The approval ID.
         approval: ApprovalId,
-        /// Of what was shown.
+        /// The fingerprint shown to the approver.
         fingerprint: Fingerprint,
-        /// Until when it has to begin.
+        /// Time within which the operation must start, in milliseconds.
         valid_for_ms: u64,
     },
-    /// Say no.
+    /// Denies an approval request.
     Deny {
-        /// Which approval.
+        /// The approval ID.
         approval: ApprovalId,
-        /// Why.
+        /// The reason for the denial.
         reason: Reason,
     },
-    /// Say yes beforehand to bounded work of one run.
+    /// Creates an allowance for a run.
     Allow {
-        /// The id that the approval will have.
+        /// ID of the new approval.
         id: ApprovalId,
         /// The run.
         run: RunId,
-        /// What it may write.
+        /// The scopes covered.
         scopes: Vec<Scope>,
-        /// What it may do there.
+        /// The actions covered.
         actions: Actions,
-        /// How many operations.
+        /// Maximum number of operations.
         count: u32,
-        /// Until when.
+        /// Validity period, in milliseconds.
         valid_for_ms: u64,
     },
     /// [`Self::PutPolicies`] with `statement: at_start` in at least one rule.
@@ -151,113 +154,139 @@ pub enum Intent {
     },
 }
 
-/// What came of it.
+/// The response to an operation, approval or policy request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum IntentReply {
-    /// The operation, as it is now.
+pub enum OperationReply {
+    /// The current state of the operation.
     Operation(Operation),
-    /// The operation is over, and its details are in the archive.
+    /// A reference to a finished operation in the archive.
     Archived(Archived),
-    /// The approval, as it is now, without its signed statement; see [`State::read_approval`].
+    /// The current state of the approval, without its signed statement. See [`State::read_approval`].
     Approval(Approval),
     /// The policies and their version.
     Policies(u64, Arc<Policies>),
-    /// A lease of which policy wants approvals: for which actions, entry by entry.
-    Lease(Granted, Vec<Vec<Action>>),
+    /// A lease, with the actions that require approval for each write set entry.
+    Lease(GrantedLease, Vec<Vec<Action>>),
 }
 
 impl State {
-    pub(crate) fn intend(&mut self, ask: &Ask, intent: Intent, turn: &mut Turn) -> Result<Done, Refusal> {
+    pub(crate) fn apply_operation_request(
+        &mut self,
+        ask: &RequestContext,
+        intent: OperationRequest,
+        turn: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
         match intent {
-            // Its key is the operation's own, and lives as long as the operation.
-            Intent::Claim { id, approval, fingerprint, wish } => {
+            // A claim's key is stored with the operation and shares its lifetime.
+            OperationRequest::Claim { id, approval, fingerprint, wish } => {
                 self.claim(ask, &claim::Claim { id, approval, fingerprint, wish: *wish }, turn)
             }
-            Intent::PutPolicies { expected, policies } => {
+            OperationRequest::PutPolicies { expected, policies } => {
                 self.put_policies(ask, expected, *policies, Vec::new(), turn)
             }
-            Intent::PutPoliciesV2 { expected, policies, statement_at_start } => {
+            OperationRequest::PutPoliciesV2 { expected, policies, statement_at_start } => {
                 self.put_policies(ask, expected, *policies, statement_at_start, turn)
             }
-            other @ (Intent::Start { .. }
-            | Intent::Complete { .. }
-            | Intent::Cancel { .. }
-            | Intent::Doubt { .. }
-            | Intent::Resolve { .. }
-            | Intent::Approve { .. }
-            | Intent::Deny { .. }
-            | Intent::Allow { .. }) => self.carry_on(ask, other, turn),
+            other @ (OperationRequest::Start { .. }
+            | OperationRequest::Complete { .. }
+            | OperationRequest::Cancel { .. }
+            | OperationRequest::Doubt { .. }
+            | OperationRequest::Resolve { .. }
+            | OperationRequest::Approve { .. }
+            | OperationRequest::Deny { .. }
+            | OperationRequest::Allow { .. }) => self.apply_transition(ask, other, turn),
         }
     }
 
-    fn carry_on(&mut self, ask: &Ask, intent: Intent, turn: &mut Turn) -> Result<Done, Refusal> {
+    fn apply_transition(
+        &mut self,
+        ask: &RequestContext,
+        intent: OperationRequest,
+        turn: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
         let owner = owner_of(&ask.subject);
         if let Some(done) = self.replay(ask, &owner)? {
-            if let Intent::Start { operation, .. } = intent {
-                self.refuse_second_executor(ask, operation)?;
+            if let OperationRequest::Start { operation, .. } = intent {
+                self.check_same_executor(ask, operation)?;
             }
             return Ok(done);
         }
-        if let Some(operation) = self.says_again(ask, &intent)? {
+        if let Some(operation) = self.replay_archived_outcome(ask, &intent)? {
             let reply = self.archived_reply(operation, None)?;
-            self.note(ask, &owner, Made::Operation(operation));
-            return Ok(Done { reply, replayed: true });
+            self.record_key(ask, &owner, RecordedResult::Operation(operation));
+            return Ok(Success { reply, replayed: true });
         }
-        // Whatever is decided or ends is told as an event. Of a doubt there may be more to say.
-        let (told, may_add) = (turn.events.len(), matches!(intent, Intent::Doubt { .. }));
+        // Every transition emits an event, so no event means a replay. Marking an operation unknown again can
+        // still add details.
+        let (told, may_add) = (turn.events.len(), matches!(intent, OperationRequest::Doubt { .. }));
         let made = match intent {
-            Intent::Start { operation, lease } => {
-                Made::Operation(self.start_operation(ask, operation, lease, turn)?)
+            OperationRequest::Start { operation, lease } => {
+                RecordedResult::Operation(self.start_operation(ask, operation, lease, turn)?)
             }
-            Intent::Complete { operation, ending } => {
-                Made::Operation(self.complete_operation(ask, operation, *ending, turn)?)
+            OperationRequest::Complete { operation, ending } => {
+                RecordedResult::Operation(self.complete_operation(ask, operation, *ending, turn)?)
             }
-            Intent::Cancel { operation } => Made::Operation(self.cancel_operation(ask, operation, turn)?),
-            Intent::Doubt { operation, doubt } => {
-                Made::Operation(self.doubt_operation(ask, operation, doubt, turn)?)
+            OperationRequest::Cancel { operation } => {
+                RecordedResult::Operation(self.cancel_operation(ask, operation, turn)?)
             }
-            Intent::Resolve { operation, resolution } => {
-                Made::Operation(self.resolve_operation(ask, operation, *resolution, turn)?)
+            OperationRequest::Doubt { operation, doubt } => {
+                RecordedResult::Operation(self.mark_unknown(ask, operation, doubt, turn)?)
             }
-            Intent::Approve { approval, fingerprint, valid_for_ms } => {
-                Made::Approval(self.approve(ask, approval, fingerprint, valid_for_ms, turn)?)
+            OperationRequest::Resolve { operation, resolution } => {
+                RecordedResult::Operation(self.resolve_operation(ask, operation, *resolution, turn)?)
             }
-            Intent::Deny { approval, reason } => Made::Approval(self.deny(ask, approval, reason, turn)?),
-            Intent::Allow { id, run, scopes, actions, count, valid_for_ms } => {
-                let allowance = allowances::Allowance { id, run, scopes, actions, count, valid_for_ms };
-                Made::Approval(self.allow(ask, allowance, turn)?)
+            OperationRequest::Approve { approval, fingerprint, valid_for_ms } => {
+                RecordedResult::Approval(self.approve(ask, approval, fingerprint, valid_for_ms, turn)?)
             }
-            Intent::Claim { .. } | Intent::PutPolicies { .. } | Intent::PutPoliciesV2 { .. } => {
-                unreachable!("both are done before a key is looked for")
+            OperationRequest::Deny { approval, reason } => {
+                RecordedResult::Approval(self.deny(ask, approval, reason, turn)?)
+            }
+            OperationRequest::Allow { id, run, scopes, actions, count, valid_for_ms } => {
+                let allowance =
+                    allowances::AllowanceRequest { id, run, scopes, actions, count, valid_for_ms };
+                RecordedResult::Approval(self.allow(ask, allowance, turn)?)
+            }
+            OperationRequest::Claim { .. }
+            | OperationRequest::PutPolicies { .. }
+            | OperationRequest::PutPoliciesV2 { .. } => {
+                unreachable!("claims and policy updates are handled by the caller")
             }
         };
-        self.note(ask, &owner, made);
+        self.record_key(ask, &owner, made);
         let replayed = turn.events.len() == told && !may_add;
-        Ok(Done { reply: self.made_reply(ask, made)?, replayed })
+        Ok(Success { reply: self.recorded_reply(ask, made)?, replayed })
     }
 
-    /// What a key was used for, as it is now.
-    pub(crate) fn made_reply(&self, ask: &Ask, made: Made) -> Result<Reply, Refusal> {
+    /// Builds a response from the current state of the operation or approval recorded for a key.
+    pub(crate) fn recorded_reply(
+        &self,
+        ask: &RequestContext,
+        made: RecordedResult,
+    ) -> Result<Reply, Refusal> {
         let reply = match made {
-            Made::Operation(operation) => {
+            RecordedResult::Operation(operation) => {
                 let Some(known) = self.intents.operation(operation) else {
                     return self.archived_reply(operation, None);
                 };
-                IntentReply::Operation(known.as_ref().clone())
+                OperationReply::Operation(known.as_ref().clone())
             }
-            Made::Approval(approval) => {
+            RecordedResult::Approval(approval) => {
                 let view = self.approval_view(approval, self.log_ms, ask.wall);
-                IntentReply::Approval(view.ok_or(Refusal::NotFound(Thing::Approval))?)
+                OperationReply::Approval(view.ok_or(Refusal::NotFound(ObjectKind::Approval))?)
             }
-            Made::Run(_) | Made::Lease(_) | Made::LeaseOver(..) | Made::Canceled | Made::Token(_) => {
-                unreachable!("these are no intents")
+            RecordedResult::Run(_)
+            | RecordedResult::Lease(_)
+            | RecordedResult::LeaseOver(..)
+            | RecordedResult::Canceled
+            | RecordedResult::Token(_) => {
+                unreachable!("expected an operation or approval")
             }
         };
         Ok(Reply::Intent(Box::new(reply)))
     }
 }
 
-impl Intent {
+impl OperationRequest {
     /// Builds the request that replaces a tenant's policies, in the oldest variant that can express it.
     #[must_use]
     pub fn put_policies(expected: u64, policies: PoliciesV2) -> Self {
@@ -276,23 +305,23 @@ impl Intent {
         };
         let is_new = matches!(self, Self::PutPoliciesV2 { .. })
             || matches!(self, Self::PutPolicies { policies, .. } if waits_over_a_day(policies));
-        if is_new { level::AUTHORITY } else { level::INTENTS }
+        if is_new { level::AUTHORITY } else { level::OPERATIONS }
     }
 
-    pub(crate) const fn right(&self) -> Right {
+    pub(crate) const fn required_permission(&self) -> Permission {
         match self {
             Self::Claim { .. } | Self::Start { .. } | Self::Complete { .. } | Self::Doubt { .. } => {
-                Right::Operate
+                Permission::Operate
             }
-            Self::Cancel { .. } => Right::CallOff,
-            Self::Resolve { .. } => Right::Resolve,
-            Self::PutPolicies { .. } | Self::PutPoliciesV2 { .. } => Right::ManagePolicies,
-            Self::Approve { .. } | Self::Deny { .. } | Self::Allow { .. } => Right::Approve,
+            Self::Cancel { .. } => Permission::CallOff,
+            Self::Resolve { .. } => Permission::Resolve,
+            Self::PutPolicies { .. } | Self::PutPoliciesV2 { .. } => Permission::ManagePolicies,
+            Self::Approve { .. } | Self::Deny { .. } | Self::Allow { .. } => Permission::Approve,
         }
     }
 
-    /// Leaves out the ids that were drawn for it: what differs from one attempt to the next without the caller's doing.
-    pub fn forget_drawn(&mut self) {
+    /// Zeroes the server-generated IDs, which differ between retries.
+    pub fn clear_generated_ids(&mut self) {
         if let Self::Claim { id, approval, .. } = self {
             (*id, *approval) = (OperationId::from_bits(0), ApprovalId::from_bits(0));
         } else if let Self::Allow { id, .. } = self {
@@ -300,7 +329,8 @@ impl Intent {
         }
     }
 
-    /// Whether it creates something that stays. What was begun is still ended where space is scarce.
+    /// Returns whether the request creates persistent data. Existing operations can still finish when space
+    /// is low.
     pub(crate) const fn grows(&self) -> bool {
         matches!(
             self,

@@ -1,9 +1,9 @@
-//! What becomes of an approval when a version that was seen is there no more.
+//! Superseding approvals when the expected resource version becomes stale.
 //!
-//! The cluster hears of it in three ways: the caller comes back with another version, another operation takes effect on the
-//! resource, or a target tells of a write that replaced just this version.
-use super::tables::{ApprovalRecord, Due, List};
-use crate::state::{State, Turn};
+//! The cluster detects this in three ways: the client retries with another version, another operation
+//! succeeds on the resource, or a target reports a write that replaced that version.
+use super::tables::{ApprovalRecord, ApprovalTimer, OperationIndex};
+use crate::state::{ApplyContext, State};
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 use core::{iter::once, mem::replace};
 use ringfence_protocol::{
@@ -12,29 +12,31 @@ use ringfence_protocol::{
     name::Version,
 };
 
-/// What has moved, and the version of it that was seen; `None` where none was named.
-pub(super) type Moved = (ResourceId, Option<Version>);
+/// A changed resource and its previously expected version, if any.
+pub(super) type StaleResource = (ResourceId, Option<Version>);
 
 impl State {
-    /// An operation took effect: whoever said yes to something else there had seen it as it was before.
-    pub(super) fn overtake_by_operation(&mut self, changed: &Operation, turn: &mut Turn) {
-        // One that is about several of them is overtaken once, by the first.
+    /// Supersedes the approvals that are based on a version from before a successful operation.
+    pub(super) fn supersede_by_operation(&mut self, changed: &Operation, turn: &mut ApplyContext) {
+        // An operation on several of these resources is superseded once, by the first.
         let mut others = BTreeMap::new();
         for resource in changed.resources() {
             for (other, version) in self.waiting_on(&changed.tenant, resource) {
-                if self.has_seen_before(&other, &version, changed, resource) {
+                if self.predates_change(&other, &version, changed, resource) {
                     others.entry(other.id).or_insert((other, (resource.clone(), Some(version))));
                 }
             }
         }
         for (other, moved) in others.into_values() {
-            self.overtake(&other, Some(moved), turn);
+            self.require_reapproval(&other, Some(moved), turn);
         }
     }
 
-    /// Whether an approver has seen what was there before an operation changed it. Who asked after it had begun may have seen what
-    /// came of it, unless that is the version which it began with.
-    fn has_seen_before(
+    /// Returns whether the approval of `other` is based on the resource as it was before `changed`.
+    ///
+    /// An approval requested after `changed` started may reflect its result, unless both expect the same
+    /// version.
+    fn predates_change(
         &self,
         other: &Operation,
         version: &Version,
@@ -46,22 +48,28 @@ impl State {
         asked_at <= changed.started_at || changed.versions_seen().any(|seen| seen == (resource, version))
     }
 
-    /// A target tells of a write. It comes late and in any order, but once a version was replaced it stays so.
-    pub(crate) fn overtake_by_write(&mut self, tenant: &Tenant, receipt: &AuditReceipt, turn: &mut Turn) {
+    /// Supersedes the approvals whose expected version a receipt reports as replaced. Late or reordered
+    /// receipts are safe, because a replaced version stays replaced.
+    pub(crate) fn supersede_by_write(
+        &mut self,
+        tenant: &Tenant,
+        receipt: &AuditReceipt,
+        turn: &mut ApplyContext,
+    ) {
         let Some(replaced) = replaced_version(receipt) else { return };
         let others = self.waiting_on(tenant, &receipt.resource);
-        // What carries an operation out is no reason to ask for it again.
+        // An operation's own write does not supersede its approval.
         let others = others.into_iter().filter(|(other, seen)| {
             without_quotes(seen.as_str()) == replaced && receipt.operation != Some(other.id)
         });
         for (other, seen) in others {
-            self.overtake(&other, Some((receipt.resource.clone(), Some(seen))), turn);
+            self.require_reapproval(&other, Some((receipt.resource.clone(), Some(seen))), turn);
         }
     }
 
-    /// The operations that have or await an approval for what was seen of a resource, in the order of their ids.
+    /// Returns the operations with an open approval and an expected version of `resource`, in ID order.
     fn waiting_on(&self, tenant: &Tenant, resource: &ResourceId) -> Vec<(Arc<Operation>, Version)> {
-        let judged = self.intents.listed(List::Judged(tenant.clone(), resource.clone()), None);
+        let judged = self.intents.listed(OperationIndex::Judged(tenant.clone(), resource.clone()), None);
         let waiting = judged.filter(|operation| {
             let approval = operation.approval.and_then(|id| self.intents.approvals.get(&id));
             approval.is_some_and(|record| record.is_open())
@@ -73,37 +81,47 @@ impl State {
         waiting.filter_map(seen).collect()
     }
 
-    /// Its caller has as long to ask anew as there is to decide.
-    pub(super) fn overtake(&mut self, operation: &Arc<Operation>, moved: Option<Moved>, turn: &mut Turn) {
+    /// Supersedes an operation's approval. The client must request a new one within the decision timeout.
+    pub(super) fn require_reapproval(
+        &mut self,
+        operation: &Arc<Operation>,
+        moved: Option<StaleResource>,
+        turn: &mut ApplyContext,
+    ) {
         self.supersede_approval_of(operation, moved, turn);
         let waits = Operation { state: OperationState::AwaitingApproval, ..operation.as_ref().clone() };
-        let within_ms = self.demand_of(&waits).map_or(0, |demand| demand.approve_within_ms);
+        let within_ms = self.requirements_of(&waits).map_or(0, |demand| demand.approve_within_ms);
         if let Some(approval) = waits.approval {
             let at = self.log_ms.saturating_add(within_ms);
-            self.intents.due.insert((at, Due::CallOff(waits.id, approval)));
+            self.intents.due.insert((at, ApprovalTimer::CallOff(waits.id, approval)));
         }
-        self.settle_operation(waits, turn);
+        self.store_operation(waits, turn);
     }
 
-    /// An approval of what is not so any more is worth nothing.
+    /// Marks an operation's open approval as superseded.
     pub(super) fn supersede_approval_of(
         &mut self,
         operation: &Operation,
-        moved: Option<Moved>,
-        turn: &mut Turn,
+        moved: Option<StaleResource>,
+        turn: &mut ApplyContext,
     ) {
         let superseded = |record| ApprovalRecord { state: ApprovalState::Superseded, moved, ..record };
         self.change_approval_of(operation, superseded, turn);
     }
 
-    /// Nobody has asked anew for what was overtaken.
-    pub(super) fn call_off_unasked(&mut self, id: OperationId, approval: ApprovalId, turn: &mut Turn) {
+    /// Cancels an operation whose superseded approval was not requested again.
+    pub(super) fn cancel_superseded(
+        &mut self,
+        id: OperationId,
+        approval: ApprovalId,
+        turn: &mut ApplyContext,
+    ) {
         let waits = self
             .intents
             .operation(id)
             .filter(|operation| operation.approval == Some(approval) && operation.has_not_begun());
         if let Some(operation) = waits.cloned() {
-            self.call_off(
+            self.mark_canceled(
                 operation.as_ref().clone(),
                 "what was seen has changed, and nobody asked anew",
                 turn,
@@ -112,8 +130,11 @@ impl State {
     }
 }
 
-/// Takes over the versions that the caller has seen by now. Gives back the first that is another one.
-pub(super) fn see_anew(operation: &mut Operation, wish: &CreateOperation) -> Option<Moved> {
+/// Updates the expected versions from a retried claim, and returns the first that changed.
+pub(super) fn update_expected_versions(
+    operation: &mut Operation,
+    wish: &CreateOperation,
+) -> Option<StaleResource> {
     let whole = (&operation.resource, &mut operation.expected_version, &wish.expected_version);
     let steps = operation.steps.iter_mut().zip(&wish.steps);
     let steps =
@@ -128,7 +149,7 @@ pub(super) fn see_anew(operation: &mut Operation, wish: &CreateOperation) -> Opt
     moved
 }
 
-/// The one version that a write had asked for, if the target says that it made another one of it.
+/// Returns a write's precondition version if the receipt shows that it was replaced.
 fn replaced_version(receipt: &AuditReceipt) -> Option<&str> {
     let (before, after) = (receipt.precondition.as_ref()?, receipt.resulting_etag.as_ref()?);
     let (before, after) = (without_quotes(before.as_str()), without_quotes(after.as_str()));
@@ -136,7 +157,7 @@ fn replaced_version(receipt: &AuditReceipt) -> Option<&str> {
     (is_written && before != after).then_some(before)
 }
 
-/// Callers name versions with or without the quotes of an `ETag`.
+/// Strips `ETag` quotes, which clients may include or omit.
 fn without_quotes(version: &str) -> &str {
     version.trim_matches('"')
 }

@@ -1,22 +1,22 @@
-//! Policies: which rules a wish meets, and what they ask of it.
+//! Policy evaluation for operations and leases.
 //!
-//! Of a resource and an action the first rule that matches decides. A wish for a lease may be about many resources: it
-//! meets every rule that something within it would meet, so that a broad scope is no way around a narrow rule.
+//! The first rule that matches a resource and action applies. A lease request can cover many resources, and
+//! is subject to every rule that applies to any of them, so a broad scope cannot bypass a narrow rule.
 use super::{
-    IntentRefusal, IntentReply,
+    OperationRefusal, OperationReply,
     check::check_claim,
     grant_rules::check_spelling,
     tables::PolicyRecord,
-    values::{self, Shown},
+    values::{self, ShownValue},
 };
 use crate::{
-    ask::Ask,
-    check::{check_terms, check_write_set, invalid, narrow},
+    ask::RequestContext,
+    check::{check_min_segments, check_terms, check_write_set, invalid},
     command::Terms,
-    leases::LeaseWish,
+    leases::LeaseRequest,
     limits,
-    outcome::{Done, Granted, Refusal, Reply},
-    state::{State, Turn},
+    outcome::{GrantedLease, Refusal, Reply, Success},
+    state::{ApplyContext, State},
 };
 use alloc::{
     boxed::Box,
@@ -34,49 +34,50 @@ use ringfence_protocol::{
 };
 use serde::Serialize;
 
-/// What policy asks of an operation that it lets pass.
+/// The policy requirements for a permitted operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Demand {
-    /// Who has to say yes: the strictest of what its parts ask for.
+pub struct Requirements {
+    /// The strictest approval rule of any part of the operation.
     pub approval: ApprovalRule,
-    /// How long they have for that: the shortest of what its parts ask for.
+    /// The shortest decision timeout of any part, in milliseconds.
     pub approve_within_ms: u64,
-    /// The resources on which nothing else may be under way.
+    /// The resources that allow only one operation at a time.
     pub alone: Vec<ResourceId>,
-    /// Whether all of it can be taken back, as far as policy knows.
+    /// Whether the whole operation is reversible, if policy specifies it.
     pub reversible: Option<bool>,
-    /// What would happen, in a line.
+    /// A one-line summary of the effect.
     pub effect: String,
-    /// The rules that decided, by their places.
+    /// The indexes of the rules that applied.
     pub rules: Vec<usize>,
 }
 
-/// One thing that is done to one resource.
+/// One action on one resource.
 pub(super) struct Part<'a> {
     pub(super) resource: &'a ResourceId,
     pub(super) action: &'a Action,
     command: Option<&'a Json>,
-    /// Whether it is sent with the version that was seen, or that the step before it made.
+    /// Whether the write is conditional on an expected version, or on the version that the preceding step
+    /// produced.
     pub(super) is_versioned: bool,
-    /// Whether it is only done if a later part fails.
+    /// Whether this is a compensation, which runs only if a later part fails.
     takes_back: bool,
-    /// Where it is in the request.
+    /// The path of the command in the request.
     field: String,
 }
 
-/// What is asked for where no rule says who has to say yes: nothing is taken back unasked.
-const fn unless_said(is_rollback: bool) -> ApprovalRule {
+/// Returns the default approval rule. Rollbacks require approval by default.
+const fn default_approval_rule(is_rollback: bool) -> ApprovalRule {
     if is_rollback { ApprovalRule::PerOperation } else { ApprovalRule::None }
 }
 
 fn parts<'a>(whole: Part<'a>, steps: &'a [Step]) -> Vec<Part<'a>> {
-    // With steps the whole is but a name for them.
+    // If there are steps, the top-level action only names them and is not executed.
     let is_done = steps.is_empty();
     let steps = steps.iter().enumerate().flat_map(|(at, step)| parts_of_step(at, step));
     is_done.then_some(whole).into_iter().chain(steps).collect()
 }
 
-/// A step, and what takes it back: the same lease, policy and approval have to cover both.
+/// Returns a step and its compensation. The same lease, policy and approval must cover both.
 fn parts_of_step(at: usize, step: &Step) -> [Part<'_>; 2] {
     let Step { resource, action, command, expected_version, compensation } = step;
     let forth = Part {
@@ -98,8 +99,8 @@ fn parts_of_step(at: usize, step: &Step) -> [Part<'_>; 2] {
     [forth, back]
 }
 
-/// An operation, as policy looks at it.
-struct Looked<'a> {
+/// The properties of an operation that policy evaluates.
+struct PolicyInput<'a> {
     parts: Vec<Part<'a>>,
     /// The top-level resource and action, if the operation has steps.
     top_level: Option<(&'a ResourceId, &'a Action)>,
@@ -107,7 +108,7 @@ struct Looked<'a> {
     is_rollback: bool,
 }
 
-impl<'a> From<&'a CreateOperation> for Looked<'a> {
+impl<'a> From<&'a CreateOperation> for PolicyInput<'a> {
     fn from(wish: &'a CreateOperation) -> Self {
         let whole = Part {
             resource: &wish.resource,
@@ -126,7 +127,7 @@ impl<'a> From<&'a CreateOperation> for Looked<'a> {
     }
 }
 
-impl<'a> From<&'a Operation> for Looked<'a> {
+impl<'a> From<&'a Operation> for PolicyInput<'a> {
     fn from(operation: &'a Operation) -> Self {
         Self {
             parts: parts_of_operation(operation),
@@ -149,25 +150,25 @@ pub(super) fn parts_of_operation(operation: &Operation) -> Vec<Part<'_>> {
     parts(whole, &operation.steps)
 }
 
-/// Policies that a question is put to, without a cluster.
+/// An offline policy evaluator, which needs no cluster.
 #[derive(Debug)]
-pub struct Question<'a>(pub &'a Policies);
+pub struct PolicyEvaluator<'a>(pub &'a Policies);
 
-impl Question<'_> {
-    /// What an operation would meet.
+impl PolicyEvaluator<'_> {
+    /// Evaluates the policy requirements for an operation.
     ///
     /// # Errors
-    /// What it would be refused with, by policy or whatever the policies are.
-    pub fn operation(&self, wish: &CreateOperation) -> Result<Demand, Refusal> {
+    /// The validation or policy error with which the operation would be rejected.
+    pub fn operation(&self, wish: &CreateOperation) -> Result<Requirements, Refusal> {
         check_claim(wish)?;
         demand(self.0, &wish.into(), true)
     }
 
-    /// What a lease would meet: the places of the rules that decide about something in it, and for each entry the actions that
-    /// need an approval.
+    /// Evaluates a lease request. Returns the indexes of the applicable rules and, for each entry, the
+    /// actions that require approval.
     ///
     /// # Errors
-    /// What it would be refused with, by policy or whatever the policies are.
+    /// The validation or policy error with which the request would be rejected.
     pub fn lease(
         &self,
         write_set: &[WriteSetEntry],
@@ -176,14 +177,20 @@ impl Question<'_> {
         check_terms(terms)?;
         check_write_set(write_set)?;
         write_set.iter().try_for_each(|entry| check_entry(self.0, entry, terms, true))?;
-        let deciding: Vec<_> =
-            write_set.iter().flat_map(|entry| met(self.0, entry)).map(|(rule, _)| rule).collect();
+        let deciding: Vec<_> = write_set
+            .iter()
+            .flat_map(|entry| applicable_rules(self.0, entry))
+            .map(|(rule, _)| rule)
+            .collect();
         let is_met = |rule: &PolicyRule| deciding.iter().any(|met| core::ptr::eq(*met, rule));
         let places = self.0.rules.iter().enumerate().filter(|(_, rule)| is_met(rule)).map(|(at, _)| at);
-        Ok((places.collect(), write_set.iter().map(|entry| wanted(self.0, entry)).collect()))
+        Ok((
+            places.collect(),
+            write_set.iter().map(|entry| actions_requiring_approval(self.0, entry)).collect(),
+        ))
     }
 
-    /// The places of rules that never decide, as an earlier one always does, and of those earlier ones.
+    /// Returns the index of each shadowed rule, paired with that of the earlier rule that shadows it.
     #[must_use]
     pub fn unreachable(&self) -> Vec<(usize, usize)> {
         let rules = &self.0.rules;
@@ -202,46 +209,52 @@ impl State {
         self.intents.policies.get(tenant).map(|record| record.policies.as_ref())
     }
 
-    pub(super) fn demand(&self, tenant: &Tenant, wish: &CreateOperation) -> Result<Demand, Refusal> {
+    pub(super) fn requirements_for(
+        &self,
+        tenant: &Tenant,
+        wish: &CreateOperation,
+    ) -> Result<Requirements, Refusal> {
         let none = Policies::default();
         demand(self.policies(tenant).unwrap_or(&none), &wish.into(), self.is_strict())
     }
 
-    pub(super) fn demand_of(&self, operation: &Operation) -> Result<Demand, Refusal> {
+    pub(super) fn requirements_of(&self, operation: &Operation) -> Result<Requirements, Refusal> {
         let none = Policies::default();
         let policies = self.policies(&operation.tenant).unwrap_or(&none);
         demand(policies, &operation.into(), self.is_strict())
     }
 
-    /// Refuses a lease that policy does not let pass.
-    pub(crate) fn lease_under_policy(&self, tenant: &Tenant, wish: &LeaseWish) -> Result<(), Refusal> {
+    /// Checks a lease request against the tenant's policies.
+    pub(crate) fn check_lease_policy(&self, tenant: &Tenant, wish: &LeaseRequest) -> Result<(), Refusal> {
         let Some(policies) = self.policies(tenant) else { return Ok(()) };
         wish.write_set
             .iter()
             .try_for_each(|entry| check_entry(policies, entry, &wish.terms, self.is_strict()))
     }
 
-    /// The actions for which policy wants an approval, for each entry of a lease; nothing at all where there are none.
+    /// Returns the actions that require approval for each write set entry, or an empty list if no entry has
+    /// any.
     #[must_use]
-    pub fn approvals_wanted(&self, granted: &Granted) -> Vec<Vec<Action>> {
+    pub fn required_approvals(&self, granted: &GrantedLease) -> Vec<Vec<Action>> {
         let Some(policies) = self.policies(&granted.tenant) else { return Vec::new() };
-        let wanted: Vec<_> = granted.lease.write_set.iter().map(|entry| wanted(policies, entry)).collect();
+        let wanted: Vec<_> =
+            granted.lease.write_set.iter().map(|entry| actions_requiring_approval(policies, entry)).collect();
         if wanted.iter().all(Vec::is_empty) { Vec::new() } else { wanted }
     }
 
     pub(super) fn put_policies(
         &mut self,
-        ask: &Ask,
+        ask: &RequestContext,
         expected: u64,
         policies: Policies,
         statement_at_start: Vec<usize>,
-        turn: &mut Turn,
-    ) -> Result<Done, Refusal> {
+        turn: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
         let tenant = ask.subject.tenant()?.clone();
         let put_by = ask.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
         let current = self.intents.policies.get(&tenant);
         let version = current.map_or(0, |record| record.version);
-        // RFC 9110 §13.1.1: what has been done already by the same caller may be told as a success.
+        // RFC 9110 §13.1.1: a change that the same caller has already applied may be reported as a success.
         let is_again = current.is_some_and(|record| {
             expected.checked_add(1) == Some(record.version)
                 && record.put_by == put_by
@@ -249,11 +262,11 @@ impl State {
                 && self.statement_at_start(&tenant) == statement_at_start
         });
         if version != expected && !is_again {
-            return Err(IntentRefusal::StalePolicies { expected, current: version }.into());
+            return Err(OperationRefusal::StalePolicies { expected, current: version }.into());
         }
         let policies = Arc::new(policies);
         let version = expected.saturating_add(1);
-        let reply = IntentReply::Policies(version, policies.clone());
+        let reply = OperationReply::Policies(version, policies.clone());
         self.intents.policies.insert(tenant.clone(), PolicyRecord { version, policies, put_by });
         if statement_at_start.is_empty() {
             self.extensions.statement_at_start.remove(&tenant);
@@ -261,14 +274,14 @@ impl State {
             self.extensions.statement_at_start.insert(tenant.clone(), statement_at_start);
         }
         self.supersede_unbacked_approvals(&tenant, turn);
-        Ok(Done { reply: Reply::Intent(Box::new(reply)), replayed: is_again })
+        Ok(Success { reply: Reply::Intent(Box::new(reply)), replayed: is_again })
     }
 }
 
-/// The actions of an entry for which an approval is wanted.
-fn wanted(policies: &Policies, entry: &WriteSetEntry) -> Vec<Action> {
+/// Returns the actions of an entry that require approval.
+fn actions_requiring_approval(policies: &Policies, entry: &WriteSetEntry) -> Vec<Action> {
     let mut wanted: Vec<Action> = Vec::new();
-    for (rule, actions) in met(policies, entry) {
+    for (rule, actions) in applicable_rules(policies, entry) {
         let is_free = matches!(rule.approval, None | Some(ApprovalRule::None));
         if is_free || !entry.mode.may_write() {
             continue;
@@ -286,23 +299,23 @@ fn wanted(policies: &Policies, entry: &WriteSetEntry) -> Vec<Action> {
 fn registered(policies: &Policies, scope: &Scope) -> Result<(), Refusal> {
     match &policies.registered {
         Some(scopes) if !scopes.iter().any(|known| known.contains(scope)) => {
-            Err(IntentRefusal::ScopeUnknown(scope.clone()).into())
+            Err(OperationRefusal::ScopeUnknown(scope.clone()).into())
         }
         Some(_) | None => Ok(()),
     }
 }
 
-fn long_enough(rule: &PolicyRule, scope: &Scope) -> Result<(), Refusal> {
+fn check_rule_segments(rule: &PolicyRule, scope: &Scope) -> Result<(), Refusal> {
     match rule.min_segments {
         Some(least) if scope.segments() < least as usize => {
-            Err(IntentRefusal::TooBroad { scope: scope.clone(), least }.into())
+            Err(OperationRefusal::TooBroad { scope: scope.clone(), least }.into())
         }
         Some(_) | None => Ok(()),
     }
 }
 
-fn demand(policies: &Policies, looked: &Looked<'_>, is_strict: bool) -> Result<Demand, Refusal> {
-    let mut demand = Demand {
+fn demand(policies: &Policies, looked: &PolicyInput<'_>, is_strict: bool) -> Result<Requirements, Refusal> {
+    let mut demand = Requirements {
         approval: ApprovalRule::None,
         approve_within_ms: 0,
         alone: Vec::new(),
@@ -324,7 +337,7 @@ fn demand(policies: &Policies, looked: &Looked<'_>, is_strict: bool) -> Result<D
         if is_strict {
             check_spelling(policies, &scope, part.action)?;
         }
-        narrow(&scope)?;
+        check_min_segments(&scope)?;
         registered(policies, &scope)?;
         let rule = apply_rule(policies, looked, (part.resource, part.action), is_strict, &mut demand)?;
         let shown = rule
@@ -337,7 +350,7 @@ fn demand(policies: &Policies, looked: &Looked<'_>, is_strict: bool) -> Result<D
         if !part.takes_back {
             reversible.push(rule.and_then(|rule| rule.reversible));
         }
-        let wanted = rule.and_then(|rule| rule.approval).unwrap_or(unless_said(looked.is_rollback));
+        let wanted = rule.and_then(|rule| rule.approval).unwrap_or(default_approval_rule(looked.is_rollback));
         demand.approval = stricter(demand.approval, wanted);
         describe(&mut demand.effect, part, &shown);
     }
@@ -349,16 +362,16 @@ fn demand(policies: &Policies, looked: &Looked<'_>, is_strict: bool) -> Result<D
 /// Finds the rule for a resource and action, and applies its requirements that do not concern the command.
 fn apply_rule<'a>(
     policies: &'a Policies,
-    looked: &Looked<'_>,
+    looked: &PolicyInput<'_>,
     (resource, action): (&ResourceId, &Action),
     is_strict: bool,
-    demand: &mut Demand,
+    demand: &mut Requirements,
 ) -> Result<Option<&'a PolicyRule>, Refusal> {
     let matches = |rule: &PolicyRule| rule.scope.covers(resource) && rule.actions.allows(action);
     let Some(index) = policies.rules.iter().position(matches) else { return Ok(None) };
     let rule = &policies.rules[index];
     let named = name_rule(policies, rule, is_strict);
-    long_enough(rule, &resource.scope()).map_err(named)?;
+    check_rule_segments(rule, &resource.scope()).map_err(named)?;
     if rule.business_key == BusinessKeyRule::Required && !looked.has_business_key {
         return Err(named(invalid(
             "business_key",
@@ -372,7 +385,7 @@ fn apply_rule<'a>(
     Ok(Some(rule))
 }
 
-/// One part that can't be taken back is enough; one of which nobody knows leaves it open.
+/// Returns `Some(false)` if any part is irreversible, and otherwise `None` if any is unspecified.
 fn all_reversible(parts: &[Option<bool>]) -> Option<bool> {
     if parts.contains(&Some(false)) {
         return Some(false);
@@ -388,8 +401,9 @@ const fn stricter(a: ApprovalRule, b: ApprovalRule) -> ApprovalRule {
     }
 }
 
-/// `deploy release/prod-eu (environment: "prod-eu")`, and for a step with what takes it back: `…, undone by restore`
-fn describe(effect: &mut String, part: &Part<'_>, shown: &[Shown]) {
+/// Appends a part to the effect summary, such as `deploy release/prod-eu (environment: "prod-eu")`, or
+/// `…, undone by restore` for a compensation.
+fn describe(effect: &mut String, part: &Part<'_>, shown: &[ShownValue]) {
     let Part { action, resource, .. } = part;
     if part.takes_back {
         effect.push_str(&format!(", undone by {action}"));
@@ -397,7 +411,7 @@ fn describe(effect: &mut String, part: &Part<'_>, shown: &[Shown]) {
         let before = if effect.is_empty() { "" } else { ", then " };
         effect.push_str(&format!("{before}{action} {resource}"));
     }
-    for (at, Shown { name, value }) in shown.iter().enumerate() {
+    for (at, ShownValue { name, value }) in shown.iter().enumerate() {
         let before = if at == 0 { " (" } else { ", " };
         effect.push_str(&format!("{before}{name}: {value}"));
     }
@@ -416,16 +430,17 @@ fn check_entry(
         check_spelling(policies, &entry.scope, action)?;
     }
     registered(policies, &entry.scope)?;
-    for (rule, _) in met(policies, entry) {
+    for (rule, _) in applicable_rules(policies, entry) {
         let scope = &rule.scope;
         let named = name_rule(policies, rule, is_strict);
         if rule.lease == LeaseRule::Forbidden && entry.mode != Mode::Optimistic {
-            return Err(named(IntentRefusal::LeaseForbidden(entry.scope.clone()).into()));
+            return Err(named(OperationRefusal::LeaseForbidden(entry.scope.clone()).into()));
         }
-        long_enough(rule, &entry.scope).map_err(named)?;
+        check_rule_segments(rule, &entry.scope).map_err(named)?;
         if let Some(most) = rule.max_ttl_ms.filter(|most| terms.ttl_ms > *most) {
             let detail = format!(
-                "policy lets leases on {scope} live at most {most} ms without a renewal, this is {}",
+                "policy limits `ttl_ms` on {scope} to {most} ms, but the request has {} ms; use a \
+                 shorter TTL",
                 terms.ttl_ms
             );
             return Err(named(invalid("ttl_ms", detail)));
@@ -443,14 +458,14 @@ fn check_entry(
     Ok(())
 }
 
-/// The rules that decide about something within an entry, each with the actions that it decides about.
-pub(super) fn met<'a>(
+/// Returns the rules that apply to any part of an entry, each with the actions that it governs.
+pub(super) fn applicable_rules<'a>(
     policies: &'a Policies,
     entry: &'a WriteSetEntry,
 ) -> impl Iterator<Item = (&'a PolicyRule, Actions)> + 'a {
     let touches = |rule: &'a PolicyRule| {
         let actions = common(&rule.actions, &entry.actions).filter(|_| rule.scope.overlaps(&entry.scope))?;
-        // Of two scopes that overlap one contains the other.
+        // If two scopes overlap, one contains the other.
         let region = if rule.scope.contains(&entry.scope) { &entry.scope } else { &rule.scope };
         Some((rule, region, actions))
     };
@@ -497,7 +512,7 @@ fn name_rule<'a>(
         } else if let Refusal::Intent(cause) = &refusal
             && is_strict
         {
-            return IntentRefusal::Rule(name, cause.clone()).into();
+            return OperationRefusal::Rule(name, cause.clone()).into();
         }
         refusal
     }

@@ -1,14 +1,14 @@
-//! Reading operations, approvals and policies.
+//! Queries for operations, approvals and policies.
 use super::{
     archive::Archived,
     bounds::first_outside,
-    tables::{About, ApprovalList, ApprovalRecord, List},
+    tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, OperationIndex},
 };
 use crate::{
     ask::Subject,
     digest::KeyId,
-    outcome::{Refusal, Thing},
-    permission::Right,
+    outcome::{ObjectKind, Refusal},
+    permission::Permission,
     read::Now,
     records::Owner,
     state::State,
@@ -21,45 +21,45 @@ use ringfence_protocol::{
     name::BusinessKey,
 };
 
-/// Which operations are asked for.
+/// A filter for listing operations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OperationFilter {
-    /// Created with this key by the caller's principal.
+    /// Matches the operation that the caller's principal created with this idempotency key.
     pub key: Option<String>,
-    /// With this business key only.
+    /// Matches operations with this business key.
     pub business_key: Option<BusinessKey>,
-    /// In this state only.
+    /// Matches operations in this state.
     pub state: Option<OperationState>,
-    /// Of this run only.
+    /// Matches operations of this run.
     pub run: Option<RunId>,
-    /// On this resource only.
+    /// Matches operations on this resource.
     pub resource: Option<ResourceId>,
-    /// Entirely within these scopes.
+    /// Matches operations entirely within these scopes.
     pub within: Option<Vec<Scope>>,
 }
 
-/// An operation, as far as memory has it.
+/// An operation, or its location in the archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Kept {
-    /// All of it.
+pub enum StoredOperation {
+    /// The operation is in memory.
     Here(Box<Operation>),
-    /// The archive has it.
+    /// The operation is archived.
     Archived(Archived),
 }
 
-/// What memory has of a list, and where the rest is.
+/// The in-memory results of an operation query, and the archive range still to search.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
-    /// Whose operations they are.
+pub struct OperationListing {
+    /// The tenant that owns the operations.
     pub tenant: Tenant,
-    /// Those in memory.
+    /// The matching operations in memory.
     pub operations: Vec<Operation>,
-    /// The numbers in the archive among which there may be more.
+    /// The archive sequence numbers that may contain further matches.
     pub archived: Range<u64>,
 }
 
 impl OperationFilter {
-    /// Whether an operation has all that is asked for, its key aside.
+    /// Returns whether an operation matches all criteria except `key`.
     #[must_use]
     pub fn matches(&self, operation: &Operation) -> bool {
         self.business_key.as_ref().is_none_or(|key| operation.business_key.as_ref() == Some(key))
@@ -72,37 +72,39 @@ impl OperationFilter {
             && self.resource.as_ref().is_none_or(|wanted| operation.resources().any(|has| has == wanted))
     }
 
-    /// The shortest list, as a rule, that has all that is asked for.
-    fn list(&self, tenant: &Tenant) -> List {
+    /// Chooses the index that is likely to be most selective.
+    fn list(&self, tenant: &Tenant) -> OperationIndex {
         let tenant = tenant.clone();
         if let Some(key) = &self.business_key {
-            List::Business(tenant, key.clone())
+            OperationIndex::Business(tenant, key.clone())
         } else if let Some(run) = self.run {
-            List::Run(run)
+            OperationIndex::Run(run)
         } else if let Some(resource) = &self.resource {
-            List::Resource(tenant, resource.clone())
+            OperationIndex::Resource(tenant, resource.clone())
         } else if let Some(state) = self.state {
-            List::State(tenant, state)
+            OperationIndex::State(tenant, state)
         } else {
-            List::Tenant(tenant)
+            OperationIndex::Tenant(tenant)
         }
     }
 }
 
 impl State {
-    /// One operation.
+    /// Returns an operation.
     ///
     /// # Errors
-    /// [`Refusal::NotFound`], also for what another tenant has; [`Refusal::Forbidden`].
-    pub fn read_operation(&self, subject: &Subject, id: OperationId) -> Result<Kept, Refusal> {
-        subject.need(Right::ReadTenant)?;
-        if let Some(place) = self.archived_place(subject.tenant()?, id) {
-            return Ok(Kept::Archived(place));
+    /// [`Refusal::NotFound`] if it is not in the caller's tenant, or [`Refusal::Forbidden`].
+    pub fn read_operation(&self, subject: &Subject, id: OperationId) -> Result<StoredOperation, Refusal> {
+        subject.require_permission(Permission::ReadTenant)?;
+        if let Some(place) = self.archive_location(subject.tenant()?, id) {
+            return Ok(StoredOperation::Archived(place));
         }
-        self.operation_of(subject, id).map(|operation| Kept::Here(Box::new(operation.as_ref().clone())))
+        self.operation_of(subject, id)
+            .map(|operation| StoredOperation::Here(Box::new(operation.as_ref().clone())))
     }
 
-    /// Operations of the tenant that are in memory, in the order of their ids, from behind `after` on; and where the others are.
+    /// Lists the tenant's in-memory operations with IDs above `after`, in ID order, with the archive range
+    /// still to search.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
@@ -112,8 +114,8 @@ impl State {
         filter: &OperationFilter,
         after: Option<OperationId>,
         limit: usize,
-    ) -> Result<Listed, Refusal> {
-        subject.need(Right::ReadTenant)?;
+    ) -> Result<OperationListing, Refusal> {
+        subject.require_permission(Permission::ReadTenant)?;
         let tenant = subject.tenant()?;
         let mut archived = self.archived_numbers();
         let ours = |operation: &&Arc<Operation>| operation.tenant == *tenant && filter.matches(operation);
@@ -133,26 +135,27 @@ impl State {
             (None, _) => Box::new(self.intents.listed(filter.list(tenant), after)),
         };
         let operations = found.filter(ours).take(limit).map(|operation| operation.as_ref().clone()).collect();
-        Ok(Listed { tenant: tenant.clone(), operations, archived })
+        Ok(OperationListing { tenant: tenant.clone(), operations, archived })
     }
 
-    /// One approval. Where its operation has left memory, it says no more of that than its id: see [`tell_operation`].
+    /// Returns an approval. If its operation is archived, only the operation's ID is included; see
+    /// [`fill_operation_details`].
     ///
     /// # Errors
-    /// [`Refusal::NotFound`], also for what another tenant has; [`Refusal::Forbidden`].
+    /// [`Refusal::NotFound`] if it is not in the caller's tenant, or [`Refusal::Forbidden`].
     pub fn read_approval(&self, subject: &Subject, id: ApprovalId, now: Now) -> Result<Approval, Refusal> {
-        subject.need(Right::ReadTenant)?;
+        subject.require_permission(Permission::ReadTenant)?;
         let tenant = subject.tenant()?;
         let ours = self.intents.approvals.get(&id).is_some_and(|record| record.tenant == *tenant);
         let view = self.approval_view(id, now.log_ms, now.wall).filter(|_| ours);
-        let view = view.ok_or(Refusal::NotFound(Thing::Approval))?;
+        let view = view.ok_or(Refusal::NotFound(ObjectKind::Approval))?;
         if let Some(resource) = &view.resource {
             self.check_allowed(subject, resource, &view.steps)?;
         }
         Ok(view)
     }
 
-    /// Approvals of the tenant in the order of their ids, from behind `after` on.
+    /// Lists the tenant's approvals with IDs above `after`, in ID order.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
@@ -164,13 +167,13 @@ impl State {
         limit: usize,
         now: Now,
     ) -> Result<Vec<Approval>, Refusal> {
-        subject.need(Right::ReadTenant)?;
+        subject.require_permission(Permission::ReadTenant)?;
         let tenant = subject.tenant()?.clone();
         let list = match state {
-            Some(state) => ApprovalList::State(tenant, state),
-            None => ApprovalList::Tenant(tenant),
+            Some(state) => ApprovalIndex::State(tenant, state),
+            None => ApprovalIndex::Tenant(tenant),
         };
-        // Of some a restore has left nothing to show.
+        // Skip approvals whose operation details were lost in a restore.
         let found = self.intents.approvals_listed(list, after);
         let shown = found.filter_map(|(id, _)| self.approval_view(id, now.log_ms, now.wall));
         // The resources of an archived operation are not in memory, so a run with an `allow` list does not see it here.
@@ -181,12 +184,12 @@ impl State {
         Ok(shown.filter(is_visible).take(limit).collect())
     }
 
-    /// The policies of the tenant and their version; 0 where none were ever put there.
+    /// Returns the tenant's policies and their version, which is 0 if none were ever set.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
     pub fn read_policies(&self, subject: &Subject) -> Result<(u64, PoliciesV2), Refusal> {
-        subject.need(Right::ReadTenant)?;
+        subject.require_permission(Permission::ReadTenant)?;
         let record = self.intents.policies.get(subject.tenant()?);
         let at_start = self.statement_at_start(subject.tenant()?);
         Ok(record.map_or_else(Default::default, |record| {
@@ -199,17 +202,17 @@ impl State {
     pub fn operation_under_decision(&self, actor: &crate::Actor, id: ApprovalId) -> Option<OperationId> {
         let tenant = self.subject(actor).ok().filter(|_| self.is_strict())?.tenant?;
         match self.intents.approvals.get(&id).filter(|record| record.tenant == tenant)?.about {
-            About::Operation(operation, _) => Some(operation),
-            About::Run(_) => None,
+            ApprovalSubject::Operation(operation, _) => Some(operation),
+            ApprovalSubject::Run(_) => None,
         }
     }
 
-    /// An approval as it is, whosever it is, without its signed statement.
+    /// Builds the API view of an approval, without its signed statement. Does not check access.
     pub(super) fn approval_view(&self, id: ApprovalId, log_ms: u64, wall: Timestamp) -> Option<Approval> {
         let record = self.intents.approvals.get(&id)?;
         let (operation, allowance) = match &record.about {
-            About::Operation(operation, _) => (Some(*operation), None),
-            About::Run(allowance) => (None, Some(allowance.clone())),
+            ApprovalSubject::Operation(operation, _) => (Some(*operation), None),
+            ApprovalSubject::Run(allowance) => (None, Some(allowance.clone())),
         };
         let here = operation.and_then(|operation| self.intents.operation(operation));
         if here.is_none() && operation.is_some_and(|operation| !self.is_archived(operation)) {
@@ -250,12 +253,12 @@ impl State {
             step_statements: Vec::new(),
         };
         if let Some(operation) = here {
-            tell_operation(&mut approval, operation);
+            fill_operation_details(&mut approval, operation);
         }
         Some(approval)
     }
 
-    /// Who holds what an operation is about, at this moment.
+    /// Returns the current holders of an operation's resources.
     fn holders_of(&self, operation: &Operation, now: Now) -> Vec<ringfence_protocol::body::Holder> {
         let Some(index) = self.index(&operation.tenant) else { return Vec::new() };
         let scopes: Vec<_> = operation.resources().map(ResourceId::scope).collect();
@@ -265,23 +268,23 @@ impl State {
     }
 }
 
-/// How long whoever carries out what was begun may show an approval that was read: a retry, or what takes a step back, may be due
-/// long after the beginning.
-pub(super) const SHOWN_MS: u64 = 600_000;
+/// Minimum validity of an approval that is read while its operation is in progress. A retry or compensation
+/// may run long after the start.
+pub(super) const IN_PROGRESS_VALIDITY_MS: u64 = 600_000;
 
-/// Until when an approval can be decided or used. What is under way has begun in time, and may go on.
+/// Returns the deadline for deciding or using an approval. It is extended while the operation is in progress.
 fn expires_at(record: &ApprovalRecord, operation: Option<&Arc<Operation>>, now: Timestamp) -> Timestamp {
     let is_under_way = operation.is_some_and(|operation| {
         matches!(operation.state, OperationState::Running | OperationState::Unknown)
     });
     if record.state == ApprovalState::Consumed && is_under_way {
-        return record.expires_at.max(now.plus_ms(SHOWN_MS));
+        return record.expires_at.max(now.plus_ms(IN_PROGRESS_VALIDITY_MS));
     }
     record.expires_at
 }
 
-/// Adds to an approval what it says of its operation.
-pub fn tell_operation(approval: &mut Approval, operation: &Operation) {
+/// Copies an operation's details into its approval.
+pub fn fill_operation_details(approval: &mut Approval, operation: &Operation) {
     approval.idempotency_token = Some(operation.key.clone());
     approval.fingerprint = Some(operation.fingerprint);
     approval.resource = Some(operation.resource.clone());
@@ -292,5 +295,5 @@ pub fn tell_operation(approval: &mut Approval, operation: &Operation) {
     approval.requested_by_run = operation.run;
 }
 
-/// The most holders that an approval lists.
+/// Maximum number of holders listed in an approval.
 const MAX_HOLDERS: usize = 100;

@@ -1,4 +1,4 @@
-//! Refusals of operations, approvals and policies, and their words.
+//! Operation, approval and policy errors, and their API messages.
 use crate::outcome::Refusal;
 use alloc::{boxed::Box, format, string::String};
 use ringfence_protocol::{
@@ -6,188 +6,194 @@ use ringfence_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Why something that is intended was refused.
+/// The reason an operation, approval or policy request was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum IntentRefusal {
-    /// A claim has no key.
+pub enum OperationRefusal {
+    /// The claim has no idempotency key.
     KeyMissing,
-    /// The key was used for an operation that is forgotten.
+    /// The key belongs to an operation that is no longer retained.
     KeyRetired,
     /// The key belongs to another command.
     OtherMeaning {
-        /// The operation that has it.
+        /// The operation that owns the key.
         operation: OperationId,
-        /// What became of that.
+        /// That operation's state.
         state: OperationState,
     },
-    /// An operation is under way, or isn't over.
+    /// An unfinished operation blocks the request.
     InProgress {
-        /// Which.
+        /// The blocking operation.
         operation: OperationId,
-        /// What became of it.
+        /// That operation's state.
         state: OperationState,
-        /// On what.
+        /// The contended resource.
         resource: ResourceId,
     },
-    /// Nobody knows what came of it.
+    /// The operation's outcome is unknown.
     OutcomeUnknown(OperationId),
-    /// As many operations or approvals are remembered as may be.
+    /// The operation or approval table is full.
     Full,
-    /// A reference can come to mean something else.
+    /// Policy requires an immutable reference.
     MutableReference {
-        /// Where.
+        /// The path of the field.
         field: String,
     },
-    /// A number can't be kept exactly.
+    /// A number cannot be represented exactly.
     InexactNumber {
-        /// Where.
+        /// The path of the field.
         field: String,
     },
-    /// Policy gives no leases there.
+    /// Policy allows only optimistic leases on the scope.
     LeaseForbidden(Scope),
-    /// Policy knows no such scope.
+    /// The scope is not registered in the policies.
     ScopeUnknown(Scope),
-    /// Policy wants a narrower scope.
+    /// Policy requires a narrower scope.
     TooBroad {
-        /// Which.
+        /// The rejected scope.
         scope: Scope,
-        /// The least segments.
+        /// The minimum number of segments.
         least: u32,
     },
     /// The policies have changed since they were read.
     StalePolicies {
-        /// The version that was named.
+        /// The version in the request.
         expected: u64,
-        /// The version that is there.
+        /// The current version.
         current: u64,
     },
-    /// Something about its approval.
+    /// An approval check failed.
     Approval(ApprovalRefusal),
     /// A rejection with the name of the policy rule that caused it. Requires feature level 5.
     Rule(String, Box<Self>),
 }
 
-/// Why an approval does not hold, or is not given.
+/// The reason an approval cannot be used or given.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ApprovalRefusal {
-    /// There is none that holds.
+    /// The operation has no valid approval.
     Required,
-    /// Nobody has decided yet.
+    /// The approval awaits a decision.
     Pending,
-    /// Somebody said no.
+    /// The approval was denied.
     Denied,
-    /// Nobody decided, or nothing began, in time.
+    /// The approval was not decided or used in time.
     Expired,
-    /// It was used.
+    /// The approval was already used.
     Consumed,
-    /// What was to be approved is not so any more; `None` where it is forgotten.
-    Superseded(Option<Box<Seen>>),
-    /// Somebody said yes to what is not so any more.
-    Overtaken(Box<Seen>),
-    /// Another fingerprint was named than that of what is to be approved.
+    /// A superseded approval cannot be given. `None` if the operation is no longer in memory.
+    Superseded(Option<Box<ReviewedVersion>>),
+    /// A superseded approval cannot be used to start the operation.
+    Overtaken(Box<ReviewedVersion>),
+    /// The fingerprint does not match the operation.
     OtherFingerprint,
-    /// Somebody would approve what they asked for.
+    /// The approver is also the requester.
     OfOneself(Principal),
 }
 
-/// What an approver had before them.
+/// The resource version shown to an approver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
-    /// What was to be approved.
+pub struct ReviewedVersion {
+    /// The operation under review.
     pub operation: OperationId,
-    /// What it is about.
+    /// The resource.
     pub resource: ResourceId,
-    /// The version that it had.
+    /// The expected version.
     pub version: Option<Version>,
 }
 
 impl From<ApprovalRefusal> for Refusal {
     fn from(refusal: ApprovalRefusal) -> Self {
-        IntentRefusal::Approval(refusal).into()
+        OperationRefusal::Approval(refusal).into()
     }
 }
 
-impl From<IntentRefusal> for Refusal {
-    fn from(refusal: IntentRefusal) -> Self {
+impl From<OperationRefusal> for Refusal {
+    fn from(refusal: OperationRefusal) -> Self {
         Self::Intent(Box::new(refusal))
     }
 }
 
-impl From<IntentRefusal> for Problem {
-    fn from(refusal: IntentRefusal) -> Self {
-        let (code, detail) = refusal.words();
+impl From<OperationRefusal> for Problem {
+    fn from(refusal: OperationRefusal) -> Self {
+        let (code, detail) = refusal.code_and_detail();
         let mut problem = Self::new(code, detail);
         match refusal {
-            IntentRefusal::OtherMeaning { operation, state } => {
+            OperationRefusal::OtherMeaning { operation, state } => {
                 (problem.operation, problem.state) = (Some(operation), Some(state));
             }
-            IntentRefusal::InProgress { operation, state, resource } => {
+            OperationRefusal::InProgress { operation, state, resource } => {
                 (problem.operation, problem.state) = (Some(operation), Some(state));
                 problem.resource = Some(resource.as_str().into());
             }
-            IntentRefusal::OutcomeUnknown(operation) => {
+            OperationRefusal::OutcomeUnknown(operation) => {
                 (problem.operation, problem.state) = (Some(operation), Some(OperationState::Unknown));
             }
-            IntentRefusal::MutableReference { field } | IntentRefusal::InexactNumber { field } => {
+            OperationRefusal::MutableReference { field } | OperationRefusal::InexactNumber { field } => {
                 problem.field = Some(field);
             }
-            IntentRefusal::LeaseForbidden(scope)
-            | IntentRefusal::ScopeUnknown(scope)
-            | IntentRefusal::TooBroad { scope, .. } => problem.resource = Some(scope.as_str().into()),
-            IntentRefusal::StalePolicies { expected, current } => {
+            OperationRefusal::LeaseForbidden(scope)
+            | OperationRefusal::ScopeUnknown(scope)
+            | OperationRefusal::TooBroad { scope, .. } => problem.resource = Some(scope.as_str().into()),
+            OperationRefusal::StalePolicies { expected, current } => {
                 problem.expected_etag = (expected != u64::MAX).then(|| etag(expected));
                 problem.current_etag = Some(etag(current));
             }
-            IntentRefusal::Approval(
+            OperationRefusal::Approval(
                 ApprovalRefusal::Superseded(Some(seen)) | ApprovalRefusal::Overtaken(seen),
             ) => {
                 problem.operation = Some(seen.operation);
                 problem.resource = Some(seen.resource.as_str().into());
                 problem.expected_etag = seen.version.map(|version| version.as_str().into());
             }
-            IntentRefusal::Full => return crate::refusal::table_full(problem.detail.clone()),
-            IntentRefusal::Rule(_, cause) => {
+            OperationRefusal::Full => return crate::refusal::table_full(problem.detail.clone()),
+            OperationRefusal::Rule(_, cause) => {
                 let detail = problem.detail.clone();
                 problem = (*cause).into();
                 problem.detail = detail;
             }
-            IntentRefusal::KeyMissing | IntentRefusal::KeyRetired | IntentRefusal::Approval(_) => {}
+            OperationRefusal::KeyMissing | OperationRefusal::KeyRetired | OperationRefusal::Approval(_) => {}
         }
         problem
     }
 }
 
-/// The `ETag` of a version of the policies.
+/// Formats a policy version as an `ETag`.
 #[must_use]
 pub fn etag(version: u64) -> String {
     format!("\"{version}\"")
 }
 
-impl IntentRefusal {
-    fn words(&self) -> (ErrorCode, String) {
+impl OperationRefusal {
+    #[expect(clippy::too_many_lines, reason = "one message per variant")]
+    fn code_and_detail(&self) -> (ErrorCode, String) {
         let text = |code, text: &str| (code, text.into());
         match self {
             Self::KeyMissing => text(
                 ErrorCode::IdempotencyKeyMissing,
-                "an operation needs an Idempotency-Key: one for the intended action, the same on each attempt",
+                "creating an operation requires an Idempotency-Key header; use one key per action \
+                 and reuse it on every retry",
             ),
             Self::KeyRetired => text(
                 ErrorCode::KeyRetired,
-                "an operation was created with this key, and is past retention: nothing runs again under it",
+                "this key belongs to an operation that is no longer retained and cannot be reused; \
+                 check the target before using a new key",
             ),
             Self::OtherMeaning { operation, state } => (
                 ErrorCode::FingerprintConflict,
                 format!(
-                    "this key belongs to {operation}, which is {state}, and means something else; nothing was done"
+                    "this idempotency key belongs to {operation} ({state}), which was created by a \
+                     different request; resend that request or use a new key"
                 ),
             ),
             Self::InProgress { operation, state, resource } => (
                 ErrorCode::OperationInProgress,
-                format!("{operation} on {resource} is {state}: it has to be over first"),
+                format!("{operation} on {resource} is {state}; wait for it to finish"),
             ),
             Self::OutcomeUnknown(operation) => (
                 ErrorCode::OutcomeUnknown,
-                format!("nobody knows whether {operation} took effect: find out, and resolve it"),
+                format!(
+                    "the outcome of {operation} is unknown; check the target, then resolve the operation"
+                ),
             ),
             Self::Full => text(
                 ErrorCode::Overloaded,
@@ -196,29 +202,42 @@ impl IntentRefusal {
             ),
             Self::MutableReference { field } => (
                 ErrorCode::MutableReference,
-                format!("`{field}` is no digest, full commit id or exact version"),
+                format!(
+                    "policy requires an immutable reference in `{field}`; use a digest, full commit ID \
+                     or exact version"
+                ),
             ),
             Self::InexactNumber { field } => (
                 ErrorCode::InexactNumber,
-                format!("`{field}` is no integer within 2^53 and no decimal string"),
+                format!(
+                    "policy requires an exact number in `{field}`; use a decimal string or an integer \
+                     of magnitude below 2^53"
+                ),
             ),
             Self::LeaseForbidden(scope) => (
                 ErrorCode::LeaseForbidden,
-                format!("policy gives no leases on {scope} that keep others away; ask for `optimistic`"),
+                format!("policy forbids exclusive and shared leases on {scope}; use mode `optimistic`"),
             ),
-            Self::ScopeUnknown(scope) => {
-                (ErrorCode::ScopeUnknown, format!("{scope} is within none of the registered scopes"))
-            }
+            Self::ScopeUnknown(scope) => (
+                ErrorCode::ScopeUnknown,
+                format!(
+                    "{scope} is not within a registered scope; check its spelling or add it to the \
+                     policy's `registered` list"
+                ),
+            ),
             Self::TooBroad { scope, least } => (
                 ErrorCode::ScopeTooBroad,
-                format!("{scope} names fewer than {least} segments, which policy wants here"),
+                format!(
+                    "{scope} is too broad: policy requires at least {least} segments; use a narrower scope"
+                ),
             ),
-            Self::StalePolicies { current, .. } => {
-                (ErrorCode::StaleVersion, format!("the policies are at version {current} by now"))
-            }
-            Self::Approval(refusal) => refusal.words(),
+            Self::StalePolicies { current, .. } => (
+                ErrorCode::StaleVersion,
+                format!("the policies are now at version {current}; read them again and retry"),
+            ),
+            Self::Approval(refusal) => refusal.code_and_detail(),
             Self::Rule(rule, cause) => {
-                let (code, detail) = cause.words();
+                let (code, detail) = cause.code_and_detail();
                 (code, format!("{rule}: {detail}"))
             }
         }
@@ -226,27 +245,40 @@ impl IntentRefusal {
 }
 
 impl ApprovalRefusal {
-    fn words(&self) -> (ErrorCode, String) {
+    fn code_and_detail(&self) -> (ErrorCode, String) {
         let (code, text) = match self {
             Self::OfOneself(by) => {
-                let detail = format!("{by} would decide over what was asked for under the same name");
+                let detail =
+                    format!("{by} cannot approve a request made under the same name; ask another approver");
                 return (ErrorCode::SelfApproval, detail);
             }
             Self::Required => (
                 ErrorCode::ApprovalRequired,
-                "it has no approval that holds; send the claim again with its key to ask for one",
+                "the operation has no valid approval; resend the claim with the same key to request one",
             ),
-            Self::Pending => (ErrorCode::ApprovalPending, "nobody has decided yet"),
-            Self::Denied => (ErrorCode::ApprovalDenied, "its approval was denied"),
-            Self::Expired => (ErrorCode::ApprovalExpired, "its approval ran out"),
-            Self::Consumed => (ErrorCode::ApprovalConsumed, "its approval was used"),
+            Self::Pending => {
+                (ErrorCode::ApprovalPending, "the approval is pending; wait for an approver to decide")
+            }
+            Self::Denied => {
+                (ErrorCode::ApprovalDenied, "the approval was denied; read the approval for the reason")
+            }
+            Self::Expired => (
+                ErrorCode::ApprovalExpired,
+                "the approval has expired; create a new operation to request another",
+            ),
+            Self::Consumed => (
+                ErrorCode::ApprovalConsumed,
+                "the approval was already used; read the operation for its outcome",
+            ),
             Self::OtherFingerprint => (
                 ErrorCode::ApprovalMismatch,
-                "this is not the fingerprint of what would be approved; read it anew",
+                "the fingerprint does not match the operation; read the approval again and use its \
+                 fingerprint",
             ),
             Self::Superseded(_) => (
                 ErrorCode::ApprovalMismatch,
-                "what was to be approved is not so any more: the resource or the request has changed since",
+                "the approval was superseded because the resource or the request changed; the \
+                 client must request a new approval",
             ),
             Self::Overtaken(_) => (
                 ErrorCode::ApprovalRequired,

@@ -1,11 +1,11 @@
-//! What becomes of intents when a cluster begins a new life from a backup.
-use super::tables::Intents;
-use crate::state::{State, Turn};
+//! Handling of operations, approvals and policies on restore.
+use super::tables::OperationTables;
+use crate::state::{ApplyContext, State};
 use alloc::vec::Vec;
 use ringfence_protocol::Timestamp;
 
-impl Intents {
-    /// The latest wall time that is written down here.
+impl OperationTables {
+    /// Returns the recorded wall times, from which the caller takes the latest.
     pub(crate) fn latest_wall(&self) -> impl Iterator<Item = Timestamp> {
         let operations = self.operations.values();
         operations
@@ -16,9 +16,12 @@ impl Intents {
 }
 
 impl State {
-    /// Whatever ran is `unknown` since its lease ended. What was approved may have been used since the backup was taken: it
-    /// is void. Of operations in the archive only that they were is left. A version of the policies that was read in the old life must not fit others of the new one.
-    pub(crate) fn restore_intents(&mut self, turn: &mut Turn) {
+    /// Prepares operations, approvals and policies for a new incarnation.
+    ///
+    /// Running operations are already `unknown`, because their leases ended. Open approvals expire, because
+    /// they may have been used since the backup. Archived operations keep only their summaries. Policy
+    /// versions jump, so that a version from the old incarnation cannot match.
+    pub(crate) fn restore_operations(&mut self, turn: &mut ApplyContext) {
         self.intents.archive.lose_details();
         let open: Vec<_> =
             self.intents.approvals.iter().filter(|(_, record)| record.is_open()).map(|(id, _)| *id).collect();

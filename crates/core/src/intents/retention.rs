@@ -1,18 +1,18 @@
-//! How long operations that are over are kept.
+//! Retention of finished operations.
 use crate::{
     limits,
-    outcome::Done,
-    state::{State, nothing},
+    outcome::Success,
+    state::{State, empty_reply},
 };
 use serde::{Deserialize, Serialize};
 
 pub(super) const DAY_MS: u64 = 86_400_000;
 const DEFAULT_DAYS: u16 = 7;
 
-/// How long operations are kept once they are over, in whole days: within [`limits::RETENTION_DAYS`], and 7 unless something else is
-/// said.
+/// The retention period for finished operations, in days, within [`limits::RETENTION_DAYS`]. Default: 7.
 ///
-/// It is part of the state, so that all nodes forget the same at the same entry. It holds for what is over already, too.
+/// It is replicated, so that all nodes evict the same operations at the same log entry. A change also applies
+/// to operations that have already finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Retention(u16);
 
@@ -23,34 +23,34 @@ impl Default for Retention {
 }
 
 impl Retention {
-    /// So many days; `None` where that is out of bounds.
+    /// Creates a retention period. Returns `None` if `days` is out of range.
     #[must_use]
     pub fn from_days(days: u16) -> Option<Self> {
         limits::RETENTION_DAYS.contains(&days).then_some(Self(days))
     }
 
-    /// The same in days.
+    /// Returns the period in days.
     #[must_use]
     pub const fn days(self) -> u16 {
         self.0
     }
 
-    /// Until when what ended at this log time is kept.
+    /// Returns the eviction time of an operation that ended at log time `ended_ms`.
     pub(super) fn until_ms(self, ended_ms: u64) -> u64 {
         ended_ms.saturating_add(u64::from(self.0) * DAY_MS)
     }
 }
 
 impl State {
-    /// How long operations that are over are kept.
+    /// Returns the retention period for finished operations.
     #[must_use]
     pub const fn retention(&self) -> Retention {
         self.intents.retention
     }
 
-    /// What is past its retention by now goes with the next entries.
-    pub(crate) const fn retain(&mut self, retention: Retention) -> Done {
+    /// Sets the retention period. Subsequent log entries evict operations that are now past it.
+    pub(crate) const fn set_retention(&mut self, retention: Retention) -> Success {
         self.intents.retention = retention;
-        nothing()
+        empty_reply()
     }
 }

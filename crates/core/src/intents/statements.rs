@@ -1,12 +1,12 @@
 //! Approval statements: when one may be signed, and the withdrawal of those already signed.
 use super::{
-    read::SHOWN_MS,
-    tables::{About, ApprovalList, ApprovalRecord},
+    read::IN_PROGRESS_VALIDITY_MS,
+    tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject},
 };
 use crate::{
     limits,
     outcome::Event,
-    state::{State, Turn},
+    state::{ApplyContext, State},
 };
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -30,12 +30,12 @@ impl State {
     #[must_use]
     pub fn signable(&self, id: ApprovalId, reader: Option<RunId>, log_ms: u64) -> Option<Signable> {
         let record = self.intents.approvals.get(&id)?;
-        let About::Operation(operation, _) = record.about else { return None };
+        let ApprovalSubject::Operation(operation, _) = record.about else { return None };
         let operation =
             self.intents.operation(operation).filter(|operation| operation.approval == Some(id))?;
         let run = match (record.state, operation.state) {
             (ApprovalState::Approved, OperationState::Queued) => {
-                let demand = self.demand_of(operation).ok()?;
+                let demand = self.requirements_of(operation).ok()?;
                 let at_start = self.statement_at_start(&record.tenant);
                 let is_deferred = demand.rules.iter().any(|rule| at_start.contains(rule));
                 if is_deferred || record.until_ms <= log_ms || !self.still_approves(record, demand.approval) {
@@ -58,17 +58,17 @@ impl State {
     }
 
     /// Publishes the withdrawal of an approval, if a statement can have been signed for it.
-    pub(super) fn withdraw(&mut self, id: ApprovalId, turn: &mut Turn) {
+    pub(super) fn withdraw(&mut self, id: ApprovalId, turn: &mut ApplyContext) {
         let Some(record) = self.intents.approvals.get(&id).filter(|_| self.is_strict()) else { return };
         let was_given = matches!(record.state, ApprovalState::Approved | ApprovalState::Consumed);
         let key = (record.tenant.clone(), id);
         if !was_given
-            || matches!(record.about, About::Run(_))
+            || matches!(record.about, ApprovalSubject::Run(_))
             || self.extensions.withdrawals.contains_key(&key)
         {
             return;
         }
-        let retention_ms = record.until_ms.saturating_sub(self.log_ms).max(SHOWN_MS) + SKEW_MS;
+        let retention_ms = record.until_ms.saturating_sub(self.log_ms).max(IN_PROGRESS_VALIDITY_MS) + SKEW_MS;
         let withdrawal =
             Withdrawal::new(id, turn.wall.plus_ms(retention_ms).max(record.expires_at).unix_ms());
         self.extensions.withdrawals.insert(key.clone(), withdrawal.until_unix_ms);
@@ -77,27 +77,29 @@ impl State {
     }
 
     /// Supersedes the unused approvals whose approver has no token left, or that policy no longer accepts.
-    pub(crate) fn supersede_unbacked_approvals(&mut self, tenant: &Tenant, turn: &mut Turn) {
+    pub(crate) fn supersede_unbacked_approvals(&mut self, tenant: &Tenant, turn: &mut ApplyContext) {
         if !self.is_strict() {
             return;
         }
         let unbacked = |record: &ApprovalRecord| {
-            let About::Operation(operation, _) = record.about else { return None };
+            let ApprovalSubject::Operation(operation, _) = record.about else { return None };
             let operation = self.intents.operation(operation)?;
-            let is_backed =
-                self.demand_of(operation).is_ok_and(|demand| self.still_approves(record, demand.approval));
+            let is_backed = self
+                .requirements_of(operation)
+                .is_ok_and(|demand| self.still_approves(record, demand.approval));
             (!is_backed).then(|| operation.clone())
         };
-        let approved =
-            self.intents.approvals_listed(ApprovalList::State(tenant.clone(), ApprovalState::Approved), None);
+        let approved = self
+            .intents
+            .approvals_listed(ApprovalIndex::State(tenant.clone(), ApprovalState::Approved), None);
         for operation in approved.filter_map(|(_, record)| unbacked(record)).collect::<Vec<_>>() {
-            self.overtake(&operation, None, turn);
+            self.require_reapproval(&operation, None, turn);
         }
     }
 
     pub(super) fn evict_withdrawals(&mut self) {
         let extensions = &mut self.extensions;
-        for _ in 0..limits::DUE_IN_ENTRY {
+        for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
             if extensions.withdrawal_deadlines.first().is_none_or(|(at, _)| *at > self.log_ms) {
                 return;
             }

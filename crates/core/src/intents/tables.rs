@@ -1,5 +1,5 @@
-//! The tables of operations and approvals, and the lists by which they are found.
-use super::{archive::Archive, overtaken::Moved, retention::Retention};
+//! Operation and approval tables and their secondary indexes.
+use super::{archive::Archive, overtaken::StaleResource, retention::Retention};
 use crate::{
     digest::KeyId,
     ordered::{OrdMap, OrdSet},
@@ -16,24 +16,24 @@ use ringfence_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// All about what is intended. Whatever is in a list follows from the records: see [`Intents::put`].
+/// The operation, approval and policy tables. Indexes are derived from the records; see [`OperationTables::put`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Intents {
+pub(crate) struct OperationTables {
     pub(super) policies: OrdMap<Tenant, PolicyRecord>,
-    /// Kept as they are told: another field of [`Operation`] is another format of the state.
+    /// Stored in API form, so adding a field to [`Operation`] changes the state format.
     pub(super) operations: OrdMap<OperationId, Arc<Operation>>,
     pub(super) keys: OrdMap<KeyId, OperationId>,
-    pub(super) lists: OrdSet<(List, OperationId)>,
+    pub(super) lists: OrdSet<(OperationIndex, OperationId)>,
     pub(super) approvals: OrdMap<ApprovalId, Arc<ApprovalRecord>>,
-    pub(super) approval_lists: OrdSet<(ApprovalList, ApprovalId)>,
-    pub(super) due: OrdSet<(u64, Due)>,
-    /// Those that are over, and when: in the order in which they ended.
+    pub(super) approval_lists: OrdSet<(ApprovalIndex, ApprovalId)>,
+    pub(super) due: OrdSet<(u64, ApprovalTimer)>,
+    /// Finished operations, ordered by end time.
     pub(super) ended: OrdSet<(u64, OperationId)>,
     pub(super) archive: Archive,
     pub(super) retention: Retention,
-    /// About how many bytes the operations and their approvals take.
+    /// Estimated size of all operations and approvals, in bytes.
     pub(super) bytes: u64,
-    /// How many of them are whose.
+    /// Estimated size per tenant, in bytes.
     pub(super) bytes_of: Tally<Tenant>,
 }
 
@@ -44,37 +44,37 @@ pub(super) struct PolicyRecord {
     pub(super) put_by: Principal,
 }
 
-/// By what operations are found.
+/// A secondary index key for operations.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum List {
+pub(super) enum OperationIndex {
     Tenant(Tenant),
     State(Tenant, OperationState),
     Run(RunId),
     Resource(Tenant, ResourceId),
     Business(Tenant, BusinessKey),
-    /// Those that aren't over, by what they are about.
+    /// Unfinished operations, by resource.
     Open(Tenant, ResourceId),
-    /// Those that have not begun and have, had or await an approval, by what they are about.
+    /// Unstarted operations with an approval in any state, by resource.
     Judged(Tenant, ResourceId),
-    /// Those that run under a lease, or ran under it when nobody knew any more.
+    /// Running and unknown operations, by their executor's lease.
     Under(LeaseId),
 }
 
-/// By what approvals are found.
+/// A secondary index key for approvals.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum ApprovalList {
+pub(super) enum ApprovalIndex {
     Tenant(Tenant),
     State(Tenant, ApprovalState),
-    /// What a run waits for or may begin.
+    /// A run's pending and unused approvals.
     Run(RunId),
-    /// What a run was allowed beforehand.
+    /// A run's open allowances.
     Allowances(RunId),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ApprovalRecord {
     pub(super) tenant: Tenant,
-    pub(super) about: About,
+    pub(super) about: ApprovalSubject,
     pub(super) state: ApprovalState,
     pub(super) requested_at: Timestamp,
     pub(super) expires_at: Timestamp,
@@ -83,31 +83,31 @@ pub(super) struct ApprovalRecord {
     pub(super) reversible: Option<bool>,
     pub(super) expected_version: Option<Version>,
     pub(super) decision: Option<Decision>,
-    /// Why it is void, where that is because something has changed.
-    pub(super) moved: Option<Moved>,
+    /// The resource change that superseded the approval, if any.
+    pub(super) moved: Option<StaleResource>,
 }
 
-/// Who decided, and why.
+/// An approver's decision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Decision {
     pub(super) by: Principal,
     pub(super) reason: Option<Reason>,
-    /// Whether it was about the work of a run, and not about this.
+    /// Whether the decision came from an allowance.
     pub(super) beforehand: bool,
 }
 
-/// What is approved.
+/// The subject of an approval: an operation or a run's allowance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum About {
+pub(super) enum ApprovalSubject {
     Operation(OperationId, Option<RunId>),
     Run(RunAllowance),
 }
 
-/// What is due at a log time.
+/// An approval task scheduled for a log time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Due {
+pub(super) enum ApprovalTimer {
     EndApproval(ApprovalId),
-    /// Of an operation that still has this approval, which is void.
+    /// Cancels the operation if it still has this superseded approval.
     CallOff(OperationId, ApprovalId),
     ForgetApproval(ApprovalId),
 }
@@ -117,59 +117,60 @@ impl ApprovalRecord {
         matches!(self.state, ApprovalState::Pending | ApprovalState::Approved)
     }
 
-    /// About how many bytes it takes.
+    /// Returns the estimated size in bytes.
     pub(super) fn weight(&self) -> u64 {
         (APPROVAL_BYTES + self.effect.as_ref().map_or(0, String::len)) as u64
     }
 
-    pub(super) fn lists(&self) -> Vec<ApprovalList> {
+    pub(super) fn lists(&self) -> Vec<ApprovalIndex> {
         let mut lists = Vec::from([
-            ApprovalList::Tenant(self.tenant.clone()),
-            ApprovalList::State(self.tenant.clone(), self.state),
+            ApprovalIndex::Tenant(self.tenant.clone()),
+            ApprovalIndex::State(self.tenant.clone(), self.state),
         ]);
         let of_run = match &self.about {
-            About::Operation(_, run) => run.map(ApprovalList::Run),
-            About::Run(allowance) => Some(ApprovalList::Allowances(allowance.run)),
+            ApprovalSubject::Operation(_, run) => run.map(ApprovalIndex::Run),
+            ApprovalSubject::Run(allowance) => Some(ApprovalIndex::Allowances(allowance.run)),
         };
         lists.extend(of_run.filter(|_| self.is_open()));
         lists
     }
 }
 
-/// All lists that an operation is in.
-pub(super) fn lists_of(operation: &Operation) -> Vec<List> {
+/// Returns all index keys of an operation.
+pub(super) fn index_keys_of(operation: &Operation) -> Vec<OperationIndex> {
     let tenant = || operation.tenant.clone();
-    let mut lists = Vec::from([List::Tenant(tenant()), List::State(tenant(), operation.state)]);
-    lists.extend(operation.run.map(List::Run));
-    lists.extend(operation.business_key.clone().map(|key| List::Business(tenant(), key)));
+    let mut lists =
+        Vec::from([OperationIndex::Tenant(tenant()), OperationIndex::State(tenant(), operation.state)]);
+    lists.extend(operation.run.map(OperationIndex::Run));
+    lists.extend(operation.business_key.clone().map(|key| OperationIndex::Business(tenant(), key)));
     for resource in operation.resources() {
-        lists.push(List::Resource(tenant(), resource.clone()));
+        lists.push(OperationIndex::Resource(tenant(), resource.clone()));
         if !operation.state.is_terminal() {
-            lists.push(List::Open(tenant(), resource.clone()));
+            lists.push(OperationIndex::Open(tenant(), resource.clone()));
         }
         if operation.approval.is_some() && operation.has_not_begun() {
-            lists.push(List::Judged(tenant(), resource.clone()));
+            lists.push(OperationIndex::Judged(tenant(), resource.clone()));
         }
     }
     let is_open = matches!(operation.state, OperationState::Running | OperationState::Unknown);
     let running = operation.executor.filter(|_| is_open);
-    lists.extend(running.map(|executor| List::Under(executor.lease)));
+    lists.extend(running.map(|executor| OperationIndex::Under(executor.lease)));
     lists
 }
 
-/// Whose an operation's key is.
+/// Returns the hash of an operation's idempotency key and its owner.
 pub(super) fn key_of(operation: &Operation) -> KeyId {
     let owner = Owner::Principal(operation.tenant.clone(), operation.created_by.clone());
     KeyId::new(&owner, &operation.key)
 }
 
-/// About how many bytes each takes without its texts. Not as the compiler has it: these are part of the state, which has to be the same
-/// whatever a node was built with.
+/// Estimated record sizes, excluding strings. They affect replicated state, so they must not depend on the
+/// compiler's layout.
 const OPERATION_BYTES: usize = 1000;
 const STEP_BYTES: usize = 200;
 const APPROVAL_BYTES: usize = 500;
 
-/// About how many bytes an operation takes.
+/// Returns the estimated size of an operation in bytes.
 pub(super) fn weight(operation: &Operation) -> u64 {
     let text =
         |json: &Option<ringfence_protocol::body::Json>| json.as_ref().map_or(0, |json| json.as_str().len());
@@ -182,14 +183,14 @@ pub(super) fn weight(operation: &Operation) -> u64 {
     (OPERATION_BYTES + texts + steps.sum::<usize>()) as u64
 }
 
-impl Intents {
+impl OperationTables {
     pub(crate) fn operation(&self, id: OperationId) -> Option<&Arc<Operation>> {
         self.operations.get(&id)
     }
 
-    /// Whether somebody's key was used for an operation, remembered or not.
+    /// Returns whether a key was used for an operation, including an archived or evicted one.
     pub(crate) fn has_key(&self, owner: &Owner, key: &str) -> bool {
-        // Those of runs are for leases, and never for operations.
+        // Keys owned by runs are never used for operations.
         if matches!(owner, Owner::Run(_)) || (self.keys.is_empty() && self.archive.has_no_keys()) {
             return false;
         }
@@ -197,33 +198,33 @@ impl Intents {
         self.keys.contains_key(&id) || self.archive.has_key(id)
     }
 
-    /// Something of a tenant takes as many bytes now, and took as many before.
-    fn weigh(&mut self, tenant: &Tenant, now: u64, before: u64) {
+    /// Updates the byte counts for a record whose size changed from `before` to `now`.
+    fn account_bytes(&mut self, tenant: &Tenant, now: u64, before: u64) {
         self.bytes = self.bytes + now - before;
         self.bytes_of.change(tenant, now, before);
     }
 
-    /// Puts an operation in place, and into the lists that follow from it.
+    /// Stores an operation and updates the indexes.
     pub(super) fn put(&mut self, operation: Operation) {
-        let (id, after) = (operation.id, lists_of(&operation));
-        self.weigh(
+        let (id, after) = (operation.id, index_keys_of(&operation));
+        self.account_bytes(
             &operation.tenant,
             weight(&operation),
             self.operation(id).map_or(0, |before| weight(before)),
         );
         let before = self.operations.insert(id, Arc::new(operation));
-        let lists = before.as_deref().map(lists_of).unwrap_or_default();
+        let lists = before.as_deref().map(index_keys_of).unwrap_or_default();
         for list in lists.into_iter().filter(|list| !after.contains(list)) {
             self.lists.remove(&(list, id));
         }
         self.lists.extend(after.into_iter().map(|list| (list, id)));
     }
 
-    /// Takes an operation out of memory, and gives back whose key it has.
+    /// Removes an operation from memory and returns it with its key.
     pub(super) fn take(&mut self, id: OperationId) -> Option<(Arc<Operation>, KeyId)> {
         let operation = self.operations.remove(&id)?;
-        self.weigh(&operation.tenant, 0, weight(&operation));
-        for list in lists_of(&operation) {
+        self.account_bytes(&operation.tenant, 0, weight(&operation));
+        for list in index_keys_of(&operation) {
             self.lists.remove(&(list, id));
         }
         let key = key_of(&operation);
@@ -231,20 +232,20 @@ impl Intents {
         Some((operation, key))
     }
 
-    /// Forgets an operation, and remembers that its key was used.
-    pub(super) fn forget(&mut self, id: OperationId, now_ms: u64) {
+    /// Evicts an operation and retires its keys.
+    pub(super) fn evict(&mut self, id: OperationId, now_ms: u64) {
         let Some((operation, key)) = self.take(id) else { return };
         self.archive.retire(key, now_ms);
         self.archive.retire_business(&operation, now_ms);
         if let Some(approval) = operation.approval {
-            self.forget_approval(approval);
+            self.evict_approval(approval);
         }
     }
 
-    /// Operations of a list, from behind `after` on, in the order of their ids.
+    /// Returns the operations under an index key with IDs above `after`, in ID order.
     pub(super) fn listed(
         &self,
-        list: List,
+        list: OperationIndex,
         after: Option<OperationId>,
     ) -> impl Iterator<Item = &Arc<Operation>> {
         let first = OperationId::from_bits(0);
@@ -252,17 +253,17 @@ impl Intents {
             || Bound::Included((list.clone(), first)),
             |after| Bound::Excluded((list.clone(), after)),
         );
-        let members = self.lists.range::<(List, OperationId), _>((from, Bound::Unbounded));
+        let members = self.lists.range::<(OperationIndex, OperationId), _>((from, Bound::Unbounded));
         members.take_while(move |(of, _)| *of == list).filter_map(|(_, id)| self.operations.get(id))
     }
 
-    /// Puts an approval in place, into the lists that follow from it, and among what is due.
+    /// Stores an approval and updates the indexes and deadlines.
     pub(super) fn put_approval(&mut self, id: ApprovalId, record: ApprovalRecord) {
         let after = record.lists();
         let before = self.approvals.get(&id).map_or(0, |before| before.weight());
-        self.weigh(&record.tenant, record.weight(), before);
+        self.account_bytes(&record.tenant, record.weight(), before);
         if record.is_open() {
-            self.due.insert((record.until_ms, Due::EndApproval(id)));
+            self.due.insert((record.until_ms, ApprovalTimer::EndApproval(id)));
         }
         let Some(before) = self.approvals.insert(id, Arc::new(record)) else {
             self.approval_lists.extend(after.into_iter().map(|list| (list, id)));
@@ -270,7 +271,7 @@ impl Intents {
         };
         let now = self.approvals.get(&id).map(|record| (record.is_open(), record.until_ms));
         if before.is_open() && now != Some((true, before.until_ms)) {
-            self.due.remove(&(before.until_ms, Due::EndApproval(id)));
+            self.due.remove(&(before.until_ms, ApprovalTimer::EndApproval(id)));
         }
         for list in before.lists().into_iter().filter(|list| !after.contains(list)) {
             self.approval_lists.remove(&(list, id));
@@ -278,19 +279,19 @@ impl Intents {
         self.approval_lists.extend(after.into_iter().map(|list| (list, id)));
     }
 
-    pub(super) fn forget_approval(&mut self, id: ApprovalId) {
+    pub(super) fn evict_approval(&mut self, id: ApprovalId) {
         let Some(record) = self.approvals.remove(&id) else { return };
-        self.weigh(&record.tenant, 0, record.weight());
-        self.due.remove(&(record.until_ms, Due::EndApproval(id)));
+        self.account_bytes(&record.tenant, 0, record.weight());
+        self.due.remove(&(record.until_ms, ApprovalTimer::EndApproval(id)));
         for list in record.lists() {
             self.approval_lists.remove(&(list, id));
         }
     }
 
-    /// Approvals of a list, from behind `after` on, in the order of their ids.
+    /// Returns the approvals under an index key with IDs above `after`, in ID order.
     pub(super) fn approvals_listed(
         &self,
-        list: ApprovalList,
+        list: ApprovalIndex,
         after: Option<ApprovalId>,
     ) -> impl Iterator<Item = (ApprovalId, &Arc<ApprovalRecord>)> {
         let first = ApprovalId::from_bits(0);
@@ -298,13 +299,13 @@ impl Intents {
             || Bound::Included((list.clone(), first)),
             |after| Bound::Excluded((list.clone(), after)),
         );
-        let members = self.approval_lists.range::<(ApprovalList, ApprovalId), _>((from, Bound::Unbounded));
+        let members = self.approval_lists.range::<(ApprovalIndex, ApprovalId), _>((from, Bound::Unbounded));
         members
             .take_while(move |(of, _)| *of == list)
             .filter_map(|(_, id)| self.approvals.get(id).map(|record| (*id, record)))
     }
 
-    /// When something is due next.
+    /// Returns the next deadline, in log time.
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
         let due = self.due.first().map(|(at, _)| *at);
         let ended = self.ended.first().map(|(at, _)| *at);

@@ -1,5 +1,5 @@
-//! What a rule asks of the values in a command.
-use super::IntentRefusal;
+//! Policy constraints on the values in a command.
+use super::OperationRefusal;
 use crate::{check::invalid, outcome::Refusal};
 use alloc::{
     format,
@@ -9,19 +9,24 @@ use alloc::{
 use ringfence_protocol::body::{Json, PolicyRule};
 use serde_json::Value;
 
-/// The most characters of a value that an approver is shown in a line; the whole command is there too.
-const SHOWN: usize = 120;
-/// The greatest integer that every reader of JSON keeps whole.
-const EXACT: u64 = (1 << 53) - 1;
+/// Maximum number of characters per value in the effect summary. The approver also sees the full command.
+const MAX_SHOWN_CHARS: usize = 120;
+/// The largest integer that all JSON parsers represent exactly.
+const MAX_SAFE_INTEGER: u64 = (1 << 53) - 1;
 
-/// A value that an approver is shown.
-pub(super) struct Shown {
+/// A value shown to an approver.
+pub(super) struct ShownValue {
     pub(super) name: String,
     pub(super) value: String,
 }
 
-/// Checks a command against a rule; gives back what an approver is to see. `field` is where the command is.
-pub(super) fn check(rule: &PolicyRule, command: Option<&Json>, field: &str) -> Result<Vec<Shown>, Refusal> {
+/// Checks a command against a rule and returns the values to show to an approver. `field` is the command's
+/// path in the request.
+pub(super) fn check(
+    rule: &PolicyRule,
+    command: Option<&Json>,
+    field: &str,
+) -> Result<Vec<ShownValue>, Refusal> {
     if rule.immutable.is_empty() && rule.exact.is_empty() && rule.show.is_empty() {
         return Ok(Vec::new());
     }
@@ -30,34 +35,35 @@ pub(super) fn check(rule: &PolicyRule, command: Option<&Json>, field: &str) -> R
         let value = command.pointer(pointer).filter(|value| !value.is_null());
         let path = || format!("{field}{}", pointer.replace('/', "."));
         value
-            .ok_or_else(|| invalid(&path(), "policy wants it to be there".to_string()))
+            .ok_or_else(|| invalid(&path(), "policy requires this field; add it to the command".to_string()))
             .map(|value| (value, path()))
     };
     for pointer in &rule.immutable {
         let (value, field) = at(pointer)?;
         if !value.as_str().is_some_and(is_immutable) {
-            return Err(IntentRefusal::MutableReference { field }.into());
+            return Err(OperationRefusal::MutableReference { field }.into());
         }
     }
     for pointer in &rule.exact {
         let (value, field) = at(pointer)?;
         if !is_exact(value) {
-            return Err(IntentRefusal::InexactNumber { field }.into());
+            return Err(OperationRefusal::InexactNumber { field }.into());
         }
     }
     let shown = rule.show.iter().map(|pointer| {
         let text = at(pointer)?.0.to_string();
-        let value = if text.chars().count() > SHOWN {
-            text.chars().take(SHOWN).chain(['…']).collect()
+        let value = if text.chars().count() > MAX_SHOWN_CHARS {
+            text.chars().take(MAX_SHOWN_CHARS).chain(['…']).collect()
         } else {
             text
         };
-        Ok(Shown { name: pointer.trim_start_matches('/').to_string(), value })
+        Ok(ShownValue { name: pointer.trim_start_matches('/').to_string(), value })
     });
     shown.collect()
 }
 
-/// Whether a reference always means the same: a digest, a full commit id or an exact version, alone or behind `name@`.
+/// Returns whether a reference is a digest, a full commit ID or an exact version, optionally prefixed with
+/// `name@`.
 fn is_immutable(text: &str) -> bool {
     let reference = text.rsplit_once('@').map_or(text, |(_, reference)| reference);
     is_digest(reference) || is_commit(reference) || is_version(reference)
@@ -67,7 +73,7 @@ fn is_hex(text: &str) -> bool {
     text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// `sha256:…`, as OCI images and many registries write it.
+/// Matches an OCI-style digest such as `sha256:…`.
 fn is_digest(text: &str) -> bool {
     let length = |algorithm: &str| match algorithm {
         "sha256" | "blake3" => Some(64),
@@ -78,12 +84,13 @@ fn is_digest(text: &str) -> bool {
     text.split_once(':').is_some_and(|(algorithm, hex)| length(algorithm) == Some(hex.len()) && is_hex(hex))
 }
 
-/// A whole SHA-1 or SHA-256: a shorter one may come to be another's too.
+/// Matches a full SHA-1 or SHA-256 commit ID. Abbreviated IDs can become ambiguous.
 fn is_commit(text: &str) -> bool {
     matches!(text.len(), 40 | 64) && is_hex(text)
 }
 
-/// `1.4.2`, `v1.4.2-rc.1+build.7` (semver.org §2, §9, §10): `1.4` and `v1` are names of whatever is newest there.
+/// Matches an exact version such as `1.4.2` or `v1.4.2-rc.1+build.7` (semver.org §2, §9, §10), but not
+/// floating tags such as `1.4` or `v1`.
 fn is_version(text: &str) -> bool {
     let text = text.strip_prefix('v').unwrap_or(text);
     let (core, rest) = text.find(['-', '+']).map_or((text, ""), |at| text.split_at(at));
@@ -95,12 +102,12 @@ fn is_version(text: &str) -> bool {
         && rest.bytes().all(is_rest)
 }
 
-/// An integer that every reader keeps whole, or a decimal string.
+/// Matches a decimal string or an integer that all JSON parsers represent exactly.
 fn is_exact(value: &Value) -> bool {
     match value {
         Value::Number(number) => {
             let integer = number.as_i64().map(i64::unsigned_abs).or_else(|| number.as_u64());
-            integer.is_some_and(|integer| integer <= EXACT)
+            integer.is_some_and(|integer| integer <= MAX_SAFE_INTEGER)
         }
         Value::String(text) => {
             let digits = text.strip_prefix('-').unwrap_or(text);
@@ -119,7 +126,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_what_always_means_the_same_is_immutable() {
+    fn only_digests_full_commits_and_exact_versions_are_immutable() {
         let digest = format!("sha256:{}", "0a".repeat(32));
         let commit = "a1b2c3d4e5".repeat(4);
         for good in [

@@ -1,42 +1,43 @@
-//! Trees of what comes in order, as in a snapshot: built from the leaves up, without a search.
+//! Bottom-up bulk loading of a tree from sorted entries, as in a snapshot.
 use super::{
     leaf::Leaf,
-    node::{BRANCH, Branch, Node},
+    node::{Branch, MAX_CHILDREN, Node},
 };
 use alloc::{boxed::Box, sync::Arc, vec, vec::Vec};
 use core::mem;
 
-/// How many children a branch is begun with: there is room for what comes in between.
-const CHILDREN: usize = BRANCH - BRANCH / 8;
+/// Initial number of children per branch, leaving room for later insertions.
+const CHILDREN: usize = MAX_CHILDREN - MAX_CHILDREN / 8;
 
 /// A node and the first key in it.
-type First<K, V> = (K, Arc<Node<K, V>>);
+type KeyedNode<K, V> = (K, Arc<Node<K, V>>);
 
-/// Takes entries whose keys ascend.
-pub(super) struct Ascending<K, V> {
-    leaves: Vec<First<K, V>>,
-    /// What has no leaf yet.
+/// A tree builder that accepts entries in ascending key order.
+pub(super) struct BulkLoader<K, V> {
+    leaves: Vec<KeyedNode<K, V>>,
+    /// Keys of the leaf being filled.
     keys: Vec<K>,
     values: Vec<V>,
     len: usize,
 }
 
-impl<K: Ord + Clone, V> Ascending<K, V> {
+impl<K: Ord + Clone, V> BulkLoader<K, V> {
     pub(super) const fn new() -> Self {
         Self { leaves: Vec::new(), keys: Vec::new(), values: Vec::new(), len: 0 }
     }
 
-    /// Takes the next entry; `more` are said to come after it. False, and not taken: its key is not greater than the last one.
+    /// Appends an entry; `more` is a hint of how many follow. Returns `false` without appending if the key is
+    /// not greater than the last.
     pub(super) fn push(&mut self, key: K, value: V, more: usize) -> bool {
         if self.keys.last().is_some_and(|last| *last >= key) {
             return false;
         }
-        if self.keys.len() == Leaf::<K, V>::NEARLY {
+        if self.keys.len() == Leaf::<K, V>::FILL_TARGET {
             self.end_leaf();
         }
         if self.keys.is_empty() {
-            // Nobody knows whether it is true.
-            let expected = more.saturating_add(1).min(Leaf::<K, V>::NEARLY);
+            // The size hint is untrusted.
+            let expected = more.saturating_add(1).min(Leaf::<K, V>::FILL_TARGET);
             self.keys.reserve_exact(expected);
             self.values.reserve_exact(expected);
         }
@@ -53,7 +54,7 @@ impl<K: Ord + Clone, V> Ascending<K, V> {
         }
     }
 
-    /// The root, unless there are no entries, and how many there are.
+    /// Returns the root, or `None` if the tree is empty, and the number of entries.
     pub(super) fn finish(mut self) -> (Option<Arc<Node<K, V>>>, usize) {
         self.end_leaf();
         let mut nodes = self.leaves;
@@ -64,8 +65,8 @@ impl<K: Ord + Clone, V> Ascending<K, V> {
     }
 }
 
-/// The nodes above these.
-fn branches<K, V>(nodes: Vec<First<K, V>>) -> Vec<First<K, V>> {
+/// Builds the parent level of `nodes`.
+fn branches<K, V>(nodes: Vec<KeyedNode<K, V>>) -> Vec<KeyedNode<K, V>> {
     let mut above = Vec::with_capacity(nodes.len().div_ceil(CHILDREN));
     let mut nodes = nodes.into_iter();
     while let Some((first, child)) = nodes.next() {

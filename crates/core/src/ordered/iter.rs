@@ -1,20 +1,20 @@
-//! Walking a tree in order.
+//! In-order tree iterators.
 use super::{leaf::Entries, node::Node};
 use alloc::{sync::Arc, vec, vec::Vec};
 use core::{borrow::Borrow, ops::Bound, slice};
 
-/// The entries of a map, or of a range of it, in the order of their keys.
+/// An iterator over a map or a range of it, in key order.
 #[derive(Debug)]
 pub struct Iter<'a, K, V> {
-    /// What is still to be walked of the branches above, the lowest last.
+    /// Unvisited children of each ancestor, deepest last.
     above: Vec<slice::Iter<'a, Arc<Node<K, V>>>>,
     leaf: Entries<'a, K, V>,
-    /// The first key that doesn't belong to the range any more.
+    /// The first key past the end of the range.
     stop: Option<&'a K>,
 }
 
 impl<'a, K, V> Iter<'a, K, V> {
-    /// From the first entry on that a bound allows.
+    /// Starts at the first entry that satisfies the lower bound.
     pub(super) fn from<Q: Ord + ?Sized>(root: Option<&'a Arc<Node<K, V>>>, bound: Bound<&Q>) -> Self
     where
         K: Borrow<Q>,
@@ -26,7 +26,7 @@ impl<'a, K, V> Iter<'a, K, V> {
         iter
     }
 
-    /// Ends in front of a key.
+    /// Stops before the given key.
     pub(super) fn until(self, stop: Option<&'a K>) -> Self {
         Self { stop, ..self }
     }
@@ -50,7 +50,7 @@ impl<'a, K, V> Iter<'a, K, V> {
         }
     }
 
-    /// Goes on to the next leaf.
+    /// Advances to the next leaf.
     fn next_leaf(&mut self) -> Option<()>
     where
         K: Ord,
@@ -79,22 +79,22 @@ impl<'a, K: Ord, V> Iterator for Iter<'a, K, V> {
     }
 }
 
-/// The entries of a map from the last to the first.
+/// An iterator over a map in descending key order.
 #[derive(Debug)]
-pub(crate) struct Backwards<'a, K, V> {
-    /// What is still to be walked of the branches above, the lowest last.
+pub(crate) struct ReverseIter<'a, K, V> {
+    /// Unvisited children of each ancestor, deepest last.
     above: Vec<slice::Iter<'a, Arc<Node<K, V>>>>,
     leaf: Entries<'a, K, V>,
 }
 
-impl<'a, K, V> Backwards<'a, K, V> {
+impl<'a, K, V> ReverseIter<'a, K, V> {
     pub(super) fn new(root: Option<&'a Arc<Node<K, V>>>) -> Self {
         let root = root.map_or(&[][..], slice::from_ref);
         Self { above: vec![root.iter()], leaf: [].iter().zip(&[]) }
     }
 }
 
-impl<'a, K, V> Iterator for Backwards<'a, K, V> {
+impl<'a, K, V> Iterator for ReverseIter<'a, K, V> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -113,7 +113,7 @@ impl<'a, K, V> Iterator for Backwards<'a, K, V> {
     }
 }
 
-/// The members of a set, or of a range of it, in order.
+/// An iterator over a set or a range of it, in ascending order.
 #[derive(Debug)]
 pub(crate) struct Members<'a, T>(pub(super) Iter<'a, T, ()>);
 

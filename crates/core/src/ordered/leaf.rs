@@ -1,11 +1,11 @@
-//! Leaves of the tree: a few entries in the order of their keys, keys apart from values.
+//! B-tree leaves.
 //!
-//! Whoever looks for a key so goes through little memory, however large the values are.
+//! Keys and values are stored in separate arrays, so a search touches little memory regardless of value size.
 use super::node::search;
 use alloc::{vec, vec::Vec};
 use core::{borrow::Borrow, iter::Zip, mem, ops::Bound, slice};
 
-/// How much memory a full leaf takes, about: a change after a clone copies that much.
+/// Approximate size of a full leaf in bytes, which is the amount copied on the first write after a clone.
 const LEAF_BYTES: usize = 4096;
 
 /// The entries of a leaf, in order.
@@ -18,25 +18,25 @@ pub(super) struct Leaf<K, V> {
 }
 
 impl<K, V> Leaf<K, V> {
-    /// The most entries of a leaf.
+    /// Maximum number of entries per leaf.
     pub(super) const LIMIT: usize = match LEAF_BYTES.checked_div(size_of::<K>() + size_of::<V>()) {
         Some(0..8) => 8,
         Some(fit @ 8..64) => fit,
         Some(_) | None => 64,
     };
 
-    /// How many entries a leaf has that is nearly full: a few more find their places in it.
-    pub(super) const NEARLY: usize = Self::LIMIT - Self::LIMIT / 8;
+    /// Number of entries in a nearly full leaf, leaving room for a few insertions.
+    pub(super) const FILL_TARGET: usize = Self::LIMIT - Self::LIMIT / 8;
 
-    /// For how many more entries a leaf that grows gets room.
-    const ROOM: usize = Self::LIMIT / 8;
+    /// Maximum number of entries by which a leaf's capacity grows at once.
+    const GROWTH_STEP: usize = Self::LIMIT / 8;
 
-    /// A leaf with one entry.
+    /// Creates a leaf with one entry.
     pub(super) fn new(key: K, value: V) -> Self {
         Self { keys: vec![key], values: vec![value] }
     }
 
-    /// A leaf with as many values as keys, in their order.
+    /// Creates a leaf from sorted keys and their values.
     pub(super) const fn of(keys: Vec<K>, values: Vec<V>) -> Self {
         Self { keys, values }
     }
@@ -45,13 +45,13 @@ impl<K, V> Leaf<K, V> {
         self.keys.len()
     }
 
-    /// For how many entries it has memory.
+    /// Returns the allocated capacity in entries.
     #[cfg(test)]
-    pub(super) const fn room(&self) -> usize {
+    pub(super) const fn capacity(&self) -> usize {
         self.keys.capacity()
     }
 
-    /// Where a key is, or belongs.
+    /// Returns the index of a key, or its insertion point.
     pub(super) fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<usize, usize>
     where
         K: Borrow<Q>,
@@ -71,10 +71,10 @@ impl<K, V> Leaf<K, V> {
         mem::replace(&mut self.values[at], value)
     }
 
-    /// Puts an entry where it belongs. There must be fewer than [`Self::LIMIT`].
+    /// Inserts an entry at `at`. The leaf must have fewer than [`Self::LIMIT`] entries.
     pub(super) fn put(&mut self, at: usize, key: K, value: V) {
         let len = self.len();
-        let more = len.clamp(1, Self::ROOM).min(Self::LIMIT - len);
+        let more = len.clamp(1, Self::GROWTH_STEP).min(Self::LIMIT - len);
         put(&mut self.keys, at, key, more);
         put(&mut self.values, at, value, more);
     }
@@ -87,7 +87,7 @@ impl<K, V> Leaf<K, V> {
         entry
     }
 
-    /// Takes all from `cut` on away into another leaf.
+    /// Moves the entries from index `cut` onward into a new leaf.
     pub(super) fn split(&mut self, cut: usize) -> Self {
         let next = Self { keys: self.keys.split_off(cut), values: self.values.split_off(cut) };
         self.keys.shrink_to_fit();
@@ -106,7 +106,7 @@ impl<K, V> Leaf<K, V> {
         self.keys.iter().zip(&self.values)
     }
 
-    /// The entries from the first one on that a bound allows.
+    /// Returns the entries that satisfy the lower bound.
     pub(super) fn from<Q: Ord + ?Sized>(&self, bound: Bound<&Q>) -> Entries<'_, K, V>
     where
         K: Borrow<Q>,
@@ -120,13 +120,13 @@ impl<K, V> Leaf<K, V> {
     }
 
     fn shrink(&mut self) {
-        let room = self.len() + Self::ROOM;
+        let room = self.len() + Self::GROWTH_STEP;
         self.keys.shrink_to(room);
         self.values.shrink_to(room);
     }
 }
 
-/// Puts one in, with memory for `more` where there is none left: not for twice as many, as `insert` alone would.
+/// Inserts an element, growing a full vector by `more` instead of doubling it.
 fn put<T>(list: &mut Vec<T>, at: usize, one: T, more: usize) {
     if list.len() == list.capacity() {
         list.reserve_exact(more);

@@ -1,9 +1,9 @@
-//! The map.
+//! A persistent ordered map.
 use super::{
-    ascending::Ascending,
-    iter::{Backwards, Iter},
+    ascending::BulkLoader,
+    iter::{Iter, ReverseIter},
     leaf::Leaf,
-    node::{Branch, Inserted, Node},
+    node::{Branch, InsertResult, Node},
 };
 use alloc::{boxed::Box, sync::Arc, vec};
 use core::{
@@ -17,7 +17,7 @@ use serde::{
     de::{Error, MapAccess, Visitor},
 };
 
-/// An ordered map whose clones share what hasn't changed since.
+/// An ordered map whose clones share unmodified nodes.
 #[derive(Clone)]
 pub struct OrdMap<K, V> {
     pub(super) root: Option<Arc<Node<K, V>>>,
@@ -31,7 +31,7 @@ impl<K, V> Default for OrdMap<K, V> {
 }
 
 impl<K: Ord + Clone, V> OrdMap<K, V> {
-    pub(super) fn of(entries: Ascending<K, V>) -> Self {
+    pub(super) fn of(entries: BulkLoader<K, V>) -> Self {
         let (root, len) = entries.finish();
         Self { root, len }
     }
@@ -76,15 +76,15 @@ impl<K: Ord, V> OrdMap<K, V> {
         Iter::from::<K>(self.root.as_ref(), Bound::Unbounded)
     }
 
-    pub(crate) fn iter_backwards(&self) -> Backwards<'_, K, V> {
-        Backwards::new(self.root.as_ref())
+    pub(crate) fn iter_backwards(&self) -> ReverseIter<'_, K, V> {
+        ReverseIter::new(self.root.as_ref())
     }
 
     pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// The entries within bounds; none where the bounds are the wrong way round.
+    /// Returns the entries in a range. An inverted range is empty.
     pub(crate) fn range<Q: Ord + ?Sized, R: RangeBounds<Q>>(&self, range: R) -> Iter<'_, K, V>
     where
         K: Borrow<Q>,
@@ -108,7 +108,7 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
         Arc::make_mut(self.root.as_mut()?).get_mut(key)
     }
 
-    /// The value of a key, put in first where there is none.
+    /// Returns the value for a key, inserting the default if absent.
     pub(crate) fn get_or_default(&mut self, key: &K) -> &mut V
     where
         V: Default,
@@ -116,10 +116,10 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
         if !self.contains_key(key) {
             self.insert(key.clone(), V::default());
         }
-        self.get_mut(key).expect("it is there or was just put in")
+        self.get_mut(key).expect("the key exists or was just inserted")
     }
 
-    /// Changes the value of a key, a new one where there is none.
+    /// Modifies the value for a key, starting from the default if absent.
     pub(crate) fn update(&mut self, key: &K, change: impl FnOnce(&mut V))
     where
         V: Default,
@@ -133,7 +133,7 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
         }
     }
 
-    /// Puts an entry in, and gives back the value that its key had.
+    /// Inserts an entry and returns the previous value, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let Some(root) = &mut self.root else {
             self.root = Some(Arc::new(Node::Leaf(Leaf::new(key, value))));
@@ -141,9 +141,9 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
             return None;
         };
         match Arc::make_mut(root).insert(key, value, true) {
-            Inserted::Replaced(old) => return Some(old),
-            Inserted::Added => {}
-            Inserted::Split(key, next) => {
+            InsertResult::Replaced(old) => return Some(old),
+            InsertResult::Added => {}
+            InsertResult::Split(key, next) => {
                 let branch = Branch { keys: vec![key], children: vec![Arc::clone(root), next] };
                 *root = Arc::new(Node::Branch(Box::new(branch)));
             }
@@ -160,7 +160,7 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
         let root = self.root.as_mut()?;
         let (_, value) = Arc::make_mut(root).remove(key)?;
         self.len -= 1;
-        self.lower();
+        self.collapse_root();
         Some(value)
     }
 
@@ -170,8 +170,8 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
         Some((key, value))
     }
 
-    /// Takes roots away that have nothing to tell apart.
-    fn lower(&mut self) {
+    /// Removes root nodes that are empty or have a single child.
+    fn collapse_root(&mut self) {
         while let Some(root) = &mut self.root {
             let only = match &**root {
                 Node::Branch(branch) if branch.children.len() == 1 => branch.children.first().cloned(),
@@ -247,14 +247,14 @@ where
     type Value = OrdMap<K, V>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a map whose keys ascend")
+        f.write_str("a map with strictly ascending keys")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
-        let mut tree = Ascending::new();
+        let mut tree = BulkLoader::new();
         while let Some((key, value)) = entries.next_entry::<K, V>()? {
             if !tree.push(key, value, entries.size_hint().unwrap_or(0)) {
-                return Err(Error::custom("the keys of a map don't ascend"));
+                return Err(Error::custom("map keys are not strictly ascending"));
             }
         }
         Ok(OrdMap::of(tree))

@@ -1,12 +1,12 @@
-//! Nodes of the tree: where an entry is, and how nodes grow, split and merge.
+//! B-tree nodes: search, insertion, splitting and merging.
 //!
-//! All leaves have the same depth; no node but the root of an empty map is empty.
+//! All leaves have the same depth. Only the root of an empty map can be empty.
 use super::leaf::Leaf;
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::{borrow::Borrow, cmp::Ordering};
 
-/// The most children of a branch.
-pub(super) const BRANCH: usize = 64;
+/// Maximum number of children per branch.
+pub(super) const MAX_CHILDREN: usize = 64;
 
 #[derive(Debug, Clone)]
 pub(super) enum Node<K, V> {
@@ -16,22 +16,23 @@ pub(super) enum Node<K, V> {
 
 #[derive(Debug, Clone)]
 pub(super) struct Branch<K, V> {
-    /// One less than children: all in `children[at]` is less than `keys[at]`, all in the next one is not.
+    /// Separators, one fewer than the children. Keys in `children[at]` are less than `keys[at]`; keys in the
+    /// next child are not.
     pub(super) keys: Vec<K>,
     pub(super) children: Vec<Arc<Node<K, V>>>,
 }
 
-/// What became of an entry that was put in.
-pub(super) enum Inserted<K, V> {
-    /// It took the place of another with its key.
+/// The result of an insertion.
+pub(super) enum InsertResult<K, V> {
+    /// The entry replaced this value.
     Replaced(V),
     Added,
-    /// The node was full: what is not less than the key is in a new node that belongs behind it.
+    /// The node split. Entries at or above the key are in the new right sibling.
     Split(K, Arc<Node<K, V>>),
 }
 
 impl<K, V> Node<K, V> {
-    /// How many entries or children it has.
+    /// Returns the number of entries or children.
     fn len(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.len(),
@@ -42,7 +43,7 @@ impl<K, V> Node<K, V> {
     const fn limit(&self) -> usize {
         match self {
             Self::Leaf(_) => Leaf::<K, V>::LIMIT,
-            Self::Branch(_) => BRANCH,
+            Self::Branch(_) => MAX_CHILDREN,
         }
     }
 
@@ -50,13 +51,13 @@ impl<K, V> Node<K, V> {
         self.len() == 0
     }
 
-    /// Whether it should be merged with a neighbour that has few, too.
+    /// Returns whether the node is small enough to be a merge candidate.
     fn is_small(&self) -> bool {
         self.len() < self.limit() / 4
     }
 
-    /// Whether one node may take what both have. Some room is left: it isn't split again at once.
-    fn may_take(&self, other: &Self) -> bool {
+    /// Returns whether both nodes fit in one, with enough room to avoid an immediate split.
+    fn can_merge(&self, other: &Self) -> bool {
         self.len() + other.len() <= self.limit() * 3 / 4
     }
 
@@ -101,18 +102,18 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         }
     }
 
-    /// Puts an entry in. `last` says that there is no node behind this one at its depth.
-    pub(super) fn insert(&mut self, key: K, value: V, last: bool) -> Inserted<K, V> {
+    /// Inserts an entry. `last` is true for the rightmost node at its depth.
+    pub(super) fn insert(&mut self, key: K, value: V, last: bool) -> InsertResult<K, V> {
         match self {
             Self::Leaf(leaf) => match leaf.find(&key) {
-                Ok(at) => Inserted::Replaced(leaf.replace(at, value)),
+                Ok(at) => InsertResult::Replaced(leaf.replace(at, value)),
                 Err(at) => insert_into_leaf(leaf, at, key, value, last),
             },
             Self::Branch(branch) => branch.insert(key, value, last),
         }
     }
 
-    /// Takes an entry out. The node may be empty after that.
+    /// Removes an entry, which may leave the node empty.
     pub(super) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
     where
         K: Borrow<Q>,
@@ -123,7 +124,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         }
     }
 
-    /// Takes all that the next node at its depth has; `key` is between them.
+    /// Appends the contents of the right sibling. `key` is their separator.
     fn append(&mut self, key: K, next: Self) {
         match (self, next) {
             (Self::Leaf(leaf), Self::Leaf(more)) => leaf.append(more),
@@ -140,7 +141,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
 }
 
 impl<K, V> Branch<K, V> {
-    /// Which child has a key, or would have it.
+    /// Returns the index of the child whose range contains the key.
     pub(super) fn child_of<Q: Ord + ?Sized>(&self, key: &Q) -> usize
     where
         K: Borrow<Q>,
@@ -153,27 +154,27 @@ impl<K, V> Branch<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Branch<K, V> {
-    fn insert(&mut self, key: K, value: V, last: bool) -> Inserted<K, V> {
+    fn insert(&mut self, key: K, value: V, last: bool) -> InsertResult<K, V> {
         let at = self.child_of(&key);
         let last = last && at == self.keys.len();
         match Arc::make_mut(&mut self.children[at]).insert(key, value, last) {
-            Inserted::Split(key, next) => self.adopt(at, key, next, last),
-            done @ (Inserted::Replaced(_) | Inserted::Added) => done,
+            InsertResult::Split(key, next) => self.adopt(at, key, next, last),
+            done @ (InsertResult::Replaced(_) | InsertResult::Added) => done,
         }
     }
 
-    /// Takes a new child in behind the one that was split.
-    fn adopt(&mut self, at: usize, key: K, next: Arc<Node<K, V>>, last: bool) -> Inserted<K, V> {
+    /// Inserts a new child after the one that split.
+    fn adopt(&mut self, at: usize, key: K, next: Arc<Node<K, V>>, last: bool) -> InsertResult<K, V> {
         self.keys.insert(at, key);
         self.children.insert(at + 1, next);
-        if self.children.len() <= BRANCH {
-            return Inserted::Added;
+        if self.children.len() <= MAX_CHILDREN {
+            return InsertResult::Added;
         }
-        let cut = if last { BRANCH } else { self.children.len() / 2 };
+        let cut = if last { MAX_CHILDREN } else { self.children.len() / 2 };
         let children = self.children.split_off(cut);
         let keys = self.keys.split_off(cut);
-        let key = self.keys.pop().expect("there is a key in front of every child but the first");
-        Inserted::Split(key, Arc::new(Node::Branch(Box::new(Self { keys, children }))))
+        let key = self.keys.pop().expect("every child but the first has a separator");
+        InsertResult::Split(key, Arc::new(Node::Branch(Box::new(Self { keys, children }))))
     }
 
     fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
@@ -193,15 +194,15 @@ impl<K: Ord + Clone, V: Clone> Branch<K, V> {
 
     fn drop_child(&mut self, at: usize) {
         self.children.remove(at);
-        // The neighbour in front, or else the one behind, is now the one to look in.
+        // The left sibling, or else the right one, takes over the key range.
         if !self.keys.is_empty() {
             self.keys.remove(at.saturating_sub(1));
         }
     }
 
-    /// Merges a child with the next one, if there is one and both together are few.
+    /// Merges a child with its right sibling if they are small enough.
     fn merge(&mut self, at: usize) -> bool {
-        if !self.children.get(at + 1).is_some_and(|next| self.children[at].may_take(next)) {
+        if !self.children.get(at + 1).is_some_and(|next| self.children[at].can_merge(next)) {
             return false;
         }
         let key = self.keys.remove(at);
@@ -211,8 +212,8 @@ impl<K: Ord + Clone, V: Clone> Branch<K, V> {
     }
 }
 
-/// Binary search that branches. The one of slices doesn't, so that no comparison begins before the last one is known:
-/// with texts each waits for memory of its own.
+/// Performs a branching binary search. The standard library's is branchless, which prevents speculation and
+/// serializes the cache misses of string comparisons.
 pub(super) fn search<K: Borrow<Q>, Q: Ord + ?Sized>(keys: &[K], key: &Q) -> Result<usize, usize> {
     let (mut from, mut to) = (0, keys.len());
     while from < to {
@@ -232,14 +233,14 @@ fn insert_into_leaf<K: Clone, V>(
     key: K,
     value: V,
     last: bool,
-) -> Inserted<K, V> {
+) -> InsertResult<K, V> {
     if leaf.len() < Leaf::<K, V>::LIMIT {
         leaf.put(at, key, value);
-        return Inserted::Added;
+        return InsertResult::Added;
     }
-    // What is put behind all others, or nearly, will be followed by more of the like, and hardly anything will come in front of
-    // it: ids begin with their time. A few go along with it, among which those of the same instant find their places.
-    let nearly_all = Leaf::<K, V>::NEARLY;
+    // IDs start with a timestamp, so an insertion near the end predicts more appends: keep the left leaf
+    // nearly full. Move a few entries to the right, because IDs from the same instant arrive out of order.
+    let nearly_all = Leaf::<K, V>::FILL_TARGET;
     let cut = if last && at >= nearly_all { nearly_all } else { leaf.len() / 2 };
     let mut next = leaf.split(cut);
     if at < cut {
@@ -247,6 +248,6 @@ fn insert_into_leaf<K: Clone, V>(
     } else {
         next.put(at - cut, key, value);
     }
-    let first = next.get(0).map(|(first, _)| first.clone()).expect("a leaf is split in front of an entry");
-    Inserted::Split(first, Arc::new(Node::Leaf(next)))
+    let first = next.get(0).map(|(first, _)| first.clone()).expect("a split leaves the right leaf non-empty");
+    InsertResult::Split(first, Arc::new(Node::Leaf(next)))
 }

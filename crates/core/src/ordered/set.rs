@@ -1,12 +1,12 @@
-//! The set: a map without values.
-use super::{ascending::Ascending, iter::Members, map::OrdMap};
+//! A persistent ordered set, implemented as a map with unit values.
+use super::{ascending::BulkLoader, iter::Members, map::OrdMap};
 use core::{borrow::Borrow, fmt, marker::PhantomData, ops::RangeBounds};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{Error, SeqAccess, Visitor},
 };
 
-/// An ordered set whose clones share what hasn't changed since.
+/// An ordered set whose clones share unmodified nodes.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct OrdSet<T: Ord>(OrdMap<T, ()>);
 
@@ -40,12 +40,12 @@ impl<T: Ord> OrdSet<T> {
         Members(self.0.iter())
     }
 
-    /// The members from the last to the first.
+    /// Returns the members in descending order.
     pub(crate) fn iter_backwards(&self) -> impl Iterator<Item = &T> {
         self.0.iter_backwards().map(|(member, ())| member)
     }
 
-    /// The members within bounds; none where the bounds are the wrong way round.
+    /// Returns the members in a range. An inverted range is empty.
     pub(crate) fn range<Q: Ord + ?Sized, R: RangeBounds<Q>>(&self, range: R) -> Members<'_, T>
     where
         T: Borrow<Q>,
@@ -55,12 +55,12 @@ impl<T: Ord> OrdSet<T> {
 }
 
 impl<T: Ord + Clone> OrdSet<T> {
-    /// Puts a member in; `false` where it was there already.
+    /// Inserts a member. Returns `false` if it was already present.
     pub(crate) fn insert(&mut self, member: T) -> bool {
         self.0.insert(member, ()).is_none()
     }
 
-    /// Takes a member out; `false` where it was not there.
+    /// Removes a member. Returns `false` if it was not present.
     pub(crate) fn remove<Q: Ord + ?Sized>(&mut self, member: &Q) -> bool
     where
         T: Borrow<Q>,
@@ -127,14 +127,14 @@ impl<'de, T: Ord + Clone + Deserialize<'de>> Visitor<'de> for MembersVisitor<T> 
     type Value = OrdSet<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a sequence that ascends")
+        f.write_str("a strictly ascending sequence")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut members: A) -> Result<Self::Value, A::Error> {
-        let mut tree = Ascending::new();
+        let mut tree = BulkLoader::new();
         while let Some(member) = members.next_element::<T>()? {
             if !tree.push(member, (), members.size_hint().unwrap_or(0)) {
-                return Err(Error::custom("the members of a set don't ascend"));
+                return Err(Error::custom("set members are not strictly ascending"));
             }
         }
         Ok(OrdSet(OrdMap::of(tree)))

@@ -1,7 +1,7 @@
 use super::{
     OrdMap, OrdSet,
     leaf::Leaf,
-    node::{BRANCH, Node},
+    node::{MAX_CHILDREN, Node},
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use alloc::{
 use core::ops::Bound;
 use proptest::prelude::*;
 
-/// So large that a leaf has eight of them: a few thousand make three levels.
+/// A value so large that a leaf holds eight, so a few thousand entries produce three levels.
 type Wide = [[u64; 32]; 2];
 
 const KEYS: u16 = 3000;
@@ -19,7 +19,7 @@ fn wide(value: u16) -> Wide {
     [[value.into(); 32]; 2]
 }
 
-/// One thing that is done to many keys: `from`, and then every `stride`-th one, up or down.
+/// An action applied to every `stride`-th key, ascending or descending from `from`.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Insert(Keys, u16),
@@ -95,8 +95,7 @@ fn take(map: &mut OrdMap<u16, Wide>, model: &mut BTreeMap<u16, Wide>, step: Step
     }
 }
 
-/// Whether the tree has the shape that it must have; gives back for how many entries it
-/// has room, in how many nodes.
+/// Asserts the tree's structural invariants. Returns its entry capacity and node count.
 fn check_shape<K: Ord, V>(map: &OrdMap<K, V>) -> (usize, usize) {
     let mut depths = BTreeSet::new();
     let (mut room, mut count) = (0, 0);
@@ -107,12 +106,12 @@ fn check_shape<K: Ord, V>(map: &OrdMap<K, V>) -> (usize, usize) {
         match node {
             Node::Leaf(leaf) => {
                 assert!(leaf.len() <= Leaf::<K, V>::LIMIT);
-                assert!(leaf.room() <= leaf.len() + Leaf::<K, V>::LIMIT / 4 + 1);
+                assert!(leaf.capacity() <= leaf.len() + Leaf::<K, V>::LIMIT / 4 + 1);
                 depths.insert(depth);
-                room += leaf.room();
+                room += leaf.capacity();
             }
             Node::Branch(branch) => {
-                assert!(branch.children.len() <= BRANCH);
+                assert!(branch.children.len() <= MAX_CHILDREN);
                 assert_eq!(branch.keys.len() + 1, branch.children.len());
                 assert!(depth > 0 || branch.children.len() > 1, "a root with one child tells nothing apart");
                 nodes.extend(branch.children.iter().map(|child| (&**child, depth + 1)));
@@ -132,7 +131,7 @@ fn same(map: &OrdMap<u16, Wide>, model: &BTreeMap<u16, Wide>) {
 
 proptest! {
     #[test]
-    fn a_map_has_what_the_standard_one_has_and_clones_stay_as_they_were(steps in steps()) {
+    fn map_matches_btreemap_and_clones_are_unaffected(steps in steps()) {
         let (mut map, mut model) = (OrdMap::default(), BTreeMap::new());
         let mut clones = Vec::new();
         for step in steps {
@@ -151,7 +150,7 @@ proptest! {
     }
 
     #[test]
-    fn a_range_has_what_the_standard_one_has(
+    fn range_matches_the_standard_collection(
         filled in prop::collection::btree_set(0..KEYS, 0..800),
         bounds in prop::collection::vec((0..KEYS, 0..KEYS, 0..3_u8, 0..3_u8), 20),
     ) {
@@ -173,7 +172,7 @@ proptest! {
     }
 
     #[test]
-    fn the_bytes_are_those_of_the_standard_collections(entries in prop::collection::btree_map(any::<u32>(), any::<u64>(), 0..500)) {
+    fn encoding_matches_the_standard_collections(entries in prop::collection::btree_map(any::<u32>(), any::<u64>(), 0..500)) {
         let map: OrdMap<u32, u64> = entries.iter().map(|(key, value)| (*key, *value)).collect();
         let bytes = postcard::to_allocvec(&entries).unwrap();
         prop_assert_eq!(&postcard::to_allocvec(&map).unwrap(), &bytes);
@@ -189,7 +188,7 @@ proptest! {
 
 proptest! {
     #[test]
-    fn a_map_that_was_read_goes_on_like_any_other(
+    fn deserialized_map_supports_further_changes(
         filled in prop::collection::btree_map(0..40_000_u32, any::<u64>(), 0..9000),
         changes in prop::collection::vec((0..40_000_u32, any::<bool>()), 0..300),
     ) {
@@ -211,7 +210,7 @@ proptest! {
 }
 
 #[test]
-fn bounds_the_wrong_way_round_have_nothing_between_them() {
+fn an_inverted_range_is_empty() {
     let set: OrdSet<u16> = (0..KEYS).collect();
     assert_eq!(set.range((Bound::Included(2000), Bound::Excluded(1000))).count(), 0);
     assert_eq!(set.range((Bound::Excluded(7), Bound::Excluded(7))).count(), 0);
@@ -219,7 +218,7 @@ fn bounds_the_wrong_way_round_have_nothing_between_them() {
 }
 
 #[test]
-fn keys_that_do_not_ascend_are_refused() {
+fn unsorted_or_duplicate_keys_are_rejected() {
     for keys in [[1_u32, 1], [2, 1]] {
         let entries: Vec<(u32, u32)> = keys.iter().map(|key| (*key, 0)).collect();
         assert!(postcard::from_bytes::<OrdMap<u32, u32>>(&postcard::to_allocvec(&entries).unwrap()).is_err());
@@ -230,7 +229,7 @@ fn keys_that_do_not_ascend_are_refused() {
 }
 
 #[test]
-fn equal_contents_are_equal_however_they_came_to_be() {
+fn equality_is_independent_of_insertion_order() {
     let up: OrdSet<u16> = (0..KEYS).collect();
     let mut down: OrdSet<u16> = (0..2 * KEYS).rev().collect();
     assert_ne!(up, down);
@@ -244,12 +243,12 @@ fn equal_contents_are_equal_however_they_came_to_be() {
     assert_ne!(up, down, "as many, but not the same");
 }
 
-/// In the order of a linear congruence: every number below `count`, a power of two, once.
+/// Returns a linear congruential permutation of the numbers below `count`, a power of two.
 fn scattered(count: u32) -> impl Iterator<Item = u32> {
     (0..count).map(move |at| at.wrapping_mul(0x9E37_79B1) % count)
 }
 
-/// Per hundred entries: for how many there is room, and per hundred nodes that would do, how many there are.
+/// Returns the capacity and the node count, each as a percentage of the minimum.
 fn shape_of(keys: impl Iterator<Item = u32>) -> (usize, usize) {
     let map: OrdMap<u32, [u64; 15]> = keys.map(|key| (key, [0; 15])).collect();
     let (room, nodes) = check_shape(&map);
@@ -258,11 +257,11 @@ fn shape_of(keys: impl Iterator<Item = u32>) -> (usize, usize) {
 }
 
 #[test]
-fn entries_take_few_nodes_with_little_room_to_spare_in_whatever_order_they_come() {
+fn tree_is_compact_for_any_insertion_order() {
     let count = 1 << 15;
     let (room, nodes) = shape_of(0..count);
     assert!(room < 102 && nodes < 118, "what ascends nearly fills leaves: {room}, {nodes}");
-    // As ids do that are made at the same time: four at a time the wrong way round.
+    // Reversed in groups of four, like IDs generated at the same instant.
     let (room, nodes) = shape_of((0..count).map(|at| at ^ 3));
     assert!(room < 105 && nodes < 118, "what nearly ascends: {room}, {nodes}");
     let (room, nodes) = shape_of(scattered(count));
@@ -272,13 +271,13 @@ fn entries_take_few_nodes_with_little_room_to_spare_in_whatever_order_they_come(
     let limit = u32::try_from(Leaf::<u32, [u64; 15]>::LIMIT).unwrap();
     let (room, nodes) = shape_of((0..limit).chain((limit..count).rev()));
     assert!(room < 120 && nodes < 215, "what descends towards a full leaf: {room}, {nodes}");
-    // One that ascends and one that descends, towards each other.
+    // Interleaved ascending and descending sequences that converge.
     let (room, nodes) = shape_of((0..count / 2).flat_map(|at| [at, count - at]));
     assert!(room < 120 && nodes < 215, "both ways: {room}, {nodes}");
 }
 
 #[test]
-fn what_is_left_of_a_large_map_takes_little_room() {
+fn large_map_shrinks_after_removals() {
     let mut map: OrdMap<u32, u32> = (0..1 << 15).map(|key| (key, key)).collect();
     for key in scattered(1 << 15).filter(|key| key % 64 != 0) {
         map.remove(&key);

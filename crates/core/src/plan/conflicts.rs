@@ -1,4 +1,4 @@
-//! The jobs among themselves: a temporary index of all their scopes, asked once for each entry.
+//! Conflict detection between jobs, using a temporary scope index that is queried once per entry.
 use super::{MAX_JOB_CONFLICTS, waves::JobSet};
 use crate::scopes::ScopeMap;
 use alloc::vec::Vec;
@@ -7,14 +7,14 @@ use ringfence_protocol::{
     body::{ConflictKind, Job, JobConflict, JobRef},
 };
 
-/// How the jobs of a plan get on with each other.
+/// The conflicts between the jobs of a plan.
 #[derive(Debug)]
-pub(super) struct Compared {
-    /// In the order of the jobs, then of the scopes; at most [`MAX_JOB_CONFLICTS`].
+pub(super) struct ConflictGraph {
+    /// At most [`MAX_JOB_CONFLICTS`] conflicts, ordered by job and then by scope.
     pub(super) conflicts: Vec<JobConflict>,
-    /// Whether there are more.
+    /// Whether conflicts were omitted.
     pub(super) truncated: bool,
-    /// For each job those that can't run beside it; it may be among them itself.
+    /// For each job, the jobs that cannot run concurrently with it, possibly including itself.
     pub(super) foes: Vec<JobSet>,
 }
 
@@ -25,29 +25,28 @@ struct Use {
     mode: Mode,
 }
 
-/// Who uses one scope.
+/// The jobs that use one scope.
 #[derive(Clone, Default)]
 struct Users {
-    /// In the order of the jobs.
+    /// The uses, in job order.
     uses: Vec<Use>,
-    /// Which jobs use it in each mode. So jobs that all meet at one scope are parted by a few words each, not pair by
-    /// pair.
+    /// A bit set of jobs per mode, so that a heavily shared scope needs no pairwise comparison.
     by_mode: [JobSet; Mode::ALL.len()],
 }
 
-/// Where a job meets a later one.
+/// An overlap between a job and a later job.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Meeting<'a> {
+struct Overlap<'a> {
     with: usize,
     scope: &'a Scope,
     kind: ConflictKind,
     blocking: bool,
 }
 
-/// Compares each job with each.
-pub(super) fn compare(jobs: &[Job]) -> Compared {
+/// Finds the conflicts between all pairs of jobs.
+pub(super) fn compare(jobs: &[Job]) -> ConflictGraph {
     let index = index(jobs);
-    let mut compared = Compared { conflicts: Vec::new(), truncated: false, foes: Vec::new() };
+    let mut compared = ConflictGraph { conflicts: Vec::new(), truncated: false, foes: Vec::new() };
     for at in 0..jobs.len() {
         compared.add(jobs, at, &index);
     }
@@ -70,32 +69,32 @@ impl Users {
         self.by_mode[mode as usize].insert(job);
     }
 
-    /// Adds all whose use can't go together with one in this mode.
-    fn add_foes(&self, mode: Mode, foes: &mut JobSet) {
+    /// Adds the jobs that conflict with `mode` to `foes`.
+    fn add_conflicting(&self, mode: Mode, foes: &mut JobSet) {
         for other in Mode::ALL.into_iter().filter(|other| !other.is_compatible(mode)) {
             foes.add_all(&self.by_mode[other as usize]);
         }
     }
 
-    /// Where a use by the job at `at` meets those behind it.
-    fn meetings<'a>(&self, at: usize, scope: &'a Scope, mode: Mode) -> impl Iterator<Item = Meeting<'a>> {
+    /// Returns the overlaps between the job at index `at` and later jobs.
+    fn overlaps<'a>(&self, at: usize, scope: &'a Scope, mode: Mode) -> impl Iterator<Item = Overlap<'a>> {
         let later = self.uses.partition_point(|used| used.job <= at);
-        self.uses[later..].iter().filter_map(move |used| Meeting::new(scope, mode, used))
+        self.uses[later..].iter().filter_map(move |used| Overlap::new(scope, mode, used))
     }
 }
 
-impl Compared {
-    /// Adds a job: all its foes, and, as long as there is room in the list, where it meets later jobs. So each pair is
-    /// listed once, and in order.
+impl ConflictGraph {
+    /// Records all jobs that conflict with a job. Lists only overlaps with later jobs, up to the limit, so
+    /// each pair appears once and in order.
     fn add(&mut self, jobs: &[Job], at: usize, index: &ScopeMap<Users>) {
         let (mut foes, mut met) = (JobSet::default(), Vec::new());
         for entry in &jobs[at].write_set {
             let (scope, mode) = (entry.scope(), entry.mode());
             for (other, users) in index.overlapping(scope) {
-                users.add_foes(mode, &mut foes);
+                users.add_conflicting(mode, &mut foes);
                 if !self.truncated {
                     let narrower = if scope.contains(other) { other } else { scope };
-                    met.extend(users.meetings(at, narrower, mode));
+                    met.extend(users.overlaps(at, narrower, mode));
                 }
             }
         }
@@ -103,7 +102,7 @@ impl Compared {
         self.list(jobs, at, met);
     }
 
-    fn list(&mut self, jobs: &[Job], at: usize, mut met: Vec<Meeting<'_>>) {
+    fn list(&mut self, jobs: &[Job], at: usize, mut met: Vec<Overlap<'_>>) {
         met.sort_unstable();
         let room = MAX_JOB_CONFLICTS - self.conflicts.len();
         self.truncated |= met.len() > room;
@@ -111,8 +110,8 @@ impl Compared {
     }
 }
 
-impl<'a> Meeting<'a> {
-    /// `None` where the two go together and neither writes.
+impl<'a> Overlap<'a> {
+    /// Returns `None` if the modes are compatible and neither writes.
     fn new(scope: &'a Scope, mode: Mode, used: &Use) -> Option<Self> {
         let kind = ConflictKind::between(mode, used.mode)?;
         Some(Self { with: used.job, scope, kind, blocking: !mode.is_compatible(used.mode) })

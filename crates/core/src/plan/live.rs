@@ -1,69 +1,79 @@
-//! The jobs against live leases: the one part of planning that reads the state.
-use crate::{ask::Subject, index::ScopeIndex, outcome::Refusal, permission::Right, read::Now, state::State};
+//! Conflict detection between jobs and held leases. This is the only part of planning that reads the state.
+use crate::{
+    ask::Subject, index::ScopeIndex, outcome::Refusal, permission::Permission, read::Now, state::State,
+};
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{Mode, Scope, body::Blocker};
 
-/// The most blockers that are listed for one job, and for one question.
+/// Maximum number of blockers listed per job and per query.
 const MAX_BLOCKERS: usize = 100;
-/// From here on one blocker is listed for each job: enough to say that it is blocked.
+/// Total number of blockers after which each further job lists only one.
 const MANY_BLOCKERS: usize = 10_000;
 
-/// A use of a scope: who holds what can't go together with it?
+/// A query for the held leases that conflict with a scope and mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Question {
+pub struct BlockerQuery {
     scope: Scope,
     mode: Mode,
 }
 
-impl Question {
+impl BlockerQuery {
     pub(super) fn new(scope: &Scope, mode: Mode) -> Self {
         Self { scope: scope.clone(), mode }
     }
 }
 
-/// What is known of live leases: answers to the first questions of a draft, in their order.
+/// The results of the blocker queries run so far for a draft, in query order.
 #[derive(Debug, Default)]
-pub struct Live {
-    found: Vec<Found>,
+pub struct LiveBlockers {
+    found: Vec<QueryResult>,
     total: usize,
 }
 
 #[derive(Debug, Default)]
-struct Found {
+struct QueryResult {
     by: Vec<Blocker>,
     more: bool,
 }
 
-/// How many blockers may be listed next, when so many are.
-const fn allowance(listed: usize) -> usize {
+/// Returns the limit for the next blocker list, given the number already listed.
+const fn blocker_limit(listed: usize) -> usize {
     if listed < MANY_BLOCKERS { MAX_BLOCKERS } else { 1 }
 }
 
 impl State {
-    /// Answers the next questions of a draft from the leases that the tenant holds at this moment. A lease that is due
-    /// still blocks until an entry of the log has ended it: a renewal that was asked for in time may be on its way.
+    /// Runs a draft's next queries against the tenant's held leases.
+    ///
+    /// A lease past its deadline still blocks until a log entry ends it, because a timely renewal may be in
+    /// flight.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
     pub fn blockers(
         &self,
         subject: &Subject,
-        questions: &[Question],
+        questions: &[BlockerQuery],
         now: Now,
-        live: &mut Live,
+        live: &mut LiveBlockers,
     ) -> Result<(), Refusal> {
-        subject.need(Right::Plan)?;
+        subject.require_permission(Permission::Plan)?;
         let index = self.index(subject.tenant()?);
         for question in questions {
-            let most = allowance(live.total);
-            let found = index.map(|index| self.who_blocks(index, question, most, now)).unwrap_or_default();
+            let most = blocker_limit(live.total);
+            let found = index.map(|index| self.find_blockers(index, question, most, now)).unwrap_or_default();
             live.total += found.by.len();
             live.found.push(found);
         }
         Ok(())
     }
 
-    fn who_blocks(&self, index: &ScopeIndex, question: &Question, most: usize, now: Now) -> Found {
+    fn find_blockers(
+        &self,
+        index: &ScopeIndex,
+        question: &BlockerQuery,
+        most: usize,
+        now: Now,
+    ) -> QueryResult {
         let held = index.held().overlapping(&question.scope).flat_map(|(scope, holders)| {
             holders.incompatible(question.mode).map(move |(mode, (_, lease))| (scope, mode, lease))
         });
@@ -73,24 +83,24 @@ impl State {
             Some(Blocker { lease, run: record.run, scope: scope.clone(), mode, expires_in_ms })
         });
         let by = blockers.by_ref().take(most).collect();
-        Found { by, more: blockers.next().is_some() }
+        QueryResult { by, more: blockers.next().is_some() }
     }
 }
 
-impl Live {
-    /// What is in each job's way, and whether there is more.
+impl LiveBlockers {
+    /// Returns each job's blockers and whether its list is truncated.
     pub(super) fn blocked(&self, asked: &[Vec<usize>]) -> Vec<(Vec<Blocker>, bool)> {
         let mut listed = 0;
         let of = |questions: &Vec<usize>| {
-            let (by, more) = self.in_the_way_of(questions, allowance(listed));
+            let (by, more) = self.merge_blockers(questions, blocker_limit(listed));
             listed += by.len();
             (by, more)
         };
         asked.iter().map(of).collect()
     }
 
-    /// What blocks any of these questions, each entry of a lease once.
-    fn in_the_way_of(&self, questions: &[usize], most: usize) -> (Vec<Blocker>, bool) {
+    /// Merges the blockers of these queries, deduplicated by lease and scope.
+    fn merge_blockers(&self, questions: &[usize], most: usize) -> (Vec<Blocker>, bool) {
         let (mut by, mut seen, mut more) = (Vec::new(), BTreeSet::new(), false);
         for found in questions.iter().filter_map(|at| self.found.get(*at)) {
             more |= found.more;

@@ -1,48 +1,49 @@
-//! Planning: which jobs get in each other's way, which live leases are in theirs, and in which order they are not.
+//! Job planning: finds conflicts between jobs and with held leases, and groups jobs into waves that can run
+//! concurrently.
 //!
-//! It is asked in three steps, so that only the one in the middle needs the state: [`Draft::new`] checks the jobs and
-//! compares them with each other, [`State::blockers`](crate::State::blockers) looks some of the draft's questions up,
-//! and [`Draft::finish`] puts the answer together.
+//! Planning has three steps, and only the second reads the state. [`Draft::new`] validates and compares the
+//! jobs, [`State::blockers`](crate::State::blockers) runs a batch of the draft's queries, and
+//! [`Draft::finish`] builds the response.
 //!
-//! It guarantees: every two jobs that could not hold their leases at once are in different waves, whether their
-//! conflict is listed or not; the same jobs in the same order get the same answer. It must not change anything, nor
-//! keep anybody away: that is what leases are for.
+//! Jobs that cannot hold their leases concurrently are always in different waves, even if the conflict list
+//! is truncated. The same jobs in the same order produce the same plan. Planning is read-only and reserves
+//! nothing.
 mod conflicts;
 mod live;
 mod waves;
 
-pub use live::{Live, Question};
+pub use live::{BlockerQuery, LiveBlockers};
 
 use crate::{
-    check::{count, first_overlap, invalid, narrow, overlap_detail},
+    check::{check_count, check_min_segments, first_overlap, invalid, overlap_detail},
     outcome::Refusal,
 };
 use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
-use conflicts::Compared;
+use conflicts::ConflictGraph;
 use ringfence_protocol::{
     Mode, Scope,
     body::{BlockedJob, Job, MAX_JOBS, MAX_PLAN_ENTRIES, MAX_WRITE_SET, Planned},
     name::JobName,
 };
 
-/// The most conflicts between jobs that an answer lists. All are heeded.
+/// Maximum number of job conflicts listed in a response. The waves account for all conflicts.
 pub const MAX_JOB_CONFLICTS: usize = 10_000;
 
 /// Jobs that have been checked and compared with each other.
 #[derive(Debug)]
 pub struct Draft {
     names: Vec<JobName>,
-    compared: Compared,
-    questions: Vec<Question>,
-    /// The places in `questions` of each job's entries.
+    compared: ConflictGraph,
+    questions: Vec<BlockerQuery>,
+    /// For each job, the indexes of its entries in `questions`.
     asked: Vec<Vec<usize>>,
 }
 
 impl Draft {
-    /// Checks jobs and compares each with each.
+    /// Validates jobs and finds the conflicts between them.
     ///
     /// # Errors
-    /// [`Refusal::InvalidField`] naming the field by its path, or [`Refusal::ScopeTooBroad`].
+    /// [`Refusal::InvalidField`] with the field's path, or [`Refusal::ScopeTooBroad`].
     pub fn new(jobs: &[Job]) -> Result<Self, Refusal> {
         check(jobs)?;
         let (questions, asked) = questions(jobs);
@@ -50,18 +51,18 @@ impl Draft {
         Ok(Self { names, compared: conflicts::compare(jobs), questions, asked })
     }
 
-    /// What there is to ask about live leases: every use that occurs, once.
+    /// Returns one blocker query per distinct scope and mode.
     #[must_use]
-    pub fn questions(&self) -> &[Question] {
+    pub fn queries(&self) -> &[BlockerQuery] {
         &self.questions
     }
 
-    /// The answer, with what is known of live leases; questions that were not asked are taken for answered with nobody.
+    /// Builds the plan. Queries without a result in `live` are treated as having no blockers.
     #[must_use]
-    pub fn finish(self, live: &Live) -> Planned {
+    pub fn finish(self, live: &LiveBlockers) -> Planned {
         let blocked = live.blocked(&self.asked);
         let waits: Vec<bool> = blocked.iter().map(|(by, _)| !by.is_empty()).collect();
-        let waves = waves::place(&self.compared.foes, &waits);
+        let waves = waves::assign(&self.compared.foes, &waits);
         let name = |job: usize| self.names[job].clone();
         let blocked = blocked.into_iter().enumerate().filter(|(_, (by, _))| !by.is_empty());
         Planned {
@@ -76,16 +77,19 @@ impl Draft {
 }
 
 fn check(jobs: &[Job]) -> Result<(), Refusal> {
-    count("jobs", jobs.len(), 0..=MAX_JOBS)?;
+    check_count("jobs", jobs.len(), 0..=MAX_JOBS)?;
     let entries: usize = jobs.iter().map(|job| job.write_set.len()).sum();
     if entries > MAX_PLAN_ENTRIES {
-        let detail = format!("{entries} entries in all write sets; at most {MAX_PLAN_ENTRIES} are taken");
+        let detail = format!(
+            "the jobs have {entries} write set entries, but the limit is {MAX_PLAN_ENTRIES}; plan \
+             fewer jobs at once"
+        );
         return Err(invalid("jobs", detail));
     }
     let mut names: BTreeMap<&str, usize> = BTreeMap::new();
     for (at, job) in jobs.iter().enumerate() {
         if let Some(elder) = names.insert(job.name.as_str(), at) {
-            let detail = format!("jobs[{elder}] has the same name: give each one of its own");
+            let detail = format!("jobs[{elder}] has the same name; give each job a unique name");
             return Err(invalid(&format!("jobs[{at}].name"), detail));
         }
         check_write_set(at, job)?;
@@ -93,27 +97,27 @@ fn check(jobs: &[Job]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The rules for the write set of a lease, but for that it may be empty: a job may write nothing.
+/// Validates a job's write set like a lease's, except that it may be empty.
 fn check_write_set(job_at: usize, job: &Job) -> Result<(), Refusal> {
     let path = |entry: Option<usize>| -> String {
         let entry = entry.map(|at| format!("[{at}]"));
         format!("jobs[{job_at}].write_set{}", entry.unwrap_or_default())
     };
-    count(&path(None), job.write_set.len(), 0..=MAX_WRITE_SET)?;
+    check_count(&path(None), job.write_set.len(), 0..=MAX_WRITE_SET)?;
     let scopes: Vec<&Scope> = job.write_set.iter().map(|entry| entry.scope()).collect();
-    scopes.iter().try_for_each(|scope| narrow(scope))?;
+    scopes.iter().try_for_each(|scope| check_min_segments(scope))?;
     let Some((first, second)) = first_overlap(&scopes) else { return Ok(()) };
     let field = format!("{}.{}", path(Some(second)), job.write_set[second].scope_field());
     Err(invalid(&field, overlap_detail(scopes[second], &path(Some(first)), scopes[first])))
 }
 
-/// Every use that occurs, once, and which of them are each job's.
-fn questions(jobs: &[Job]) -> (Vec<Question>, Vec<Vec<usize>>) {
+/// Returns the distinct queries and each job's indexes into them.
+fn questions(jobs: &[Job]) -> (Vec<BlockerQuery>, Vec<Vec<usize>>) {
     let mut places: BTreeMap<(&Scope, Mode), usize> = BTreeMap::new();
     let mut questions = Vec::new();
     let mut place = |scope, mode| {
         *places.entry((scope, mode)).or_insert_with(|| {
-            questions.push(Question::new(scope, mode));
+            questions.push(BlockerQuery::new(scope, mode));
             questions.len() - 1
         })
     };

@@ -1,7 +1,7 @@
-//! Groups of jobs that can run side by side: a greedy colouring, first come first placed.
+//! Grouping of jobs into concurrent waves, by greedy graph colouring in input order.
 use alloc::vec::Vec;
 
-/// Some of the jobs of a plan: a bit for each, so that a thousand jobs that all meet cost 125 kB.
+/// A bit set of jobs. The sets for 1,000 mutually conflicting jobs use 125 kB.
 #[derive(Debug, Clone, Default)]
 pub(super) struct JobSet(Vec<u64>);
 
@@ -18,18 +18,18 @@ impl JobSet {
         self.0.iter_mut().zip(&others.0).for_each(|(word, other)| *word |= other);
     }
 
-    fn meets(&self, others: &Self) -> bool {
+    fn intersects(&self, others: &Self) -> bool {
         self.0.iter().zip(&others.0).any(|(word, other)| word & other != 0)
     }
 }
 
-/// Puts each job into the first wave in which it is in nobody's way; one that `waits` not into the very first, which
-/// then may be empty.
-pub(super) fn place(foes: &[JobSet], waits: &[bool]) -> Vec<Vec<usize>> {
+/// Assigns each job to the first wave in which it has no conflict. Jobs flagged in `waits` skip the first
+/// wave, which may then be empty.
+pub(super) fn assign(foes: &[JobSet], waits: &[bool]) -> Vec<Vec<usize>> {
     let mut waves: Vec<(Vec<usize>, JobSet)> = Vec::new();
     for (job, foes_of_it) in foes.iter().enumerate() {
         let from = usize::from(waits[job]);
-        let free = waves.iter().skip(from).position(|(_, members)| !foes_of_it.meets(members));
+        let free = waves.iter().skip(from).position(|(_, members)| !foes_of_it.intersects(members));
         let wave = free.map_or_else(|| waves.len().max(from), |at| at + from);
         while waves.len() <= wave {
             waves.push((Vec::new(), JobSet::default()));
@@ -55,17 +55,17 @@ mod tests {
     }
 
     #[test]
-    fn what_meets_nobody_goes_first_and_what_waits_does_not() {
+    fn conflict_free_jobs_go_in_the_first_wave_unless_blocked() {
         let foes = foes(4, &[(0, 1), (1, 2)]);
-        assert_eq!(place(&foes, &[false; 4]), [vec![0, 2, 3], vec![1]]);
-        assert_eq!(place(&foes, &[true, false, false, false]), [vec![1, 3], vec![0, 2]]);
-        assert_eq!(place(&foes, &[true; 4]), [vec![], vec![0, 2, 3], vec![1]]);
+        assert_eq!(assign(&foes, &[false; 4]), [vec![0, 2, 3], vec![1]]);
+        assert_eq!(assign(&foes, &[true, false, false, false]), [vec![1, 3], vec![0, 2]]);
+        assert_eq!(assign(&foes, &[true; 4]), [vec![], vec![0, 2, 3], vec![1]]);
     }
 
     #[test]
-    fn jobs_are_told_apart_over_the_borders_of_words() {
+    fn conflicts_are_detected_across_bit_set_word_boundaries() {
         let foes = foes(130, &[(63, 64), (0, 129)]);
-        assert_eq!(place(&foes, &[false; 130])[1], [64, 129]);
-        assert!(place(&[], &[]).is_empty());
+        assert_eq!(assign(&foes, &[false; 130])[1], [64, 129]);
+        assert!(assign(&[], &[]).is_empty());
     }
 }

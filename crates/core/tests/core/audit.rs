@@ -1,6 +1,6 @@
-//! What is remembered of ends, and what is in the way of whom.
+//! Retention of ended leases and reporting of conflicts.
 use crate::world::{World, acquire_operation, entry, lease_of};
-use ringfence_core::{Actor, LeaseFilter, Now, Operation, Refusal, limits};
+use ringfence_core::{Actor, LeaseFilter, Now, Refusal, RequestKind, limits};
 use ringfence_protocol::{
     LeaseId, Mode, RunId, Timestamp, TokenId,
     body::{LeaseState, Previous},
@@ -20,7 +20,7 @@ fn of(previous: &[Previous]) -> Vec<LeaseId> {
 }
 
 #[test]
-fn an_unclean_end_is_told_to_the_next_holder_and_not_to_those_after() {
+fn unclean_end_is_reported_only_to_the_next_holder() {
     let (mut world, _, runs) = runs(4);
     let optimistic = |world: &mut World, run, ttl| {
         world.acquire(run, &[entry("svc/orders", Mode::Optimistic)], ttl).unwrap()
@@ -34,10 +34,10 @@ fn an_unclean_end_is_told_to_the_next_holder_and_not_to_those_after() {
 }
 
 #[test]
-fn a_secret_that_is_taken_makes_no_second_token() {
+fn duplicate_secret_does_not_create_a_second_token() {
     let mut world = World::new();
     let make = |world: &mut World, tenant: &str, id: u128| {
-        let operation = Operation::CreateToken {
+        let operation = RequestKind::CreateToken {
             id: TokenId::from_bits(id),
             tenant: Some(tenant.parse().unwrap()),
             role: "admin".parse().unwrap(),
@@ -48,13 +48,13 @@ fn a_secret_that_is_taken_makes_no_second_token() {
     };
     make(&mut world, "t1", 900).unwrap();
     let second = make(&mut world, "t2", 901);
-    // Whoever has this secret is who they were, and a token that is listed can be used.
+    // The secret still identifies the original token, and every listed token is usable.
     assert_eq!(world.state.token_by_hash(&[9; 32]), Some(TokenId::from_bits(900)));
     assert!(second.is_err());
 }
 
 #[test]
-fn a_release_that_comes_again_after_the_scope_went_on_does_not_touch_the_successor() {
+fn retried_release_does_not_affect_the_next_holder() {
     let (mut world, _, runs) = runs(2);
     let first = world.exclusive(runs[0], "svc/orders", 5000).unwrap();
     let released = world.release(Actor::Run(runs[0]), first.id).unwrap();
@@ -65,7 +65,7 @@ fn a_release_that_comes_again_after_the_scope_went_on_does_not_touch_the_success
 }
 
 #[test]
-fn an_id_that_is_drawn_twice_is_refused_and_changes_nothing() {
+fn duplicate_id_is_rejected_without_changes() {
     let (mut world, _, runs) = runs(2);
     let operation =
         |scope| acquire_operation(LeaseId::from_bits(7777), None, &[entry(scope, Mode::Exclusive)], 5000);
@@ -78,7 +78,7 @@ fn an_id_that_is_drawn_twice_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn leases_are_found_by_run_and_scope_whatever_their_state() {
+fn leases_in_any_state_can_be_filtered_by_run_and_scope() {
     let (mut world, planner, runs) = runs(2);
     let ended = world.exclusive(runs[0], "svc/orders", 5000).unwrap();
     world.release(Actor::Run(runs[0]), ended.id).unwrap();
@@ -99,7 +99,7 @@ fn leases_are_found_by_run_and_scope_whatever_their_state() {
 }
 
 #[test]
-fn a_conflict_with_a_crowd_lists_a_hundred_and_says_that_there_are_more() {
+fn conflict_lists_at_most_100_blockers_and_reports_truncation() {
     let (mut world, _, runs) = runs(2);
     for at in 0..150 {
         world.exclusive(runs[0], &format!("svc/orders/{at}"), 5000).unwrap();
@@ -110,7 +110,7 @@ fn a_conflict_with_a_crowd_lists_a_hundred_and_says_that_there_are_more() {
 }
 
 #[test]
-fn tenants_are_a_level_of_their_own_and_no_prefix() {
+fn tenant_is_a_namespace_and_not_a_scope_prefix() {
     let mut world = World::new();
     for (tenant, scope) in [("t1", "a:b/c"), ("t1.a", "b/c"), ("t1-a", "a:b/c")] {
         let planner = world.token(tenant, "orchestrator", "planner");
@@ -120,11 +120,11 @@ fn tenants_are_a_level_of_their_own_and_no_prefix() {
 }
 
 #[test]
-fn a_run_of_another_tenant_has_no_leases_whatever_state_is_asked_for() {
+fn leases_of_another_tenants_run_are_never_listed() {
     let (mut world, _, runs) = runs(1);
     world.exclusive(runs[0], "svc/secret-project", 5000).unwrap();
     let stranger = world.token("other", "auditor", "reader");
-    // The stranger's tenant has to be there at all.
+    // The other tenant must exist.
     let theirs = world.token("other", "orchestrator", "planner");
     world.create_run(theirs, HOUR);
     let reader = world.state.subject(&stranger).unwrap();
@@ -136,11 +136,11 @@ fn a_run_of_another_tenant_has_no_leases_whatever_state_is_asked_for() {
 }
 
 #[test]
-fn of_ended_leases_only_so_many_entries_are_remembered_and_the_oldest_are_forgotten_first() {
+fn ended_leases_over_the_entry_limit_are_evicted_oldest_first() {
     let (mut world, _, runs) = runs(1);
     let mut first = None;
     let mut last = None;
-    for _ in 0..=limits::ENDED_ENTRIES / 256 {
+    for _ in 0..=limits::MAX_ENDED_ENTRIES / 256 {
         let entries: Vec<_> = (0..256).map(|at| entry(&format!("svc/{at}"), Mode::Exclusive)).collect();
         let lease = world.acquire(runs[0], &entries, 5000).unwrap();
         world.release(Actor::Run(runs[0]), lease.id).unwrap();
@@ -155,7 +155,7 @@ fn of_ended_leases_only_so_many_entries_are_remembered_and_the_oldest_are_forgot
 }
 
 #[test]
-fn an_end_is_remembered_for_as_long_as_the_grant_may_be_good_unless_the_holder_gave_it_back() {
+fn unclean_end_is_retained_while_the_grant_may_be_valid() {
     let (mut world, planner, runs) = runs(2);
     let released = world.exclusive(runs[0], "svc/a", HOUR).unwrap();
     world.release(Actor::Run(runs[0]), released.id).unwrap();

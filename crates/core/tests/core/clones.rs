@@ -1,6 +1,6 @@
-//! A clone of the state stays as it was, whatever happens to the original: snapshots are written out from one.
+//! A clone of the state is isolated from the original. Snapshots depend on this.
 use crate::world::World;
-use ringfence_core::{Actor, Operation};
+use ringfence_core::{Actor, RequestKind};
 use ringfence_protocol::{LeaseId, RunId};
 
 const HOUR: u64 = 3_600_000;
@@ -18,14 +18,14 @@ fn many_leases() -> (World, Actor, Vec<(RunId, Vec<LeaseId>)>) {
     (world, planner, runs)
 }
 
-/// Something of every kind: renewals, releases, the end of a run, a new run with a lease, expiries.
+/// Applies a mix of renewals, releases, a run end, a new run with a lease, and expiries.
 fn go_on(world: &mut World, planner: Actor, runs: &[(RunId, Vec<LeaseId>)]) {
     for (run, leases) in runs {
         world.log_ms += 10;
         world.renew(Actor::Run(*run), leases[3]).unwrap();
         world.release(Actor::Run(*run), leases[7]).unwrap();
     }
-    let end = Operation::EndRun { run: runs[5].0, revoke: false, reason: "done".parse().unwrap() };
+    let end = RequestKind::EndRun { run: runs[5].0, revoke: false, reason: "done".parse().unwrap() };
     world.ask(planner, None, end).reply.unwrap();
     let run = world.create_run(planner, HOUR);
     world.exclusive(run, "orders/new/one", 600_000).unwrap();
@@ -35,7 +35,7 @@ fn go_on(world: &mut World, planner: Actor, runs: &[(RunId, Vec<LeaseId>)]) {
 }
 
 #[test]
-fn a_clone_stays_as_it_was_and_what_happens_to_it_does_not_show_in_the_original() {
+fn clone_and_original_are_isolated() {
     let (mut world, planner, runs) = many_leases();
     let before = world.state.to_bytes();
     let mut clone = world.clone();

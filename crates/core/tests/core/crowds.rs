@@ -1,12 +1,12 @@
-//! Thousands of leases that end in the same instant.
+//! Mass expiry: thousands of leases that end at the same time.
 use crate::world::{World, acquire_operation, entry};
 use ringfence_core::{Actor, Event, limits};
 use ringfence_protocol::{LeaseId, Mode, RunId};
 
-const CROWD: usize = limits::DUE_IN_ENTRY * 2 + 7;
+const CROWD: usize = limits::MAX_EXPIRATIONS_PER_ENTRY * 2 + 7;
 const TTL_MS: u64 = 10_000;
 
-/// Runs with so many leases in all.
+/// Creates runs that hold `CROWD` leases in total.
 fn crowd(world: &mut World) -> RunId {
     let planner = world.token("default", "orchestrator", "planner");
     let run = world.create_run(planner, 3_600_000);
@@ -23,7 +23,7 @@ fn ends(events: &[Event]) -> usize {
 }
 
 #[test]
-fn an_entry_ends_a_bounded_number_of_leases_and_the_next_ones_go_on_until_none_is_left() {
+fn mass_expiry_is_spread_over_log_entries() {
     let mut world = World::new();
     crowd(&mut world);
     assert_eq!(ends(&world.tick(TTL_MS - 1).events), 0);
@@ -32,14 +32,14 @@ fn an_entry_ends_a_bounded_number_of_leases_and_the_next_ones_go_on_until_none_i
         assert!(world.state.next_deadline_ms().is_some());
         ends(&events)
     });
-    assert_eq!(ended, [limits::DUE_IN_ENTRY, limits::DUE_IN_ENTRY, 7]);
+    assert_eq!(ended, [limits::MAX_EXPIRATIONS_PER_ENTRY, limits::MAX_EXPIRATIONS_PER_ENTRY, 7]);
     assert_eq!(world.state.stats().live_leases, 0);
     world.state.check_invariants().unwrap();
     assert!(world.state.next_deadline_ms().is_some_and(|at| at > world.log_ms), "nothing is due any more");
 }
 
 #[test]
-fn what_is_left_for_the_next_entry_is_due_at_once() {
+fn deferred_expiries_are_due_immediately() {
     let mut world = World::new();
     crowd(&mut world);
     world.tick(TTL_MS);
@@ -47,16 +47,16 @@ fn what_is_left_for_the_next_entry_is_due_at_once() {
 }
 
 #[test]
-fn a_crowd_is_forgotten_a_part_at_a_time_too() {
+fn mass_eviction_is_spread_over_log_entries() {
     let mut world = World::new();
     crowd(&mut world);
     for ms in [TTL_MS, 0, 0] {
         world.tick(ms);
     }
-    let left = [limits::REMEMBER_LEASE_MS, 0, 0].map(|ms| {
+    let left = [limits::LEASE_RETENTION_MS, 0, 0].map(|ms| {
         world.tick(ms);
         world.state.stats().ended_leases
     });
-    assert_eq!(left, [CROWD - limits::DUE_IN_ENTRY, 7, 0]);
+    assert_eq!(left, [CROWD - limits::MAX_EXPIRATIONS_PER_ENTRY, 7, 0]);
     world.state.check_invariants().unwrap();
 }

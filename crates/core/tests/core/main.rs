@@ -1,4 +1,5 @@
-//! The state machine from outside: rules by name, and random histories against a model that was written apart.
+//! Black-box tests of the state machine: individual rules, and random histories checked against an
+//! independent model.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on has failed")]
 
 mod audit;

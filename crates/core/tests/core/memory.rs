@@ -1,11 +1,11 @@
-//! What a live lease takes of the memory of each node, by what is asked of the allocator.
+//! Memory used by a live lease on each node, measured at the allocator.
 use crate::world::{World, acquire_operation, entry, key};
 use ringfence_core::Actor;
 use ringfence_protocol::{LeaseId, Mode};
 
 const LEASES: u64 = 10_000;
 
-/// Bytes a lease, of runs that hold a hundred each. Keys have the length of those that the client makes.
+/// Returns bytes per lease, with 100 leases per run and keys as long as the client's.
 fn bytes_of_a_lease(with_keys: bool) -> u64 {
     let mut world = World::new();
     let planner = world.token("default", "orchestrator", "planner");
@@ -23,7 +23,7 @@ fn bytes_of_a_lease(with_keys: bool) -> u64 {
 }
 
 #[test]
-fn a_live_lease_takes_less_than_half_a_kibibyte_with_its_key() {
+fn live_lease_with_its_key_uses_less_than_512_bytes() {
     let (without, with) = (bytes_of_a_lease(false), bytes_of_a_lease(true));
     println!("a live lease takes {without} bytes, {with} with an `Idempotency-Key`");
     assert!(without < 400, "{without}");

@@ -1,10 +1,10 @@
-//! Plans against brute force: every job with every other, entry by entry, by the model's own rule of what overlaps.
+//! Planner tests against a brute-force pairwise comparison that uses the model's overlap rule.
 use crate::{
     model::{self, common, inside, together},
     world::{World, entry},
 };
 use proptest::prelude::*;
-use ringfence_core::{Actor, Draft, Live, Now, Refusal};
+use ringfence_core::{Actor, Draft, LiveBlockers, Now, Refusal};
 use ringfence_protocol::{
     Mode, Timestamp,
     body::{Actions, ConflictKind, DefaultsRead, Job, JobEntry, Planned, WriteSetEntry},
@@ -61,7 +61,7 @@ fn way() -> impl Strategy<Value = Way> {
     ]
 }
 
-/// A write set: what would overlap an earlier entry is left out.
+/// Generates a write set, omitting entries that overlap an earlier one.
 fn write_set() -> impl Strategy<Value = Entries> {
     prop::collection::vec((prop::sample::select(&SCOPES[..]), way()), 0..5).prop_map(|wished| {
         let mut kept: Entries = Vec::new();
@@ -99,7 +99,7 @@ fn kind(a: model::Mode, b: model::Mode) -> Option<ConflictKind> {
 
 type Conflict = ([String; 2], String, ConflictKind, bool);
 
-/// All conflicts, as they are listed.
+/// Returns all conflicts in the planner's output form.
 fn conflicts_of(sets: &[Entries]) -> Vec<Conflict> {
     let mut all = Vec::new();
     for a in 0..sets.len() {
@@ -134,7 +134,7 @@ fn listed(planned: &Planned) -> Vec<Conflict> {
     plain.collect()
 }
 
-/// The same conflicts whichever job is named first.
+/// Normalizes conflicts so that the order of their jobs is irrelevant.
 fn without_order(conflicts: Vec<Conflict>) -> BTreeSet<Conflict> {
     let sorted = conflicts.into_iter().map(|(mut between, scope, kind, blocking)| {
         between.sort();
@@ -144,23 +144,23 @@ fn without_order(conflicts: Vec<Conflict>) -> BTreeSet<Conflict> {
 }
 
 fn plan(jobs: &[Job]) -> Planned {
-    Draft::new(jobs).unwrap().finish(&Live::default())
+    Draft::new(jobs).unwrap().finish(&LiveBlockers::default())
 }
 
 fn plan_against(world: &World, actor: Actor, jobs: &[Job]) -> Result<Planned, Refusal> {
     let draft = Draft::new(jobs)?;
     let subject = world.state.subject(&actor)?;
     let now = Now { log_ms: world.log_ms, wall: Timestamp::from_unix_ms(world.wall_ms) };
-    let mut live = Live::default();
-    // In two parts, as a node does that has other things to do between.
-    let (first, rest) = draft.questions().split_at(draft.questions().len() / 2);
+    let mut live = LiveBlockers::default();
+    // Evaluate in two batches, as a node does when it yields to other work.
+    let (first, rest) = draft.queries().split_at(draft.queries().len() / 2);
     for questions in [first, rest] {
         world.state.blockers(&subject, questions, now, &mut live)?;
     }
     Ok(draft.finish(&live))
 }
 
-/// Which wave each job is in; every job has to be in exactly one.
+/// Returns the wave of each job and asserts that there is exactly one.
 fn wave_of(planned: &Planned, jobs: usize) -> Vec<usize> {
     let mut waves = vec![None; jobs];
     for (wave, names) in planned.waves.iter().enumerate() {
@@ -178,7 +178,7 @@ fn part(sets: &[Entries], a: usize, b: usize) -> bool {
     })
 }
 
-/// Every job is in the first wave that it can be in when the earlier ones have been placed.
+/// Checks that each job is in the earliest possible wave, given the jobs before it.
 fn check_waves(planned: &Planned, sets: &[Entries], blocked: &[bool]) {
     let waves = wave_of(planned, sets.len());
     for (at, wave) in waves.iter().enumerate() {
@@ -189,7 +189,8 @@ fn check_waves(planned: &Planned, sets: &[Entries], blocked: &[bool]) {
     assert_eq!(planned.waves.len(), waves.iter().max().map_or(0, |last| last + 1));
 }
 
-/// A tenant that holds leases; what can't be granted is left out. Gives those that are held, as they are listed.
+/// Acquires leases in a tenant, skipping those that conflict. Returns the held leases as the planner lists
+/// them.
 fn hold(world: &mut World, tenant: &str, sets: &[Entries]) -> Vec<(String, &'static str, model::Mode)> {
     let by = world.token(tenant, "orchestrator", "planner");
     let mut held = Vec::new();
@@ -210,7 +211,7 @@ fn hold(world: &mut World, tenant: &str, sets: &[Entries]) -> Vec<(String, &'sta
 
 proptest! {
     #[test]
-    fn what_is_listed_is_what_brute_force_finds_and_waves_part_all_that_can_not_go_together(
+    fn conflicts_match_brute_force_and_waves_separate_conflicting_jobs(
         sets in prop::collection::vec(write_set(), 0..9)
     ) {
         let planned = plan(&jobs(&sets));
@@ -220,7 +221,7 @@ proptest! {
     }
 
     #[test]
-    fn conflicts_are_the_same_in_whatever_order_the_jobs_come(
+    fn conflicts_do_not_depend_on_job_order(
         sets in prop::collection::vec(write_set(), 0..7)
     ) {
         let (forth, mut back) = (jobs(&sets), jobs(&sets));
@@ -229,7 +230,7 @@ proptest! {
     }
 
     #[test]
-    fn who_is_blocked_is_what_brute_force_finds_and_is_never_in_the_first_wave(
+    fn blocked_jobs_match_brute_force_and_are_never_in_the_first_wave(
         ours in prop::collection::vec(write_set(), 0..6),
         theirs in prop::collection::vec(write_set(), 0..4),
         sets in prop::collection::vec(write_set(), 0..7),
@@ -266,7 +267,7 @@ fn sets(texts: &[&[(&'static str, Way)]]) -> Vec<Job> {
 }
 
 #[test]
-fn rotating_a_token_and_publishing_the_configuration_that_refers_to_it_is_a_write_and_a_read() {
+fn token_rotation_and_config_publication_have_a_write_read_conflict() {
     let planned = plan(&sets(&[
         &[("secret/payments-token", Way::Exclusive)],
         &[("config/payments", Way::Exclusive), ("secret/payments-token", Way::Shared)],
@@ -279,7 +280,7 @@ fn rotating_a_token_and_publishing_the_configuration_that_refers_to_it_is_a_writ
 }
 
 #[test]
-fn whoever_deletes_a_tree_or_writes_shared_defaults_meets_those_who_rely_on_it() {
+fn subtree_delete_and_defaults_write_conflict_with_dependent_jobs() {
     let planned = plan(&sets(&[
         &[("a/b/**", Way::DeleteOptimistic)],
         &[("a/b/c", Way::Shared)],
@@ -294,7 +295,7 @@ fn whoever_deletes_a_tree_or_writes_shared_defaults_meets_those_who_rely_on_it()
 }
 
 #[test]
-fn a_due_lease_blocks_until_an_entry_has_ended_it_as_its_renewal_may_be_on_its_way() {
+fn overdue_lease_blocks_until_a_log_entry_expires_it() {
     let mut world = World::new();
     let planner = world.token("default", "orchestrator", "planner");
     let run = world.create_run(planner, 3_600_000);
@@ -315,7 +316,7 @@ fn a_due_lease_blocks_until_an_entry_has_ended_it_as_its_renewal_may_be_on_its_w
 }
 
 #[test]
-fn where_all_are_blocked_the_first_wave_is_there_and_empty() {
+fn first_wave_is_empty_if_all_jobs_are_blocked() {
     let mut world = World::new();
     let planner = world.token("default", "orchestrator", "planner");
     let run = world.create_run(planner, 3_600_000);
@@ -326,7 +327,7 @@ fn where_all_are_blocked_the_first_wave_is_there_and_empty() {
 }
 
 #[test]
-fn lists_are_bounded_and_say_so_while_waves_stay_whole() {
+fn long_lists_are_marked_truncated_but_waves_are_complete() {
     let planned = plan(&jobs(&vec![vec![("a/b", Way::Exclusive)]; 200]));
     assert_eq!((planned.conflicts.len(), planned.conflicts_truncated), (10_000, true));
     let last = planned.conflicts.last().unwrap();
@@ -380,7 +381,7 @@ fn refused(jobs: &[Job]) -> String {
 }
 
 #[test]
-fn what_can_not_be_planned_is_refused_by_field() {
+fn invalid_plan_error_names_the_field() {
     let one = job(0, &[("a/b", Way::Exclusive)]);
     assert_eq!(refused(&[one.clone(), one.clone()]), "jobs[1].name");
     let within = job(1, &[("z/z", Way::Shared), ("a/b/c", Way::ReadDefaults), ("a/b/**", Way::Exclusive)]);

@@ -1,8 +1,9 @@
-//! A cluster's next life: fences only grow, nothing is held on.
+//! Restore into a new incarnation: fences keep increasing and no lease survives.
 use crate::world::{World, entry, key, lease_of, run_operation};
 use proptest::prelude::*;
 use ringfence_core::{
-    Actor, Now, Operation, Refusal, Restore, RestoreError, State, command::Terms, limits, restore::FENCE_JUMP,
+    Actor, Now, Refusal, RequestKind, Restore, RestoreError, State, command::Terms, limits,
+    restore::FENCE_JUMP,
 };
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId, Timestamp,
@@ -18,7 +19,7 @@ fn at(second: u64) -> Timestamp {
     Timestamp::from_unix_ms(second * 1000)
 }
 
-/// A restore at that many seconds after 1970, of a backup that was taken at `taken`.
+/// Builds a restore at `now` of a backup taken at `taken`, both in Unix seconds.
 fn restore(taken: u64, now: u64) -> Restore {
     Restore {
         incarnation: Incarnation::from_bits(77),
@@ -40,7 +41,7 @@ fn world() -> (World, Actor, RunId) {
     (world, planner, run)
 }
 
-/// Seconds since 1970 that lie after everything in a world.
+/// Returns a Unix time in seconds later than every event in `world`.
 fn later(world: &World) -> u64 {
     world.wall_ms / 1000 + 10
 }
@@ -52,22 +53,22 @@ fn restored(world: &World, restore: &Restore) -> State {
 }
 
 #[test]
-fn the_next_fence_is_beyond_the_jump_the_clock_and_what_is_known() {
+fn next_fence_exceeds_the_jump_the_clock_and_known_fences() {
     let (world, ..) = world();
     let (now, last) = (later(&world), world.state.stats().last_fence);
     let by_clock = restored(&world, &restore(now, now)).stats().last_fence;
     assert!(by_clock > now * SECOND && by_clock > last + FENCE_JUMP);
     let known = Restore { fence_above: now * SECOND * 2, ..restore(now, now) };
     assert!(restored(&world, &known).stats().last_fence > known.fence_above);
-    // With a clock that says next to nothing the jump decides.
+    // With a clock near zero, the jump determines the fence.
     let state = World::new().state;
     let jumped = state.clone().restored(&restore(1, 1)).unwrap().stats().last_fence;
     assert_eq!(jumped, state.stats().last_fence + FENCE_JUMP);
 }
 
-/// As in an incident: back to Monday, then to an hour ago, then to Monday once more.
+/// Simulates an incident: restore Monday's backup, then one from an hour ago, then Monday's again.
 #[test]
-fn a_later_restore_of_an_older_backup_goes_beyond_all_lives_in_between() {
+fn restoring_an_older_backup_exceeds_fences_of_intervening_incarnations() {
     const NOW: u64 = 1_800_000_000;
     let (world, ..) = world();
     let monday = |at| restored(&world, &restore(NOW - 100_000, at));
@@ -78,7 +79,7 @@ fn a_later_restore_of_an_older_backup_goes_beyond_all_lives_in_between() {
 }
 
 #[test]
-fn to_name_a_fence_that_was_seen_does_not_put_a_life_ahead_of_the_next_restore() {
+fn fence_above_an_observed_fence_does_not_overtake_the_next_restore() {
     const NOW: u64 = 1_800_000_000;
     let (world, ..) = world();
     let monday = |at, fence_above| {
@@ -87,18 +88,18 @@ fn to_name_a_fence_that_was_seen_does_not_put_a_life_ahead_of_the_next_restore()
     let seen = monday(NOW, 0) + 5000;
     let careful = monday(NOW + 600, seen);
     assert!(seen < careful && careful < monday(NOW + 1200, 0));
-    // One that is ahead of the clock does, and it is known for how long.
+    // A fence ahead of the clock does overtake later restores, until a computable time.
     let ahead = monday(NOW, seen * 2);
-    let until = ringfence_core::restore::overtaken_at(ahead).unix_ms() / 1000;
+    let until = ringfence_core::restore::clock_passes_fence_at(ahead).unix_ms() / 1000;
     assert!(monday(until - 2, 0) < ahead && ahead < monday(until, 0));
 }
 
 #[test]
-fn two_restores_of_one_backup_are_apart_by_what_a_second_can_hand_out_whatever_decides() {
+fn two_restores_of_a_backup_differ_by_a_seconds_worth_of_fences() {
     let (world, ..) = world();
     let now = later(&world);
     let mut states = vec![world.state.clone()];
-    // A cluster that was restored a moment ago: there the jump decides, not the clock.
+    // For a recently restored cluster, the jump determines the fence, not the clock.
     states.push(restored(&world, &restore(now, now)));
     for state in states {
         for fence_above in [0, now * SECOND * 3] {
@@ -113,7 +114,7 @@ fn two_restores_of_one_backup_are_apart_by_what_a_second_can_hand_out_whatever_d
 }
 
 #[test]
-fn every_run_and_lease_is_over_and_each_end_takes_a_fence_behind_the_jump() {
+fn restore_ends_all_runs_and_leases_with_fences_above_the_jump() {
     let (world, planner, run) = world();
     let now = later(&world);
     let kept = Restore { keep_tokens: true, ..restore(now, now) };
@@ -133,7 +134,7 @@ fn every_run_and_lease_is_over_and_each_end_takes_a_fence_behind_the_jump() {
 }
 
 #[test]
-fn tokens_are_void_unless_they_are_kept_and_the_incarnation_is_new() {
+fn restore_changes_the_incarnation_and_revokes_tokens_unless_kept() {
     let (world, planner, _) = world();
     let now = later(&world);
     let before = world.state.identity().unwrap().clone();
@@ -146,7 +147,7 @@ fn tokens_are_void_unless_they_are_kept_and_the_incarnation_is_new() {
 }
 
 #[test]
-fn a_request_from_before_the_restore_is_not_done_twice() {
+fn request_from_before_the_restore_is_not_executed_twice() {
     let (mut world, planner, _) = world();
     let run = RunId::from_bits(4711);
     world.ask(planner, Some(key("once", 1)), run_operation(run, None, HOUR)).reply.unwrap();
@@ -160,14 +161,14 @@ fn a_request_from_before_the_restore_is_not_done_twice() {
 }
 
 #[test]
-fn a_clock_behind_the_backup_and_fences_beyond_the_greatest_are_refused() {
+fn restore_rejects_a_clock_behind_the_backup_and_fence_overflow() {
     let (world, ..) = world();
     let now = later(&world);
     let refused = world.state.clone().restored(&restore(now + 1, now)).unwrap_err();
     assert_eq!(refused, RestoreError::ClockBehind { now: at(now), taken: at(now + 1) });
     let text = refused.to_string();
     assert!(text.contains(&at(now).to_string()) && text.contains(&at(now + 1).to_string()), "{text}");
-    // What is written in the state counts too, whatever the backup's head says.
+    // Timestamps in the state are checked too, regardless of the backup header.
     let early = world.state.clone().restored(&restore(0, 1)).unwrap_err();
     assert!(matches!(early, RestoreError::ClockBehind { .. }));
     let beyond = Restore { fence_above: Fence::MAX, ..restore(now, now) };
@@ -176,7 +177,7 @@ fn a_clock_behind_the_backup_and_fences_beyond_the_greatest_are_refused() {
 }
 
 #[test]
-fn life_goes_on_after_a_restore_and_the_numbers_of_nodes_are_free_again() {
+fn restored_cluster_serves_requests_and_frees_retired_node_ids() {
     let (mut world, ..) = world();
     world.apply(ringfence_core::Request::RetireNode(3)).reply.unwrap();
     let now = later(&world);
@@ -187,17 +188,17 @@ fn life_goes_on_after_a_restore_and_the_numbers_of_nodes_are_free_again() {
     let run = world.create_run(planner, HOUR);
     let lease = world.exclusive(run, "svc/held", 60_000).unwrap();
     assert_eq!(lease.fence.unwrap().get(), before + 1);
-    world.tick(limits::REMEMBER_MS + HOUR);
+    world.tick(limits::RECORD_RETENTION_MS + HOUR);
     world.state.check_invariants().unwrap();
     assert_eq!(world.state.stats().tokens, 1, "the void ones are forgotten after a day");
 }
 
 #[test]
-fn whoever_waited_leaves_the_queue_and_is_granted_nothing() {
+fn restore_removes_waiters_without_granting_them() {
     let (mut world, planner, _) = world();
     let waiter = world.create_run(planner, HOUR);
     let id = LeaseId::from_bits(99);
-    let operation = Operation::Acquire {
+    let operation = RequestKind::Acquire {
         id,
         run: None,
         write_set: vec![entry("svc/held", Mode::Exclusive)],
@@ -221,7 +222,7 @@ fn whoever_waited_leaves_the_queue_and_is_granted_nothing() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn whatever_the_numbers_are_the_next_fence_is_greater_or_the_restore_is_refused(
+    fn restore_increases_the_fence_or_fails_for_any_input(
         taken in 0_u64..1 << 34, elapsed in 0_u64..1 << 33, fence_above in 0_u64..=u64::MAX
     ) {
         let state = World::new().state;

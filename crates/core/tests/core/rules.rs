@@ -1,7 +1,7 @@
-//! Rules by name.
+//! Tests of individual state machine rules.
 use crate::world::{GRACE_MS, World, acquire_operation, entry, key, lease_of, run_operation};
 use ringfence_core::{
-    Actor, GrantQuestion, LeaseFilter, Now, Operation, Refusal, Request, level, limits, outcome::Thing,
+    Actor, GrantQuery, LeaseFilter, Now, Refusal, Request, RequestKind, level, limits, outcome::ObjectKind,
 };
 use ringfence_protocol::{
     ErrorCode, LeaseId, Mode, Problem, RunId, Timestamp, TokenId,
@@ -24,7 +24,7 @@ fn two_runs() -> (World, Actor, RunId, RunId) {
 }
 
 #[test]
-fn ten_changes_of_leader_add_at_most_ten_graces_and_never_shorten_a_lease() {
+fn each_leader_change_adds_at_most_one_grace_and_never_shortens_a_lease() {
     let (mut world, _, run, _) = two_runs();
     let lease = world.exclusive(run, "svc/orders", 600_000).unwrap();
     for term in 1..=10 {
@@ -42,7 +42,7 @@ fn ten_changes_of_leader_add_at_most_ten_graces_and_never_shorten_a_lease() {
 }
 
 #[test]
-fn a_new_leader_leaves_a_lease_that_is_about_to_end_a_grace_but_no_more_than_its_ttl() {
+fn new_leader_extends_an_expiring_lease_by_a_grace_capped_at_its_ttl() {
     let (mut world, _, run, other) = two_runs();
     world.exclusive(run, "svc/orders", 5000).unwrap();
     world.tick(4999);
@@ -53,7 +53,7 @@ fn a_new_leader_leaves_a_lease_that_is_about_to_end_a_grace_but_no_more_than_its
 }
 
 #[test]
-fn wall_clocks_that_jump_by_hours_end_nothing_and_keep_nothing() {
+fn wall_clock_jumps_do_not_affect_expiry() {
     let (mut world, _, run, other) = two_runs();
     world.exclusive(run, "svc/orders", 60_000).unwrap();
     for jump in [HOUR, 0, 2 * HOUR] {
@@ -67,20 +67,20 @@ fn wall_clocks_that_jump_by_hours_end_nothing_and_keep_nothing() {
 }
 
 #[test]
-fn what_an_older_leader_stamped_can_not_end_what_was_renewed_since() {
+fn stale_leader_timestamp_cannot_expire_a_renewed_lease() {
     let (mut world, _, run, _) = two_runs();
     let lease = world.exclusive(run, "svc/orders", 4000).unwrap();
     world.tick(3000);
     world.state.begin_term(2);
     world.renew(Actor::Run(run), lease.id).unwrap();
-    // An entry that a stalled leader stamped long ago, or far from now, moves time only where the log has it: back never.
+    // An entry with a stale timestamp from a stalled leader never moves log time backwards.
     world.log_ms -= 3000;
     assert!(world.tick(0).events.is_empty());
     assert_eq!(world.state.log_ms(), 3000);
 }
 
 #[test]
-fn a_ttl_belongs_to_the_lease_and_askers_do_not_matter() {
+fn competing_requests_do_not_affect_a_leases_ttl() {
     let (mut world, _, run, other) = two_runs();
     world.exclusive(run, "svc/orders", 30_000).unwrap();
     for _ in 0..29 {
@@ -94,11 +94,11 @@ fn a_ttl_belongs_to_the_lease_and_askers_do_not_matter() {
 }
 
 #[test]
-fn a_conflict_says_who_holds_it_since_when_and_why_and_other_tenants_learn_nothing() {
+fn conflict_reports_holder_time_and_purpose_only_within_the_tenant() {
     let (mut world, planner, run, other) = two_runs();
     let id = LeaseId::from_bits(world.id());
     let mut operation = acquire_operation(id, None, &[entry("svc/orders/**", Mode::Exclusive)], 5000);
-    if let Operation::Acquire { purpose, .. } = &mut operation {
+    if let RequestKind::Acquire { purpose, .. } = &mut operation {
         *purpose = Some("migration".parse().unwrap());
     }
     world.ask(Actor::Run(run), None, operation).reply.unwrap();
@@ -114,13 +114,16 @@ fn a_conflict_says_who_holds_it_since_when_and_why_and_other_tenants_learn_nothi
     let theirs = world.create_run(stranger, HOUR);
     world.exclusive(theirs, "svc/orders/eu", 1000).unwrap();
     let reader = world.state.subject(&stranger).unwrap();
-    assert!(matches!(world.state.read_lease(&reader, id, now(&world)), Err(Refusal::NotFound(Thing::Lease))));
-    assert!(matches!(world.release(stranger, id), Err(Refusal::NotFound(Thing::Lease))));
+    assert!(matches!(
+        world.state.read_lease(&reader, id, now(&world)),
+        Err(Refusal::NotFound(ObjectKind::Lease))
+    ));
+    assert!(matches!(world.release(stranger, id), Err(Refusal::NotFound(ObjectKind::Lease))));
     assert!(world.release(planner, id).is_ok());
 }
 
 #[test]
-fn one_runs_credential_does_nothing_to_anothers_lease() {
+fn run_cannot_act_on_another_runs_lease() {
     let (mut world, _, run, other) = two_runs();
     let lease = world.exclusive(run, "svc/orders", 5000).unwrap();
     assert!(matches!(world.renew(Actor::Run(other), lease.id), Err(Refusal::Forbidden(_))));
@@ -135,7 +138,7 @@ fn an_orchestrator_acts_for_its_own_runs_and_an_admin_ends_any() {
     let (mut world, _, run, _) = two_runs();
     let second = world.token("default", "orchestrator", "second");
     let admin = world.token("default", "admin", "root");
-    let end = |revoke| Operation::EndRun { run, revoke, reason: "test".parse().unwrap() };
+    let end = |revoke| RequestKind::EndRun { run, revoke, reason: "test".parse().unwrap() };
     assert!(matches!(world.ask(second, None, end(false)).reply, Err(Refusal::Forbidden(_))));
     world.exclusive(run, "svc/orders", 5000).unwrap();
     let outcome = world.ask(admin, None, end(true));
@@ -146,7 +149,7 @@ fn an_orchestrator_acts_for_its_own_runs_and_an_admin_ends_any() {
 }
 
 #[test]
-fn a_repeated_acquire_gives_the_same_lease_as_it_is_now_and_another_command_is_refused() {
+fn retried_acquire_returns_the_current_lease_and_key_reuse_is_rejected() {
     let (mut world, planner, run, _) = two_runs();
     let ask = |world: &mut World, actor, scope: &str, fingerprint| {
         let id = LeaseId::from_bits(world.id());
@@ -155,7 +158,7 @@ fn a_repeated_acquire_gives_the_same_lease_as_it_is_now_and_another_command_is_r
     };
     let first = lease_of(ask(&mut world, Actor::Run(run), "svc/orders", 1).unwrap().reply);
     world.tick(2000);
-    // The key is the run's, whoever asks for it.
+    // The key is scoped to the run, whichever actor sends it.
     let again = ask(&mut world, planner, "svc/orders", 1).unwrap();
     assert!(again.replayed);
     let again = lease_of(again.reply);
@@ -163,13 +166,13 @@ fn a_repeated_acquire_gives_the_same_lease_as_it_is_now_and_another_command_is_r
     assert_eq!(ask(&mut world, Actor::Run(run), "svc/other", 2), Err(Refusal::FingerprintConflict));
     world.release(Actor::Run(run), first.id).unwrap();
     assert!(matches!(ask(&mut world, Actor::Run(run), "svc/orders", 1), Err(Refusal::LeaseEnded { .. })));
-    world.tick(limits::REMEMBER_LEASE_MS);
+    world.tick(limits::LEASE_RETENTION_MS);
     let later = ask(&mut world, Actor::Run(run), "svc/orders", 1).unwrap();
     assert!(!later.replayed);
 }
 
 #[test]
-fn only_a_success_takes_a_key() {
+fn only_a_successful_request_consumes_its_key() {
     let (mut world, _, run, other) = two_runs();
     let held = world.exclusive(other, "svc/orders", 5000).unwrap();
     let ask = |world: &mut World, fingerprint| {
@@ -183,7 +186,7 @@ fn only_a_success_takes_a_key() {
 }
 
 #[test]
-fn a_lease_never_outlives_its_run_and_says_so() {
+fn lease_expiry_is_capped_at_the_run_lifetime() {
     let mut world = World::new();
     let planner = world.token("default", "orchestrator", "planner");
     let run = world.create_run(planner, 3000);
@@ -199,10 +202,10 @@ fn a_lease_never_outlives_its_run_and_says_so() {
 }
 
 #[test]
-fn what_is_wrong_with_a_request_is_named_and_nothing_changes() {
+fn invalid_request_reports_the_problem_and_changes_nothing() {
     let (mut world, planner, run, _) = two_runs();
     let before = world.state.to_bytes();
-    let cases: [(Operation, &str); 6] = [
+    let cases: [(RequestKind, &str); 6] = [
         (acquire_operation(LeaseId::from_bits(1), Some(run), &[], 5000), "write_set"),
         (acquire_operation(LeaseId::from_bits(1), Some(run), &[entry("a/b", Mode::Shared)], 999), "ttl_ms"),
         (
@@ -241,7 +244,7 @@ fn what_is_wrong_with_a_request_is_named_and_nothing_changes() {
 }
 
 #[test]
-fn a_run_leases_nothing_beyond_its_allowance() {
+fn run_cannot_acquire_outside_its_allow_list() {
     let mut world = World::new();
     let planner = world.token("default", "orchestrator", "planner");
     let run = RunId::from_bits(world.id());
@@ -257,10 +260,10 @@ fn a_run_leases_nothing_beyond_its_allowance() {
 }
 
 #[test]
-fn an_admin_makes_tokens_of_its_own_tenant_and_nobody_an_operators() {
+fn admin_creates_only_own_tenant_tokens_and_operator_role_is_rejected() {
     let mut world = World::new();
     let admin = world.token("default", "admin", "root");
-    let make = |tenant: Option<&str>, role: &str, id| Operation::CreateToken {
+    let make = |tenant: Option<&str>, role: &str, id| RequestKind::CreateToken {
         id: TokenId::from_bits(id),
         tenant: tenant.map(|tenant| tenant.parse().unwrap()),
         role: role.parse().unwrap(),
@@ -277,41 +280,41 @@ fn an_admin_makes_tokens_of_its_own_tenant_and_nobody_an_operators() {
     let nameless = world.ask(Actor::Operator, None, make(None, "admin", 903)).reply;
     assert!(matches!(nameless, Err(Refusal::InvalidField { .. })));
     let target = Actor::Token(TokenId::from_bits(900));
-    world.ask(admin, None, Operation::RevokeToken { id: TokenId::from_bits(900) }).reply.unwrap();
+    world.ask(admin, None, RequestKind::RevokeToken { id: TokenId::from_bits(900) }).reply.unwrap();
     assert_eq!(world.state.subject(&target), Err(Refusal::CredentialRevoked));
-    world.tick(limits::REMEMBER_MS);
+    world.tick(limits::RECORD_RETENTION_MS);
     assert_eq!(world.state.subject(&target), Err(Refusal::Unauthenticated));
 }
 
 #[test]
-fn verifying_asks_for_a_live_lease_its_fence_and_its_coverage() {
+fn verify_requires_a_live_lease_matching_fence_and_covering_scope() {
     let (mut world, _, run, _) = two_runs();
     let target = world.token("default", "target", "svc");
     let lease = world.exclusive(run, "svc/orders", 5000).unwrap();
-    let question = GrantQuestion {
+    let question = GrantQuery {
         tenant: "default".parse().unwrap(),
         lease: lease.id,
         fence: lease.fence.unwrap(),
         resource: "svc/orders".parse().unwrap(),
         action: "deploy".parse().unwrap(),
     };
-    let verify = |world: &World, question: &GrantQuestion, later: u64| {
+    let verify = |world: &World, question: &GrantQuery, later: u64| {
         let at = Now { log_ms: world.log_ms + later, ..now(world) };
         world.state.verify(&world.state.subject(&target).unwrap(), question, at)
     };
     assert_eq!(verify(&world, &question, 1000).unwrap().expires_in_ms, 4000);
-    // Due, though no entry has ended it yet: the leader's clock is what counts.
+    // The lease is overdue by the leader's clock, although no entry has expired it yet.
     assert!(matches!(verify(&world, &question, 5000), Err(Refusal::LeaseEnded { .. })));
-    let elsewhere = GrantQuestion { resource: "svc/x".parse().unwrap(), ..question.clone() };
+    let elsewhere = GrantQuery { resource: "svc/x".parse().unwrap(), ..question.clone() };
     assert!(matches!(verify(&world, &elsewhere, 0), Err(Refusal::OutOfScope(_))));
-    let foreign = GrantQuestion { tenant: "other".parse().unwrap(), ..question.clone() };
+    let foreign = GrantQuery { tenant: "other".parse().unwrap(), ..question.clone() };
     assert!(matches!(verify(&world, &foreign, 0), Err(Refusal::NotFound(_))));
     world.release(Actor::Run(run), lease.id).unwrap();
     assert!(matches!(verify(&world, &question, 0), Err(Refusal::LeaseEnded { .. })));
 }
 
 #[test]
-fn who_holds_a_resource_and_the_greatest_fence_there_are_remembered_for_ten_minutes() {
+fn resource_reports_holders_and_retains_its_highest_fence_for_ten_minutes() {
     let (mut world, _, run, _) = two_runs();
     let lease = world.exclusive(run, "svc/**", 5000);
     assert!(lease.is_err(), "too broad");
@@ -325,12 +328,12 @@ fn who_holds_a_resource_and_the_greatest_fence_there_are_remembered_for_ten_minu
     let after = read(&world);
     assert!(after.holders.is_empty());
     assert_eq!(after.highest_fence.unwrap().get(), lease.fence.unwrap().get() + 1, "the end took a fence");
-    world.tick(limits::REMEMBER_LEASE_MS);
+    world.tick(limits::LEASE_RETENTION_MS);
     assert_eq!(read(&world).highest_fence, None);
 }
 
 #[test]
-fn lists_come_in_pages_and_find_what_overlaps() {
+fn lists_are_paginated_and_filter_by_overlap() {
     let (mut world, _, run, _) = two_runs();
     for at in 0..5 {
         world.exclusive(run, &format!("svc/{at}"), 5000).unwrap();
@@ -349,18 +352,18 @@ fn lists_come_in_pages_and_find_what_overlaps() {
 }
 
 #[test]
-fn nothing_is_done_before_the_cluster_has_begun_and_it_begins_once() {
+fn cluster_rejects_requests_before_bootstrap_and_bootstraps_once() {
     let mut world = World::new();
     let genesis = world.state.identity().unwrap().clone();
     assert_eq!(world.apply(Request::Genesis(genesis)).reply, Err(Refusal::AlreadyBegun));
     world.state = ringfence_core::State::new();
     let refused =
-        world.ask(Actor::Operator, None, Operation::RevokeToken { id: TokenId::from_bits(1) }).reply;
+        world.ask(Actor::Operator, None, RequestKind::RevokeToken { id: TokenId::from_bits(1) }).reply;
     assert_eq!(refused, Err(Refusal::NotReady));
 }
 
 #[test]
-fn snapshots_of_another_version_cut_short_or_with_more_behind_are_refused() {
+fn snapshot_with_wrong_version_truncation_or_trailing_bytes_is_rejected() {
     let (world, ..) = two_runs();
     let bytes = world.state.to_bytes();
     assert!(ringfence_core::State::from_bytes(&bytes[..bytes.len() - 1]).is_err());
@@ -372,14 +375,14 @@ fn snapshots_of_another_version_cut_short_or_with_more_behind_are_refused() {
 }
 
 #[test]
-fn the_number_of_a_removed_node_is_kept_for_good_and_there_are_only_so_many() {
+fn retired_node_ids_are_permanent_and_limited_in_number() {
     let mut world = World::new();
     assert!(!world.state.is_retired(3));
     for _ in 0..2 {
         world.apply(Request::RetireNode(3)).reply.unwrap();
     }
     assert!(world.state.is_retired(3) && !world.state.is_retired(4));
-    for node in 4..limits::RETIRED_NODES as u64 + 3 {
+    for node in 4..limits::MAX_RETIRED_NODES as u64 + 3 {
         world.apply(Request::RetireNode(node)).reply.unwrap();
     }
     let one_more = world.apply(Request::RetireNode(99_999)).reply;
@@ -389,7 +392,7 @@ fn the_number_of_a_removed_node_is_kept_for_good_and_there_are_only_so_many() {
 }
 
 #[test]
-fn what_is_above_the_feature_level_is_refused_until_the_level_is_raised_and_it_never_falls() {
+fn feature_level_gates_requests_and_never_decreases() {
     let mut world = World::young();
     assert_eq!(world.state.level(), 0);
     assert!(matches!(world.apply(Request::Compare).reply, Err(Refusal::InvalidTransition(_))));
@@ -400,7 +403,7 @@ fn what_is_above_the_feature_level_is_refused_until_the_level_is_raised_and_it_n
 }
 
 #[test]
-fn a_state_of_a_feature_level_that_this_build_does_not_know_is_refused_naming_both() {
+fn unsupported_feature_level_error_names_both_levels() {
     let mut world = World::new();
     world.apply(Request::RaiseLevel(level::supported())).reply.unwrap();
     assert!(ringfence_core::State::from_bytes(&world.state.to_bytes()).is_ok());

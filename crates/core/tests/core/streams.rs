@@ -1,7 +1,7 @@
-//! What a reader of fences begins with, page by page while the state goes on, and what it is told afterwards.
+//! Fence streams: the initial paginated listing under concurrent changes, and the events that follow.
 use crate::world::{World, acquire_operation, entry};
 use proptest::prelude::*;
-use ringfence_core::{Actor, Event, FencePage, Operation, Refusal};
+use ringfence_core::{Actor, Event, FencePage, Refusal, RequestKind};
 use ringfence_protocol::{LeaseId, Mode, RunId, body::FenceEvent};
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a reader knows of each lease: that it is over is never taken back.
+/// The reader's view of each lease. An ended lease stays ended.
 #[derive(Default)]
 struct Known(BTreeMap<LeaseId, FenceEvent>);
 
@@ -55,7 +55,7 @@ struct Reading {
     known: Known,
     after: Option<LeaseId>,
     done: bool,
-    /// What was caused since the first page was read.
+    /// Events emitted since the first page was read.
     since: Option<Vec<Event>>,
 }
 
@@ -89,7 +89,7 @@ impl Reading {
     }
 
     fn acquire(&mut self, scope: &str, ttl_ms: u64) -> Vec<Event> {
-        // Ids that are not in the order in which they are drawn: a grant may be behind the page that is being read.
+        // Scramble the IDs so that a new lease can sort before the current page.
         let id = LeaseId::from_bits(self.world.id().wrapping_mul(0x9E37_79B9_7F4A_7C15) % 1009);
         let wish = acquire_operation(id, None, &[entry(scope, Mode::Exclusive)], ttl_ms);
         let outcome = self.world.ask(Actor::Run(self.run), None, wish);
@@ -104,7 +104,7 @@ impl Reading {
             return Vec::new();
         }
         let lease = self.leases[lease % self.leases.len()];
-        self.world.ask(Actor::Run(self.run), None, Operation::Release { lease }).events
+        self.world.ask(Actor::Run(self.run), None, RequestKind::Release { lease }).events
     }
 
     fn read(&mut self, limit: usize) {
@@ -118,7 +118,8 @@ impl Reading {
         }
     }
 
-    /// Reads the rest, and then what was caused since the first page: now all that the state knows is known.
+    /// Reads the remaining pages and the events since the first page, then checks that the reader matches the
+    /// state.
     fn finish(mut self) {
         while !self.done {
             self.read(2);
@@ -133,7 +134,7 @@ impl Reading {
 
 proptest! {
     #[test]
-    fn pages_and_what_was_caused_since_the_first_are_all_there_is(steps in prop::collection::vec(step(), 1..60)) {
+    fn pages_and_subsequent_events_reconstruct_the_state(steps in prop::collection::vec(step(), 1..60)) {
         let mut reading = Reading::new();
         for step in &steps {
             reading.play(step);
@@ -143,7 +144,7 @@ proptest! {
 }
 
 #[test]
-fn only_a_target_of_the_tenant_is_told() {
+fn only_targets_of_the_tenant_can_read_fences() {
     let mut reading = Reading::new();
     reading.play(&Step::Acquire { scope: 0, short: false });
     assert_eq!(reading.page(None, 9).fences.len(), 1);

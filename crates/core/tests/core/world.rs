@@ -1,7 +1,7 @@
-//! Small worlds to test in: names, tokens, and short ways to say what is asked for.
+//! Test fixtures: names, tokens and request builders.
 use ringfence_core::{
-    Actor, ClientRequest, Command, Genesis, IntentReply, Operation, Outcome, Refusal, Reply, Request,
-    RequestKey, State, Terms, level,
+    Actor, ClientRequest, Command, Genesis, OperationReply, Outcome, Refusal, Reply, Request, RequestKey,
+    RequestKind, State, Terms, level,
 };
 use ringfence_protocol::{
     LeaseId, Mode, RunId, Timestamp, TokenId,
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 pub(crate) const GRACE_MS: u64 = 1000;
 
-/// A state with clocks that a test turns by hand, and numbers for new ids.
+/// A state machine with manual clocks and an ID counter.
 #[derive(Clone)]
 pub(crate) struct World {
     pub(crate) state: State,
@@ -30,14 +30,14 @@ pub(crate) fn key(text: &str, fingerprint: u8) -> RequestKey {
 }
 
 impl World {
-    /// A cluster that has begun and goes by all rules.
+    /// Creates a bootstrapped cluster with all features enabled.
     pub(crate) fn new() -> Self {
         let mut world = Self::young();
         world.apply(Request::RaiseLevel(level::AUTHORITY)).reply.unwrap();
         world
     }
 
-    /// A cluster that has only just begun: nobody knows yet what all members know.
+    /// Creates a bootstrapped cluster whose feature level has not been raised.
     pub(crate) fn young() -> Self {
         let mut world = Self { state: State::new(), log_ms: 0, wall_ms: 1_700_000_000_000, next: 1 };
         let genesis = Genesis {
@@ -61,7 +61,7 @@ impl World {
         self.state.apply(command)
     }
 
-    pub(crate) fn ask(&mut self, actor: Actor, key: Option<RequestKey>, operation: Operation) -> Outcome {
+    pub(crate) fn ask(&mut self, actor: Actor, key: Option<RequestKey>, operation: RequestKind) -> Outcome {
         self.apply(Request::Client(ClientRequest { actor, key, operation, request_id: None }))
     }
 
@@ -75,7 +75,7 @@ impl World {
         let id = TokenId::from_bits(self.id());
         let mut secret_hash = [0; 32];
         secret_hash[..16].copy_from_slice(&id.bits().to_be_bytes());
-        let operation = Operation::CreateToken {
+        let operation = RequestKind::CreateToken {
             id,
             tenant: Some(tenant.parse().unwrap()),
             role: role.parse().unwrap(),
@@ -109,18 +109,18 @@ impl World {
     }
 
     pub(crate) fn renew(&mut self, actor: Actor, lease: LeaseId) -> Result<Lease, Refusal> {
-        self.ask(actor, None, Operation::Renew { lease, progress: None })
+        self.ask(actor, None, RequestKind::Renew { lease, progress: None })
             .reply
             .map(|done| lease_of(done.reply))
     }
 
     pub(crate) fn release(&mut self, actor: Actor, lease: LeaseId) -> Result<Lease, Refusal> {
-        self.ask(actor, None, Operation::Release { lease }).reply.map(|done| lease_of(done.reply))
+        self.ask(actor, None, RequestKind::Release { lease }).reply.map(|done| lease_of(done.reply))
     }
 }
 
-pub(crate) fn run_operation(id: RunId, allow: Option<&[&str]>, lifetime_ms: u64) -> Operation {
-    Operation::CreateRun {
+pub(crate) fn run_operation(id: RunId, allow: Option<&[&str]>, lifetime_ms: u64) -> RequestKind {
+    RequestKind::CreateRun {
         id,
         name: "test".parse().unwrap(),
         labels: BTreeMap::new(),
@@ -135,8 +135,8 @@ pub(crate) fn acquire_operation(
     run: Option<RunId>,
     entries: &[WriteSetEntry],
     ttl_ms: u64,
-) -> Operation {
-    Operation::Acquire {
+) -> RequestKind {
+    RequestKind::Acquire {
         id,
         run,
         write_set: entries.to_vec(),
@@ -151,11 +151,11 @@ pub(crate) fn lease_of(reply: Reply) -> Lease {
         Reply::Lease(granted) => granted.lease,
         Reply::Waiting(waiting) => waiting.lease,
         Reply::Intent(reply) => match *reply {
-            IntentReply::Lease(granted, _) => granted.lease,
-            other @ (IntentReply::Operation(_)
-            | IntentReply::Archived(_)
-            | IntentReply::Approval(_)
-            | IntentReply::Policies(..)) => {
+            OperationReply::Lease(granted, _) => granted.lease,
+            other @ (OperationReply::Operation(_)
+            | OperationReply::Archived(_)
+            | OperationReply::Approval(_)
+            | OperationReply::Policies(..)) => {
                 panic!("no lease: {other:?}")
             }
         },

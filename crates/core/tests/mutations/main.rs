@@ -1,4 +1,4 @@
-//! Commands and states with something wrong in their bytes: what other nodes send, and what is read from disks.
+//! Fuzzing of serialized commands and states, as received from peers or read from disk.
 #![expect(clippy::unwrap_used, reason = "what a test builds on ends it where it fails")]
 #[path = "../../../../tests/support/mutation.rs"]
 mod mutation;
@@ -8,12 +8,12 @@ mod world;
 
 use mutation::{mutated, try_for_a_while};
 use proptest::prelude::*;
-use ringfence_core::{Actor, ClientRequest, Command, Operation, Request, State, Terms};
+use ringfence_core::{Actor, ClientRequest, Command, Request, RequestKind, State, Terms};
 use ringfence_protocol::{LeaseId, Mode, RunId, Timestamp};
 use std::collections::BTreeMap;
 use world::{World, acquire_operation, entry, key, run_operation};
 
-/// A world in which somebody holds, somebody waits and something is over, and requests that mean something in it.
+/// Returns a state with held, waiting and ended leases, and commands that apply to it.
 fn inhabited() -> (World, Vec<Command>) {
     let mut world = World::new();
     let by = world.token("default", "orchestrator", "planner");
@@ -25,7 +25,7 @@ fn inhabited() -> (World, Vec<Command>) {
     let lease = held.unwrap().id;
     let mut wait =
         acquire_operation(LeaseId::from_bits(900), None, &[entry("svc/a", Mode::Exclusive)], 60_000);
-    if let Operation::Acquire { terms, .. } = &mut wait {
+    if let RequestKind::Acquire { terms, .. } = &mut wait {
         *terms = Terms { wait_ms: 30_000, stall_ms: Some(5000), lock_delay_ms: 100, ..*terms };
     }
     let requests = [
@@ -34,12 +34,15 @@ fn inhabited() -> (World, Vec<Command>) {
             Actor::Run(runs[2]),
             acquire_operation(LeaseId::from_bits(901), None, &[entry("svc/d", Mode::Optimistic)], 5000),
         ),
-        (Actor::Run(runs[0]), Operation::Renew { lease, progress: Some(3) }),
-        (Actor::Run(runs[0]), Operation::RenewMany { leases: vec![(lease, None), (over.id, Some(1))] }),
-        (Actor::Run(runs[0]), Operation::Heartbeat { run: runs[0], progress: BTreeMap::from([(lease, 4)]) }),
-        (Actor::Run(runs[0]), Operation::Release { lease }),
+        (Actor::Run(runs[0]), RequestKind::Renew { lease, progress: Some(3) }),
+        (Actor::Run(runs[0]), RequestKind::RenewMany { leases: vec![(lease, None), (over.id, Some(1))] }),
+        (
+            Actor::Run(runs[0]),
+            RequestKind::Heartbeat { run: runs[0], progress: BTreeMap::from([(lease, 4)]) },
+        ),
+        (Actor::Run(runs[0]), RequestKind::Release { lease }),
         (by, run_operation(RunId::from_bits(902), Some(&["svc/**"]), 60_000)),
-        (by, Operation::EndRun { run: runs[0], revoke: false, reason: "done".parse().unwrap() }),
+        (by, RequestKind::EndRun { run: runs[0], revoke: false, reason: "done".parse().unwrap() }),
     ];
     let command = |(actor, operation)| {
         let client = ClientRequest { actor, key: Some(key("k", 1)), operation, request_id: None };
@@ -53,14 +56,14 @@ fn inhabited() -> (World, Vec<Command>) {
 }
 
 #[test]
-fn a_command_that_can_be_read_can_be_applied_and_leaves_a_sound_state() {
+fn any_decodable_command_preserves_invariants() {
     let (world, commands) = inhabited();
     let valid = commands.iter().map(Command::to_bytes).collect();
     try_for_a_while(&mutated(valid), |bytes| {
         let Ok(command) = Command::from_bytes(&bytes) else { return Ok(false) };
         prop_assert_eq!(Command::from_bytes(&command.to_bytes()), Ok(command.clone()));
         let mut state = world.state.clone();
-        // Refused or not.
+        // The command may be accepted or rejected.
         drop(state.apply(command));
         prop_assert_eq!(state.check_invariants(), Ok(()));
         Ok(true)
@@ -68,7 +71,7 @@ fn a_command_that_can_be_read_can_be_applied_and_leaves_a_sound_state() {
 }
 
 #[test]
-fn a_state_that_can_be_read_is_what_its_bytes_say() {
+fn any_decodable_state_round_trips() {
     let (mut world, commands) = inhabited();
     let mut valid = vec![world.state.to_bytes()];
     for command in commands {

@@ -1,12 +1,12 @@
-//! Each bug that can be planted into the state breaks the promise that it is named for, and nothing does without one.
+//! Each injected bug violates its corresponding guarantee, and all guarantees hold without one.
 //!
-//! One test, as the bug is the process's.
+//! This is a single test because bug injection is process-wide.
 #![expect(clippy::unwrap_used, reason = "what a test builds on ends it where it fails")]
 #![expect(dead_code, reason = "the world is shared with tests that need more of it")]
 #[path = "../core/world.rs"]
 mod world;
 
-use ringfence_core::{Actor, Operation, State, Terms};
+use ringfence_core::{Actor, RequestKind, State, Terms};
 use ringfence_protocol::{
     LeaseId, Mode, RunId,
     planted::{Bug, plant},
@@ -31,7 +31,7 @@ fn fence_after_a_release(read_back: bool) -> (u64, u64) {
     (first.fence.unwrap().get(), second.fence.unwrap().get())
 }
 
-/// Whether a request that is repeated under another leader gives the lease that it gave before.
+/// Returns whether a retry under a new leader returns the original lease.
 fn replays_after_a_change_of_leader() -> bool {
     let (mut world, [run, ..]) = world();
     let ask = |world: &mut World| {
@@ -48,14 +48,14 @@ fn replays_after_a_change_of_leader() -> bool {
     ask(&mut world).is_ok_and(|done| done.replayed)
 }
 
-/// Whether the first of two who wait is granted first.
+/// Returns whether two waiters are granted in arrival order.
 fn serves_in_order() -> bool {
     let (mut world, [holder, first, second, _]) = world();
     let held = world.exclusive(holder, "svc/a", 60_000).unwrap();
     let mut wait = |run| {
         let id = LeaseId::from_bits(world.id());
         let mut wish = acquire_operation(id, None, &[entry("svc/a", Mode::Exclusive)], 60_000);
-        if let Operation::Acquire { terms, .. } = &mut wish {
+        if let RequestKind::Acquire { terms, .. } = &mut wish {
             *terms = Terms { wait_ms: 30_000, ..*terms };
         }
         lease_of(world.ask(Actor::Run(run), None, wish).reply.unwrap().reply).id
@@ -66,7 +66,7 @@ fn serves_in_order() -> bool {
 }
 
 #[test]
-fn each_planted_bug_breaks_its_own_promise_and_no_other() {
+fn each_injected_bug_violates_only_its_own_guarantee() {
     let holds = || {
         let grows = |read_back| {
             let (first, second) = fence_after_a_release(read_back);

@@ -1,12 +1,12 @@
-//! Prints what the guard costs.
+//! Benchmark of the guard's overhead.
 //!
-//! `cargo bench -p ringfence-guard --all-features`. `docs/performance.md` has what was measured.
-#![expect(clippy::print_stdout, reason = "it is what it is for")]
+//! Run `cargo bench -p ringfence-guard --all-features`. Results are in `docs/internals/performance.md`.
+#![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
 mod measured;
 
 fn main() {
     for cost in measured::in_memory() {
-        println!("{:<56} a twentieth {:>9.2?}, half {:>9.2?}", cost.of, cost.twentieth, cost.half);
+        println!("{:<56} p5 {:>9.2?}, p50 {:>9.2?}", cost.of, cost.twentieth, cost.half);
     }
     tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
         for connections in [1, 16] {
@@ -19,7 +19,7 @@ fn main() {
                 let (twentieth, half) =
                     (times(cost.twentieth, costs[0].twentieth), times(cost.half, costs[0].half));
                 println!(
-                    "  {:<54} a twentieth {:>9.2?} {twentieth:.2} x, half {:>9.2?} {half:.2} x",
+                    "  {:<54} p5 {:>9.2?} {twentieth:.2} x, p50 {:>9.2?} {half:.2} x",
                     cost.of, cost.twentieth, cost.half
                 );
             }

@@ -1,15 +1,16 @@
-//! What the guard costs: in memory, and on PostgreSQL beside the same `UPDATE` without it, in one run.
-#![expect(clippy::unwrap_used, reason = "a measurement that can't go on has failed, and says why")]
+//! Measures the guard's overhead in memory, and on PostgreSQL against the same unguarded `UPDATE` in the same
+//! run.
+#![expect(clippy::unwrap_used, reason = "a panic fails the benchmark and reports the cause")]
 #[path = "../../tests/guard/cluster.rs"]
 mod cluster;
 #[path = "../../tests/guard/server.rs"]
-#[expect(dead_code, reason = "the tests need more of it")]
+#[expect(dead_code, reason = "shared with the tests, which use the rest")]
 mod server;
 
 use cluster::Cluster;
 use ringfence_guard::{
-    Admitted, Answer, Attempt, Command, Expected, Expiry, Guard, Life, MemoryStore, ModeMarks, Preconditions,
-    Request, Seen, SeenEntry, decide,
+    Admitted, Answer, Attempt, Command, Expected, Expiry, FenceState, Guard, KnownIncarnation, MemoryStore,
+    ModeMarks, Preconditions, Request, ScopeMarks, decide,
     postgres::{self, FencedUpdate, Prepared, migrate},
     protocol::{Mode, idempotency::IdempotencyKey},
 };
@@ -24,28 +25,26 @@ use tokio_postgres::{Client, Config, Row};
 const UPDATE: &str =
     "UPDATE docs SET version = version + 1 WHERE id = $1 AND version = ANY ($2) RETURNING version";
 const VERSION: &str = "SELECT version FROM docs WHERE id = $1";
-/// Long enough for the median to stand still, short enough to wait for.
+/// Measured writes per connection: enough for a stable median in a short run.
 const WRITES: usize = 200;
-/// What a connection does before it counts: PostgreSQL plans once a connection what it then does again and again, and a pool
-/// keeps its connections.
+/// Unmeasured warm-up writes. PostgreSQL caches plans per connection, and pools reuse connections.
 const WARM: usize = 20;
-/// How often each kind has its turn, so that what else the machine does meets them all.
+/// Number of interleaved rounds, so that background load affects all variants equally.
 const ROUNDS: usize = 5;
 
-/// The time that one in `parts` does not exceed. What a twentieth of all calls takes at most is close to what it costs
-/// on a machine that has nothing else to do.
+/// Returns the `1 / parts` quantile. The p5 latency approximates the cost on an idle machine.
 fn one_in(parts: usize, times: &mut [Duration]) -> Duration {
     times.sort();
     times[times.len() / parts]
 }
 
-/// What one thing took.
+/// Latency of one benchmark case.
 #[derive(Debug, Clone)]
 pub(crate) struct Cost {
     pub(crate) of: &'static str,
-    /// What a twentieth of the calls took at most.
+    /// The p5 latency.
     pub(crate) twentieth: Duration,
-    /// What half of them took at most.
+    /// The p50 latency.
     pub(crate) half: Duration,
 }
 
@@ -67,7 +66,8 @@ fn timed<T>(of: &'static str, mut work: impl FnMut() -> T) -> Cost {
     Cost::new(of, &mut batches.collect::<Vec<_>>())
 }
 
-/// Attempts under one grant, each with a key of its own: made beforehand, so that nobody's making takes another's time.
+/// Builds attempts with distinct keys under one grant. They are built in advance to keep setup out of the
+/// measurement.
 fn attempts(cluster: &Cluster, id: i64, count: usize) -> Vec<Attempt> {
     let resource = format!("docs/{id}");
     let grant = cluster.verified(5, &[(&resource, Mode::Exclusive)]);
@@ -78,7 +78,7 @@ fn attempts(cluster: &Cluster, id: i64, count: usize) -> Vec<Attempt> {
     numbered.collect()
 }
 
-/// What takes no database.
+/// Measures the cases that need no database.
 pub(crate) fn in_memory() -> [Cost; 4] {
     let cluster = Cluster::new();
     let (guard, _clock) = cluster.guard();
@@ -88,11 +88,11 @@ pub(crate) fn in_memory() -> [Cost; 4] {
     let mut fresh = tokens.iter();
     let first =
         timed("first verification of a grant", || guard.authenticate_cached(fresh.next().unwrap()).unwrap());
-    let known = timed("a grant that was verified before", || guard.authenticate_cached(&token).unwrap());
+    let known = timed("cached verification of a grant", || guard.authenticate_cached(&token).unwrap());
     let claims = cluster.claims(5, &[("docs/1", Mode::Exclusive)]);
-    let seen = Seen {
-        life: Life { incarnation: claims.inc, witness: claims.fence },
-        entries: vec![SeenEntry {
+    let seen = FenceState {
+        life: KnownIncarnation { incarnation: claims.inc, witness: claims.fence },
+        entries: vec![ScopeMarks {
             scope: claims.scopes[0].s.clone(),
             mode: Mode::Exclusive,
             marks: ModeMarks::of(Mode::Exclusive, claims.fence),
@@ -116,13 +116,13 @@ fn at(version: i64) -> Expected {
 
 #[derive(Debug, Clone, Copy)]
 enum Kind {
-    /// The statement alone, which is a transaction of its own.
+    /// The statement alone, in autocommit mode.
     Bare,
-    /// In a transaction, as a service has it that does anything more.
+    /// The statement in an explicit transaction, without the guard.
     Unguarded,
-    /// Judged and changed at once, recorded and committed at once.
+    /// The check is sent with the update, and the record with the commit.
     AtOnce,
-    /// Begun with the judgement, committed with the record.
+    /// The check is sent with `BEGIN`, and the record with the commit.
     Guarded,
     /// In a transaction that the service begins and that may be part of a larger one.
     Within,
@@ -165,12 +165,12 @@ async fn guarded(
             all_warm.wait().await;
         }
         let start = Instant::now();
-        // The two are written alike: only the transaction is another one.
+        // The two variants differ only in the transaction type.
         macro_rules! write {
             ($transaction:expr) => {
                 let judged = guard.admit($transaction, attempt).await.unwrap();
                 let Admitted::Write(mut write) = judged else {
-                    panic!("each has a key of its own");
+                    panic!("every attempt has a unique key");
                 };
                 let row = write.fenced_update(&expected, &update, &[&id, &expected], &current, &[&id]).await;
                 write.finish(row.map(|row| Answer::new(204).at(row.get(0)))).await.unwrap();
@@ -208,7 +208,7 @@ async fn round(config: &Config, connections: i64, kind: Kind) -> Vec<Duration> {
     )
     .await
     .unwrap();
-    // The first write under a grant waits for others: not what is measured here.
+    // The first write under a grant waits for other writers, so exclude it from the measurement.
     let (cluster, guard) = (Cluster::new(), Cluster::new().guard().0);
     for id in 1..=connections {
         let grant = cluster.verified(5, &[(&format!("docs/{id}"), Mode::Exclusive)]);
@@ -235,11 +235,11 @@ async fn round(config: &Config, connections: i64, kind: Kind) -> Vec<Duration> {
     clients.join_all().await.concat()
 }
 
-/// One `UPDATE` of a row that says which version it expects, without the guard (first) and with it.
+/// Measures a version-checked single-row `UPDATE` without the guard (first result) and with it.
 pub(crate) async fn on_postgres(connections: i64) -> [Cost; 5] {
     let config = server::fresh_database().await;
     let mut db = server::connect(&config).await.unwrap();
-    // The tests do without, a service doesn't.
+    // The test server disables fsync, but a production server does not.
     db.batch_execute("ALTER SYSTEM SET fsync = on").await.unwrap();
     db.batch_execute("SELECT pg_reload_conf()").await.unwrap();
     migrate(&mut db).await.unwrap();

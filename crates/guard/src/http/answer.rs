@@ -1,4 +1,4 @@
-//! What goes back: problems, what became of operations, and representations with their tag.
+//! HTTP responses for errors, operation results and versioned resources.
 use crate::{
     answer::{Done, Outcome, VERSION_HEADER},
     error::GuardError,
@@ -12,12 +12,12 @@ use http::{
 };
 use ringfence_protocol::{ErrorCode, Problem, REPLAYED_HEADER, problem::Resolver};
 
-/// A refusal as an HTTP answer: `application/problem+json`, never cached (RFC 6585 §3 asks that of a 428).
+/// An `application/problem+json` error response. Never cacheable, as RFC 6585 §3 requires for 428.
 #[derive(Debug)]
 pub struct Rejection(Box<Problem>);
 
 impl Rejection {
-    /// The problem that goes back.
+    /// Returns the problem in the response body.
     #[must_use]
     pub const fn problem(&self) -> &Problem {
         &self.0
@@ -36,14 +36,11 @@ impl From<Refusal> for Rejection {
     }
 }
 
-/// What the store failed with goes to the log, and not to the caller.
+/// Logs store errors without exposing them to the client.
 impl<E: std::error::Error + 'static> From<GuardError<E>> for Rejection {
     fn from(error: GuardError<E>) -> Self {
         if let GuardError::Store(source) | GuardError::Uncertain(source) = &error {
-            tracing::error!(
-                error = source as &dyn std::error::Error,
-                "the store of a guarded resource failed"
-            );
+            tracing::error!(error = source as &dyn std::error::Error, "guard store failed");
         }
         error.into_problem().into()
     }
@@ -52,7 +49,7 @@ impl<E: std::error::Error + 'static> From<GuardError<E>> for Rejection {
 impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
         let problem = *self.0;
-        let body = serde_json::to_vec(&problem).expect("a problem is made of texts and numbers");
+        let body = serde_json::to_vec(&problem).expect("a problem always serializes to JSON");
         let mut response = Response::new(body.into());
         *response.status_mut() =
             StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -69,17 +66,17 @@ impl IntoResponse for Rejection {
     }
 }
 
-/// A refusal since somebody else has written, on its way out through the layer.
+/// A response extension that identifies a write conflict to the layer.
 #[derive(Clone)]
 struct Conflict(Problem);
 
-/// Who settles these is for the route to say; of all others the code says it.
+/// Returns whether the route chooses the resolver for this error. Other codes have a fixed resolver.
 const fn is_conflict(error: ErrorCode) -> bool {
     matches!(error, ErrorCode::StaleVersion | ErrorCode::StaleFence)
 }
 
-/// The answer, with a conflict in the hands of whom the route names.
-pub(super) fn settled_by(resolver: Resolver, mut response: Response) -> Response {
+/// Applies the route's resolver to a conflict response.
+pub(super) fn apply_resolver(resolver: Resolver, mut response: Response) -> Response {
     match response.extensions_mut().remove::<Conflict>() {
         Some(Conflict(mut problem)) if problem.resolver != resolver => {
             problem.resolver = resolver;
@@ -89,7 +86,7 @@ pub(super) fn settled_by(resolver: Resolver, mut response: Response) -> Response
     }
 }
 
-/// What RFC 9110 wants beside these statuses.
+/// Returns the `WWW-Authenticate` or `Retry-After` header for a problem, if any (RFC 9110).
 fn extra_header(problem: &Problem) -> Option<(HeaderName, HeaderValue)> {
     if problem.status == 401 {
         return Some((WWW_AUTHENTICATE, HeaderValue::from_static("Ringfence-Grant")));
@@ -98,19 +95,20 @@ fn extra_header(problem: &Problem) -> Option<(HeaderName, HeaderValue)> {
     Some((RETRY_AFTER, seconds.into()))
 }
 
-/// How an operation came by its answer: `created`, `replayed`, `reused` or `previewed`.
+/// The header that reports a response's origin: `created`, `replayed`, `reused` or `previewed`.
 pub const OUTCOME_HEADER: &str = "ringfence-outcome";
 
-/// Whether a request to a published route may be repeated, in each of its answers: `never`, or `same-key; for_ms=86400000`.
+/// The header that reports a published route's retry policy: `never`, or for example
+/// `same-key; for_ms=86400000`.
 pub const RETRY_HEADER: &str = "ringfence-retry";
 
-/// The first caller gets all of the answer; whoever repeats the request gets what was kept of it, and is told so.
+/// The first attempt receives the full response. Retries receive the stored part, marked as replayed.
 impl IntoResponse for Done {
     fn into_response(self) -> Response {
         let Self { outcome, answer, .. } = self;
         let mut response = Response::new(answer.body.into());
         let Ok(status) = StatusCode::from_u16(answer.status) else {
-            return internal("an answer has a status that is none").into_response();
+            return internal("the handler returned an invalid HTTP status code").into_response();
         };
         *response.status_mut() = status;
         let headers = response.headers_mut();
@@ -126,8 +124,10 @@ impl IntoResponse for Done {
     }
 }
 
-/// An answer about a resource at a version: sets the strong `ETag`, the same in `Ringfence-Version`, and `Cache-Control: no-transform`, since a
-/// proxy that compresses would change or weaken the tag.
+/// A response for a specific version of a resource.
+///
+/// Sets a strong `ETag` and `Ringfence-Version`. Also sets `Cache-Control: no-transform`, because a
+/// compressing proxy would change or weaken the tag.
 #[derive(Debug, Clone, Copy)]
 pub struct Versioned<R>(pub Version, pub R);
 
@@ -145,7 +145,7 @@ impl<R: IntoResponse> IntoResponse for Versioned<R> {
     }
 }
 
-/// `304`: the caller has what is there. Goes within [`Versioned`].
+/// A `304 Not Modified` response. Wrap it in [`Versioned`].
 #[derive(Debug, Clone, Copy)]
 pub struct NotModified;
 
@@ -155,8 +155,8 @@ impl IntoResponse for NotModified {
     }
 }
 
-/// A failure of the service itself, of which the caller is told nothing.
+/// Logs an internal error and returns a generic response.
 pub(super) fn internal(what: &'static str) -> Rejection {
     tracing::error!("{what}");
-    Problem::new(ErrorCode::Internal, "the service failed; nothing has been written").into()
+    Problem::new(ErrorCode::Internal, "internal service error; check the service's log").into()
 }

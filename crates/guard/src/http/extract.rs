@@ -1,7 +1,7 @@
-//! What handlers ask for.
+//! Request extractors for guarded handlers.
 use super::{
     answer::{Rejection, internal},
-    inspect::{Credentials, Inspected},
+    inspect::{Credentials, GuardHeaders},
 };
 use crate::{
     attempt::Attempt,
@@ -20,30 +20,33 @@ use http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts};
 use ringfence_protocol::{ErrorCode, Problem, idempotency::IdempotencyKey, json};
 use serde::de::DeserializeOwned;
 
-/// What a write of a versioned resource needs: asked for by a `POST` it refuses as the layer does for the other methods.
+/// Extracts the grant, idempotency key and expected version of a write.
+///
+/// Rejects a `POST` that lacks any of them, as the layer does for the other write methods.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct GuardedWrite {
-    /// Who writes.
+    /// The client's grant.
     pub grant: VerifiedGrant,
     /// The version that the write expects.
     pub expected: Expected,
-    base: Base,
+    base: AttemptParts,
 }
 
-/// What a guarded `POST` needs that creates something or sets something going: a grant and a key, and no version.
+/// Extracts the grant and idempotency key of a `POST` that creates a resource or starts an action. No version
+/// is required.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct GuardedAction {
-    /// Who acts.
+    /// The client's grant.
     pub grant: VerifiedGrant,
     expected: Option<Expected>,
-    base: Base,
+    base: AttemptParts,
 }
 
-/// What both have of an attempt.
+/// The parts of an attempt common to both write extractors.
 #[derive(Debug, Clone)]
-struct Base {
+struct AttemptParts {
     key: IdempotencyKey,
     approval: Option<VerifiedApproval>,
     preview: bool,
@@ -51,7 +54,7 @@ struct Base {
     trace: Trace,
 }
 
-impl Base {
+impl AttemptParts {
     fn attempt(&self, grant: &VerifiedGrant, expected: Option<&Expected>, command: Command) -> Attempt {
         let headers = self.command_headers.iter().map(|(name, value)| (*name, value.as_deref()));
         let mut attempt = Attempt::new(grant.clone(), self.key.clone(), command.with_headers(headers));
@@ -67,7 +70,7 @@ impl Base {
 }
 
 impl GuardedWrite {
-    /// The attempt at this command.
+    /// Builds an attempt for `command`.
     #[must_use]
     pub fn attempt(&self, command: Command) -> Attempt {
         self.base.attempt(&self.grant, Some(&self.expected), command)
@@ -75,34 +78,35 @@ impl GuardedWrite {
 }
 
 impl GuardedAction {
-    /// The attempt at this command, on a route where no version is compared.
+    /// Builds an attempt for `command` on a route that does not check versions.
     ///
     /// # Errors
-    /// [`Reason::InvalidPrecondition`] where the caller expects a version: it would be ignored.
+    /// Returns [`Reason::InvalidPrecondition`] if the client sent a precondition, which would otherwise be
+    /// ignored.
     pub fn attempt(&self, command: Command) -> Result<Attempt, Refusal> {
         if let Some(expected) = &self.expected {
             let header = if *expected == Expected::Absent { "If-None-Match" } else { "If-Match" };
-            let rule = "is not taken here: this request changes nothing whose version could be compared";
+            let rule = "is not supported because this route does not check versions; remove the header";
             return Err(Reason::InvalidPrecondition { header, rule }.into());
         }
         Ok(self.base.attempt(&self.grant, None, command))
     }
 
-    /// The attempt at this command, and the version that the caller expects, where it sent one: for the handler to compare
-    /// within the transaction.
+    /// Builds an attempt for `command` and returns the expected version, if any. The handler must check the
+    /// version within the transaction.
     #[must_use]
     pub fn attempt_at(&self, command: Command) -> (Attempt, Option<Expected>) {
         (self.base.attempt(&self.grant, self.expected.as_ref(), command), self.expected.clone())
     }
 }
 
-/// What a read may bring: neither is needed.
+/// Extracts the optional grant and preconditions of a read.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct GuardedRead {
-    /// Who reads, where a grant was sent: to be given to [`Guard::observe`](crate::Guard::observe).
+    /// The client's grant, if sent. Pass it to [`Guard::observe`](crate::Guard::observe).
     pub grant: Option<VerifiedGrant>,
-    /// When the caller wants the representation.
+    /// The conditional request headers.
     pub preconditions: Preconditions,
 }
 
@@ -126,15 +130,15 @@ impl<S: Sync> FromRequestParts<S> for GuardedAction {
     }
 }
 
-impl Inspected {
-    fn base(&self, key: IdempotencyKey, parts: &Parts) -> Base {
+impl GuardHeaders {
+    fn base(&self, key: IdempotencyKey, parts: &Parts) -> AttemptParts {
         let request_id = parts.headers.get("x-request-id").and_then(|id| id.to_str().ok());
         let trace = Trace {
             request_id: request_id.map(str::to_owned),
             method: Some(parts.method.to_string()),
             route: Some(parts.uri.path().to_owned()),
         };
-        Base {
+        AttemptParts {
             key,
             approval: self.approval.clone(),
             preview: self.preview,
@@ -148,17 +152,19 @@ impl<S: Sync> FromRequestParts<S> for GuardedRead {
     type Rejection = Rejection;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Rejection> {
-        let Inspected { grant, preconditions, .. } = inspected(parts)?.clone();
+        let GuardHeaders { grant, preconditions, .. } = inspected(parts)?.clone();
         Ok(Self { grant, preconditions })
     }
 }
 
-fn inspected(parts: &Parts) -> Result<&Inspected, Rejection> {
-    let inspected = parts.extensions.get::<Inspected>();
-    inspected.ok_or_else(|| internal("a guarded handler is on a route without the guard's layer"))
+fn inspected(parts: &Parts) -> Result<&GuardHeaders, Rejection> {
+    let inspected = parts.extensions.get::<GuardHeaders>();
+    inspected.ok_or_else(|| {
+        internal("a guarded handler is on a route without `GuardLayer`; add it with `Router::route_layer`")
+    })
 }
 
-/// A JSON body, read strictly: duplicate members, unknown fields and wrong types each have their own problem.
+/// A strictly parsed JSON body. Duplicate members, unknown fields and wrong types produce distinct errors.
 #[derive(Debug, Clone, Copy)]
 pub struct StrictJson<T>(pub T);
 
@@ -167,25 +173,25 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for StrictJson<T> {
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Rejection> {
         if !is_json(request.headers()) {
-            let detail = "send `application/json`";
+            let detail = "unsupported media type; send `Content-Type: application/json`";
             return Err(Problem::new(ErrorCode::UnsupportedMediaType, detail).into());
         }
         let body = Bytes::from_request(request, state)
             .await
-            .map_err(|rejection| unread(rejection.into_response().status()))?;
+            .map_err(|rejection| body_error(rejection.into_response().status()))?;
         Ok(Self(json::from_slice(&body)?))
     }
 }
 
-fn unread(status: StatusCode) -> Rejection {
+fn body_error(status: StatusCode) -> Rejection {
     if status == StatusCode::PAYLOAD_TOO_LARGE {
-        Problem::new(ErrorCode::BodyTooLarge, "the body is larger than this service takes").into()
+        Problem::new(ErrorCode::BodyTooLarge, "the request body exceeds this service's size limit").into()
     } else {
-        Problem::new(ErrorCode::MalformedJson, "the body did not arrive whole").into()
+        Problem::new(ErrorCode::MalformedJson, "the request body is incomplete; retry the request").into()
     }
 }
 
-/// `application/json`, or a type that ends in `+json` such as `application/merge-patch+json`.
+/// Accepts `application/json` and `+json` types such as `application/merge-patch+json`.
 fn is_json(headers: &HeaderMap) -> bool {
     let value = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     value.is_some_and(|value| {

@@ -1,8 +1,8 @@
-//! What the headers of a request say, read once.
+//! Parses the guard's headers once per request.
 use crate::{
     guard::Guard,
-    precondition::{Expected, Preconditions, VersionLack},
-    refusal::{Lack, Reason, Refusal, Unauthenticated},
+    precondition::{Expected, MissingVersion, Preconditions},
+    refusal::{MissingPrecondition, Reason, Refusal, Unauthenticated},
     verifier::{VerifiedApproval, VerifiedGrant},
 };
 use http::{
@@ -14,39 +14,39 @@ use ringfence_protocol::{
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey, KeyError},
 };
 
-/// The grant and the approval, verified; the key and the preconditions, read.
+/// A request's verified grant and approval, and its parsed idempotency key and preconditions.
 #[derive(Debug, Clone)]
-pub(super) struct Inspected {
+pub(super) struct GuardHeaders {
     pub(super) grant: Option<VerifiedGrant>,
     pub(super) key: Option<IdempotencyKey>,
     pub(super) approval: Option<VerifiedApproval>,
     pub(super) preconditions: Preconditions,
     pub(super) preview: bool,
-    /// Those that the route has made part of the command.
+    /// The headers that the route includes in the command.
     pub(super) command_headers: Vec<(&'static str, Option<String>)>,
 }
 
-/// What every write needs.
+/// The grant and idempotency key that every write requires.
 pub(super) struct Credentials {
     pub(super) grant: VerifiedGrant,
     pub(super) key: IdempotencyKey,
 }
 
-impl Inspected {
-    /// Who asks is judged first, then how the rest is written.
+impl GuardHeaders {
+    /// Authenticates the request, then parses the remaining headers.
     pub(super) async fn of(
         headers: &HeaderMap,
         guard: &Guard,
         command_headers: &[&'static str],
     ) -> Result<Self, Refusal> {
-        let grant = match one(headers, GRANT_HEADER) {
+        let grant = match single_header(headers, GRANT_HEADER) {
             None => None,
             Some(token) => {
                 let token = token.ok_or(Reason::Unauthenticated(Unauthenticated::Header))?;
                 Some(guard.authenticate(token).await?)
             }
         };
-        let approval = match one(headers, APPROVAL_HEADER) {
+        let approval = match single_header(headers, APPROVAL_HEADER) {
             None => None,
             Some(token) => {
                 let token = token.ok_or(Reason::ApprovalMismatch { what: "the header" })?;
@@ -61,35 +61,42 @@ impl Inspected {
         Ok(Self { grant, key, approval, preconditions, preview, command_headers })
     }
 
-    /// What a write needs, or all that it lacks at once: who asks, then the key, then the version.
+    /// Requires a grant, an idempotency key and a version, in that order. A missing grant and version are
+    /// reported together.
     pub(super) fn for_write(&self) -> Result<(Credentials, Expected), Refusal> {
         let expected = self.preconditions.for_write();
         let credentials = self.credentials(expected.as_ref().err().copied())?;
         match expected {
             Ok(expected) => Ok((credentials, expected)),
-            // Whoever only asks may not know the version yet: the answer says it.
+            // A preview may omit the version, which its response reports.
             Err(_) if self.preview => Ok((credentials, Expected::unstated())),
-            Err(lack) => Err(Reason::PreconditionRequired(Lack { grant: false, version: Some(lack) }).into()),
+            Err(lack) => {
+                Err(Reason::PreconditionRequired(MissingPrecondition { grant: false, version: Some(lack) })
+                    .into())
+            }
         }
     }
 
-    /// What an action needs that changes no version that is known beforehand. One that is sent must be one.
+    /// Requires a grant and an idempotency key. The version is optional, but must be usable if present.
     pub(super) fn for_action(&self) -> Result<(Credentials, Option<Expected>), Refusal> {
         let credentials = self.credentials(None)?;
         match self.preconditions.for_write() {
             Ok(expected) => Ok((credentials, Some(expected))),
-            Err(VersionLack::Missing) => Ok((credentials, None)),
-            Err(lack) => Err(Reason::PreconditionRequired(Lack { grant: false, version: Some(lack) }).into()),
+            Err(MissingVersion::Missing) => Ok((credentials, None)),
+            Err(lack) => {
+                Err(Reason::PreconditionRequired(MissingPrecondition { grant: false, version: Some(lack) })
+                    .into())
+            }
         }
     }
 
-    fn credentials(&self, version: Option<VersionLack>) -> Result<Credentials, Refusal> {
+    fn credentials(&self, version: Option<MissingVersion>) -> Result<Credentials, Refusal> {
         let Some(grant) = self.grant.clone() else {
-            return Err(Reason::PreconditionRequired(Lack { grant: true, version }).into());
+            return Err(Reason::PreconditionRequired(MissingPrecondition { grant: true, version }).into());
         };
         let key = match &self.key {
             Some(key) => key.clone(),
-            // A preview keeps nothing, so that any key will do.
+            // A preview stores nothing, so any key works.
             None if self.preview => IdempotencyKey::from_text(PREVIEW_HEADER).map_err(Reason::KeyInvalid)?,
             None => return Err(Reason::KeyMissing.into()),
         };
@@ -97,26 +104,26 @@ impl Inspected {
     }
 }
 
-/// The methods that are refused before their handler where they lack something.
+/// Returns whether the layer always requires a grant, key and version for this method.
 pub(super) fn is_write(method: &Method) -> bool {
     matches!(*method, Method::PUT | Method::PATCH | Method::DELETE)
 }
 
-/// The text of a header that may be there once; `Some(None)` where it is there several times, empty or no text.
-fn one<'h>(headers: &'h HeaderMap, name: &str) -> Option<Option<&'h str>> {
+/// Reads a single-valued header. Returns `Some(None)` if it is repeated, empty or not ASCII text.
+fn single_header<'h>(headers: &'h HeaderMap, name: &str) -> Option<Option<&'h str>> {
     let mut lines = headers.get_all(name).iter();
     let first = lines.next()?;
     let text = first.to_str().ok().filter(|text| !text.is_empty());
     Some(text.filter(|_| lines.next().is_none()))
 }
 
-/// What was meant as a question must not become a write.
+/// Parses the preview header strictly, so that a typo cannot turn a dry run into a write.
 fn preview(headers: &HeaderMap) -> Result<bool, Refusal> {
-    match one(headers, PREVIEW_HEADER) {
+    match single_header(headers, PREVIEW_HEADER) {
         None | Some(Some("false")) => Ok(false),
         Some(Some("true")) => Ok(true),
         Some(_) => {
-            let rule = "takes `true` or `false`";
+            let rule = "must be `true` or `false`";
             Err(Reason::InvalidPrecondition { header: "Ringfence-Preview", rule }.into())
         }
     }
@@ -133,7 +140,7 @@ fn key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Refusal> {
     Ok(Some(IdempotencyKey::from_header(first.as_bytes()).map_err(Reason::KeyInvalid)?))
 }
 
-/// `Ringfence-If-Version` stands in for an `If-Match` that a proxy may have changed.
+/// Parses the preconditions. `Ringfence-If-Version` overrides `If-Match`, which a proxy may have rewritten.
 fn preconditions(headers: &HeaderMap) -> Result<Preconditions, Refusal> {
     let if_none_match = joined(headers, &IF_NONE_MATCH);
     let if_match = match headers.get(IF_VERSION_HEADER) {
@@ -144,14 +151,14 @@ fn preconditions(headers: &HeaderMap) -> Result<Preconditions, Refusal> {
     Preconditions::parse_as(header, if_match.as_deref(), if_none_match.as_deref())
 }
 
-/// The number is taken with and without quotes.
+/// Quotes a bare version number, so that both forms are accepted.
 fn quoted(version: &HeaderValue) -> Vec<u8> {
     let version = version.as_bytes();
     let is_number = !version.is_empty() && version.iter().all(u8::is_ascii_digit);
     if is_number { [b"\"", version, b"\""].concat() } else { version.to_vec() }
 }
 
-/// Several lines of a list header are one list (RFC 9110 §5.3).
+/// Joins repeated header lines into one list (RFC 9110 §5.3).
 fn joined(headers: &HeaderMap, name: impl AsHeaderName) -> Option<Vec<u8>> {
     let lines: Vec<_> = headers.get_all(name).iter().map(|value| value.as_bytes()).collect();
     (!lines.is_empty()).then(|| lines.join(b", ".as_slice()))

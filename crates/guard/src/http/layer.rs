@@ -1,7 +1,7 @@
-//! The layer: nothing below it is written without a grant and a version.
+//! Middleware that rejects writes without the required grant, idempotency key or version.
 use super::{
-    answer::{RETRY_HEADER, Rejection, settled_by},
-    inspect::{Inspected, is_write},
+    answer::{RETRY_HEADER, Rejection, apply_resolver},
+    inspect::{GuardHeaders, is_write},
     route::{Conflicts, Route, Routes},
 };
 use crate::{
@@ -26,7 +26,7 @@ use std::{
 use tower_layer::Layer;
 use tower_service::Service;
 
-/// Puts a guard before all routes below. See the [module](super).
+/// A tower layer that guards the routes it wraps. See the [module documentation](super).
 #[derive(Debug, Clone)]
 pub struct GuardLayer {
     guard: Guard,
@@ -36,29 +36,31 @@ pub struct GuardLayer {
 }
 
 impl GuardLayer {
-    /// A layer of this guard. Of its routes nothing is published: conflicts are for a person.
+    /// Creates a layer with no published routes. Conflicts default to human resolution.
     #[must_use]
     pub fn new(guard: Guard) -> Self {
         Self { guard, routes: Routes::default(), strict_keys: false, previews: false }
     }
 
-    /// Goes by what is published of these routes.
+    /// Applies the settings of these published routes.
     #[must_use]
     pub fn with_routes(mut self, routes: Routes) -> Self {
         self.routes = routes;
         self
     }
 
-    /// Refuses keys that another action may come to have: times, sentences, names, the ids of a model's calls. Otherwise they are taken with a
-    /// warning.
+    /// Rejects collision-prone idempotency keys, such as timestamps, sentences, names and model tool-call
+    /// IDs. By default they are accepted with a warning.
     #[must_use]
     pub const fn with_strict_keys(mut self) -> Self {
         self.strict_keys = true;
         self
     }
 
-    /// Takes `Ringfence-Preview: true`. Only where every handler below does what it does by a [`GuardedWrite`](super::GuardedWrite) or a
-    /// [`GuardedAction`](super::GuardedAction): any other one would do what it was only asked about.
+    /// Accepts `Ringfence-Preview: true`.
+    ///
+    /// Enable this only if every wrapped handler writes through a [`GuardedWrite`](super::GuardedWrite) or
+    /// [`GuardedAction`](super::GuardedAction). Any other handler would execute a preview as a real write.
     #[must_use]
     pub const fn with_previews(mut self) -> Self {
         self.previews = true;
@@ -74,7 +76,7 @@ impl<S> Layer<S> for GuardLayer {
     }
 }
 
-/// What [`GuardLayer`] makes of a service.
+/// The service produced by [`GuardLayer`].
 #[derive(Debug, Clone)]
 pub struct GuardService<S> {
     layer: GuardLayer,
@@ -97,7 +99,7 @@ where
 
     fn call(&mut self, mut request: Request) -> Self::Future {
         let layer = self.layer.clone();
-        // The one that was polled ready is the one that may be called; the fresh clone takes its place.
+        // Call the instance that was polled ready, and leave the clone in its place.
         let fresh = self.inner.clone();
         let mut ready = mem::replace(&mut self.inner, fresh);
         Box::pin(async move {
@@ -108,7 +110,7 @@ where
                 Ok(warning) => (ready.call(request).await?.into_response(), warning),
                 Err(answer) => (answer.into_response(), None),
             };
-            let mut response = settled_by(resolver, response);
+            let mut response = apply_resolver(resolver, response);
             if let Some(warning) = warning {
                 let warning = HeaderValue::from_static(warning.as_str());
                 response.headers_mut().insert(KEY_WARNING_HEADER, warning);
@@ -122,22 +124,23 @@ where
 }
 
 impl GuardLayer {
-    /// Lets a request come to its handler. Says what makes its key a bad identity, if anything does.
+    /// Checks a request before it reaches its handler. Returns a warning if its idempotency key is prone to
+    /// collisions.
     async fn admit(
         &self,
         request: &mut Request,
         route: Option<&Route>,
     ) -> Result<Option<KeyWarning>, Rejection> {
         let command_headers = route.map(Route::headers).unwrap_or_default();
-        let inspected = Inspected::of(request.headers(), &self.guard, command_headers).await;
+        let inspected = GuardHeaders::of(request.headers(), &self.guard, command_headers).await;
         let inspected = inspected.map_err(|refusal| refused(request, None, refusal))?;
         let lack = if inspected.preview && !self.previews && !request.method().is_safe() {
-            let rule = "is not taken here: nothing was asked, and nothing done";
+            let rule = "is not supported by this service; the request was not executed";
             Some(Reason::InvalidPrecondition { header: "Ringfence-Preview", rule }.into())
         } else if is_write(request.method()) {
             inspected.for_write().err()
         } else if route.is_some() && !request.method().is_safe() {
-            // Whoever publishes a route has it guarded, whatever its handler asks for.
+            // Published routes are guarded regardless of the handler's extractors.
             inspected.for_action().err()
         } else {
             None
@@ -155,7 +158,7 @@ impl GuardLayer {
     }
 }
 
-/// What is refused here has no transaction in which a receipt could be kept: the log alone has it.
+/// Logs a rejection by the layer. There is no transaction yet in which to store a receipt.
 fn refused(request: &Request, grant: Option<&VerifiedGrant>, refusal: Refusal) -> Rejection {
     let rejection = Rejection::from(refusal);
     tracing::info!(
@@ -163,7 +166,7 @@ fn refused(request: &Request, grant: Option<&VerifiedGrant>, refusal: Refusal) -
         route = request.uri().path(),
         run = grant.map(|grant| tracing::field::display(grant.claims().sub)),
         error = rejection.problem().error.as_str(),
-        "a request was refused before it came to its handler"
+        "request rejected before reaching its handler"
     );
     rejection
 }

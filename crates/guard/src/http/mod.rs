@@ -1,16 +1,14 @@
-//! The guard in a tower stack: a layer, and extractors and answers for axum 0.8.
+//! HTTP integration: a tower layer, and extractors and responses for axum 0.8.
 //!
-//! [`GuardLayer`] reads `Ringfence-Grant`, `Ringfence-Approval`, `Idempotency-Key`, `If-Match`, `If-None-Match`,
-//! `Ringfence-If-Version` and `Ringfence-Preview` of every request below it. A `PUT`, `PATCH` or `DELETE` without a
-//! grant, a key or a version never reaches its handler, whatever the handler asks for. The extractors [`GuardedWrite`],
-//! [`GuardedAction`] and [`GuardedRead`] hand over what the layer read; on a route that the layer isn't on they answer
-//! `500`, so that a route left out by mistake is closed, not open.
+//! [`GuardLayer`] parses `Ringfence-Grant`, `Ringfence-Approval`, `Idempotency-Key`, `If-Match`,
+//! `If-None-Match`, `Ringfence-If-Version` and `Ringfence-Preview`. A `PUT`, `PATCH` or `DELETE` without a
+//! grant, key or version never reaches its handler. The extractors [`GuardedWrite`], [`GuardedAction`] and
+//! [`GuardedRead`] expose the parsed values. On a route without the layer, they fail closed with `500`.
 //!
-//! Put it on with `Router::route_layer`, so that unknown paths keep answering `404`.
+//! Install the layer with `Router::route_layer`, so that unknown paths still return `404`.
 //!
-//! The record is looked up, the marks are compared, and the version is checked, in [`Guard::write`](crate::Guard::write),
-//! within the transaction of the write; run it through [`run_to_end`], and answer with the [`Done`](crate::Done) that
-//! comes back.
+//! The idempotency, fence and version checks run in [`Guard::write`](crate::Guard::write), within the write's
+//! transaction. Call it through [`run_to_end`] and return the resulting [`Done`](crate::Done).
 mod answer;
 mod extract;
 mod inspect;

@@ -1,7 +1,6 @@
-//! What a service publishes of its guarded routes: who settles a conflict there, and how long a request may be repeated.
+//! Published metadata for guarded routes: conflict resolution and retry windows.
 //!
-//! One declaration serves all three places where a client meets it: the answers, a discovery route, and the service's
-//! OpenAPI document.
+//! One declaration drives the responses, the discovery route and the service's OpenAPI document.
 use crate::guard::Guard;
 use axum_core::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, header::CONTENT_TYPE};
@@ -10,14 +9,14 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
-/// Who settles a conflict on a route: the one whose write was refused since somebody else had changed the resource.
+/// The party that resolves a conflict when a write is rejected because another client changed the resource.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Conflicts {
-    /// The caller, an agent too: it may read anew and decide anew.
+    /// The client, which may be an agent, rereads the resource and decides again.
     Reread,
-    /// A person. What nobody has thought about is this.
+    /// A person. This is the default.
     #[default]
     Human,
     /// The owner of the service.
@@ -46,28 +45,29 @@ pub struct Route {
 }
 
 impl Route {
-    /// A route as the router has it (`/v1/releases/{id}`), and the resource that it writes (`release/{id}`). Conflicts are
-    /// for a person, and nobody is told that they may repeat a request.
+    /// Creates a route from a path template (`/v1/releases/{id}`) and a resource template (`release/{id}`).
+    ///
+    /// By default, a person resolves conflicts and no retry window is advertised.
     #[must_use]
     pub const fn new(method: Method, path: &'static str, resource: &'static str) -> Self {
         Self { method, path, resource, conflicts: Conflicts::Human, retry_for_ms: None, headers: Vec::new() }
     }
 
-    /// Says who settles a conflict.
+    /// Sets the party that resolves conflicts.
     #[must_use]
     pub const fn conflicts(mut self, conflicts: Conflicts) -> Self {
         self.conflicts = conflicts;
         self
     }
 
-    /// Tells callers that they may repeat a request under its key for this long.
+    /// Advertises how long clients may retry with the same idempotency key, in milliseconds.
     #[must_use]
     pub const fn retry_for_ms(mut self, horizon_ms: u64) -> Self {
         self.retry_for_ms = Some(horizon_ms);
         self
     }
 
-    /// Names headers that change the effect, and so are part of the command.
+    /// Declares headers that change the effect and are therefore part of the command.
     #[must_use]
     pub fn command_headers(mut self, headers: &[&'static str]) -> Self {
         self.headers.extend(headers);
@@ -82,7 +82,7 @@ impl Route {
         self.conflicts.resolver()
     }
 
-    /// The retry policy as a header says it (RFC 9651, an item with a parameter).
+    /// Formats the retry policy as a structured header item (RFC 9651).
     pub(super) fn retry(&self) -> HeaderValue {
         let Some(horizon_ms) = self.retry_for_ms else { return HeaderValue::from_static("never") };
         let policy = format!("same-key; for_ms={horizon_ms}");
@@ -99,7 +99,8 @@ impl Route {
         self.method == *method && self.path.split('/').all(fits) && (has_rest || segments.next().is_none())
     }
 
-    /// Of several that fit the least broad one is served: one that names a segment before one that takes any.
+    /// Returns a sort key for overlapping routes. As in the router, literals take precedence over parameters
+    /// and wildcards.
     fn breadth(&self) -> Vec<u8> {
         let of_segment =
             |segment: &str| u8::from(segment.starts_with('{')) + u8::from(segment.starts_with("{*"));
@@ -120,10 +121,11 @@ impl Route {
     }
 }
 
-/// Why routes can't be published as they are.
+/// A route's retry window exceeds the response retention period.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{method} {path} tells callers to repeat requests for {retry_for_ms} ms, but answers are kept for {retention_ms} ms"
+    "{method} {path} advertises a retry window of {retry_for_ms} ms, but responses are retained \
+     for {retention_ms} ms; lower `retry_for_ms` or raise `retention_ms`"
 )]
 pub struct RouteError {
     method: Method,
@@ -132,15 +134,15 @@ pub struct RouteError {
     retention_ms: u64,
 }
 
-/// The guarded routes of a service. As an answer it is the discovery document.
+/// A service's guarded routes. Converts into the discovery document when returned from a handler.
 #[derive(Debug, Clone, Default)]
 pub struct Routes(Arc<[Route]>);
 
 impl Routes {
-    /// Takes the routes that this guard guards.
+    /// Validates routes against the guard's retention period.
     ///
     /// # Errors
-    /// [`RouteError`] where a request may be repeated for longer than its answer is kept.
+    /// Returns [`RouteError`] if a retry window exceeds it.
     pub fn new(guard: &Guard, routes: impl IntoIterator<Item = Route>) -> Result<Self, RouteError> {
         let retention_ms = guard.keeping().retention_ms;
         let routes: Arc<[Route]> = routes.into_iter().collect();
@@ -161,7 +163,8 @@ impl Routes {
         self.0.iter().filter(|route| route.is_for(method, path)).min_by_key(|route| route.breadth())
     }
 
-    /// `{"paths": {"/v1/releases/{id}": {"put": {"x-ringfence": …}}}}`, to be merged into the service's OpenAPI document.
+    /// Returns a fragment to merge into the service's OpenAPI document: `{"paths": {"/v1/releases/{id}":
+    /// {"put": {"x-ringfence": …}}}}`.
     #[must_use]
     pub fn openapi(&self) -> Value {
         let mut paths = Map::new();
@@ -172,7 +175,7 @@ impl Routes {
         json!({"paths": paths})
     }
 
-    /// What the discovery route answers.
+    /// Returns the discovery document.
     #[must_use]
     pub fn discovery(&self) -> Value {
         let routes = self.0.iter().map(|route| {
@@ -198,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_route_is_found_by_its_method_and_its_pattern() {
+    fn matches_routes_by_method_and_pattern() {
         let route = Route::new(Method::PUT, "/v1/releases/{id}", "release/{id}");
         assert!(route.is_for(&Method::PUT, "/v1/releases/a"));
         let files = Route::new(Method::POST, "/v1/files/{*path}", "files/{path}");
@@ -216,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn of_routes_that_overlap_the_one_that_is_served_counts() {
+    fn most_specific_overlapping_route_wins() {
         let route = |path: &'static str| Route::new(Method::POST, path, "jobs/all");
         let routes = Routes(["/jobs/{*rest}", "/jobs/{id}", "/jobs/import"].map(route).into());
         for (path, served) in

@@ -1,11 +1,12 @@
-//! Work that isn't left half done when a client goes away.
+//! Helpers that run work to completion even if the client disconnects.
 use super::answer::{Rejection, internal};
 
-/// Sees an effect outside of the store through, from the claim to its settlement, though the client goes away in the
-/// middle: else a lost connection would leave an unknown outcome.
+/// Runs an external effect from claim to settlement in its own task, so that a client disconnect cannot leave
+/// the outcome unknown.
 ///
 /// # Errors
-/// The error of `work` as an answer; `500` where it panicked: then the outcome is unknown once its time is over.
+/// Returns the error of `work` as a response. If `work` panics, returns `500`, and the operation becomes
+/// `unknown` at its deadline.
 pub async fn see_through<T, E>(
     work: impl Future<Output = Result<T, E>> + Send + 'static,
 ) -> Result<T, Rejection>
@@ -13,19 +14,22 @@ where
     T: Send + 'static,
     E: Into<Rejection> + Send + 'static,
 {
-    #[expect(clippy::disallowed_methods, reason = "it ends by itself, and whoever waits for it is told how")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the task must outlive the request and terminates on its own"
+    )]
     let task = tokio::task::spawn(work);
     match task.await {
         Ok(outcome) => outcome.map_err(Into::into),
-        Err(_) => Err(internal("an effect outside of the store panicked; what became of it is unknown")),
+        Err(_) => Err(internal("an external effect panicked; its outcome is unknown")),
     }
 }
 
-/// Runs a guarded call on the runtime's threads for blocking work, and to its end even where the client goes
-/// away in the middle: a dropped request then has been done or refused as a whole.
+/// Runs a guarded call on the blocking thread pool. The call completes even if the client disconnects.
 ///
 /// # Errors
-/// The error of `work` as an answer; `500` where it panicked, and then its transaction was rolled back.
+/// Returns the error of `work` as a response. If `work` panics, returns `500`, and the transaction is rolled
+/// back.
 pub async fn run_to_end<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, Rejection>
 where
     T: Send + 'static,

@@ -1,13 +1,13 @@
-//! Marks, records and data in memory, for tests: what is lost at the end of the process protects nothing after it.
+//! An in-memory store for tests. It provides no protection across restarts.
 use super::{InProcess, Transaction};
 use crate::{
     command::Request,
     error::GuardError,
-    judge::{Admission, Verdict, judge},
+    judge::{Admission, Verdict, check_admission},
     learn::learn,
-    marks::{End, Life, Marks, ModeMarks, Realm, see},
-    outbox::{Letter, Waiting},
-    record::{Kept, MOST_CHANGES, Record, RecordId, Records},
+    marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm, observe_grant},
+    outbox::{OutboxMessage, PendingMessage},
+    record::{MAX_CHANGES, Record, RecordId, Records, StoredResponse},
     tag::Version,
 };
 use ringfence_protocol::{
@@ -23,14 +23,14 @@ use std::{
     ops::Bound::{Included, Unbounded},
 };
 
-/// A store in memory.
+/// An in-memory store for tests.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryStore<D = ()> {
     rows: Rows,
     data: D,
 }
 
-/// A transaction works on a copy, which takes the store's place when it commits.
+/// A transaction that modifies a copy of the store and swaps it in on commit.
 #[derive(Debug)]
 pub struct MemoryTransaction<'s, D> {
     store: &'s mut MemoryStore<D>,
@@ -40,22 +40,22 @@ pub struct MemoryTransaction<'s, D> {
 #[derive(Debug, Clone, Default)]
 struct Rows {
     realms: BTreeMap<Realm, BTreeMap<Box<str>, ModeMarks>>,
-    lives: BTreeMap<ClusterId, Life>,
+    lives: BTreeMap<ClusterId, KnownIncarnation>,
     withdrawals: BTreeMap<(ClusterId, ApprovalId), u64>,
     fence_holders: BTreeMap<(Realm, Fence), LeaseId>,
-    ends: BTreeMap<(ClusterId, LeaseId), End>,
+    ends: BTreeMap<(ClusterId, LeaseId), LeaseTombstone>,
     records: BTreeMap<RecordId, Record>,
-    outbox: BTreeMap<u64, (Realm, Letter)>,
+    outbox: BTreeMap<u64, (Realm, OutboxMessage)>,
 }
 
 impl<D: Clone> MemoryStore<D> {
-    /// A store that has seen nothing, with this data.
+    /// Creates a store that contains `data` and no guard state.
     #[must_use]
     pub fn new(data: D) -> Self {
         Self { rows: Rows::default(), data }
     }
 
-    /// The data. Writes go through [`Guard::write`](crate::Guard::write) alone.
+    /// Returns the data. Modify it only through [`Guard::write`](crate::Guard::write).
     #[must_use]
     pub const fn data(&self) -> &D {
         &self.data
@@ -75,7 +75,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
     type Target = D;
 
     async fn judge(&mut self, admission: &Admission<'_>) -> Result<Verdict, GuardError<Infallible>> {
-        judge(&mut self.working.rows, admission).map_err(GuardError::Store)
+        check_admission(&mut self.working.rows, admission).map_err(GuardError::Store)
     }
 
     async fn undo(&mut self) -> Result<(), GuardError<Infallible>> {
@@ -88,7 +88,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
     }
 
     async fn free(&mut self, record: &Record) -> Result<bool, GuardError<Infallible>> {
-        self.working.rows.give_up(record).map_err(GuardError::Store)
+        self.working.rows.release_key(record).map_err(GuardError::Store)
     }
 
     async fn commit(self) -> Result<(), GuardError<Infallible>> {
@@ -106,7 +106,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
 
     async fn observe(&mut self, grant: &GrantClaims) -> Result<(), GuardError<Infallible>> {
         let Ok(_) = self.working.rows.bind_fence(grant);
-        see(&mut self.working.rows, grant).map(drop).map_err(GuardError::Store)
+        observe_grant(&mut self.working.rows, grant).map(drop).map_err(GuardError::Store)
     }
 
     async fn learn(
@@ -160,7 +160,7 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         self.working.rows.changed_since(realm, resource, version).map_err(GuardError::Store)
     }
 
-    async fn post(&mut self, realm: &Realm, letter: &Letter) -> Result<(), GuardError<Infallible>> {
+    async fn post(&mut self, realm: &Realm, letter: &OutboxMessage) -> Result<(), GuardError<Infallible>> {
         let outbox = &mut self.working.rows.outbox;
         let number = outbox.last_key_value().map_or(1, |(last, _)| last + 1);
         outbox.insert(number, (realm.clone(), letter.clone()));
@@ -172,11 +172,11 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         realm: &Realm,
         topic: &str,
         limit: u32,
-    ) -> Result<Vec<Waiting>, GuardError<Infallible>> {
+    ) -> Result<Vec<PendingMessage>, GuardError<Infallible>> {
         let all = self.working.rows.outbox.iter();
         let waiting = all.filter(|(_, (of, letter))| of == realm && letter.topic == topic);
         let waiting =
-            waiting.map(|(number, (_, letter))| Waiting { number: *number, letter: letter.clone() });
+            waiting.map(|(number, (_, letter))| PendingMessage { number: *number, letter: letter.clone() });
         Ok(waiting.take(usize::try_from(limit).unwrap_or(usize::MAX)).collect())
     }
 
@@ -200,7 +200,7 @@ impl Rows {
     }
 }
 
-impl Marks for Rows {
+impl HighWaterMarks for Rows {
     type Error = Infallible;
 
     fn raise(&mut self, realm: &Realm, scope: &Scope, marks: &ModeMarks) -> Result<(), Infallible> {
@@ -225,11 +225,11 @@ impl Marks for Rows {
         Ok(greatest)
     }
 
-    fn life(&mut self, cluster: ClusterId) -> Result<Option<Life>, Infallible> {
+    fn latest_incarnation(&mut self, cluster: ClusterId) -> Result<Option<KnownIncarnation>, Infallible> {
         Ok(self.lives.get(&cluster).copied())
     }
 
-    fn set_life(&mut self, cluster: ClusterId, life: &Life) -> Result<(), Infallible> {
+    fn set_incarnation(&mut self, cluster: ClusterId, life: &KnownIncarnation) -> Result<(), Infallible> {
         self.lives.insert(cluster, *life);
         Ok(())
     }
@@ -243,7 +243,12 @@ impl Marks for Rows {
         Ok(*self.fence_holders.entry((realm, grant.fence)).or_insert(grant.lease) == grant.lease)
     }
 
-    fn remember_end(&mut self, cluster: ClusterId, lease: LeaseId, end: &End) -> Result<(), Infallible> {
+    fn record_lease_end(
+        &mut self,
+        cluster: ClusterId,
+        lease: LeaseId,
+        end: &LeaseTombstone,
+    ) -> Result<(), Infallible> {
         self.ends.insert((cluster, lease), *end);
         Ok(())
     }
@@ -252,7 +257,7 @@ impl Marks for Rows {
         Ok(self.ends.get(&(cluster, lease)).map(|end| end.fence))
     }
 
-    fn forget_ends(&mut self, now_unix_ms: u64) -> Result<(), Infallible> {
+    fn evict_lease_ends(&mut self, now_unix_ms: u64) -> Result<(), Infallible> {
         self.ends.retain(|_, end| end.until_unix_ms > now_unix_ms);
         Ok(())
     }
@@ -265,7 +270,7 @@ impl Records for Rows {
         Ok(self.records.get(id).cloned())
     }
 
-    fn holder_of(
+    fn find_by_business_key(
         &mut self,
         realm: &Realm,
         request: &Request,
@@ -303,7 +308,7 @@ impl Records for Rows {
         Ok(unknown)
     }
 
-    fn user_of(
+    fn approval_consumer(
         &mut self,
         realm: &Realm,
         approval: OperationId,
@@ -342,7 +347,7 @@ impl Records for Rows {
         changes.sort_by_key(|record| Reverse(record.made));
         let fields: BTreeSet<_> = changes
             .into_iter()
-            .take(MOST_CHANGES.into())
+            .take(MAX_CHANGES.into())
             .flat_map(|record| record.changed_fields.iter().cloned())
             .collect();
         Ok(fields.into_iter().collect())
@@ -353,7 +358,7 @@ impl Records for Rows {
         Ok(())
     }
 
-    fn forget(&mut self, id: &RecordId) -> Result<(), Infallible> {
+    fn delete(&mut self, id: &RecordId) -> Result<(), Infallible> {
         self.records.remove(id);
         Ok(())
     }
@@ -362,8 +367,8 @@ impl Records for Rows {
         let mut retired = 0;
         for record in self.records.values_mut().filter(|record| record.id.realm == *realm) {
             let old = record.ended_unix_ms.is_some_and(|ended| ended < ended_unix_ms);
-            if old && matches!(record.answer, Kept::Answer(_)) {
-                record.answer = Kept::Retired;
+            if old && matches!(record.answer, StoredResponse::Answer(_)) {
+                record.answer = StoredResponse::Retired;
                 retired += 1;
             }
         }

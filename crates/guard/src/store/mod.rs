@@ -1,4 +1,5 @@
-//! Where marks and records live: in the same store, and the same transaction, as what they protect.
+//! Storage backends. High-water marks and operation records share a store and a transaction with the data
+//! they protect.
 mod memory;
 #[cfg(any(feature = "postgres", feature = "sqlx"))]
 pub mod postgres;
@@ -11,7 +12,7 @@ use crate::{
     error::GuardError,
     judge::{Admission, Verdict},
     marks::{ModeMarks, Realm},
-    outbox::{Letter, Waiting},
+    outbox::{OutboxMessage, PendingMessage},
     record::{Record, RecordId},
     tag::Version,
 };
@@ -21,41 +22,42 @@ use ringfence_protocol::{
     claims::GrantClaims,
 };
 
-/// A transaction that the service has begun, for a [`Guard`](crate::Guard) to judge, write and commit in.
+/// A transaction begun by the service, in which a [`Guard`](crate::Guard) checks, writes and commits.
 ///
-/// Isolated from every other one of the store: from the first mark that is read to the commit nobody else's may come
-/// between. Dropped without a commit it leaves nothing behind.
+/// Implementations must exclude conflicting transactions from the first read of a high-water mark until the
+/// commit. Dropping an uncommitted transaction must roll it back.
 pub trait Transaction: Sized + Send {
-    /// What the store itself can fail with.
+    /// The store's error type.
     type Error: Send;
-    /// What the service writes through.
+    /// The handle through which the service writes.
     type Target;
 
-    /// Raises the marks of the attempt's grant, and judges it. What it permits is claimed: nobody else can begin the
-    /// same operation before the end of this transaction.
+    /// Raises the grant's high-water marks and checks the attempt. If it is permitted, no other transaction
+    /// can start the same operation until this one ends.
     fn judge(
         &mut self,
         admission: &Admission<'_>,
     ) -> impl Future<Output = Result<Verdict, GuardError<Self::Error>>> + Send;
 
-    /// Takes back all that was written since the judgement.
+    /// Rolls back everything written since the admission check.
     fn undo(&mut self) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;
 
-    /// Keeps what became of an operation. `false`: it was begun anew since, or is over, and nothing was changed.
+    /// Stores an operation's outcome. Returns `false` and changes nothing if it has been claimed again or has
+    /// ended.
     fn settle(
         &mut self,
         record: &Record,
     ) -> impl Future<Output = Result<bool, GuardError<Self::Error>>> + Send;
 
-    /// Frees the key of an operation that had no effect. `false`: as for `settle`.
+    /// Releases the key of an operation that had no effect. Returns `false` in the same cases as `settle`.
     fn free(&mut self, record: &Record)
     -> impl Future<Output = Result<bool, GuardError<Self::Error>>> + Send;
 
-    /// Keeps what became of a write in this transaction, with the letters that go out because of it, and commits.
+    /// Stores the outcome and outbox messages of a transactional write, then commits.
     fn conclude(
         mut self,
         record: &Record,
-        letters: &[Letter],
+        letters: &[OutboxMessage],
     ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send {
         async move {
             self.settle(record).await?;
@@ -66,22 +68,22 @@ pub trait Transaction: Sized + Send {
         }
     }
 
-    /// Commits.
+    /// Commits the transaction.
     fn commit(self) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;
 
-    /// What the service writes through.
+    /// Returns the handle through which the service writes.
     fn target(&self) -> &Self::Target;
 
-    /// What the service writes through.
+    /// Returns the mutable handle through which the service writes.
     fn target_mut(&mut self) -> &mut Self::Target;
 
-    /// Raises the marks of a grant.
+    /// Raises the high-water marks for a grant.
     fn observe(
         &mut self,
         grant: &GrantClaims,
     ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;
 
-    /// Takes in what the fences stream told.
+    /// Applies events from the fence stream.
     fn learn(
         &mut self,
         realm: &Realm,
@@ -103,27 +105,27 @@ pub trait Transaction: Sized + Send {
         }
     }
 
-    /// The marks at exactly the scope of this text.
+    /// Returns the high-water marks at exactly this scope.
     fn marks_at(
         &mut self,
         realm: &Realm,
         scope: &str,
     ) -> impl Future<Output = Result<ModeMarks, GuardError<Self::Error>>> + Send;
 
-    /// The record of a key.
+    /// Returns the record for an idempotency key.
     fn record(
         &mut self,
         id: &RecordId,
     ) -> impl Future<Output = Result<Option<Record>, GuardError<Self::Error>>> + Send;
 
-    /// Keeps the record of a key under what others know the operation by.
+    /// Sets a record's external reference.
     fn refer(
         &mut self,
         id: &RecordId,
         reference: &str,
     ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;
 
-    /// The operations of which nobody knows any more at this time what became of them, those of the earliest deadline first.
+    /// Lists the operations that are `unknown` at `now_unix_ms`, earliest deadline first.
     fn unknown_at(
         &mut self,
         realm: &Realm,
@@ -131,7 +133,7 @@ pub trait Transaction: Sized + Send {
         limit: u32,
     ) -> impl Future<Output = Result<Vec<Record>, GuardError<Self::Error>>> + Send;
 
-    /// The fields that were changed on a resource after a version, as far as the service named them.
+    /// Returns the fields changed after `version`, as declared by the service.
     fn changed_since(
         &mut self,
         realm: &Realm,
@@ -139,28 +141,28 @@ pub trait Transaction: Sized + Send {
         version: Version,
     ) -> impl Future<Output = Result<Vec<String>, GuardError<Self::Error>>> + Send;
 
-    /// Keeps a letter to be sent once this transaction is committed.
+    /// Adds an outbox message, to be sent after this transaction commits.
     fn post(
         &mut self,
         realm: &Realm,
-        letter: &Letter,
+        letter: &OutboxMessage,
     ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;
 
-    /// The letters of a topic that wait, the oldest first.
+    /// Lists a topic's pending outbox messages, oldest first.
     fn waiting(
         &mut self,
         realm: &Realm,
         topic: &str,
         limit: u32,
-    ) -> impl Future<Output = Result<Vec<Waiting>, GuardError<Self::Error>>> + Send;
+    ) -> impl Future<Output = Result<Vec<PendingMessage>, GuardError<Self::Error>>> + Send;
 
-    /// Forgets a letter that was sent.
+    /// Deletes a delivered outbox message.
     fn forget_letter(
         &mut self,
         number: u64,
     ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;
 
-    /// Forgets the answers of operations that were over before then; how many.
+    /// Evicts the responses of operations that ended before `ended_unix_ms`, and returns their number.
     fn retire_before(
         &mut self,
         realm: &Realm,
@@ -168,16 +170,15 @@ pub trait Transaction: Sized + Send {
     ) -> impl Future<Output = Result<u64, GuardError<Self::Error>>> + Send;
 }
 
-/// A store within this process: nothing that it is asked ever waits for another task, so that code without a runtime can
-/// use it.
+/// An in-process store whose futures complete on the first poll, so that it needs no async runtime.
 pub trait InProcess: Transaction {}
 
-/// Runs what never waits.
-pub(crate) fn now<T>(work: impl Future<Output = T>) -> T {
+/// Polls a future that must complete immediately.
+pub(crate) fn poll_once<T>(work: impl Future<Output = T>) -> T {
     use std::task::{Context, Poll, Waker};
     let mut work = std::pin::pin!(work);
     match work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(done) => done,
-        Poll::Pending => unreachable!("a store that is `InProcess` never waits for another task"),
+        Poll::Pending => unreachable!("an `InProcess` store must never return `Poll::Pending`"),
     }
 }

@@ -1,11 +1,11 @@
-//! One yes to one operation, as it is done: consumed with its effect, on every store.
+//! Approvals on every store: each authorizes exactly one operation and is consumed with its effect.
 use crate::{
     cluster::NOW_S,
     conformance::{Bench, Stage, key, on_every_store, play, wait},
 };
 use ringfence_guard::{
-    Answer, Attempt, Claimed, Command, Done, Ended, Expected, GuardError, Outcome, Outside, Preconditions,
-    VerifiedGrant,
+    Answer, Attempt, Claimed, Command, Done, EffectOutcome, Expected, ExternalEffect, GuardError, Outcome,
+    Preconditions, VerifiedGrant,
     protocol::{
         ErrorCode, Mode, OperationId, Problem,
         claims::{APPROVAL_TYPE, ApprovalClaims},
@@ -21,17 +21,17 @@ use ringfence_guard::protocol::{
 on_every_store!(
     a_statement_is_bound_to_its_run_and_can_be_withdrawn,
     grant_rules_narrow_approval_also_in_a_compact_grant,
-    an_action_that_wants_an_approval_needs_one,
-    an_approval_serves_nothing_but_what_was_approved,
-    an_approval_is_used_once_however_many_try,
+    action_requiring_approval_is_rejected_without_one,
+    approval_authorizes_only_the_approved_operation,
+    approval_is_consumed_only_once,
     a_retry_uses_the_approval_of_its_first_attempt,
-    every_step_of_an_approved_operation_is_done_once,
-    an_approval_runs_out_without_leeway,
-    wording_that_the_service_leaves_out_does_not_void_an_approval,
+    each_step_of_an_approved_operation_executes_once,
+    approval_expires_without_leeway,
+    text_excluded_from_the_command_does_not_invalidate_an_approval,
 );
 
 impl<S: Bench> Stage<S> {
-    /// A grant under which `delete` wants an approval and nothing else does.
+    /// Returns a grant under which only `delete` requires approval.
     fn supervised(&self, fence: u64, scope: &str) -> VerifiedGrant {
         let mut claims = self.cluster.claims(fence, &[(scope, Mode::Optimistic)]);
         claims.exp += 100_000;
@@ -39,7 +39,7 @@ impl<S: Bench> Stage<S> {
         self.guard.authenticate_cached(&self.cluster.sign(&claims)).unwrap()
     }
 
-    /// What an approver says yes to: exactly this attempt.
+    /// Builds approval claims for exactly this attempt.
     fn yes(&self, to: &Attempt, name: &str) -> ApprovalClaims {
         ApprovalClaims {
             iss: self.cluster.id,
@@ -79,7 +79,7 @@ fn delete(grant: &VerifiedGrant, name: &str, resource: &str, count: u64) -> Atte
     Attempt::new(grant.clone(), key(name), Command::new(resource, "delete", &count).unwrap())
 }
 
-fn an_action_that_wants_an_approval_needs_one<S: Bench>() {
+fn action_requiring_approval_is_rejected_without_one<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.supervised(5, "a/**");
     assert_eq!(stage.outcome(&delete(&grant, "one", "a/b", 1)), Err(ErrorCode::ApprovalRequired));
@@ -89,7 +89,7 @@ fn an_action_that_wants_an_approval_needs_one<S: Bench>() {
     assert_eq!(stage.outcome(&stage.approved(attempt, &yes)), Ok(Outcome::Created));
 }
 
-fn an_approval_serves_nothing_but_what_was_approved<S: Bench>() {
+fn approval_authorizes_only_the_approved_operation<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.supervised(5, "a/**");
     let meant = delete(&grant, "one", "a/b", 1);
@@ -136,12 +136,12 @@ fn an_approval_serves_nothing_but_what_was_approved<S: Bench>() {
     }
 }
 
-fn an_approval_is_used_once_however_many_try<S: Bench>() {
+fn approval_is_consumed_only_once<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.supervised(5, "a/b");
     let first = delete(&grant, "one", "a/b", 1);
     let yes = stage.yes(&first, "one");
-    // Somebody else's key of the same name is another operation, also while the approval is unused.
+    // The same key from another principal is a different operation, even while the approval is unused.
     let mut claims = stage.cluster.claims(6, &[("a/b", Mode::Optimistic)]);
     claims.principal = "orchestrator:bob".parse().unwrap();
     claims.scopes[0].apr = vec!["delete".parse().unwrap()];
@@ -162,31 +162,31 @@ fn a_retry_uses_the_approval_of_its_first_attempt<S: Bench>() {
     let attempt = delete(&grant, "one", "a/b", 1);
     let yes = stage.yes(&attempt, "one");
     let attempt = stage.approved(attempt, &yes);
-    // No effect: it is unused.
+    // An attempt without effect does not consume the approval.
     let busy = Problem::new(ErrorCode::Busy, "not now");
     assert_eq!(stage.comes_to(&attempt, Err(busy.into())), Err(ErrorCode::Busy));
     assert_eq!(stage.outcome(&attempt), Ok(Outcome::Created));
     assert_eq!(stage.outcome(&attempt), Ok(Outcome::Replayed), "whose answer was lost");
 
-    // Unknown: it stays with the operation.
+    // With an unknown outcome, the approval stays bound to the operation.
     let attempt = delete(&grant, "two", "a/b", 2);
     let yes = ApprovalClaims { operation: OperationId::from_bits(8), ..stage.yes(&attempt, "two") };
     let attempt = stage.approved(attempt, &yes);
-    let outside = Outside::within_ms(60_000).with_lookup();
+    let outside = ExternalEffect::within_ms(60_000).with_lookup();
     wait(async {
         let Claimed::Begun(claim) =
             stage.guard.claim(stage.store.begin().await, &attempt, outside).await.unwrap()
         else {
             panic!("nobody has begun it");
         };
-        stage.guard.settle(stage.store.begin().await, claim, Ended::Unknown).await.unwrap_err();
+        stage.guard.settle(stage.store.begin().await, claim, EffectOutcome::Unknown).await.unwrap_err();
         stage.clock.advance_ms(61_000);
         let again = stage.guard.claim(stage.store.begin().await, &attempt, outside).await.unwrap();
         assert!(matches!(again, Claimed::InDoubt(_)));
     });
 }
 
-fn every_step_of_an_approved_operation_is_done_once<S: Bench>() {
+fn each_step_of_an_approved_operation_executes_once<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.supervised(5, "a/**");
     let steps = [("op.1", "a/b"), ("op.2", "a/c")].map(|(name, resource)| {
@@ -203,7 +203,7 @@ fn every_step_of_an_approved_operation_is_done_once<S: Bench>() {
     assert_eq!(stage.outcome(&again), Err(ErrorCode::ApprovalConsumed));
 }
 
-fn an_approval_runs_out_without_leeway<S: Bench>() {
+fn approval_expires_without_leeway<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.supervised(5, "a/b");
     for (name, operation, later_ms, outcome) in
@@ -217,8 +217,8 @@ fn an_approval_runs_out_without_leeway<S: Bench>() {
     }
 }
 
-/// An agent words its reason anew on each try.
-fn wording_that_the_service_leaves_out_does_not_void_an_approval<S: Bench>() {
+/// An agent may rephrase its reason on each attempt.
+fn text_excluded_from_the_command_does_not_invalidate_an_approval<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.supervised(5, "a/b");
     let attempt = |reason: &str, dry_run: bool| {

@@ -1,4 +1,4 @@
-//! A whole guarded write in one call: what it comes to is what the longer way comes to.
+//! The single-call fast path has the same outcomes as a multi-call guarded write.
 use crate::{
     cluster::Cluster,
     conformance::{attempt, wait},
@@ -11,7 +11,7 @@ use ringfence_guard::{
 };
 use tokio_postgres::{Client, Error, Row, Statement};
 
-/// What a connection has prepared to change a document and note under which fence, as one statement.
+/// Prepared statements for updating a document and recording the fence in one statement.
 pub(crate) struct Ready {
     prepared: Prepared,
     update: Statement,
@@ -91,13 +91,13 @@ fn told(row: &Row) -> Result<Answer, GuardError<Error>> {
 }
 
 #[test]
-fn a_write_at_once_is_refused_repeated_and_recorded_as_any_other() {
+fn fast_path_rejects_replays_and_records_like_a_regular_write() {
     wait(async {
         let mut service = Service::new().await;
         let cluster = Cluster::new();
         let (guard, _clock) = cluster.guard();
         let grant = cluster.verified(5, &[("docs/a", Mode::Exclusive)]);
-        // The first raises the marks, which the second finds raised.
+        // The first write raises the high-water marks. The second finds them already raised.
         for (value, version) in [(1, 1), (2, 2)] {
             let attempt = attempt(&grant, "docs/a", value);
             let done = service.set(&guard, &attempt, (value, version), told).await.unwrap();
@@ -131,9 +131,9 @@ fn a_write_at_once_is_refused_repeated_and_recorded_as_any_other() {
     });
 }
 
-/// Plans are made once, when there are few marks.
+/// Query plans are cached while the table has few high-water marks.
 #[test]
-fn a_write_reads_the_marks_that_overlap_and_no_others() {
+fn write_reads_only_overlapping_high_water_marks() {
     const MANY: i64 = 5000;
     wait(async {
         let mut service = Service::new().await;

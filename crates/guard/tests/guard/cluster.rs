@@ -1,4 +1,4 @@
-//! A cluster as far as a target knows one: it signs grants, and publishes its key.
+//! A fake cluster that signs grants and publishes its key.
 use ringfence_guard::{
     Guard, Keys, VerifiedGrant, Verifier,
     clock::ManualClock,
@@ -12,7 +12,7 @@ use ringfence_guard::{
 };
 use std::sync::Arc;
 
-/// What the tests' clocks show at first, in Unix seconds.
+/// Initial time of the test clocks, in Unix seconds.
 pub(crate) const NOW_S: u64 = 1_800_000_000;
 
 pub(crate) struct Cluster {
@@ -42,7 +42,7 @@ impl Cluster {
         (Guard::new(verifier).with_clock(clock.clone()), clock)
     }
 
-    /// The claims of a grant that runs out 10 s after the tests begin.
+    /// Builds the claims of a grant that expires 10 s after the initial time.
     pub(crate) fn claims(&self, fence: u64, scopes: &[(&str, Mode)]) -> GrantClaims {
         let entry = |(scope, mode): &(&str, Mode)| GrantScope {
             s: scope.parse().unwrap(),

@@ -1,4 +1,4 @@
-//! What every store has to do, written once over the trait and run on each.
+//! Store conformance tests, written against the trait and run on every store.
 use crate::{
     cluster::{Cluster, NOW_S},
     server,
@@ -23,7 +23,7 @@ use std::{
 };
 use tokio::runtime::Runtime;
 
-/// A store with one number in it, which the writes change.
+/// A store that holds a single integer for writes to change.
 pub(crate) trait Bench: Sized {
     type Error: Debug + Send;
     type Tx<'s>: Transaction<Error = Self::Error>
@@ -38,7 +38,7 @@ pub(crate) trait Bench: Sized {
     fn value(&mut self) -> i64;
 }
 
-/// Runs what may wait for a database.
+/// Blocks on a future that may access a database.
 pub(crate) fn wait<T>(work: impl Future<Output = T>) -> T {
     static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
     RUNTIME.block_on(work)
@@ -97,7 +97,7 @@ impl Bench for Connection {
     }
 }
 
-/// One connection to a database of its own. The guard begins the transactions, and has its statements prepared.
+/// A connection to a dedicated database, with prepared statements and transactions started by the guard.
 pub(crate) struct Postgres(pub(crate) tokio_postgres::Client, postgres::Prepared);
 
 impl Bench for Postgres {
@@ -133,7 +133,7 @@ impl Bench for Postgres {
     }
 }
 
-/// The same, where the service begins them.
+/// A PostgreSQL store whose transactions are started by the service.
 pub(crate) struct WithinPostgres(Postgres);
 
 impl Bench for WithinPostgres {
@@ -167,7 +167,7 @@ pub(crate) struct Stage<S> {
     pub(crate) store: S,
 }
 
-/// A key that nobody has used.
+/// Returns an unused idempotency key.
 pub(crate) fn fresh_key() -> IdempotencyKey {
     static KEYS: AtomicU64 = AtomicU64::new(0);
     key(&format!("fresh-{}", KEYS.fetch_add(1, Ordering::Relaxed)))
@@ -177,13 +177,13 @@ pub(crate) fn key(text: &str) -> IdempotencyKey {
     IdempotencyKey::from_text(text).unwrap()
 }
 
-/// An attempt to set the number of a resource, under a key that nobody has used.
+/// Builds an attempt to set a resource's value under an unused key.
 pub(crate) fn attempt(grant: &VerifiedGrant, resource: &str, value: i64) -> Attempt {
     let command = Command::new(resource, "update", &value).unwrap();
     Attempt::new(grant.clone(), fresh_key(), command)
 }
 
-/// Makes an attempt that sets the number, and then comes to `outcome`.
+/// Runs an attempt that sets the value and then finishes with `outcome`.
 pub(crate) fn play<S: Bench>(
     guard: &Guard,
     store: &mut S,
@@ -215,7 +215,7 @@ impl<S: Bench> Stage<S> {
         self.cluster.verified(fence, scopes)
     }
 
-    /// The code of the refusal, or nothing where the write was made.
+    /// Writes a value and returns the error code if the write is rejected.
     pub(crate) fn write(
         &mut self,
         grant: &VerifiedGrant,
@@ -254,7 +254,7 @@ macro_rules! on_every_store {
         mod memory {
             $( #[test] fn $name() { super::$name::<ringfence_guard::MemoryStore<i64>>(); } )*
         }
-        /// One server serves all of them, so they are one test.
+        /// Runs all cases in one test so that they share a server.
         #[test]
         fn on_postgres() {
             $(
@@ -273,24 +273,24 @@ pub(crate) use on_every_store;
 
 on_every_store!(
     a_second_lease_with_the_same_fence_is_rejected,
-    a_write_passes_again_and_again_under_one_grant,
-    an_older_grant_is_refused_once_a_newer_one_was_seen_anywhere_in_the_tree,
-    compatible_modes_do_not_refuse_each_other,
-    neighbours_in_text_order_are_not_below,
-    a_newer_grant_is_seen_at_a_read,
-    marks_of_a_refused_request_stay,
-    a_restored_store_refuses_whatever_was_granted_before_it_was_seeded,
-    a_write_that_returns_an_error_leaves_its_marks_and_nothing_else,
-    a_write_that_panics_leaves_nothing_of_itself,
-    a_stale_version_is_told_what_was_written_since,
-    tenants_and_clusters_do_not_share_marks,
-    a_later_life_of_the_cluster_ends_all_grants_of_the_one_before,
-    the_present_life_can_not_be_turned_back,
-    a_grant_that_ran_out_is_refused_or_not_as_the_service_chose,
+    one_grant_permits_multiple_writes,
+    older_grant_is_rejected_after_any_overlapping_newer_grant,
+    compatible_modes_do_not_fence_each_other,
+    lexicographic_neighbours_are_not_descendants,
+    read_observes_a_newer_grant,
+    rejected_request_still_raises_high_water_marks,
+    restored_store_rejects_grants_issued_before_seeding,
+    failed_write_persists_only_its_high_water_marks,
+    panicking_write_is_rolled_back,
+    stale_version_error_lists_subsequent_changes,
+    tenants_and_clusters_do_not_share_high_water_marks,
+    new_incarnation_invalidates_all_earlier_grants,
+    incarnation_cannot_be_rolled_back,
+    expired_grant_is_handled_according_to_the_expiry_setting,
     a_proposal_writes_nothing,
 );
 
-fn a_write_passes_again_and_again_under_one_grant<S: Bench>() {
+fn one_grant_permits_multiple_writes<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.grant(5, &[("a/b", Mode::Exclusive), ("c/**", Mode::Shared)]);
     for value in 1..4 {
@@ -301,7 +301,7 @@ fn a_write_passes_again_and_again_under_one_grant<S: Bench>() {
     assert_eq!(stage.marks("c/**").shared, fence(5));
 }
 
-fn an_older_grant_is_refused_once_a_newer_one_was_seen_anywhere_in_the_tree<S: Bench>() {
+fn older_grant_is_rejected_after_any_overlapping_newer_grant<S: Bench>() {
     for (old, new) in [
         ("a/b", "a/b"),
         ("a/b", "a/**"),
@@ -327,7 +327,7 @@ fn an_older_grant_is_refused_once_a_newer_one_was_seen_anywhere_in_the_tree<S: B
     }
 }
 
-fn compatible_modes_do_not_refuse_each_other<S: Bench>() {
+fn compatible_modes_do_not_fence_each_other<S: Bench>() {
     for (held, newer, refused) in [
         (Mode::Optimistic, Mode::Optimistic, false),
         (Mode::Optimistic, Mode::Shared, true),
@@ -341,7 +341,7 @@ fn compatible_modes_do_not_refuse_each_other<S: Bench>() {
         stage.observe(&other);
         assert_eq!(stage.write(&grant, "a/b", 1).is_err(), refused, "{held} {newer}");
     }
-    // What is relied on counts too, though it isn't written.
+    // Scopes that the write only depends on are checked too.
     for (newer, refused) in [(Mode::Shared, false), (Mode::Optimistic, true), (Mode::Exclusive, true)] {
         let mut stage = Stage::<S>::new();
         let grant = stage.grant(5, &[("a/b", Mode::Exclusive), ("c/d", Mode::Shared)]);
@@ -351,7 +351,7 @@ fn compatible_modes_do_not_refuse_each_other<S: Bench>() {
     }
 }
 
-fn neighbours_in_text_order_are_not_below<S: Bench>() {
+fn lexicographic_neighbours_are_not_descendants<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.grant(5, &[("a/b/**", Mode::Exclusive)]);
     let around = ["a/b-c", "a/b.c", "a/b+", "a/b0", "a/bb", "a/b0/**", "a/B", "a/a", "a", "aa/b/**", "b/b"];
@@ -362,7 +362,7 @@ fn neighbours_in_text_order_are_not_below<S: Bench>() {
     }
 }
 
-fn a_newer_grant_is_seen_at_a_read<S: Bench>() {
+fn read_observes_a_newer_grant<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let older = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let newer = stage.grant(6, &[("a/b", Mode::Exclusive)]);
@@ -372,9 +372,9 @@ fn a_newer_grant_is_seen_at_a_read<S: Bench>() {
     assert_eq!(stage.write(&older, "a/b", 1), Err(ErrorCode::StaleFence));
 }
 
-fn a_restored_store_refuses_whatever_was_granted_before_it_was_seeded<S: Bench>() {
+fn restored_store_rejects_grants_issued_before_seeding<S: Bench>() {
     let mut stage = Stage::<S>::new();
-    // Somebody newer than this one has written since the backup, which the store does not know any more.
+    // A newer holder wrote after the backup, and the restored store has no record of it.
     let late = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let new = stage.grant(9, &[("ops/restore", Mode::Exclusive)]);
     let mut seed = |scopes: &[&str]| {
@@ -389,7 +389,7 @@ fn a_restored_store_refuses_whatever_was_granted_before_it_was_seeded<S: Bench>(
     assert_eq!(stage.write(&next, "a/b", 2), Ok(()));
 }
 
-fn marks_of_a_refused_request_stay<S: Bench>() {
+fn rejected_request_still_raises_high_water_marks<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let older = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let newer = stage.grant(6, &[("a/b", Mode::Exclusive)]);
@@ -403,7 +403,7 @@ fn marks_of_a_refused_request_stay<S: Bench>() {
     assert_eq!(stage.store.value(), 0);
 }
 
-fn a_write_that_returns_an_error_leaves_its_marks_and_nothing_else<S: Bench>() {
+fn failed_write_persists_only_its_high_water_marks<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let older = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let newer = stage.grant(6, &[("a/b", Mode::Exclusive)]);
@@ -417,7 +417,7 @@ fn a_write_that_returns_an_error_leaves_its_marks_and_nothing_else<S: Bench>() {
     assert_eq!(stage.write(&older, "a/b", 1), Err(ErrorCode::StaleFence));
 }
 
-fn a_stale_version_is_told_what_was_written_since<S: Bench>() {
+fn stale_version_error_lists_subsequent_changes<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.grant(5, &[("a/**", Mode::Optimistic)]);
     let Stage { guard, store, .. } = &mut stage;
@@ -449,7 +449,7 @@ fn a_stale_version_is_told_what_was_written_since<S: Bench>() {
     assert_eq!(since, [both.clone(), both, None], "a refused write has changed nothing");
 }
 
-fn a_write_that_panics_leaves_nothing_of_itself<S: Bench>() {
+fn panicking_write_is_rolled_back<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let nine = attempt(&grant, "a/b", 9);
@@ -468,7 +468,7 @@ fn a_write_that_panics_leaves_nothing_of_itself<S: Bench>() {
     assert_eq!(stage.write(&grant, "a/b", 1), Ok(()), "the store goes on");
 }
 
-fn tenants_and_clusters_do_not_share_marks<S: Bench>() {
+fn tenants_and_clusters_do_not_share_high_water_marks<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     for tenant in ["other", "default-2"] {
@@ -482,7 +482,7 @@ fn tenants_and_clusters_do_not_share_marks<S: Bench>() {
     }
     assert_eq!(stage.write(&grant, "a/b", 1), Ok(()));
 
-    // A grant that a verifier of another tenant took is none for this guard.
+    // A grant verified for another tenant is not valid for this guard.
     let mut claims = stage.cluster.claims(200, &[("a/b", Mode::Exclusive)]);
     claims.tenant = "other".parse().unwrap();
     let token = stage.cluster.sign(&claims);
@@ -495,7 +495,7 @@ fn tenants_and_clusters_do_not_share_marks<S: Bench>() {
     assert_eq!(stage.store.value(), 1);
 }
 
-fn a_later_life_of_the_cluster_ends_all_grants_of_the_one_before<S: Bench>() {
+fn new_incarnation_invalidates_all_earlier_grants<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let before = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     assert_eq!(stage.write(&before, "a/b", 1), Ok(()));
@@ -508,7 +508,7 @@ fn a_later_life_of_the_cluster_ends_all_grants_of_the_one_before<S: Bench>() {
     assert_eq!(stage.write(&after, "x/y", 5), Ok(()));
 }
 
-fn the_present_life_can_not_be_turned_back<S: Bench>() {
+fn incarnation_cannot_be_rolled_back<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let before = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let before_too = stage.grant(9, &[("c/d", Mode::Exclusive)]);
@@ -522,7 +522,7 @@ fn the_present_life_can_not_be_turned_back<S: Bench>() {
     assert_eq!(stage.write(&before_too, "c/d", 2), Err(ErrorCode::StaleFence));
 }
 
-fn a_grant_that_ran_out_is_refused_or_not_as_the_service_chose<S: Bench>() {
+fn expired_grant_is_handled_according_to_the_expiry_setting<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     assert_eq!(grant.claims().exp, NOW_S + 10);
@@ -546,7 +546,7 @@ fn a_proposal_writes_nothing<S: Bench>() {
 }
 
 #[test]
-fn a_grant_of_another_cluster_tenant_type_or_key_is_not_believed() {
+fn grant_with_wrong_cluster_tenant_type_or_key_is_rejected() {
     let cluster = Cluster::new();
     let (guard, _) = cluster.guard();
     let claims = cluster.claims(5, &[("a/b", Mode::Exclusive)]);
@@ -571,7 +571,7 @@ fn a_grant_of_another_cluster_tenant_type_or_key_is_not_believed() {
 }
 
 #[test]
-fn a_failure_of_the_store_shows_nothing_of_the_inside() {
+fn store_error_does_not_leak_internal_details() {
     let secret = rusqlite::Error::InvalidColumnName("internal_table.secret".to_owned());
     let problem = GuardError::from(secret).into_problem();
     assert_eq!((problem.status, problem.error), (500, ErrorCode::Internal));

@@ -1,7 +1,8 @@
-//! Processes that die at any moment of a guarded write, and come back with the same key under the same lease or a newer
-//! one: what the effect's own ledger shows then.
+//! Crashes at any point of a guarded write, followed by a retry with the same key under the same or a newer
+//! lease.
 //!
-//! The ledger is the number in the store: the fence of the last write, and a digit for each key that counts its effects.
+//! Results are checked against a ledger encoded in the store's integer: the fence of the last write and one
+//! digit per key that counts its effects.
 use crate::{
     cluster::Cluster,
     conformance::{Bench, Postgres, WithinPostgres, key, wait},
@@ -21,7 +22,8 @@ const KEYS: usize = 6;
 /// More polls than any write takes.
 pub(crate) const NEVER: usize = 1000;
 
-/// One process: under which key it writes, how much older its lease is than the newest, and after how many polls it dies.
+/// A simulated process: its key, how far its lease lags the newest, and the number of polls before it
+/// crashes.
 #[derive(Debug, Clone)]
 struct Process {
     key: usize,
@@ -31,7 +33,7 @@ struct Process {
 }
 
 fn process() -> impl Strategy<Value = Process> {
-    // Within this process a write is done after five.
+    // A write to an in-process store completes in five polls.
     let polls = prop_oneof![3 => 1..5_usize, 2 => 5..14_usize, 1 => Just(NEVER)];
     (0..KEYS, any::<bool>(), 0..3_u64, polls).prop_map(|(key, takes_a_lease, behind, polls)| Process {
         key,
@@ -60,7 +62,7 @@ impl Ledger {
     }
 }
 
-/// What came of the work; nothing where its process died before, at whichever await that was.
+/// Returns the result of `work`, or `None` if it is dropped unfinished after `polls` polls.
 pub(crate) async fn unless_it_dies<T>(polls: usize, work: impl Future<Output = T>) -> Option<T> {
     let (mut work, mut left) = (pin!(work), polls);
     std::future::poll_fn(|context| {
@@ -76,7 +78,7 @@ pub(crate) async fn unless_it_dies<T>(polls: usize, work: impl Future<Output = T
     .await
 }
 
-/// A write that can die between any two of its steps too, where the store never waits.
+/// Performs a write that yields between steps, so that it can crash there even if the store never blocks.
 async fn write<S: Bench>(
     guard: &Guard,
     store: &mut S,
@@ -132,7 +134,7 @@ impl<S: Bench> World<S> {
         Ledger(self.store.value())
     }
 
-    /// An effect has a record and a record an effect, whoever died; no other key was touched, and no lower fence wrote.
+    /// Checks that effects and records match, that no other key changed, and that no lower fence wrote.
     fn check(&mut self, before: Ledger, key: usize) {
         let after = self.ledger();
         assert!(after.fence() >= before.fence(), "{} after {}", after.fence(), before.fence());
@@ -152,13 +154,13 @@ impl<S: Bench> World<S> {
     }
 }
 
-/// How many died on the way.
+/// Runs the processes and returns the number that crashed.
 fn play<S: Bench>(processes: &[Process]) -> usize {
     let mut world = World::<S>::new();
     for process in processes {
         world.run(process);
     }
-    // In the end somebody comes back for each of them and stays.
+    // Finally, retry every key without crashing.
     for key in 0..KEYS {
         world.run(&Process { key, takes_a_lease: true, behind: 0, polls: NEVER });
         assert_eq!(world.ledger().effects(key), 1);
@@ -170,7 +172,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(120))]
 
     #[test]
-    fn whoever_dies_within_this_process_leaves_one_effect_or_none(
+    fn crash_leaves_at_most_one_effect_in_embedded_stores(
         processes in prop::collection::vec(process(), 1..40)
     ) {
         play::<MemoryStore<i64>>(&processes);
@@ -179,11 +181,11 @@ proptest! {
 }
 
 proptest! {
-    // Each has a database of its own.
+    // Each case creates a database.
     #![proptest_config(ProptestConfig::with_cases(5))]
 
     #[test]
-    fn whoever_dies_on_the_way_to_postgres_leaves_one_effect_or_none(
+    fn crash_leaves_at_most_one_effect_in_postgres(
         processes in prop::collection::vec(process(), 10..40)
     ) {
         play::<Postgres>(&processes);

@@ -1,4 +1,4 @@
-//! What a server says of the beginning and the end of a transaction isn't always what has become of it.
+//! Failures of `BEGIN` and `COMMIT`, whose responses may not reflect the transaction's actual state.
 #![expect(clippy::disallowed_methods, reason = "each task ends with its connection")]
 use crate::{
     at_once::Ready,
@@ -24,7 +24,7 @@ use tokio::{
 };
 use tokio_postgres::{Client, Config, NoTls, config::Host};
 
-/// A message of a client, with its type in front but for the first one.
+/// Reads a client message. Every message except the first starts with a type byte.
 async fn message(from: &mut (impl AsyncRead + Unpin), is_first: bool) -> Option<Vec<u8>> {
     let mut whole = vec![0; if is_first { 4 } else { 5 }];
     from.read_exact(&mut whole).await.ok()?;
@@ -35,16 +35,16 @@ async fn message(from: &mut (impl AsyncRead + Unpin), is_first: bool) -> Option<
     Some(whole)
 }
 
-/// What is sent in the place of a statement that begins so. The server answers it itself, after all that it was asked before.
+/// A statement prefix and its replacement. The server executes the replacement, so responses stay in order.
 #[derive(Clone, Copy)]
 struct Instead(&'static str, &'static str);
 
-/// As by a request that was meant for the statement before it.
+/// Simulates a cancel request intended for the previous statement.
 const CANCELED: Instead = Instead(
     "BEGIN",
     "DO $$ BEGIN RAISE 'canceling statement due to user request' USING ERRCODE = '57014'; END $$",
 );
-/// As by a pooler that loses the server while it commits.
+/// Simulates a pooler that loses its server connection during a commit.
 const LOST: Instead =
     Instead("COMMIT", "COMMIT; DO $$ BEGIN RAISE 'server conn crashed?' USING ERRCODE = '08P01'; END $$");
 
@@ -55,7 +55,7 @@ impl Instead {
     }
 }
 
-/// Passes on what goes to and fro, but for the next of these statements, as many as `left` says.
+/// Proxies a connection, replacing the next `left` matching statements.
 async fn pass_on(client: DuplexStream, socket: PathBuf, instead: Instead, left: Arc<AtomicU32>) {
     let (mut from_server, mut to_server) = UnixStream::connect(socket).await.unwrap().into_split();
     let (mut from_client, mut to_client) = split(client);
@@ -98,7 +98,7 @@ fn nothing_is_written_without_its_transaction() {
             assert!(write.is_err() && cancel.load(Ordering::SeqCst) == 0, "{write:?}");
             assert_eq!(read(&db, "docs/a").await, (1, 2));
         }
-        // A grant that is new here would leave the record of a write that is under way for ever.
+        // With a previously unseen grant, the write's record would stay in progress forever.
         let newer = cluster.verified(6, &[("docs/a", Mode::Exclusive)]);
         cancel.store(1, Ordering::SeqCst);
         assert!(guard.admit(postgres::begin(&mut client), &attempt(&newer, "docs/a", 9)).await.is_err());
@@ -109,7 +109,7 @@ fn nothing_is_written_without_its_transaction() {
 }
 
 #[test]
-fn a_commit_whose_answer_was_lost_on_the_way_is_uncertain_though_somebody_answers() {
+fn commit_is_uncertain_if_the_pooler_loses_the_server() {
     wait(async {
         let (config, db) = prepared().await;
         let (mut client, lose) = through(&config, LOST).await;
@@ -128,14 +128,14 @@ fn a_commit_whose_answer_was_lost_on_the_way_is_uncertain_though_somebody_answer
 }
 
 #[test]
-fn who_falls_silent_before_the_commit_does_not_keep_others_out_for_long() {
+fn idle_transaction_blocks_others_only_until_its_timeout() {
     wait(async {
         let (config, _) = prepared().await;
         let mut client = connect(&config).await.unwrap();
         let cluster = Cluster::new();
         let (guard, _clock) = cluster.guard();
         let grant = cluster.verified(4, &[("docs/a", Mode::Exclusive)]);
-        // The first time its marks are raised, the second time they are there.
+        // The first iteration raises the high-water marks. The second finds them already raised.
         for (own, bound) in [("0", "10s"), ("0", "10s"), ("250ms", "250ms")] {
             client
                 .batch_execute(&format!("SET idle_in_transaction_session_timeout = '{own}'"))

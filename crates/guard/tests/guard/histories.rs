@@ -1,7 +1,7 @@
-//! Random histories of a cluster and a store that sees its grants late, in any order and more than once, and is told of
-//! grants and ends by a stream that lags and repeats itself.
+//! Random histories in which a store receives delayed, reordered and duplicated grants, and a fence stream
+//! that lags and redelivers events.
 //!
-//! The model is written apart from the guard: its own idea of overlap and of which modes go together.
+//! The model implements overlap and mode compatibility independently of the guard.
 use crate::{
     cluster::Cluster,
     conformance::{self, Bench, Postgres, attempt, marks_at, wait},
@@ -20,7 +20,7 @@ use rusqlite::Connection;
 const SCOPES: [&str; 10] =
     ["a/b", "a/b/**", "a/b/c", "a/b/c/**", "a/b/d", "a/**", "a/e", "a/b-x", "a/b0/**", "f/g"];
 
-/// What may happen next; the numbers choose among what there is.
+/// A step of a history. The numbers select among existing items.
 #[derive(Debug, Clone)]
 enum Step {
     Grant(Vec<(usize, usize)>),
@@ -39,7 +39,7 @@ enum Step {
     Read {
         lease: usize,
     },
-    /// The stream tells the next of its events, after some that it has told before.
+    /// The stream redelivers some earlier events, then delivers new ones.
     Tell {
         back: usize,
         on: usize,
@@ -64,9 +64,9 @@ struct Lease {
     entries: Vec<(&'static str, Mode)>,
     live: bool,
     seen: bool,
-    /// The fence that its end took.
+    /// The fence consumed by the end of the lease.
     end: Option<u64>,
-    /// Whether the store was told of such an end.
+    /// Whether the store has received that end event.
     end_was_told: bool,
     grant: VerifiedGrant,
 }
@@ -110,7 +110,7 @@ struct World<S> {
     counter: u64,
     leases: Vec<Lease>,
     messages: Vec<(usize, &'static str)>,
-    /// All that the stream will ever tell: of which lease, and whether of its end.
+    /// All stream events: a lease index and, for end events, the reason.
     stream: Vec<(usize, Option<EndReason>)>,
     told: usize,
     decisions: Vec<Result<(), ErrorCode>>,
@@ -192,7 +192,7 @@ impl<S: Bench> World<S> {
         wait(async { self.guard.learn_in(self.store.begin().await, &events).await }).unwrap();
     }
 
-    /// A holder may send whether or not its lease is still live: it does not know.
+    /// Sends a write. The holder does not know whether its lease is still live.
     fn send(&mut self, lease: usize, entry: usize) {
         if !self.leases.is_empty() {
             let lease = lease % self.leases.len();
@@ -233,7 +233,7 @@ impl<S: Bench> World<S> {
             .iter()
             .any(|other| other.seen && other.fence > lease.fence && clash(&other.entries, &lease.entries));
         let over = lease.end_was_told;
-        // Whoever came before an exclusive holder came before its end too.
+        // A lease that precedes an exclusive lease also precedes its end.
         let before_an_end = self.leases.iter().any(|other| {
             other.end_was_told && other.end > Some(lease.fence) && clash(&other.exclusive(), &lease.entries)
         });
@@ -286,10 +286,10 @@ fn play<S: Bench>(history: &[Step]) -> Vec<Result<(), ErrorCode>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1500))]
 
-    /// Exactly the writes under grants that a newer one has overtaken in this store are refused: so no holder
-    /// whose lease is live ever is.
+    /// A write is rejected if and only if the store has seen its grant superseded, so a live holder is never
+    /// rejected.
     #[test]
-    fn only_what_was_overtaken_is_refused_and_all_of_it(history in prop::collection::vec(step(), 1..60)) {
+    fn write_is_rejected_if_and_only_if_its_grant_is_superseded(history in prop::collection::vec(step(), 1..60)) {
         play::<MemoryStore<i64>>(&history);
     }
 }
@@ -299,7 +299,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(25))]
 
     #[test]
-    fn the_functions_of_postgres_decide_like_this_crate(history in prop::collection::vec(step(), 1..60)) {
+    fn postgres_and_memory_make_the_same_decisions(history in prop::collection::vec(step(), 1..60)) {
         prop_assert_eq!(play::<MemoryStore<i64>>(&history), play::<Postgres>(&history));
     }
 }
@@ -308,13 +308,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
-    fn sqlite_and_memory_decide_alike(history in prop::collection::vec(step(), 1..60)) {
+    fn sqlite_and_memory_make_the_same_decisions(history in prop::collection::vec(step(), 1..60)) {
         prop_assert_eq!(play::<MemoryStore<i64>>(&history), play::<Connection>(&history));
     }
 }
 
 #[test]
-fn histories_are_rich_enough_to_mean_something() {
+fn generated_histories_have_sufficient_coverage() {
     use proptest::{strategy::ValueTree, test_runner::TestRunner};
     let mut runner = TestRunner::deterministic();
     let (mut passed, mut overtaken) = (0, 0);

@@ -1,4 +1,4 @@
-//! Keys that are fetched: when the cluster is asked, and when it isn't.
+//! Fetching and caching of verification keys.
 use crate::cluster::Cluster;
 use ringfence_guard::{
     Guard, Keys, Verifier,
@@ -15,7 +15,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-/// What the cluster publishes at the moment (nothing: it can't be reached), and how often it was asked.
+/// The published key set (`None` if the cluster is unreachable) and a fetch counter.
 #[derive(Clone, Default)]
 struct Published {
     jwks: Arc<Mutex<Option<Jwks>>>,
@@ -60,7 +60,7 @@ impl Stage {
         Self { cluster, published, clock, keys, guard }
     }
 
-    /// The cluster takes another key to sign with.
+    /// Rotates the cluster's signing key.
     fn rotate(&mut self, seed: u8) {
         self.cluster.signer = Signer25519::from_seed(&[seed; 32]);
     }
@@ -71,7 +71,7 @@ impl Stage {
 }
 
 #[tokio::test]
-async fn a_known_key_is_never_asked_for_again() {
+async fn known_key_is_not_fetched_again() {
     let stage = Stage::new().await;
     assert_eq!(stage.keys.cluster(), stage.cluster.id);
     for _ in 0..10 {
@@ -103,7 +103,7 @@ async fn requests_that_need_the_same_new_key_wait_for_one_fetch() {
 }
 
 #[tokio::test]
-async fn made_up_keys_do_not_make_the_service_ask_more_than_once_an_interval() {
+async fn unknown_key_ids_trigger_at_most_one_fetch_per_interval() {
     let mut stage = Stage::new().await;
     let good = stage.token();
     for seed in 20..40 {
@@ -118,7 +118,7 @@ async fn made_up_keys_do_not_make_the_service_ask_more_than_once_an_interval() {
 }
 
 #[tokio::test]
-async fn the_last_good_keys_stay_when_the_cluster_is_gone_or_answers_nonsense() {
+async fn cached_keys_survive_an_outage_or_invalid_response() {
     let mut stage = Stage::new().await;
     let good = stage.token();
     let foreign = Jwks { cluster: Some(ClusterId::from_bits(99)), ..stage.cluster.jwks() };
@@ -133,7 +133,7 @@ async fn the_last_good_keys_stay_when_the_cluster_is_gone_or_answers_nonsense() 
 }
 
 #[tokio::test]
-async fn a_key_that_was_taken_out_is_forgotten_at_the_next_refresh() {
+async fn removed_key_is_evicted_at_the_next_refresh() {
     let mut stage = Stage::new().await;
     let good = stage.token();
     assert!(stage.guard.authenticate_cached(&good).is_ok());
@@ -144,7 +144,7 @@ async fn a_key_that_was_taken_out_is_forgotten_at_the_next_refresh() {
 }
 
 #[tokio::test]
-async fn a_key_set_that_does_not_name_its_cluster_pins_nothing() {
+async fn key_set_without_a_cluster_id_cannot_be_pinned() {
     let unnamed = Jwks { cluster: None, ..Cluster::new().jwks() };
     let source = move || std::future::ready(Ok(unnamed.clone()));
     assert!(matches!(Keys::from_source(source).await, Err(KeysError::NoCluster)));

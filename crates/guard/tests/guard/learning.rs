@@ -1,4 +1,4 @@
-//! What the fences stream tells: late holders are refused though nobody newer has written.
+//! The fence stream lets the guard reject stale holders before a newer holder writes.
 use crate::conformance::{Bench, Stage, on_every_store, wait};
 use ringfence_guard::{
     Expiry, ModeMarks, VerifiedGrant,
@@ -10,14 +10,14 @@ use ringfence_guard::{
 };
 
 on_every_store!(
-    a_late_exclusive_holder_is_refused_though_nobody_has_written_since,
-    a_late_holder_of_another_mode_is_refused_by_its_lease_and_others_go_on,
-    a_lease_with_one_exclusive_scope_is_refused_on_all_of_its_scopes,
-    a_clean_release_raises_nothing_beyond_the_lease,
+    stale_exclusive_holder_is_rejected_without_a_newer_write,
+    stale_non_exclusive_holder_is_rejected_without_affecting_others,
+    stale_lease_with_an_exclusive_scope_is_rejected_on_all_scopes,
+    clean_release_raises_no_high_water_mark_above_its_fence,
     a_newer_grant_is_known_before_its_holder_writes,
-    what_is_told_again_or_late_changes_nothing,
-    an_end_is_remembered_longer_than_any_grant_lives_and_not_for_ever,
-    the_stream_may_be_down_and_what_was_told_still_counts,
+    duplicate_or_late_events_change_nothing,
+    lease_end_is_retained_past_the_max_grant_lifetime_then_evicted,
+    received_events_still_apply_while_the_stream_is_down,
 );
 
 fn granted(grant: &VerifiedGrant) -> FenceEvent {
@@ -43,7 +43,7 @@ impl<S: Bench> Stage<S> {
     }
 }
 
-fn a_late_exclusive_holder_is_refused_though_nobody_has_written_since<S: Bench>() {
+fn stale_exclusive_holder_is_rejected_without_a_newer_write<S: Bench>() {
     for reason in [EndReason::Expired, EndReason::Revoked, EndReason::RunEnded, EndReason::Stalled] {
         let mut stage = Stage::<S>::new();
         let late = stage.grant(5, &[("a/**", Mode::Exclusive)]);
@@ -58,7 +58,7 @@ fn a_late_exclusive_holder_is_refused_though_nobody_has_written_since<S: Bench>(
     }
 }
 
-fn a_late_holder_of_another_mode_is_refused_by_its_lease_and_others_go_on<S: Bench>() {
+fn stale_non_exclusive_holder_is_rejected_without_affecting_others<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let late = stage.grant(5, &[("a/b", Mode::Optimistic), ("c/d", Mode::Shared)]);
     let earlier = stage.grant(3, &[("a/**", Mode::Optimistic), ("c/d", Mode::Shared)]);
@@ -69,7 +69,7 @@ fn a_late_holder_of_another_mode_is_refused_by_its_lease_and_others_go_on<S: Ben
     assert_eq!((problem.fence, problem.current_fence), (Fence::new(5), Fence::new(6)));
 }
 
-fn a_lease_with_one_exclusive_scope_is_refused_on_all_of_its_scopes<S: Bench>() {
+fn stale_lease_with_an_exclusive_scope_is_rejected_on_all_scopes<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let late = stage.grant(5, &[("a/b", Mode::Optimistic), ("c/d", Mode::Exclusive)]);
     let beside = stage.grant(4, &[("a/b", Mode::Optimistic)]);
@@ -80,7 +80,7 @@ fn a_lease_with_one_exclusive_scope_is_refused_on_all_of_its_scopes<S: Bench>() 
     assert_eq!(stage.write(&beside, "a/b", 2), Ok(()));
 }
 
-fn a_clean_release_raises_nothing_beyond_the_lease<S: Bench>() {
+fn clean_release_raises_no_high_water_mark_above_its_fence<S: Bench>() {
     for mode in Mode::ALL {
         let mut stage = Stage::<S>::new();
         let grant = stage.grant(5, &[("a/b", mode)]);
@@ -105,7 +105,7 @@ fn a_newer_grant_is_known_before_its_holder_writes<S: Bench>() {
     assert_eq!(stage.write(&older, "a/b", 2), Err(ErrorCode::StaleFence));
 }
 
-fn what_is_told_again_or_late_changes_nothing<S: Bench>() {
+fn duplicate_or_late_events_change_nothing<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let late = stage.grant(5, &[("a/b", Mode::Exclusive), ("c/d", Mode::Optimistic)]);
     let other = stage.grant(7, &[("c/d", Mode::Optimistic)]);
@@ -126,7 +126,7 @@ fn what_is_told_again_or_late_changes_nothing<S: Bench>() {
     }
 }
 
-fn an_end_is_remembered_longer_than_any_grant_lives_and_not_for_ever<S: Bench>() {
+fn lease_end_is_retained_past_the_max_grant_lifetime_then_evicted<S: Bench>() {
     const LONGEST_TTL_MS: u64 = 3_600_000;
     let mut stage = Stage::<S>::new();
     stage.guard = stage.guard.clone().with_expiry(Expiry::OrderOnly);
@@ -140,12 +140,13 @@ fn an_end_is_remembered_longer_than_any_grant_lives_and_not_for_ever<S: Bench>()
     assert_eq!(stage.write(&late, "a/b", 1), Ok(()), "what is remembered is bounded");
 }
 
-fn the_stream_may_be_down_and_what_was_told_still_counts<S: Bench>() {
+fn received_events_still_apply_while_the_stream_is_down<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let late = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let live = stage.grant(7, &[("a/b", Mode::Exclusive)]);
     stage.told(&[ended(&late, EndReason::Expired, Some(6))]);
-    // Nothing is told of the newer lease: the guard decides by what it has seen, as without a stream.
+    // No event arrives for the newer lease, so the guard relies on the grants it has seen, as it does without
+    // a stream.
     assert_eq!(stage.write(&live, "a/b", 1), Ok(()));
     assert_eq!(stage.write(&late, "a/b", 2), Err(ErrorCode::StaleFence));
     assert_eq!(stage.store.value(), 1);

@@ -1,4 +1,4 @@
-//! The guard as a target service sees it: both stores, one SQLite file under many writers, and real HTTP.
+//! Integration tests of the guard: store conformance, concurrent writers and real HTTP.
 #![expect(clippy::unwrap_used, reason = "what a test builds on ends it where it fails")]
 mod approvals;
 mod at_once;

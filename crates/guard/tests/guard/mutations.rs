@@ -1,4 +1,4 @@
-//! Preconditions with something wrong in them: refused, or taken for what they say.
+//! Fuzzing of precondition headers: each is rejected or interpreted exactly.
 #[path = "../../../../tests/support/mutation.rs"]
 mod mutation;
 
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use ringfence_guard::Preconditions;
 
 #[test]
-fn a_write_replaces_no_version_that_its_precondition_does_not_name() {
+fn write_replaces_only_versions_listed_in_its_precondition() {
     let valid = [r#""41""#, r#""40", "41""#, r#"W/"41", "7""#, r#", "1" ,,"9007199254740991""#, "*"];
     let valid = valid.map(|text| text.as_bytes().to_vec()).to_vec();
     try_for_a_while(&mutated(valid), |bytes| {

@@ -1,30 +1,30 @@
-//! What the cluster itself says of a grant, and what is done while it says nothing.
+//! Online grant verification, and behaviour while the cluster is unreachable.
 use crate::conformance::{Bench, Stage, attempt, on_every_store, play, wait};
 use ringfence_guard::{
     Answer, Attempt, Outcome,
     keys::FetchError,
-    online::{Cluster, Doubt, WhenDown},
+    online::{Cluster, OutagePolicy, VerifyError},
     protocol::{ErrorCode, Mode, Problem, body::Verify},
 };
 
-on_every_store!(a_lease_that_the_cluster_has_ended_writes_nothing_and_gets_its_earlier_answers);
+on_every_store!(ended_lease_cannot_write_but_can_replay_responses);
 
 const TOKEN: &str = "the grant as it came";
 
-async fn is_held(question: Verify) -> Result<(), Doubt> {
+async fn is_held(question: Verify) -> Result<(), VerifyError> {
     assert_eq!((&*question.grant, question.resource.as_str()), (TOKEN, "a/b"));
     Ok(())
 }
 
-async fn is_over(_: Verify) -> Result<(), Doubt> {
-    Err(Doubt::Refused(Box::new(Problem::new(ErrorCode::LeaseEnded, "revoked"))))
+async fn is_over(_: Verify) -> Result<(), VerifyError> {
+    Err(VerifyError::Refused(Box::new(Problem::new(ErrorCode::LeaseEnded, "revoked"))))
 }
 
-async fn is_down(_: Verify) -> Result<(), Doubt> {
-    Err(Doubt::Down(FetchError::new("connection refused")))
+async fn is_down(_: Verify) -> Result<(), VerifyError> {
+    Err(VerifyError::Down(FetchError::new("connection refused")))
 }
 
-fn a_lease_that_the_cluster_has_ended_writes_nothing_and_gets_its_earlier_answers<S: Bench>() {
+fn ended_lease_cannot_write_but_can_replay_responses<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let (first, second) = (attempt(&grant, "a/b", 1), attempt(&grant, "a/b", 2));
@@ -37,9 +37,9 @@ fn a_lease_that_the_cluster_has_ended_writes_nothing_and_gets_its_earlier_answer
         (done.map(|done| done.outcome).map_err(|error| error.into_problem().error), stage.store.value())
     };
     let created = Ok(Outcome::Created);
-    assert_eq!(write(asked(&is_held, WhenDown::Refuse, &first), 1), (created, 1));
-    assert_eq!(write(asked(&is_over, WhenDown::GoOn, &first), 1), (Ok(Outcome::Replayed), 1));
-    assert_eq!(write(asked(&is_over, WhenDown::GoOn, &second), 2), (Err(ErrorCode::LeaseEnded), 1));
-    assert_eq!(write(asked(&is_down, WhenDown::Refuse, &second), 2), (Err(ErrorCode::NoLeader), 1));
-    assert_eq!(write(asked(&is_down, WhenDown::GoOn, &second), 2), (created, 2), "the key was free");
+    assert_eq!(write(asked(&is_held, OutagePolicy::Refuse, &first), 1), (created, 1));
+    assert_eq!(write(asked(&is_over, OutagePolicy::GoOn, &first), 1), (Ok(Outcome::Replayed), 1));
+    assert_eq!(write(asked(&is_over, OutagePolicy::GoOn, &second), 2), (Err(ErrorCode::LeaseEnded), 1));
+    assert_eq!(write(asked(&is_down, OutagePolicy::Refuse, &second), 2), (Err(ErrorCode::NoLeader), 1));
+    assert_eq!(write(asked(&is_down, OutagePolicy::GoOn, &second), 2), (created, 2), "the key was free");
 }

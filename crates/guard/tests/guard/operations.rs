@@ -1,26 +1,27 @@
-//! One effect a key, whatever is repeated, by whom and when: on every store.
+//! Idempotency on every store: one effect per key, regardless of who retries and when.
 use crate::conformance::{Bench, Stage, key, on_every_store, play, wait};
 use ringfence_guard::{
-    Answer, Attempt, Command, Done, GuardError, Keeping, Outcome, Preconditions, VerifiedGrant, Version,
+    Answer, Attempt, Command, Done, GuardError, Outcome, Preconditions, RetentionConfig, VerifiedGrant,
+    Version,
     protocol::{ErrorCode, Mode, OperationId, OperationState, Problem, body::StepKeys},
 };
 
 on_every_store!(
-    a_repeated_attempt_gets_the_first_answer_and_changes_nothing,
-    a_newer_lease_of_the_same_principal_finds_what_was_done,
-    a_job_of_one_period_is_done_once_though_two_nodes_come_one_after_the_other,
-    another_meaning_under_the_same_key_is_refused,
-    the_same_key_of_another_principal_is_another_operation,
-    no_refusal_of_the_guard_takes_the_key,
-    the_service_says_whether_its_refusal_is_final,
-    an_answer_that_is_too_large_is_not_given_again_and_nothing_runs_again,
-    a_late_key_is_known_long_after_its_answer_is_gone,
-    one_thing_in_the_world_is_made_once_whatever_the_wording,
+    retry_replays_the_first_response_without_changes,
+    newer_lease_of_the_same_principal_replays_earlier_results,
+    periodic_job_runs_once_across_successive_holders,
+    same_key_with_a_different_fingerprint_is_rejected,
+    keys_are_scoped_to_the_principal,
+    guard_rejection_never_consumes_the_key,
+    service_decides_whether_its_rejection_is_final,
+    oversized_response_is_neither_replayed_nor_executed_again,
+    key_is_retained_long_after_its_response_is_evicted,
+    business_key_deduplicates_differently_worded_commands,
     a_business_key_is_free_again_when_its_operation_failed,
-    who_is_refused_the_first_answer_has_used_no_key,
-    a_preview_says_what_would_be_and_keeps_nothing,
-    what_takes_a_step_back_leaves_what_others_have_written_since,
-    a_step_that_did_nothing_is_not_taken_back,
+    rejected_replay_does_not_consume_the_key,
+    preview_reports_the_outcome_without_persisting,
+    compensation_preserves_later_writes_by_others,
+    step_without_effect_is_not_compensated,
 );
 
 fn wish(grant: &VerifiedGrant, name: &str, value: i64) -> Attempt {
@@ -28,7 +29,7 @@ fn wish(grant: &VerifiedGrant, name: &str, value: i64) -> Attempt {
 }
 
 impl<S: Bench> Stage<S> {
-    /// Sets the number, and answers with it.
+    /// Sets the value and returns it in the response.
     fn attempt(&mut self, attempt: &Attempt, value: i64) -> Result<Done, ErrorCode> {
         self.ending(attempt, value, Ok(Answer::json(201, &value).unwrap()))
     }
@@ -48,7 +49,7 @@ impl<S: Bench> Stage<S> {
     }
 }
 
-fn a_repeated_attempt_gets_the_first_answer_and_changes_nothing<S: Bench>() {
+fn retry_replays_the_first_response_without_changes<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.holder();
     let first = stage.attempt(&wish(&grant, "one", 1), 1).unwrap();
@@ -64,8 +65,8 @@ fn a_repeated_attempt_gets_the_first_answer_and_changes_nothing<S: Bench>() {
     assert_eq!(stage.store.value(), 1);
 }
 
-/// An agent that was restarted between its third call and the answer makes all three again under a new run and lease.
-fn a_newer_lease_of_the_same_principal_finds_what_was_done<S: Bench>() {
+/// An agent restarts before its third call returns, then retries all three under a new run and lease.
+fn newer_lease_of_the_same_principal_replays_earlier_results<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let before = stage.holder();
     for slot in 0..2 {
@@ -81,8 +82,8 @@ fn a_newer_lease_of_the_same_principal_finds_what_was_done<S: Bench>() {
     assert_eq!(stage.attempt(&wish(&before, "run7/s2/3", 0), 0), Err(ErrorCode::StaleFence));
 }
 
-/// Each of them holds the lease alone when it is there: that alone would let the job run twice.
-fn a_job_of_one_period_is_done_once_though_two_nodes_come_one_after_the_other<S: Bench>() {
+/// Each node holds the exclusive lease in turn, so the lease alone would let the job run twice.
+fn periodic_job_runs_once_across_successive_holders<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let quick = stage.holder();
     let first = stage.attempt(&wish(&quick, "nightly:2025-01-01", 1), 1).unwrap();
@@ -94,7 +95,7 @@ fn a_job_of_one_period_is_done_once_though_two_nodes_come_one_after_the_other<S:
     assert_eq!((next.outcome, stage.store.value()), (Outcome::Created, 3));
 }
 
-fn another_meaning_under_the_same_key_is_refused<S: Bench>() {
+fn same_key_with_a_different_fingerprint_is_rejected<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.holder();
     stage.attempt(&wish(&grant, "one", 100), 100).unwrap();
@@ -105,7 +106,7 @@ fn another_meaning_under_the_same_key_is_refused<S: Bench>() {
     assert_eq!(stage.store.value(), 100);
 }
 
-fn the_same_key_of_another_principal_is_another_operation<S: Bench>() {
+fn keys_are_scoped_to_the_principal<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let alice = stage.grant(5, &[("a/b", Mode::Optimistic)]);
     let mut claims = stage.cluster.claims(6, &[("a/b", Mode::Optimistic)]);
@@ -117,7 +118,7 @@ fn the_same_key_of_another_principal_is_another_operation<S: Bench>() {
     assert_eq!(stage.store.value(), 2);
 }
 
-fn no_refusal_of_the_guard_takes_the_key<S: Bench>() {
+fn guard_rejection_never_consumes_the_key<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let elsewhere = stage.grant(5, &[("c/d", Mode::Exclusive)]);
     assert_eq!(stage.attempt(&wish(&elsewhere, "one", 1), 1), Err(ErrorCode::OutOfScope));
@@ -130,7 +131,7 @@ fn no_refusal_of_the_guard_takes_the_key<S: Bench>() {
     assert_eq!(other.outcome, Outcome::Created, "not even the meaning was noted");
 }
 
-fn the_service_says_whether_its_refusal_is_final<S: Bench>() {
+fn service_decides_whether_its_rejection_is_final<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.holder();
     let refusal = || Problem::new(ErrorCode::InvariantViolated, "out of stock");
@@ -149,7 +150,7 @@ fn the_service_says_whether_its_refusal_is_final<S: Bench>() {
     assert_eq!(stage.store.value(), 1);
 }
 
-fn an_answer_that_is_too_large_is_not_given_again_and_nothing_runs_again<S: Bench>() {
+fn oversized_response_is_neither_replayed_nor_executed_again<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.holder();
     let limit = stage.guard.keeping().max_answer_bytes;
@@ -166,11 +167,11 @@ fn an_answer_that_is_too_large_is_not_given_again_and_nothing_runs_again<S: Benc
     }
 }
 
-fn a_late_key_is_known_long_after_its_answer_is_gone<S: Bench>() {
+fn key_is_retained_long_after_its_response_is_evicted<S: Bench>() {
     const MINUTE_MS: u64 = 60_000;
     const HOUR_MS: u64 = 60 * MINUTE_MS;
     let mut stage = Stage::<S>::new();
-    let keeping = Keeping { retention_ms: HOUR_MS, ..Keeping::default() };
+    let keeping = RetentionConfig { retention_ms: HOUR_MS, ..RetentionConfig::default() };
     stage.guard = stage.guard.clone().with_keeping(keeping);
     let grant = stage.holder();
     stage.attempt(&wish(&grant, "one", 1), 1).unwrap();
@@ -188,7 +189,7 @@ fn a_late_key_is_known_long_after_its_answer_is_gone<S: Bench>() {
     assert_eq!(stage.store.value(), 1);
 }
 
-fn one_thing_in_the_world_is_made_once_whatever_the_wording<S: Bench>() {
+fn business_key_deduplicates_differently_worded_commands<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.holder();
     let ticket = |name: &str, title: &str, event: &[&str]| {
@@ -221,7 +222,7 @@ fn a_business_key_is_free_again_when_its_operation_failed<S: Bench>() {
     assert_eq!(stage.store.value(), 2);
 }
 
-fn who_is_refused_the_first_answer_has_used_no_key<S: Bench>() {
+fn rejected_replay_does_not_consume_the_key<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.holder();
     let order = |name: &str, number: u64| {
@@ -236,7 +237,7 @@ fn who_is_refused_the_first_answer_has_used_no_key<S: Bench>() {
     }
 }
 
-fn a_preview_says_what_would_be_and_keeps_nothing<S: Bench>() {
+fn preview_reports_the_outcome_without_persisting<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.holder();
     let told = |done: Done| {
@@ -266,7 +267,7 @@ fn a_preview_says_what_would_be_and_keeps_nothing<S: Bench>() {
 }
 
 impl<S: Bench> Stage<S> {
-    /// Sends a step, or what takes one back, that expects a version, or nothing, and whose answer may name the version that it made.
+    /// Sends a step or compensation, with optional expected and resulting versions.
     fn step(&mut self, name: &str, expected: Option<u64>, made: Option<u64>) -> Result<Outcome, Problem> {
         let grant = self.grant(5, &[("a/**", Mode::Optimistic)]);
         let version = |number| Version::new(number).unwrap();
@@ -288,26 +289,26 @@ fn steps() -> [StepKeys; 3] {
     [1, 2, 3].map(|place| StepKeys::of(OperationId::from_bits(7), place))
 }
 
-fn what_takes_a_step_back_leaves_what_others_have_written_since<S: Bench>() {
+fn compensation_preserves_later_writes_by_others<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let [first, second, third] = steps();
     stage.step(&first.key, Some(41), Some(42)).unwrap();
     stage.step("of somebody else", Some(42), Some(43)).unwrap();
     stage.step(&second.key, Some(43), Some(44)).unwrap();
     stage.step(&third.key, Some(44), Some(45)).unwrap();
-    // One after the other, from the last on: what the operation itself has made is nobody else's.
+    // Compensate in reverse order. The operation's own writes do not count as conflicts.
     assert_eq!(stage.step(&third.compensation_key, Some(45), Some(46)), Ok(Outcome::Created));
     assert_eq!(stage.refuses(&second.compensation_key, Some(47)), ErrorCode::StaleVersion, "written since");
     assert_eq!(stage.refuses(&second.compensation_key, None), ErrorCode::StaleVersion, "deleted since");
     assert_eq!(stage.step(&second.compensation_key, Some(46), Some(47)), Ok(Outcome::Created));
     assert_eq!(stage.step(&second.compensation_key, Some(46), Some(47)), Ok(Outcome::Replayed));
-    // That would bring back what was there before somebody else wrote.
+    // This compensation would overwrite another writer's change.
     let refused = stage.step(&first.compensation_key, Some(47), Some(48)).unwrap_err();
     assert_eq!((refused.error, refused.expected_etag.as_deref()), (ErrorCode::StaleVersion, Some("\"47\"")));
     assert!(refused.detail.contains("made version \"42\""), "{}", refused.detail);
 }
 
-fn a_step_that_did_nothing_is_not_taken_back<S: Bench>() {
+fn step_without_effect_is_not_compensated<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let [first, second, deleting] = steps();
     assert_eq!(stage.refuses(&first.compensation_key, Some(41)), ErrorCode::InvalidTransition, "never sent");

@@ -1,40 +1,41 @@
-//! Effects that no transaction can take back: begun once, and never again for lack of an answer.
+//! External effects, which cannot be rolled back: each starts once and is not repeated because of a missing
+//! response.
 use crate::conformance::{Bench, Stage, key, on_every_store, wait};
 use ringfence_guard::{
-    Answer, Attempt, Claim, Claimed, Command, Done, Ended, GuardError, Outcome, Outside, Realm, RecordId,
-    VerifiedGrant,
+    Answer, Attempt, Claim, Claimed, Command, Done, EffectOutcome, ExternalEffect, GuardError, Outcome,
+    Realm, RecordId, VerifiedGrant,
     protocol::{ErrorCode, Mode, OperationState, Problem},
 };
 
 on_every_store!(
-    a_repeated_request_waits_for_the_first_and_then_gets_its_answer,
-    a_process_that_died_leaves_an_unknown_outcome_that_is_not_tried_again,
-    who_can_look_it_up_is_asked_to_once,
-    nobody_looks_up_what_may_still_be_on_its_way,
-    a_late_answer_counts_until_somebody_else_has_begun,
+    retry_waits_for_the_first_attempt_and_replays_its_response,
+    crash_leaves_an_unknown_outcome_that_is_not_retried,
+    only_one_caller_is_asked_to_look_up_an_unknown_outcome,
+    effect_is_not_looked_up_while_it_may_be_in_flight,
+    late_result_is_accepted_until_another_attempt_starts,
     an_effect_that_did_not_happen_frees_the_key,
-    who_began_before_the_key_was_freed_says_nothing_of_who_has_begun_since,
-    a_person_resolves_what_nobody_can_look_up,
-    another_write_to_the_resource_waits_until_it_is_known_what_happened,
-    what_is_unknown_is_listed_until_somebody_knows,
+    stale_attempt_cannot_settle_a_newer_claim_of_the_key,
+    unknown_outcome_can_be_resolved_manually,
+    resource_is_blocked_until_the_outcome_is_known,
+    unknown_outcome_is_listed_until_resolved,
 );
 
 const DEADLINE_MS: u64 = 60_000;
-const BLIND: Outside = Outside::within_ms(DEADLINE_MS);
+const BLIND: ExternalEffect = ExternalEffect::within_ms(DEADLINE_MS);
 
 fn pay(grant: &VerifiedGrant, name: &str, amount: u64) -> Attempt {
     Attempt::new(grant.clone(), key(name), Command::new("a/b", "pay", &amount).unwrap())
 }
 
 impl<S: Bench> Stage<S> {
-    /// A grant that outlives the clock's leaps.
+    /// Returns a grant that stays valid when the tests advance the clock.
     fn payer(&self, fence: u64) -> VerifiedGrant {
         let mut claims = self.cluster.claims(fence, &[("a/b", Mode::Exclusive)]);
         claims.exp += 1_000_000;
         self.guard.authenticate_cached(&self.cluster.sign(&claims)).unwrap()
     }
 
-    fn claim(&mut self, attempt: &Attempt, outside: Outside) -> Result<Claimed, ErrorCode> {
+    fn claim(&mut self, attempt: &Attempt, outside: ExternalEffect) -> Result<Claimed, ErrorCode> {
         let claimed = wait(async { self.guard.claim(self.store.begin().await, attempt, outside).await });
         claimed.map_err(|error| error.into_problem().error)
     }
@@ -46,12 +47,12 @@ impl<S: Bench> Stage<S> {
         claim
     }
 
-    fn settle(&mut self, claim: Claim, ended: Ended) -> Result<Done, ErrorCode> {
+    fn settle(&mut self, claim: Claim, ended: EffectOutcome) -> Result<Done, ErrorCode> {
         let done = wait(async { self.guard.settle(self.store.begin().await, claim, ended).await });
         done.map_err(|error| error.into_problem().error)
     }
 
-    fn resolve(&mut self, name: &str, ended: Ended, evidence: &str) -> Result<Done, ErrorCode> {
+    fn resolve(&mut self, name: &str, ended: EffectOutcome, evidence: &str) -> Result<Done, ErrorCode> {
         let realm = Realm { cluster: self.cluster.id, tenant: "default".parse().unwrap() };
         let principal = "orchestrator:planner".parse().unwrap();
         let id = RecordId { realm, principal, key: name.into() };
@@ -60,15 +61,15 @@ impl<S: Bench> Stage<S> {
     }
 }
 
-fn paid() -> Ended {
-    Ended::Done(Answer::new(201).with_body("text/plain", "ch_1"))
+fn paid() -> EffectOutcome {
+    EffectOutcome::Done(Answer::new(201).with_body("text/plain", "ch_1"))
 }
 
-fn a_repeated_request_waits_for_the_first_and_then_gets_its_answer<S: Bench>() {
+fn retry_waits_for_the_first_attempt_and_replays_its_response<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.payer(5);
     let claim = stage.begin(&pay(&grant, "one", 100));
-    // Another amount is told so at once; the same request is told to wait.
+    // A different amount is rejected immediately. An identical request must wait.
     assert_eq!(stage.claim(&pay(&grant, "one", 900), BLIND).err(), Some(ErrorCode::FingerprintConflict));
     assert_eq!(stage.claim(&pay(&grant, "one", 100), BLIND).err(), Some(ErrorCode::OperationInProgress));
     let first = stage.settle(claim, paid()).unwrap();
@@ -79,7 +80,7 @@ fn a_repeated_request_waits_for_the_first_and_then_gets_its_answer<S: Bench>() {
     assert_eq!((done.outcome, done.answer), (Outcome::Replayed, first.answer));
 }
 
-fn a_process_that_died_leaves_an_unknown_outcome_that_is_not_tried_again<S: Bench>() {
+fn crash_leaves_an_unknown_outcome_that_is_not_retried<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.payer(5);
     stage.begin(&pay(&grant, "one", 100));
@@ -94,7 +95,7 @@ fn a_process_that_died_leaves_an_unknown_outcome_that_is_not_tried_again<S: Benc
     }
 }
 
-fn who_can_look_it_up_is_asked_to_once<S: Bench>() {
+fn only_one_caller_is_asked_to_look_up_an_unknown_outcome<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.payer(5);
     let first = stage.begin(&pay(&grant, "one", 100));
@@ -114,23 +115,23 @@ fn who_can_look_it_up_is_asked_to_once<S: Bench>() {
     assert_eq!(stage.settle(again, paid()).unwrap().state, OperationState::Succeeded);
 }
 
-/// A provider that doesn't answer in time may take the money all the same: whoever looked before the deadline would find nothing, and pay
-/// again.
-fn nobody_looks_up_what_may_still_be_on_its_way<S: Bench>() {
+/// A provider that times out may still charge. A lookup before the deadline could find nothing and cause a
+/// second payment.
+fn effect_is_not_looked_up_while_it_may_be_in_flight<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let (grant, outside) = (stage.payer(5), BLIND.with_lookup());
     let claim = stage.begin(&pay(&grant, "one", 100));
     stage.clock.advance_ms(DEADLINE_MS / 4);
-    assert_eq!(stage.settle(claim, Ended::Unknown), Err(ErrorCode::OutcomeUnknown));
+    assert_eq!(stage.settle(claim, EffectOutcome::Unknown), Err(ErrorCode::OutcomeUnknown));
     assert_eq!(stage.claim(&pay(&grant, "one", 100), outside).err(), Some(ErrorCode::OperationInProgress));
     assert_eq!(stage.claim(&pay(&grant, "one", 100), BLIND).err(), Some(ErrorCode::OutcomeUnknown));
-    let never = || Ended::NoEffect(Problem::new(ErrorCode::Busy, "the provider knows of none"));
+    let never = || EffectOutcome::NoEffect(Problem::new(ErrorCode::Busy, "the provider knows of none"));
     assert_eq!(stage.resolve("one", never(), "asked today"), Err(ErrorCode::OperationInProgress));
     stage.clock.advance_ms(DEADLINE_MS);
     assert!(matches!(stage.claim(&pay(&grant, "one", 100), outside), Ok(Claimed::InDoubt(_))));
 }
 
-fn a_late_answer_counts_until_somebody_else_has_begun<S: Bench>() {
+fn late_result_is_accepted_until_another_attempt_starts<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.payer(5);
     let slow = stage.begin(&pay(&grant, "one", 100));
@@ -143,7 +144,7 @@ fn a_late_answer_counts_until_somebody_else_has_begun<S: Bench>() {
     let Claimed::InDoubt(second) = stage.claim(&pay(&grant, "two", 200), BLIND.with_lookup()).unwrap() else {
         panic!("an earlier attempt may have paid");
     };
-    assert_eq!(stage.settle(zombie, Ended::Unknown), Err(ErrorCode::OutcomeUnknown));
+    assert_eq!(stage.settle(zombie, EffectOutcome::Unknown), Err(ErrorCode::OutcomeUnknown));
     assert!(stage.settle(second.clone(), paid()).is_ok());
     assert_eq!(stage.settle(second, paid()), Err(ErrorCode::InvalidTransition), "it is over");
 }
@@ -153,7 +154,7 @@ fn an_effect_that_did_not_happen_frees_the_key<S: Bench>() {
     let grant = stage.payer(5);
     let claim = stage.begin(&pay(&grant, "one", 100));
     let unreachable = || Problem::new(ErrorCode::Busy, "the provider took no connection");
-    assert_eq!(stage.settle(claim.clone(), Ended::NoEffect(unreachable())), Err(ErrorCode::Busy));
+    assert_eq!(stage.settle(claim.clone(), EffectOutcome::NoEffect(unreachable())), Err(ErrorCode::Busy));
     assert_eq!(
         stage.settle(claim, paid()),
         Err(ErrorCode::InvalidTransition),
@@ -161,7 +162,7 @@ fn an_effect_that_did_not_happen_frees_the_key<S: Bench>() {
     );
     let claim = stage.begin(&pay(&grant, "one", 100));
     let refused =
-        stage.settle(claim, Ended::Refused(Problem::new(ErrorCode::InvariantViolated, "no credit")));
+        stage.settle(claim, EffectOutcome::Refused(Problem::new(ErrorCode::InvariantViolated, "no credit")));
     assert_eq!(refused.unwrap().state, OperationState::Failed);
     let Ok(Claimed::Done(done)) = stage.claim(&pay(&grant, "one", 100), BLIND) else {
         panic!("it was refused for good");
@@ -169,10 +170,11 @@ fn an_effect_that_did_not_happen_frees_the_key<S: Bench>() {
     assert_eq!((done.state, done.answer.status), (OperationState::Failed, 422));
 }
 
-fn who_began_before_the_key_was_freed_says_nothing_of_who_has_begun_since<S: Bench>() {
+fn stale_attempt_cannot_settle_a_newer_claim_of_the_key<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.payer(5);
-    let nothing = || Ended::NoEffect(Problem::new(ErrorCode::Busy, "the provider took no connection"));
+    let nothing =
+        || EffectOutcome::NoEffect(Problem::new(ErrorCode::Busy, "the provider took no connection"));
     let zombie = stage.begin(&pay(&grant, "one", 100));
     stage.clock.advance_ms(2 * DEADLINE_MS);
     let Claimed::InDoubt(second) = stage.claim(&pay(&grant, "one", 100), BLIND.with_lookup()).unwrap() else {
@@ -187,7 +189,7 @@ fn who_began_before_the_key_was_freed_says_nothing_of_who_has_begun_since<S: Ben
     assert!(stage.settle(third, paid()).is_ok());
 }
 
-fn a_person_resolves_what_nobody_can_look_up<S: Bench>() {
+fn unknown_outcome_can_be_resolved_manually<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.payer(5);
     let claim = stage.begin(&pay(&grant, "one", 100));
@@ -196,7 +198,7 @@ fn a_person_resolves_what_nobody_can_look_up<S: Bench>() {
         Err(ErrorCode::InvalidTransition),
         "it is under way"
     );
-    assert_eq!(stage.settle(claim, Ended::Unknown), Err(ErrorCode::OutcomeUnknown));
+    assert_eq!(stage.settle(claim, EffectOutcome::Unknown), Err(ErrorCode::OutcomeUnknown));
     assert_eq!(stage.resolve("two", paid(), "invoice 7"), Err(ErrorCode::NotFound));
     assert_eq!(stage.resolve("one", paid(), " "), Err(ErrorCode::InvalidField));
     assert_eq!(stage.resolve("one", paid(), "invoice 7 is paid").unwrap().state, OperationState::Succeeded);
@@ -204,7 +206,7 @@ fn a_person_resolves_what_nobody_can_look_up<S: Bench>() {
     assert_eq!(stage.resolve("one", paid(), "invoice 7"), Err(ErrorCode::InvalidTransition));
 }
 
-fn another_write_to_the_resource_waits_until_it_is_known_what_happened<S: Bench>() {
+fn resource_is_blocked_until_the_outcome_is_known<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.payer(5);
     let claim = stage.begin(&pay(&grant, "one", 100));
@@ -217,7 +219,7 @@ fn another_write_to_the_resource_waits_until_it_is_known_what_happened<S: Bench>
     assert_eq!(stage.write(&newer, "a/b", 1), Ok(()));
 }
 
-fn what_is_unknown_is_listed_until_somebody_knows<S: Bench>() {
+fn unknown_outcome_is_listed_until_resolved<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.payer(5);
     let unknown = |stage: &mut Stage<S>| {

@@ -1,12 +1,12 @@
-//! Processes that die at any moment of an effect elsewhere, where the provider does whatever it is asked as often as it is
-//! asked: what its books show then.
+//! Crashes at any point of an external effect, checked against the ledger of a provider that does not
+//! deduplicate.
 use crate::{
     conformance::{Bench, Postgres, Stage, key, wait},
     crashes::{NEVER, unless_it_dies},
 };
 use proptest::prelude::*;
 use ringfence_guard::{
-    Answer, Attempt, Claimed, Command, Done, Ended, Guard, GuardError, MemoryStore, Outside,
+    Answer, Attempt, Claimed, Command, Done, EffectOutcome, ExternalEffect, Guard, GuardError, MemoryStore,
     protocol::{ErrorCode, Mode},
 };
 use rusqlite::Connection;
@@ -16,7 +16,8 @@ use tokio::task::yield_now;
 const KEYS: usize = 4;
 const DEADLINE_MS: u64 = 60_000;
 
-/// Which payment a process makes, whether it can ask the provider what became of an earlier try, and after how many polls it dies.
+/// A simulated process: its payment, whether it can look up earlier attempts, and the number of polls before
+/// it crashes.
 #[derive(Debug, Clone)]
 struct Process {
     key: usize,
@@ -29,7 +30,7 @@ fn process() -> impl Strategy<Value = Process> {
     (0..KEYS, any::<bool>(), polls).prop_map(|(key, can_look_up, polls)| Process { key, can_look_up, polls })
 }
 
-/// How often it has taken money under each key that it was sent.
+/// A payment provider that counts charges per key.
 #[derive(Default)]
 struct Provider(RefCell<BTreeMap<String, u32>>);
 
@@ -47,7 +48,7 @@ async fn pay<S: Bench>(
     (guard, store): (&Guard, &mut S),
     provider: &Provider,
     attempt: &Attempt,
-    outside: Outside,
+    outside: ExternalEffect,
 ) -> Result<Done, GuardError<S::Error>> {
     let claimed = guard.claim(store.begin().await, attempt, outside).await?;
     yield_now().await;
@@ -61,25 +62,25 @@ async fn pay<S: Bench>(
     };
     if !was_charged {
         provider.charge(claim.stable_key());
-        // Here the answer is on its way.
+        // The response is in flight here.
         yield_now().await;
     }
-    guard.settle(store.begin().await, claim, Ended::Done(Answer::new(201))).await
+    guard.settle(store.begin().await, claim, EffectOutcome::Done(Answer::new(201))).await
 }
 
-/// How many died on the way.
+/// Runs the processes and returns the number that crashed.
 fn play<S: Bench>(processes: &[Process]) -> usize {
     let (mut stage, provider) = (Stage::<S>::new(), Provider::default());
     let mut claims = stage.cluster.claims(5, &[("payment/**", Mode::Exclusive)]);
     claims.exp += 1_000_000;
     let grant = stage.guard.authenticate_cached(&stage.cluster.sign(&claims)).unwrap();
     let mut died = 0;
-    // In the end somebody comes back for each of them, stays, and can look up what happened.
+    // Finally, retry every key with lookup enabled and without crashing.
     let last = (0..KEYS).map(|key| Process { key, can_look_up: true, polls: NEVER });
     for Process { key: number, can_look_up, polls } in processes.iter().cloned().chain(last) {
         let command = Command::new(&format!("payment/{number}"), "capture", &number).unwrap();
         let attempt = Attempt::new(grant.clone(), key(&format!("key-{number}")), command);
-        let blind = Outside::within_ms(DEADLINE_MS);
+        let blind = ExternalEffect::within_ms(DEADLINE_MS);
         let outside = if can_look_up { blind.with_lookup() } else { blind };
         let work = pay((&stage.guard, &mut stage.store), &provider, &attempt, outside);
         match wait(unless_it_dies(polls, work)) {
@@ -101,7 +102,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn money_is_taken_once_whoever_dies_within_this_process(
+    fn payment_is_charged_once_despite_crashes_in_embedded_stores(
         processes in prop::collection::vec(process(), 1..40)
     ) {
         play::<MemoryStore<i64>>(&processes);
@@ -110,11 +111,11 @@ proptest! {
 }
 
 proptest! {
-    // Each has a database of its own.
+    // Each case creates a database.
     #![proptest_config(ProptestConfig::with_cases(5))]
 
     #[test]
-    fn money_is_taken_once_whoever_dies_on_the_way_to_postgres(
+    fn payment_is_charged_once_despite_crashes_in_postgres(
         processes in prop::collection::vec(process(), 30..40)
     ) {
         let died = play::<Postgres>(&processes);

@@ -1,4 +1,4 @@
-//! One PostgreSQL database under many writers, cut connections, and what its functions say to other languages.
+//! PostgreSQL store: concurrent writers, terminated connections and the SQL interface for other languages.
 use crate::{
     at_once::Ready,
     cluster::Cluster,
@@ -6,7 +6,7 @@ use crate::{
     server::{connect, fresh_database},
 };
 use ringfence_guard::{
-    Admitted, Answer, Attempt, Claimed, Command, Done, Expected, Guard, GuardError, Outcome, Outside,
+    Admitted, Answer, Attempt, Claimed, Command, Done, Expected, ExternalEffect, Guard, GuardError, Outcome,
     Preconditions, VerifiedGrant, Version,
     postgres::{self, MigrateError, migrate},
     protocol::{ErrorCode, Mode, Scope},
@@ -30,7 +30,7 @@ const TABLES: &str = "
 pub(crate) const UPDATE: &str = "UPDATE docs SET version = version + 1, value = $2 WHERE id = $1 AND version = ANY ($3) RETURNING version";
 pub(crate) const VERSION: &str = "SELECT version FROM docs WHERE id = $1";
 
-/// A database that is ready, and a first connection to it.
+/// Creates a migrated database and connects to it.
 pub(crate) async fn prepared() -> (Config, Client) {
     let config = fresh_database().await;
     let mut client = connect(&config).await.unwrap();
@@ -70,10 +70,10 @@ pub(crate) async fn read(db: &Client, id: &str) -> (i64, i64) {
     (row.get(0), row.get(1))
 }
 
-/// Writers that each take a newer grant of a scope, subtrees among them, and add one to a document by reading and
-/// writing: whoever was overtaken in between has to be refused by the fence or by the version.
+/// Writers take increasingly newer grants, some on subtrees, and increment a document by read-modify-write. A
+/// superseded writer must be rejected by the fence or the version.
 #[test]
-fn sixteen_writers_lose_no_update_and_close_no_circle_of_waits() {
+fn sixteen_writers_cause_no_lost_update_or_deadlock() {
     const WRITERS: u64 = 16;
     const ROUNDS: u64 = 25;
     wait(async {
@@ -100,7 +100,7 @@ async fn writes(writer: u64, rounds: u64, fences: &AtomicU64, config: &Config) -
     let cluster = Cluster::new();
     let (guard, _clock) = cluster.guard();
     let mut db = connect(config).await.unwrap();
-    // Every other one judges and writes at once.
+    // Half of the writers use the fast path.
     let ready = if writer.is_multiple_of(2) { Some(Ready::on(&db).await) } else { None };
     let choices =
         [("docs/**", "docs/a/b"), ("docs/a/**", "docs/a"), ("docs/a/b", "docs/a/b"), ("docs/c", "docs/c")];
@@ -108,7 +108,7 @@ async fn writes(writer: u64, rounds: u64, fences: &AtomicU64, config: &Config) -
     for round in 0..rounds {
         let (scope, id) = choices[usize::try_from(writer * 7 + round * 3).unwrap() % choices.len()];
         let grant = cluster.verified(fences.fetch_add(1, Ordering::SeqCst) + 1, &[(scope, Mode::Exclusive)]);
-        // The first write under a grant raises its marks, the others find them raised.
+        // Only the first write under a grant raises the high-water marks.
         let mut left = 3;
         while left > 0 {
             let (value, version) = read(&db, id).await;
@@ -144,10 +144,10 @@ async fn no_older_fence_follows_a_newer_one(db: &Client) {
     }
 }
 
-/// Twenty clients share two connections, as behind a pooler, and connections are cut at any moment. Whoever is not told
-/// what became of its write repeats it under the same key and a newer lease, until it is told.
+/// Twenty clients share two connections, as behind a pooler, and the connections are terminated at arbitrary
+/// times. Each client retries with the same key and a newer lease until it learns the outcome.
 #[test]
-fn cut_connections_leave_one_effect_for_each_key_and_no_lock() {
+fn terminated_connections_leave_one_effect_per_key_and_no_locks() {
     const CLIENTS: u64 = 20;
     const WRITES: u64 = 8;
     wait(async {
@@ -187,7 +187,7 @@ fn cut_connections_leave_one_effect_for_each_key_and_no_lock() {
         let locks =
             "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' OR (locktype = 'relation' AND relation
             IN (SELECT oid FROM pg_class WHERE relnamespace = 'ringfence'::regnamespace))";
-        // A connection that was cut may take a moment to end.
+        // A terminated connection may take a moment to close.
         let deadline = Instant::now() + Duration::from_secs(20);
         while count(locks).await > 0 {
             assert!(Instant::now() < deadline, "locks that nobody gives back");
@@ -210,7 +210,7 @@ async fn told_at_last(client: u64, writes: u64, db: (&[Mutex<Client>; 2], &Confi
             let mut db = pooled.lock().await;
             match enter_at_once(&guard, &mut db, &attempt, &name).await {
                 Ok(_) => break,
-                // A connection that is gone is replaced, as a pool does.
+                // Replace a closed connection, as a pool would.
                 Err(_) if db.is_closed() => *db = connect(config).await.unwrap(),
                 Err(_) => {}
             }
@@ -255,7 +255,7 @@ fn touch(grant: &VerifiedGrant) -> Attempt {
 }
 
 #[test]
-fn a_lock_that_is_not_given_up_ends_the_wait_and_nothing_was_written() {
+fn lock_timeout_writes_nothing() {
     wait(async {
         let (config, mut blocker) = prepared().await;
         let cluster = Cluster::new();
@@ -273,7 +273,8 @@ fn a_lock_that_is_not_given_up_ends_the_wait_and_nothing_was_written() {
     });
 }
 
-/// Begins a write under a grant whose marks are raised, and does `overtaking` beside it, which has to wait for it.
+/// Starts a write under an already observed grant, and runs `overtaking` concurrently, which must wait for
+/// it.
 async fn overtake(
     config: &Config,
     guard: &Guard,
@@ -298,7 +299,7 @@ async fn overtake(
 }
 
 #[test]
-fn a_newer_grant_waits_for_a_write_that_was_judged_without_it() {
+fn newer_grant_waits_for_an_admitted_write() {
     for (older, newer) in [("docs/a", "docs/**"), ("docs/**", "docs/a/b"), ("docs/a", "docs/a")] {
         wait(async {
             let (config, mut db) = prepared().await;
@@ -318,9 +319,9 @@ fn a_newer_grant_waits_for_a_write_that_was_judged_without_it() {
     }
 }
 
-/// Nothing could take it back.
+/// An external effect cannot be rolled back.
 #[test]
-fn an_effect_outside_of_the_database_waits_for_writes_under_way_and_keeps_later_ones_out() {
+fn external_effect_waits_for_active_writes_and_blocks_later_ones() {
     wait(async {
         let (config, mut db) = prepared().await;
         let cluster = Cluster::new();
@@ -331,7 +332,8 @@ fn an_effect_outside_of_the_database_waits_for_writes_under_way_and_keeps_later_
         overtake(&config, &guard, &under_way, async move {
             let (mut db, guard) = beside;
             let transaction = db.transaction().await.unwrap();
-            let claimed = guard.claim(transaction, &touch(&compatible), Outside::within_ms(60_000)).await;
+            let claimed =
+                guard.claim(transaction, &touch(&compatible), ExternalEffect::within_ms(60_000)).await;
             assert!(matches!(claimed, Ok(Claimed::Begun(_))));
         })
         .await;
@@ -340,15 +342,15 @@ fn an_effect_outside_of_the_database_waits_for_writes_under_way_and_keeps_later_
     });
 }
 
-/// Each of them reads how many there are and finds room, unless it is alone.
+/// Without serialization, every writer would see a count within the limit.
 #[test]
-fn a_rule_that_counts_rows_holds_among_many_who_add_one() {
+fn row_count_invariant_holds_under_concurrent_inserts() {
     const MOST: i64 = 2;
-    // Between adding and counting there is time for all the others to add theirs.
+    // The sleep gives all other writers time to insert before the count.
     const COUNT: &str = "SELECT count(*) FROM ledger, pg_sleep(0.05)";
     wait(async {
         let (config, mut db) = prepared().await;
-        // The grant has been seen: nobody waits for anybody because of a mark.
+        // Observe the grant first, so that raising a high-water mark does not serialize the writers.
         let seen = Cluster::new().verified(5, &[("docs/**", Mode::Optimistic)]);
         Cluster::new().guard().0.observe_in(db.transaction().await.unwrap(), &seen).await.unwrap();
         let mut writers = JoinSet::new();
@@ -406,7 +408,7 @@ fn a_guarded_write_is_part_of_a_larger_transaction_of_the_service() {
 }
 
 #[test]
-fn an_isolation_level_that_would_compare_with_the_past_is_refused() {
+fn isolation_level_with_a_stale_snapshot_is_rejected() {
     wait(async {
         let (_, mut db) = prepared().await;
         let cluster = Cluster::new();
@@ -423,7 +425,7 @@ fn an_isolation_level_that_would_compare_with_the_past_is_refused() {
 }
 
 #[test]
-fn a_migration_may_be_repeated_by_many_at_once_and_does_not_touch_a_later_one() {
+fn migration_is_safe_to_run_concurrently_and_preserves_a_newer_schema() {
     wait(async {
         let config = fresh_database().await;
         let mut processes = JoinSet::new();
@@ -439,9 +441,9 @@ fn a_migration_may_be_repeated_by_many_at_once_and_does_not_touch_a_later_one() 
     });
 }
 
-/// What a service in another language sees.
+/// Covers the interface used by services in other languages.
 #[test]
-fn plain_sql_refuses_with_a_stable_state_and_a_detail_for_machines() {
+fn sql_errors_have_a_stable_sqlstate_and_machine_readable_detail() {
     wait(async {
         let (_, mut db) = prepared().await;
         let cluster = Cluster::new();
@@ -463,7 +465,7 @@ fn plain_sql_refuses_with_a_stable_state_and_a_detail_for_machines() {
             assert_eq!((refused.code().code(), &detail["error"]), (state, &error.into()));
         }
 
-        // A table that says no to whoever forgot the guard.
+        // The trigger rejects writes that bypass the guard.
         let trigger = "CREATE TRIGGER guarded BEFORE UPDATE OR DELETE ON docs
             FOR EACH ROW EXECUTE FUNCTION ringfence.refuse_unguarded('docs', 'name')";
         db.batch_execute("ALTER TABLE docs ADD name text; UPDATE docs SET name = substr(id, 6)")

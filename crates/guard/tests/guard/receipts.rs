@@ -1,13 +1,13 @@
-//! What is kept beside a write: a signed receipt of each decision, and letters that are sent once it is committed.
+//! Records stored with a write: a signed receipt per decision, and outbox messages sent after the commit.
 use crate::{
     cluster::NOW_S,
     conformance::{Bench, Stage, fresh_key, key, on_every_store, play, wait},
 };
 use ringfence_guard::{
-    Admitted, Answer, Attempt, Claimed, Command, Ended, Guard, GuardError, Keys, Outside, RECEIPT_TYPE,
-    Realm, RecordId, Trace, Transaction, Verifier, Version,
+    Admitted, Answer, Attempt, Claimed, Command, EffectOutcome, ExternalEffect, Guard, GuardError, Keys,
+    RECEIPT_TYPE, Realm, RecordId, Trace, Transaction, Verifier, Version,
     clock::ManualClock,
-    outbox::{RECEIPTS, Waiting},
+    outbox::{PendingMessage, RECEIPTS},
     protocol::{
         ErrorCode, Mode, Problem,
         jws::{Jwks, KeySet, Signer25519},
@@ -18,15 +18,15 @@ use serde_json::Value;
 use std::sync::Arc;
 
 on_every_store!(
-    each_decision_has_one_receipt_with_what_it_was_and_no_secret,
-    a_letter_is_there_if_and_only_if_its_write_is,
-    a_tenant_sees_no_letters_of_another_one_in_the_same_database_and_retires_none_of_its_answers,
-    a_letter_that_its_receiver_has_named_names_its_operation,
-    a_refusal_for_good_has_changed_nothing,
-    every_turn_of_an_effect_outside_has_a_receipt,
+    each_decision_has_one_accurate_receipt_without_secrets,
+    outbox_message_is_committed_atomically_with_its_write,
+    tenants_sharing_a_database_have_separate_outboxes_and_retention,
+    receiver_id_of_an_outbox_message_is_linked_to_its_operation,
+    final_rejection_records_no_change,
+    each_transition_of_an_external_effect_has_a_receipt,
 );
 
-/// A guard that signs receipts, and the keys that these are read with.
+/// Returns a guard that signs receipts, and the keys that verify them.
 fn signing<S: Bench>() -> (Stage<S>, KeySet) {
     let mut stage = Stage::<S>::new();
     let signer = Signer25519::from_seed(&[3; 32]);
@@ -36,11 +36,11 @@ fn signing<S: Bench>() -> (Stage<S>, KeySet) {
 }
 
 impl<S: Bench> Stage<S> {
-    fn waiting(&mut self, topic: &str) -> Vec<Waiting> {
+    fn waiting(&mut self, topic: &str) -> Vec<PendingMessage> {
         wait(async { self.guard.outbox(self.store.begin().await, topic, 100).await }).unwrap()
     }
 
-    /// A write under the key `one`, because of which a mail goes out.
+    /// Performs a write with key `one` that adds a mail to the outbox.
     fn write_with_a_letter(&mut self) -> Attempt {
         let grant = self.grant(5, &[("a/b", Mode::Exclusive)]);
         let attempt = Attempt::new(grant, key("one"), Command::new("a/b", "update", &1).unwrap());
@@ -54,7 +54,7 @@ impl<S: Bench> Stage<S> {
     }
 }
 
-fn each_decision_has_one_receipt_with_what_it_was_and_no_secret<S: Bench>() {
+fn each_decision_has_one_accurate_receipt_without_secrets<S: Bench>() {
     let (mut stage, keys) = signing::<S>();
     let grant = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let attempt = |grant, name: &str| {
@@ -111,7 +111,7 @@ fn each_decision_has_one_receipt_with_what_it_was_and_no_secret<S: Bench>() {
     assert_eq!(receipt_for_cluster("a.b.c"), None);
 }
 
-fn a_refusal_for_good_has_changed_nothing<S: Bench>() {
+fn final_rejection_records_no_change<S: Bench>() {
     let (mut stage, keys) = signing::<S>();
     let grant = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let refusal = || GuardError::finally(Problem::new(ErrorCode::InvariantViolated, "no"));
@@ -129,14 +129,14 @@ fn a_refusal_for_good_has_changed_nothing<S: Bench>() {
     }
 }
 
-fn every_turn_of_an_effect_outside_has_a_receipt<S: Bench>() {
+fn each_transition_of_an_external_effect_has_a_receipt<S: Bench>() {
     let (mut stage, keys) = signing::<S>();
     let grant = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let attempt = Attempt::new(grant, key("one"), Command::new("a/b", "pay", &1).unwrap());
     let refused = Problem::new(ErrorCode::Busy, "the provider took no connection");
-    for ended in [Ended::NoEffect(refused), Ended::Unknown] {
+    for ended in [EffectOutcome::NoEffect(refused), EffectOutcome::Unknown] {
         wait(async {
-            let outside = Outside::within_ms(60_000);
+            let outside = ExternalEffect::within_ms(60_000);
             let claimed = stage.guard.claim(stage.store.begin().await, &attempt, outside).await.unwrap();
             let Claimed::Begun(claim) = claimed else { panic!("the key is free") };
             stage.guard.settle(stage.store.begin().await, claim, ended).await.unwrap_err();
@@ -144,7 +144,7 @@ fn every_turn_of_an_effect_outside_has_a_receipt<S: Bench>() {
     }
     wait(async {
         let unknown = stage.guard.unknown(stage.store.begin().await, 1).await.unwrap();
-        let paid = Ended::Done(Answer::new(201));
+        let paid = EffectOutcome::Done(Answer::new(201));
         stage.guard.resolve(stage.store.begin().await, &unknown[0].id, paid, "invoice 7").await.unwrap();
     });
     let told = stage.waiting(RECEIPTS).into_iter().map(|one| {
@@ -164,7 +164,7 @@ fn every_turn_of_an_effect_outside_has_a_receipt<S: Bench>() {
     assert_eq!(told.collect::<Vec<_>>(), expected);
 }
 
-fn a_letter_that_its_receiver_has_named_names_its_operation<S: Bench>() {
+fn receiver_id_of_an_outbox_message_is_linked_to_its_operation<S: Bench>() {
     let (mut stage, keys) = signing::<S>();
     let attempt = stage.write_with_a_letter();
     let letter = stage.waiting("mail").remove(0);
@@ -179,24 +179,24 @@ fn a_letter_that_its_receiver_has_named_names_its_operation<S: Bench>() {
     let receipts = stage.waiting(RECEIPTS);
     let told: Value = keys.verify(RECEIPT_TYPE, &receipts.last().unwrap().letter.body).unwrap();
     assert_eq!((&told["stage"], &told["provider_reference"]), (&"sent".into(), &"msg-7".into()));
-    // A receipt goes out for nobody's operation: it is reported by its number.
+    // A receipt's outbox message belongs to no operation and is acknowledged by its number.
     let error = wait(async { stage.guard.sent_as(stage.store.begin().await, &receipts[0], "x").await });
     assert_eq!(error.unwrap_err().code(), ErrorCode::NotFound);
 }
 
-fn a_tenant_sees_no_letters_of_another_one_in_the_same_database_and_retires_none_of_its_answers<S: Bench>() {
+fn tenants_sharing_a_database_have_separate_outboxes_and_retention<S: Bench>() {
     let mut stage = Stage::<S>::new();
     stage.write_with_a_letter();
     let keys = Keys::pinned(stage.cluster.id, &stage.cluster.jwks()).unwrap();
     let other = Guard::new(Verifier::new(Arc::new(keys), "other".parse().unwrap()));
     let seen = wait(async { other.outbox(stage.store.begin().await, "mail", 10).await }).unwrap();
     assert_eq!((seen.len(), stage.waiting("mail").len()), (0, 1));
-    // For its clock that answer is decades past its retention.
+    // By this guard's clock, the response is decades past its retention.
     let other = other.with_clock(Arc::new(ManualClock::at_unix_s(2 * NOW_S)));
     assert_eq!(wait(async { other.retire(stage.store.begin().await).await }).unwrap(), 0);
 }
 
-fn a_letter_is_there_if_and_only_if_its_write_is<S: Bench>() {
+fn outbox_message_is_committed_atomically_with_its_write<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let mut write = |name, outcome: Option<GuardError<S::Error>>| {
@@ -221,7 +221,7 @@ fn a_letter_is_there_if_and_only_if_its_write_is<S: Bench>() {
     let bodies: Vec<_> = waiting.iter().map(|one| one.letter.body.as_str()).collect();
     assert_eq!(bodies, ["first", "second"]);
     assert_ne!(waiting[0].letter.key, waiting[1].letter.key);
-    // Whoever sends them dies before it says so: they are sent again, under the same keys.
+    // The sender crashes before acknowledging, so the messages are resent with the same keys.
     assert_eq!(stage.waiting("mail"), waiting);
     wait(async { stage.guard.sent(stage.store.begin().await, &[waiting[0].number]).await }).unwrap();
     assert_eq!(stage.waiting("mail"), waiting[1..]);

@@ -1,4 +1,4 @@
-//! A PostgreSQL server of this process's own, which ends with it.
+//! A private PostgreSQL server that exits with the test process.
 use std::{
     fs,
     os::unix::fs::{MetadataExt, chown},
@@ -12,8 +12,8 @@ use std::{
 };
 use tokio_postgres::{Client, Config, NoTls};
 
-/// Makes the folder a database and serves it until standard input ends, which it does with the process that started it,
-/// however that ends. Then nothing is left.
+/// Initializes a database in the directory and serves it until standard input closes, then cleans up.
+/// Standard input closes however the parent exits.
 const SUPERVISE: &str = r#"
     cd "$1" && "$2/initdb" --pgdata=data --auth=trust --username=postgres --no-sync --encoding=UTF8 --locale=C || exit 1
     echo 'fsync = off' >>data/postgresql.conf
@@ -65,7 +65,7 @@ fn unprivileged(folder: &Path) -> Command {
     command
 }
 
-/// Where `postgres` and `initdb` are: Debian keeps them out of the path, a folder a version.
+/// Locates `postgres` and `initdb`. Debian installs them outside `PATH`, in one directory per version.
 fn programs() -> PathBuf {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
     let mut folders: Vec<_> = versions.map(|version| version.unwrap().path().join("bin")).collect();
@@ -74,7 +74,7 @@ fn programs() -> PathBuf {
     found.expect("PostgreSQL is not installed: `apt-get install postgresql`, or run scripts/test")
 }
 
-/// An empty database, and how to connect to it.
+/// Creates an empty database and returns its connection settings.
 pub(crate) async fn fresh_database() -> Config {
     static DATABASES: AtomicU64 = AtomicU64::new(0);
     let name = format!("test_{}", DATABASES.fetch_add(1, Ordering::Relaxed));
@@ -83,7 +83,7 @@ pub(crate) async fn fresh_database() -> Config {
     SERVER.config(&name)
 }
 
-/// The same for a client in another language.
+/// Formats the settings as a connection string for clients in other languages.
 pub(crate) fn dsn(config: &Config) -> String {
     format!(
         "host={} user=postgres dbname={}",
@@ -96,7 +96,7 @@ pub(crate) async fn connect(config: &Config) -> Result<Client, tokio_postgres::E
     let (client, connection) = config.connect(NoTls).await?;
     #[expect(clippy::disallowed_methods, reason = "it ends with its client")]
     tokio::spawn(async move {
-        // A connection that a test cuts ends with an error: whoever uses the client hears of it.
+        // Ignore errors from terminated connections. The client reports them to its caller.
         connection.await.unwrap_or_default();
     });
     Ok(client)

@@ -1,4 +1,4 @@
-//! One SQLite file under many writers, and what its tables do.
+//! SQLite store: concurrent writers on one file, and schema behaviour.
 use crate::{
     cluster::{Cluster, NOW_S},
     conformance::attempt,
@@ -73,10 +73,10 @@ fn touch(guard: &Guard, db: &mut Connection, grant: &VerifiedGrant, id: &str) ->
     guard.write(sqlite::begin(db)?, &attempt(grant, id, 0), |_| Ok(Answer::new(200)))
 }
 
-/// Writers that each take a newer grant of a random scope, subtrees among them, and add one to a document by
-/// reading and writing: whoever was overtaken in between has to be refused by the fence or by the version.
+/// Writers take increasingly newer grants on random scopes, including subtrees, and increment a document by
+/// read-modify-write. A superseded writer must be rejected by the fence or the version.
 #[test]
-fn sixteen_writers_on_one_file_lose_no_update_and_do_not_lock_each_other_out() {
+fn sixteen_writers_cause_no_lost_update_or_lockout() {
     const WRITERS: u64 = 16;
     const ROUNDS: u64 = 25;
     let folder = tempfile::tempdir().unwrap();
@@ -153,7 +153,7 @@ fn no_older_fence_follows_a_newer_one(db: &Connection) {
 }
 
 #[test]
-fn of_many_writers_at_one_version_exactly_one_wins_each_round() {
+fn exactly_one_concurrent_writer_per_version_succeeds() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("docs.sqlite");
     prepared(&path).execute("INSERT INTO docs VALUES ('docs/a', 1, 0)", []).unwrap();
@@ -182,7 +182,7 @@ fn of_many_writers_at_one_version_exactly_one_wins_each_round() {
 }
 
 #[test]
-fn a_database_that_stays_busy_is_given_up_and_nothing_was_written() {
+fn busy_timeout_writes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("docs.sqlite");
     let blocker = prepared(&path);
@@ -191,22 +191,22 @@ fn a_database_that_stays_busy_is_given_up_and_nothing_was_written() {
     let (guard, _clock) = cluster.guard();
     let grant = cluster.verified(5, &[("docs/a", Mode::Exclusive)]);
     let mut db = sqlite::open(&path).unwrap();
-    // Without a wait of the connection's own, what is waited is the guard's.
+    // Disable the connection's busy timeout so that only the guard waits.
     db.busy_timeout(Duration::ZERO).unwrap();
     blocker.execute_batch("BEGIN IMMEDIATE").unwrap();
     let start = Instant::now();
     let problem = write(&guard, &mut db, &grant, ("docs/a", 1), &at(1)).unwrap_err().into_problem();
     assert_eq!((problem.status, problem.error, problem.retryable), (503, ErrorCode::Busy, true));
     let waited = start.elapsed();
-    assert!(waited >= sqlite::BUSY_PATIENCE && waited < sqlite::BUSY_PATIENCE * 4, "{waited:?}");
+    assert!(waited >= sqlite::BUSY_RETRY_TIMEOUT && waited < sqlite::BUSY_RETRY_TIMEOUT * 4, "{waited:?}");
     blocker.execute_batch("ROLLBACK").unwrap();
     assert_eq!(read(&db, "docs/a"), (1, 0));
     assert!(write(&guard, &mut db, &grant, ("docs/a", 1), &at(1)).is_ok());
 }
 
-/// The database gives up at every step of every statement of a guarded write, once each; then the request is repeated.
+/// Interrupts a guarded write once at every step of every statement, then retries it.
 #[test]
-fn a_write_that_is_cut_off_at_any_step_has_one_effect_once_it_is_repeated() {
+fn write_interrupted_at_any_step_has_one_effect_after_retry() {
     let cluster = Cluster::new();
     let (guard, _clock) = cluster.guard();
     let attempt = attempt(&cluster.verified(5, &[("docs/**", Mode::Exclusive)]), "docs/a", 1);
@@ -239,7 +239,7 @@ fn a_write_that_is_cut_off_at_any_step_has_one_effect_once_it_is_repeated() {
 }
 
 #[test]
-fn a_predicate_that_takes_in_more_than_one_row_changes_none() {
+fn predicate_matching_multiple_rows_changes_none() {
     let mut db = Connection::open_in_memory().unwrap();
     sqlite::migrate(&mut db).unwrap();
     db.execute_batch(DOCS).unwrap();
@@ -276,7 +276,7 @@ fn marks_survive_the_process() {
 }
 
 #[test]
-fn a_damaged_mark_stops_the_write_and_is_not_taken_for_none() {
+fn corrupt_high_water_mark_fails_the_write() {
     let cluster = Cluster::new();
     let (guard, _clock) = cluster.guard();
     let grant = cluster.verified(5, &[("docs/a", Mode::Exclusive)]);
@@ -294,7 +294,7 @@ fn a_damaged_mark_stops_the_write_and_is_not_taken_for_none() {
 }
 
 #[test]
-fn a_database_that_was_not_made_ready_refuses_every_write() {
+fn unmigrated_database_rejects_every_write() {
     let cluster = Cluster::new();
     let (guard, _clock) = cluster.guard();
     let grant = cluster.verified(5, &[("docs/a", Mode::Exclusive)]);
@@ -304,7 +304,7 @@ fn a_database_that_was_not_made_ready_refuses_every_write() {
 }
 
 #[test]
-fn a_migration_may_be_repeated_and_does_not_touch_a_later_one() {
+fn migration_is_idempotent_and_preserves_a_newer_schema() {
     let mut db = Connection::open_in_memory().unwrap();
     for _ in 0..2 {
         sqlite::migrate(&mut db).unwrap();
@@ -315,7 +315,7 @@ fn a_migration_may_be_repeated_and_does_not_touch_a_later_one() {
 }
 
 #[test]
-fn a_database_of_the_first_version_keeps_its_marks_and_learns_to_remember_ends() {
+fn migration_from_v1_keeps_high_water_marks_and_adds_lease_ends() {
     let mut db = Connection::open_in_memory().unwrap();
     db.execute_batch(include_str!("../../src/store/sqlite/0001_marks.sql")).unwrap();
     let cluster = Cluster::new();
@@ -336,7 +336,7 @@ fn a_database_of_the_first_version_keeps_its_marks_and_learns_to_remember_ends()
 }
 
 #[test]
-fn marks_are_looked_up_by_index() {
+fn high_water_mark_lookup_uses_an_index() {
     let mut db = Connection::open_in_memory().unwrap();
     sqlite::migrate(&mut db).unwrap();
     let plan = |condition: &str| -> String {
@@ -349,7 +349,7 @@ fn marks_are_looked_up_by_index() {
     assert!(below.contains("PRIMARY KEY (cluster=? AND tenant=? AND scope>? AND scope<?)"), "{below}");
 }
 
-/// A clock that notes, when it is read, whether somebody holds the database.
+/// A clock that records whether the database is locked when it is read.
 #[derive(Debug)]
 struct Witness {
     other: Mutex<Connection>,
@@ -369,7 +369,7 @@ impl Clock for Witness {
 }
 
 #[test]
-fn the_clock_is_read_after_the_wait_for_the_database() {
+fn clock_is_read_after_acquiring_the_database_lock() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("docs.sqlite");
     let mut db = prepared(&path);
@@ -384,9 +384,9 @@ fn the_clock_is_read_after_the_wait_for_the_database() {
     assert!(clock.was_locked.load(Ordering::SeqCst));
 }
 
-/// A service whose callers send the key as a field makes it of that text.
+/// A service can build the key from a body field instead of the header.
 #[test]
-fn a_key_from_a_body_finds_what_was_done_under_the_same_key_from_the_header() {
+fn key_from_the_body_matches_the_same_key_from_the_header() {
     let folder = tempfile::tempdir().unwrap();
     let mut db = prepared(&folder.path().join("docs.sqlite"));
     let cluster = Cluster::new();
@@ -403,7 +403,7 @@ fn a_key_from_a_body_finds_what_was_done_under_the_same_key_from_the_header() {
 
 #[tokio::test]
 async fn a_claim_is_followed_by_a_synced_commit_unless_the_connection_syncs() {
-    use ringfence_guard::{Attempt, Command, Outside};
+    use ringfence_guard::{Attempt, Command, ExternalEffect};
     for (synchronous, expected_commits) in [(0, 2), (1, 2), (2, 1)] {
         let directory = tempfile::tempdir().unwrap();
         let mut db = sqlite::open(directory.path().join("guard.db")).unwrap();
@@ -415,8 +415,10 @@ async fn a_claim_is_followed_by_a_synced_commit_unless_the_connection_syncs() {
         let grant = cluster.verified(5, &[("a/b", Mode::Exclusive)]);
         let attempt =
             Attempt::new(grant, ringfence_client::fresh_key(), Command::new("a/b", "pay", &1).unwrap());
-        let _claim =
-            guard.claim(sqlite::begin(&mut db).unwrap(), &attempt, Outside::within_ms(1000)).await.unwrap();
+        let _claim = guard
+            .claim(sqlite::begin(&mut db).unwrap(), &attempt, ExternalEffect::within_ms(1000))
+            .await
+            .unwrap();
         assert_eq!(commits.try_iter().count(), expected_commits);
         assert_eq!(db.pragma_query_value(None, "synchronous", |row| row.get(0)), Ok(synchronous));
     }

@@ -51,7 +51,7 @@ impl Bench for Sqlx {
     }
 }
 
-/// A connection to a database that is ready and has these tables.
+/// Connects to a new, migrated database with these tables.
 async fn prepared(tables: &'static str) -> PgConnection {
     let config = fresh_database().await;
     let [Host::Unix(folder)] = config.get_hosts() else {
@@ -87,7 +87,7 @@ async fn set(
 }
 
 #[test]
-fn a_version_that_has_moved_is_refused_and_told_through_sqlx() {
+fn version_mismatch_is_reported_through_sqlx() {
     wait(async {
         let mut db = prepared(DOCS).await;
         let cluster = Cluster::new();
@@ -111,7 +111,7 @@ fn a_version_that_has_moved_is_refused_and_told_through_sqlx() {
 }
 
 #[test]
-fn a_database_that_is_busy_says_so_through_sqlx() {
+fn busy_database_is_reported_through_sqlx() {
     wait(async {
         let mut db = prepared(DOCS).await;
         let cluster = Cluster::new();

@@ -1,6 +1,6 @@
-//! Each bug that can be planted into the guard lets a stale write through, and none gets through without one.
+//! Each bug injected into the guard admits a stale write, and none is admitted without a bug.
 //!
-//! One test, as the bug is the process's.
+//! This is a single test because bug injection is process-wide.
 #![expect(clippy::unwrap_used, reason = "what a test builds on ends it where it fails")]
 #[path = "../guard/cluster.rs"]
 mod cluster;
@@ -24,7 +24,7 @@ use std::{
     thread,
 };
 
-/// Each write is an operation of its own.
+/// Performs a write with a unique key.
 fn write(guard: &Guard, file: &Path, grant: &VerifiedGrant, resource: &str) -> bool {
     static WRITES: AtomicU64 = AtomicU64::new(0);
     let mut db = sqlite::open(file).unwrap();
@@ -49,8 +49,8 @@ fn file(folder: &tempfile::TempDir) -> std::path::PathBuf {
     file
 }
 
-/// Whether a grant is refused of whose write set another part than the written one was granted anew.
-fn refuses_who_lost_a_part() -> bool {
+/// Returns whether a write is rejected after a different scope of its write set was granted to a newer lease.
+fn rejects_partly_superseded_grant() -> bool {
     let (cluster, folder) = (Cluster::new(), tempfile::tempdir().unwrap());
     let ((guard, _), file) = (cluster.guard(), file(&folder));
     let old = cluster.verified(5, &[("docs/a", Mode::Exclusive), ("docs/b", Mode::Exclusive)]);
@@ -59,7 +59,7 @@ fn refuses_who_lost_a_part() -> bool {
     !write(&guard, &file, &old, "docs/a")
 }
 
-/// Whether the ledger has no older fence behind a newer one, where an old and a new holder write at once, many times.
+/// Returns whether the ledger's fences stay ordered when an old and a new holder repeatedly race.
 fn orders_writes_that_meet() -> bool {
     let (cluster, folder) = (Cluster::new(), tempfile::tempdir().unwrap());
     let ((guard, _), file) = (cluster.guard(), file(&folder));
@@ -82,11 +82,11 @@ fn orders_writes_that_meet() -> bool {
 }
 
 #[test]
-fn each_planted_bug_lets_its_own_stale_write_through() {
-    assert!(refuses_who_lost_a_part() && orders_writes_that_meet(), "nothing is planted");
+fn each_injected_bug_admits_its_own_stale_write() {
+    assert!(rejects_partly_superseded_grant() && orders_writes_that_meet(), "nothing is planted");
     plant(Bug::GuardChecksWrittenScopeOnly);
-    assert!(!refuses_who_lost_a_part());
+    assert!(!rejects_partly_superseded_grant());
     plant(Bug::MarksOutsideTransaction);
-    assert!(refuses_who_lost_a_part());
+    assert!(rejects_partly_superseded_grant());
     assert!(!orders_writes_that_meet());
 }

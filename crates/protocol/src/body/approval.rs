@@ -1,4 +1,4 @@
-//! Approvals: somebody's yes to one operation, or to bounded work of one run.
+//! Approvals of single operations, and allowances for runs.
 use super::{Actions, Holder, Json, Step};
 use crate::{
     Action, ApprovalId, Fingerprint, OperationId, Principal, Reason, ResourceId, RunId, Scope, Tenant,
@@ -7,38 +7,38 @@ use crate::{
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
-/// The last write to a resource of which a target has told.
+/// The latest write to a resource that a target has reported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LastWrite {
-    /// What was written.
+    /// The resource that was written.
     pub resource: ResourceId,
-    /// When it was told.
+    /// Time of the report.
     pub at: Timestamp,
-    /// The version that the resource has had since, as the target's `ETag`.
+    /// The resulting version, as the target's `ETag`.
     pub version: Reason,
-    /// Which fields were changed, where the target named them.
+    /// The changed fields, if the target reported them.
     pub changed_fields: Vec<Reason>,
-    /// Whose write it was.
+    /// The run that made the write.
     pub run: Option<RunId>,
 }
 
-/// What has become of an approval.
+/// State of an approval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ApprovalState {
-    /// Nobody has decided yet.
+    /// Awaiting a decision.
     Pending,
-    /// Somebody said yes, and nothing has begun.
+    /// Approved, and the operation has not started.
     Approved,
-    /// What was approved has begun.
+    /// The approved operation has started.
     Consumed,
-    /// Somebody said no.
+    /// Denied by an approver.
     Denied,
-    /// Nobody decided, or nothing began, in time.
+    /// No decision was made, or the operation did not start, in time.
     Expired,
-    /// What the approver saw is not so any more.
+    /// The state that the approver reviewed has changed.
     Superseded,
 }
 
@@ -47,7 +47,7 @@ impl ApprovalState {
     pub const ALL: [Self; 6] =
         [Self::Pending, Self::Approved, Self::Consumed, Self::Denied, Self::Expired, Self::Superseded];
 
-    /// The word on the wire.
+    /// Returns the wire representation.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -78,74 +78,75 @@ impl core::str::FromStr for ApprovalState {
     }
 }
 
-/// `POST /v1/approvals/{approval}/approve`.
+/// Request body of `POST /v1/approvals/{approval}/approve`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ApproveOperation {
-    /// The fingerprint of what was shown: another one approves nothing.
+    /// Fingerprint of the reviewed command. Must match the operation.
     pub fingerprint: Fingerprint,
-    /// Until when it has to begin: 1,000 to 86,400,000 ms; absent: 600,000.
+    /// Time within which the operation must start, in milliseconds (1,000 to 86,400,000). Default: 600,000.
     #[serde(default)]
     pub valid_for_ms: Option<u64>,
 }
 
-/// `POST /v1/approvals/{approval}/deny`.
+/// Request body of `POST /v1/approvals/{approval}/deny`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DenyApproval {
-    /// Why.
+    /// Reason for the denial.
     pub reason: Reason,
 }
 
-/// `POST /v1/approvals`: a yes beforehand to bounded, versioned writes of one run, where policy says `per_run`.
+/// Request body of `POST /v1/approvals`. Approves a limited number of a run's versioned writes in advance,
+/// under `per_run` policy rules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ApproveRun {
     /// The run.
     pub run: RunId,
-    /// What it may write.
+    /// Scopes that the run may write.
     pub scopes: Vec<Scope>,
-    /// What it may do there.
+    /// Actions allowed on those scopes.
     pub actions: Actions,
-    /// How many operations: 1 to 1,000.
+    /// Number of operations allowed, 1 to 1,000.
     pub count: u32,
-    /// Until when: 1,000 to 86,400,000 ms; absent: 600,000.
+    /// Validity period, in milliseconds (1,000 to 86,400,000). Default: 600,000.
     #[serde(default)]
     pub valid_for_ms: Option<u64>,
 }
 
-/// What a run was allowed beforehand.
+/// Advance approval for a number of operations of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RunAllowance {
     /// The run.
     pub run: RunId,
-    /// What it may write.
+    /// Scopes that the run may write.
     pub scopes: Vec<Scope>,
-    /// What it may do there.
+    /// Actions allowed on those scopes.
     pub actions: Actions,
-    /// How many operations it may still begin.
+    /// Number of operations that the run can still start.
     pub left: u32,
 }
 
-/// The statement for one step of an operation, which has a key of its own.
+/// The approval statement for one step of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StepStatement {
-    /// The key that the step is sent with.
+    /// Idempotency key of the step.
     pub key: String,
-    /// Sent to the step's target in `Ringfence-Approval`.
+    /// Statement to send to the step's target in `Ringfence-Approval`.
     pub statement: String,
 }
 
-/// An approval, as it is.
+/// An approval and its current state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Approval {
-    /// Its id.
+    /// Approval ID.
     pub id: ApprovalId,
     /// The tenant.
     pub tenant: Tenant,
@@ -153,50 +154,50 @@ pub struct Approval {
     pub operation_id: Option<OperationId>,
     /// The operation's `Idempotency-Key`.
     pub idempotency_token: Option<String>,
-    /// What the command means, as a hash: name it to approve.
+    /// Fingerprint of the command. Include it in the approve request.
     pub fingerprint: Option<Fingerprint>,
-    /// What would be changed.
+    /// The resource to write.
     pub resource: Option<ResourceId>,
-    /// What would be done to it.
+    /// The action to perform.
     pub action: Option<Action>,
-    /// The command, as it would be carried out.
+    /// The command to execute.
     pub command: Option<Json>,
-    /// The steps, where there are any.
+    /// The operation's steps, if any.
     pub steps: Vec<Step>,
-    /// What would happen, in a line, with the fields that policy wants to be seen.
+    /// One-line summary of the effect, including the fields that the policy lists in `show`.
     pub effect: Option<String>,
-    /// Whether it can be taken back, as far as policy knows.
+    /// Whether the policy declares the action reversible.
     pub reversible: Option<bool>,
-    /// The version that was seen when it was asked for.
+    /// Resource version observed when approval was requested.
     pub expected_version: Option<Version>,
-    /// Who holds, or waits for nothing to change on, the resource at this moment.
+    /// Current lease holders of the resource, including shared holders.
     pub holders: Vec<Holder>,
-    /// While it can still be decided: what targets last told of writes to the resources (`POST /v1/audit`), so that an approver
-    /// sees what is there now and whether it has changed since. Empty where none has told anything.
+    /// Latest writes to the resources, as reported by targets (`POST /v1/audit`), so that the approver can
+    /// see intervening changes. Empty if none were reported or a decision is no longer possible.
     pub last_writes: Vec<LastWrite>,
-    /// Who asked.
+    /// The requesting principal.
     pub requested_by: Option<Principal>,
-    /// The run that asked.
+    /// The requesting run.
     pub requested_by_run: Option<RunId>,
-    /// What a run was allowed beforehand, where it is that.
+    /// The allowance, if this is an advance approval for a run.
     pub allowance: Option<RunAllowance>,
-    /// What has become of it.
+    /// Current state.
     pub state: ApprovalState,
-    /// Who said yes.
+    /// The principal that approved the request.
     pub approved_by: Option<Principal>,
-    /// Who said no.
+    /// The principal that denied the request.
     pub denied_by: Option<Principal>,
-    /// Why not.
+    /// Reason for the denial.
     pub reason: Option<Reason>,
-    /// When it was asked for.
+    /// Time of the request.
     pub requested_at: Timestamp,
-    /// Until when it can be decided, or used once it is approved. While its operation is under way, ten minutes from the answer
-    /// at least: read it anew for a retry that comes later.
+    /// Deadline for the decision or, once approved, for use. While the operation is in progress, this is at
+    /// least ten minutes after the response. Read the approval again before a later retry.
     pub expires_at: Timestamp,
-    /// How long that is, at the moment of answering.
+    /// Time from the response until `expires_at`, in milliseconds.
     pub expires_in_ms: u64,
-    /// Once approved: a JWT that the target checks, sent to it in `Ringfence-Approval`.
+    /// Signed JWT to send to the target in `Ringfence-Approval`. Available once approved.
     pub statement: Option<String>,
-    /// One statement for each step, where there are any.
+    /// One statement per step, if the operation has steps.
     pub step_statements: Vec<StepStatement>,
 }

@@ -1,4 +1,4 @@
-//! The audit journal: records of what was asked for and what came of it, and the heads that the cluster signs.
+//! Audit records, target receipts and signed tree heads.
 use crate::{
     Action, ApprovalId, Fence, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId, RunId,
     Scope, Tenant, Timestamp, TokenId,
@@ -7,29 +7,29 @@ use crate::{
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
-/// How far something had come when it was recorded. A replay is never taken for something new.
+/// Stage of a request when it was recorded. Replays are distinguished from new effects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
-    /// It began, and its outcome is yet to come.
+    /// Started, with the outcome pending.
     Attempted,
-    /// Somebody has approved it.
+    /// Approved by an approver.
     Approved,
-    /// It was sent to where it is done.
+    /// Sent to the service that executes it.
     Sent,
-    /// It was taken, and done as far as the cluster is concerned.
+    /// Accepted, and complete from the cluster's point of view.
     Accepted,
-    /// What had begun before has come to its end.
+    /// Finished after an earlier start.
     Completed,
-    /// It was done by an earlier request with the same key: nothing new has happened.
+    /// Replayed from an earlier request with the same key, with no new effect.
     Replayed,
-    /// It was refused: nothing has happened.
+    /// Rejected, with no effect.
     Rejected,
 }
 
 impl Stage {
-    /// The word on the wire.
+    /// Returns the wire representation.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -44,169 +44,172 @@ impl Stage {
     }
 }
 
-/// One record of the journal. Never a secret, never a whole body.
-// Stored without the names of its fields and without what is absent at its end: new fields go to the end, are absent by
-// default, and are only filled where the feature level says that all nodes know them.
+/// An audit journal record. Never contains secrets or complete bodies.
+// Stored positionally, with trailing absent fields omitted. New fields must be appended, default to absent,
+// and be set only once the feature level guarantees that all nodes support them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditRecord {
-    /// Its number, from 1, without gaps but for the signed heads, which are numbered too.
+    /// Sequence number, starting at 1. The only gaps are signed tree heads, which are also numbered.
     pub seq: u64,
-    /// The hash of the one before it, in hexadecimal.
+    /// Hash of the previous record, in hexadecimal.
     pub prev: String,
-    /// Its own hash, over what is stored of it.
+    /// Hash of this record's stored form.
     pub hash: String,
-    /// When, by the wall clock of the node that led.
+    /// Time of the event, by the leader's wall clock.
     pub at: Timestamp,
-    /// How far it had come.
+    /// Stage of the request.
     pub stage: Stage,
-    /// What happened: `lease.acquire`, `lease.ended`, `run.create`, …
+    /// Event name, such as `lease.acquire`, `lease.ended` or `run.create`.
     pub event: String,
-    /// The tenant concerned; `null` for what concerns the whole cluster.
+    /// The tenant, or `null` for cluster-wide events.
     pub tenant: Option<Tenant>,
-    /// Who asked: of a run, the principal that created it; `operator:operator` with the operator's token; `null` for what the cluster did by itself.
+    /// The requesting principal: the creator for a run, `operator:operator` for the operator token, or `null`
+    /// for events initiated by the cluster.
     pub principal: Option<Principal>,
     /// The run concerned.
     pub run: Option<RunId>,
-    /// The id of the request, as in the node's log.
+    /// Request ID, as logged by the node.
     pub request_id: Option<String>,
     /// The method of the request.
     pub method: Option<String>,
-    /// Its route.
+    /// The route of the request.
     pub route: Option<String>,
-    /// The resource or scope concerned; the first, where there are several.
+    /// The affected resource or scope, or the first of several.
     pub resource: Option<Scope>,
-    /// All of them, where there are several.
+    /// All affected resources or scopes, if there are several.
     pub resources: Vec<Scope>,
-    /// What was done to it.
+    /// The action on the resource.
     pub action: Option<Action>,
     /// The lease concerned.
     pub lease: Option<LeaseId>,
-    /// Its fence.
+    /// The lease's fencing token.
     pub fence: Option<Fence>,
-    /// A keyed hash of the `Idempotency-Key`: equal keys have equal hashes, and nobody finds the key by it.
+    /// Keyed hash of the `Idempotency-Key`. Equal keys have equal hashes, but the key cannot be recovered.
     pub key_hash: Option<String>,
-    /// SHA-256 over what the key is bound to: method, path and checked command.
+    /// SHA-256 of the method, path and validated command that the key is bound to.
     pub fingerprint: Option<String>,
     /// The state before.
     pub from_state: Option<String>,
     /// The state after.
     pub to_state: Option<String>,
-    /// The status of the answer.
+    /// HTTP status of the response.
     pub status: Option<u16>,
-    /// The code of the refusal.
+    /// Error code, if the request was rejected.
     pub error: Option<String>,
-    /// Of a target's receipt: the version that was asked for.
+    /// The expected version, from a target's receipt.
     pub precondition: Option<Reason>,
-    /// Of a target's receipt: which fields were changed.
+    /// The changed fields, from a target's receipt.
     pub changed_fields: Vec<Reason>,
-    /// Of a target's receipt: what it calls the effect.
+    /// The target's ID for the effect, from its receipt.
     pub provider_reference: Option<Reason>,
-    /// Of a target's receipt: the version that came of it.
+    /// The resulting version, from a target's receipt.
     pub resulting_etag: Option<Reason>,
     /// The operation concerned.
     pub operation: Option<OperationId>,
     /// The approval concerned.
     pub approval: Option<ApprovalId>,
-    /// The token that was made or taken back.
+    /// The token that was created or revoked.
     pub token: Option<TokenId>,
-    /// Of a rollback: the operation that it takes back.
+    /// For a rollback, the operation that it reverts.
     pub undoes: Option<OperationId>,
-    /// Why, in the words of who asked: to take back a lease or a run, to take a scope in an emergency, to say no. Of an operation that
-    /// was resolved, the evidence, as JSON, up to 1,024 bytes of it; of what a run was allowed beforehand, how much that is.
+    /// The requester's reason for a revocation, break-glass acquire or denial. For a resolved operation, up
+    /// to 1,024 bytes of the evidence as JSON. For an allowance, its limits.
     pub reason: Option<String>,
-    /// The retention class that policy gave it when it was written; of several, the longest.
+    /// Retention class assigned by policy when the record was written. If several apply, the longest.
     pub retention: Option<crate::Name>,
-    /// Until when that class keeps it, whatever becomes of the policies.
+    /// Time until which the record is retained, regardless of later policy changes.
     pub keep_until: Option<Timestamp>,
 }
 
-/// The most `changed_fields` of a receipt.
+/// Maximum number of `changed_fields` in a receipt.
 pub const MAX_CHANGED_FIELDS: usize = 64;
 
-/// `POST /v1/audit`: what a target did with a request that it was sent. Names and versions, never contents.
+/// Request body of `POST /v1/audit`: a target's record of how it handled a request. Contains names and
+/// versions, never content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AuditReceipt {
-    /// How far it has come there.
+    /// Stage of the request at the target.
     pub stage: Stage,
-    /// What it was about.
+    /// The affected resource.
     pub resource: ResourceId,
-    /// What was done to it.
+    /// The action on the resource.
     #[serde(default)]
     pub action: Option<Action>,
     /// The method of the request.
     #[serde(default)]
     pub method: Option<Reason>,
-    /// Its route.
+    /// The route of the request.
     #[serde(default)]
     pub route: Option<Reason>,
-    /// The run that asked.
+    /// The requesting run.
     #[serde(default)]
     pub run: Option<RunId>,
-    /// The lease of its grant.
+    /// The lease in the request's grant.
     #[serde(default)]
     pub lease: Option<LeaseId>,
-    /// The fence of its grant.
+    /// The fencing token in the request's grant.
     #[serde(default)]
     pub fence: Option<Fence>,
-    /// The cluster's operation that it carries out.
+    /// The cluster operation that the request executes.
     #[serde(default)]
     pub operation: Option<OperationId>,
-    /// The id of the request.
+    /// Request ID.
     #[serde(default)]
     pub request_id: Option<Reason>,
-    /// Its `Idempotency-Key`, of which only a keyed hash is recorded.
+    /// The request's `Idempotency-Key`. Only a keyed hash is recorded.
     #[serde(default)]
     pub idempotency_key: Option<Reason>,
-    /// The fingerprint of its command.
+    /// Fingerprint of the command.
     #[serde(default)]
     pub fingerprint: Option<Reason>,
-    /// The state in which the target found the operation; absent: it was new there.
+    /// Previous state of the operation at the target. Omit it for a new operation.
     #[serde(default)]
     pub from_state: Option<OperationState>,
-    /// The state that it has there now.
+    /// New state of the operation at the target.
     #[serde(default)]
     pub to_state: Option<OperationState>,
-    /// The version that was asked for. A completed write that has made another one of it ends each approval for it.
+    /// The expected version. A completed write that replaces this version supersedes all approvals for it.
     #[serde(default)]
     pub precondition: Option<Reason>,
-    /// Which fields were changed.
+    /// The changed fields.
     #[serde(default)]
     pub changed_fields: Vec<Reason>,
-    /// What the target calls the effect.
+    /// The target's ID for the effect.
     #[serde(default)]
     pub provider_reference: Option<Reason>,
-    /// The version that came of it.
+    /// The resulting version.
     #[serde(default)]
     pub resulting_etag: Option<Reason>,
-    /// The status of the answer.
+    /// HTTP status of the response.
     #[serde(default)]
     pub status: Option<u16>,
-    /// The code of the refusal.
+    /// Error code, if the request was rejected.
     #[serde(default)]
     pub error: Option<Reason>,
 }
 
-/// `GET /v1/audit/head`: where the journal stood when it was last signed.
+/// Response to `GET /v1/audit/head`: the latest signed tree head of the journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditHead {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The life of it whose journal this is.
+    /// The cluster incarnation that the journal belongs to.
     pub incarnation: Incarnation,
-    /// How many records it covers: all from the first on.
+    /// Number of records covered, counting from the first.
     pub size: u64,
-    /// The hash of the last of them.
+    /// Hash of the last covered record.
     pub hash: String,
-    /// The Merkle root over all of them (RFC 6962 §2.1).
+    /// Merkle root of the covered records (RFC 6962 §2.1).
     pub root: String,
-    /// The generation of the configuration: how many of them changed policies, tokens, members or what the cluster goes by.
+    /// Configuration generation: the number of covered records that changed policies, tokens, membership or
+    /// cluster settings.
     pub generation: u64,
-    /// When it was signed.
+    /// Signing time.
     pub at: Timestamp,
-    /// All of this as a JWT (`typ: ringfence-audit-head+jwt`): what to keep elsewhere.
+    /// These fields as a signed JWT (`typ: ringfence-audit-head+jwt`). Store it outside the cluster.
     pub signed: String,
 }

@@ -1,22 +1,22 @@
-//! The cluster's own state.
+//! Cluster status and membership.
 use crate::id::{ClusterId, Incarnation};
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
-/// What a node is doing.
+/// Raft state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It leads.
+    /// The leader.
     Leader,
-    /// It follows.
+    /// A follower.
     Follower,
-    /// It learns and does not vote.
+    /// A non-voting member that replicates the log.
     Learner,
-    /// The node that answers can't tell: it is not the leader, or has not heard of it.
+    /// Unknown to the responding node, which is not the leader or has had no contact with the member.
     Unknown,
-    /// The leader has not heard of it for longer than an election.
+    /// No contact with the leader for longer than the election timeout.
     Unreachable,
 }
 
@@ -24,60 +24,60 @@ pub enum NodeState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeStatus {
-    /// Its number.
+    /// Node ID.
     pub id: u64,
-    /// Where its API listens.
+    /// API address.
     pub api: String,
-    /// Where its peers find it.
+    /// Peer address.
     pub peer: String,
-    /// What it is doing.
+    /// Raft state.
     pub state: NodeState,
-    /// Whether it votes.
+    /// Whether the node is a voter.
     pub voter: bool,
-    /// How many log entries it is behind, where the node that answers knows.
+    /// Replication lag in log entries, if known to the responding node.
     pub lag: Option<u64>,
 }
 
-/// `POST /v1/cluster/members`: an empty node is taken in.
+/// Request body of `POST /v1/cluster/members`, which adds an empty node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddMember {
-    /// Its number; one that no node of this cluster ever had.
+    /// Node ID. Must never have been used in this cluster.
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub id: u64,
-    /// Where its peers find it, `host:port`.
+    /// Peer address, as `host:port`.
     pub peer: String,
-    /// Whether it stays without a vote.
+    /// Whether the node remains a non-voting learner. Default: `false`.
     #[serde(default)]
     pub learner: bool,
 }
 
-/// `POST /v1/cluster/leader`: a node is to lead.
+/// Request body of `POST /v1/cluster/leader`, which transfers leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct MoveLeader {
-    /// Which.
+    /// ID of the new leader.
     pub node: u64,
 }
 
-/// `GET /v1/cluster`.
+/// Response to `GET /v1/cluster`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterStatus {
-    /// The cluster's id: `iss` of its grants.
+    /// Cluster ID, the `iss` claim of its grants.
     pub cluster: ClusterId,
-    /// Its present life: `inc` of its grants.
+    /// Current incarnation, the `inc` claim of its grants.
     pub incarnation: Incarnation,
-    /// The most that one change of leader adds to a lease.
+    /// Maximum time by which one leader change extends a lease, in milliseconds.
     pub grace_ms: u64,
-    /// Its members.
+    /// The cluster's members.
     pub nodes: Vec<NodeStatus>,
-    /// Who leads; `null`: nobody, as far as this node knows.
+    /// ID of the leader, or `null` if the responding node knows of none.
     pub leader: Option<u64>,
-    /// The term of Raft.
+    /// The Raft term.
     pub term: u64,
-    /// The revision that this was answered at.
+    /// Revision at the time of the response.
     pub revision: String,
 }

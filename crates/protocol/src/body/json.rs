@@ -1,4 +1,4 @@
-//! A JSON value that is carried and never looked into on the way.
+//! An opaque JSON value.
 use alloc::{
     string::{String, ToString},
     vec::Vec,
@@ -8,21 +8,21 @@ use core::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-/// Any JSON value, kept as its text with sorted members.
+/// Any JSON value, stored as text with sorted object keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Json(ArcStr);
 
 impl Json {
-    /// The text.
+    /// Returns the JSON text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The value.
+    /// Returns the parsed value.
     #[must_use]
     pub fn value(&self) -> Value {
-        serde_json::from_str(&self.0).expect("the text was written from a value")
+        serde_json::from_str(&self.0).expect("the text was serialized from a JSON value")
     }
 }
 
@@ -34,7 +34,8 @@ impl From<&Value> for Json {
     }
 }
 
-/// `serde_json` keeps members in the order in which they came as soon as any crate of a program asks for that.
+/// Writes JSON with sorted keys. `serde_json` keeps insertion order if any crate in the build enables
+/// `preserve_order`.
 fn write(value: &Value, text: &mut String) {
     match value {
         Value::Object(members) => write_members(members.iter().collect(), text),
@@ -65,7 +66,7 @@ fn write_members(mut members: Vec<(&String, &Value)>, text: &mut String) {
 }
 
 impl fmt::Debug for Json {
-    // Commands may hold anything: they stay out of logs.
+    // Commands can contain secrets and must not be logged.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Json({} bytes)", self.0.len())
     }
@@ -86,7 +87,7 @@ impl<'de> Deserialize<'de> for Json {
         if deserializer.is_human_readable() {
             Value::deserialize(deserializer).map(|value| Self::from(&value))
         } else {
-            // Written by `serialize`, into a log or a snapshot with a checksum.
+            // No validation is needed: `serialize` wrote this to a checksummed log or snapshot.
             String::deserialize(deserializer).map(|text| Self(text.into()))
         }
     }
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_survives_text_and_binary() {
+    fn value_round_trips_through_text_and_binary() {
         let value = serde_json::json!({"b": [1, 2.5, null], "a": {"é": "\u{1}"}});
         let json = Json::from(&value);
         assert_eq!(serde_json::to_value(&json).unwrap(), value);
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_sorted_whatever_order_they_came_in() {
+    fn object_keys_are_sorted() {
         let value = serde_json::json!({"b": [1, {"d": null, "c": "\"\n"}], "a": 2.5});
         assert_eq!(Json::from(&value).as_str(), r#"{"a":2.5,"b":[1,{"c":"\"\n","d":null}]}"#);
         let (b, a) = ("b".to_owned(), "a\"".to_owned());
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_stays_out_of_logs() {
+    fn debug_output_omits_the_command() {
         let json = Json::from(&serde_json::json!({"password": "hunter2"}));
         assert!(!alloc::format!("{json:?}").contains("hunter2"));
     }

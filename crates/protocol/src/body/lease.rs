@@ -1,4 +1,4 @@
-//! Leases: what a run may write, and until when.
+//! Request and response bodies for leases.
 use crate::{
     Action, Fence, LeaseId, Mode, OperationId, Reason, RunId, Scope, Timestamp,
     problem::{EndReason, ErrorCode},
@@ -6,15 +6,18 @@ use crate::{
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// The most entries of a write set.
+/// Maximum number of entries in a write set.
 pub const MAX_WRITE_SET: usize = 256;
-/// The most actions that one entry names.
+/// Maximum number of actions in a write set entry.
 pub const MAX_ACTIONS: usize = 32;
 
-/// Which actions a grant allows on a scope: any, or a list.
+/// The actions that a grant allows on a scope: any action, or a list.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Actions(
-    #[expect(clippy::box_collection, reason = "mostly there is no list, and of entries there are a million")]
+    #[expect(
+        clippy::box_collection,
+        reason = "most entries have no list, and there can be a million entries"
+    )]
     Option<Box<Vec<Action>>>,
 );
 
@@ -22,7 +25,7 @@ impl Actions {
     /// Any action.
     pub const ANY: Self = Self(None);
 
-    /// These actions, sorted; `None` for an empty or overlong list and for `*` beside others.
+    /// Creates a sorted list. Returns `None` if the list is empty, too long, or mixes `*` with other actions.
     #[must_use]
     pub fn new(mut actions: Vec<Action>) -> Option<Self> {
         if actions.is_empty() || actions.len() > MAX_ACTIONS {
@@ -42,7 +45,7 @@ impl Actions {
         self.0.as_ref().is_none_or(|actions| actions.contains(action))
     }
 
-    /// The list; `None` for any.
+    /// Returns the list, or `None` if any action is allowed.
     #[must_use]
     pub fn list(&self) -> Option<&[Action]> {
         self.0.as_ref().map(|actions| actions.as_slice())
@@ -61,8 +64,11 @@ impl Serialize for Actions {
 impl<'de> Deserialize<'de> for Actions {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let actions = Vec::deserialize(deserializer)?;
-        Self::new(actions)
-            .ok_or_else(|| de::Error::custom("name 1 to 32 actions, or `*` alone for any; absent means any"))
+        Self::new(actions).ok_or_else(|| {
+            de::Error::custom(
+                "expected 1 to 32 actions; to allow any action, use `*` alone or omit the field",
+            )
+        })
     }
 }
 
@@ -74,7 +80,7 @@ impl utoipa::PartialSchema for Actions {
             .items(Action::schema())
             .min_items(Some(1))
             .max_items(Some(MAX_ACTIONS))
-            .description(Some("Which actions the grant allows here; absent or `[\"*\"]`: any."))
+            .description(Some("Actions allowed on the scope. Default: `[\"*\"]` (any action)."))
             .into()
     }
 }
@@ -87,127 +93,130 @@ impl utoipa::ToSchema for Actions {}
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct WriteSetEntry {
-    /// What it is about.
+    /// The resource or subtree to lease.
     pub scope: Scope,
-    /// How it is used.
+    /// The lock mode.
     pub mode: Mode,
-    /// Which actions the grant allows there; absent: any.
+    /// Actions that the grant allows on the scope. Default: any.
     #[serde(default)]
     pub actions: Actions,
 }
 
-/// `POST /v1/leases`.
+/// Request body of `POST /v1/leases`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AcquireLease {
-    /// The run that will hold it; a run's own credential may leave it out.
+    /// The run that will hold the lease. Optional with a run credential.
     #[serde(default)]
     pub run: Option<RunId>,
-    /// 1 to 256 entries that do not overlap: granted all or none.
+    /// 1 to 256 non-overlapping entries, granted atomically.
     pub write_set: Vec<WriteSetEntry>,
-    /// How long it lives without a renewal: 1,000 to 3,600,000 ms; absent: 10,000.
+    /// Time to live without a renewal, in milliseconds (1,000 to 3,600,000). Default: 10,000.
     #[serde(default)]
     pub ttl_ms: Option<u64>,
-    /// How long to wait for it in the queue, at most 300,000 ms; absent or 0: not at all.
+    /// Maximum time to wait in the queue, in milliseconds (0 to 300,000). Default: 0 (do not wait).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<u64>,
-    /// After how long renewals stop helping: 1,000 ms or more; absent: never.
+    /// Maximum time the lease can be held, including renewals, in milliseconds (at least 1,000). Default:
+    /// unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_hold_ms: Option<u64>,
-    /// How long it lives without a renewal that reports progress: 1,000 to 3,600,000 ms; absent: renewals need none.
+    /// Time after which the lease ends unless a renewal reports progress, in milliseconds (1,000 to
+    /// 3,600,000). Default: no progress is required.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stall_ms: Option<u64>,
-    /// How long, after any end but a clean release, nobody but the run that held it gets an incompatible grant: at most
-    /// 60,000 ms; absent: 0. For targets that can't check fences.
+    /// Time for which other runs cannot acquire a conflicting lease after any end except a release, in
+    /// milliseconds (0 to 60,000). Use it for targets that cannot check fences. Default: 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lock_delay_ms: Option<u64>,
-    /// What it is for, for those who meet it.
+    /// Purpose of the lease, shown to clients that conflict with it.
     #[serde(default)]
     pub purpose: Option<Reason>,
-    /// In an emergency, by an admin: ends all leases that are in the way. Without `run`, a run is made for it.
+    /// Emergency override that ends all conflicting leases. Requires the `admin` role. If `run` is omitted, a
+    /// run is created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub break_glass: Option<BreakGlass>,
 }
 
-/// Why leases of others are ended in an emergency.
+/// An emergency override that ends conflicting leases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct BreakGlass {
-    /// Why.
+    /// Reason for the override.
     pub reason: Reason,
 }
 
-/// `POST /v1/leases/{lease}/renew`.
+/// Request body of `POST /v1/leases/{lease}/renew`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RenewLease {
-    /// How far the work is: a number that grows. Needed by a lease with `stall_ms`; taken, and ignored, by any other.
+    /// An increasing progress counter. Required for a lease with `stall_ms`, and ignored otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<u64>,
 }
 
-/// `POST /v1/leases/{lease}/revoke`.
+/// Request body of `POST /v1/leases/{lease}/revoke`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RevokeLease {
-    /// The fence of the lease that is meant.
+    /// Fencing token of the lease to revoke.
     pub fence: Fence,
-    /// Why.
+    /// Reason for the revocation.
     pub reason: Reason,
 }
 
-/// `POST /v1/leases/cancel`.
+/// Request body of `POST /v1/leases/cancel`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CancelLease {
-    /// The `Idempotency-Key` that the lease was, or will have been, asked for with.
+    /// The `Idempotency-Key` of the acquire request, which need not have arrived yet.
     pub key: String,
-    /// The run that it was asked for; a run's own credential may leave it out.
+    /// The run of the acquire request. Optional with a run credential.
     #[serde(default)]
     pub run: Option<RunId>,
 }
 
-/// What a cancellation found.
+/// Outcome of cancelling an acquire request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Cancellation {
-    /// Nothing was asked for under this key yet: what arrives with it will be refused.
+    /// No request with this key has arrived. A later one will be rejected.
     Prevented,
-    /// It waited, and has left the queue.
+    /// The request was removed from the wait queue.
     LeftQueue,
-    /// It was held, and is released.
+    /// The lease was held and has been released.
     Released,
-    /// It was over already.
+    /// The lease had already ended.
     Over,
 }
 
-/// The answer to `POST /v1/leases/cancel`.
+/// Response to `POST /v1/leases/cancel`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CancelledLease {
-    /// What the cancellation found.
+    /// Outcome of the cancellation.
     pub outcome: Cancellation,
-    /// The lease, where there was one.
+    /// The lease, if one existed.
     pub lease: Option<LeaseId>,
 }
 
-/// The most leases that one `POST /v1/leases/renew` names.
+/// Maximum number of leases in one `POST /v1/leases/renew`.
 pub const MAX_RENEWALS: usize = 10_000;
 
-/// `POST /v1/leases/renew`.
+/// Request body of `POST /v1/leases/renew`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RenewLeases {
-    /// At most 10,000, each once.
+    /// The leases to renew: at most 10,000, without duplicates.
     pub leases: Vec<Renewal>,
-    /// Whether each is to have a new signed grant.
+    /// Whether to return a new signed grant for each lease. Default: `false`.
     #[serde(default)]
     pub grants: bool,
 }
@@ -217,62 +226,63 @@ pub struct RenewLeases {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Renewal {
-    /// Which.
+    /// ID of the lease to renew.
     pub lease: LeaseId,
-    /// How far its work is; see [`RenewLease`].
+    /// The progress counter. See [`RenewLease`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<u64>,
 }
 
-/// The answer to `POST /v1/leases/renew`: one result each, in the order of the request.
+/// Response to `POST /v1/leases/renew`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RenewedLeases {
-    /// One result each.
+    /// One result per lease, in request order.
     pub results: Vec<RenewalResult>,
 }
 
-/// What became of one renewal.
+/// Result of one renewal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RenewalResult {
     /// The lease.
     pub lease: LeaseId,
-    /// Its fence, where it was renewed.
+    /// The fencing token, if the lease was renewed.
     pub fence: Option<Fence>,
-    /// How long it lives now, from when the request was sent; `null` where it was not renewed.
+    /// Time until expiry in milliseconds, counted from when the request was sent. `null` if the lease was not
+    /// renewed.
     pub expires_in_ms: Option<u64>,
-    /// The new signed grant, where grants were asked for.
+    /// The new signed grant, if requested.
     pub grant: Option<String>,
-    /// Why it was not renewed: `lease_ended`, `not_found`, `forbidden`, `run_ended`.
+    /// Error code if the renewal failed: `lease_ended`, `not_found`, `forbidden` or `run_ended`.
     pub error: Option<ErrorCode>,
-    /// How it ended, with `lease_ended`.
+    /// The end reason, for `lease_ended`.
     pub reason: Option<EndReason>,
 }
 
-/// `POST /v1/runs/{run}/heartbeat`: renews all leases of the run.
+/// Request body of `POST /v1/runs/{run}/heartbeat`, which renews all leases of the run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Heartbeat {
-    /// How far the work under each lease is; needed for those with `stall_ms`.
+    /// Progress counters by lease. Required for leases with `stall_ms`.
     #[serde(default)]
     pub progress: BTreeMap<LeaseId, u64>,
-    /// Whether each renewed lease is to have a new signed grant.
+    /// Whether to return a new signed grant for each renewed lease. Default: `false`.
     #[serde(default)]
     pub grants: bool,
 }
 
-/// The answer to a heartbeat.
+/// Response to a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Heartbeats {
-    /// The leases that live for their ttl again.
+    /// Leases that were renewed for their TTL.
     pub renewed: Vec<RenewedLease>,
-    /// The leases with `stall_ms` for which no new progress was reported: `expires_in_ms` counts down to their end.
+    /// Leases with `stall_ms` that reported no new progress. Their `expires_in_ms` keeps decreasing.
     pub stalling: Vec<RenewedLease>,
-    /// Leases of the run that ended in any way but a clean release and are still remembered, and those that `progress`
-    /// names and nobody knows (`reason` is `null`). At most 1,000, the latest.
+    /// Retained leases of the run that ended other than by release, and unknown leases listed in `progress`
+    /// (with a `null` reason). Limited to the latest 1,000.
     pub ended: Vec<EndedLease>,
 }
 
@@ -282,40 +292,40 @@ pub struct Heartbeats {
 pub struct RenewedLease {
     /// The lease.
     pub lease: LeaseId,
-    /// Its fence.
+    /// The lease's fencing token.
     pub fence: Fence,
-    /// How long it lives now, from when the request was sent.
+    /// Time until expiry in milliseconds, counted from when the request was sent.
     pub expires_in_ms: u64,
-    /// The new signed grant, where grants were asked for.
+    /// The new signed grant, if requested.
     pub grant: Option<String>,
 }
 
-/// A lease that is over.
+/// A lease that has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct EndedLease {
     /// The lease.
     pub lease: LeaseId,
-    /// How it ended; `null`: nobody knows any more.
+    /// The end reason, or `null` if it is no longer retained.
     pub reason: Option<EndReason>,
 }
 
-/// What has become of a lease.
+/// State of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum LeaseState {
-    /// It waits in the queue: nothing is held.
+    /// In the wait queue, holding no scopes.
     Waiting,
-    /// It is held.
+    /// Granted and held.
     Held,
-    /// It is over; `reason` says why.
+    /// Ended, as described by `reason`.
     Ended,
 }
 
 impl LeaseState {
-    /// The word on the wire.
+    /// Returns the wire representation.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -343,33 +353,35 @@ impl core::str::FromStr for LeaseState {
     }
 }
 
-/// Who held an overlapping scope and left something behind: operations of which nobody knows yet what came of them, however many have held it
-/// since; or, of who held it last, an end that was no clean release.
+/// An earlier lease on an overlapping scope that may have left work unfinished.
+///
+/// Either it has operations with unknown outcomes, however many holders followed it, or it was the last
+/// holder and ended without a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Previous {
     /// The scope that was held.
     pub scope: Scope,
-    /// The lease that is over.
+    /// The ended lease.
     pub lease: LeaseId,
     /// The run that held it.
     pub run: RunId,
-    /// Why it is over.
+    /// The end reason.
     pub ended: EndReason,
-    /// The operations that it had begun and of which nobody knows what came of them: find out before you go on.
+    /// Operations started under the lease whose outcomes are unknown. Resolve them before writing.
     #[serde(default, with = "only_in_text")]
     pub unknown_operations: Vec<OperationId>,
 }
 
-/// A list that nodes don't send each other: builds that don't know it can still talk to those that do. Whoever answers a
-/// request adds it.
+/// Omits a list from binary encodings, so that peer messages stay compatible with builds that lack the field.
+/// The responding node fills it in.
 mod only_in_text {
     use crate::OperationId;
     use alloc::vec::Vec;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     pub(super) fn serialize<S: Serializer>(list: &[OperationId], serializer: S) -> Result<S::Ok, S::Error> {
-        // A unit takes no bytes.
+        // A unit is encoded as zero bytes.
         if serializer.is_human_readable() { list.serialize(serializer) } else { serializer.serialize_unit() }
     }
 
@@ -380,70 +392,72 @@ mod only_in_text {
     }
 }
 
-/// A lease, as it is.
+/// A lease and its current state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Lease {
-    /// Its id.
+    /// Lease ID.
     pub id: LeaseId,
-    /// The run that holds it.
+    /// The run that holds the lease.
     pub run: RunId,
-    /// What has become of it.
+    /// Current state.
     pub state: LeaseState,
-    /// Why it is over.
+    /// The end reason, if the lease has ended.
     pub reason: Option<EndReason>,
-    /// Its fence: one for the whole write set; `null` while it waits, and where it was never granted.
+    /// The fencing token for the whole write set, or `null` if the lease has not been granted.
     pub fence: Option<Fence>,
-    /// The fence that its end took, unless it was released cleanly.
+    /// The fence allocated when the lease ended, unless it was released.
     pub end_fence: Option<Fence>,
-    /// What it is about.
+    /// The lease's scopes, modes and actions.
     pub write_set: Vec<WriteSetEntry>,
-    /// How long it lives without a renewal.
+    /// Time to live without a renewal, in milliseconds.
     pub ttl_ms: u64,
-    /// How long this request waited for it, in log time; 0 where it did not wait. While it waits: how long it has waited.
+    /// Time this request spent in the queue, in milliseconds of log time. For a waiting lease, the time so
+    /// far.
     pub waited_ms: u64,
-    /// How long it still lives, at the moment of answering; counts from when the request was *sent*, plus `waited_ms`.
-    /// While it waits: how long it waits at most.
+    /// Time until expiry as of the response, in milliseconds. Count it from when the request was *sent*, plus
+    /// `waited_ms`. For a waiting lease, the maximum remaining wait.
     pub expires_in_ms: u64,
-    /// When that is, as far as wall clocks tell.
+    /// Approximate wall-clock expiry time.
     pub expires_at: Timestamp,
-    /// When it was granted; `null` while it waits.
+    /// Time of the grant, or `null` while waiting.
     pub granted_at: Option<Timestamp>,
-    /// While it waits: how many it waits behind, plus one.
+    /// Queue position of a waiting lease, starting at 1.
     pub queue_position: Option<u64>,
-    /// What it is for.
+    /// Purpose of the lease.
     pub purpose: Option<Reason>,
-    /// The signed grant, in the answers to its holder.
+    /// The signed grant. Returned only to the holder.
     pub grant: Option<String>,
-    /// Who held overlapping scopes and left something behind, in the answer that grants it.
+    /// Earlier leases on overlapping scopes that may have left work unfinished. Returned when the lease is
+    /// granted.
     pub previous: Vec<Previous>,
 }
 
-/// One reason why a write set can't be granted.
+/// A conflict that prevents a write set from being granted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Conflict {
-    /// The scope that was asked for.
+    /// The requested scope.
     pub scope: Scope,
-    /// The mode that was asked for.
+    /// The requested mode.
     pub mode: Mode,
-    /// The scope that is in the way.
+    /// The conflicting scope.
     pub held_scope: Scope,
-    /// The mode it is held, or waited for, in.
+    /// The mode in which the conflicting scope is held or requested.
     pub held_mode: Mode,
-    /// The lease that is in the way.
+    /// The blocking lease.
     pub lease: LeaseId,
-    /// What has become of that lease: `held`; `waiting`, where it is ahead in the queue; `ended`, where its lock delay
-    /// still runs.
+    /// State of the blocking lease: `held`, `waiting` if it is ahead in the queue, or `ended` during its lock
+    /// delay.
     pub state: LeaseState,
-    /// Its run.
+    /// The lease's run.
     pub run: RunId,
-    /// Its fence; `null` while it waits.
+    /// Fencing token of the blocking lease, or `null` while it waits.
     pub fence: Option<Fence>,
-    /// What it is for.
+    /// Purpose of the blocking lease.
     pub purpose: Option<Reason>,
-    /// When it was granted, or joined the queue.
+    /// Time at which the blocking lease was granted or queued.
     pub held_since: Timestamp,
-    /// How long it lives if it isn't renewed; how long it waits; how long its lock delay still runs.
+    /// Remaining TTL, wait time or lock delay, depending on `state`, in milliseconds.
     pub expires_in_ms: u64,
 }

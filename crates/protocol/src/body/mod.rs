@@ -1,7 +1,7 @@
-//! The bodies on the wire, declared once for server, client and tests.
+//! Request and response bodies shared by the server, client and tests.
 //!
-//! What a caller sends refuses unknown fields; what a node answers may grow, so its readers ignore what they
-//! don't know. No answer leaves a member out where it has no value: it says `null`.
+//! Requests reject unknown fields. Responses can gain fields, so readers must ignore unknown ones. A response
+//! field without a value is `null` rather than omitted.
 #[cfg(feature = "json")]
 mod approval;
 mod audit;
@@ -65,7 +65,7 @@ pub use withdrawal::{Revocation, TargetEvent, Withdrawal};
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
-/// A body that says nothing.
+/// An empty request body.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -75,13 +75,13 @@ pub struct Nothing {}
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Page<T> {
-    /// What is on this page.
+    /// The items on this page.
     pub items: Vec<T>,
-    /// Where the next page begins; `null` on the last one.
+    /// Cursor for the next page, or `null` on the last page.
     pub next_cursor: Option<String>,
 }
 
-/// The most items of a page.
+/// Maximum number of items per page.
 pub const MAX_PAGE: usize = 1000;
-/// The items of a page where the caller doesn't say.
+/// Default number of items per page.
 pub const DEFAULT_PAGE: usize = 100;

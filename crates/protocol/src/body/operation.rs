@@ -1,4 +1,4 @@
-//! Operations: one intended action each, with its identity from the intent to what came of it.
+//! Request and response bodies for operations, each of which tracks one action from intent to outcome.
 use super::Json;
 use crate::{
     Action, ApprovalId, Fingerprint, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId,
@@ -8,31 +8,32 @@ use crate::{
 use alloc::{format, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
-/// The most steps of an operation.
+/// Maximum number of steps in an operation.
 pub const MAX_STEPS: usize = 32;
 
-/// `POST /v1/operations`.
+/// Request body of `POST /v1/operations`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateOperation {
-    /// What it is about.
+    /// The resource to write.
     pub resource: ResourceId,
-    /// What is to be done to it.
+    /// The action to perform.
     pub action: Action,
-    /// All that changes the effect. An operation with steps has none of its own.
+    /// All arguments that determine the effect. Omit it if the operation has steps.
     #[serde(default)]
     pub command: Option<Json>,
-    /// The version that was seen when this was decided.
+    /// The resource version on which the decision to write was based.
     #[serde(default)]
     pub expected_version: Option<Version>,
-    /// What it is one with in the world outside: a second operation with it gives the first one.
+    /// External ID used to deduplicate operations, such as an alert or order ID. A duplicate returns the
+    /// first operation.
     #[serde(default)]
     pub business_key: Option<BusinessKey>,
-    /// The lease under which it will run.
+    /// The lease under which the operation will run.
     #[serde(default)]
     pub lease: Option<LeaseId>,
-    /// At most 32 steps that are done in this order, where it is about several resources.
+    /// Steps of a multi-resource operation, in execution order. At most 32.
     #[serde(default)]
     pub steps: Vec<Step>,
     /// The operation that this one rolls back.
@@ -67,95 +68,95 @@ impl CreateOperation {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Step {
-    /// What it is about.
+    /// The resource to write.
     pub resource: ResourceId,
-    /// What is to be done to it.
+    /// The action to perform.
     pub action: Action,
-    /// All that changes the effect.
+    /// All arguments that determine the effect.
     pub command: Json,
-    /// The version that was seen.
+    /// The observed resource version.
     #[serde(default)]
     pub expected_version: Option<Version>,
-    /// What takes it back if a later step fails. Defined before anything begins.
+    /// The write that reverts this step if a later step fails. Must be defined up front.
     pub compensation: Compensation,
 }
 
-/// What takes a step back.
+/// A write that reverts a step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Compensation {
-    /// What is to be done to the step's resource.
+    /// The action to perform on the step's resource.
     pub action: Action,
-    /// All that changes the effect. Where versions are compared the guard lets it replace only what the operation itself has made, so
-    /// that a later change of somebody else survives it.
+    /// All arguments that determine the effect. For a versioned resource, the guard lets a compensation
+    /// overwrite only a version that this operation produced, which preserves later changes by other writers.
     pub command: Json,
 }
 
-/// The `Idempotency-Key`s that a step is sent to its target with.
+/// The `Idempotency-Key` values to send to a step's target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StepKeys {
-    /// Of the step.
+    /// Key of the step.
     pub key: String,
-    /// Of its compensation.
+    /// Key of the step's compensation.
     pub compensation_key: String,
 }
 
 impl StepKeys {
-    /// Those of the step at a place, from 1, of an operation: the same whoever carries it out.
+    /// Derives the keys for step `place` (starting at 1), which are the same for every executor.
     #[must_use]
     pub fn of(operation: OperationId, place: usize) -> Self {
         let key = format!("{operation}.{place}");
         Self { compensation_key: format!("{key}.undo"), key }
     }
 
-    /// The operation, and the place of its step, that what is sent with this key takes back; none: it is no compensation.
+    /// Parses a compensation key into its operation and step number. Returns `None` for any other key.
     #[must_use]
     pub fn taken_back(key: &str) -> Option<(OperationId, usize)> {
         let (operation, place) = key.strip_suffix(".undo")?.split_once('.')?;
         let step = (operation.parse().ok()?, place.parse().ok()?);
-        // One spelling a key: `+1` and `01` are numbers too.
+        // Require the canonical form, because `+1` and `01` also parse as numbers.
         (step.1 > 0 && Self::of(step.0, step.1).compensation_key == key).then_some(step)
     }
 }
 
-/// What a claim came to.
+/// Outcome of a request to create an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ClaimOutcome {
-    /// It is a new operation.
+    /// A new operation was created.
     Created,
-    /// The same was asked for before with this key: this is that operation, as it is now.
+    /// The same request was already made with this key. The response shows that operation's current state.
     Replayed,
-    /// Another key has the same business key: this is that operation, and nothing was changed.
+    /// An operation with a different idempotency key has the same business key. It is returned unchanged.
     Reused,
 }
 
-/// `POST /v1/operations/{operation}/start`.
+/// Request body of `POST /v1/operations/{operation}/start`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct StartOperation {
-    /// The lease under which it runs; absent: the one that it was created with.
+    /// The lease to run under. Default: the lease given when the operation was created.
     #[serde(default)]
     pub lease: Option<LeaseId>,
 }
 
-/// How an operation ended.
+/// Final outcome of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Ending {
-    /// It took effect.
+    /// The operation took effect.
     Succeeded,
-    /// It had no effect, and will have none.
+    /// The operation had no effect and never will.
     Failed,
 }
 
 impl Ending {
-    /// The state that it leads to.
+    /// Returns the corresponding operation state.
     #[must_use]
     pub const fn state(self) -> OperationState {
         match self {
@@ -165,7 +166,7 @@ impl Ending {
     }
 }
 
-/// What came back from the service that did it.
+/// The target's response to an operation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -174,138 +175,138 @@ pub struct OperationResult {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(minimum = 100, maximum = 599))]
     pub status: Option<u16>,
-    /// The body: what a repetition is told. No secrets.
+    /// The response body, which is returned to retries. Must not contain secrets.
     #[serde(default)]
     pub body: Option<Json>,
-    /// What the service calls it: the id of a deployment, a payment, a ticket.
+    /// The target's ID for the effect, such as a deployment, payment or ticket ID.
     #[serde(default)]
     pub reference: Option<Reason>,
 }
 
-/// `POST /v1/operations/{operation}/complete`.
+/// Request body of `POST /v1/operations/{operation}/complete`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CompleteOperation {
-    /// How it ended.
+    /// The final outcome.
     pub state: Ending,
-    /// What came back.
+    /// The target's response.
     #[serde(default)]
     pub result: Option<OperationResult>,
 }
 
-/// `POST /v1/operations/{operation}/unknown`.
+/// Request body of `POST /v1/operations/{operation}/unknown`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DoubtOperation {
-    /// What is known, for whoever finds out the rest.
+    /// Known details that help to resolve the operation.
     #[serde(default)]
     pub detail: Option<Reason>,
-    /// What the service calls it, where that is known.
+    /// The target's ID for the effect, if known.
     #[serde(default)]
     pub reference: Option<Reason>,
 }
 
-/// `POST /v1/operations/{operation}/resolve`.
+/// Request body of `POST /v1/operations/{operation}/resolve`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ResolveOperation {
-    /// How it ended.
+    /// The final outcome.
     pub state: Ending,
-    /// What came back, where that is known.
+    /// The target's response, if known.
     #[serde(default)]
     pub result: Option<OperationResult>,
-    /// By what that is known: a text, or an object with links. Not empty.
+    /// Evidence of the outcome: a string or an object with links. Must not be empty.
     pub evidence: Json,
 }
 
-/// Who is at it, or was.
+/// The run and lease that started an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Executor {
     /// The run.
     pub run: RunId,
-    /// The lease: when it ends, however it ends, a running operation becomes `unknown`.
+    /// The lease. If it ends for any reason, a running operation becomes `unknown`.
     pub lease: LeaseId,
-    /// Whether the run's creator began it, with its own token. Only then may that one say without evidence what came of it, once it is
-    /// `unknown`.
+    /// Whether the run's creator started the operation with its own token. Only then can the creator complete
+    /// an `unknown` operation without evidence.
     #[serde(default)]
     pub by_creator: bool,
 }
 
-/// An operation, as it is.
+/// An operation and its current state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Operation {
-    /// Its id.
+    /// Operation ID.
     pub id: OperationId,
-    /// What the claim came to, in the answer to it.
+    /// Outcome of the create request. Set only in the response to that request.
     pub outcome: Option<ClaimOutcome>,
-    /// What has become of it.
+    /// Current state.
     pub state: OperationState,
-    /// What the command means, as a hash.
+    /// Hash of the tenant, resource, action and command.
     pub fingerprint: Fingerprint,
-    /// The approval that it waits for, has or had.
+    /// The operation's approval, in any state.
     pub approval: Option<ApprovalId>,
-    /// The `Idempotency-Key` that it was created with: send the same one to the target.
+    /// The `Idempotency-Key` used to create the operation. Send the same key to the target.
     pub key: String,
     /// The tenant.
     pub tenant: Tenant,
-    /// What it is about.
+    /// The resource to write.
     pub resource: ResourceId,
-    /// What is done to it.
+    /// The action to perform.
     pub action: Action,
-    /// All that changes the effect.
+    /// All arguments that determine the effect.
     pub command: Option<Json>,
-    /// The version that was seen last before it began.
+    /// The last resource version observed before the operation started.
     pub expected_version: Option<Version>,
-    /// What it is one with in the world outside.
+    /// External ID used to deduplicate operations.
     pub business_key: Option<BusinessKey>,
-    /// Its steps, in order, each with its own key.
+    /// The steps, in execution order.
     pub steps: Vec<Step>,
-    /// The keys of its steps, in the same order.
+    /// Idempotency keys of the steps, in the same order.
     pub step_keys: Vec<StepKeys>,
-    /// The operation that it rolls back.
+    /// The operation that this one rolls back.
     pub undoes: Option<OperationId>,
-    /// Who created it; a run's is whoever created the run.
+    /// The principal that created the operation. For a run, this is the run's creator.
     pub created_by: Principal,
-    /// The run that created it, or whose lease it was created with.
+    /// The run that created the operation or holds the lease given at creation.
     pub run: Option<RunId>,
-    /// The lease that it was created with.
+    /// The lease given at creation.
     pub lease: Option<LeaseId>,
-    /// Who is at it, or was.
+    /// The run and lease that started the operation.
     pub executor: Option<Executor>,
-    /// What came back.
+    /// The target's response.
     pub result: Option<OperationResult>,
-    /// Why it is not known what came of it, or why it was canceled.
+    /// Reason the outcome is unknown or the operation was canceled.
     pub detail: Option<Reason>,
-    /// By what its end is known, where it was resolved.
+    /// Evidence of the outcome, if the operation was resolved.
     pub evidence: Option<Json>,
-    /// Who resolved it.
+    /// The principal that resolved the operation.
     pub resolved_by: Option<Principal>,
-    /// When it was created.
+    /// Creation time.
     pub created_at: Timestamp,
-    /// When it began.
+    /// Start time.
     pub started_at: Option<Timestamp>,
-    /// When it ended.
+    /// End time.
     pub ended_at: Option<Timestamp>,
 }
 
 impl Operation {
-    /// Whether it can still be called off.
+    /// Returns whether the operation can still be canceled.
     #[must_use]
     pub const fn has_not_begun(&self) -> bool {
         matches!(self.state, OperationState::AwaitingApproval | OperationState::Queued)
     }
 
-    /// All that it is about: its own resource, and those of its steps.
+    /// Returns the operation's own resource and those of its steps.
     pub fn resources(&self) -> impl Iterator<Item = &ResourceId> {
         core::iter::once(&self.resource).chain(self.steps.iter().map(|step| &step.resource))
     }
 
-    /// What was seen of them when this was decided, as far as it was said.
+    /// Returns each resource that has an expected version, with that version.
     pub fn versions_seen(&self) -> impl Iterator<Item = (&ResourceId, &Version)> {
         let whole = (&self.resource, self.expected_version.as_ref());
         let steps = self.steps.iter().map(|step| (&step.resource, step.expected_version.as_ref()));

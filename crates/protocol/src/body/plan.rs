@@ -1,38 +1,38 @@
-//! Planning: which jobs get in each other's way, and in which order they don't.
+//! Request and response bodies for planning, which detects conflicts between jobs and schedules them.
 use crate::{LeaseId, Mode, RunId, Scope, body::Actions, body::WriteSetEntry, name::JobName};
 use alloc::{format, string::String, vec::Vec};
 use core::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// The most jobs of one plan.
+/// Maximum number of jobs in a plan.
 pub const MAX_JOBS: usize = 1000;
-/// The most entries of all write sets of one plan.
+/// Maximum total number of write set entries in a plan.
 pub const MAX_PLAN_ENTRIES: usize = 20_000;
 
-/// `POST /v1/plan`.
+/// Request body of `POST /v1/plan`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
-    /// At most 1,000, each with a name of its own, with at most 20,000 entries in all.
+    /// The jobs to schedule: at most 1,000, with unique names and at most 20,000 entries in total.
     pub jobs: Vec<Job>,
-    /// Whether live leases count too; absent: yes.
-    #[serde(default = "yes")]
+    /// Whether to also check for conflicts with live leases. Default: `true`.
+    #[serde(default = "default_true")]
     pub against_live: bool,
 }
 
-const fn yes() -> bool {
+const fn default_true() -> bool {
     true
 }
 
-/// Work that is to be handed out.
+/// A unit of work to schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Job {
-    /// What it is called: unique in its plan.
+    /// Job name, unique within the plan.
     pub name: JobName,
-    /// What it will write and rely on: at most 256 entries that do not overlap.
+    /// Scopes that the job writes or depends on: at most 256 non-overlapping entries.
     pub write_set: Vec<JobEntry>,
 }
 
@@ -41,22 +41,22 @@ pub struct Job {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 pub enum JobEntry {
-    /// As in the write set of a lease.
+    /// An entry in the same form as in a lease's write set.
     Uses(WriteSetEntry),
-    /// Shared defaults that the job works from.
+    /// Shared defaults that the job reads.
     Reads(DefaultsRead),
 }
 
-/// Shared defaults that a job works from: whoever writes them changes what it does.
+/// Shared defaults that a job reads. A write to them changes the job's behaviour.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DefaultsRead {
-    /// Where they are: counts as `shared`.
+    /// Scope of the defaults, treated as `shared`.
     pub reads_default_of: Scope,
 }
 
 impl JobEntry {
-    /// What it is about.
+    /// Returns the entry's scope.
     #[must_use]
     pub const fn scope(&self) -> &Scope {
         match self {
@@ -65,7 +65,7 @@ impl JobEntry {
         }
     }
 
-    /// The name of the field that says what it is about.
+    /// Returns the name of the field that contains the scope.
     #[must_use]
     pub const fn scope_field(&self) -> &'static str {
         match self {
@@ -74,8 +74,8 @@ impl JobEntry {
         }
     }
 
-    /// The mode that it counts as: an entry that names the action `delete` is exclusive whatever it says, since no
-    /// version check of somebody else holds against what isn't there any more.
+    /// Returns the effective mode. An entry that lists `delete` is always exclusive, because version checks
+    /// cannot protect other writers from a deletion.
     #[must_use]
     pub fn mode(&self) -> Mode {
         match self {
@@ -90,7 +90,7 @@ fn deletes(actions: &Actions) -> bool {
     actions.list().unwrap_or_default().iter().any(|action| action.as_str() == "delete")
 }
 
-/// All fields that an entry may have; which go together is said by [`JobEntry`].
+/// All possible fields of an entry. [`JobEntry`] defines the valid combinations.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Fields {
@@ -108,9 +108,10 @@ impl<'de> Deserialize<'de> for JobEntry {
             Fields { scope: None, mode: None, actions: None, reads_default_of: Some(reads_default_of) } => {
                 Ok(Self::Reads(DefaultsRead { reads_default_of }))
             }
-            Fields { reads_default_of: Some(_), .. } => {
-                Err(de::Error::custom("`reads_default_of` stands alone: it is shared, and allows no action"))
-            }
+            Fields { reads_default_of: Some(_), .. } => Err(de::Error::custom(
+                "`reads_default_of` cannot be combined with `scope`, `mode` or `actions`; use a \
+                     separate entry",
+            )),
             Fields { scope, mode, actions, reads_default_of: None } => Ok(Self::Uses(WriteSetEntry {
                 scope: scope.ok_or_else(|| missing("scope"))?,
                 mode: mode.ok_or_else(|| missing("mode"))?,
@@ -120,19 +121,18 @@ impl<'de> Deserialize<'de> for JobEntry {
     }
 }
 
-/// The answer to a plan. It is advice: only leases keep anybody away.
+/// Result of planning. It is advisory: only leases provide exclusion.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Planned {
-    /// Which jobs get in each other's way, one a pair of overlapping entries: in the order of the jobs, then of the
-    /// scopes.
+    /// Conflicts between jobs, one per pair of overlapping entries, ordered by job and then by scope.
     pub conflicts: Vec<JobConflict>,
-    /// Whether there are more conflicts; `waves` heeds all of them.
+    /// Whether `conflicts` is truncated. `waves` always accounts for all conflicts.
     pub conflicts_truncated: bool,
-    /// Jobs that live leases keep from starting now, in the order of the jobs.
+    /// Jobs that are blocked by live leases, in request order.
     pub blocked: Vec<BlockedJob>,
-    /// Groups that can run side by side, one after the other. The first can start now: it is empty where live leases
-    /// block all jobs.
+    /// Successive groups of jobs that can run concurrently. The first can start now, and is empty if live
+    /// leases block every job.
     pub waves: Vec<Vec<JobName>>,
 }
 
@@ -142,30 +142,30 @@ pub struct Planned {
 pub struct JobConflict {
     /// The jobs, the earlier one first.
     pub between: [JobRef; 2],
-    /// Where they overlap: the narrower of the two scopes.
+    /// The overlap, which is the narrower of the two scopes.
     pub scope: Scope,
-    /// What they do to each other.
+    /// The kind of conflict.
     pub kind: ConflictKind,
-    /// Whether they can't run side by side.
+    /// Whether the conflict prevents the jobs from running concurrently.
     pub blocking: bool,
 }
 
-/// What two overlapping entries do to each other.
+/// Kind of conflict between two overlapping entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ConflictKind {
-    /// Both write, and at least one wants nobody beside it.
+    /// Both write, and at least one is exclusive.
     WriteWrite,
-    /// One writes what the other relies on.
+    /// One writes a resource that the other reads.
     WriteRead,
-    /// Both write under version checks: they can go side by side, and one of them may have to begin anew.
+    /// Both write with version checks. They can run concurrently, but one may have to retry.
     Optimistic,
 }
 
 impl ConflictKind {
-    /// What overlapping uses of these modes do to each other; `None` where both only read.
+    /// Returns the conflict between two modes, or `None` if both only read.
     #[must_use]
     pub const fn between(a: Mode, b: Mode) -> Option<Self> {
         match (a, b) {
@@ -176,7 +176,7 @@ impl ConflictKind {
         }
     }
 
-    /// The word on the wire.
+    /// Returns the wire representation.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -187,7 +187,7 @@ impl ConflictKind {
     }
 }
 
-/// A job as a side of a conflict: `job:<name>`.
+/// Reference to a job in a conflict, written `job:<name>`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobRef(pub JobName);
 
@@ -216,9 +216,9 @@ impl Serialize for JobRef {
 impl<'de> Deserialize<'de> for JobRef {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let name = text
-            .strip_prefix(Self::PREFIX)
-            .ok_or_else(|| de::Error::custom(format!("a job is named as `{}<name>`", Self::PREFIX)))?;
+        let name = text.strip_prefix(Self::PREFIX).ok_or_else(|| {
+            de::Error::custom(format!("a job reference must have the form `{}<name>`", Self::PREFIX))
+        })?;
         name.parse().map(Self).map_err(de::Error::custom)
     }
 }
@@ -226,38 +226,42 @@ impl<'de> Deserialize<'de> for JobRef {
 #[cfg(feature = "openapi")]
 impl utoipa::PartialSchema for JobRef {
     fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
-        crate::body::schema::string("A job: `job:` and its name.", "^job:", "job:deploy-eu")
+        crate::body::schema::string(
+            "A job reference: `job:` followed by the job name.",
+            "^job:",
+            "job:deploy-eu",
+        )
     }
 }
 
 #[cfg(feature = "openapi")]
 impl utoipa::ToSchema for JobRef {}
 
-/// A job that can't start now.
+/// A job that is blocked by live leases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BlockedJob {
     /// The job.
     pub job: JobName,
-    /// What is in its way.
+    /// The blocking lease entries.
     pub by: Vec<Blocker>,
-    /// Whether there is more in its way.
+    /// Whether `by` is truncated.
     pub by_truncated: bool,
 }
 
-/// An entry of a live lease that is in a job's way.
+/// An entry of a live lease that blocks a job.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Blocker {
     /// The lease.
     pub lease: LeaseId,
-    /// The run that holds it.
+    /// The run that holds the lease.
     pub run: RunId,
-    /// The scope that it holds.
+    /// The held scope.
     pub scope: Scope,
-    /// The mode that it is held in.
+    /// The lock mode.
     pub mode: Mode,
-    /// How long it lives if it isn't renewed.
+    /// Time until the lease expires unless renewed, in milliseconds.
     pub expires_in_ms: u64,
 }
 

@@ -13,11 +13,11 @@ pub struct PoliciesV2 {
     /// The rules, in order.
     #[serde(default)]
     pub rules: Vec<PolicyRuleV2>,
-    /// The scopes that exist: others are refused with `scope_unknown`; absent: any exists.
+    /// Registered scopes. Any other scope is rejected with `scope_unknown`. Default: all scopes are accepted.
     #[serde(default)]
     pub registered: Option<Vec<Scope>>,
-    /// For how many days (1 to 3,660) audit records of each class are kept at least; at most 32 classes. Rules name them. The one
-    /// called `default` is that of all records for which no rule names one.
+    /// Minimum retention of audit records by class, in days (1 to 3,660). At most 32 classes. The class
+    /// `default` applies to records for which no rule specifies one.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, u16>))]
     pub retention_days: BTreeMap<Name, u16>,
@@ -29,48 +29,51 @@ pub struct PoliciesV2 {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct PolicyRuleV2 {
-    /// What it is about.
+    /// The scope that the rule applies to.
     pub scope: Scope,
-    /// Which actions it is about; absent: any.
+    /// The actions that the rule applies to. Default: any.
     #[serde(default)]
     pub actions: Actions,
-    /// Who has to say yes before an operation begins; absent: nobody, but for a rollback, which waits for an approver.
+    /// Approval required before an operation starts. Default: none, except that a rollback requires approval.
     #[serde(default)]
     pub approval: Option<ApprovalRule>,
-    /// For how long an operation waits for that yes, in milliseconds: then it is canceled. Absent: 10 minutes.
+    /// Time after which an operation awaiting approval is canceled, in milliseconds. Default: 600,000 (10
+    /// minutes).
     #[serde(default)]
     pub approve_within_ms: Option<u64>,
-    /// Whether there are leases that keep others away.
+    /// Whether exclusive and shared leases are allowed. Default: `allowed`.
     #[serde(default)]
     pub lease: LeaseRule,
-    /// Whether a new operation is refused while an earlier one on the resource isn't over, `unknown` included.
+    /// Whether to reject a new operation while an earlier one on the resource is unfinished or `unknown`.
+    /// Default: `false`.
     #[serde(default)]
     pub one_at_a_time: bool,
-    /// What a wish for a lease has to name.
+    /// Limits that a lease request must set. Default: none.
     #[serde(default)]
     pub require: Vec<RequiredBound>,
-    /// The longest life of a lease without a renewal.
+    /// Maximum lease TTL, in milliseconds. Default: no additional limit.
     #[serde(default)]
     pub max_ttl_ms: Option<u64>,
-    /// The least segments of the resource id in a scope.
+    /// Minimum number of segments in a scope's resource ID.
     #[serde(default)]
     pub min_segments: Option<u32>,
-    /// JSON pointers (RFC 6901) into the command that hold a digest, a full commit id or an exact version.
+    /// JSON pointers (RFC 6901) to command fields that must contain a digest, full commit ID or exact
+    /// version.
     #[serde(default)]
     pub immutable: Vec<String>,
-    /// JSON pointers into the command that hold an integer or a decimal string.
+    /// JSON pointers to command fields that must contain an integer or a decimal string.
     #[serde(default)]
     pub exact: Vec<String>,
-    /// Whether an operation has to name a business key.
+    /// Whether an operation must have a business key. Default: `optional`.
     #[serde(default)]
     pub business_key: BusinessKeyRule,
-    /// Whether it can be taken back: what an approver is told.
+    /// Whether the action is reversible. Shown to approvers.
     #[serde(default)]
     pub reversible: Option<bool>,
-    /// JSON pointers into the command that have to be there for an approver to see.
+    /// JSON pointers to command fields that must be present and are shown to approvers.
     #[serde(default)]
     pub show: Vec<String>,
-    /// The class of the audit records about this: one of `retention_days`.
+    /// Retention class of matching audit records. Must be a key of `retention_days`.
     #[serde(default)]
     pub retention: Option<Name>,
     /// When the approval statement is issued. Default: `at_approval`.

@@ -1,19 +1,20 @@
-//! Who holds a resource.
+//! Holders and waiters of a resource.
 use crate::{Fence, LeaseId, Mode, Reason, ResourceId, RunId, Scope, body::Actions};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/resources/{resource}`.
+/// Response to `GET /v1/resources/{resource}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Resource {
-    /// The resource that was asked for.
+    /// The requested resource.
     pub resource: ResourceId,
-    /// The greatest fence, ends included, that the cluster still remembers for scopes that cover it; `null`: none.
+    /// The highest retained fence, including end fences, of any scope that covers the resource. `null` if
+    /// there is none.
     pub highest_fence: Option<Fence>,
-    /// Who holds a scope that covers it.
+    /// Holders of scopes that cover the resource.
     pub holders: Vec<Holder>,
-    /// Who waits for one.
+    /// Waiters for scopes that cover the resource.
     pub waiting: Vec<Waiter>,
 }
 
@@ -23,9 +24,9 @@ pub struct Resource {
 pub struct Holder {
     /// The lease.
     pub lease: LeaseId,
-    /// The run that holds it.
+    /// The run that holds the lease.
     pub run: RunId,
-    /// Its fence.
+    /// The lease's fencing token.
     pub fence: Fence,
     /// The scope in its write set that covers the resource.
     pub scope: Scope,
@@ -33,9 +34,9 @@ pub struct Holder {
     pub mode: Mode,
     /// The actions of that entry.
     pub actions: Actions,
-    /// What the lease is for.
+    /// Purpose of the lease.
     pub purpose: Option<Reason>,
-    /// How long it lives if it isn't renewed.
+    /// Time until the lease expires unless renewed, in milliseconds.
     pub expires_in_ms: u64,
 }
 
@@ -43,14 +44,14 @@ pub struct Holder {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Waiter {
-    /// The lease that waits.
+    /// The waiting lease.
     pub lease: LeaseId,
-    /// The run that waits.
+    /// The waiting run.
     pub run: RunId,
     /// The scope in its write set that covers the resource.
     pub scope: Scope,
     /// The mode of that entry.
     pub mode: Mode,
-    /// Its place, from 1.
+    /// Queue position, starting at 1.
     pub position: u64,
 }

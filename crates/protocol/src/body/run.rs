@@ -1,70 +1,71 @@
-//! Runs: who acts.
+//! Request and response bodies for runs.
 use crate::{Principal, Reason, RunId, Scope, Tenant, Timestamp, body::Lease, name::LabelKey};
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
-/// The most labels of a run.
+/// Maximum number of labels on a run.
 pub const MAX_LABELS: usize = 32;
 
-/// What a run's grants are good for.
+/// Whether a run's grants authorize writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Authority {
-    /// Its grants serve writes.
+    /// The run's grants authorize writes.
     #[default]
     Write,
-    /// Its write set could not be described: its grants are refused for writes.
+    /// The run's grants do not authorize writes. Use this if its write set cannot be determined.
     Propose,
 }
 
-/// `POST /v1/runs`.
+/// Request body of `POST /v1/runs`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateRun {
-    /// What to call it.
+    /// Display name of the run.
     pub name: Reason,
-    /// At most 32 labels for people and searches.
+    /// Labels for display and search. At most 32.
     #[serde(default)]
     pub labels: BTreeMap<LabelKey, Reason>,
-    /// The outer bound of all that this run may ever lease; absent: no bound but policy.
+    /// Scopes within which the run can acquire leases. Default: restricted only by policy.
     #[serde(default)]
     pub allow: Option<Vec<Scope>>,
-    /// What its grants are good for.
+    /// Whether the run's grants authorize writes. Default: `write`.
     #[serde(default)]
     pub authority: Authority,
-    /// How long it may live, 1,000 to 2,592,000,000 ms (30 days); absent: one hour.
+    /// Lifetime of the run in milliseconds, from 1,000 to 2,592,000,000 (30 days). Default: 3,600,000 (1
+    /// hour).
     #[serde(default)]
     pub lifetime_ms: Option<u64>,
 }
 
-/// `POST /v1/runs/{run}/end` and `…/revoke`.
+/// Request body of `POST /v1/runs/{run}/end` and `…/revoke`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct EndRun {
-    /// Why.
+    /// Reason for ending or revoking the run.
     pub reason: Reason,
 }
 
-/// What has become of a run.
+/// State of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum RunState {
-    /// It may act.
+    /// The run is active.
     Active,
-    /// It was ended.
+    /// The run was ended.
     Ended,
-    /// It was revoked.
+    /// The run was revoked.
     Revoked,
-    /// Its lifetime ran out.
+    /// The run's lifetime expired.
     Expired,
 }
 
 impl RunState {
-    /// The word on the wire.
+    /// Returns the wire representation.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -93,36 +94,36 @@ impl core::str::FromStr for RunState {
     }
 }
 
-/// A run, as it is.
+/// A run and its current state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Run {
-    /// Its id.
+    /// Run ID.
     pub id: RunId,
-    /// The tenant that it belongs to.
+    /// The owning tenant.
     pub tenant: Tenant,
-    /// What it is called.
+    /// Display name of the run.
     pub name: Reason,
-    /// Its labels.
+    /// The run's labels.
     pub labels: BTreeMap<LabelKey, Reason>,
-    /// The outer bound of all that it may ever lease; `null`: no bound but policy.
+    /// Scopes within which the run can acquire leases, or `null` if restricted only by policy.
     pub allow: Option<Vec<Scope>>,
-    /// What its grants are good for.
+    /// Whether the run's grants authorize writes.
     pub authority: Authority,
-    /// What has become of it.
+    /// Current state.
     pub state: RunState,
-    /// Who created it.
+    /// The principal that created the run.
     pub created_by: Principal,
-    /// When it was created.
+    /// Creation time.
     pub created_at: Timestamp,
-    /// When its lifetime runs out, as far as wall clocks tell.
+    /// Approximate wall-clock expiry time.
     pub expires_at: Timestamp,
-    /// How long it still lives, at the moment of answering.
+    /// Remaining lifetime as of the response, in milliseconds.
     pub expires_in_ms: u64,
-    /// Why it was ended or revoked.
+    /// Reason the run was ended or revoked.
     pub reason: Option<Reason>,
-    /// Its live leases, where one run was asked for.
+    /// The run's live leases. Returned only when a single run is requested.
     pub leases: Option<Vec<Lease>>,
-    /// Its credential, in the answer that creates it.
+    /// The run credential. Returned only by the create request.
     pub token: Option<String>,
 }

@@ -1,7 +1,7 @@
-//! What the streams tell: `GET /v1/fences` and `GET /v1/watch`.
+//! Events of the `GET /v1/fences` and `GET /v1/watch` streams.
 //!
-//! Both are server-sent events. One message is a JSON list of what one revision caused, in the order of the log, and
-//! its `id:` is that revision; a list may be empty, and then the message only moves the `id:` on.
+//! Both use server-sent events. Each message is a JSON array of one revision's events in log order, with the
+//! revision as its `id:`. An empty array only advances the `id:`.
 #[cfg(feature = "json")]
 use super::{Approval, ApprovalState};
 use super::{RunState, WriteSetEntry};
@@ -13,27 +13,29 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// The most that one message tells. A revision that caused more comes in several messages, of which only the last has
-/// the `id:`: whoever is cut off between them gets all of them again.
+/// Maximum number of events per message.
+///
+/// A larger revision is split across messages. Only the last has an `id:`, so a client that disconnects
+/// partway receives all of them again.
 pub const MAX_MESSAGE: usize = 1000;
 
-/// What a target learns of one lease: `GET /v1/fences`.
+/// A lease event for targets, sent by `GET /v1/fences`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FenceEvent {
     /// The lease.
     pub lease: LeaseId,
-    /// Its fence: the mark of each of its scopes, under that scope's mode.
+    /// The lease's fencing token, which is the high-water mark for each of its scopes in that scope's mode.
     pub fence: Fence,
-    /// Its scopes.
+    /// The lease's scopes.
     pub scopes: Vec<FenceScope>,
-    /// Why it is over; `null` while it is held.
+    /// The end reason, or `null` while the lease is held.
     pub ended: Option<EndReason>,
-    /// The fence that its end took, unless it was released cleanly.
+    /// The fence allocated when the lease ended, unless it was released.
     pub end_fence: Option<Fence>,
 }
 
-/// One scope of a lease, as the grant has it.
+/// One scope of a lease, encoded as in a grant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FenceScope {
@@ -46,25 +48,25 @@ pub struct FenceScope {
 }
 
 impl FenceEvent {
-    /// The scopes of a write set, without its actions.
+    /// Returns the scopes and modes of a write set.
     #[must_use]
     pub fn scopes_of(write_set: &[WriteSetEntry]) -> Vec<FenceScope> {
         write_set.iter().map(|entry| FenceScope { s: entry.scope.clone(), m: entry.mode }).collect()
     }
 }
 
-/// One thing that happened: `GET /v1/watch`.
+/// An event sent by `GET /v1/watch`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WatchEvent {
-    /// When, by the wall clock of the node that led. For people: the order is that of the stream.
+    /// Time of the event, by the leader's wall clock. Informational only: the stream defines the order.
     pub at: Timestamp,
-    /// What.
+    /// The event payload.
     #[serde(flatten)]
     pub what: Happening,
 }
 
-/// What happened; `type` says which.
+/// Payload of a watch event, tagged by `type`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "type", rename_all = "snake_case")]
@@ -74,111 +76,111 @@ pub enum Happening {
     Granted {
         /// The lease.
         lease: LeaseId,
-        /// Its run.
+        /// The lease's run.
         run: RunId,
-        /// Its fence.
+        /// The lease's fencing token.
         fence: Fence,
-        /// What it is about.
+        /// The granted write set.
         write_set: Vec<WriteSetEntry>,
     },
-    /// A lease is over.
+    /// A lease ended.
     Ended {
         /// The lease.
         lease: LeaseId,
-        /// Its run.
+        /// The lease's run.
         run: RunId,
-        /// Its fence.
+        /// The lease's fencing token.
         fence: Fence,
-        /// What it was about.
+        /// The write set that was held.
         write_set: Vec<WriteSetEntry>,
-        /// Why.
+        /// The end reason.
         reason: EndReason,
-        /// The fence that the end took, unless it was a clean release.
+        /// The fence allocated when the lease ended, unless it was released.
         end_fence: Option<Fence>,
-        /// What was said when it was revoked, or ended in an emergency.
+        /// The reason given for a revocation or break-glass override.
         note: Option<Reason>,
     },
-    /// A lease waits in the queue.
+    /// A lease joined the wait queue.
     Queued {
         /// The lease.
         lease: LeaseId,
-        /// Its run.
+        /// The lease's run.
         run: RunId,
-        /// What it waits for.
+        /// The requested write set.
         write_set: Vec<WriteSetEntry>,
     },
-    /// A lease waits no more, and was not granted.
+    /// A lease left the wait queue without being granted.
     LeftQueue {
         /// The lease.
         lease: LeaseId,
-        /// Its run.
+        /// The lease's run.
         run: RunId,
-        /// What it waited for.
+        /// The requested write set.
         write_set: Vec<WriteSetEntry>,
-        /// Why.
+        /// The reason for leaving the queue.
         why: LeftQueueBecause,
     },
-    /// A run is over. Its leases ended at the same revision, each told by an event of its own.
+    /// A run ended. Its leases end at the same revision, each with its own event.
     RunOver {
         /// The run.
         run: RunId,
-        /// How: its state now.
+        /// The run's final state.
         state: RunState,
     },
-    /// An operation was created, or is in another state.
+    /// An operation was created or changed state.
     #[cfg(feature = "json")]
     Operation {
         /// The operation.
         operation: OperationId,
-        /// Its run, where it has one.
+        /// The operation's run, if any.
         run: Option<RunId>,
-        /// What it is about.
+        /// The affected resources.
         resources: Vec<ResourceId>,
-        /// What is done there.
+        /// The operation's action.
         action: Action,
-        /// Its state before; `null`: it is new.
+        /// The previous state, or `null` for a new operation.
         from: Option<OperationState>,
-        /// Its state now.
+        /// The new state.
         to: OperationState,
     },
-    /// An approval was asked for or given, or is in another state.
+    /// An approval was created or changed state.
     #[cfg(feature = "json")]
     Approval {
         /// The approval.
         approval: ApprovalId,
-        /// The operation; `null`: a run was allowed something beforehand.
+        /// The operation, or `null` for an allowance.
         operation: Option<OperationId>,
-        /// What that is about.
+        /// The affected resources.
         resources: Vec<ResourceId>,
-        /// Its state now.
+        /// The new state.
         state: ApprovalState,
-        /// All that an approver has to see, as `GET /v1/approvals/{approval}` has it at the moment of telling; `null` where there is
-        /// nothing to decide any more, or the node can't say just now.
+        /// The full approval, as `GET /v1/approvals/{approval}` returns it when the event is sent. `null` if
+        /// no decision is pending or the node cannot currently read it.
         to_decide: Option<Box<Approval>>,
     },
-    /// Something that this version has no word for.
+    /// An event type that this version does not recognize.
     #[serde(other)]
     Other,
 }
 
-/// Why a lease left the queue.
+/// Reason a lease left the wait queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum LeftQueueBecause {
-    /// Its `wait_ms` ran out.
+    /// The request's `wait_ms` elapsed.
     TimedOut,
-    /// It was released, or canceled by its key.
+    /// The request was released, or canceled by key.
     Canceled,
-    /// Nobody asked after it any more.
+    /// The client stopped waiting or polling.
     Abandoned,
-    /// Its run is over.
+    /// The run ended.
     RunEnded,
 }
 
 impl LeftQueueBecause {
-    /// The word on the wire.
+    /// Returns the wire representation.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fence_is_told_as_the_contract_has_it() {
+    fn fence_event_matches_the_wire_format() {
         let event = FenceEvent {
             lease: LeaseId::from_bits(1),
             fence: Fence::new(1042).unwrap(),
@@ -225,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_watched_names_its_type_and_one_of_tomorrow_can_be_passed_over() {
+    fn watch_events_are_tagged_and_unknown_types_are_tolerated() {
         let what = Happening::LeftQueue {
             lease: LeaseId::from_bits(1),
             run: RunId::from_bits(2),

@@ -1,38 +1,39 @@
-//! Tokens: secrets of principals with a role.
+//! Request and response bodies for tokens, which authenticate principals.
 use crate::{Name, Principal, Role, Tenant, Timestamp, TokenId};
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
-/// `POST /v1/tokens`.
+/// Request body of `POST /v1/tokens`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateToken {
-    /// The principal's name within its role; a second token of one name is a second secret of one principal.
+    /// The principal's name within its role. Tokens with the same role and name authenticate the same
+    /// principal.
     pub name: Name,
-    /// What its holder may do.
+    /// The role that determines the token's permissions.
     pub role: Role,
-    /// The tenant; an admin may leave it out, an operator names it.
+    /// The tenant. Required for an operator and optional for an admin.
     #[serde(default)]
     pub tenant: Option<Tenant>,
 }
 
-/// A token. Its secret is shown once, when it is made.
+/// A token. Its secret is returned only once, at creation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Token {
-    /// Its id.
+    /// Token ID.
     pub id: TokenId,
-    /// The tenant that it belongs to.
+    /// The owning tenant.
     pub tenant: Tenant,
-    /// What its holder may do.
+    /// The role that determines the token's permissions.
     pub role: Role,
     /// The principal's name.
     pub name: Name,
-    /// `role:name`.
+    /// The principal, as `role:name`.
     pub principal: Principal,
-    /// When it was made.
+    /// Creation time.
     pub created_at: Timestamp,
-    /// The secret, in the answer that made it; never again.
+    /// The secret. Returned only once, at creation.
     pub secret: Option<String>,
 }

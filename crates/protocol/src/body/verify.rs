@@ -1,36 +1,36 @@
-//! Asking the cluster about a grant.
+//! Request and response bodies for online grant verification.
 use crate::{Action, Fence, LeaseId, Mode, ResourceId, RunId};
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
-/// `POST /v1/verify`.
+/// Request body of `POST /v1/verify`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Verify {
-    /// The grant as it came in `Ringfence-Grant`.
+    /// The grant from the `Ringfence-Grant` header.
     pub grant: String,
-    /// What is to be written.
+    /// The resource to write.
     pub resource: ResourceId,
-    /// What is to be done to it.
+    /// The action to perform.
     pub action: Action,
 }
 
-/// The grant is good at this moment.
+/// Confirmation that a grant is currently valid.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Verdict {
-    /// Always `true`: a refusal is a problem.
+    /// Always `true`. A rejection is returned as an error response.
     pub allowed: bool,
     /// The run that holds the lease.
     pub run: RunId,
     /// The lease.
     pub lease: LeaseId,
-    /// Its fence.
+    /// The lease's fencing token.
     pub fence: Fence,
     /// The mode of the entry that covers the resource.
     pub mode: Mode,
-    /// How long the lease lives if it isn't renewed.
+    /// Time until the lease expires unless renewed, in milliseconds.
     pub expires_in_ms: u64,
 }
 
@@ -40,11 +40,11 @@ pub struct Verdict {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct VerifyV2 {
-    /// The grant as it came in `Ringfence-Grant`.
+    /// The grant from the `Ringfence-Grant` header.
     pub grant: String,
-    /// What is to be written.
+    /// The resource to write.
     pub resource: ResourceId,
-    /// What is to be done to it.
+    /// The action to perform.
     pub action: Action,
     /// The idempotency key of the write, without quotes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -79,17 +79,17 @@ impl From<Verify> for VerifyV2 {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Verdict))]
 #[non_exhaustive]
 pub struct VerdictV2 {
-    /// Always `true`: a refusal is a problem.
+    /// Always `true`. A rejection is returned as an error response.
     pub allowed: bool,
     /// The run that holds the lease.
     pub run: RunId,
     /// The lease.
     pub lease: LeaseId,
-    /// Its fence.
+    /// The lease's fencing token.
     pub fence: Fence,
     /// The mode of the entry that covers the resource.
     pub mode: Mode,
-    /// How long the lease lives if it isn't renewed.
+    /// Time until the lease expires unless renewed, in milliseconds.
     pub expires_in_ms: u64,
     /// Present if the write needs an approval that this request did not ask the cluster to check.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]

@@ -97,7 +97,8 @@ impl GrantRule {
         Self { s, a, apr }
     }
 
-    /// Whether the first matching rule requires approval. Such a rule matches its actions in any case.
+    /// Returns whether the first matching rule requires approval. Rules that require it match actions
+    /// case-insensitively.
     pub fn require_approval(rules: &[Self], resource: &ResourceId, action: &Action) -> bool {
         let matches = |rule: &&Self| {
             rule.s.covers(resource)
@@ -113,7 +114,7 @@ fn includes(list: &[Action], action: &Action) -> bool {
 }
 
 impl GrantScope {
-    /// Whether `apr` lists the action, in any case.
+    /// Returns whether `apr` lists the action, ignoring case.
     #[must_use]
     pub fn needs_approval(&self, action: &Action) -> bool {
         includes(&self.apr, action)

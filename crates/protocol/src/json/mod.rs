@@ -1,9 +1,9 @@
-//! Strict reading of JSON bodies (RFC 8259 on RFC 7493).
+//! Strict parsing of JSON bodies (RFC 8259 and RFC 7493).
 //!
-//! Every way to be wrong has its own problem: not JSON, a member that occurs twice, a field that nobody knows, a
-//! value of the wrong type, a malformed scope. serde_json alone would keep the last of two equal members
-//! silently, and derived readers would take an array for an object; here both are refused. So a misspelt
-//! `ttl_sm` never becomes a default, and no two readers see different commands in one body.
+//! Invalid syntax, duplicate keys, unknown fields, wrong types and malformed scopes each have their own error
+//! code. By default, serde_json keeps the last duplicate key and derived deserializers accept an array for an
+//! object. This parser rejects both. A misspelled `ttl_sm` therefore never falls back to a default, and two
+//! parsers never see different commands in one body.
 mod node;
 mod rejection;
 
@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 pub fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     let node = parse(bytes)?;
     if !matches!(node, Node::Object(_)) {
-        return Err(Problem::new(ErrorCode::MalformedJson, "the body is JSON, but not an object"));
+        return Err(Problem::new(ErrorCode::MalformedJson, "the body must be a JSON object"));
     }
     T::deserialize(node).map_err(Rejection::into_problem)
 }
@@ -42,22 +42,24 @@ fn parse(bytes: &[u8]) -> Result<Node, Problem> {
     }
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let parsed = node::read(&mut reader);
-    parsed.and_then(|node| reader.end().map(|()| node).map_err(node::Unread::Syntax)).map_err(|unread| {
+    parsed.and_then(|node| reader.end().map(|()| node).map_err(node::ParseError::Syntax)).map_err(|unread| {
         match unread {
-            node::Unread::Duplicate(path) => {
-                let mut problem =
-                    Problem::new(ErrorCode::DuplicateField, alloc::format!("`{path}` occurs twice"));
+            node::ParseError::Duplicate(path) => {
+                let mut problem = Problem::new(
+                    ErrorCode::DuplicateField,
+                    alloc::format!("`{path}` occurs twice; remove the duplicate"),
+                );
                 problem.field = Some(path);
                 problem
             }
-            node::Unread::TooDeep => {
+            node::ParseError::TooDeep => {
                 let detail = alloc::format!(
                     "the JSON is nested more than {} levels deep; flatten it",
                     node::MAX_DEPTH
                 );
                 Problem::new(ErrorCode::MalformedJson, detail)
             }
-            node::Unread::Syntax(error) => Problem::new(
+            node::ParseError::Syntax(error) => Problem::new(
                 ErrorCode::MalformedJson,
                 alloc::format!(
                     "not valid JSON at line {}, column {}: {}",
@@ -70,7 +72,7 @@ fn parse(bytes: &[u8]) -> Result<Node, Problem> {
     })
 }
 
-/// Whether the bytes are one JSON text in which no object has two equal members.
+/// Returns whether the bytes are one valid JSON value without duplicate keys.
 #[must_use]
 pub fn is_strict_json(bytes: &[u8]) -> bool {
     parse(bytes).is_ok()
@@ -88,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_nested_too_deep_to_be_read_in_a_list_is_refused() {
+    fn excessive_nesting_is_rejected() {
         let nested = |levels: usize| alloc::format!("{}{}", "[".repeat(levels), "]".repeat(levels));
         assert!(is_strict_json(nested(64).as_bytes()));
         assert!(!is_strict_json(nested(65).as_bytes()));
@@ -96,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn every_way_to_be_wrong_has_its_own_problem_and_names_the_field() {
+    fn each_parse_error_has_its_own_code_and_names_the_field() {
         let ok = r#""write_set":[{"scope":"a/b","mode":"exclusive"}]"#;
         let cases = [
             ("{".to_string(), ErrorCode::MalformedJson, None),
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_refuse_equal_keys_at_any_depth() {
+    fn duplicate_keys_are_rejected_at_any_depth() {
         assert_eq!(
             refusal::<CreateRun>(r#"{"name":"n","labels":{"a":"1","a":"2"}}"#),
             (ErrorCode::DuplicateField, Some("labels.a".to_string()))
@@ -150,13 +152,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_absent_or_null_takes_its_default() {
+    fn omitted_or_null_field_takes_its_default() {
         assert_eq!(from_slice::<RenewLease>(b" {\"progress\": null} ").unwrap(), RenewLease::default());
         assert_eq!(from_slice::<RenewLease>(b"{}").unwrap(), RenewLease::default());
     }
 
     #[test]
-    fn a_deep_body_is_refused_and_does_not_overflow_the_stack() {
+    fn deeply_nested_body_is_rejected_without_stack_overflow() {
         let deep = alloc::format!("{{\"a\":{}", "[".repeat(100_000));
         assert_eq!(refusal::<RenewLease>(&deep).0, ErrorCode::MalformedJson);
     }

@@ -1,4 +1,4 @@
-//! A JSON text as a tree that remembers nothing but what it says, and refuses equal members.
+//! A minimal JSON tree whose parser rejects duplicate keys.
 use super::rejection::Rejection;
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 use core::fmt;
@@ -11,7 +11,7 @@ use serde::{
     forward_to_deserialize_any,
 };
 
-/// One value.
+/// A JSON value.
 #[derive(Debug)]
 pub(super) enum Node {
     Null,
@@ -24,42 +24,44 @@ pub(super) enum Node {
     Object(Vec<(String, Self)>),
 }
 
-/// Why a text did not become a tree.
-pub(super) enum Unread {
-    /// Not JSON.
+/// Error parsing JSON into a tree.
+pub(super) enum ParseError {
+    /// Invalid JSON syntax.
     Syntax(serde_json::Error),
-    /// This path occurs twice.
+    /// Duplicate key at this path.
     Duplicate(String),
-    /// It is nested deeper than [`MAX_DEPTH`].
+    /// Nesting exceeds [`MAX_DEPTH`].
     TooDeep,
 }
 
-/// The deepest nesting that is taken. Readers of answers stop at 128 levels, and there what came in a body lies deeper: nobody could read a
-/// list with it (RFC 8259 §9 lets a reader set a limit).
+/// Maximum nesting depth of a JSON body (RFC 8259 §9).
+///
+/// Response parsers stop at 128 levels, and responses embed request data at a greater depth. Without this
+/// limit, one item could make a whole list unreadable.
 pub(super) const MAX_DEPTH: usize = 64;
 
 /// Reads one value.
 pub(super) fn read<'de, R: serde_json::de::Read<'de>>(
     reader: &mut serde_json::Deserializer<R>,
-) -> Result<Node, Unread> {
+) -> Result<Node, ParseError> {
     let node = Node::deserialize(reader).map_err(|error| {
         // serde_json has its own depth limit, and reports it only in the message.
         if format!("{error}").starts_with("recursion limit") {
-            Unread::TooDeep
+            ParseError::TooDeep
         } else {
-            Unread::Syntax(error)
+            ParseError::Syntax(error)
         }
     })?;
     if depth(&node) > MAX_DEPTH {
-        return Err(Unread::TooDeep);
+        return Err(ParseError::TooDeep);
     }
     match duplicate(&node) {
-        Some(path) => Err(Unread::Duplicate(path)),
+        Some(path) => Err(ParseError::Duplicate(path)),
         None => Ok(node),
     }
 }
 
-/// How many levels a value has.
+/// Returns the nesting depth of a value.
 fn depth(node: &Node) -> usize {
     match node {
         Node::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
@@ -70,7 +72,7 @@ fn depth(node: &Node) -> usize {
     }
 }
 
-/// The path of the first member that has an elder of the same name.
+/// Returns the path of the first duplicate key.
 fn duplicate(node: &Node) -> Option<String> {
     match node {
         Node::Array(items) => items
@@ -93,7 +95,7 @@ fn duplicate(node: &Node) -> Option<String> {
     }
 }
 
-/// Puts a step before a path.
+/// Prepends a segment to a path.
 pub(super) fn join(mut first: String, rest: &str) -> String {
     if !rest.is_empty() && !rest.starts_with('[') {
         first.push('.');
@@ -306,7 +308,7 @@ impl<'de> MapAccess<'de> for Members {
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Rejection> {
         let (name, value) =
-            self.value.take().ok_or_else(|| de::Error::custom("a value was asked for before its key"))?;
+            self.value.take().ok_or_else(|| de::Error::custom("a map value was requested before its key"))?;
         seed.deserialize(value).map_err(|rejection| rejection.within(name))
     }
 }

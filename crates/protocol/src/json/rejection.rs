@@ -1,4 +1,4 @@
-//! Why a tree is no value of a type, in the words of the contract.
+//! Mapping from deserialization errors to API problems.
 use super::node::join;
 use crate::{ErrorCode, Problem, scope::INVALID_RESOURCE_MARKER};
 use alloc::{
@@ -8,7 +8,7 @@ use alloc::{
 use core::fmt;
 use serde::de;
 
-/// The code, the path of the field, and what is wrong with it.
+/// A deserialization error with its code, field path and description.
 #[derive(Debug)]
 pub(super) struct Rejection {
     code: ErrorCode,
@@ -21,13 +21,13 @@ impl Rejection {
         Self { code, path: path.to_string(), detail }
     }
 
-    /// The same, one step further out.
+    /// Prepends the enclosing segment to the path.
     pub(super) fn within(mut self, step: String) -> Self {
         self.path = join(step, &self.path);
         self
     }
 
-    /// A key that could not be read: where the reader did not name it, this does.
+    /// Sets the path to the invalid key, unless the deserializer already set it.
     pub(super) fn at_key(self, name: String) -> Self {
         if self.path.is_empty() { self.within(name) } else { self }
     }
@@ -62,7 +62,7 @@ fn kind_of(value: de::Unexpected<'_>) -> &'static str {
         | de::Unexpected::NewtypeVariant
         | de::Unexpected::TupleVariant
         | de::Unexpected::StructVariant
-        | de::Unexpected::Other(_) => "something else",
+        | de::Unexpected::Other(_) => "an unsupported type",
     }
 }
 
@@ -75,7 +75,7 @@ impl de::Error for Rejection {
         }
     }
 
-    /// The value itself may be a secret: it is in no error.
+    /// Reports only the type, because the value may be a secret.
     fn invalid_type(found: de::Unexpected<'_>, expected: &dyn de::Expected) -> Self {
         Self::new(ErrorCode::InvalidField, "", format!("expected {expected}, found {}", kind_of(found)))
     }
@@ -87,12 +87,12 @@ impl de::Error for Rejection {
 
     fn unknown_variant(_: &str, expected: &'static [&'static str]) -> Self {
         let known = expected.join(", ");
-        Self::new(ErrorCode::InvalidField, "", format!("there is no such value here; known are: {known}"))
+        Self::new(ErrorCode::InvalidField, "", format!("unknown value; expected one of: {known}"))
     }
 
     fn unknown_field(field: &str, expected: &'static [&'static str]) -> Self {
         let known = expected.join(", ");
-        Self::new(ErrorCode::UnknownField, field, format!("there is no such field here; known are: {known}"))
+        Self::new(ErrorCode::UnknownField, field, format!("unknown field; expected one of: {known}"))
     }
 
     fn missing_field(field: &'static str) -> Self {
@@ -100,6 +100,10 @@ impl de::Error for Rejection {
     }
 
     fn duplicate_field(field: &'static str) -> Self {
-        Self::new(ErrorCode::DuplicateField, field, "this field occurs twice".to_string())
+        Self::new(
+            ErrorCode::DuplicateField,
+            field,
+            "this field occurs twice; remove the duplicate".to_string(),
+        )
     }
 }

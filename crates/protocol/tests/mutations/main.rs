@@ -1,6 +1,6 @@
-//! Texts from outside with something wrong in them: scopes, headers, bodies and tokens.
+//! Fuzzing of untrusted text: scopes, headers, bodies and tokens.
 //!
-//! What is taken has one meaning: written out and read again it is the same.
+//! Every accepted input must round-trip through serialization.
 #![expect(clippy::unwrap_used, reason = "what a test builds on ends it where it fails")]
 #[path = "../../../../tests/support/mutation.rs"]
 mod mutation;
@@ -22,7 +22,7 @@ fn texts(valid: &[&str]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn a_scope_has_one_spelling() {
+fn scope_has_one_canonical_form() {
     let valid = texts(&["release/prod-eu", "config/eu/**", "a/b.c_d~e:f@g+h/0", "svc/orders/**"]);
     try_for_a_while(&mutated(valid), |bytes| {
         let text = String::from_utf8_lossy(&bytes);
@@ -39,7 +39,7 @@ fn a_scope_has_one_spelling() {
 }
 
 #[test]
-fn an_idempotency_key_is_read_back_from_what_it_is_written_as() {
+fn idempotency_key_round_trips() {
     let valid =
         texts(&["\"roll-out-a1b2c3\"", "run-7f3c-add-backup", "\"a \\\"quoted\\\" \\\\ one\"", "A._:-9"]);
     try_for_a_while(&mutated(valid), |bytes| {
@@ -64,7 +64,7 @@ fn bodies<T: Serialize + DeserializeOwned + PartialEq + Debug>(valid: &[&str]) {
 }
 
 #[test]
-fn what_is_taken_of_a_request_for_a_lease_is_all_that_it_says() {
+fn acquire_request_round_trips() {
     bodies::<AcquireLease>(&[
         r#"{"write_set": [{"scope": "release/prod-eu", "mode": "exclusive", "actions": ["deploy"]}], "ttl_ms": 60000}"#,
         r#"{"write_set": [{"scope": "config/eu/**", "mode": "shared"}, {"scope": "a/b", "mode": "optimistic"}],
@@ -73,7 +73,7 @@ fn what_is_taken_of_a_request_for_a_lease_is_all_that_it_says() {
 }
 
 #[test]
-fn the_same_of_runs_and_their_heartbeats() {
+fn run_and_heartbeat_requests_round_trip() {
     bodies::<CreateRun>(&[
         r#"{"name": "rotate", "labels": {"task": "T-118"}, "allow": ["config/eu/**"], "lifetime_ms": 3600000}"#,
     ]);
@@ -81,13 +81,13 @@ fn the_same_of_runs_and_their_heartbeats() {
 }
 
 #[test]
-fn the_same_of_renewals_and_ends() {
+fn renew_and_end_requests_round_trip() {
     bodies::<RenewLeases>(&[r#"{"leases": [{"lease": "lse_01JD5ZJ5H6S9W3V4R0K2M8N7QX", "progress": 3}]}"#]);
     bodies::<RevokeLease>(&[r#"{"fence": 17, "reason": "stuck"}"#]);
 }
 
 #[test]
-fn the_same_of_tokens_and_plans() {
+fn token_and_plan_requests_round_trip() {
     bodies::<CreateToken>(&[r#"{"name": "planner", "role": "orchestrator", "tenant": "default"}"#]);
     bodies::<Plan>(&[
         r#"{"jobs": [{"name": "rotate", "write_set": [{"scope": "token/ci", "mode": "exclusive"}]},
@@ -96,7 +96,7 @@ fn the_same_of_tokens_and_plans() {
 }
 
 #[test]
-fn only_what_was_signed_is_taken_for_a_token() {
+fn only_correctly_signed_tokens_are_accepted() {
     let signer = Signer25519::from_seed(&[1; 32]);
     let keys = KeySet::new(&Jwks { keys: vec![signer.verifier()], cluster: None });
     let tokens = [r#"{"fence":7}"#, r#"{"fence":8,"sub":"run"}"#].map(|claims| {
@@ -111,6 +111,6 @@ fn only_what_was_signed_is_taken_for_a_token() {
 }
 
 #[test]
-fn what_a_target_asks_about_a_grant_has_one_meaning() {
+fn verify_request_round_trips() {
     bodies::<Verify>(&[r#"{"grant": "a.b.c", "resource": "release/prod-eu", "action": "deploy"}"#]);
 }

@@ -14,7 +14,7 @@ fn key(bytes: Vec<u8>) -> [u8; 32] {
 
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
-fn signatures_that_are_valid_hold_and_all_others_do_not() {
+fn only_valid_signatures_verify() {
     let folder = vectors("wycheproof");
     let document = read_json(&folder.join("testvectors_v1/ed25519_test.json"));
     let (mut valid, mut invalid) = (0, 0);
@@ -48,13 +48,13 @@ fn edge_cases_on_which_verifiers_differ_are_decided_strictly() {
             }
         }
     }
-    // As many as the strict verification of ed25519-dalek 3.0 takes; its lenient one takes 208.
+    // Matches strict verification in ed25519-dalek 3.0. Lenient verification accepts 208.
     assert_eq!((document.as_array().unwrap().len(), accepted), (914, 43));
 }
 
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
-fn the_signature_of_the_rfc_8037_example_holds() {
+fn rfc_8037_example_signature_verifies() {
     let folder = vectors("jose-cookbook");
     let document = read_json(&folder.join("curve25519/jws.json"));
     let public = key(URL_SAFE_NO_PAD.decode(text(&document["input"]["key"], "x")).unwrap());

@@ -1,10 +1,10 @@
-//! RFC 8785, as fingerprints depend on it.
+//! JSON canonicalization (RFC 8785), on which fingerprints depend.
 use crate::vectors;
 use std::fs;
 
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
-fn json_has_the_canonical_form_that_the_standard_gives() {
+fn canonical_json_conforms_to_rfc_8785() {
     let folder = vectors("jcs");
     let mut seen = 0;
     for file in fs::read_dir(folder.join("testdata/input")).unwrap() {

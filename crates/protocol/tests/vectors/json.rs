@@ -1,9 +1,9 @@
-//! RFC 8259: what must be taken is taken, what must be refused is refused, and two equal members are refused.
+//! JSON parser conformance to RFC 8259, and rejection of duplicate members.
 use crate::vectors;
 use ringfence_protocol::json::is_strict_json;
 use std::{fs, path::Path};
 
-/// RFC 8259 leaves these to the reader; RFC 7493 and this project refuse them.
+/// Cases that RFC 8259 leaves to the implementation. RFC 7493 and ringfence reject them.
 const DUPLICATES: [&str; 2] = ["y_object_duplicated_key.json", "y_object_duplicated_key_and_value.json"];
 
 fn files(folder: &Path) -> impl Iterator<Item = (String, Vec<u8>)> {
@@ -15,7 +15,7 @@ fn files(folder: &Path) -> impl Iterator<Item = (String, Vec<u8>)> {
 
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
-fn json_is_read_as_the_standard_says() {
+fn json_parsing_conforms_to_rfc_8259() {
     let folder = vectors("JSONTestSuite");
     let mut seen = (0, 0);
     for (name, bytes) in files(&folder.join("test_parsing")) {
@@ -29,7 +29,7 @@ fn json_is_read_as_the_standard_says() {
                 assert!(!taken, "{name}");
                 seen.1 += 1;
             }
-            // Left to the reader: it must only not fall over.
+            // Implementation-defined: any result is acceptable except a panic.
             _ => {}
         }
     }
@@ -38,7 +38,7 @@ fn json_is_read_as_the_standard_says() {
 
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
-fn equal_members_are_refused_and_members_that_only_look_alike_are_not() {
+fn duplicate_members_are_rejected_but_lookalikes_are_accepted() {
     let folder = vectors("JSONTestSuite");
     for (name, bytes) in files(&folder.join("test_transform")) {
         if name.starts_with("object_same_key") {

@@ -1,4 +1,4 @@
-//! Test data that nobody here wrote, read from the folder that `RINGFENCE_VECTORS` names.
+//! Third-party test vectors, read from the directory in `RINGFENCE_VECTORS`.
 //!
 //! The tests are ignored by default; `scripts/test` runs them when the variable is set.
 #![cfg(all(feature = "fingerprint", feature = "jws", feature = "headers"))]
@@ -13,7 +13,7 @@ mod jcs;
 mod json;
 mod structured_fields;
 
-/// The folder of a set of vectors.
+/// Returns the directory of a vector set.
 fn vectors(set: &str) -> PathBuf {
     let root =
         std::env::var_os("RINGFENCE_VECTORS").expect("RINGFENCE_VECTORS names the directory of test vectors");

@@ -1,10 +1,10 @@
-//! RFC 9651 strings, as `Idempotency-Key` takes them.
+//! RFC 9651 strings in the `Idempotency-Key` header.
 use crate::{read_json, vectors};
 use ringfence_protocol::idempotency::IdempotencyKey;
 
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
-fn a_key_that_is_a_structured_field_string_is_read_as_the_standard_says() {
+fn quoted_key_parsing_conforms_to_rfc_9651() {
     let folder = vectors("structured-fields");
     let mut seen = 0;
     for file in ["string.json", "string-generated.json"] {
@@ -14,7 +14,7 @@ fn a_key_that_is_a_structured_field_string_is_read_as_the_standard_says() {
             let raw = raw.as_str().unwrap();
             let expected = case["expected"][0].as_str();
             let fits = expected.is_some_and(|key| (1..=255).contains(&key.len()));
-            // Bare text is our own addition and no structured-field string.
+            // Unquoted keys are a ringfence extension, not structured-field strings.
             if case["header_type"] != "item" || !raw.trim_start().starts_with('"') {
                 continue;
             }

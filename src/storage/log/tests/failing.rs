@@ -1,4 +1,5 @@
-//! Failed and stalled disks: nothing is acknowledged that the disk has not confirmed, and groups form while it works.
+//! Tests with failing and stalled disks: only synced records are acknowledged, and submissions are batched
+//! during a sync.
 
 use std::fs::File;
 use std::io;
@@ -11,16 +12,16 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::storage::log::state::LogState;
-use crate::storage::log::{DamageReason, record, segment};
+use crate::storage::log::{CorruptionKind, record, segment};
 
-/// Which operation fails once the disk is broken.
+/// The operation that fails.
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {
     Write,
     Sync,
 }
 
-/// Works until it is broken; then one kind of operation fails once, all others work.
+/// A disk that, once armed, fails one kind of operation once.
 struct FailingDisk {
     fault: Fault,
     kind: io::ErrorKind,
@@ -59,7 +60,7 @@ impl Disk for FailingDisk {
     }
 }
 
-/// Stops in each sync until it is let go on.
+/// A disk that blocks in each sync until released.
 struct StallingDisk {
     stalls: AtomicBool,
     entered: Mutex<Sender<()>>,
@@ -80,7 +81,7 @@ impl Disk for StallingDisk {
     }
 }
 
-/// Waits until the next segment is there, so that the thread that makes it does not meet the fault.
+/// Waits for the next segment, so that the preallocation thread does not consume the injected fault.
 fn await_prepared(folder: &Path) {
     while !segment::path(folder, 2).exists() {
         std::thread::yield_now();
@@ -88,7 +89,7 @@ fn await_prepared(folder: &Path) {
 }
 
 #[test]
-fn a_failed_fsync_or_write_fails_every_submission_for_ever() {
+fn failed_fsync_or_write_fails_all_later_submissions() {
     for fault in [Fault::Sync, Fault::Write] {
         let folder = TempDir::new().unwrap();
         let disk = FailingDisk::new(fault, io::ErrorKind::Other);
@@ -101,7 +102,7 @@ fn a_failed_fsync_or_write_fails_every_submission_for_ever() {
         for outcome in outcomes {
             assert!(matches!(outcome.recv().unwrap(), Err(WalError::Io { .. })));
         }
-        // The disk works again: the log must not.
+        // The disk has recovered, but the log must stay failed.
         for durability in [Durability::Sync, Durability::Lazy] {
             let later = submit(&wal, vec![Record::Vote(vec![1])], durability).recv().unwrap();
             assert!(matches!(later, Err(WalError::Io { .. })));
@@ -113,11 +114,11 @@ fn a_failed_fsync_or_write_fails_every_submission_for_ever() {
 }
 
 #[test]
-fn a_full_disk_while_preparing_is_reported_and_heals() {
+fn full_disk_during_preallocation_is_reported_and_recovers() {
     let folder = TempDir::new().unwrap();
     let disk = FailingDisk::new(Fault::Write, io::ErrorKind::StorageFull);
     let wal = create(disk.clone(), folder.path());
-    // The second write is the preparation's: armed from the callback, before it is ordered.
+    // The second write is the preallocation. Arm the fault in the callback, before it is requested.
     let armed = disk.clone();
     let (sender, done) = channel();
     let arm = move |result: Result<(), WalError>| {
@@ -133,7 +134,7 @@ fn a_full_disk_while_preparing_is_reported_and_heals() {
     while !wal.stats().low_on_space() {
         submit_and_wait(&wal, vec![Record::Vote(vec![])]).unwrap();
     }
-    // The disk has space again: the log goes on over the end of the segment.
+    // Space is available again, so the log continues into new segments.
     while wal.stats().bytes() < 3 * SEGMENT_BYTES as u64 {
         submit_and_wait(&wal, vec![entry(index)]).unwrap();
         index += 1;
@@ -143,7 +144,7 @@ fn a_full_disk_while_preparing_is_reported_and_heals() {
 }
 
 #[test]
-fn what_waits_while_an_fsync_runs_shares_the_next_one() {
+fn submissions_during_an_fsync_share_the_next_one() {
     let folder = TempDir::new().unwrap();
     let (entered_in, entered) = channel();
     let (go_on, go_on_out) = channel();
@@ -177,7 +178,7 @@ fn what_waits_while_an_fsync_runs_shares_the_next_one() {
 }
 
 #[test]
-fn a_lazy_record_costs_no_fsync_and_keeps_its_place() {
+fn lazy_record_needs_no_fsync_and_stays_in_order() {
     let folder = TempDir::new().unwrap();
     let syncs = Arc::new(AtomicUsize::new(0));
     let counter = syncs.clone();
@@ -205,7 +206,7 @@ fn a_vote_is_durable_before_the_entry_submitted_after_it() {
     append.recv().unwrap().unwrap();
     assert!(matches!(vote.try_recv(), Ok(Ok(()))), "the vote is answered first");
     drop(wal);
-    // In whichever group they were written: without the vote's bytes, the entry does not count.
+    // However they were grouped, the entry must not be recovered without the vote.
     let path = segment::path(folder.path(), 1);
     let mut bytes = std::fs::read(&path).unwrap();
     let checkpoint = record::encoded_len(LogState::default().encode().len());
@@ -214,13 +215,13 @@ fn a_vote_is_durable_before_the_entry_submitted_after_it() {
     let error = Wal::open(folder.path(), options()).unwrap_err();
     assert!(
         matches!(&error, WalError::Damaged { reason, .. }
-            if matches!(reason, DamageReason::BadRecord | DamageReason::BadLastGroup)),
+            if matches!(reason, CorruptionKind::BadRecord | CorruptionKind::BadLastGroup)),
         "{error}"
     );
 }
 
 #[test]
-fn a_log_whose_thread_has_died_still_answers() {
+fn callbacks_still_run_after_the_writer_thread_dies() {
     let folder = TempDir::new().unwrap();
     let wal = create(Arc::new(super::super::SystemDisk), folder.path());
     wal.submit(vec![entry(1)], Durability::Sync, Box::new(|_| panic!("planted: a callback that panics")));
@@ -231,7 +232,7 @@ fn a_log_whose_thread_has_died_still_answers() {
 }
 
 #[test]
-fn a_log_owned_by_its_own_callback_can_be_dropped_there() {
+fn log_can_be_dropped_from_its_own_callback() {
     let folder = TempDir::new().unwrap();
     let wal = Arc::new(create(Arc::new(super::super::SystemDisk), folder.path()));
     let (sender, done) = channel();

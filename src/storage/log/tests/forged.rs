@@ -1,5 +1,5 @@
-//! Records whose checksums hold and whose meaning does not: what a defect writes, or another program. The log opens with
-//! what they say, or is refused.
+//! Tests with inconsistent records that have valid checksums, as a bug or another program might write.
+//! Opening must recover them or return an error.
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
@@ -10,23 +10,23 @@ use super::*;
 use crate::storage::log::disk::SystemDisk;
 use crate::storage::log::record::{Codec, Frame, Kind};
 use crate::storage::log::segment::{self, FIRST_SEGMENT, SEGMENT_HEADER};
-use crate::storage::log::state::{LogState, Span};
+use crate::storage::log::state::{IndexRange, LogState};
 
-/// A kind, an index and a payload that need not fit each other.
+/// An arbitrary combination of kind, index and payload.
 type Forged = (Kind, u64, Vec<u8>);
 
 fn record() -> impl Strategy<Value = Forged> {
     let kinds =
         [Kind::Entry, Kind::Truncate, Kind::Vote, Kind::Committed, Kind::Purge, Kind::Checkpoint, Kind::Seal];
     let index = prop_oneof![6 => 0..6_u64, 1 => prop::sample::select(vec![u64::MAX, u64::MAX - 1, 1 << 63])];
-    let span = (0..4_u64, 0..4_u64).prop_map(|(first, next)| Span::Set { first, next });
+    let span = (0..4_u64, 0..4_u64).prop_map(|(first, next)| IndexRange::Set { first, next });
     let checkpoint =
         span.prop_map(|span| LogState { vote: Some(vec![1]), span, ..LogState::default() }.encode());
     let payload = prop_oneof![prop::collection::vec(any::<u8>(), 0..40), checkpoint];
     (prop::sample::select(kinds.to_vec()), index, payload)
 }
 
-/// Three groups of entries that follow each other, but for a forged record here and there.
+/// Generates three groups of consecutive entries with occasional forged records.
 fn groups() -> impl Strategy<Value = Vec<(u64, Vec<Forged>)>> {
     let group = prop::collection::vec(prop::option::weighted(0.15, record()), 1..4);
     let number = prop::option::weighted(0.05, 0..5_u64);
@@ -47,7 +47,7 @@ fn groups() -> impl Strategy<Value = Vec<(u64, Vec<Forged>)>> {
     })
 }
 
-/// A segment with these groups, the first of them behind a checkpoint as every segment has it.
+/// Writes a segment with a checkpoint followed by these groups.
 fn write(groups: &[(u64, Vec<Forged>)]) -> TempDir {
     let folder = TempDir::new().unwrap();
     let file: File = segment::create(&SystemDisk, folder.path(), FIRST_SEGMENT, 16 << 10, LOG_ID).unwrap();
@@ -67,7 +67,7 @@ fn write(groups: &[(u64, Vec<Forged>)]) -> TempDir {
 }
 
 #[test]
-fn records_that_contradict_each_other_are_refused_and_never_a_panic() {
+fn inconsistent_records_are_rejected_without_panicking() {
     let (opened, refused) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
     let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(400) };
     let outcome = proptest::test_runner::TestRunner::new(config).run(&groups(), |groups| {
@@ -78,7 +78,7 @@ fn records_that_contradict_each_other_are_refused_and_never_a_panic() {
                 let in_order = recovered.entries.windows(2).all(|pair| pair[0].0 + 1 == pair[1].0);
                 prop_assert!(in_order, "{:?}", indexes(&recovered));
                 wal.close().unwrap();
-                // The group number goes on; everything else is as it was.
+                // Reopening recovers the same contents.
                 prop_assert_eq!(reopen(folder.path()), recovered);
             }
             Err(error) => {

@@ -1,9 +1,8 @@
-//! A disk that forgets what it failed to sync.
+//! Tests with a disk that drops writes after a failed sync.
 //!
-//! Linux shows the bytes of a failed write-back to every reader until the page is dropped, but counts them as
-//! written: a second fsync succeeds and writes nothing. So a process that starts again after a failed fsync reads
-//! records that are not on the disk. The log must write again what it reports, or a node could answer from records
-//! that the next power cut takes away.
+//! After a failed writeback, Linux marks the pages clean but keeps serving them until they are evicted, so a
+//! second fsync succeeds without writing. A restarted process can therefore read records that are not on
+//! disk. Recovery must rewrite them, or the node could act on records that the next power loss destroys.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -17,7 +16,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::storage::log::segment;
 
-/// The files themselves play the page cache.
+/// A disk for which the real files act as the page cache.
 #[derive(Default)]
 struct ForgetfulDisk {
     state: Mutex<State>,
@@ -26,14 +25,14 @@ struct ForgetfulDisk {
 
 #[derive(Default)]
 struct State {
-    /// By inode: what is on the disk.
+    /// Durable contents, by inode.
     durable: HashMap<u64, Vec<u8>>,
-    /// Writes that no sync has seen: inode, offset, bytes.
+    /// Unsynced writes: inode, offset and bytes.
     dirty: Vec<(u64, usize, Vec<u8>)>,
 }
 
 impl ForgetfulDisk {
-    /// The folder after a power cut.
+    /// Returns the directory as it would be after a power loss.
     fn after_power_cut(&self, folder: &Path) -> TempDir {
         let image = TempDir::new().unwrap();
         for (path, inode) in files(folder) {
@@ -74,7 +73,7 @@ impl Disk for ForgetfulDisk {
 }
 
 #[test]
-fn what_a_failed_fsync_left_in_memory_is_on_the_disk_before_it_is_reported() {
+fn recovery_persists_records_left_in_cache_by_a_failed_fsync() {
     let folder = TempDir::new().unwrap();
     let disk = Arc::new(ForgetfulDisk::default());
     let wal = create(disk.clone(), folder.path());
@@ -93,7 +92,7 @@ fn what_a_failed_fsync_left_in_memory_is_on_the_disk_before_it_is_reported() {
 }
 
 #[test]
-fn a_torn_tail_is_gone_from_the_disk_before_the_log_is_used() {
+fn recovery_durably_truncates_a_torn_tail() {
     let folder = TempDir::new().unwrap();
     let disk = Arc::new(ForgetfulDisk::default());
     let wal = create(disk.clone(), folder.path());

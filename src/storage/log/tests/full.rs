@@ -1,4 +1,4 @@
-//! Full and read-only disks: what can't be written waits, is acknowledged by nobody, and is written once there is space.
+//! Tests with full and read-only disks. Submissions wait unacknowledged until space is available.
 
 use std::fs::File;
 use std::io;
@@ -12,13 +12,13 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// Has space, or has none, for everything.
+/// A disk that can be switched between full and not full.
 #[derive(Default)]
 struct SmallDisk {
     full: AtomicBool,
-    /// Takes some of the bytes before it says that it is full.
+    /// Whether a write partially succeeds before failing.
     takes_half: bool,
-    /// Takes the bytes and finds only at the fsync that there is no place for them.
+    /// Whether writes succeed and only the fsync reports a full disk.
     late: bool,
 }
 
@@ -59,7 +59,7 @@ fn await_state(holds: impl Fn() -> bool) {
     }
 }
 
-/// Fills the disk, and submits until the log waits for space. Returns the outcomes that are to come.
+/// Fills the disk and submits until the log stalls. Returns receivers for the pending outcomes.
 fn stall(wal: &Wal, disk: &SmallDisk, first: u64) -> Vec<Receiver<Result<(), WalError>>> {
     disk.fill(true);
     let outcomes =
@@ -70,7 +70,7 @@ fn stall(wal: &Wal, disk: &SmallDisk, first: u64) -> Vec<Receiver<Result<(), Wal
 }
 
 #[test]
-fn on_a_full_disk_nothing_is_acknowledged_until_there_is_space_and_then_all_of_it_in_order() {
+fn full_disk_delays_acknowledgements_and_preserves_their_order() {
     for takes_half in [false, true] {
         let folder = TempDir::new().unwrap();
         let disk = Arc::new(SmallDisk { takes_half, ..SmallDisk::default() });
@@ -78,7 +78,7 @@ fn on_a_full_disk_nothing_is_acknowledged_until_there_is_space_and_then_all_of_i
         submit_and_wait(&wal, vec![entry(1)]).unwrap();
         let mut outcomes = stall(&wal, &disk, 2);
         outcomes.push(submit(&wal, vec![Record::Vote(b"vote".to_vec())], Durability::Sync));
-        // Longer than the pause between two tries: it stays so.
+        // The log stays stalled for longer than the retry interval.
         for outcome in &outcomes {
             assert!(
                 outcome.recv_timeout(Duration::from_millis(150)).is_err(),
@@ -100,7 +100,7 @@ fn on_a_full_disk_nothing_is_acknowledged_until_there_is_space_and_then_all_of_i
 }
 
 #[test]
-fn a_log_that_is_closed_while_the_disk_is_full_ends_and_says_that_nothing_of_the_rest_was_written() {
+fn closing_on_a_full_disk_fails_pending_submissions() {
     let folder = TempDir::new().unwrap();
     let disk = Arc::new(SmallDisk { takes_half: true, ..SmallDisk::default() });
     let wal = create(disk.clone(), folder.path());
@@ -116,7 +116,7 @@ fn a_log_that_is_closed_while_the_disk_is_full_ends_and_says_that_nothing_of_the
 }
 
 #[test]
-fn an_fsync_that_fails_for_want_of_space_is_final() {
+fn out_of_space_error_from_fsync_is_fatal() {
     let folder = TempDir::new().unwrap();
     let disk = Arc::new(SmallDisk { late: true, ..SmallDisk::default() });
     let wal = create(disk.clone(), folder.path());
@@ -128,7 +128,7 @@ fn an_fsync_that_fails_for_want_of_space_is_final() {
 }
 
 #[test]
-fn a_log_that_nobody_writes_to_finds_by_itself_that_there_is_space_again() {
+fn idle_log_detects_that_space_is_available_again() {
     let folder = TempDir::new().unwrap();
     let disk = Arc::new(SmallDisk::default());
     let wal = create(disk.clone(), folder.path());
@@ -139,7 +139,7 @@ fn a_log_that_nobody_writes_to_finds_by_itself_that_there_is_space_again() {
     assert!(outcomes.iter().all(|outcome| outcome.recv().unwrap().is_ok()));
 }
 
-/// Refuses every write, as a file system does that was made read-only.
+/// A disk that rejects every write, like a file system remounted read-only.
 struct ReadOnlyDisk;
 
 impl Disk for ReadOnlyDisk {
@@ -153,7 +153,7 @@ impl Disk for ReadOnlyDisk {
 }
 
 #[test]
-fn a_disk_that_has_become_read_only_is_final_and_the_error_names_the_file_and_what_to_do() {
+fn read_only_disk_is_fatal_and_the_error_gives_file_and_advice() {
     let folder = TempDir::new().unwrap();
     Wal::create(folder.path(), options()).unwrap().close().unwrap();
     let (wal, _) = Wal::open_on(Arc::new(ReadOnlyDisk), folder.path(), options()).unwrap();

@@ -1,5 +1,4 @@
-//! The log on disks that fail, stall, and lose their power. What needs no such disk is tested from outside, in
-//! `tests/storage`.
+//! Log tests with disks that fail, stall or lose power. Tests without fault injection are in `tests/storage`.
 
 mod failing;
 mod forged;
@@ -12,7 +11,7 @@ use std::sync::Arc;
 use std::sync::mpsc;
 
 use super::disk::Disk;
-use super::{Durability, Record, Recovered, Wal, WalError, WalOptions};
+use super::{Durability, Record, RecoveredLog, Wal, WalError, WalOptions};
 
 const LOG_ID: u64 = 0x5EED;
 const SEGMENT_BYTES: usize = 4096;
@@ -25,7 +24,7 @@ fn create(disk: Arc<dyn Disk>, folder: &Path) -> Wal {
     Wal::create_on(disk, folder, options()).unwrap()
 }
 
-fn reopen(folder: &Path) -> Recovered {
+fn reopen(folder: &Path) -> RecoveredLog {
     let (wal, recovered) = Wal::open(folder, options()).unwrap();
     wal.close().unwrap();
     recovered
@@ -35,7 +34,7 @@ fn entry(index: u64) -> Record {
     Record::Entry { index, bytes: format!("entry {index}").into_bytes() }
 }
 
-/// Submits and returns where the outcome will come.
+/// Submits records and returns a receiver for the outcome.
 fn submit(wal: &Wal, records: Vec<Record>, durability: Durability) -> mpsc::Receiver<Result<(), WalError>> {
     let (sender, outcome) = mpsc::channel();
     wal.submit(records, durability, Box::new(move |result| sender.send(result).unwrap()));
@@ -46,6 +45,6 @@ fn submit_and_wait(wal: &Wal, records: Vec<Record>) -> Result<(), WalError> {
     submit(wal, records, Durability::Sync).recv().unwrap()
 }
 
-fn indexes(recovered: &Recovered) -> Vec<u64> {
+fn indexes(recovered: &RecoveredLog) -> Vec<u64> {
     recovered.entries.iter().map(|(index, _)| *index).collect()
 }

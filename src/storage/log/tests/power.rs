@@ -1,9 +1,8 @@
-//! A disk that loses its power.
+//! Power loss tests.
 //!
-//! What was written since the last sync of a file reaches the disk in any order: at the cut, each 512-byte sector
-//! holds either its old or its new contents. Whatever the mixture, opening must give the state after *some* number
-//! of submissions, none torn, and all acknowledged ones among them. That is what a node's vote stands on: one that
-//! was answered and then lost lets it vote twice in a term.
+//! Unsynced writes reach the disk in any order, so after a power loss each 512-byte sector holds its old or
+//! new contents. For any combination, recovery must return a prefix of complete submissions that includes all
+//! acknowledged ones. Raft depends on this: a node that loses an acknowledged vote can vote twice in a term.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -20,19 +19,19 @@ use super::*;
 
 const SECTOR: usize = 512;
 
-/// The folder as the disk has it after a power cut, and how many submissions were acknowledged by then.
-struct Cut {
+/// The files after a power loss, and the number of submissions acknowledged before it.
+struct CrashImage {
     files: Vec<(String, Vec<u8>)>,
     acknowledged: usize,
 }
 
-/// Writes through, remembers what is durable, and records a possible cut at each sync.
+/// A write-through disk that tracks durable contents and captures a possible crash image at each sync.
 struct PowerCutDisk {
     folder: std::path::PathBuf,
     /// By inode: the contents at the last sync.
     durable: Mutex<HashMap<u64, Vec<u8>>>,
     acknowledged: AtomicUsize,
-    cuts: Mutex<(StdRng, Vec<Cut>)>,
+    cuts: Mutex<(StdRng, Vec<CrashImage>)>,
 }
 
 impl PowerCutDisk {
@@ -56,7 +55,7 @@ impl PowerCutDisk {
         let mut files = Vec::new();
         for item in fs::read_dir(&self.folder).unwrap() {
             let path = item.unwrap().path();
-            // A file may be renamed meanwhile by the thread that makes segments: then this cut is not taken.
+            // Skip this image if the preallocation thread renames a file concurrently.
             let (Ok(meta), Ok(bytes)) = (fs::metadata(&path), fs::read(&path)) else {
                 return;
             };
@@ -64,7 +63,7 @@ impl PowerCutDisk {
             let name = path.file_name().unwrap().to_str().unwrap().to_owned();
             files.push((name, mixture(random, &old, bytes)));
         }
-        cuts.push(Cut { files, acknowledged });
+        cuts.push(CrashImage { files, acknowledged });
     }
 }
 
@@ -100,8 +99,8 @@ impl Disk for PowerCutDisk {
     }
 }
 
-/// What the log must hold after each number of submissions.
-fn apply(state: &Recovered, records: &[Record]) -> Recovered {
+/// Returns the expected contents after applying `records` to `state`.
+fn apply(state: &RecoveredLog, records: &[Record]) -> RecoveredLog {
     let mut state = state.clone();
     for record in records {
         match record.clone() {
@@ -120,15 +119,15 @@ fn apply(state: &Recovered, records: &[Record]) -> Recovered {
 
 fn random_bytes(random: &mut StdRng, longest: usize) -> Vec<u8> {
     let mut bytes = vec![0; random.random_range(0..=longest)];
-    // Zeros too: they must not be taken for sectors that were not written.
+    // Include all-zero payloads, which must not be mistaken for unwritten sectors.
     if random.random_bool(0.5) {
         random.fill_bytes(&mut bytes);
     }
     bytes
 }
 
-/// One submission that fits `state`.
-fn random_records(random: &mut StdRng, state: &Recovered, next: &mut u64) -> Vec<Record> {
+/// Generates a submission that is valid in `state`.
+fn random_records(random: &mut StdRng, state: &RecoveredLog, next: &mut u64) -> Vec<Record> {
     let first = state.purged.as_ref().map_or(1, |(point, _)| point + 1);
     match random.random_range(0..10) {
         0 => vec![Record::Vote(random_bytes(random, 40))],
@@ -151,10 +150,10 @@ fn random_records(random: &mut StdRng, state: &Recovered, next: &mut u64) -> Vec
     }
 }
 
-/// Runs a log on `disk` and returns what it must hold after 0, 1, 2, … submissions.
-fn run(disk: &Arc<PowerCutDisk>, random: &mut StdRng) -> Vec<Recovered> {
+/// Runs a log on `disk` and returns its expected contents after 0, 1, 2, … submissions.
+fn run(disk: &Arc<PowerCutDisk>, random: &mut StdRng) -> Vec<RecoveredLog> {
     let wal = create(disk.clone(), &disk.folder);
-    let mut states = vec![Recovered::default()];
+    let mut states = vec![RecoveredLog::default()];
     let mut next = 1;
     for number in 1..=40 {
         let state = states.last().unwrap();
@@ -178,7 +177,7 @@ fn run(disk: &Arc<PowerCutDisk>, random: &mut StdRng) -> Vec<Recovered> {
     states
 }
 
-fn restore(cut: &Cut) -> TempDir {
+fn restore(cut: &CrashImage) -> TempDir {
     let folder = TempDir::new().unwrap();
     for (name, bytes) in &cut.files {
         fs::write(folder.path().join(name), bytes).unwrap();
@@ -186,15 +185,20 @@ fn restore(cut: &Cut) -> TempDir {
     folder
 }
 
-fn check(recovered: Result<(Wal, Recovered), WalError>, cut: &Cut, states: &[Recovered], seed: u64) {
+fn check(
+    recovered: Result<(Wal, RecoveredLog), WalError>,
+    cut: &CrashImage,
+    states: &[RecoveredLog],
+    seed: u64,
+) {
     let (_, recovered) = recovered.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    let recovered = Recovered { group: 0, ..recovered };
+    let recovered = RecoveredLog { group: 0, ..recovered };
     let found = states[cut.acknowledged..].contains(&recovered);
     assert!(found, "seed {seed}: {} acknowledged, recovered {recovered:?}", cut.acknowledged);
 }
 
 #[test]
-fn a_power_cut_loses_nothing_acknowledged() {
+fn acknowledged_records_survive_power_loss() {
     let mut cuts_seen = 0;
     for seed in 0..12 {
         let folder = TempDir::new().unwrap();
@@ -202,13 +206,13 @@ fn a_power_cut_loses_nothing_acknowledged() {
         let mut random = StdRng::seed_from_u64(seed);
         let states = run(&disk, &mut random);
         let cuts = std::mem::take(&mut disk.cuts.lock().unwrap().1);
-        // Before the first segment has its name there is no log yet.
+        // The log does not exist until the first segment is renamed into place.
         for cut in cuts.iter().filter(|cut| cut.files.iter().any(|(name, _)| name.ends_with(".wal"))) {
             cuts_seen += 1;
             let image = restore(cut);
             let again = PowerCutDisk::new(image.path(), seed);
             check(Wal::open_on(again.clone(), image.path(), options()), cut, &states, seed);
-            // And once more when the power fails while the log is being repaired.
+            // Also test a second power loss during recovery.
             for second in &again.cuts.lock().unwrap().1 {
                 check(Wal::open(restore(second).path(), options()), cut, &states, seed);
             }

@@ -1,4 +1,4 @@
-//! A clock whose boot time goes with tokio's timers, and can go on while they stand still.
+//! A fake boot-time clock that follows tokio's timers and can also advance independently.
 use ringfence_client::{BootInstant, Clock};
 use std::{sync::Mutex, time::Duration};
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ impl FakeClock {
         Self { start: Instant::now(), suspended: Mutex::new(Duration::from_secs(1000)) }
     }
 
-    /// The machine sleeps: boot time goes on, timers don't.
+    /// Simulates a system suspend: boot time advances but timers do not.
     pub(crate) fn suspend(&self, asleep: Duration) {
         *self.suspended.lock().unwrap() += asleep;
     }

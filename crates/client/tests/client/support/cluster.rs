@@ -1,4 +1,4 @@
-//! The fake cluster: routes requests to its table, remembers them, and behaves as its script says.
+//! A fake cluster that records requests, routes them to its lease table and injects scripted faults.
 use super::{
     operations::Operations,
     serving::{refusal, response},
@@ -24,31 +24,31 @@ use tokio::time::{Instant, sleep};
 pub(crate) enum What {
     Acquire,
     Renew,
-    /// Several by name.
+    /// Renewal of several leases by ID.
     RenewMany,
-    /// All of the run.
+    /// Renewal of all leases of a run.
     Heartbeat,
     Release,
     Cancel,
     Follow,
     Health,
-    /// Of an operation.
+    /// Creation of an operation.
     Claim,
-    /// What became of a claim.
+    /// Lookup of a claim's outcome.
     FindClaim,
-    /// Of an operation that was claimed.
+    /// Start of a claimed operation.
     Begin,
     End,
     Other,
 }
 
-/// One request as it arrived.
+/// A received request.
 #[derive(Debug, Clone)]
 pub(crate) struct Seen {
     pub(crate) at: Instant,
     pub(crate) node: usize,
     pub(crate) what: What,
-    /// The how manyeth of its kind, from 1.
+    /// One-based sequence number among requests of this kind.
     pub(crate) nth: usize,
     pub(crate) key: Option<String>,
     pub(crate) lease: Option<LeaseId>,
@@ -57,30 +57,30 @@ pub(crate) struct Seen {
     pub(crate) prefer: Option<String>,
 }
 
-/// How the cluster treats one request.
+/// Scripted handling of one request.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Act {
-    /// As it should.
+    /// Respond normally.
     Answer,
-    /// It isn't done and never answered; the connection stays.
+    /// Keep the connection open without applying the request or responding.
     Hang,
-    /// It is done and never answered; the connection stays.
+    /// Apply the request and keep the connection open without responding.
     DoThenHang,
-    /// It is done, and the connection breaks before the answer.
+    /// Apply the request and disconnect before responding.
     DoThenDrop,
-    /// It is begun, and the connection breaks where it takes longer than this.
+    /// Start the request and disconnect if it takes longer than this.
     BreakAfter(Duration),
-    /// It is begun, and refused where it takes longer than this.
+    /// Start the request and reject it if it takes longer than this.
     RefuseAfter(Duration, Box<Problem>),
-    /// It isn't done, and the connection breaks.
+    /// Disconnect without applying the request.
     Drop,
-    /// Nobody listens there. (In memory only.)
+    /// Refuse the connection (in-memory transport only).
     Closed,
-    /// It is refused.
+    /// Reject the request.
     Refuse(Box<Problem>),
-    /// It arrives late, and its answer is late.
+    /// Delay both the request and the response.
     Slow { there: Duration, back: Duration },
-    /// Something else answers.
+    /// Respond as a server other than ringfence would.
     Foreign(u16),
 }
 
@@ -125,14 +125,14 @@ impl Cluster {
         self.script(|_| Act::Answer);
     }
 
-    /// How many wait.
+    /// Returns the number of waiters.
     pub(crate) fn waiting(&self) -> usize {
         let mut table = self.table();
         table.advance();
         table.queue.in_order().len()
     }
 
-    /// Whoever sent a request with this key has gone away.
+    /// Records that the sender of this request has disconnected.
     pub(crate) fn gone(&self, request: &Request<Bytes>) {
         if let Some(key) = key(request) {
             self.table().queue.attach(&key, false);
@@ -172,7 +172,7 @@ impl Cluster {
         self.inner.lock().unwrap().table.forget(lease);
     }
 
-    /// Takes a request in. `None`: the connection breaks.
+    /// Handles a request. Returns `None` to break the connection.
     pub(crate) async fn serve(&self, node: usize, request: Request<Bytes>) -> Option<Response<Bytes>> {
         let (seen, act) = self.arrived(node, &request);
         match act {
@@ -202,7 +202,7 @@ impl Cluster {
         }
     }
 
-    /// Whether nobody listens at a node, as the script says of a request that has not been sent.
+    /// Returns whether the script refuses the connection for a request that is about to be sent.
     pub(crate) fn is_closed(&self, node: usize, request: &Request<Bytes>) -> bool {
         let inner = self.inner.lock().unwrap();
         (inner.script)(&inner.look(node, request)) == Act::Closed
@@ -217,7 +217,7 @@ impl Cluster {
         (seen, act)
     }
 
-    /// Does a request for a while; whoever asks for it is gone then.
+    /// Processes a request for a limited time, then treats the client as disconnected.
     async fn begin(&self, seen: &Seen, request: &Request<Bytes>, most: Duration) -> Option<Response<Bytes>> {
         let answer = tokio::time::timeout(most, self.answer(seen, request)).await.ok();
         if answer.is_none() {
@@ -226,7 +226,7 @@ impl Cluster {
         answer
     }
 
-    /// Looks at the operations, or changes them.
+    /// Gives mutable access to the operations.
     pub(crate) fn operations<T>(&self, work: impl FnOnce(&mut Operations) -> T) -> T {
         work(&mut self.inner.lock().unwrap().operations)
     }

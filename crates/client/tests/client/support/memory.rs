@@ -1,4 +1,4 @@
-//! A network within the process, for tokio's paused time: real sockets would let the clock run ahead of them.
+//! An in-process transport for tokio's paused time, which would advance ahead of real sockets.
 use super::cluster::Cluster;
 use bytes::Bytes;
 use http::Request;
@@ -18,7 +18,7 @@ impl Memory {
         Self { cluster, serving: TaskTracker::new() }
     }
 
-    /// Requests that the cluster has not answered, asked for any more or not.
+    /// Returns the number of requests in progress, including those that the client abandoned.
     pub(crate) fn being_served(&self) -> usize {
         self.serving.len()
     }
@@ -34,7 +34,7 @@ impl Transport for Memory {
                 return Err(SendError::NotSent("connection refused".to_owned()));
             }
             let (mut answer, answered) = oneshot::channel();
-            // Whoever sent it may go away: what was sent is served all the same.
+            // A request that was sent is served even if the client drops the call.
             drop(serving.spawn(async move {
                 let mut serve = pin!(cluster.serve(node, request.clone()));
                 let response = tokio::select! {

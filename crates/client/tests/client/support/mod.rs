@@ -1,4 +1,4 @@
-//! A small cluster that keeps an honest table of leases and misbehaves on request.
+//! A fake cluster with an accurate lease table and scripted faults.
 mod clock;
 mod cluster;
 mod memory;
@@ -19,7 +19,7 @@ use ringfence_protocol::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// Three nodes in memory, a client of them on the fake clock. Under tokio's paused time.
+/// Three in-memory nodes and a client on the fake clock. Requires tokio's paused time.
 pub(crate) struct World {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) clock: Arc<FakeClock>,
@@ -44,7 +44,7 @@ fn client(clock: &Arc<FakeClock>, memory: &Arc<Memory>) -> ClientBuilder {
 }
 
 impl World {
-    /// Another client, which has less time.
+    /// Creates another client with a shorter deadline.
     pub(crate) fn client_with(&self, deadline: Duration) -> Client {
         client(&self.clock, &self.memory).deadline(deadline).build().unwrap()
     }
@@ -66,7 +66,7 @@ pub(crate) fn wish(scope: &str, ttl_ms: u64) -> AcquireLease {
     }
 }
 
-/// A wish that waits in the queue.
+/// Builds an acquire request that waits in the queue.
 pub(crate) fn patient(scope: &str, ttl_ms: u64, wait_ms: u64) -> AcquireLease {
     AcquireLease { wait_ms: Some(wait_ms), ..wish(scope, ttl_ms) }
 }
@@ -92,7 +92,7 @@ pub(crate) const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// For `while_watching`: what is usable at the client must be held at the cluster.
+/// Asserts that a lease the client considers usable is held on the cluster. Used with `while_watching`.
 pub(crate) fn assert_honest(cluster: &Cluster, view: &LeaseView) {
     if view.check().is_ok() {
         assert!(cluster.is_held(view.id()), "{} is used, but over at the cluster", view.id());

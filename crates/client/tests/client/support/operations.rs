@@ -1,4 +1,4 @@
-//! The operations of the fake cluster: a key is one operation, and one executor begins it.
+//! Operations of the fake cluster: one operation per key and one executor per operation.
 use super::{
     cluster::{Seen, What},
     serving::json,
@@ -17,12 +17,12 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
-    /// All of them, in no order.
+    /// Returns all operations in unspecified order.
     pub(crate) fn all(&self) -> Vec<&Operation> {
         self.by_key.values().map(|(_, operation)| operation).collect()
     }
 
-    /// Somebody else uses a key for something else.
+    /// Simulates another client using the key for a different operation.
     pub(crate) fn take(&mut self, key: &str, wish: &CreateOperation) {
         self.claim(key, wish).unwrap();
     }

@@ -1,4 +1,4 @@
-//! Who waits at the fake cluster: kept while a connection asks for it, and for the grace after that.
+//! Wait queue of the fake cluster. A waiter is retained while connected and for a grace period afterwards.
 use ringfence_protocol::{
     LeaseId,
     body::{AcquireLease, WriteSetEntry},
@@ -6,7 +6,7 @@ use ringfence_protocol::{
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long the place of one whose connection is gone is kept.
+/// Time for which a disconnected waiter keeps its queue position.
 pub(crate) const GRACE: Duration = Duration::from_millis(1500);
 
 #[derive(Debug, Clone)]
@@ -15,7 +15,7 @@ pub(crate) struct Waiter {
     pub(crate) key: String,
     pub(crate) wish: AcquireLease,
     wait_until: Instant,
-    /// Connections that ask for it.
+    /// Number of attached connections.
     attached: usize,
     present_until: Instant,
 }
@@ -34,7 +34,7 @@ impl Waiter {
     }
 }
 
-/// In the order of arrival.
+/// Waiters in arrival order.
 #[derive(Debug, Default)]
 pub(crate) struct Queue(Vec<Waiter>);
 
@@ -60,7 +60,7 @@ impl Queue {
         self.0.clone()
     }
 
-    /// A connection asks for it, or does so no more.
+    /// Attaches a connection to the waiter, or detaches one.
     pub(crate) fn attach(&mut self, key: &str, attached: bool) {
         if let Some(waiter) = self.0.iter_mut().find(|waiter| waiter.key == key) {
             waiter.attached = if attached { waiter.attached + 1 } else { waiter.attached.saturating_sub(1) };
@@ -68,14 +68,14 @@ impl Queue {
         }
     }
 
-    /// Somebody asks after it, and for no longer than this moment.
+    /// Records a poll for the waiter without attaching a connection.
     pub(crate) fn asked_after(&mut self, id: LeaseId) {
         if let Some(waiter) = self.0.iter_mut().find(|waiter| waiter.id == id) {
             waiter.present_until = Instant::now() + GRACE;
         }
     }
 
-    /// Lets go whose time is up and whom nobody asks for.
+    /// Removes waiters that have timed out or been abandoned.
     pub(crate) fn let_go(&mut self) {
         let now = Instant::now();
         self.0

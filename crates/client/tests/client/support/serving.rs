@@ -1,4 +1,4 @@
-//! What the fake cluster answers when it behaves.
+//! Request handling of the fake cluster when no fault is injected.
 use super::{
     cluster::{Cluster, Seen, What},
     table::Acquired,
@@ -16,7 +16,7 @@ use ringfence_protocol::{
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How often one who waits is looked at.
+/// Polling interval for waiters.
 const LOOK: Duration = Duration::from_millis(5);
 
 impl Cluster {
@@ -105,7 +105,7 @@ impl Cluster {
         beats
     }
 
-    /// Waits, where it is asked to, for as long as it takes.
+    /// Acquires a lease, waiting in the queue if requested.
     async fn acquire(&self, seen: &Seen, request: &Request<Bytes>) -> Result<(Lease, bool), Problem> {
         let wish: AcquireLease = ringfence_protocol::json::from_slice(request.body())?;
         let (key, arrived) = (seen.key.clone().unwrap(), Instant::now());
@@ -135,7 +135,7 @@ impl Cluster {
         }
     }
 
-    /// Answers when it waits no more, or after `wait_ms`.
+    /// Responds when the lease stops waiting, or after `wait_ms`.
     async fn follow(&self, id: LeaseId, target: &str) -> Result<Lease, Problem> {
         let wait_ms = target.rsplit_once("wait_ms=").map_or(0, |(_, wait_ms)| wait_ms.parse().unwrap());
         let until = Instant::now() + Duration::from_millis(wait_ms);

@@ -1,4 +1,5 @@
-//! The leases of the fake cluster, by its own clock: exclusive scopes only, equal text is overlap, one run.
+//! Lease table of the fake cluster, with its own clock. Supports one run and exclusive scopes, which overlap
+//! only if equal.
 use super::queue::{Queue, Waiter};
 use ringfence_protocol::{
     ErrorCode, Fence, LeaseId, Problem, RunId, Timestamp,
@@ -14,9 +15,9 @@ use tokio::time::Instant;
 #[derive(Debug)]
 struct Entry {
     lease: Lease,
-    /// When it ends unless it is renewed.
+    /// Expiry time unless renewed.
     ends: Instant,
-    /// Until when no renewal goes, and what it is called.
+    /// Deadline beyond which renewals cannot extend the lease.
     hold_end: Option<Instant>,
     stall: Option<Duration>,
     stall_end: Option<Instant>,
@@ -35,21 +36,21 @@ pub(crate) struct Table {
     grants: u64,
 }
 
-/// What becomes of an acquire that has arrived.
+/// Outcome of an acquire request.
 pub(crate) enum Acquired {
     Granted(Box<Lease>, bool),
-    /// It waits, and will be looked at again.
+    /// The request is queued and will be polled again.
     Waits,
 }
 
-/// How a lease that was to be renewed is doing.
+/// Outcome of a renewal.
 pub(crate) struct Renewed {
     pub(crate) lease: Lease,
     pub(crate) moved: bool,
 }
 
 impl Table {
-    /// Judges an acquire that arrives. One that waits is attached to by the caller.
+    /// Handles an acquire request. The caller attaches to the request if it is queued.
     pub(crate) fn acquire(&mut self, key: &str, wish: &AcquireLease) -> Result<Acquired, Problem> {
         self.advance();
         if self.cancelled.contains(key) {
@@ -78,7 +79,7 @@ impl Table {
         }
     }
 
-    /// How the lease that was asked for with a key is doing, for one who waits for it.
+    /// Returns the current outcome of the queued request with this key.
     pub(crate) fn awaited(&mut self, key: &str) -> Result<Acquired, Problem> {
         self.advance();
         if self.queue.holds(key) {
@@ -114,7 +115,7 @@ impl Table {
         CancelledLease { outcome, lease: id }
     }
 
-    /// After [`advance`](Self::advance): once for many.
+    /// Renews a lease. Call [`advance`](Self::advance) first, once per batch.
     pub(crate) fn renew(&mut self, id: LeaseId, progress: Option<u64>) -> Result<Renewed, Problem> {
         let grant = self.grants + 1;
         let entry = self.entry(id)?;
@@ -162,7 +163,7 @@ impl Table {
         self.entries.get(&id).map(Entry::now)
     }
 
-    /// A lease that waits, as it is shown.
+    /// Returns the API representation of a waiting lease.
     pub(crate) fn waiting(&self, which: impl Fn(&Waiter) -> bool) -> Option<Lease> {
         let waiter = self.queue.in_order().into_iter().find(which)?;
         let shown = granted(waiter.id, 1, &waiter.wish);
@@ -173,7 +174,7 @@ impl Table {
         self.entries.len()
     }
 
-    /// Ends what is due, lets go who waits no more, and grants what is free in the order of arrival.
+    /// Expires due leases, removes departed waiters and grants free scopes in arrival order.
     pub(crate) fn advance(&mut self) {
         let entries = &mut self.entries;
         self.live.retain(|id| {
@@ -234,7 +235,7 @@ impl Entry {
         entry
     }
 
-    /// Tells whether it moved forward, where it has to.
+    /// Renews the lease and returns whether any required progress was made.
     fn renew(&mut self, progress: Option<u64>) -> bool {
         let now = Instant::now();
         let moved = self.stall.is_none() || progress > self.progress;
@@ -261,7 +262,7 @@ impl Entry {
         self.lease.reason = Some(reason);
     }
 
-    /// As it is at the moment of answering.
+    /// Returns the lease as of the current time.
     fn now(&self) -> Lease {
         let left = self.ends.saturating_duration_since(Instant::now());
         let expires_in_ms = u64::try_from(left.as_millis()).unwrap();

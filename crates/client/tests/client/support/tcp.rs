@@ -22,7 +22,7 @@ impl Sockets {
         Self { urls: Vec::new(), tasks: JoinSet::new() }
     }
 
-    /// A node that serves as the cluster's script says.
+    /// Adds a node that follows the cluster's script.
     pub(crate) async fn node(mut self, cluster: &Arc<Cluster>) -> Self {
         let listener = self.listener().await;
         let (cluster, node) = (cluster.clone(), self.urls.len() - 1);
@@ -36,7 +36,7 @@ impl Sockets {
         self
     }
 
-    /// A node that takes connections and never reads from them: half-open, no reset.
+    /// Adds a node that accepts connections but never reads or resets them.
     pub(crate) async fn black_hole(mut self) -> Self {
         let listener = self.listener().await;
         self.tasks.spawn(async move {
@@ -72,6 +72,6 @@ async fn connection(stream: TcpStream, cluster: Arc<Cluster>, node: usize) {
             answer.map(|answer| answer.map(Full::new)).ok_or_else(|| io::Error::other("broken on purpose"))
         }
     });
-    // How a broken connection is told here is nobody's concern.
+    // Connection errors are irrelevant here.
     drop(http1::Builder::new().serve_connection(TokioIo::new(stream), service).await);
 }

@@ -1,4 +1,4 @@
-//! The whole state against the model and against itself.
+//! Checks of the whole state against the model and its own invariants.
 use super::{
     pair::{Pair, TENANTS},
     seen,
@@ -36,7 +36,7 @@ impl Pair {
         }
     }
 
-    /// Nothing is overdue, and whoever waits for the next thing that is due wakes in time.
+    /// Checks that nothing is overdue and that the next reported deadline is not too late.
     fn check_next(&self) {
         let next = self.world.state.next_deadline_ms().unwrap_or(u64::MAX);
         assert!(next > self.model.now, "what was due at {next} is not done at {}", self.model.now);
@@ -44,7 +44,7 @@ impl Pair {
         assert!(next <= due, "{due} is next, and the state says {next}");
     }
 
-    /// Somebody who may read an operation.
+    /// Returns a subject that may read the operation.
     pub(super) fn anybody(&self, work: u128) -> Subject {
         let tenant = self.model.works.iter().find(|other| other.id == work).map_or(0, |work| work.tenant);
         let tenant = TENANTS[tenant].parse().unwrap();
@@ -86,7 +86,7 @@ impl Pair {
         }
     }
 
-    /// Whoever still asks after a wait that came to nothing is told why.
+    /// Checks that polling a failed wait returns the reason.
     fn check_vain(&self, lease: &Lease, end: End) {
         let refusal = self.world.state.wait_refusal(LeaseId::from_bits(lease.id));
         let told = match end {
@@ -108,7 +108,7 @@ impl Pair {
         assert_eq!(seen.queue_position, Some(self.model.position(lease.id)));
     }
 
-    /// What a refusal names is what is in the way.
+    /// Checks that a rejection lists the actual blockers.
     pub(super) fn check_refusal(&self, run: u128, entries: &[Entry], refusal: &Refusal) {
         let own = |lease: &LeaseId| {
             let lease = self.model.lease(lease.bits());

@@ -1,4 +1,4 @@
-//! Random histories: the state machine says what the model says, step by step, and on every replica the same.
+//! Random histories: the state machine matches the model at every step and on every replica.
 mod check;
 mod pair;
 mod seen;
@@ -9,7 +9,7 @@ pub(crate) use works::fingerprint;
 
 use proptest::prelude::*;
 
-/// How many histories each part plays.
+/// Returns the number of histories per shard.
 fn cases() -> u32 {
     std::env::var("PROPTEST_CASES").ok().map_or(2_500, |cases| cases.parse().unwrap())
 }
@@ -22,7 +22,7 @@ fn play(history: &[steps::Move]) {
     }
 }
 
-/// Ten thousand of them, in parts that run side by side: each has its own chance.
+/// Splits 10,000 histories into parallel, independently seeded shards.
 macro_rules! parts {
     ($($part:ident)*) => {
         proptest! {

@@ -1,4 +1,4 @@
-//! The state under test, a twin that is now and then restored from its bytes, and the model beside them.
+//! The state under test, a replica that is periodically restored from its serialized form, and the model.
 use super::{
     seen,
     steps::{By, LEASES, Move, RUNS, SCOPES, Step},
@@ -8,8 +8,8 @@ use crate::{
     world::{GRACE_MS, World, key, run_operation},
 };
 use ringfence_core::{
-    Actor, ClientRequest, Done, EmergencyUse, Event, Operation, Outcome, Refusal, Reply, Request, RequestKey,
-    State, Terms,
+    Actor, BreakGlassRequest, ClientRequest, Event, Outcome, Refusal, Reply, Request, RequestKey,
+    RequestKind, State, Success, Terms,
 };
 use ringfence_protocol::{
     Fence, LeaseId, RunId,
@@ -17,7 +17,7 @@ use ringfence_protocol::{
 };
 use std::collections::BTreeMap;
 
-/// A run or lease that was never there.
+/// ID of a run or lease that does not exist.
 pub(super) const NOBODY: u128 = 999_999;
 pub(super) const TENANTS: [&str; 2] = ["t1", "t2"];
 
@@ -45,7 +45,7 @@ impl Pair {
         }
         let twin = State::from_bytes(&world.state.to_bytes()).unwrap();
         let mut pair = Self { world, twin, model, tokens, runs: Vec::new(), leases: Vec::new(), term: 0 };
-        // Enough runs from the start that they get into each other's way.
+        // Start with enough runs to cause conflicts.
         for (by, lifetime) in [(0, 2), (1, 2), (2, 2), (0, 1), (1, 2), (0, 2)] {
             pair.create_run(by, None, lifetime);
         }
@@ -56,7 +56,7 @@ impl Pair {
         if *attended {
             self.attend();
         }
-        // Stamps may go back; what an entry carries is at least nothing.
+        // Timestamps may go backwards, but not below zero.
         self.world.log_ms = self.world.log_ms.saturating_add_signed(*log_ms);
         self.world.wall_ms = self.world.wall_ms.saturating_add_signed(*wall_ms);
         if !matches!(step, Step::NewLeader | Step::Restart | Step::Attend) {
@@ -107,29 +107,29 @@ impl Pair {
         outcome
     }
 
-    pub(super) fn ask(&mut self, actor: Actor, key: Option<RequestKey>, operation: Operation) -> Outcome {
+    pub(super) fn ask(&mut self, actor: Actor, key: Option<RequestKey>, operation: RequestKind) -> Outcome {
         self.apply(&Request::Client(ClientRequest { actor, key, operation, request_id: None }))
     }
 
-    /// Time passes and nothing is asked for.
+    /// Advances time without a client request.
     fn nothing(&mut self) {
         let outcome = self.apply(&Request::Tick);
         self.hear(&outcome.events);
     }
 
-    /// Somebody says that all who wait are still there.
+    /// Reports all waiters as still connected.
     fn attend(&mut self) {
         let waiting = self.model.leases.iter().filter(|lease| lease.waiting());
         let ids: Vec<u128> = waiting.map(|lease| lease.id).chain([NOBODY]).collect();
         let outcome = self.apply(&Request::Attend(ids.iter().copied().map(LeaseId::from_bits).collect()));
-        // A leader that stalled has moved time on by itself: those who wait were there all the while.
+        // A stalled leader has advanced time, but the waiters were connected throughout.
         self.model.attend(&ids, self.world.log_ms);
         self.model.pass(self.world.log_ms);
         self.model.come_back(&ids);
         self.hear(&outcome.events);
     }
 
-    /// Those who wait for some leases leave, and may come back.
+    /// Disconnects the waiters of these leases. They may reconnect.
     fn leave(&mut self, leases: &[usize]) {
         let ids: Vec<u128> = leases.iter().map(|lease| self.lease(*lease)).collect();
         let outcome = self.apply(&Request::Absent(ids.iter().copied().map(LeaseId::from_bits).collect()));
@@ -137,7 +137,7 @@ impl Pair {
         self.hear(&outcome.events);
     }
 
-    /// What others are told is what the model tells, in that order.
+    /// Checks that the events match the model's, in order.
     pub(super) fn hear(&mut self, events: &[Event]) {
         let seen: Vec<_> = events.iter().map(seen::told).collect();
         assert_eq!(seen, self.model.told, "other events, or in another order");
@@ -145,12 +145,12 @@ impl Pair {
         assert_eq!(self.world.state.stats().last_fence, self.model.fence);
     }
 
-    /// One of those that there are, or, by the last number, none of them.
+    /// Selects a run. The last index selects a nonexistent one.
     pub(super) fn run(&self, number: usize) -> u128 {
         if number + 1 == RUNS { NOBODY } else { self.runs[number % self.runs.len()] }
     }
 
-    /// The latest ones first: they are the likeliest to be held.
+    /// Selects a lease, newest first, because recent leases are most likely to be held.
     pub(super) fn lease(&self, number: usize) -> u128 {
         let known = self.leases.len();
         if number + 1 == LEASES || known == 0 { NOBODY } else { self.leases[known - 1 - number % known] }
@@ -196,8 +196,8 @@ impl Pair {
         let run = self.run(run);
         let (who, actor) = self.by(by, run);
         let operation =
-            Operation::EndRun { run: RunId::from_bits(run), revoke, reason: "test".parse().unwrap() };
-        // Another request than any for a lease, and than the other end.
+            RequestKind::EndRun { run: RunId::from_bits(run), revoke, reason: "test".parse().unwrap() };
+        // Use a fingerprint distinct from every acquire and from the other way to end a run.
         let name = name.map(|name| (name, 8 + u8::from(revoke)));
         let request_key = name.map(|(name, fingerprint)| key(&name.to_string(), fingerprint));
         let outcome = self.ask(actor, request_key, operation);
@@ -218,7 +218,7 @@ impl Pair {
         let (who, actor) = self.by(by, run);
         let (named, write_set) = both(entries);
         let id = self.world.id();
-        let operation = Operation::Acquire {
+        let operation = RequestKind::Acquire {
             id: LeaseId::from_bits(id),
             run: Some(RunId::from_bits(run)),
             write_set,
@@ -252,13 +252,13 @@ impl Pair {
         let (named, write_set) = both(entries);
         let (id, new_run) = (self.world.id(), self.world.id());
         let terms = crate::model::Terms { wait: 0, ..terms };
-        let operation = Operation::Acquire {
+        let operation = RequestKind::Acquire {
             id: LeaseId::from_bits(id),
             run: run.map(RunId::from_bits),
             write_set,
             terms: wire(terms),
             purpose: None,
-            break_glass: Some(EmergencyUse {
+            break_glass: Some(BreakGlassRequest {
                 reason: "fire".parse().unwrap(),
                 new_run: RunId::from_bits(new_run),
             }),
@@ -277,10 +277,10 @@ impl Pair {
         self.hear(&outcome.events);
     }
 
-    fn compare(&self, reply: &Result<Done, Refusal>, expected: Result<Got, No>) {
+    fn compare(&self, reply: &Result<Success, Refusal>, expected: Result<Got, No>) {
         let seen = reply.as_ref().map(|done| seen::got(&done.reply, done.replayed)).map_err(seen::refusal);
         assert_eq!(seen, expected);
-        if let Ok(Done { reply: Reply::Waiting(waiting), .. }) = reply {
+        if let Ok(Success { reply: Reply::Waiting(waiting), .. }) = reply {
             assert_eq!(waiting.log_ms, self.model.now);
         }
     }
@@ -288,7 +288,7 @@ impl Pair {
     fn renew(&mut self, by: By, lease: usize, progress: Option<u64>) {
         let id = self.lease(lease);
         let (who, actor) = self.by(by, self.run_of(id));
-        let outcome = self.ask(actor, None, Operation::Renew { lease: LeaseId::from_bits(id), progress });
+        let outcome = self.ask(actor, None, RequestKind::Renew { lease: LeaseId::from_bits(id), progress });
         let expected = self.model.renew(who, id, progress);
         self.compare(&outcome.reply, expected);
         self.hear(&outcome.events);
@@ -297,11 +297,11 @@ impl Pair {
     fn renew_many(&mut self, by: By, leases: &[(usize, Option<u64>)]) {
         let named: BTreeMap<u128, Option<u64>> =
             leases.iter().map(|(lease, progress)| (self.lease(*lease), *progress)).collect();
-        // Neither order of the ids nor that of the grants.
+        // Use an order that differs from both ID order and grant order.
         let named: Vec<(u128, Option<u64>)> = named.into_iter().rev().collect();
         let (who, actor) = self.by(by, named.first().map_or(NOBODY, |(lease, _)| self.run_of(*lease)));
         let wire = named.iter().map(|(lease, progress)| (LeaseId::from_bits(*lease), *progress)).collect();
-        let operation = Operation::RenewMany { leases: wire };
+        let operation = RequestKind::RenewMany { leases: wire };
         if operation.check().is_err() {
             return self.nothing();
         }
@@ -318,7 +318,7 @@ impl Pair {
         let progress: BTreeMap<u128, u64> =
             progress.iter().map(|(lease, progress)| (self.lease(*lease), *progress)).collect();
         let wire = progress.iter().map(|(lease, progress)| (LeaseId::from_bits(*lease), *progress)).collect();
-        let operation = Operation::Heartbeat { run: RunId::from_bits(run), progress: wire };
+        let operation = RequestKind::Heartbeat { run: RunId::from_bits(run), progress: wire };
         let outcome = self.ask(actor, None, operation);
         let expected = self.model.heartbeat(who, run, &progress);
         let seen = outcome.reply.map(|done| seen::beats(&done.reply)).map_err(|no| seen::refusal(&no));
@@ -329,7 +329,7 @@ impl Pair {
     fn release(&mut self, by: By, lease: usize) {
         let id = self.lease(lease);
         let (who, actor) = self.by(by, self.run_of(id));
-        let outcome = self.ask(actor, None, Operation::Release { lease: LeaseId::from_bits(id) });
+        let outcome = self.ask(actor, None, RequestKind::Release { lease: LeaseId::from_bits(id) });
         let expected = self.model.release(who, id);
         self.compare(&outcome.reply, expected);
         self.hear(&outcome.events);
@@ -338,7 +338,7 @@ impl Pair {
     fn cancel(&mut self, by: By, run: usize, name: u8) {
         let run = self.run(run);
         let (who, actor) = self.by(by, run);
-        let operation = Operation::Cancel { run: Some(RunId::from_bits(run)), key: name.to_string() };
+        let operation = RequestKind::Cancel { run: Some(RunId::from_bits(run)), key: name.to_string() };
         let outcome = self.ask(actor, None, operation);
         let expected = self.model.cancel(who, run, name);
         let seen = outcome.reply.map(|done| seen::found(&done.reply)).map_err(|no| seen::refusal(&no));
@@ -348,12 +348,12 @@ impl Pair {
 
     fn revoke(&mut self, by: By, lease: usize, own_fence: bool) {
         let id = self.lease(lease);
-        // A run may not do this, whichever it is: mostly its owner does.
+        // No run has this permission, so use its owner instead.
         let by = if matches!(by, By::TheRun) { By::ItsOwner } else { by };
         let (who, actor) = self.by(by, self.run_of(id));
         let of_lease = self.model.leases.iter().find(|other| other.id == id).and_then(|lease| lease.fence);
         let fence = of_lease.filter(|_| own_fence).unwrap_or(self.model.fence + 7);
-        let operation = Operation::RevokeLease {
+        let operation = RequestKind::RevokeLease {
             lease: LeaseId::from_bits(id),
             fence: Fence::new(fence).unwrap(),
             reason: "test".parse().unwrap(),
@@ -366,15 +366,15 @@ impl Pair {
 
     fn revoke_token(&mut self, number: usize) {
         let Some(Actor::Token(id)) = self.tokens.get(number).copied() else { return self.nothing() };
-        let outcome = self.ask(Actor::Operator, None, Operation::RevokeToken { id });
+        let outcome = self.ask(Actor::Operator, None, RequestKind::RevokeToken { id });
         outcome.reply.unwrap();
         self.model.tokens[number].revoked = true;
         self.hear(&outcome.events);
     }
 }
 
-/// A write set in the words of the model and in those of the state machine. An entry that overlaps an earlier one is
-/// left out: such a write set is refused before anything else, and that rule has a test of its own.
+/// Builds a write set for both the model and the state machine. Omits entries that overlap an earlier one:
+/// such write sets fail validation, which is tested separately.
 fn both(entries: &[(usize, usize)]) -> (Vec<Entry>, Vec<WriteSetEntry>) {
     let mut named: Vec<Entry> = Vec::new();
     let mut write_set = Vec::new();

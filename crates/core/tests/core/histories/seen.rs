@@ -1,6 +1,6 @@
-//! What the state machine says, in the words of the model.
+//! Conversion of state machine output to the model's types.
 use crate::model::{Beats, End, Found, Got, Left, Mode, No, Over, Told};
-use ringfence_core::{Event, IntentRefusal, IntentReply, Refusal, Renewed, Reply, WaitEnd};
+use ringfence_core::{Event, OperationRefusal, OperationReply, Refusal, Renewed, Reply, WaitEnd};
 use ringfence_protocol::{
     LeaseId, OperationState,
     body::{Cancellation, LeaseState, RunState},
@@ -38,28 +38,28 @@ pub(super) fn refusal(refusal: &Refusal) -> No {
     }
 }
 
-fn intent_refusal(refusal: &IntentRefusal) -> No {
+fn intent_refusal(refusal: &OperationRefusal) -> No {
     match refusal {
-        IntentRefusal::OtherMeaning { .. } => No::Fingerprint,
-        IntentRefusal::InProgress { .. } => No::InProgress,
-        IntentRefusal::OutcomeUnknown(_) => No::Unknown,
-        IntentRefusal::KeyMissing
-        | IntentRefusal::KeyRetired
-        | IntentRefusal::Full
-        | IntentRefusal::Rule(..)
-        | IntentRefusal::MutableReference { .. }
-        | IntentRefusal::InexactNumber { .. }
-        | IntentRefusal::LeaseForbidden(_)
-        | IntentRefusal::ScopeUnknown(_)
-        | IntentRefusal::TooBroad { .. }
-        | IntentRefusal::StalePolicies { .. }
-        | IntentRefusal::Approval(_) => panic!("nothing in a history is refused as {refusal:?}"),
+        OperationRefusal::OtherMeaning { .. } => No::Fingerprint,
+        OperationRefusal::InProgress { .. } => No::InProgress,
+        OperationRefusal::OutcomeUnknown(_) => No::Unknown,
+        OperationRefusal::KeyMissing
+        | OperationRefusal::KeyRetired
+        | OperationRefusal::Full
+        | OperationRefusal::Rule(..)
+        | OperationRefusal::MutableReference { .. }
+        | OperationRefusal::InexactNumber { .. }
+        | OperationRefusal::LeaseForbidden(_)
+        | OperationRefusal::ScopeUnknown(_)
+        | OperationRefusal::TooBroad { .. }
+        | OperationRefusal::StalePolicies { .. }
+        | OperationRefusal::Approval(_) => panic!("nothing in a history is refused as {refusal:?}"),
     }
 }
 
 pub(super) fn operation(reply: &Reply) -> (u128, OperationState) {
     let Reply::Intent(reply) = reply else { panic!("{reply:?}") };
-    let IntentReply::Operation(operation) = reply.as_ref() else { panic!("{reply:?}") };
+    let OperationReply::Operation(operation) = reply.as_ref() else { panic!("{reply:?}") };
     (operation.id.bits(), operation.state)
 }
 
@@ -104,7 +104,7 @@ pub(super) fn got(reply: &Reply, replayed: bool) -> Got {
         return Got::Waits(id, lease.queue_position.unwrap(), lease.expires_in_ms, replayed);
     }
     if lease.state == LeaseState::Held {
-        // A holder adds it to the moment of sending: what was waited before this request must not count.
+        // The holder adds `waited_ms` to its send time, so it must exclude time waited before this request.
         assert_eq!(lease.waited_ms, 0, "an answer at once has waited for nothing");
         return Got::Held(id, fence.unwrap(), lease.expires_in_ms, replayed);
     }
@@ -143,7 +143,7 @@ pub(super) fn found(reply: &Reply) -> Found {
     }
 }
 
-/// What an event tells, and whose it is.
+/// Converts an event to the model's type.
 pub(super) fn told(event: &Event) -> Told {
     match event {
         Event::Granted { lease, fence, .. } => Told::Granted(lease.bits(), fence.get()),

@@ -1,12 +1,12 @@
-//! What can happen in a history, and how likely it is.
+//! Steps of a history and their probabilities.
 use crate::model::Terms;
 use proptest::prelude::*;
 
-/// Few, so that they get into each other's way.
+/// Few scopes, so that conflicts are frequent.
 pub(super) const SCOPES: [&str; 9] =
     ["a/b", "a/b/c", "a/b/**", "a/x", "a/b/c/**", "a/b/c/d", "a/x/**", "a/bc", "z/z"];
 
-/// So many runs and leases can be named; the last of each was never there.
+/// Number of selectable runs and leases. The last index of each does not exist.
 pub(super) const RUNS: usize = 18;
 pub(super) const LEASES: usize = 12;
 
@@ -94,7 +94,7 @@ pub(super) enum Step {
     Nothing,
 }
 
-/// What is said of an operation.
+/// Reported outcome of an operation.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum How {
     Succeeded,
@@ -104,7 +104,7 @@ pub(super) enum How {
     Resolved,
 }
 
-/// Who does it: mostly somebody who may.
+/// The actor of a step, usually an authorized one.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum By {
     TheRun,
@@ -112,8 +112,8 @@ pub(super) enum By {
     Anybody(usize),
 }
 
-/// A step, whether those who wait are attended before it, and how log time and wall time move before it: forth, not at
-/// all, or back.
+/// A step, preceded by an optional waiter keepalive and by changes to log time and wall time, which may be
+/// zero or negative.
 #[derive(Debug, Clone)]
 pub(super) struct Move {
     pub(super) step: Step,

@@ -9,7 +9,7 @@ use crate::{
     model::{Claim, Made},
     world::key,
 };
-use ringfence_core::{Intent, Operation};
+use ringfence_core::{OperationRequest, RequestKind};
 use ringfence_protocol::{
     ApprovalId, Fingerprint, LeaseId, OperationId, OperationState,
     body::{CompleteOperation, CreateOperation, DoubtOperation, Ending, Json, ResolveOperation},
@@ -45,20 +45,20 @@ impl Pair {
             steps: Vec::new(),
             undoes: None,
         };
-        let intent = Intent::Claim {
+        let intent = OperationRequest::Claim {
             id: OperationId::from_bits(id),
             approval: ApprovalId::from_bits(id),
             fingerprint: fingerprint(place * 2 + usize::from(meaning)),
             wish: Box::new(wish),
         };
         let request_key = Some(key(&format!("op-{name}"), 0));
-        let outcome = self.ask(actor, request_key, Operation::Intent(Box::new(intent)));
+        let outcome = self.ask(actor, request_key, RequestKind::Intent(Box::new(intent)));
         let claim = Claim { id, key: name, meaning: (RESOURCES[place], meaning), lease };
         let expected = self.model.claim(who, claim);
         self.compare_work(outcome, expected);
     }
 
-    /// The latest ones first; the last number is none of them.
+    /// Selects an operation, newest first. The last index selects a nonexistent one.
     fn work(&self, number: usize) -> (u128, u128) {
         let known = self.model.works.len();
         if number == 5 || known == 0 {
@@ -69,15 +69,17 @@ impl Pair {
         (work.id, work.executor.map_or_else(|| of_owner.map_or(NOBODY, |run| run.id), |(run, _)| run))
     }
 
-    /// Mostly under a lease that may do it.
+    /// Starts an operation, usually under a lease that permits it.
     pub(super) fn start(&mut self, by: By, work: usize, lease: usize) {
         let (id, run) = self.work(work);
         let lease = self.lease(lease);
         let run = self.model.leases.iter().find(|other| other.id == lease).map_or(run, |lease| lease.run);
         let (who, actor) = self.by(by, run);
-        let intent =
-            Intent::Start { operation: OperationId::from_bits(id), lease: Some(LeaseId::from_bits(lease)) };
-        let outcome = self.ask(actor, None, Operation::Intent(Box::new(intent)));
+        let intent = OperationRequest::Start {
+            operation: OperationId::from_bits(id),
+            lease: Some(LeaseId::from_bits(lease)),
+        };
+        let outcome = self.ask(actor, None, RequestKind::Intent(Box::new(intent)));
         let expected = self.model.start(who, id, lease);
         self.compare_work(outcome, expected);
     }
@@ -88,28 +90,28 @@ impl Pair {
         let operation = OperationId::from_bits(id);
         let complete = |state| {
             let ending = Box::new(CompleteOperation { state, result: None });
-            Intent::Complete { operation, ending }
+            OperationRequest::Complete { operation, ending }
         };
         let evidence = Json::from(&json!("seen at the target"));
         let found = self.world.state.read_operation(&self.anybody(id), operation);
         let found = found.is_ok_and(|found| here(Ok(found)).evidence.is_some());
-        let (intent, expected): (Intent, Made) = match how {
+        let (intent, expected): (OperationRequest, Made) = match how {
             How::Succeeded => {
                 (complete(Ending::Succeeded), self.model.say(who, id, OperationState::Succeeded))
             }
             How::Failed => (complete(Ending::Failed), self.model.say(who, id, OperationState::Failed)),
-            How::Canceled => (Intent::Cancel { operation }, self.model.call_off(who, id)),
+            How::Canceled => (OperationRequest::Cancel { operation }, self.model.call_off(who, id)),
             How::Unknown => (
-                Intent::Doubt { operation, doubt: DoubtOperation::default() },
+                OperationRequest::Doubt { operation, doubt: DoubtOperation::default() },
                 self.model.say(who, id, OperationState::Unknown),
             ),
             How::Resolved => {
                 let resolution = ResolveOperation { state: Ending::Succeeded, result: None, evidence };
                 let expected = self.model.resolve(who, id, found);
-                (Intent::Resolve { operation, resolution: Box::new(resolution) }, expected)
+                (OperationRequest::Resolve { operation, resolution: Box::new(resolution) }, expected)
             }
         };
-        let outcome = self.ask(actor, None, Operation::Intent(Box::new(intent)));
+        let outcome = self.ask(actor, None, RequestKind::Intent(Box::new(intent)));
         self.compare_work(outcome, expected);
     }
 

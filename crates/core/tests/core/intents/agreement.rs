@@ -6,7 +6,7 @@ use proptest::{
 };
 use ringfence_core::{
     Terms,
-    intents::{Question, grant_rules},
+    intents::{PolicyEvaluator, grant_rules},
 };
 use ringfence_protocol::{
     body::{ApprovalRule, CreateOperation, Policies, WriteSetEntry},
@@ -30,7 +30,7 @@ fn rule() -> impl Strategy<Value = Value> {
 }
 
 fn check(policies: &Policies, write_set: &[WriteSetEntry]) {
-    let Ok((_, lists)) = Question(policies).lease(write_set, &Terms::ttl(10_000)) else { return };
+    let Ok((_, lists)) = PolicyEvaluator(policies).lease(write_set, &Terms::ttl(10_000)) else { return };
     let rules = grant_rules(policies, write_set);
     for (entry, apr) in write_set.iter().zip(lists) {
         let scope = GrantScope { s: entry.scope.clone(), m: entry.mode, a: entry.actions.clone(), apr };
@@ -39,7 +39,7 @@ fn check(policies: &Policies, write_set: &[WriteSetEntry]) {
         {
             let write: CreateOperation =
                 from_value(json!({"resource": resource, "action": action, "command": {}})).unwrap();
-            let Ok(demand) = Question(policies).operation(&write) else { continue };
+            let Ok(demand) = PolicyEvaluator(policies).operation(&write) else { continue };
             if scope.s.covers(&write.resource) && scope.a.allows(&write.action) {
                 let at_target = scope.needs_approval(&write.action)
                     && (rules.is_empty()

@@ -1,8 +1,8 @@
-//! Who says yes to what.
+//! Approval and allowance rules.
 use super::{Stage, approval, command, deploy, intent_refusal, operation, wish};
 use ringfence_core::{
-    Actor, Intent, IntentRefusal, Now, Operation, Refusal,
-    intents::{ApprovalRefusal, Seen},
+    Actor, Now, OperationRefusal, OperationRequest, Refusal, RequestKind,
+    intents::{ApprovalRefusal, ReviewedVersion},
 };
 use ringfence_protocol::{
     ApprovalId, OperationState,
@@ -19,9 +19,9 @@ fn stage(approval: &str) -> Stage {
 }
 
 impl Stage {
-    /// An approver allows the run so many writes.
+    /// Grants the run an allowance of `count` writes.
     fn allow(&mut self, count: u32) -> Approval {
-        let allow = Intent::Allow {
+        let allow = OperationRequest::Allow {
             id: ApprovalId::from_bits(self.world.id()),
             run: self.run,
             scopes: vec!["release/prod-eu".parse().unwrap()],
@@ -34,23 +34,23 @@ impl Stage {
 }
 
 fn why<T: std::fmt::Debug>(result: Result<T, Refusal>) -> ApprovalRefusal {
-    let IntentRefusal::Approval(why) = intent_refusal(result) else { panic!() };
+    let OperationRefusal::Approval(why) = intent_refusal(result) else { panic!() };
     why
 }
 
-fn seen(version: &str) -> CreateOperation {
+fn reviewed_version(version: &str) -> CreateOperation {
     CreateOperation { expected_version: version.parse().ok(), ..deploy("a") }
 }
 
 #[test]
-fn an_operation_waits_for_a_yes_to_what_was_shown_and_uses_it_once() {
+fn operation_requires_a_matching_approval_and_consumes_it_once() {
     let mut stage = stage("per_operation");
     let run = Actor::Run(stage.run);
     let claimed = stage.claim(run, "k", deploy("a")).unwrap();
     assert_eq!(claimed.state, OperationState::AwaitingApproval);
     assert_eq!(why(stage.start(run, claimed.id)), ApprovalRefusal::Pending);
     let other = stage.claim(run, "k2", deploy("b")).unwrap();
-    let wrong = Intent::Approve {
+    let wrong = OperationRequest::Approve {
         approval: claimed.approval.unwrap(),
         fingerprint: other.fingerprint,
         valid_for_ms: 1000,
@@ -60,7 +60,7 @@ fn an_operation_waits_for_a_yes_to_what_was_shown_and_uses_it_once() {
     assert_eq!(given.effect.as_deref(), Some("deploy release/prod-eu (artifact: \"a\")"));
     assert_eq!((given.reversible, given.state), (Some(false), ApprovalState::Approved));
     assert_eq!(given.holders.len(), 1, "somebody holds it at this moment");
-    // Retries of the same meaning don't ask again.
+    // A retry with the same fingerprint does not request another approval.
     assert_eq!(stage.claim(run, "k", deploy("a")).unwrap().approval, claimed.approval);
     stage.start(run, claimed.id).unwrap();
     assert_eq!(stage.approve(stage.approver, &claimed).unwrap().state, ApprovalState::Consumed);
@@ -68,7 +68,7 @@ fn an_operation_waits_for_a_yes_to_what_was_shown_and_uses_it_once() {
 }
 
 #[test]
-fn nobody_approves_what_they_asked_for_under_another_role() {
+fn self_approval_under_another_role_is_rejected() {
     let mut stage = stage("per_operation");
     let claimed = stage.claim(Actor::Run(stage.run), "k", deploy("a")).unwrap();
     let same_person = stage.world.token("default", "approver", "planner");
@@ -77,13 +77,13 @@ fn nobody_approves_what_they_asked_for_under_another_role() {
 }
 
 #[test]
-fn a_decision_is_made_once() {
+fn approval_decision_is_final() {
     let mut stage = stage("per_operation");
     let (yes, no) = (
         stage.claim(stage.planner, "k1", deploy("a")).unwrap(),
         stage.claim(stage.planner, "k2", deploy("a")).unwrap(),
     );
-    let deny = |approval: Option<ApprovalId>| Intent::Deny {
+    let deny = |approval: Option<ApprovalId>| OperationRequest::Deny {
         approval: approval.unwrap(),
         reason: "not on a Friday".parse().unwrap(),
     };
@@ -106,7 +106,7 @@ fn a_decision_is_made_once() {
 }
 
 #[test]
-fn what_nobody_decides_or_begins_in_time_is_canceled() {
+fn operation_not_decided_or_started_in_time_is_canceled() {
     let mut stage = stage("per_operation");
     let undecided = stage.claim(stage.planner, "k1", deploy("a")).unwrap();
     let unused = stage.claim(stage.planner, "k2", deploy("a")).unwrap();
@@ -123,54 +123,60 @@ fn what_nobody_decides_or_begins_in_time_is_canceled() {
 }
 
 #[test]
-fn a_version_that_moved_needs_another_yes() {
+fn changed_version_requires_a_new_approval() {
     let mut stage = stage("per_operation");
     let run = Actor::Run(stage.run);
-    let first = stage.claim(run, "k", seen("41")).unwrap();
+    let first = stage.claim(run, "k", reviewed_version("41")).unwrap();
     stage.approve(stage.approver, &first).unwrap();
-    // The caller has read it anew.
-    let again = stage.claim(run, "k", seen("42")).unwrap();
+    // The caller has read the resource again.
+    let again = stage.claim(run, "k", reviewed_version("42")).unwrap();
     assert_eq!((again.id, again.state), (first.id, OperationState::AwaitingApproval));
     assert_ne!(again.approval, first.approval);
     let told = |version: &str| {
         let (operation, resource) = (first.id, first.resource.clone());
-        Box::new(Seen { operation, resource, version: version.parse().ok() })
+        Box::new(ReviewedVersion { operation, resource, version: version.parse().ok() })
     };
     let overtaken = ApprovalRefusal::Superseded(Some(told("41")));
     assert_eq!(why(stage.approve(stage.approver, &first)), overtaken);
     stage.approve(stage.approver, &again).unwrap();
-    // Somebody else has changed it.
+    // Another operation changes the resource.
     let other = stage.claim(run, "k2", deploy("b")).unwrap();
     stage.approve(stage.approver, &other).unwrap();
     stage.start(run, other.id).unwrap();
     stage.complete(run, other.id, Ending::Succeeded).unwrap();
     assert_eq!(why(stage.start(run, first.id)), ApprovalRefusal::Overtaken(told("42")));
-    let third = stage.claim(run, "k", seen("42")).unwrap();
+    let third = stage.claim(run, "k", reviewed_version("42")).unwrap();
     assert_eq!(third.state, OperationState::AwaitingApproval);
     assert_ne!(third.approval, again.approval);
 }
 
 #[test]
-fn a_run_is_allowed_so_many_versioned_writes_and_no_more() {
+fn allowance_limits_the_number_of_versioned_writes() {
     let mut stage = stage("per_run");
     let run = Actor::Run(stage.run);
-    let waiting = stage.claim(run, "k0", seen("1")).unwrap();
+    let waiting = stage.claim(run, "k0", reviewed_version("1")).unwrap();
     assert_eq!(waiting.state, OperationState::AwaitingApproval);
     let allowed = stage.allow(2);
     assert_eq!(allowed.allowance.unwrap().left, 1, "what waited was served");
     assert_eq!(stage.operation(waiting.id).state, OperationState::Queued);
     let unversioned = stage.claim(run, "k1", deploy("a")).unwrap();
     assert_eq!(unversioned.state, OperationState::AwaitingApproval);
-    let elsewhere = CreateOperation { resource: "release/us".parse().unwrap(), ..seen("1") };
+    let elsewhere = CreateOperation { resource: "release/us".parse().unwrap(), ..reviewed_version("1") };
     assert_eq!(stage.claim(run, "k2", elsewhere).unwrap().state, OperationState::AwaitingApproval);
     let by_other_run = Actor::Run(stage.world.create_run(stage.planner, 100_000));
-    assert_eq!(stage.claim(by_other_run, "k3", seen("1")).unwrap().state, OperationState::AwaitingApproval);
-    assert_eq!(stage.claim(run, "k4", seen("1")).unwrap().state, OperationState::Queued);
-    assert_eq!(stage.claim(run, "k5", seen("1")).unwrap().state, OperationState::AwaitingApproval);
+    assert_eq!(
+        stage.claim(by_other_run, "k3", reviewed_version("1")).unwrap().state,
+        OperationState::AwaitingApproval
+    );
+    assert_eq!(stage.claim(run, "k4", reviewed_version("1")).unwrap().state, OperationState::Queued);
+    assert_eq!(
+        stage.claim(run, "k5", reviewed_version("1")).unwrap().state,
+        OperationState::AwaitingApproval
+    );
 }
 
 #[test]
-fn a_rollback_is_an_operation_of_its_own_with_its_own_approval() {
+fn rollback_is_a_separate_operation_with_its_own_approval() {
     let mut stage = stage("per_operation");
     let run = Actor::Run(stage.run);
     let first = stage.claim(run, "k", deploy("a")).unwrap();
@@ -186,13 +192,14 @@ fn a_rollback_is_an_operation_of_its_own_with_its_own_approval() {
     let back =
         stage.claim(run, "undo", CreateOperation { command: deploy("b").command, ..undo(first.id) }).unwrap();
     assert_eq!((back.undoes, back.state), (Some(first.id), OperationState::AwaitingApproval));
-    let canceled = stage.ask(run, None, Intent::Cancel { operation: back.id }).map(operation).unwrap();
+    let canceled =
+        stage.ask(run, None, OperationRequest::Cancel { operation: back.id }).map(operation).unwrap();
     assert_eq!(canceled.state, OperationState::Canceled);
     assert!(matches!(why(stage.approve(stage.approver, &back)), ApprovalRefusal::Superseded(Some(_))));
 }
 
 #[test]
-fn nothing_is_rolled_back_unasked_unless_a_rule_says_so() {
+fn rollback_requires_approval_unless_a_rule_exempts_it() {
     let mut stage = Stage::new();
     let run = Actor::Run(stage.run);
     let undo = |id| CreateOperation { undoes: Some(id), ..deploy("before") };
@@ -209,7 +216,7 @@ fn nothing_is_rolled_back_unasked_unless_a_rule_says_so() {
 }
 
 #[test]
-fn what_takes_a_step_back_is_held_to_the_same_rules_and_shown_to_the_approver() {
+fn compensation_is_subject_to_policy_and_shown_to_the_approver() {
     let mut stage = Stage::new();
     let run = Actor::Run(stage.run);
     let rule = |action, pointer| json!({"scope": "release/**", "actions": [action], "approval": "per_operation", "show": [pointer]});
@@ -230,7 +237,7 @@ fn what_takes_a_step_back_is_held_to_the_same_rules_and_shown_to_the_approver() 
 }
 
 #[test]
-fn an_approval_is_waited_for_as_long_as_policy_says() {
+fn policy_sets_the_approval_timeout() {
     let mut stage = Stage::new();
     let run = Actor::Run(stage.run);
     let patient = json!({"scope": "release/**", "approval": "per_operation", "approve_within_ms": 3_600_000});
@@ -243,39 +250,41 @@ fn an_approval_is_waited_for_as_long_as_policy_says() {
 }
 
 #[test]
-fn a_policy_that_became_stricter_asks_for_another_yes_and_gets_it() {
+fn stricter_policy_requires_a_new_approval() {
     let mut stage = stage("none");
     let run = Actor::Run(stage.run);
-    let (first, second) =
-        (stage.claim(run, "k1", seen("1")).unwrap(), stage.claim(run, "k2", seen("1")).unwrap());
+    let (first, second) = (
+        stage.claim(run, "k1", reviewed_version("1")).unwrap(),
+        stage.claim(run, "k2", reviewed_version("1")).unwrap(),
+    );
     assert_eq!(first.state, OperationState::Queued);
     stage.put(1, &json!({"rules": [{"scope": "release/**", "approval": "per_run"}]})).unwrap();
     assert_eq!(why(stage.start(run, first.id)), ApprovalRefusal::Required);
     stage.allow(2);
-    assert_eq!(stage.claim(run, "k1", seen("1")).unwrap().state, OperationState::Queued);
-    assert_eq!(stage.claim(run, "k2", seen("1")).unwrap().state, OperationState::Queued);
+    assert_eq!(stage.claim(run, "k1", reviewed_version("1")).unwrap().state, OperationState::Queued);
+    assert_eq!(stage.claim(run, "k2", reviewed_version("1")).unwrap().state, OperationState::Queued);
     stage.start(run, first.id).unwrap();
 
-    // What the run may do in general is no yes to this one.
+    // The run's allowance does not satisfy a per-operation approval.
     stage.put(2, &json!({"rules": [{"scope": "release/**", "approval": "per_operation"}]})).unwrap();
     assert!(matches!(why(stage.start(run, second.id)), ApprovalRefusal::Overtaken(_)));
-    let asked = stage.claim(run, "k2", seen("1")).unwrap();
+    let asked = stage.claim(run, "k2", reviewed_version("1")).unwrap();
     assert_eq!(asked.state, OperationState::AwaitingApproval);
     stage.approve(stage.approver, &asked).unwrap();
     stage.start(run, second.id).unwrap();
 }
 
 #[test]
-fn an_allowance_of_somebody_who_may_approve_no_more_serves_nobody_and_another_one_does() {
+fn allowance_from_a_revoked_approver_is_skipped() {
     let mut stage = stage("per_run");
     let run = Actor::Run(stage.run);
     let bob = stage.world.token("default", "approver", "bob");
     stage.allow(5);
-    let queued = stage.claim(run, "k1", seen("1")).unwrap();
+    let queued = stage.claim(run, "k1", reviewed_version("1")).unwrap();
     let Actor::Token(id) = stage.approver else { panic!() };
-    stage.world.ask(Actor::Operator, None, Operation::RevokeToken { id }).reply.unwrap();
+    stage.world.ask(Actor::Operator, None, RequestKind::RevokeToken { id }).reply.unwrap();
     assert!(matches!(why(stage.start(run, queued.id)), ApprovalRefusal::Overtaken(_)));
-    let again = stage.claim(run, "k1", seen("1")).unwrap();
+    let again = stage.claim(run, "k1", reviewed_version("1")).unwrap();
     assert_eq!(again.state, OperationState::AwaitingApproval, "somebody else is asked");
     stage.approver = bob;
     stage.allow(1);
@@ -283,23 +292,23 @@ fn an_allowance_of_somebody_who_may_approve_no_more_serves_nobody_and_another_on
 }
 
 #[test]
-fn what_one_run_was_allowed_does_not_serve_another_of_the_same_principal() {
+fn allowance_does_not_apply_to_another_run_of_the_principal() {
     let mut stage = stage("per_run");
     let first = Actor::Run(stage.run);
     stage.allow(5);
-    let claimed = stage.claim(first, "k", seen("1")).unwrap();
+    let claimed = stage.claim(first, "k", reviewed_version("1")).unwrap();
     let second = stage.world.create_run(stage.planner, 100_000);
     let lease = stage.world.acquire(second, &super::releases(), 50_000).unwrap().id;
-    let start = Intent::Start { operation: claimed.id, lease: Some(lease) };
+    let start = OperationRequest::Start { operation: claimed.id, lease: Some(lease) };
     assert_eq!(why(stage.ask(Actor::Run(second), None, start.clone())), ApprovalRefusal::Required);
-    let again = stage.claim(Actor::Run(second), "k", seen("1")).unwrap();
+    let again = stage.claim(Actor::Run(second), "k", reviewed_version("1")).unwrap();
     assert_eq!((again.state, again.run), (OperationState::AwaitingApproval, Some(second)));
     stage.approve(stage.approver, &again).unwrap();
     stage.ask(Actor::Run(second), None, start).unwrap();
 }
 
 #[test]
-fn what_is_under_way_may_show_its_approval_long_after_the_beginning() {
+fn approval_stays_available_to_a_long_running_operation() {
     let mut stage = stage("per_operation");
     let run = Actor::Run(stage.run);
     let claimed = stage.claim(run, "k", deploy("a")).unwrap();
@@ -317,10 +326,10 @@ fn what_is_under_way_may_show_its_approval_long_after_the_beginning() {
 }
 
 #[test]
-fn a_decision_that_is_made_again_is_told_as_nothing_new() {
+fn repeated_decision_is_reported_as_a_replay() {
     let mut stage = stage("per_operation");
     let claimed = stage.claim(stage.planner, "k", deploy("a")).unwrap();
-    let approve = Intent::Approve {
+    let approve = OperationRequest::Approve {
         approval: claimed.approval.unwrap(),
         fingerprint: claimed.fingerprint,
         valid_for_ms: 600_000,
@@ -330,7 +339,7 @@ fn a_decision_that_is_made_again_is_told_as_nothing_new() {
 }
 
 #[test]
-fn an_approver_is_told_that_all_can_be_taken_back_only_where_that_is_known_of_all() {
+fn operation_is_shown_as_reversible_only_if_every_part_is() {
     let mut stage = Stage::new();
     let rule = |action, reversible: Value| json!({"scope": "release/**", "actions": [action], "reversible": reversible, "approval": "per_operation"});
     let rules = [rule("set", json!(true)), rule("move", Value::Null), rule("drop", json!(false))];
@@ -347,7 +356,7 @@ fn an_approver_is_told_that_all_can_be_taken_back_only_where_that_is_known_of_al
 }
 
 #[test]
-fn nobody_spends_what_the_run_of_another_principal_was_allowed() {
+fn allowance_cannot_be_used_by_another_principal() {
     let mut stage = stage("per_run");
     let run = Actor::Run(stage.run);
     stage.allow(1);
@@ -355,11 +364,11 @@ fn nobody_spends_what_the_run_of_another_principal_was_allowed() {
     let own = std::mem::replace(&mut stage.run, theirs);
     stage.allow(1);
     stage.run = own;
-    let claimed = stage.claim(Actor::Run(theirs), "k", seen("1")).unwrap();
+    let claimed = stage.claim(Actor::Run(theirs), "k", reviewed_version("1")).unwrap();
     assert_eq!(claimed.state, OperationState::Queued);
-    // Theirs is used up. The lease of the other run can be read by the whole tenant.
+    // Their own allowance is exhausted. The other run's lease is visible to the whole tenant.
     let lease = Some(stage.lease);
-    let again = stage.claim(stage.other, "k", CreateOperation { lease, ..seen("2") }).unwrap();
+    let again = stage.claim(stage.other, "k", CreateOperation { lease, ..reviewed_version("2") }).unwrap();
     assert_eq!((again.id, again.state), (claimed.id, OperationState::AwaitingApproval));
-    assert_eq!(stage.claim(run, "own", seen("1")).unwrap().state, OperationState::Queued);
+    assert_eq!(stage.claim(run, "own", reviewed_version("1")).unwrap().state, OperationState::Queued);
 }

@@ -1,9 +1,9 @@
-//! Operations that are over and have left memory: everything is judged as before, and told from the archive.
+//! Archived operations: requests have the same outcomes as before, and results come from the archive.
 use super::{HOUR, Stage, WEEK_MS, deploy, intent_refusal, operation, wish};
 use crate::{histories::fingerprint, world::key};
 use ringfence_core::{
-    Actor, Archived, Intent, IntentRefusal, IntentReply, Kept, Operation, OperationFilter, Refusal, Reply,
-    Request, Restore, Retention, State, limits, tell_operation,
+    Actor, Archived, OperationFilter, OperationRefusal, OperationReply, OperationRequest, Refusal, Reply,
+    Request, RequestKind, Restore, Retention, State, StoredOperation, fill_operation_details, limits,
 };
 use ringfence_protocol::{
     ApprovalId, OperationId, OperationState, Timestamp,
@@ -14,18 +14,19 @@ use ringfence_protocol::{
 };
 use serde_json::json;
 
-/// Ends as many operations as stay in memory, and one more entry of the log. Gives back what has left since.
+/// Ends as many operations as fit in memory and applies one more log entry. Returns the operations archived
+/// as a result.
 fn push_out(stage: &mut Stage) -> Vec<body::Operation> {
     let mut gone = Vec::new();
-    for number in 0..limits::RECENT_OPERATIONS {
+    for number in 0..limits::MAX_RECENT_OPERATIONS {
         let id = OperationId::from_bits(stage.world.id());
         let wish = Box::new(wish(&json!({"resource": "other/thing", "action": "create", "command": number})));
         let approval = ApprovalId::from_bits(id.bits());
-        let claim = Intent::Claim { id, approval, fingerprint: fingerprint(number), wish };
+        let claim = OperationRequest::Claim { id, approval, fingerprint: fingerprint(number), wish };
         let name = key(&format!("other-{id}"), 0);
-        let cancel = Intent::Cancel { operation: id };
+        let cancel = OperationRequest::Cancel { operation: id };
         for (name, intent) in [(Some(name), claim), (None, cancel)] {
-            let outcome = stage.world.ask(stage.other, name, Operation::Intent(Box::new(intent)));
+            let outcome = stage.world.ask(stage.other, name, RequestKind::Intent(Box::new(intent)));
             outcome.reply.unwrap();
             gone.extend(outcome.archived);
         }
@@ -41,9 +42,9 @@ fn ticket(title: &str) -> CreateOperation {
     )
 }
 
-fn complete(operation: OperationId, state: Ending, reference: &str) -> Intent {
+fn complete(operation: OperationId, state: Ending, reference: &str) -> OperationRequest {
     let result = Some(body::OperationResult { reference: reference.parse().ok(), ..Default::default() });
-    Intent::Complete { operation, ending: Box::new(CompleteOperation { state, result }) }
+    OperationRequest::Complete { operation, ending: Box::new(CompleteOperation { state, result }) }
 }
 
 /// A deployment that has succeeded.
@@ -54,7 +55,7 @@ fn deployed(stage: &mut Stage, name: &str) -> body::Operation {
     stage.ask(run, None, complete(id, Ending::Succeeded, "dep-1")).map(operation).unwrap()
 }
 
-/// A claim of which the archive has the answer.
+/// Retries a claim whose result is in the archive.
 fn claim_again(
     stage: &mut Stage,
     actor: Actor,
@@ -65,12 +66,12 @@ fn claim_again(
     let done = stage.ask(actor, Some(name), claim)?;
     let replayed = done.replayed;
     let Reply::Intent(reply) = done.reply else { panic!("{replayed}") };
-    let IntentReply::Archived(place) = *reply else { panic!("{reply:?}") };
+    let OperationReply::Archived(place) = *reply else { panic!("{reply:?}") };
     Ok((place.operation, place.outcome, replayed))
 }
 
 #[test]
-fn the_last_that_ended_stay_and_those_before_leave_whole_in_the_order_in_which_they_ended() {
+fn operations_are_archived_in_end_order_and_the_latest_stay_in_memory() {
     let mut stage = Stage::new();
     let first = deployed(&mut stage, "k1");
     let second = deployed(&mut stage, "k2");
@@ -84,7 +85,7 @@ fn the_last_that_ended_stay_and_those_before_leave_whole_in_the_order_in_which_t
         |id, number| Archived { operation: id, number, state: OperationState::Succeeded, outcome: None };
     for (number, operation) in (1..).zip([&first, &second]) {
         let found = stage.world.state.read_operation(&subject, operation.id).unwrap();
-        assert_eq!(found, Kept::Archived(place(operation.id, number)));
+        assert_eq!(found, StoredOperation::Archived(place(operation.id, number)));
     }
     let stranger = stage.world.token("elsewhere", "orchestrator", "a");
     let stranger = stage.world.state.subject(&stranger).unwrap();
@@ -99,7 +100,7 @@ fn the_last_that_ended_stay_and_those_before_leave_whole_in_the_order_in_which_t
 }
 
 #[test]
-fn a_key_whose_operation_has_left_is_answered_as_before() {
+fn key_of_an_archived_operation_replays_its_result() {
     let mut stage = Stage::new();
     let first = deployed(&mut stage, "k");
     push_out(&mut stage);
@@ -108,27 +109,29 @@ fn a_key_whose_operation_has_left_is_answered_as_before() {
     assert_eq!(again, Ok((first.id, Some(ClaimOutcome::Replayed), true)));
     let changed = intent_refusal(stage.claim(stage.planner, "k", deploy("b")));
     let state = OperationState::Succeeded;
-    assert_eq!(changed, IntentRefusal::OtherMeaning { operation: first.id, state });
+    assert_eq!(changed, OperationRefusal::OtherMeaning { operation: first.id, state });
     let stranger = stage.claim(stage.other, "k", deploy("b")).unwrap();
     assert_eq!(stranger.outcome, Some(ClaimOutcome::Created), "a key belongs to its principal");
-    // Nor does it serve for anything else.
-    let run = Operation::Intent(Box::new(complete(first.id, Ending::Succeeded, "dep-1")));
+    // The key cannot be used for a different request either.
+    let run = RequestKind::Intent(Box::new(complete(first.id, Ending::Succeeded, "dep-1")));
     let used = stage.world.ask(stage.planner, Some(key("k", 0)), run).reply;
     assert_eq!(used, Err(Refusal::FingerprintConflict));
 }
 
 #[test]
-fn a_business_key_finds_what_succeeded_and_is_free_of_what_came_to_nothing() {
+fn business_key_matches_successes_and_is_freed_if_there_was_no_effect() {
     let mut stage = Stage::new();
     let canceled = stage.claim(stage.planner, "k1", ticket("one")).unwrap();
-    stage.ask(stage.planner, None, Intent::Cancel { operation: canceled.id }).unwrap();
+    stage.ask(stage.planner, None, OperationRequest::Cancel { operation: canceled.id }).unwrap();
     push_out(&mut stage);
     let second = stage.claim(stage.planner, "k2", ticket("two")).unwrap();
     assert_eq!(second.outcome, Some(ClaimOutcome::Created));
 
     let run = stage.run;
     let lease = stage.world.exclusive(run, "tickets/ops", 3_600_000).unwrap().id;
-    stage.ask(Actor::Run(run), None, Intent::Start { operation: second.id, lease: Some(lease) }).unwrap();
+    stage
+        .ask(Actor::Run(run), None, OperationRequest::Start { operation: second.id, lease: Some(lease) })
+        .unwrap();
     stage.ask(Actor::Run(run), None, complete(second.id, Ending::Succeeded, "T-1")).unwrap();
     push_out(&mut stage);
     let other = stage.other;
@@ -137,28 +140,32 @@ fn a_business_key_finds_what_succeeded_and_is_free_of_what_came_to_nothing() {
 }
 
 #[test]
-fn what_was_said_at_the_end_may_be_said_again_and_nothing_else() {
+fn archived_operation_accepts_only_a_retry_of_its_final_report() {
     let mut stage = Stage::new();
     let run = Actor::Run(stage.run);
     let done = deployed(&mut stage, "done").id;
     let canceled = stage.claim(stage.planner, "canceled", deploy("a")).unwrap().id;
-    stage.ask(stage.planner, None, Intent::Cancel { operation: canceled }).unwrap();
+    stage.ask(stage.planner, None, OperationRequest::Cancel { operation: canceled }).unwrap();
     let resolved = stage.claim(run, "resolved", deploy("a")).unwrap().id;
     stage.start(run, resolved).unwrap();
     stage
-        .ask(run, None, Intent::Doubt { operation: resolved, doubt: body::DoubtOperation::default() })
+        .ask(
+            run,
+            None,
+            OperationRequest::Doubt { operation: resolved, doubt: body::DoubtOperation::default() },
+        )
         .unwrap();
     let resolve = |evidence: &str| {
         let evidence = Json::from(&json!(evidence));
         let resolution = ResolveOperation { state: Ending::Failed, result: None, evidence };
-        Intent::Resolve { operation: resolved, resolution: Box::new(resolution) }
+        OperationRequest::Resolve { operation: resolved, resolution: Box::new(resolution) }
     };
     stage.ask(stage.approver, None, resolve("seen")).unwrap();
-    // Said while they are in memory, and again once they are not: the answers are alike.
+    // The responses are the same before and after archiving.
     let said = |stage: &mut Stage| {
         let (planner, other, approver) = (stage.planner, stage.other, stage.approver);
-        let cancel = |operation| Intent::Cancel { operation };
-        let doubt = Intent::Doubt { operation: done, doubt: body::DoubtOperation::default() };
+        let cancel = |operation| OperationRequest::Cancel { operation };
+        let doubt = OperationRequest::Doubt { operation: done, doubt: body::DoubtOperation::default() };
         [
             (run, complete(done, Ending::Succeeded, "dep-1")),
             (run, complete(done, Ending::Succeeded, "dep-2")),
@@ -169,7 +176,7 @@ fn what_was_said_at_the_end_may_be_said_again_and_nothing_else() {
             (planner, cancel(done)),
             (approver, resolve("seen")),
             (approver, resolve("unseen")),
-            (run, Intent::Start { operation: done, lease: None }),
+            (run, OperationRequest::Start { operation: done, lease: None }),
             (run, doubt),
         ]
         .map(|(actor, intent)| stage.ask(actor, None, intent).is_ok())
@@ -181,11 +188,11 @@ fn what_was_said_at_the_end_may_be_said_again_and_nothing_else() {
 }
 
 #[test]
-fn what_has_left_can_be_rolled_back_if_it_had_an_effect() {
+fn archived_operation_can_be_rolled_back_if_it_had_an_effect() {
     let mut stage = Stage::new();
     let done = deployed(&mut stage, "done").id;
     let canceled = stage.claim(stage.planner, "canceled", deploy("a")).unwrap().id;
-    stage.ask(stage.planner, None, Intent::Cancel { operation: canceled }).unwrap();
+    stage.ask(stage.planner, None, OperationRequest::Cancel { operation: canceled }).unwrap();
     push_out(&mut stage);
     let undo = |undoes| CreateOperation { undoes: Some(undoes), ..deploy("before") };
     assert_eq!(stage.claim(stage.planner, "undo", undo(done)).unwrap().undoes, Some(done));
@@ -194,28 +201,28 @@ fn what_has_left_can_be_rolled_back_if_it_had_an_effect() {
 }
 
 #[test]
-fn what_has_left_is_forgotten_in_its_time_and_its_key_never_runs_again() {
+fn archived_operation_expires_and_its_key_never_runs_again() {
     let mut stage = Stage::new();
     let id = deployed(&mut stage, "k").id;
     push_out(&mut stage);
-    assert_eq!(stage.world.state.forgotten_operations(), 0);
+    assert_eq!(stage.world.state.evicted_operations(), 0);
     stage.world.tick(WEEK_MS);
-    assert_eq!(stage.world.state.forgotten_operations(), 1);
+    assert_eq!(stage.world.state.evicted_operations(), 1);
     let subject = stage.world.state.subject(&stage.admin).unwrap();
     assert!(stage.world.state.read_operation(&subject, id).is_err());
-    assert_eq!(intent_refusal(stage.claim(stage.planner, "k", deploy("a"))), IntentRefusal::KeyRetired);
-    stage.world.tick(limits::REMEMBER_RETIRED_MS + 1);
+    assert_eq!(intent_refusal(stage.claim(stage.planner, "k", deploy("a"))), OperationRefusal::KeyRetired);
+    stage.world.tick(limits::RETIRED_KEY_RETENTION_MS + 1);
     stage.claim(stage.planner, "k", deploy("a")).unwrap();
 }
 
-/// From here on operations are kept for so many days.
+/// Sets the operation retention period in days.
 fn keep(stage: &mut Stage, days: u16) {
     stage.world.apply(Request::Retain(Retention::from_days(days).unwrap())).reply.unwrap();
     stage.world.state.check_invariants().unwrap();
 }
 
 #[test]
-fn another_retention_holds_for_what_is_over_already_in_memory_and_in_the_archive() {
+fn retention_change_applies_to_ended_operations_in_memory_and_archive() {
     let mut stage = Stage::new();
     let left = deployed(&mut stage, "left").id;
     push_out(&mut stage);
@@ -233,7 +240,7 @@ fn another_retention_holds_for_what_is_over_already_in_memory_and_in_the_archive
 }
 
 #[test]
-fn a_shorter_retention_keeps_no_entry_waiting_for_all_that_is_forgotten() {
+fn eviction_after_shortening_retention_is_spread_over_log_entries() {
     let mut stage = Stage::new();
     for _ in 0..4 {
         push_out(&mut stage);
@@ -241,15 +248,15 @@ fn a_shorter_retention_keeps_no_entry_waiting_for_all_that_is_forgotten() {
     stage.world.tick(48 * HOUR);
     keep(&mut stage, 1);
     stage.world.tick(0);
-    let most = limits::DUE_IN_ENTRY as u64;
-    assert_eq!(stage.world.state.forgotten_operations(), most);
+    let most = limits::MAX_EXPIRATIONS_PER_ENTRY as u64;
+    assert_eq!(stage.world.state.evicted_operations(), most);
     assert!(stage.world.state.next_deadline_ms().unwrap() <= stage.world.state.log_ms(), "the rest is due");
     stage.world.tick(0);
-    assert!(stage.world.state.forgotten_operations() > most);
+    assert!(stage.world.state.evicted_operations() > most);
 }
 
 #[test]
-fn a_restored_cluster_has_no_details_of_what_had_left_and_runs_none_of_it_again() {
+fn restore_drops_archived_results_but_never_reruns_them() {
     let mut stage = Stage::new();
     let id = deployed(&mut stage, "k").id;
     push_out(&mut stage);
@@ -262,15 +269,15 @@ fn a_restored_cluster_has_no_details_of_what_had_left_and_runs_none_of_it_again(
     assert!(stage.world.state.read_operation(&subject, id).is_err());
     let all = stage.world.state.read_operations(&subject, &OperationFilter::default(), None, 10).unwrap();
     assert!(all.archived.is_empty(), "{:?}", all.archived);
-    assert_eq!(intent_refusal(stage.claim(stage.planner, "k", deploy("a"))), IntentRefusal::KeyRetired);
-    // The archive of the new life begins with its first number.
+    assert_eq!(intent_refusal(stage.claim(stage.planner, "k", deploy("a"))), OperationRefusal::KeyRetired);
+    // The new incarnation's archive restarts its numbering.
     let gone = push_out(&mut stage);
     let found = stage.world.state.read_operation(&subject, gone[0].id).unwrap();
-    assert!(matches!(found, Kept::Archived(Archived { number: 1, .. })), "{found:?}");
+    assert!(matches!(found, StoredOperation::Archived(Archived { number: 1, .. })), "{found:?}");
 }
 
 #[test]
-fn an_approval_outlives_its_operations_time_in_memory_and_was_given_once() {
+fn approval_survives_archiving_and_stays_final() {
     let mut stage = Stage::new();
     stage.put(0, &json!({"rules": [{"scope": "release/**", "approval": "per_operation"}]})).unwrap();
     let run = Actor::Run(stage.run);
@@ -289,21 +296,25 @@ fn an_approval_outlives_its_operations_time_in_memory_and_was_given_once() {
     );
     assert_eq!(again.state, ApprovalState::Consumed);
     let mut told = again;
-    tell_operation(&mut told, &done);
+    fill_operation_details(&mut told, &done);
     assert_eq!((told.fingerprint, told.command), (Some(done.fingerprint), done.command.clone()));
     let other = body::Operation { fingerprint: fingerprint(12_345), ..claimed.clone() };
     assert!(stage.approve(approver, &other).is_err(), "this is not what was approved");
     let reason = "too late".parse().unwrap();
-    assert!(stage.ask(approver, None, Intent::Deny { approval: claimed.approval.unwrap(), reason }).is_err());
+    assert!(
+        stage
+            .ask(approver, None, OperationRequest::Deny { approval: claimed.approval.unwrap(), reason })
+            .is_err()
+    );
     stage.world.tick(WEEK_MS);
     assert!(stage.approve(approver, &claimed).is_err(), "it is forgotten with its operation");
 }
 
 #[test]
-fn an_operation_that_is_forgotten_takes_no_approval_of_another_one_with_it() {
+fn evicting_an_operation_keeps_approvals_of_other_operations() {
     let mut stage = Stage::new();
     let old = stage.claim(stage.planner, "old", deploy("a")).unwrap();
-    stage.ask(stage.planner, None, Intent::Cancel { operation: old.id }).unwrap();
+    stage.ask(stage.planner, None, OperationRequest::Cancel { operation: old.id }).unwrap();
     stage.put(0, &json!({"rules": [{"scope": "release/**", "approval": "per_operation"}]})).unwrap();
     stage.world.tick(WEEK_MS - 1000);
     let waiting = stage.claim(stage.planner, "new", deploy("a")).unwrap();
@@ -312,7 +323,7 @@ fn an_operation_that_is_forgotten_takes_no_approval_of_another_one_with_it() {
 }
 
 #[test]
-fn what_is_one_with_something_that_was_done_is_not_done_again_though_that_is_forgotten() {
+fn business_key_deduplicates_after_its_operation_is_evicted() {
     let mut stage = Stage::new();
     let pay = || CreateOperation { business_key: "invoice-7".parse().ok(), ..deploy("a") };
     let run = Actor::Run(stage.run);
@@ -321,7 +332,7 @@ fn what_is_one_with_something_that_was_done_is_not_done_again_though_that_is_for
     stage.complete(run, done.id, Ending::Succeeded).unwrap();
     stage.world.tick(WEEK_MS + 1);
     let again = intent_refusal(stage.claim(stage.other, "k2", pay()));
-    assert_eq!(again, IntentRefusal::KeyRetired);
-    stage.world.tick(limits::REMEMBER_RETIRED_MS + 1);
+    assert_eq!(again, OperationRefusal::KeyRetired);
+    stage.world.tick(limits::RETIRED_KEY_RETENTION_MS + 1);
     assert_eq!(stage.claim(stage.other, "k2", pay()).unwrap().outcome, Some(ClaimOutcome::Created));
 }

@@ -1,4 +1,4 @@
-//! Operations, approvals and policies: their rules by name, and random sequences of approvals.
+//! Operations, approvals and policies: tests of individual rules and of random approval sequences.
 mod agreement;
 mod approvals;
 mod archive;
@@ -12,7 +12,10 @@ use crate::{
     histories::fingerprint,
     world::{World, entry, key},
 };
-use ringfence_core::{Actor, Done, Intent, IntentRefusal, IntentReply, Kept, Operation, Refusal, Reply};
+use ringfence_core::{
+    Actor, OperationRefusal, OperationReply, OperationRequest, Refusal, Reply, RequestKind, StoredOperation,
+    Success,
+};
 use ringfence_protocol::{
     ApprovalId, LeaseId, Mode, OperationId, RunId,
     body::{self, Approval, CreateOperation, Json, Policies, WriteSetEntry},
@@ -20,10 +23,10 @@ use ringfence_protocol::{
 use serde_json::{Value, json};
 
 const HOUR: u64 = 3_600_000;
-/// For so long operations that are over are kept where nothing else is said.
+/// Default retention of ended operations.
 const WEEK_MS: u64 = 7 * 24 * HOUR;
 
-/// A world with two planners, a run each, and people who decide.
+/// A fixture with two planners, one run each, and approvers.
 pub(super) struct Stage {
     pub(super) world: World,
     pub(super) planner: Actor,
@@ -46,15 +49,20 @@ impl Stage {
         Self { world, planner, other, admin, approver, run, lease }
     }
 
-    pub(super) fn ask(&mut self, actor: Actor, name: Option<&str>, intent: Intent) -> Result<Done, Refusal> {
+    pub(super) fn ask(
+        &mut self,
+        actor: Actor,
+        name: Option<&str>,
+        intent: OperationRequest,
+    ) -> Result<Success, Refusal> {
         let request_key = name.map(|name| key(name, 0));
-        let done = self.world.ask(actor, request_key, Operation::Intent(Box::new(intent))).reply;
+        let done = self.world.ask(actor, request_key, RequestKind::Intent(Box::new(intent))).reply;
         self.world.state.check_invariants().unwrap();
         done
     }
 
-    /// A claim with new ids; the command stands for the fingerprint too.
-    pub(super) fn claiming(&mut self, wish: CreateOperation) -> Intent {
+    /// Builds a claim with new IDs and a fingerprint derived from the command.
+    pub(super) fn claiming(&mut self, wish: CreateOperation) -> OperationRequest {
         let id = self.world.id();
         let meaning = wish.command.as_ref().map_or(0, |command| {
             command
@@ -62,7 +70,7 @@ impl Stage {
                 .bytes()
                 .fold(7_usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()))
         });
-        Intent::Claim {
+        OperationRequest::Claim {
             id: OperationId::from_bits(id),
             approval: ApprovalId::from_bits(id),
             fingerprint: fingerprint(meaning),
@@ -83,10 +91,10 @@ impl Stage {
 
     pub(super) fn start(&mut self, actor: Actor, id: OperationId) -> Result<body::Operation, Refusal> {
         let lease = Some(self.lease);
-        self.ask(actor, None, Intent::Start { operation: id, lease }).map(operation)
+        self.ask(actor, None, OperationRequest::Start { operation: id, lease }).map(operation)
     }
 
-    /// The run begins an operation, and its lease ends before anybody says what came of that.
+    /// Starts an operation and ends its lease before an outcome is reported.
     pub(super) fn leave_in_doubt(&mut self) -> OperationId {
         let run = Actor::Run(self.run);
         let claimed = self.claim(run, "in doubt", deploy("a")).unwrap();
@@ -102,11 +110,11 @@ impl Stage {
         state: body::Ending,
     ) -> Result<body::Operation, Refusal> {
         let ending = Box::new(body::CompleteOperation { state, result: None });
-        self.ask(actor, None, Intent::Complete { operation: id, ending }).map(operation)
+        self.ask(actor, None, OperationRequest::Complete { operation: id, ending }).map(operation)
     }
 
     pub(super) fn approve(&mut self, actor: Actor, operation: &body::Operation) -> Result<Approval, Refusal> {
-        let intent = Intent::Approve {
+        let intent = OperationRequest::Approve {
             approval: operation.approval.unwrap(),
             fingerprint: operation.fingerprint,
             valid_for_ms: 600_000,
@@ -114,9 +122,9 @@ impl Stage {
         self.ask(actor, None, intent).map(approval)
     }
 
-    pub(super) fn put(&mut self, expected: u64, policies: &Value) -> Result<Done, Refusal> {
+    pub(super) fn put(&mut self, expected: u64, policies: &Value) -> Result<Success, Refusal> {
         let policies: Policies = serde_json::from_value(policies.clone()).unwrap();
-        self.ask(self.admin, None, Intent::PutPolicies { expected, policies: Box::new(policies) })
+        self.ask(self.admin, None, OperationRequest::PutPolicies { expected, policies: Box::new(policies) })
     }
 
     pub(super) fn operation(&self, id: OperationId) -> body::Operation {
@@ -124,30 +132,30 @@ impl Stage {
     }
 }
 
-/// An operation that has not left memory.
-pub(crate) fn here(found: Result<Kept, Refusal>) -> body::Operation {
-    let Ok(Kept::Here(operation)) = found else { panic!("{found:?}") };
+/// Unwraps an operation that has not been archived.
+pub(crate) fn here(found: Result<StoredOperation, Refusal>) -> body::Operation {
+    let Ok(StoredOperation::Here(operation)) = found else { panic!("{found:?}") };
     *operation
 }
 
-/// What keeps nobody else away.
+/// Returns a write set that does not block other runs.
 pub(super) fn releases() -> [WriteSetEntry; 4] {
     ["release/prod-eu", "release/us", "release/a", "release/b"].map(|scope| entry(scope, Mode::Optimistic))
 }
 
-pub(super) fn operation(done: Done) -> body::Operation {
+pub(super) fn operation(done: Success) -> body::Operation {
     let Reply::Intent(reply) = done.reply else { panic!("{done:?}") };
-    let IntentReply::Operation(operation) = *reply else { panic!("{reply:?}") };
+    let OperationReply::Operation(operation) = *reply else { panic!("{reply:?}") };
     operation
 }
 
-pub(super) fn approval(done: Done) -> Approval {
+pub(super) fn approval(done: Success) -> Approval {
     let Reply::Intent(reply) = done.reply else { panic!("{done:?}") };
-    let IntentReply::Approval(approval) = *reply else { panic!("{reply:?}") };
+    let OperationReply::Approval(approval) = *reply else { panic!("{reply:?}") };
     approval
 }
 
-/// A deployment of something.
+/// Builds a request to deploy `artifact`.
 pub(super) fn deploy(artifact: &str) -> CreateOperation {
     wish(&json!({"resource": "release/prod-eu", "action": "deploy", "command": {"artifact": artifact}}))
 }
@@ -156,12 +164,12 @@ pub(super) fn wish(body: &Value) -> CreateOperation {
     serde_json::from_value(body.clone()).unwrap()
 }
 
-pub(super) fn intent_refusal<T: std::fmt::Debug>(result: Result<T, Refusal>) -> IntentRefusal {
+pub(super) fn intent_refusal<T: std::fmt::Debug>(result: Result<T, Refusal>) -> OperationRefusal {
     let Err(Refusal::Intent(refusal)) = result else { panic!("{result:?}") };
-    if let IntentRefusal::Rule(_, cause) = *refusal { *cause } else { *refusal }
+    if let OperationRefusal::Rule(_, cause) = *refusal { *cause } else { *refusal }
 }
 
-/// The command of a step, whatever it is.
+/// Returns an arbitrary step command.
 pub(super) fn command() -> Json {
     Json::from(&json!({"to": 1}))
 }

@@ -1,8 +1,9 @@
-//! The life of an operation.
+//! Operation lifecycle.
 use super::{HOUR, Stage, WEEK_MS, deploy, here, intent_refusal, operation, releases, wish};
 use crate::world::{acquire_operation, entry, key, lease_of};
 use ringfence_core::{
-    Actor, Intent, IntentRefusal, Now, OperationFilter, Refusal, Restore, State, limits, restore::FENCE_JUMP,
+    Actor, Now, OperationFilter, OperationRefusal, OperationRequest, Refusal, Restore, State, limits,
+    restore::FENCE_JUMP,
 };
 use ringfence_protocol::{
     LeaseId, Mode, OperationId, OperationState, Timestamp,
@@ -12,19 +13,19 @@ use ringfence_protocol::{
 };
 use serde_json::json;
 
-fn resolve(operation: OperationId, evidence: &serde_json::Value) -> Intent {
+fn resolve(operation: OperationId, evidence: &serde_json::Value) -> OperationRequest {
     let evidence = Json::from(evidence);
     let resolution = ResolveOperation { state: Ending::Succeeded, result: None, evidence };
-    Intent::Resolve { operation, resolution: Box::new(resolution) }
+    OperationRequest::Resolve { operation, resolution: Box::new(resolution) }
 }
 
 #[test]
-fn a_key_is_one_operation_whichever_run_of_the_principal_sends_it() {
+fn key_identifies_one_operation_across_runs_of_a_principal() {
     let mut stage = Stage::new();
     let (planner, run) = (stage.planner, stage.run);
     let first = stage.claim(Actor::Run(run), "k", deploy("a")).unwrap();
     assert_eq!((first.outcome, first.state), (Some(ClaimOutcome::Created), OperationState::Queued));
-    // The agent comes back under a new run, having forgotten everything but its key.
+    // The agent restarts under a new run with only its key.
     let next_run = Actor::Run(stage.world.create_run(planner, 100_000));
     for actor in [next_run, planner, Actor::Run(run)] {
         let again = stage.claim(actor, "k", deploy("a")).unwrap();
@@ -32,30 +33,30 @@ fn a_key_is_one_operation_whichever_run_of_the_principal_sends_it() {
     }
     let changed = intent_refusal(stage.claim(planner, "k", deploy("b")));
     let state = OperationState::Queued;
-    assert_eq!(changed, IntentRefusal::OtherMeaning { operation: first.id, state });
+    assert_eq!(changed, OperationRefusal::OtherMeaning { operation: first.id, state });
     let stranger = stage.claim(stage.other, "k", deploy("b")).unwrap();
     assert_eq!(stranger.outcome, Some(ClaimOutcome::Created), "a key belongs to its principal");
 }
 
 #[test]
-fn of_two_runs_that_begin_an_operation_with_one_key_only_one_is_told_that_it_does() {
+fn only_one_of_two_runs_starts_an_operation_with_the_same_key() {
     let mut stage = Stage::new();
     let claimed = stage.claim(stage.planner, "k", deploy("a")).unwrap();
     let second = Actor::Run(stage.world.create_run(stage.planner, 100_000));
-    let start = Intent::Start { operation: claimed.id, lease: Some(stage.lease) };
+    let start = OperationRequest::Start { operation: claimed.id, lease: Some(stage.lease) };
     let first = Actor::Run(stage.run);
     for _ in 0..2 {
         stage.ask(first, Some("start"), start.clone()).unwrap();
     }
     let late = intent_refusal(stage.ask(second, Some("start"), start));
-    assert!(matches!(late, IntentRefusal::InProgress { .. }), "{late:?}");
+    assert!(matches!(late, OperationRefusal::InProgress { .. }), "{late:?}");
 }
 
 #[test]
-fn an_admin_calls_off_what_keeps_others_away_and_whose_creator_is_gone() {
+fn admin_can_cancel_an_orphaned_blocking_operation() {
     let mut stage = Stage::new();
     let claimed = stage.claim(stage.planner, "k", deploy("a")).unwrap();
-    let cancel = Intent::Cancel { operation: claimed.id };
+    let cancel = OperationRequest::Cancel { operation: claimed.id };
     assert!(matches!(stage.ask(stage.other, None, cancel.clone()), Err(Refusal::Forbidden(_))));
     let canceled = stage.ask(stage.admin, None, cancel).map(operation).unwrap();
     assert_eq!(canceled.state, OperationState::Canceled);
@@ -73,7 +74,7 @@ fn an_operation_with_steps_has_no_command_of_its_own() {
 }
 
 #[test]
-fn two_keys_are_two_operations_though_they_mean_the_same() {
+fn different_keys_create_separate_operations_for_the_same_command() {
     let mut stage = Stage::new();
     let (first, second) = (
         stage.claim(stage.planner, "k1", deploy("a")).unwrap(),
@@ -84,7 +85,7 @@ fn two_keys_are_two_operations_though_they_mean_the_same() {
 }
 
 #[test]
-fn a_business_key_finds_the_first_operation_until_that_comes_to_nothing() {
+fn business_key_deduplicates_until_the_operation_ends_without_effect() {
     let mut stage = Stage::new();
     let alert = |title: &str| {
         wish(
@@ -95,13 +96,13 @@ fn a_business_key_finds_the_first_operation_until_that_comes_to_nothing() {
     let second = stage.claim(stage.other, "k2", alert("the disk is full again")).unwrap();
     assert_eq!((second.id, second.outcome), (first.id, Some(ClaimOutcome::Reused)));
     assert_eq!(second.command, first.command, "nothing was changed");
-    stage.ask(stage.planner, None, Intent::Cancel { operation: first.id }).unwrap();
+    stage.ask(stage.planner, None, OperationRequest::Cancel { operation: first.id }).unwrap();
     let third = stage.claim(stage.other, "k2", alert("disk full")).unwrap();
     assert_eq!(third.outcome, Some(ClaimOutcome::Created));
 }
 
 #[test]
-fn one_executor_begins_and_its_lease_keeps_the_operation_from_being_forgotten_in_doubt() {
+fn operation_has_one_executor_and_becomes_unknown_when_its_lease_ends() {
     let mut stage = Stage::new();
     let (run, planner) = (Actor::Run(stage.run), stage.planner);
     let claimed = stage.claim(run, "k", deploy("a")).unwrap();
@@ -109,16 +110,16 @@ fn one_executor_begins_and_its_lease_keeps_the_operation_from_being_forgotten_in
     stage.start(run, claimed.id).unwrap();
     let second = intent_refusal(stage.start(run, claimed.id));
     assert!(
-        matches!(second, IntentRefusal::InProgress { .. }),
+        matches!(second, OperationRefusal::InProgress { .. }),
         "not even the same run begins twice: {second:?}"
     );
-    // However the lease ends, and in that very entry.
+    // The operation becomes unknown in the log entry that ends the lease, whatever the reason.
     let lease = stage.lease;
-    let released = stage.world.ask(run, None, ringfence_core::Operation::Release { lease });
+    let released = stage.world.ask(run, None, ringfence_core::RequestKind::Release { lease });
     assert_eq!(stage.operation(claimed.id).state, OperationState::Unknown);
     assert!(released.events.iter().any(|event| matches!(event, ringfence_core::Event::Operation { .. })));
-    assert_eq!(intent_refusal(stage.start(run, claimed.id)), IntentRefusal::OutcomeUnknown(claimed.id));
-    // The executor itself may still say what came of it. To say the same again changes nothing.
+    assert_eq!(intent_refusal(stage.start(run, claimed.id)), OperationRefusal::OutcomeUnknown(claimed.id));
+    // The executor can still report the outcome. The report is idempotent.
     let done = stage.complete(run, claimed.id, Ending::Succeeded).unwrap();
     assert_eq!(done.state, OperationState::Succeeded);
     stage.complete(planner, claimed.id, Ending::Succeeded).unwrap();
@@ -126,7 +127,7 @@ fn one_executor_begins_and_its_lease_keeps_the_operation_from_being_forgotten_in
 }
 
 #[test]
-fn out_of_doubt_leads_only_evidence_of_somebody_who_may_give_it() {
+fn resolving_an_unknown_outcome_requires_evidence_and_permission() {
     let mut stage = Stage::new();
     let run = Actor::Run(stage.run);
     let id = stage.claim(run, "k", deploy("a")).unwrap().id;
@@ -134,7 +135,7 @@ fn out_of_doubt_leads_only_evidence_of_somebody_who_may_give_it() {
     assert!(stage.ask(stage.planner, None, resolve(id, &evidence)).is_err(), "it is not in doubt");
     stage.start(run, id).unwrap();
     let doubt = DoubtOperation { detail: "timed out".parse().ok(), reference: "dep-9".parse().ok() };
-    stage.ask(run, None, Intent::Doubt { operation: id, doubt }).unwrap();
+    stage.ask(run, None, OperationRequest::Doubt { operation: id, doubt }).unwrap();
     for nothing in [json!(""), json!(null), json!({})] {
         let refused = stage.ask(stage.approver, None, resolve(id, &nothing));
         assert!(matches!(refused, Err(Refusal::InvalidField { .. })), "{refused:?}");
@@ -148,7 +149,7 @@ fn out_of_doubt_leads_only_evidence_of_somebody_who_may_give_it() {
 }
 
 #[test]
-fn the_creator_of_a_run_needs_evidence_for_what_is_in_doubt_unless_it_began_that_itself() {
+fn run_owner_needs_evidence_to_resolve_unless_it_was_the_executor() {
     let mut stage = Stage::new();
     let own = stage.claim(stage.planner, "own", deploy("b")).unwrap().id;
     stage.start(stage.planner, own).unwrap();
@@ -161,7 +162,7 @@ fn the_creator_of_a_run_needs_evidence_for_what_is_in_doubt_unless_it_began_that
 }
 
 #[test]
-fn an_operation_is_begun_only_under_a_lease_that_covers_all_of_it() {
+fn start_requires_a_lease_that_covers_the_whole_operation() {
     let mut stage = Stage::new();
     let run = Actor::Run(stage.run);
     let step = |resource: &str| json!({"resource": resource, "action": "set", "command": {"to": 2}, "compensation": {"action": "set", "command": {"to": 1}}});
@@ -174,7 +175,7 @@ fn an_operation_is_begun_only_under_a_lease_that_covers_all_of_it() {
     let claimed = stage.claim(run, "k2", wish(&within)).unwrap();
     assert_eq!(stage.start(run, claimed.id).unwrap().state, OperationState::Running);
 
-    // A lease that lets nobody take a step back is no lease for the steps.
+    // The lease must also permit the compensations.
     let id = LeaseId::from_bits(stage.world.id());
     let only = Actions::new(vec!["set".parse().unwrap()]).unwrap();
     let narrow = WriteSetEntry { actions: only, ..entry("shops/a", Mode::Exclusive) };
@@ -194,7 +195,7 @@ fn operations_are_found_by_key_business_key_state_run_and_resource() {
     let own = stage.claim(run, "k", deploy("a")).unwrap().id;
     let body = json!({"resource": "tickets/ops", "action": "create", "business_key": "b", "command": 1});
     let other = stage.claim(stage.other, "k", wish(&body)).unwrap().id;
-    stage.ask(stage.other, None, Intent::Cancel { operation: other }).unwrap();
+    stage.ask(stage.other, None, OperationRequest::Cancel { operation: other }).unwrap();
     let stranger = stage.world.token("elsewhere", "auditor", "a");
     let found = |actor: Actor, filter: OperationFilter| {
         let subject = stage.world.state.subject(&actor).unwrap();
@@ -216,26 +217,26 @@ fn operations_are_found_by_key_business_key_state_run_and_resource() {
 }
 
 #[test]
-fn what_is_over_is_forgotten_after_its_retention_and_its_key_never_runs_again() {
+fn ended_operation_is_evicted_and_its_key_never_runs_again() {
     let mut stage = Stage::new();
     let (over, open) = (
         stage.claim(stage.planner, "over", deploy("a")).unwrap().id,
         stage.claim(stage.planner, "open", deploy("a")).unwrap().id,
     );
-    stage.ask(stage.planner, None, Intent::Cancel { operation: over }).unwrap();
+    stage.ask(stage.planner, None, OperationRequest::Cancel { operation: over }).unwrap();
     stage.world.tick(WEEK_MS - 1);
     assert_eq!(stage.operation(over).state, OperationState::Canceled);
     stage.world.tick(1);
     let subject = stage.world.state.subject(&stage.planner).unwrap();
     assert!(stage.world.state.read_operation(&subject, over).is_err());
     assert_eq!(stage.operation(open).state, OperationState::Queued, "what isn't over is never forgotten");
-    assert_eq!(intent_refusal(stage.claim(stage.planner, "over", deploy("a"))), IntentRefusal::KeyRetired);
-    stage.world.tick(limits::REMEMBER_RETIRED_MS + 1);
+    assert_eq!(intent_refusal(stage.claim(stage.planner, "over", deploy("a"))), OperationRefusal::KeyRetired);
+    stage.world.tick(limits::RETIRED_KEY_RETENTION_MS + 1);
     stage.claim(stage.planner, "over", deploy("a")).unwrap();
 }
 
 #[test]
-fn a_restored_cluster_does_not_know_what_came_of_what_ran() {
+fn restore_marks_running_operations_unknown() {
     let mut stage = Stage::new();
     let run = Actor::Run(stage.run);
     let id = stage.claim(run, "k", deploy("a")).unwrap().id;
@@ -257,11 +258,11 @@ fn a_restored_cluster_does_not_know_what_came_of_what_ran() {
     assert!(restored.read_policies(&subject).unwrap().0 > FENCE_JUMP, "no version of the old life fits");
 }
 
-/// For so long a lease of an hour is remembered after its end, at the least.
+/// Minimum retention of a one-hour lease after it ends.
 const LONG_AGO_MS: u64 = HOUR + limits::GRANT_SLACK_MS + 1;
 
 #[test]
-fn a_key_that_stands_for_a_new_lease_is_not_that_of_an_older_one_in_doubt() {
+fn evicting_an_in_doubt_lease_keeps_its_reused_key() {
     let mut stage = Stage::new();
     let run = Actor::Run(stage.run);
     let ask = |stage: &mut Stage| {
@@ -272,18 +273,18 @@ fn a_key_that_stands_for_a_new_lease_is_not_that_of_an_older_one_in_doubt() {
     let first = ask(&mut stage);
     let work = wish(&json!({"resource": "release/c", "action": "deploy", "command": 1}));
     let operation = stage.claim(run, "op", work).unwrap().id;
-    stage.ask(run, None, Intent::Start { operation, lease: Some(first) }).unwrap();
+    stage.ask(run, None, OperationRequest::Start { operation, lease: Some(first) }).unwrap();
     stage.world.tick(HOUR);
     stage.world.tick(LONG_AGO_MS);
     let second = ask(&mut stage);
     assert_ne!(first, second);
     stage.ask(stage.planner, None, resolve(operation, &json!("it was done"))).unwrap();
-    stage.world.tick(limits::REMEMBER_LEASE_MS + 1);
+    stage.world.tick(limits::LEASE_RETENTION_MS + 1);
     assert_eq!(ask(&mut stage), second);
 }
 
 #[test]
-fn every_holder_after_it_is_told_of_an_operation_in_doubt_until_somebody_finds_out() {
+fn unknown_operation_is_reported_to_every_holder_until_resolved() {
     let mut stage = Stage::new();
     let run = Actor::Run(stage.run);
     let in_doubt = stage.leave_in_doubt();
@@ -292,7 +293,7 @@ fn every_holder_after_it_is_told_of_an_operation_in_doubt_until_somebody_finds_o
         stage.world.release(run, lease.id).unwrap();
         lease.previous
     };
-    // However clean the holders in between were, and however long ago it was.
+    // Neither intervening clean releases nor elapsed time clear the report.
     for wait_ms in [0, 0, LONG_AGO_MS, LONG_AGO_MS] {
         stage.world.tick(wait_ms);
         stage.world.state.check_invariants().unwrap();
@@ -301,7 +302,8 @@ fn every_holder_after_it_is_told_of_an_operation_in_doubt_until_somebody_finds_o
         assert_eq!((one.lease, one.ended), (stage.lease, EndReason::Expired));
         assert_eq!(one.unknown_operations, [in_doubt]);
     }
-    // By now those in between are forgotten, which makes it the last one that is remembered, and not the last one that held it.
+    // The intervening leases are evicted, so this lease is the latest retained one but was not the latest
+    // holder.
     stage.world.tick(LONG_AGO_MS);
     stage.ask(stage.planner, None, resolve(in_doubt, &json!("it is in the shop"))).unwrap();
     assert_eq!(next(&mut stage), []);
@@ -311,13 +313,13 @@ fn every_holder_after_it_is_told_of_an_operation_in_doubt_until_somebody_finds_o
 }
 
 #[test]
-fn who_holds_and_gives_back_much_makes_nobody_forget_what_others_have_left_in_doubt() {
+fn lease_churn_does_not_evict_in_doubt_leases() {
     let mut stage = Stage::new();
     let in_doubt = stage.leave_in_doubt();
     let busy = stage.world.token("other", "orchestrator", "busy");
     let busy = stage.world.create_run(busy, HOUR);
     let scopes: Vec<_> = (0..256).map(|at| entry(&format!("svc/{at}"), Mode::Exclusive)).collect();
-    for _ in 0..=limits::ENDED_ENTRIES / 256 {
+    for _ in 0..=limits::MAX_ENDED_ENTRIES / 256 {
         let lease = stage.world.acquire(busy, &scopes, 5000).unwrap();
         stage.world.release(Actor::Run(busy), lease.id).unwrap();
     }

@@ -1,8 +1,8 @@
-//! What was approved for a version that is there no more.
+//! Approvals for a resource version that has been replaced.
 use super::{Stage, deploy, intent_refusal, wish};
 use ringfence_core::{
-    Actor, IntentRefusal, Operation,
-    intents::{ApprovalRefusal, Seen},
+    Actor, OperationRefusal, RequestKind,
+    intents::{ApprovalRefusal, ReviewedVersion},
 };
 use ringfence_protocol::{
     OperationId, OperationState,
@@ -20,7 +20,7 @@ fn seen(version: &str) -> CreateOperation {
     CreateOperation { expected_version: version.parse().ok(), ..deploy("a") }
 }
 
-/// A deployment to two places, of which these versions were seen.
+/// Builds a deployment to two resources with these expected versions.
 fn seen_of_steps(first: &str, second: &str) -> CreateOperation {
     let step = |resource: &str, version: &str| {
         let back = json!({"action": "restore", "command": {"to": 1}});
@@ -31,7 +31,7 @@ fn seen_of_steps(first: &str, second: &str) -> CreateOperation {
 }
 
 impl Stage {
-    /// A target tells of a write: from version 41 to 42, but for what is said here.
+    /// Submits a receipt for a write from version 41 to 42, with `said` overriding its fields.
     pub(super) fn tell(&mut self, said: &Value) {
         let target = self.world.token("default", "target", "releases");
         self.tell_as(target, said);
@@ -40,22 +40,22 @@ impl Stage {
     fn tell_as(&mut self, target: Actor, said: &Value) {
         let mut receipt = json!({"stage": "completed", "resource": "release/prod-eu", "precondition": "\"41\"", "resulting_etag": "\"42\""});
         receipt.as_object_mut().unwrap().extend(said.as_object().unwrap().clone());
-        let receipt = Operation::Receipt(Box::new(serde_json::from_value(receipt).unwrap()));
+        let receipt = RequestKind::Receipt(Box::new(serde_json::from_value(receipt).unwrap()));
         self.world.ask(target, None, receipt).reply.unwrap();
         self.world.state.check_invariants().unwrap();
     }
 
-    /// Why an operation can't begin.
+    /// Returns the reason why an operation cannot start.
     fn in_the_way(&mut self, id: OperationId) -> ApprovalRefusal {
-        let IntentRefusal::Approval(why) = intent_refusal(self.start(Actor::Run(self.run), id)) else {
+        let OperationRefusal::Approval(why) = intent_refusal(self.start(Actor::Run(self.run), id)) else {
             panic!()
         };
         why
     }
 }
 
-fn of(operation: &body::Operation, resource: &str, version: &str) -> Box<Seen> {
-    Box::new(Seen {
+fn of(operation: &body::Operation, resource: &str, version: &str) -> Box<ReviewedVersion> {
+    Box::new(ReviewedVersion {
         operation: operation.id,
         resource: resource.parse().unwrap(),
         version: version.parse().ok(),
@@ -63,7 +63,7 @@ fn of(operation: &body::Operation, resource: &str, version: &str) -> Box<Seen> {
 }
 
 #[test]
-fn a_plain_write_at_the_target_voids_what_was_approved_or_is_to_be_for_the_version_that_it_replaced() {
+fn direct_write_invalidates_approvals_for_the_replaced_version() {
     let mut stage = stage();
     let run = Actor::Run(stage.run);
     let [pending, approved, newer, blind] =
@@ -85,7 +85,7 @@ fn a_plain_write_at_the_target_voids_what_was_approved_or_is_to_be_for_the_versi
 }
 
 #[test]
-fn what_a_target_tells_voids_nothing_unless_it_replaced_the_version_that_was_seen() {
+fn receipt_invalidates_nothing_unless_it_replaced_the_expected_version() {
     let mut stage = stage();
     let claimed = stage.claim(Actor::Run(stage.run), "k", seen("41")).unwrap();
     let elsewhere = stage.world.token("elsewhere", "target", "releases");
@@ -107,25 +107,25 @@ fn what_a_target_tells_voids_nothing_unless_it_replaced_the_version_that_was_see
 }
 
 #[test]
-fn a_step_whose_resource_has_moved_needs_another_yes_to_what_is_there_now() {
+fn step_whose_resource_changed_requires_a_new_approval() {
     let mut stage = stage();
     let run = Actor::Run(stage.run);
     let first = stage.claim(run, "k", seen_of_steps("41", "7")).unwrap();
     stage.approve(stage.approver, &first).unwrap();
-    // The caller has read one of them anew.
+    // The caller has read one resource again.
     let again = stage.claim(run, "k", seen_of_steps("41", "8")).unwrap();
     assert_eq!((again.id, again.state), (first.id, OperationState::AwaitingApproval));
     assert_eq!(again.steps[1].expected_version, "8".parse().ok(), "what is approved is for this version");
     let refused = intent_refusal(stage.approve(stage.approver, &first));
     let told = ApprovalRefusal::Superseded(Some(of(&first, "release/b", "7")));
-    assert_eq!(refused, IntentRefusal::Approval(told));
+    assert_eq!(refused, OperationRefusal::Approval(told));
     stage.approve(stage.approver, &again).unwrap();
-    // A target tells of the other one.
+    // A target reports a write to the other resource.
     stage.tell(&json!({"resource": "release/a"}));
     assert_eq!(stage.in_the_way(first.id), ApprovalRefusal::Overtaken(of(&first, "release/a", "41")));
     let third = stage.claim(run, "k", seen_of_steps("42", "8")).unwrap();
     stage.approve(stage.approver, &third).unwrap();
-    // Another operation takes effect there.
+    // Another operation changes a step's resource.
     let other = CreateOperation { resource: "release/b".parse().unwrap(), ..deploy("b") };
     let other = stage.claim(run, "k2", other).unwrap();
     stage.approve(stage.approver, &other).unwrap();
@@ -135,7 +135,7 @@ fn a_step_whose_resource_has_moved_needs_another_yes_to_what_is_there_now() {
 }
 
 #[test]
-fn what_was_overtaken_keeps_others_away_for_as_long_as_there_was_to_decide_and_no_longer() {
+fn superseded_operation_blocks_others_only_for_the_approval_timeout() {
     let mut stage = Stage::new();
     let run = Actor::Run(stage.run);
     let alone = json!({"scope": "release/**", "approval": "per_operation", "one_at_a_time": true, "approve_within_ms": 60_000});
@@ -145,10 +145,10 @@ fn what_was_overtaken_keeps_others_away_for_as_long_as_there_was_to_decide_and_n
     stage.tell(&json!({}));
     stage.world.tick(59_999);
     let refused = intent_refusal(stage.claim(run, "k2", seen("42")));
-    assert!(matches!(refused, IntentRefusal::InProgress { operation, .. } if operation == given_up.id));
+    assert!(matches!(refused, OperationRefusal::InProgress { operation, .. } if operation == given_up.id));
     stage.world.tick(1);
     assert_eq!(stage.operation(given_up.id).state, OperationState::Canceled);
-    // Whoever asks anew has all the time again.
+    // Requesting approval again restarts the timeout.
     let waiting = stage.claim(run, "k2", seen("42")).unwrap();
     stage.tell(&json!({"precondition": "42", "resulting_etag": "43"}));
     stage.world.tick(30_000);
@@ -158,7 +158,7 @@ fn what_was_overtaken_keeps_others_away_for_as_long_as_there_was_to_decide_and_n
 }
 
 #[test]
-fn who_had_seen_what_an_operation_made_needs_no_other_yes_once_its_end_is_told() {
+fn completion_keeps_approvals_for_the_version_it_produced() {
     let mut stage = stage();
     let run = Actor::Run(stage.run);
     let [slow, before] =
@@ -166,7 +166,7 @@ fn who_had_seen_what_an_operation_made_needs_no_other_yes_once_its_end_is_told()
     stage.approve(stage.approver, &slow).unwrap();
     stage.start(run, slow.id).unwrap();
     stage.world.wall_ms += 1;
-    // It has made version 42, and nobody has heard of it yet.
+    // The operation has written version 42 but has not reported it yet.
     let [after, same] =
         [("k3", "42"), ("k4", "41")].map(|(key, version)| stage.claim(run, key, seen(version)).unwrap());
     stage.complete(run, slow.id, Ending::Succeeded).unwrap();

@@ -1,7 +1,9 @@
-//! What policies ask of leases and operations.
+//! Policy enforcement for leases and operations.
 use super::{Stage, deploy, intent_refusal, wish};
 use crate::world::entry;
-use ringfence_core::{Actor, EmergencyUse, Intent, IntentRefusal, Now, Operation, Refusal, Terms};
+use ringfence_core::{
+    Actor, BreakGlassRequest, Now, OperationRefusal, OperationRequest, Refusal, RequestKind, Terms,
+};
 use ringfence_protocol::{
     LeaseId, Mode, OperationState, RunId, Timestamp,
     body::{Actions, CreateOperation, Ending, WriteSetEntry},
@@ -18,23 +20,24 @@ fn lease(stage: &mut Stage, entries: &[WriteSetEntry], terms: Terms) -> Result<(
     let id = LeaseId::from_bits(stage.world.id());
     let run = stage.world.create_run(stage.planner, 100_000);
     let write_set = entries.to_vec();
-    let operation = Operation::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
+    let operation =
+        RequestKind::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
     stage.world.ask(Actor::Run(run), None, operation).reply.map(|_| ())
 }
 
 #[test]
-fn another_version_than_was_read_changes_nothing_and_a_repetition_is_a_success() {
+fn policy_update_checks_the_version_and_is_idempotent() {
     let mut stage = Stage::new();
     let (first, second) = (json!({"rules": []}), json!({"rules": [], "registered": []}));
     assert_eq!(
         intent_refusal(stage.put(1, &first)),
-        IntentRefusal::StalePolicies { expected: 1, current: 0 }
+        OperationRefusal::StalePolicies { expected: 1, current: 0 }
     );
     assert!(!stage.put(0, &first).unwrap().replayed);
     assert!(stage.put(0, &first).unwrap().replayed);
     assert_eq!(
         intent_refusal(stage.put(0, &second)),
-        IntentRefusal::StalePolicies { expected: 0, current: 1 }
+        OperationRefusal::StalePolicies { expected: 0, current: 1 }
     );
     stage.put(1, &second).unwrap();
     let subject = stage.world.state.subject(&stage.planner).unwrap();
@@ -59,14 +62,14 @@ fn the_first_rule_that_matches_wins() {
         let write_set = entries.to_vec();
         let terms = Terms::ttl(most);
         let operation =
-            Operation::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
+            RequestKind::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
         stage.world.ask(Actor::Run(run), None, operation).reply.unwrap();
         stage.world.release(Actor::Run(run), id).unwrap();
     }
 }
 
 #[test]
-fn a_broad_scope_is_no_way_around_a_narrow_rule() {
+fn broad_scope_does_not_bypass_a_narrow_rule() {
     let mut stage = under(&json!([
         {"scope": "docs/eu/**", "actions": ["read"], "lease": "allowed"},
         {"scope": "docs/eu/laws", "lease": "forbidden"},
@@ -74,8 +77,8 @@ fn a_broad_scope_is_no_way_around_a_narrow_rule() {
     ]));
     let broad = entry("docs/eu/**", Mode::Exclusive);
     let refused = intent_refusal(lease(&mut stage, std::slice::from_ref(&broad), Terms::ttl(1000)));
-    assert!(matches!(refused, IntentRefusal::LeaseForbidden(_)), "{refused:?}");
-    // What keeps nobody away is still granted, and so is what the rule does not reach.
+    assert!(matches!(refused, OperationRefusal::LeaseForbidden(_)), "{refused:?}");
+    // Non-blocking leases and scopes outside the rule are still granted.
     lease(&mut stage, &[entry("docs/eu/**", Mode::Optimistic)], Terms::ttl(1000)).unwrap();
     let reads = Actions::new(vec!["read".parse().unwrap()]).unwrap();
     stage.world.tick(2000);
@@ -83,7 +86,7 @@ fn a_broad_scope_is_no_way_around_a_narrow_rule() {
 }
 
 #[test]
-fn a_lease_names_what_policy_requires_within_registered_scopes() {
+fn policy_enforces_required_lease_fields_and_registered_scopes() {
     let mut stage = Stage::new();
     let rule = json!({"scope": "svc/**", "require": ["stall_ms", "max_hold_ms"], "min_segments": 3});
     stage.put(0, &json!({"rules": [rule], "registered": ["svc/**", "release/**"]})).unwrap();
@@ -99,22 +102,22 @@ fn a_lease_names_what_policy_requires_within_registered_scopes() {
     let all = Terms { max_hold_ms: Some(1000), ..stalls };
     lease(&mut stage, &entries, all).unwrap();
     let broad = intent_refusal(lease(&mut stage, &[entry("svc/us", Mode::Exclusive)], all));
-    assert!(matches!(broad, IntentRefusal::TooBroad { least: 3, .. }), "{broad:?}");
+    assert!(matches!(broad, OperationRefusal::TooBroad { least: 3, .. }), "{broad:?}");
     let unknown = intent_refusal(lease(&mut stage, &[entry("srv/us", Mode::Exclusive)], all));
-    assert!(matches!(unknown, IntentRefusal::ScopeUnknown(_)), "{unknown:?}");
+    assert!(matches!(unknown, OperationRefusal::ScopeUnknown(_)), "{unknown:?}");
     let claim = wish(&json!({"resource": "srv/us", "action": "x", "command": 1}));
     let unknown = intent_refusal(stage.claim(stage.planner, "k", claim));
-    assert!(matches!(unknown, IntentRefusal::ScopeUnknown(_)), "{unknown:?}");
+    assert!(matches!(unknown, OperationRefusal::ScopeUnknown(_)), "{unknown:?}");
 }
 
 #[test]
-fn a_command_has_what_policy_wants_to_be_exact_immutable_and_seen() {
+fn policy_enforces_exact_fields_immutable_fields_and_expected_version() {
     let mut stage = under(&json!([
         {"scope": "release/**", "immutable": ["/artifact"]},
         {"scope": "payments/**", "exact": ["/amount"], "show": ["/payee"], "business_key": "required"},
     ]));
     let mutable = intent_refusal(stage.claim(stage.planner, "k", deploy("main")));
-    assert_eq!(mutable, IntentRefusal::MutableReference { field: "command.artifact".to_owned() });
+    assert_eq!(mutable, OperationRefusal::MutableReference { field: "command.artifact".to_owned() });
     stage.claim(stage.planner, "k", deploy(&format!("sha256:{}", "a".repeat(64)))).unwrap();
     let pay = |command: Value, business_key: Option<&str>| {
         wish(
@@ -127,7 +130,7 @@ fn a_command_has_what_policy_wants_to_be_exact_immutable_and_seen() {
         "p",
         pay(json!({"amount": 10.1, "payee": "ACME"}), Some("i")),
     ));
-    assert_eq!(float, IntentRefusal::InexactNumber { field: "command.amount".to_owned() });
+    assert_eq!(float, OperationRefusal::InexactNumber { field: "command.amount".to_owned() });
     for (command, business_key, field) in
         [(json!({"amount": 1010}), Some("i"), "command.payee"), (good.clone(), None, "business_key")]
     {
@@ -140,15 +143,15 @@ fn a_command_has_what_policy_wants_to_be_exact_immutable_and_seen() {
     stage.claim(stage.planner, "p", pay(good, Some("i"))).unwrap();
 }
 
-/// An accepted deployment whose answer was lost, then a newer commit.
+/// A deployment is accepted, its response is lost, and a newer commit follows.
 #[test]
-fn one_at_a_time_means_until_it_is_known_what_came_of_the_first() {
+fn one_at_a_time_blocks_until_the_first_outcome_is_known() {
     let mut stage = under(&json!([{"scope": "release/**", "one_at_a_time": true}]));
     let run = Actor::Run(stage.run);
     let first = stage.claim(run, "dep-118", deploy("a")).unwrap().id;
     let expect_refused = |stage: &mut Stage, expected: OperationState| {
         let refused = intent_refusal(stage.claim(stage.other, "dep-119", deploy("b")));
-        let IntentRefusal::InProgress { operation, state, .. } = refused else { panic!("{refused:?}") };
+        let OperationRefusal::InProgress { operation, state, .. } = refused else { panic!("{refused:?}") };
         assert_eq!((operation, state), (first, expected));
     };
     expect_refused(&mut stage, OperationState::Queued);
@@ -156,12 +159,12 @@ fn one_at_a_time_means_until_it_is_known_what_came_of_the_first() {
     expect_refused(&mut stage, OperationState::Running);
     stage.world.tick(super::HOUR);
     expect_refused(&mut stage, OperationState::Unknown);
-    // Who takes it back need not know what came of it; and nobody comes between.
+    // A rollback is allowed while the outcome is unknown, and no other operation can intervene.
     let rollback = CreateOperation { undoes: Some(first), ..deploy("before") };
     let rollback = stage.claim(stage.other, "rollback", rollback).unwrap();
     stage.complete(run, first, Ending::Succeeded).unwrap();
     intent_refusal(stage.claim(stage.other, "dep-119", deploy("b")));
-    stage.ask(stage.other, None, Intent::Cancel { operation: rollback.id }).unwrap();
+    stage.ask(stage.other, None, OperationRequest::Cancel { operation: rollback.id }).unwrap();
     stage
         .claim(
             stage.other,
@@ -173,7 +176,7 @@ fn one_at_a_time_means_until_it_is_known_what_came_of_the_first() {
 }
 
 #[test]
-fn who_waits_for_a_person_without_a_lease_is_followed_by_nobody_until_the_time_for_it_is_over() {
+fn pending_approval_without_a_lease_blocks_others_until_it_expires() {
     let mut stage =
         under(&json!([{"scope": "release/**", "one_at_a_time": true, "approval": "per_operation"}]));
     let run = Actor::Run(stage.run);
@@ -181,14 +184,14 @@ fn who_waits_for_a_person_without_a_lease_is_followed_by_nobody_until_the_time_f
     stage.world.release(run, stage.lease).unwrap();
     stage.world.tick(599_999);
     let refused = intent_refusal(stage.claim(stage.other, "dep-119", deploy("b")));
-    let IntentRefusal::InProgress { operation, state, .. } = refused else { panic!("{refused:?}") };
+    let OperationRefusal::InProgress { operation, state, .. } = refused else { panic!("{refused:?}") };
     assert_eq!((operation, state), (parked, OperationState::AwaitingApproval));
     stage.world.tick(1);
     stage.claim(stage.other, "dep-119", deploy("b")).unwrap();
 }
 
 #[test]
-fn a_grant_says_for_which_actions_an_approval_is_wanted() {
+fn grant_lists_the_actions_that_require_approval() {
     let stage = under(&json!([
         {"scope": "release/eu/**", "actions": ["read"]},
         {"scope": "release/**", "actions": ["deploy", "read"], "approval": "per_operation"},
@@ -198,7 +201,7 @@ fn a_grant_says_for_which_actions_an_approval_is_wanted() {
     let wanted = |scope: &str, mode, actions: Actions| {
         let mut granted = granted.clone();
         granted.lease.write_set = vec![WriteSetEntry { scope: scope.parse().unwrap(), mode, actions }];
-        let wanted = stage.world.state.approvals_wanted(&granted);
+        let wanted = stage.world.state.required_approvals(&granted);
         wanted.iter().flatten().map(ToString::to_string).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(wanted("release/us", Mode::Exclusive, Actions::ANY), "deploy read");
@@ -210,7 +213,7 @@ fn a_grant_says_for_which_actions_an_approval_is_wanted() {
 }
 
 #[test]
-fn policies_that_nobody_can_mean_are_refused() {
+fn invalid_policies_are_rejected() {
     let mut stage = Stage::new();
     for rule in [
         json!({"scope": "a/**", "max_ttl_ms": 1}),
@@ -225,22 +228,22 @@ fn policies_that_nobody_can_mean_are_refused() {
 }
 
 #[test]
-fn an_emergency_is_no_time_for_policies() {
+fn break_glass_bypasses_policies() {
     let mut stage = under(&json!([{"scope": "svc/**", "lease": "forbidden"}]));
     let (id, new_run) = (stage.world.id(), RunId::from_bits(stage.world.id()));
-    let operation = Operation::Acquire {
+    let operation = RequestKind::Acquire {
         id: LeaseId::from_bits(id),
         run: None,
         write_set: vec![entry("svc/a", Mode::Exclusive)],
         terms: Terms::ttl(1000),
         purpose: None,
-        break_glass: Some(EmergencyUse { reason: "fire".parse().unwrap(), new_run }),
+        break_glass: Some(BreakGlassRequest { reason: "fire".parse().unwrap(), new_run }),
     };
     stage.world.ask(stage.admin, None, operation).reply.unwrap();
 }
 
 #[test]
-fn a_record_has_the_longest_retention_class_of_anything_that_it_is_about() {
+fn record_uses_the_longest_matching_retention_class() {
     let mut stage = Stage::new();
     let rules = json!([
         {"scope": "pay/eu/test", "retention": "short"},
@@ -271,7 +274,7 @@ fn a_record_has_the_longest_retention_class_of_anything_that_it_is_about() {
 }
 
 #[test]
-fn a_retention_class_that_is_not_there_or_out_of_bounds_is_refused() {
+fn unknown_or_out_of_range_retention_class_is_rejected() {
     for (policies, wanted) in [
         (
             json!({"rules": [{"scope": "a/b", "retention": "lnog"}], "retention_days": {"long": 9}}),

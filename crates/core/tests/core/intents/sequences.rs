@@ -1,8 +1,8 @@
-//! An approval is worth nothing for another body, another principal, another version, after its time, or twice:
-//! whatever the order in which people, runs and time do what they do.
+//! Random approval sequences. In any order of events, an approval is valid for only one body, principal and
+//! version, can be used once, and expires.
 use super::{Stage, deploy};
 use proptest::prelude::*;
-use ringfence_core::{Actor, Intent, Operation};
+use ringfence_core::{Actor, OperationRequest, RequestKind};
 use ringfence_protocol::{
     OperationId, TokenId,
     body::{CreateOperation, Ending},
@@ -23,7 +23,7 @@ enum Step {
     Revoke { approver: usize },
 }
 
-/// What has become of a yes.
+/// State of an approval.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Yes {
     Awaited { until: u64 },
@@ -32,7 +32,7 @@ enum Yes {
     Used,
 }
 
-/// An operation, as it should be.
+/// Expected state of an operation.
 #[derive(Debug, Clone)]
 struct Kept {
     id: OperationId,
@@ -41,7 +41,7 @@ struct Kept {
     body: usize,
     version: usize,
     yes: Yes,
-    /// When its approval was asked for last, and when it began.
+    /// Times of the latest approval request and of the start.
     asked: u64,
     began: u64,
     is_canceled: bool,
@@ -81,7 +81,7 @@ impl World {
             Step::Revoke { approver } => {
                 let Actor::Token(id) = self.approvers[approver] else { panic!() };
                 let id = TokenId::from_bits(id.bits());
-                self.stage.world.ask(Actor::Operator, None, Operation::RevokeToken { id }).reply.unwrap();
+                self.stage.world.ask(Actor::Operator, None, RequestKind::RevokeToken { id }).reply.unwrap();
                 self.revoked[approver] = true;
             }
         }
@@ -131,7 +131,8 @@ impl World {
         let other = self.kept.iter().find(|other| other.body == body).map(|other| other.id);
         let fingerprint = self.stage.operation(other.unwrap_or(kept.id)).fingerprint;
         let is_shown = fingerprint == shown.fingerprint;
-        let intent = Intent::Approve { approval: shown.approval.unwrap(), fingerprint, valid_for_ms };
+        let intent =
+            OperationRequest::Approve { approval: shown.approval.unwrap(), fingerprint, valid_for_ms };
         let approved = self.stage.ask(self.approvers[approver], None, intent);
         let until = self.stage.world.log_ms + valid_for_ms;
         let may = is_shown && !self.revoked[approver];
@@ -143,7 +144,8 @@ impl World {
         }
     }
 
-    /// It begins if, and only if, somebody who may has said yes to just this, and that still holds.
+    /// Checks that the operation starts if and only if it has a valid, matching approval from an authorized
+    /// approver.
     fn start(&mut self, which: usize, own: bool) {
         let Some(which) = which.checked_rem(self.kept.len()) else { return };
         let kept = self.kept[which].clone();
@@ -154,7 +156,7 @@ impl World {
         } else {
             let run = self.stage.world.create_run(self.stage.other, 100_000);
             let lease = Some(self.stage.world.acquire(run, &super::releases(), 3_600_000).unwrap().id);
-            let intent = Intent::Start { operation: kept.id, lease };
+            let intent = OperationRequest::Start { operation: kept.id, lease };
             self.stage.ask(self.stage.other, None, intent).map(super::operation)
         };
         let holds = matches!(kept.yes, Yes::Given { by, .. } if !self.revoked[by]);
@@ -172,17 +174,17 @@ impl World {
         };
         self.stage.complete(self.principal(kept.principal), kept.id, Ending::Succeeded).unwrap();
         self.kept[which].is_over = true;
-        // Who asked before it began, or for the version that it began with, had seen what is there no more.
+        // Approvals requested before this operation started, or for the version it replaced, are stale.
         self.overtake(|other| other.asked <= kept.began || other.version == kept.version);
     }
 
-    /// Somebody replaces a version, and the target tells of it.
+    /// Replaces a version and submits the target's receipt.
     fn write(&mut self, version: usize) {
         self.stage.tell(&json!({"precondition": version.to_string()}));
         self.overtake(|kept| kept.version == version);
     }
 
-    /// What was approved for a resource that is not so any more has to be asked for anew, in time.
+    /// Invalidates approvals whose resource has changed. They must be requested again before the timeout.
     fn overtake(&mut self, has_moved: impl Fn(&Kept) -> bool) {
         let until = self.stage.world.log_ms + PENDING;
         for kept in self.kept.iter_mut().filter(|kept| has_moved(kept)) {
@@ -223,7 +225,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 #[test]
-fn an_operation_begins_only_with_a_yes_to_just_this_that_still_holds_and_was_not_used() {
+fn operation_starts_only_with_a_matching_valid_unused_approval() {
     let began = std::cell::Cell::new(0);
     let config = ProptestConfig { cases: 600, ..ProptestConfig::default() };
     proptest!(config, |(steps in prop::collection::vec(step(), 10..60))| {

@@ -1,15 +1,16 @@
-//! Many operations. A few by default; `docs/performance.md` has the figures of a million, and the command that prints them.
+//! Operation lookups at scale. The default count is small; see `docs/internals/performance.md` for large
+//! runs.
 use super::{Stage, operation, wish};
 use crate::{histories::fingerprint, world::key};
-use ringfence_core::{Actor, Intent, Operation, OperationFilter};
+use ringfence_core::{Actor, OperationFilter, OperationRequest, RequestKind};
 use ringfence_protocol::{ApprovalId, OperationId, OperationState};
 use serde_json::json;
 use std::time::Instant;
 
-/// How often each question is asked.
+/// Number of repetitions per query.
 const TIMES: u32 = 100;
 
-/// One ticket for each event; one in a hundred is still to be written.
+/// Creates one ticket operation per event and leaves 1% unfinished.
 fn fill(stage: &mut Stage, count: u64) -> Vec<OperationId> {
     let mut ids = Vec::new();
     for number in 0..count {
@@ -17,17 +18,17 @@ fn fill(stage: &mut Stage, count: u64) -> Vec<OperationId> {
         let id = stage.world.id();
         let body = json!({"resource": format!("ticket/{number}"), "action": "create",
             "business_key": format!("event-{number}"), "command": {"title": number}});
-        let claim = Intent::Claim {
+        let claim = OperationRequest::Claim {
             id: OperationId::from_bits(id),
             approval: ApprovalId::from_bits(id),
             fingerprint: fingerprint(usize::try_from(number).unwrap()),
             wish: Box::new(wish(&body)),
         };
         let name = key(&format!("key-{number}"), 0);
-        let claimed = stage.world.ask(actor, Some(name), Operation::Intent(Box::new(claim))).reply;
+        let claimed = stage.world.ask(actor, Some(name), RequestKind::Intent(Box::new(claim))).reply;
         let id = operation(claimed.unwrap()).id;
         if number % 100 != 0 {
-            let cancel = Operation::Intent(Box::new(Intent::Cancel { operation: id }));
+            let cancel = RequestKind::Intent(Box::new(OperationRequest::Cancel { operation: id }));
             stage.world.ask(actor, None, cancel).reply.unwrap();
         }
         ids.push(id);
@@ -35,7 +36,7 @@ fn fill(stage: &mut Stage, count: u64) -> Vec<OperationId> {
     ids
 }
 
-/// What this process has in memory, where the system tells.
+/// Returns the resident memory of this process, if available.
 fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
@@ -43,7 +44,7 @@ fn resident_bytes() -> Option<u64> {
 }
 
 #[test]
-fn one_operation_is_found_among_many_whatever_is_known_of_it() {
+fn every_filter_finds_one_operation_among_many() {
     let count: u64 = std::env::var("RINGFENCE_OPERATIONS").map_or(500, |text| text.parse().unwrap());
     let mut stage = Stage::new();
     let (begun, before) = (Instant::now(), resident_bytes());
@@ -65,7 +66,7 @@ fn one_operation_is_found_among_many_whatever_is_known_of_it() {
             None,
         ),
         ("resource", OperationFilter { resource: format!("ticket/{wanted}").parse().ok(), ..any() }, None),
-        // Lists are read page by page: from the operation before this one on.
+        // Lists are paginated, so start from the preceding operation.
         (
             "run",
             OperationFilter { run: Some(stage.run), ..any() },

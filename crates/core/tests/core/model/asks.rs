@@ -1,10 +1,10 @@
-//! What is asked for: runs, leases, and their ends.
+//! Model of requests that create and end runs and leases.
 use super::{
     End, Got, Key, Lease, Left, Model, No, Over, Owner, REMEMBER, Run, Stage, Terms, Told, Who,
     overlap::{Entry, clashing, inside, meet},
 };
 
-/// A lease that is asked for.
+/// An acquire request.
 #[derive(Debug, Clone)]
 pub(crate) struct Wish {
     pub(crate) id: u128,
@@ -13,7 +13,7 @@ pub(crate) struct Wish {
     pub(crate) key: Option<(u8, u8)>,
 }
 
-/// What a cancellation found.
+/// State of a request when it was cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Found {
     Nothing,
@@ -93,14 +93,15 @@ impl Model {
         Ok(self.got(id, false))
     }
 
-    /// In an emergency: all that others hold ends, and nobody who waits is asked. Names a run, or a new one.
+    /// Acquires with break-glass, ending conflicting leases and bypassing waiters. Uses the given run or
+    /// creates one.
     pub(crate) fn break_glass(&mut self, who: Who, run: Result<u128, u128>, wish: Wish) -> Result<Got, No> {
         let tenant = self.tenant(who)?;
         if !self.is_admin(who) {
             return Err(No::Forbidden);
         }
         let Who::Token(owner) = who else { return Err(No::Forbidden) };
-        // Who names no run asks as itself: a repetition can't know the run that was made.
+        // Without a run, the key belongs to the token, because a retry cannot know the ID of the created run.
         let asks = run.map_or(Owner::Token(owner), Owner::Run);
         if let Ok(named) = run {
             self.run_for(who, named)?;
@@ -148,7 +149,7 @@ impl Model {
         self.leases.len() - 1
     }
 
-    /// What came of an earlier request with the same key.
+    /// Returns the outcome of an earlier request with the same key.
     fn before(&mut self, asks: Owner, key: Option<(u8, u8)>) -> Option<Result<Got, No>> {
         let (name, fingerprint) = key?;
         match self.key(asks, name)? {
@@ -169,7 +170,7 @@ impl Model {
         }
     }
 
-    /// What a key stands for, where it isn't forgotten.
+    /// Looks up a key that has not been evicted.
     fn key(&self, asks: Owner, name: u8) -> Option<Key> {
         self.keys.get(&(asks, name)).copied().filter(|key| match key {
             Key::EndOfRun(_) => true,
@@ -208,7 +209,7 @@ impl Model {
         }
     }
 
-    /// A lease that somebody may touch.
+    /// Returns the lease if the actor may act on it.
     pub(super) fn lease_for(&self, who: Who, id: u128) -> Result<&Lease, No> {
         let tenant = self.tenant(who)?;
         let lease = self.leases.iter().find(|lease| lease.id == id).ok_or(No::NotFound)?;
@@ -219,7 +220,7 @@ impl Model {
         Ok(lease)
     }
 
-    /// A lease of a run that somebody may hold leases for.
+    /// Returns the lease if the actor may hold leases for its run.
     pub(super) fn own_lease_for(&self, who: Who, id: u128) -> Result<&Lease, No> {
         let lease = self.lease_for(who, id)?;
         self.own_run_for(who, lease.run)?;
@@ -260,7 +261,7 @@ impl Model {
         Ok(found)
     }
 
-    /// Takes a lease back whose fence is named.
+    /// Revokes a lease if the fence matches.
     pub(crate) fn revoke(&mut self, who: Who, id: u128, fence: u64) -> Result<Got, No> {
         self.tenant(who)?;
         if matches!(who, Who::Run(_)) {

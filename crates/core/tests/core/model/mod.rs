@@ -1,5 +1,4 @@
-//! What should happen, said a second time and as simply as can be: lists and full scans, no index, nothing shared with
-//! the code that is judged.
+//! A minimal reference model. It uses lists and full scans, and shares no logic with the code under test.
 mod asks;
 mod overlap;
 mod queue;
@@ -13,9 +12,9 @@ use std::collections::BTreeMap;
 pub(crate) use upkeep::Beats;
 pub(crate) use works::{Claim, Made, Work};
 
-/// How long ended leases and canceled keys are remembered.
+/// Retention of ended leases and canceled keys.
 const REMEMBER: u64 = 600_000;
-/// How much longer than a grace a waiter is kept that nobody attends.
+/// Time beyond the grace period for which a waiter without keepalives is retained.
 const PATIENCE: u64 = 500;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +28,7 @@ pub(crate) enum End {
     BreakGlass,
 }
 
-/// Why a waiter left.
+/// Reason for leaving the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Left {
     TimedOut,
@@ -47,7 +46,7 @@ pub(crate) struct Terms {
     pub(crate) delay: u64,
 }
 
-/// What has become of a lease.
+/// State of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
     Waiting { until: u64, present: u64, away: bool },
@@ -62,7 +61,7 @@ pub(crate) struct Lease {
     pub(crate) entries: Vec<Entry>,
     pub(crate) terms: Terms,
     pub(crate) since: u64,
-    /// None where it was never granted.
+    /// `None` if the lease was never granted.
     pub(crate) fence: Option<u64>,
     pub(crate) stage: Stage,
 }
@@ -76,12 +75,13 @@ impl Lease {
         matches!(self.stage, Stage::Waiting { .. })
     }
 
-    /// Whether nobody else gets what it had, though it is over.
+    /// Returns whether the lease has ended and its lock delay is active.
     fn delaying(&self) -> bool {
         matches!(self.stage, Stage::Over { delaying: true, .. })
     }
 
-    /// Whether its run may have it back before others: it was neither given up nor taken away.
+    /// Returns whether the run may reacquire ahead of waiters: the lease expired and its lock delay is
+    /// active.
     fn lost(&self) -> bool {
         matches!(self.stage, Stage::Over { end: End::Expired, delaying: true, .. })
     }
@@ -104,7 +104,7 @@ pub(crate) struct Run {
     pub(crate) over: Option<Over>,
 }
 
-/// The secret of an orchestrator or an admin.
+/// An orchestrator or admin token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) tenant: usize,
@@ -112,7 +112,7 @@ pub(crate) struct Token {
     pub(crate) revoked: bool,
 }
 
-/// Who asks: the holder of a token by its number, or a run.
+/// The actor of a request: a token index or a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Who {
     Token(usize),
@@ -143,18 +143,18 @@ pub(crate) enum No {
     Unknown,
 }
 
-/// What came of a request for a lease.
+/// Outcome of an acquire request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Got {
-    /// The lease, its fence, what is left of it, and whether it was a repetition.
+    /// Lease ID, fence, remaining TTL and replay flag.
     Held(u128, u64, u64, bool),
-    /// The lease, its place, how long it waits at most, and whether it was a repetition.
+    /// Lease ID, queue position, maximum wait and replay flag.
     Waits(u128, u64, u64, bool),
-    /// It is over; its fence, where it was ever granted.
+    /// ID of an ended lease, and its fence if it was granted.
     Over(u128, Option<u64>),
 }
 
-/// What others are told.
+/// An emitted event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Told {
     Granted(u128, u64),
@@ -165,14 +165,14 @@ pub(crate) enum Told {
     Work(u128, OperationState),
 }
 
-/// Whose a key is.
+/// Owner of an idempotency key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Owner {
     Run(u128),
     Token(usize),
 }
 
-/// What a key was used for; with what else it was sent.
+/// Use of an idempotency key, with the request's fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Key {
     Lease(u8, u128),
@@ -186,14 +186,14 @@ pub(crate) struct Model {
     grace: u64,
     pub(crate) fence: u64,
     pub(crate) runs: Vec<Run>,
-    /// In the order in which they were asked for.
+    /// Leases in request order.
     pub(crate) leases: Vec<Lease>,
     keys: BTreeMap<(Owner, u8), Key>,
     pub(crate) tokens: Vec<Token>,
     pub(crate) works: Vec<Work>,
-    /// Leases that are remembered for longer than others.
+    /// Leases with extended retention.
     needed_until: BTreeMap<u128, u64>,
-    /// What happened since it was last asked for.
+    /// Events emitted since the last drain.
     pub(crate) told: Vec<Told>,
 }
 
@@ -202,8 +202,8 @@ impl Model {
         Self { grace, ..Self::default() }
     }
 
-    /// Time never goes back; what is due happens in order: runs before leases before lock delays before waiters at the
-    /// same instant, then by id.
+    /// Advances time monotonically and processes deadlines in order. Ties are broken by kind (runs, leases,
+    /// lock delays, waiters), then by ID.
     pub(crate) fn pass(&mut self, to: u64) {
         self.now = self.now.max(to);
         while let Some((_, kind, id)) = self.next_due().filter(|(at, ..)| *at <= self.now) {
@@ -218,7 +218,8 @@ impl Model {
         self.remember_doubts();
     }
 
-    /// A lease that left something in doubt is remembered until somebody has found out, which is looked at every ten minutes.
+    /// Retains leases with unknown operations until those are resolved. Retention is rechecked every ten
+    /// minutes.
     fn remember_doubts(&mut self) {
         let doubted = self.works.iter().filter(|work| work.state == OperationState::Unknown);
         let leases = doubted.filter_map(|work| Some(work.executor?.1));
@@ -226,7 +227,7 @@ impl Model {
         self.needed_until.extend(again.into_iter().map(|lease| (lease, self.now + REMEMBER)));
     }
 
-    /// What is due next: when, of which kind, and whose end it is.
+    /// Returns the time, kind and ID of the next deadline.
     pub(crate) fn next_due(&self) -> Option<(u64, u8, u128)> {
         let runs = self.runs.iter().filter(|run| run.over.is_none()).map(|run| (run.deadline, 0, run.id));
         let leases = self.leases.iter().filter_map(|lease| match lease.stage {
@@ -266,7 +267,7 @@ impl Model {
         self.runs.iter().find(|run| run.id == id).unwrap()
     }
 
-    /// A held lease is over. Who waits for it isn't looked at yet.
+    /// Ends a held lease without promoting waiters.
     fn end_lease(&mut self, id: u128, end: End) {
         let clean = end == End::Released;
         if !clean {
@@ -286,7 +287,7 @@ impl Model {
         *delaying = false;
     }
 
-    /// A run is over: who waits for it leaves, what it holds ends. Who waits for that isn't looked at yet.
+    /// Ends a run, its waits and its leases without promoting waiters.
     fn end_run(&mut self, id: u128, over: Over) {
         self.runs.iter_mut().find(|run| run.id == id).unwrap().over = Some(over);
         let of_run = |model: &Self, which: fn(&Lease) -> bool| {
@@ -304,12 +305,13 @@ impl Model {
         self.told.push(Told::RunOver(id, over));
     }
 
-    /// Ten minutes after its end a lease is forgotten; later where that is still needed.
+    /// Returns whether the lease has been evicted: ten minutes after it ends, or later if still needed.
     pub(crate) fn is_forgotten(&self, id: u128) -> bool {
         self.is_key_forgotten(id) && self.needed_until.get(&id).is_none_or(|until| *until <= self.now)
     }
 
-    /// Its key is forgotten after ten minutes; later where its holder may not know of the end, and have a grant that is good for longer.
+    /// Returns whether the lease's key has been evicted: after ten minutes, or later if a holder unaware of
+    /// the end may still have a valid grant.
     fn is_key_forgotten(&self, id: u128) -> bool {
         let Lease { stage, terms, fence, .. } = self.lease(id);
         let Stage::Over { end, at, .. } = stage else { return false };
@@ -318,7 +320,7 @@ impl Model {
         at + REMEMBER.max(good_for) <= self.now
     }
 
-    /// The tenant of whoever asks.
+    /// Returns the actor's tenant.
     fn tenant(&self, who: Who) -> Result<usize, No> {
         match who {
             Who::Token(number) => {
@@ -341,7 +343,7 @@ impl Model {
         matches!(who, Who::Token(number) if self.tokens[number].admin)
     }
 
-    /// A run that somebody may act for.
+    /// Returns the run if the actor may act for it.
     fn run_for(&self, who: Who, id: u128) -> Result<&Run, No> {
         let tenant = self.tenant(who)?;
         let run = self.runs.iter().find(|run| run.id == id && run.tenant == tenant).ok_or(No::NotFound)?;
@@ -352,7 +354,7 @@ impl Model {
         if may { Ok(run) } else { Err(No::Forbidden) }
     }
 
-    /// A run that somebody may hold leases for: an admin's are those that it made in an emergency.
+    /// Returns the run if the actor may hold leases for it. An admin may do so only for its break-glass runs.
     fn own_run_for(&self, who: Who, id: u128) -> Result<&Run, No> {
         let run = self.run_for(who, id)?;
         let stranger = matches!(who, Who::Token(number) if run.owner != number);

@@ -1,4 +1,4 @@
-//! What has anything in common with what.
+//! Model of scope overlap and mode compatibility.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -7,15 +7,16 @@ pub(crate) enum Mode {
     Optimistic,
 }
 
-/// One use of one scope.
+/// A scope and its mode.
 pub(crate) type Entry = (String, Mode);
 
-/// Whether two uses of one thing can be made at once.
+/// Returns whether two modes are compatible.
 pub(crate) fn together(a: Mode, b: Mode) -> bool {
     a == b && a != Mode::Exclusive
 }
 
-/// Whether two scopes, cut into segments, have anything in common; `**` at the end stands for all below and itself.
+/// Returns whether two scopes overlap, comparing by segment. A trailing `**` matches the prefix and all its
+/// descendants.
 pub(crate) fn common(a: &str, b: &str) -> bool {
     let cut = |text: &str| {
         let mut segments: Vec<String> = text.split('/').map(str::to_owned).collect();
@@ -35,7 +36,7 @@ pub(crate) fn common(a: &str, b: &str) -> bool {
         }
 }
 
-/// Whether all of `inner` lies in `outer`.
+/// Returns whether `outer` contains `inner`.
 pub(crate) fn inside(outer: &str, inner: &str) -> bool {
     match outer.strip_suffix("/**") {
         None => outer == inner,
@@ -46,17 +47,17 @@ pub(crate) fn inside(outer: &str, inner: &str) -> bool {
     }
 }
 
-/// Whether two write sets have anything in common, whatever their modes.
+/// Returns whether two write sets overlap, ignoring modes.
 pub(super) fn meet(a: &[Entry], b: &[Entry]) -> bool {
     a.iter().any(|(scope, _)| b.iter().any(|(other, _)| common(scope, other)))
 }
 
-/// Whether two uses can't be made at once.
+/// Returns whether two entries conflict.
 pub(super) fn clash(a: &Entry, b: &Entry) -> bool {
     common(&a.0, &b.0) && !together(a.1, b.1)
 }
 
-/// Whether two write sets can't be held at once.
+/// Returns whether two write sets conflict.
 pub(super) fn clashing(a: &[Entry], b: &[Entry]) -> bool {
     a.iter().any(|entry| b.iter().any(|other| clash(entry, other)))
 }

@@ -1,15 +1,15 @@
-//! Who waits for whom.
+//! Model of the wait queue and deadlock detection.
 use super::{
     Got, Key, Lease, Left, Model, PATIENCE, REMEMBER, Stage, Told,
     overlap::{Entry, clash, clashing, inside},
 };
 use std::collections::BTreeSet;
 
-/// One step of a circle: a run, the run that it waits for, that run's lease in the way, and its scope.
+/// An edge of a wait-for cycle: waiting run, blocking run, blocking lease and scope.
 pub(crate) type Link = (u128, u128, u128, String);
 
 impl Model {
-    /// Leases of the same tenant and of other runs that don't go with a wish.
+    /// Returns the conflicting leases of other runs in the same tenant.
     fn against<'a>(&'a self, run: u128, entries: &'a [Entry]) -> impl Iterator<Item = (usize, &'a Lease)> {
         let tenant = self.run(run).tenant;
         self.leases.iter().enumerate().filter(move |(_, lease)| {
@@ -17,7 +17,7 @@ impl Model {
         })
     }
 
-    /// What is in the way of a wish that came before the lease at `place`: who holds it or waits for it.
+    /// Returns the conflicting holders, and the conflicting waiters before index `place`.
     fn holders_and_earlier<'a>(
         &'a self,
         run: u128,
@@ -33,15 +33,15 @@ impl Model {
         self.against(run, entries).map(|(_, lease)| lease).filter(|lease| lease.delaying())
     }
 
-    /// All that is in the way of a wish that arrives now.
+    /// Returns all blockers of a new request.
     pub(crate) fn in_the_way(&self, run: u128, entries: &[Entry]) -> BTreeSet<u128> {
         let ahead = self.holders_and_earlier(run, entries, self.leases.len());
         let ahead = ahead.filter(|other| !other.waiting() || !self.goes_before(run, entries, other));
         ahead.chain(self.delays(run, entries)).map(|lease| lease.id).collect()
     }
 
-    /// Whether a run that comes back goes before one who waits: for what it lost just now, as far as that is all that
-    /// both want, and unless it waits for something itself.
+    /// Returns whether a reacquiring run may bypass a waiter. The conflict must be limited to scopes the run
+    /// just lost, and the run must not be waiting itself.
     fn goes_before(&self, run: u128, entries: &[Entry], waiter: &Lease) -> bool {
         let own = |which: fn(&Lease) -> bool| {
             self.leases.iter().filter(move |lease| lease.run == run && which(lease))
@@ -56,8 +56,7 @@ impl Model {
             && wanted_by_both.all(had)
     }
 
-    /// Whoever has nothing in the way any more gets it, in the order in which they came; but nobody whose run is about to
-    /// end.
+    /// Grants unblocked waiters in arrival order, skipping those whose run is about to end.
     pub(super) fn look(&mut self) {
         for place in 0..self.leases.len() {
             let waiter = &self.leases[place];
@@ -86,7 +85,7 @@ impl Model {
         self.told.push(told);
     }
 
-    /// A waiter leaves with nothing. Who waits behind it isn't looked at yet.
+    /// Removes a waiter without promoting those behind it.
     pub(super) fn leave(&mut self, id: u128, why: Left) {
         let end = match why {
             Left::Canceled => super::End::Released,
@@ -108,7 +107,7 @@ impl Model {
         }
     }
 
-    /// Somebody still waits for these, at some time or now.
+    /// Records a keepalive for these waiters at `at` or now, whichever is later.
     pub(crate) fn attend(&mut self, ids: &[u128], at: u64) {
         let to = self.now.max(at) + self.grace + PATIENCE;
         for lease in self.leases.iter_mut().filter(|lease| ids.contains(&lease.id)) {
@@ -118,7 +117,7 @@ impl Model {
         }
     }
 
-    /// Whoever waited for these has left.
+    /// Marks these waiters as disconnected.
     pub(crate) fn step_away(&mut self, ids: &[u128]) {
         for lease in self.leases.iter_mut().filter(|lease| ids.contains(&lease.id)) {
             if let Stage::Waiting { away, .. } = &mut lease.stage {
@@ -127,7 +126,7 @@ impl Model {
         }
     }
 
-    /// Somebody waits for these, or waits again.
+    /// Marks these waiters as connected.
     pub(crate) fn come_back(&mut self, ids: &[u128]) {
         for lease in self.leases.iter_mut().filter(|lease| ids.contains(&lease.id)) {
             if let Stage::Waiting { away, .. } = &mut lease.stage {
@@ -142,7 +141,7 @@ impl Model {
         Got::Waits(id, self.position(id), until - self.now, replayed)
     }
 
-    /// How many it waits behind, plus one.
+    /// Returns the one-based queue position.
     pub(crate) fn position(&self, id: u128) -> u64 {
         let place = self.leases.iter().position(|lease| lease.id == id).unwrap();
         let lease = &self.leases[place];
@@ -150,12 +149,13 @@ impl Model {
         ahead.filter(|other| other.waiting()).count() as u64 + 1
     }
 
-    /// The runs that a wish would wait for; lock delays pass by themselves.
+    /// Returns the runs that a request would wait for. Lock delays are excluded because they expire on their
+    /// own.
     fn waited_for(&self, run: u128, entries: &[Entry], place: usize) -> BTreeSet<u128> {
         self.holders_and_earlier(run, entries, place).map(|lease| lease.run).collect()
     }
 
-    /// Whether a run that waits for this would wait for itself.
+    /// Returns whether queueing this request would deadlock.
     pub(super) fn closes_a_circle(&self, run: u128, entries: &[Entry]) -> bool {
         let mut reached = self.waited_for(run, entries, self.leases.len());
         loop {
@@ -171,7 +171,7 @@ impl Model {
         }
     }
 
-    /// Whether each link of a circle is true, if the run waited for this.
+    /// Returns whether every edge of the cycle would exist if this request were queued.
     pub(crate) fn is_circle(&self, run: u128, entries: &[Entry], circle: &[Link]) -> bool {
         let ends_meet = circle.first().is_some_and(|first| first.0 == run)
             && circle.last().is_some_and(|last| last.1 == run)

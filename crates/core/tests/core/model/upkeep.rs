@@ -1,11 +1,11 @@
-//! What keeps a lease alive.
+//! Model of renewals, heartbeats and leader grace periods.
 use super::{End, Got, Lease, Model, No, PATIENCE, Stage, Who};
 use std::collections::BTreeMap;
 
-/// A prolonged lease: its id, its fence, and what is left of it.
+/// A renewed lease: ID, fence and remaining TTL.
 pub(crate) type Kept = (u128, u64, u64);
 
-/// What became of a run's leases.
+/// Outcome of a heartbeat.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Beats {
     pub(crate) renewed: Vec<Kept>,
@@ -14,7 +14,8 @@ pub(crate) struct Beats {
 }
 
 impl Model {
-    /// A new leader: everybody gets at least a grace, or its own ttl, but no more than what bounds it anyway.
+    /// Applies a leader change. Each lease gets at least the shorter of the grace period and its TTL, subject
+    /// to its other limits.
     pub(crate) fn new_leader(&mut self) {
         let (now, grace) = (self.now, self.grace);
         let run_ends: BTreeMap<u128, u64> = self.runs.iter().map(|run| (run.id, run.deadline)).collect();
@@ -33,7 +34,7 @@ impl Model {
         }
     }
 
-    /// Says whether there was new progress where it is needed.
+    /// Renews a lease and returns whether any required progress was made.
     fn prolong(&mut self, id: u128, reported: Option<u64>) -> bool {
         let (now, run_end) = (self.now, self.run(self.lease(id).run).deadline);
         let lease = self.lease_mut(id);
@@ -98,7 +99,7 @@ impl Model {
             let kept = self.kept(id);
             if forward { beats.renewed.push(kept) } else { beats.stalling.push(kept) }
         }
-        // What was never granted was never lost.
+        // A lease that was never granted is not reported as lost.
         for id in self.remembered(run, |lease| !lease.held() && lease.fence.is_some()) {
             let Stage::Over { end, .. } = self.lease(id).stage else { panic!("{id}") };
             if end != End::Released {
@@ -111,7 +112,7 @@ impl Model {
         Ok(beats)
     }
 
-    /// A run's leases that aren't forgotten, in the order of their ids.
+    /// Returns a run's retained leases in ID order.
     fn remembered(&self, run: u128, which: fn(&Lease) -> bool) -> Vec<u128> {
         let leases = self.leases.iter().filter(|lease| lease.run == run && which(lease));
         let mut ids: Vec<u128> = leases.map(|lease| lease.id).filter(|id| !self.is_forgotten(*id)).collect();

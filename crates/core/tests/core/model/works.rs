@@ -1,4 +1,4 @@
-//! Operations: a key, a meaning, one executor, and `unknown` as soon as nobody can know.
+//! Model of operations: one key, fingerprint and executor each, and `unknown` once the outcome is in doubt.
 use super::{Lease, Mode, Model, No, Stage, Who, inside};
 use ringfence_protocol::OperationState;
 
@@ -15,12 +15,12 @@ pub(crate) struct Work {
     pub(crate) state: OperationState,
 }
 
-/// What is claimed.
+/// A request to create an operation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Claim {
     pub(crate) id: u128,
     pub(crate) key: u8,
-    /// The resource, and all else.
+    /// The resource and a fingerprint of the other fields.
     pub(crate) meaning: (&'static str, u8),
     pub(crate) lease: Option<u128>,
 }
@@ -38,7 +38,7 @@ impl Model {
         if is_allowed { Ok(()) } else { Err(No::Outside) }
     }
 
-    /// The tenant and the owner of whoever asks, who is no admin.
+    /// Returns the tenant and owner of the actor, which must not be an admin.
     fn worker(&self, who: Who) -> Result<(usize, usize), No> {
         let tenant = self.tenant(who)?;
         match who {
@@ -74,7 +74,7 @@ impl Model {
         Ok((id, state))
     }
 
-    /// Whether something may be written under a lease; gives back its run.
+    /// Checks that the lease permits writing the resource, and returns its run.
     fn works_under(&self, who: Who, lease: u128, resource: &str) -> Result<u128, No> {
         let Lease { run, entries, stage, fence, .. } = self.own_lease_for(who, lease)?;
         match stage {
@@ -117,7 +117,7 @@ impl Model {
         (self.works[place].id, state)
     }
 
-    /// Whoever began it says what came of it, or that nobody knows.
+    /// Records the outcome reported by the executor, which may be `unknown`.
     pub(crate) fn say(&mut self, who: Who, id: u128, state: OperationState) -> Made {
         let place = self.own_work(who, id)?;
         let work = &self.works[place];
@@ -148,7 +148,8 @@ impl Model {
         Ok(self.becomes(place, OperationState::Canceled))
     }
 
-    /// Somebody has found out that it took effect. Said again, that changes nothing; `found` says whether it was so found.
+    /// Resolves an operation as having taken effect. Idempotent; `found` indicates that it was already
+    /// resolved this way.
     pub(crate) fn resolve(&mut self, who: Who, id: u128, found: bool) -> Made {
         let tenant = self.tenant(who)?;
         if self.is_admin(who) || matches!(who, Who::Run(_)) {
@@ -162,7 +163,7 @@ impl Model {
         Ok(self.becomes(place, OperationState::Succeeded))
     }
 
-    /// A lease is over: nobody knows what comes of what was done under it, however it ended.
+    /// Marks the running operations of an ended lease as unknown, whatever the end reason.
     pub(super) fn lose(&mut self, lease: u128) {
         let under = |work: &Work| {
             work.state == OperationState::Running && work.executor.is_some_and(|(_, under)| under == lease)

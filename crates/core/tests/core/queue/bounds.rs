@@ -1,8 +1,8 @@
-//! What is bounded, and what is said of that.
+//! Lease and queue limits, and their errors.
 use super::*;
 use ringfence_core::limits;
 
-/// The field that is wrong with these terms, if any is.
+/// Returns the invalid field of these terms, if any.
 fn wrong(stage: &mut Stage, terms: Terms) -> Option<String> {
     match stage.ask(0, &exclusive(&["svc/orders"]), terms, None) {
         Ok(done) => {
@@ -16,7 +16,7 @@ fn wrong(stage: &mut Stage, terms: Terms) -> Option<String> {
 }
 
 #[test]
-fn terms_beyond_their_bounds_are_refused_by_name() {
+fn out_of_range_terms_error_names_the_field() {
     let mut stage = stage(1);
     let plain = Terms::ttl(5000);
     let of = |field: &'static str, ms: u64| match field {
@@ -45,22 +45,25 @@ fn terms_beyond_their_bounds_are_refused_by_name() {
 }
 
 #[test]
-fn an_emergency_does_not_wait() {
+fn break_glass_cannot_wait() {
     let mut stage = stage(1);
-    let operation = Operation::Acquire {
+    let operation = RequestKind::Acquire {
         id: LeaseId::from_bits(stage.world.id()),
         run: None,
         write_set: exclusive(&["svc/orders"]),
         terms: terms(5000, 1),
         purpose: None,
-        break_glass: Some(EmergencyUse { reason: "fire".parse().unwrap(), new_run: RunId::from_bits(77) }),
+        break_glass: Some(BreakGlassRequest {
+            reason: "fire".parse().unwrap(),
+            new_run: RunId::from_bits(77),
+        }),
     };
     let refused = stage.world.ask(stage.admin, None, operation).reply.unwrap_err();
     assert!(matches!(&refused, Refusal::InvalidField { field, .. } if field == "wait_ms"), "{refused:?}");
 }
 
 #[test]
-fn renewals_of_many_name_each_lease_once_and_touch_each_by_itself() {
+fn batch_renewal_requires_unique_leases_and_renews_each_independently() {
     let mut stage = stage(2);
     let own = stage.holds(0, &["svc/a"], Terms::ttl(5000));
     let others = stage.holds(1, &["svc/b"], Terms::ttl(5000));
@@ -68,7 +71,7 @@ fn renewals_of_many_name_each_lease_once_and_touch_each_by_itself() {
     stage.world.log_ms += 1000;
     let mut renew = |leases: &[LeaseId]| {
         let leases = leases.iter().map(|lease| (*lease, None)).collect();
-        stage.world.ask(Actor::Run(stage.runs[0]), None, Operation::RenewMany { leases }).reply
+        stage.world.ask(Actor::Run(stage.runs[0]), None, RequestKind::RenewMany { leases }).reply
     };
     assert!(matches!(renew(&[]), Err(Refusal::InvalidField { .. })));
     assert!(matches!(renew(&[own.id, never, own.id]), Err(Refusal::InvalidField { .. })));
@@ -84,9 +87,9 @@ fn renewals_of_many_name_each_lease_once_and_touch_each_by_itself() {
 }
 
 #[test]
-fn a_heartbeat_tells_of_the_latest_thousand_that_were_lost() {
+fn heartbeat_reports_the_latest_thousand_lost_leases() {
     let mut stage = stage(1);
-    let more = limits::ENDED_IN_HEARTBEAT + 1;
+    let more = limits::MAX_ENDED_IN_HEARTBEAT + 1;
     let lost: Vec<LeaseId> =
         (0..more).map(|at| stage.holds(0, &[&format!("svc/{at}")], Terms::ttl(1000)).id).collect();
     stage.world.tick(1000);
@@ -95,13 +98,13 @@ fn a_heartbeat_tells_of_the_latest_thousand_that_were_lost() {
 }
 
 #[test]
-fn who_leaves_the_queue_is_told_so_though_more_have_left_it_since_than_are_remembered() {
+fn waiter_learns_its_outcome_even_when_retention_is_full() {
     let mut stage = stage(3);
     stage.holds(0, &["svc/orders"], terms(3_600_000, 0));
-    // Its id is smaller than all that come after it.
+    // This waiter has a lower ID than all later ones.
     let patient = stage.waits(1, &["svc/orders"], 300_000);
     let mut oldest = None;
-    for _ in 0..=limits::ENDED_WAITS {
+    for _ in 0..=limits::MAX_ENDED_WAITS {
         let lease = stage.waits(2, &["svc/orders"], 300_000);
         stage.release(2, lease);
         oldest.get_or_insert(lease);
@@ -109,7 +112,7 @@ fn who_leaves_the_queue_is_told_so_though_more_have_left_it_since_than_are_remem
     stage.release(1, patient);
     assert_eq!(stage.read(patient).reason, Some(EndReason::Released));
     stage.world.state.check_invariants().unwrap();
-    // The next entry makes room.
+    // The next log entry evicts the excess.
     stage.world.apply(Request::Tick);
     let reader = stage.world.state.subject(&stage.planner).unwrap();
     let forgotten = stage.world.state.read_lease(&reader, oldest.unwrap(), stage.now());

@@ -1,14 +1,14 @@
-//! Runs that would wait for each other.
+//! Deadlock detection.
 use super::*;
 
-/// Who waits for whom, and for which lease and scope.
+/// Returns the edges of the cycle: waiting run, blocking run, lease and scope.
 fn circle(refusal: &Refusal) -> Vec<(RunId, RunId, LeaseId, String)> {
     let Refusal::Deadlock(circle) = refusal else { panic!("no circle: {refusal:?}") };
     circle.iter().map(|link| (link.run, link.waits_for, link.lease, link.scope.as_str().to_owned())).collect()
 }
 
 #[test]
-fn two_runs_that_would_wait_for_each_other_are_told_and_nobody_is_queued() {
+fn two_run_deadlock_is_rejected_without_queueing() {
     let mut stage = stage(2);
     let a = stage.holds(0, &["svc/a"], Terms::ttl(60_000));
     let b = stage.holds(1, &["svc/b/**"], Terms::ttl(60_000));
@@ -21,15 +21,15 @@ fn two_runs_that_would_wait_for_each_other_are_told_and_nobody_is_queued() {
             (stage.runs[0], stage.runs[1], b.id, "svc/b/**".to_owned()),
         ]
     );
-    // It was refused for nothing but the wait: not waiting is a plain conflict.
+    // Without a wait, the same request is an ordinary conflict.
     assert_eq!(in_the_way(&stage.refused(1, &["svc/a"], terms(5000, 0))), [(a.id, LeaseState::Held)]);
-    // Once the circle is cut the same wish waits.
+    // Once the cycle is broken, the same request is queued.
     stage.release(0, waiter);
     stage.waits(1, &["svc/a"], 20_000);
 }
 
 #[test]
-fn three_runs_that_would_wait_in_a_circle_are_told_the_whole_of_it() {
+fn three_run_deadlock_reports_the_whole_cycle() {
     let mut stage = stage(3);
     let leases = [
         stage.holds(0, &["svc/0"], Terms::ttl(60_000)).id,
@@ -51,11 +51,11 @@ fn three_runs_that_would_wait_in_a_circle_are_told_the_whole_of_it() {
 }
 
 #[test]
-fn a_circle_is_found_that_goes_through_one_who_only_waits() {
+fn deadlock_through_a_run_that_only_waits_is_detected() {
     let mut stage = stage(3);
     let a = stage.holds(0, &["svc/a"], Terms::ttl(60_000));
     stage.holds(2, &["svc/x"], Terms::ttl(60_000));
-    // Run 1 holds nothing: it waits for x, and for y behind it nobody else may go.
+    // Run 1 holds nothing. It waits for x, and blocks later requests for y.
     let ahead = stage.waits(1, &["svc/x", "svc/y"], 20_000);
     let behind = stage.waits(0, &["svc/y"], 20_000);
     // Run 2 would wait for run 0, which waits behind run 1, which waits for run 2.
@@ -68,11 +68,11 @@ fn a_circle_is_found_that_goes_through_one_who_only_waits() {
 }
 
 #[test]
-fn a_circle_that_begins_behind_one_who_only_waits_is_found() {
+fn deadlock_starting_behind_a_waiter_is_detected() {
     let mut stage = stage(3);
     let b = stage.holds(1, &["svc/b"], Terms::ttl(60_000));
     stage.holds(2, &["svc/c"], Terms::ttl(60_000));
-    // Run 0 waits for c and d: d is free, and run 0 is ahead of whoever asks for it.
+    // Run 0 waits for c and d. Although d is free, later requests for it queue behind run 0.
     let ahead = stage.waits(0, &["svc/c", "svc/d"], 20_000);
     // Run 2 waits for b.
     stage.waits(2, &["svc/b"], 20_000);
@@ -83,7 +83,7 @@ fn a_circle_that_begins_behind_one_who_only_waits_is_found() {
 }
 
 #[test]
-fn those_who_go_together_and_those_who_wait_without_a_circle_are_not_refused() {
+fn compatible_modes_and_acyclic_waits_are_not_deadlocks() {
     let mut stage = stage(3);
     let shared = |stage: &mut Stage, run, scope, wait| {
         stage.ask(run, &[entry(scope, Mode::Shared)], terms(60_000, wait), None).unwrap()
@@ -92,13 +92,13 @@ fn those_who_go_together_and_those_who_wait_without_a_circle_are_not_refused() {
     held(shared(&mut stage, 1, "svc/a", 0));
     stage.holds(2, &["svc/b"], Terms::ttl(60_000));
     stage.waits(0, &["svc/b"], 20_000);
-    // Two wait for the same one, one behind the other: no circle.
+    // Two waiters queued behind the same holder do not form a cycle.
     stage.waits(1, &["svc/b"], 20_000);
     assert!(matches!(stage.refused(2, &["svc/a"], terms(5000, 20_000)), Refusal::Deadlock(_)));
 }
 
 #[test]
-fn a_lock_delay_passes_by_itself_and_closes_no_circle() {
+fn lock_delay_does_not_cause_a_deadlock() {
     let mut stage = stage(2);
     let delayed = Terms { lock_delay_ms: 5000, ..Terms::ttl(1000) };
     stage.holds(0, &["svc/a"], delayed);

@@ -1,40 +1,40 @@
-//! Breaking the glass, and whose key that is.
+//! Break-glass acquires and the ownership of their idempotency keys.
 use super::*;
 
 impl Stage {
-    /// An admin takes a scope under a key.
+    /// Acquires a scope as an admin, with break-glass and an idempotency key.
     fn emergency(
         &mut self,
         admin: Actor,
         run: Option<RunId>,
         mode: Mode,
         key: &str,
-    ) -> Result<Done, Refusal> {
+    ) -> Result<Success, Refusal> {
         let new_run = RunId::from_bits(self.world.id());
-        let operation = Operation::Acquire {
+        let operation = RequestKind::Acquire {
             id: LeaseId::from_bits(self.world.id()),
             run,
             write_set: vec![entry("svc/orders", mode)],
             terms: Terms::ttl(5000),
             purpose: None,
-            break_glass: Some(EmergencyUse { reason: "fire".parse().unwrap(), new_run }),
+            break_glass: Some(BreakGlassRequest { reason: "fire".parse().unwrap(), new_run }),
         };
         self.world.ask(admin, Some(crate::world::key(key, 1)), operation).reply
     }
 }
 
 #[test]
-fn an_emergency_that_names_no_run_is_repeated_by_the_same_admin_and_makes_one_run() {
+fn retried_break_glass_without_a_run_creates_one_run() {
     let mut stage = stage(0);
     let first = held(stage.emergency(stage.admin, None, Mode::Exclusive, "k").unwrap());
     let again = stage.emergency(stage.admin, None, Mode::Exclusive, "k").unwrap();
     assert!(again.replayed);
     assert_eq!(held(again), first);
     assert_eq!(stage.world.state.stats().active_runs, 1);
-    let runs_key = Operation::Cancel { run: Some(first.run), key: "k".to_owned() };
+    let runs_key = RequestKind::Cancel { run: Some(first.run), key: "k".to_owned() };
     let done = stage.world.ask(stage.admin, None, runs_key).reply.unwrap();
     assert!(matches!(done.reply, Reply::Cancelled(_, None)), "the key isn't that of the run: {done:?}");
-    // Another admin's key is another one, and takes what the first one took.
+    // Keys are scoped to the admin, so this is a new request that preempts the first.
     let other = stage.world.token("default", "admin", "second");
     let taken = held(stage.emergency(other, None, Mode::Exclusive, "k").unwrap());
     assert_ne!((taken.id, taken.run), (first.id, first.run));
@@ -42,7 +42,7 @@ fn an_emergency_that_names_no_run_is_repeated_by_the_same_admin_and_makes_one_ru
 }
 
 #[test]
-fn an_emergency_for_a_run_has_a_key_of_that_run() {
+fn break_glass_key_belongs_to_the_given_run() {
     let mut stage = stage(1);
     let run = stage.runs[0];
     let first = held(stage.emergency(stage.admin, Some(run), Mode::Exclusive, "k").unwrap());
@@ -56,14 +56,14 @@ fn an_emergency_for_a_run_has_a_key_of_that_run() {
 }
 
 #[test]
-fn an_emergency_ends_what_is_in_the_way_in_order_of_id_and_nothing_else() {
+fn break_glass_ends_only_conflicting_leases_in_id_order() {
     let mut stage = stage(4);
     let shared = [entry("svc/orders", Mode::Shared)];
     let first = held(stage.ask(0, &shared, Terms::ttl(60_000), None).unwrap());
     let second = held(stage.ask(1, &shared, Terms::ttl(60_000), None).unwrap());
     let beside = stage.holds(2, &["svc/other"], Terms::ttl(60_000));
     let waiter = stage.waits(3, &["svc/orders"], 60_000);
-    // It goes with those who hold it: nobody has to give way, not even those who wait.
+    // The mode is compatible with the holders, so no holder or waiter is preempted.
     let third = held(stage.emergency(stage.admin, None, Mode::Shared, "k1").unwrap());
     for lease in [first.id, second.id, third.id, beside.id] {
         assert_eq!(stage.state(lease), LeaseState::Held);
@@ -78,7 +78,7 @@ fn an_emergency_ends_what_is_in_the_way_in_order_of_id_and_nothing_else() {
 }
 
 #[test]
-fn what_an_emergency_frees_beside_what_it_takes_goes_to_those_who_wait_for_it() {
+fn other_scopes_freed_by_break_glass_go_to_waiters() {
     let mut stage = stage(3);
     let wide = stage.holds(0, &["svc/a/**"], Terms::ttl(60_000));
     let (same, other) = (stage.waits(1, &["svc/a/1"], 60_000), stage.waits(2, &["svc/a/2"], 60_000));
@@ -90,7 +90,7 @@ fn what_an_emergency_frees_beside_what_it_takes_goes_to_those_who_wait_for_it() 
 }
 
 #[test]
-fn an_emergency_for_a_run_that_waits_may_close_a_circle_and_the_waits_time_out() {
+fn deadlock_created_by_break_glass_ends_in_timeouts() {
     let mut stage = stage(3);
     stage.holds(0, &["svc/a"], Terms::ttl(60_000));
     stage.holds(2, &["svc/b"], Terms::ttl(60_000));
@@ -102,7 +102,7 @@ fn an_emergency_for_a_run_that_waits_may_close_a_circle_and_the_waits_time_out()
     let seen = stage.pass(3000, &[first, second]);
     let timed_out = [(first, WaitEnd::TimedOut), (second, WaitEnd::TimedOut)];
     assert_eq!(left(seen.iter().map(|(_, event)| event)), timed_out);
-    // A wait that would close one is refused as ever.
+    // A wait that would create a cycle is still rejected.
     stage.waits(0, &["svc/b"], 2000);
     assert!(matches!(stage.refused(1, &["svc/a"], terms(5000, 2000)), Refusal::Deadlock(_)));
 }

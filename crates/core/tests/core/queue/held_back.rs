@@ -1,4 +1,4 @@
-//! What a lock delay keeps back, and whom it lets pass.
+//! Lock delay and reacquisition by the previous holder.
 use super::*;
 use ringfence_core::limits;
 
@@ -7,7 +7,7 @@ const fn delayed(ttl_ms: u64, lock_delay_ms: u64) -> Terms {
 }
 
 #[test]
-fn who_lost_it_gets_it_back_at_once_and_the_others_wait_for_the_whole_delay() {
+fn previous_holder_reacquires_immediately_while_others_wait_out_the_delay() {
     for comes_back in [true, false] {
         let mut stage = stage(2);
         let lost = stage.holds(0, &["svc/orders"], delayed(5000, 10_000));
@@ -19,7 +19,7 @@ fn who_lost_it_gets_it_back_at_once_and_the_others_wait_for_the_whole_delay() {
         assert_eq!(seen.len(), 0, "{seen:?}");
         if comes_back {
             let again = stage.holds(0, &["svc/orders"], terms(5000, 20_000));
-            // The end took a fence of its own.
+            // Ending the lease consumed a fence.
             assert_eq!(fence(&again).get(), fence(&lost).get() + 2);
             assert_eq!(stage.state(waiter), LeaseState::Waiting);
             assert_eq!(granted(&stage.release(0, again.id)), [], "the delay still runs");
@@ -29,7 +29,7 @@ fn who_lost_it_gets_it_back_at_once_and_the_others_wait_for_the_whole_delay() {
 }
 
 #[test]
-fn a_clean_release_delays_nobody_and_a_death_for_as_long_as_was_asked_for() {
+fn lock_delay_applies_after_expiry_but_not_after_release() {
     let mut stage = stage(3);
     let clean = stage.holds(0, &["legacy/db"], delayed(5000, 3000));
     stage.release(0, clean.id);
@@ -44,7 +44,7 @@ fn a_clean_release_delays_nobody_and_a_death_for_as_long_as_was_asked_for() {
 }
 
 #[test]
-fn a_delay_beyond_a_minute_is_refused() {
+fn lock_delay_over_a_minute_is_rejected() {
     let mut stage = stage(1);
     for (lock_delay_ms, taken) in [(60_000, true), (60_001, false), (3_600_000, false)] {
         let asked = stage.ask(0, &exclusive(&["legacy/db"]), delayed(5000, lock_delay_ms), None);
@@ -57,7 +57,7 @@ fn a_delay_beyond_a_minute_is_refused() {
 }
 
 #[test]
-fn every_end_but_a_clean_one_is_followed_by_the_delay() {
+fn every_unclean_end_starts_the_lock_delay() {
     for way in 0..6 {
         let mut stage = stage(2);
         let hold = Terms { max_hold_ms: Some(2000), ..delayed(5000, 3000) };
@@ -76,13 +76,13 @@ fn every_end_but_a_clean_one_is_followed_by_the_delay() {
             3 => (stage.revoke(lease.id, fence(&lease)).1, EndReason::Revoked),
             4 => {
                 let run = stage.runs[0];
-                let operation = Operation::EndRun { run, revoke: false, reason: "test".parse().unwrap() };
+                let operation = RequestKind::EndRun { run, revoke: false, reason: "test".parse().unwrap() };
                 (stage.world.ask(stage.planner, None, operation).events, EndReason::RunEnded)
             }
             _ => {
-                // What was taken in the emergency is given back at once: the delay of the one before still runs.
+                // Release the break-glass lease immediately. The preempted lease's lock delay still applies.
                 let (taken, events) = stage.break_glass(None, &["legacy/db"]);
-                let operation = Operation::Release { lease: held(taken.unwrap()).id };
+                let operation = RequestKind::Release { lease: held(taken.unwrap()).id };
                 stage.world.ask(stage.admin, None, operation).reply.unwrap();
                 (events, EndReason::BreakGlass)
             }
@@ -93,7 +93,7 @@ fn every_end_but_a_clean_one_is_followed_by_the_delay() {
 }
 
 #[test]
-fn only_an_emergency_passes_over_a_delay() {
+fn only_break_glass_bypasses_a_lock_delay() {
     let mut stage = stage(3);
     stage.holds(0, &["legacy/db"], delayed(1000, 60_000));
     stage.pass(1000, &[]);
@@ -104,20 +104,20 @@ fn only_an_emergency_passes_over_a_delay() {
 }
 
 #[test]
-fn a_bound_on_holding_is_no_way_around_those_who_wait() {
+fn reacquire_after_max_hold_does_not_bypass_waiters() {
     let mut stage = stage(2);
     let hold = Terms { max_hold_ms: Some(1000), lock_delay_ms: 2000, ..Terms::ttl(5000) };
     stage.holds(0, &["svc/orders"], hold);
     let waiter = stage.waits(1, &["svc/orders"], 20_000);
     stage.pass(1000, &[waiter]);
-    // The lease had its time: its run gets it again behind those who wait, not before them.
+    // The lease reached its maximum hold time, so its run must queue behind the waiters.
     let refused = stage.refused(0, &["svc/orders"], Terms { wait_ms: 0, ..hold });
     assert_eq!(in_the_way(&refused), [(waiter, LeaseState::Waiting)]);
     assert_eq!(grants_at(&stage.pass(2000, &[waiter])), [(3000, waiter)]);
 }
 
 #[test]
-fn a_lease_that_was_taken_back_does_not_come_back_before_those_who_wait() {
+fn reacquire_after_revocation_does_not_bypass_waiters() {
     let mut stage = stage(2);
     let lease = stage.holds(0, &["svc/orders"], delayed(5000, 2000));
     let waiter = stage.waits(1, &["svc/orders"], 20_000);
@@ -127,39 +127,39 @@ fn a_lease_that_was_taken_back_does_not_come_back_before_those_who_wait() {
 }
 
 #[test]
-fn who_comes_back_passes_over_those_who_wait_for_what_it_had_and_for_nothing_else() {
+fn reacquire_bypasses_waiters_only_for_previously_held_scopes() {
     let mut stage = stage(2);
     stage.holds(0, &["svc/x"], delayed(1000, 2000));
     stage.pass(1000, &[]);
     let waiter = stage.waits(1, &["svc/x", "svc/y"], 20_000);
-    // It never had y.
+    // The run never held y.
     let refused = stage.refused(0, &["svc/y"], terms(5000, 0));
     assert_eq!(in_the_way(&refused), [(waiter, LeaseState::Waiting)]);
     stage.holds(0, &["svc/x"], Terms::ttl(5000));
 }
 
 #[test]
-fn who_comes_back_closes_no_circle() {
+fn reacquire_does_not_create_a_deadlock() {
     let mut stage = stage(2);
     stage.holds(0, &["svc/x"], delayed(1000, 2000));
     stage.holds(1, &["svc/b"], Terms::ttl(60_000));
     stage.pass(1000, &[]);
     let other = stage.waits(1, &["svc/x"], 20_000);
     let own = stage.waits(0, &["svc/b"], 20_000);
-    // Run 0 waits for run 1; if it passed over run 1 now, each would wait for the other.
+    // Run 0 waits for run 1, so bypassing run 1 would deadlock.
     assert!(stage.ask(0, &exclusive(&["svc/x"]), terms(5000, 0), None).is_err());
     assert_eq!(grants_at(&stage.pass(2000, &[other, own])), [(3000, other)]);
 }
 
 #[test]
-fn a_delay_outlives_the_memory_of_its_lease() {
+fn lock_delay_survives_eviction_of_its_lease() {
     let mut stage = stage(3);
     let lost = stage.holds(0, &["legacy/db"], delayed(1000, 60_000));
     stage.pass(1000, &[]);
-    // So many ends that the lease is forgotten early.
+    // End enough leases to evict this one early.
     let scopes: Vec<String> = (0..256).map(|at| format!("svc/{at}")).collect();
     let scopes: Vec<&str> = scopes.iter().map(String::as_str).collect();
-    for _ in 0..=limits::ENDED_ENTRIES / 256 {
+    for _ in 0..=limits::MAX_ENDED_ENTRIES / 256 {
         let lease = stage.holds(2, &scopes, Terms::ttl(5000));
         stage.revoke(lease.id, fence(&lease)).0.unwrap();
     }
@@ -175,23 +175,23 @@ fn a_delay_outlives_the_memory_of_its_lease() {
 }
 
 #[test]
-fn who_comes_back_to_part_of_what_it_had_passes_over_who_waits_for_all_of_it() {
+fn partial_reacquire_bypasses_a_waiter_for_the_whole_scope() {
     let mut stage = stage(3);
     stage.holds(0, &["svc/a/x/**"], delayed(1000, 2000));
     stage.pass(1000, &[]);
     let waiter = stage.waits(1, &["svc/a/x/1"], 20_000);
-    // More than it had: the waiter is in the way of that.
+    // The waiter blocks a request for more than the run held.
     let refused = stage.refused(0, &["svc/a/**"], terms(5000, 0));
     assert_eq!(in_the_way(&refused), [(waiter, LeaseState::Waiting)]);
     let part = stage.holds(0, &["svc/a/x/1"], Terms::ttl(5000));
     assert_eq!(fence(&part).get(), 3);
-    // A wish of somebody else stands behind the waiter still.
+    // Other runs still queue behind the waiter.
     let refused = stage.refused(2, &["svc/a/x/1"], terms(5000, 0));
     assert_eq!(in_the_way(&refused).len(), 3, "{refused:?}");
 }
 
 #[test]
-fn who_comes_back_passes_over_nobody_whom_its_delay_does_not_keep_back() {
+fn reacquire_bypasses_only_waiters_blocked_by_its_lock_delay() {
     let mut stage = stage(3);
     let shared = [entry("svc/x", Mode::Shared)];
     held(stage.ask(0, &shared, delayed(1000, 5000), None).unwrap());
@@ -199,14 +199,15 @@ fn who_comes_back_passes_over_nobody_whom_its_delay_does_not_keep_back() {
     stage.pass(1000, &[]);
     let both = [entry("svc/x", Mode::Shared), entry("svc/y", Mode::Exclusive)];
     let waiter = waiting(stage.ask(1, &both, terms(5000, 20_000), None).unwrap()).id;
-    // It shared x, and so does the waiter: for x alone it has to stand behind it.
+    // Both the lost lease and the waiter use x in shared mode, so an exclusive request queues behind the
+    // waiter.
     let refused = stage.refused(0, &["svc/x"], terms(5000, 0));
     assert_eq!(in_the_way(&refused), [(waiter, LeaseState::Waiting)]);
     held(stage.ask(0, &shared, Terms::ttl(5000), None).unwrap());
 }
 
 #[test]
-fn who_comes_back_passes_over_nobody_once_the_delay_is_over() {
+fn reacquire_does_not_bypass_waiters_after_the_lock_delay() {
     let mut stage = stage(3);
     stage.holds(0, &["svc/x"], delayed(1000, 2000));
     stage.holds(2, &["svc/y"], Terms::ttl(60_000));

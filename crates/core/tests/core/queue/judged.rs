@@ -1,8 +1,8 @@
-//! Who may do what to a lease that waits, or waited in vain, and what is said of it.
+//! Authorization and responses for waiting leases and failed waits.
 use super::*;
-use ringfence_core::outcome::Thing;
+use ringfence_core::outcome::ObjectKind;
 
-/// A stage with a holder, one who waits, and one whose wait is over; and others who have no part in it.
+/// A fixture with a holder, a waiter, a timed-out waiter and unrelated actors.
 struct Scene {
     stage: Stage,
     waits: LeaseId,
@@ -24,7 +24,7 @@ fn scene() -> Scene {
     Scene { stage, waits, gone, owner, stranger, other_tenant }
 }
 
-fn refused(stage: &mut Stage, actor: Actor, operation: Operation) -> Refusal {
+fn refused(stage: &mut Stage, actor: Actor, operation: RequestKind) -> Refusal {
     let before = stage.world.state.to_bytes();
     let refused = stage.world.ask(actor, None, operation).reply.unwrap_err();
     assert_eq!(stage.world.state.to_bytes(), before, "what is refused changes nothing");
@@ -32,57 +32,57 @@ fn refused(stage: &mut Stage, actor: Actor, operation: Operation) -> Refusal {
 }
 
 #[test]
-fn nobody_but_its_run_and_who_created_that_touches_what_waits_or_waited() {
+fn only_the_run_and_its_owner_can_act_on_a_waiter() {
     let Scene { mut stage, waits, gone, stranger, other_tenant, .. } = scene();
     let another_run = Actor::Run(stage.runs[0]);
     for lease in [waits, gone] {
-        let renew = || Operation::Renew { lease, progress: None };
-        let release = || Operation::Release { lease };
+        let renew = || RequestKind::Renew { lease, progress: None };
+        let release = || RequestKind::Release { lease };
         for actor in [another_run, stranger, stage.admin] {
             assert!(matches!(refused(&mut stage, actor, renew()), Refusal::Forbidden(_)));
             assert!(matches!(refused(&mut stage, actor, release()), Refusal::Forbidden(_)));
         }
         for operation in [renew(), release()] {
-            assert_eq!(refused(&mut stage, other_tenant, operation), Refusal::NotFound(Thing::Lease));
+            assert_eq!(refused(&mut stage, other_tenant, operation), Refusal::NotFound(ObjectKind::Lease));
         }
     }
     assert_eq!(stage.state(waits), LeaseState::Waiting);
 }
 
 #[test]
-fn what_waits_or_waited_has_no_fence_to_take_it_back_by() {
+fn ungranted_lease_cannot_be_revoked_by_fence() {
     let Scene { mut stage, waits, gone, stranger, other_tenant, .. } = scene();
     let fence = Fence::new(1).unwrap();
     for lease in [waits, gone] {
-        let revoke = || Operation::RevokeLease { lease, fence, reason: "test".parse().unwrap() };
+        let revoke = || RequestKind::RevokeLease { lease, fence, reason: "test".parse().unwrap() };
         for actor in [stage.planner, stage.admin] {
             assert_eq!(refused(&mut stage, actor, revoke()), Refusal::StaleFence { fence, current: None });
         }
-        // Who may not take it back learns nothing of its fence.
+        // An actor without permission to revoke learns nothing about the fence.
         assert!(matches!(refused(&mut stage, stranger, revoke()), Refusal::Forbidden(_)));
-        assert_eq!(refused(&mut stage, other_tenant, revoke()), Refusal::NotFound(Thing::Lease));
+        assert_eq!(refused(&mut stage, other_tenant, revoke()), Refusal::NotFound(ObjectKind::Lease));
     }
     assert_eq!(stage.state(waits), LeaseState::Waiting);
 }
 
 #[test]
-fn what_waits_is_not_renewed_and_what_waited_in_vain_says_how_that_ended() {
+fn waiter_cannot_be_renewed_and_failed_wait_reports_its_reason() {
     for by in 0..2 {
         let Scene { mut stage, waits, gone, owner, .. } = scene();
-        let renew = |lease| Operation::Renew { lease, progress: None };
+        let renew = |lease| RequestKind::Renew { lease, progress: None };
         let refusal = refused(&mut stage, owner[by], renew(waits));
         assert!(matches!(refusal, Refusal::InvalidTransition(_)), "{refusal:?}");
         let over = |lease, reason| Refusal::LeaseEnded { lease, reason };
         assert_eq!(refused(&mut stage, owner[by], renew(gone)), over(gone, EndReason::Expired));
-        let released = stage.world.ask(owner[by], None, Operation::Release { lease: waits });
+        let released = stage.world.ask(owner[by], None, RequestKind::Release { lease: waits });
         assert_eq!(left(&released.events), [(waits, WaitEnd::Canceled)]);
         let view = held(released.reply.unwrap());
         assert_eq!((view.id, view.state, view.fence), (waits, LeaseState::Ended, None));
         assert_eq!(view.reason, Some(EndReason::Released));
         assert_eq!(refused(&mut stage, owner[by], renew(waits)), over(waits, EndReason::Released));
-        // Once more: it stays as it ended.
+        // A retry does not change the end reason.
         for (lease, reason) in [(waits, EndReason::Released), (gone, EndReason::Expired)] {
-            let again = stage.world.ask(owner[by], None, Operation::Release { lease });
+            let again = stage.world.ask(owner[by], None, RequestKind::Release { lease });
             assert_eq!(again.events, []);
             let view = held(again.reply.unwrap());
             assert_eq!((view.state, view.reason, view.fence), (LeaseState::Ended, Some(reason), None));
@@ -91,18 +91,18 @@ fn what_waits_is_not_renewed_and_what_waited_in_vain_says_how_that_ended() {
 }
 
 #[test]
-fn what_waited_in_vain_is_remembered_for_ten_minutes() {
+fn failed_wait_is_retained_for_ten_minutes() {
     let Scene { mut stage, gone, .. } = scene();
     stage.world.tick(599_999);
     assert_eq!(stage.read(gone).reason, Some(EndReason::Expired));
     stage.world.tick(1);
     let reader = stage.world.state.subject(&stage.planner).unwrap();
     let forgotten = stage.world.state.read_lease(&reader, gone, stage.now());
-    assert_eq!(forgotten, Err(Refusal::NotFound(Thing::Lease)));
+    assert_eq!(forgotten, Err(Refusal::NotFound(ObjectKind::Lease)));
 }
 
 #[test]
-fn who_asks_is_told_who_holds_it_and_who_waits_and_another_tenant_nothing() {
+fn holders_and_waiters_are_visible_only_within_the_tenant() {
     let Scene { mut stage, waits, other_tenant, .. } = scene();
     stage.pass(700, &[waits]);
     let third = stage.world.create_run(stage.planner, HOUR);
@@ -128,11 +128,11 @@ fn who_asks_is_told_who_holds_it_and_who_waits_and_another_tenant_nothing() {
     let stranger = stage.world.state.subject(&other_tenant).unwrap();
     for lease in [holder.lease, waits] {
         let seen = stage.world.state.read_lease(&stranger, lease, stage.now());
-        assert_eq!(seen, Err(Refusal::NotFound(Thing::Lease)));
+        assert_eq!(seen, Err(Refusal::NotFound(ObjectKind::Lease)));
     }
-    assert!(!stage.world.state.is_for(&stranger, waits));
+    assert!(!stage.world.state.owns_lease(&stranger, waits));
     let planner = stage.world.token("elsewhere", "orchestrator", "planner");
     let theirs = stage.world.create_run(planner, HOUR);
-    // There it is simply free.
+    // The scope is free in the other tenant.
     stage.world.exclusive(theirs, "svc/orders", 5000).unwrap();
 }

@@ -1,14 +1,14 @@
-//! Repeating and cancelling what may have waited, been granted, or never arrived.
+//! Retrying and cancelling acquires that are queued, granted or not yet received.
 use super::*;
 use ringfence_protocol::body::Cancellation;
 
-fn cancelled(reply: Result<Done, Refusal>) -> (Cancellation, Option<LeaseId>) {
+fn cancelled(reply: Result<Success, Refusal>) -> (Cancellation, Option<LeaseId>) {
     let Reply::Cancelled(what, lease) = reply.unwrap().reply else { panic!("no cancellation") };
     (what, lease)
 }
 
 #[test]
-fn a_repeated_acquire_that_lost_its_answer_gives_the_same_lease_and_cancelling_it_frees_the_scope() {
+fn retried_acquire_returns_the_same_lease_and_cancel_frees_the_scope() {
     let mut stage = stage(2);
     let orders = exclusive(&["svc/orders"]);
     let first = held(stage.ask(0, &orders, Terms::ttl(5000), Some("q1")).unwrap());
@@ -20,14 +20,14 @@ fn a_repeated_acquire_that_lost_its_answer_gives_the_same_lease_and_cancelling_i
     assert_eq!(cancelled(answer), (Cancellation::Released, Some(first.id)));
     assert_eq!(ended(&events), [(first.id, EndReason::Released)]);
     assert_eq!(granted(&events), [waiter], "free at once");
-    // The key stays with the lease.
+    // The key remains bound to the lease.
     let late = stage.ask(0, &orders, Terms::ttl(5000), Some("q1"));
     assert_eq!(late, Err(Refusal::LeaseEnded { lease: first.id, reason: EndReason::Released }));
     assert_eq!(cancelled(stage.cancel(0, "q1").0), (Cancellation::Over, Some(first.id)));
 }
 
 #[test]
-fn a_cancellation_that_overtakes_its_acquire_lets_nothing_come_of_it_for_ten_minutes() {
+fn cancel_before_acquire_blocks_the_key_for_ten_minutes() {
     let mut stage = stage(2);
     let orders = exclusive(&["svc/orders"]);
     assert_eq!(cancelled(stage.cancel(0, "q1").0), (Cancellation::Prevented, None));
@@ -36,7 +36,7 @@ fn a_cancellation_that_overtakes_its_acquire_lets_nothing_come_of_it_for_ten_min
         assert_eq!(late, Err(Refusal::Canceled));
     }
     assert_eq!(cancelled(stage.cancel(0, "q1").0), (Cancellation::Prevented, None));
-    // A key is its run's own.
+    // Keys are scoped to the run.
     let other = held(stage.ask(1, &orders, Terms::ttl(5000), Some("q1")).unwrap());
     stage.release(1, other.id);
     stage.world.tick(599_999);
@@ -46,7 +46,7 @@ fn a_cancellation_that_overtakes_its_acquire_lets_nothing_come_of_it_for_ten_min
 }
 
 #[test]
-fn who_cancels_a_wait_leaves_the_queue_and_a_late_repetition_does_not_join_it_again() {
+fn cancelled_waiter_is_not_requeued_by_a_late_retry() {
     let mut stage = stage(2);
     let holder = stage.holds(0, &["svc/orders"], Terms::ttl(HOUR));
     let orders = exclusive(&["svc/orders"]);
@@ -64,7 +64,7 @@ fn who_cancels_a_wait_leaves_the_queue_and_a_late_repetition_does_not_join_it_ag
 }
 
 #[test]
-fn a_wait_that_came_to_nothing_by_itself_gives_its_key_back() {
+fn timed_out_or_abandoned_wait_frees_its_key() {
     for attended in [true, false] {
         let mut stage = stage(2);
         let holder = stage.holds(0, &["svc/orders"], Terms::ttl(HOUR));
@@ -81,7 +81,7 @@ fn a_wait_that_came_to_nothing_by_itself_gives_its_key_back() {
 }
 
 #[test]
-fn a_repetition_goes_on_waiting_in_its_place_and_says_that_somebody_is_there() {
+fn retry_keeps_the_queue_position_and_acts_as_a_keepalive() {
     let mut stage = stage(3);
     stage.holds(0, &["svc/orders"], Terms::ttl(60_000));
     let orders = exclusive(&["svc/orders"]);
@@ -100,7 +100,7 @@ fn a_repetition_goes_on_waiting_in_its_place_and_says_that_somebody_is_there() {
 }
 
 #[test]
-fn a_repetition_of_one_who_had_left_and_whose_turn_has_come_is_granted_at_once() {
+fn retry_of_an_unblocked_disconnected_waiter_is_granted_immediately() {
     let mut stage = stage(2);
     let orders = exclusive(&["svc/orders"]);
     let holder = stage.holds(0, &["svc/orders"], Terms::ttl(60_000));
@@ -113,7 +113,7 @@ fn a_repetition_of_one_who_had_left_and_whose_turn_has_come_is_granted_at_once()
 }
 
 #[test]
-fn a_repetition_after_the_grant_has_waited_for_nothing() {
+fn retry_after_the_grant_reports_zero_wait_time() {
     let mut stage = stage(2);
     let holder = stage.holds(0, &["svc/orders"], Terms::ttl(60_000));
     let orders = exclusive(&["svc/orders"]);
@@ -125,12 +125,12 @@ fn a_repetition_after_the_grant_has_waited_for_nothing() {
     let again = stage.ask(1, &orders, terms(5000, 20_000), Some("q1")).unwrap();
     assert!(again.replayed);
     let again = held(again);
-    // Its holder counts from the moment at which it sent this request: what went before is no part of that.
+    // The holder measures from when it sent this request, so earlier waiting is excluded.
     assert_eq!((again.id, again.waited_ms, again.expires_in_ms), (waiter, 0, 4000));
 }
 
 #[test]
-fn the_key_of_one_that_waited_and_was_granted_is_forgotten_ten_minutes_after_its_end() {
+fn key_of_a_queued_lease_is_evicted_ten_minutes_after_it_ends() {
     let mut stage = stage(2);
     let holder = stage.holds(0, &["svc/orders"], Terms::ttl(60_000));
     let orders = exclusive(&["svc/orders"]);
@@ -147,7 +147,7 @@ fn the_key_of_one_that_waited_and_was_granted_is_forgotten_ten_minutes_after_its
 }
 
 #[test]
-fn a_run_that_has_it_is_told_so_and_waits_for_itself_never() {
+fn run_never_waits_for_its_own_lease() {
     let mut stage = stage(2);
     let orders = exclusive(&["svc/orders"]);
     let first = held(stage.ask(0, &orders, Terms::ttl(5000), Some("q1")).unwrap());
@@ -158,7 +158,7 @@ fn a_run_that_has_it_is_told_so_and_waits_for_itself_never() {
     }
     assert_eq!(held(stage.ask(0, &orders, Terms::ttl(5000), Some("q1")).unwrap()), first);
     assert_eq!(stage.world.state.stats().last_fence, fence(&first).get());
-    // What it waits for it has asked for already.
+    // A second request for a scope the run is waiting for is also rejected.
     let waiter = stage.waits(1, &["svc/orders"], 20_000);
     let own = Refusal::AlreadyWaiting { lease: waiter, scope: "svc/orders".parse().unwrap() };
     assert_eq!(stage.refused(1, &["svc/orders/**"], terms(5000, 30_000)), own);
@@ -166,11 +166,11 @@ fn a_run_that_has_it_is_told_so_and_waits_for_itself_never() {
 }
 
 #[test]
-fn a_try_that_failed_leaves_nobody_behind() {
+fn failed_acquire_leaves_no_waiter() {
     let mut stage = stage(3);
     let holder = stage.holds(0, &["svc/orders"], Terms::ttl(60_000));
     assert!(stage.ask(1, &exclusive(&["svc/orders"]), terms(5000, 0), Some("q1")).is_err());
-    // One who waits and is gone is no holder either.
+    // An abandoned waiter does not become a holder either.
     let gone = stage.waits(1, &["svc/orders"], 300_000);
     let seen = stage.pass(1500, &[]);
     assert_eq!(left(seen.iter().map(|(_, event)| event)), [(gone, WaitEnd::Abandoned)]);
@@ -180,13 +180,13 @@ fn a_try_that_failed_leaves_nobody_behind() {
 }
 
 #[test]
-fn who_comes_back_after_its_lease_ran_out_stands_behind_those_who_waited() {
+fn reacquire_after_expiry_queues_behind_waiters() {
     let mut stage = stage(2);
     let orders = exclusive(&["svc/orders"]);
     let lost = held(stage.ask(0, &orders, Terms::ttl(4000), Some("q1")).unwrap());
     stage.pass(1000, &[]);
     let waiter = stage.waits(1, &["svc/orders"], 60_000);
-    // Nothing is written until 4.6 s; the first request then comes from the one that lost it at 4 s.
+    // No entry is written until 4.6 s. The first request then comes from the run whose lease expired at 4 s.
     stage.attend(&[waiter]);
     stage.world.log_ms = 3600;
     stage.attend(&[waiter]);
@@ -201,14 +201,14 @@ fn who_comes_back_after_its_lease_ran_out_stands_behind_those_who_waited() {
 }
 
 #[test]
-fn a_key_that_ended_a_run_is_no_key_of_a_lease() {
+fn key_that_ended_a_run_is_not_a_lease_key() {
     let mut stage = stage(1);
     let run = stage.runs[0];
-    let end = Operation::EndRun { run, revoke: false, reason: "done".parse().unwrap() };
+    let end = RequestKind::EndRun { run, revoke: false, reason: "done".parse().unwrap() };
     let key = crate::world::key("q1", 1);
     stage.world.ask(stage.planner, Some(key), end).reply.unwrap();
     let before = stage.world.state.to_bytes();
-    let cancel = Operation::Cancel { run: Some(run), key: "q1".to_owned() };
+    let cancel = RequestKind::Cancel { run: Some(run), key: "q1".to_owned() };
     let refused = stage.world.ask(stage.planner, None, cancel).reply.unwrap_err();
     assert!(matches!(refused, Refusal::InvalidTransition(_)), "{refused:?}");
     assert_eq!(stage.world.state.to_bytes(), before);

@@ -1,15 +1,15 @@
-//! Changes of leader, and leaders that stall.
+//! Leader changes and leader stalls.
 use super::*;
 
 #[test]
-fn who_waits_is_not_abandoned_by_a_leader_that_stalled_for_a_moment() {
+fn brief_leader_stall_does_not_drop_waiters() {
     let mut stage = stage(2);
     stage.holds(0, &["svc/orders"], Terms::ttl(60_000));
     let waiter = stage.waits(1, &["svc/orders"], 60_000);
     stage.world.tick(499);
     stage.attend(&[waiter]);
-    // The next one is due 500 ms later; the leader stalls just before, and what it wrote last was just now. On waking, log
-    // time has gone on by the second that it may, and other entries come first.
+    // The leader writes an entry, then stalls just before the keepalive due at 500 ms. On resuming, log time
+    // has advanced by the maximum of 1 s, and other entries are applied first.
     stage.world.tick(499);
     stage.world.tick(1000);
     stage.world.log_ms += 20;
@@ -18,7 +18,7 @@ fn who_waits_is_not_abandoned_by_a_leader_that_stalled_for_a_moment() {
 }
 
 #[test]
-fn ten_changes_of_leader_abandon_nobody_and_prolong_neither_a_wait_nor_the_lease_that_is_waited_for() {
+fn ten_leader_changes_drop_no_waiter_and_extend_no_wait_or_lease() {
     let mut stage = stage(3);
     let lost = stage.holds(0, &["svc/orders"], Terms::ttl(600_000));
     stage.world.tick(350_000);
@@ -28,7 +28,7 @@ fn ten_changes_of_leader_abandon_nobody_and_prolong_neither_a_wait_nor_the_lease
     for term in 1..=10 {
         seen.extend(stage.pass(18_501, &[patient, hasty]));
         stage.world.state.begin_term(term);
-        // For as long as that is nobody has to say that they are still there.
+        // No keepalive is required during this period.
         stage.world.log_ms += 1499;
         let events = stage.attend(&[patient, hasty]);
         seen.extend(events.into_iter().map(|event| (stage.world.log_ms, event)));
@@ -42,25 +42,25 @@ fn ten_changes_of_leader_abandon_nobody_and_prolong_neither_a_wait_nor_the_lease
 }
 
 #[test]
-fn a_leader_that_stalled_keeps_those_who_wait_and_no_lease_that_nobody_renewed() {
+fn stalled_leader_keeps_waiters_but_expires_unrenewed_leases() {
     let mut stage = stage(3);
     let lease = stage.holds(0, &["svc/orders"], Terms::ttl(2000));
     let waiter = stage.waits(1, &["svc/orders"], 60_000);
     stage.pass(1000, &[waiter]);
-    // Silence for longer than anybody is kept: what is said first on waking was true all the while.
+    // The stall exceeds the keepalive timeout, but the first keepalive afterwards covers the whole stall.
     stage.world.log_ms += 30_000;
     let events = stage.attend(&[waiter]);
     assert_eq!(ended(&events), [(lease.id, EndReason::Expired)]);
     assert_eq!((granted(&events), left(&events)), (vec![waiter], Vec::new()));
     assert_eq!(stage.read(waiter).expires_in_ms, 5000);
-    // A renewal that comes first on waking is too late all the same.
+    // A renewal is too late even if it is the first entry after the stall.
     stage.world.log_ms += 5000;
     let refused = stage.renew(1, waiter, None);
     assert_eq!(refused, Err(Refusal::LeaseEnded { lease: waiter, reason: EndReason::Expired }));
 }
 
 #[test]
-fn a_new_leader_leaves_those_who_wait_the_time_to_say_so_again() {
+fn new_leader_gives_waiters_time_to_reconnect() {
     let mut stage = stage(3);
     stage.holds(0, &["svc/orders"], Terms::ttl(60_000));
     let (kept, gone) = (stage.waits(1, &["svc/orders"], 60_000), stage.waits(2, &["svc/orders"], 60_000));
@@ -73,7 +73,7 @@ fn a_new_leader_leaves_those_who_wait_the_time_to_say_so_again() {
 }
 
 #[test]
-fn a_new_leader_leaves_a_lease_that_must_move_the_time_to_say_that_it_did() {
+fn new_leader_gives_holders_time_to_report_progress() {
     let mut stage = stage(1);
     let stall = Terms { stall_ms: Some(3000), ..Terms::ttl(60_000) };
     let lease = stage.holds(0, &["svc/orders"], stall);

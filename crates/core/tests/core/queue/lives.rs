@@ -1,15 +1,15 @@
-//! How long a lease lives that somebody waits for or has waited for, and how it ends.
+//! Lifetimes and end reasons of contended leases.
 use super::*;
-use ringfence_core::outcome::Thing;
+use ringfence_core::outcome::ObjectKind;
 use ringfence_protocol::body::Previous;
 
 #[test]
-fn who_waited_lives_from_the_grant_on_and_not_from_its_arrival() {
+fn ttl_of_a_queued_lease_starts_at_the_grant() {
     let mut stage = stage(2);
     let silent = stage.holds(0, &["svc/orders"], Terms::ttl(20_000));
     stage.pass(100, &[]);
     let waiter = stage.waits(1, &["svc/orders"], 60_000);
-    // It waits for far longer than its ttl of five seconds.
+    // The wait is much longer than the 5 s TTL.
     assert_eq!(grants_at(&stage.pass(20_000, &[waiter])), [(20_000, waiter)]);
     assert_eq!(stage.read(waiter).expires_in_ms, 4900, "100 ms ago it had all of it");
     assert_eq!(fence(&stage.read(waiter)).get(), fence(&silent).get() + 2, "the end took one of its own");
@@ -18,7 +18,7 @@ fn who_waited_lives_from_the_grant_on_and_not_from_its_arrival() {
 }
 
 #[test]
-fn who_left_is_granted_nothing_before_it_is_back_and_nobody_behind_it_waits_longer_than_it_may_be_away() {
+fn disconnected_waiter_is_not_granted_and_blocks_only_during_its_grace() {
     let mut stage = stage(4);
     let holder = stage.holds(0, &["svc/orders"], Terms::ttl(60_000));
     let (away, next) = (stage.waits(1, &["svc/orders"], 60_000), stage.waits(2, &["svc/orders"], 60_000));
@@ -35,7 +35,7 @@ fn who_left_is_granted_nothing_before_it_is_back_and_nobody_behind_it_waits_long
 }
 
 #[test]
-fn who_waited_too_long_is_told_so_at_that_moment_and_is_never_granted() {
+fn waiter_times_out_at_its_deadline_and_is_never_granted() {
     let mut stage = stage(2);
     let silent = stage.holds(0, &["svc/orders"], Terms::ttl(20_000));
     stage.pass(100, &[]);
@@ -52,7 +52,7 @@ fn who_waited_too_long_is_told_so_at_that_moment_and_is_never_granted() {
 }
 
 #[test]
-fn a_renewal_makes_nothing_of_a_lease_that_ran_out_though_the_scope_is_free() {
+fn expired_lease_cannot_be_renewed_even_if_the_scope_is_free() {
     for taken in [false, true] {
         let mut stage = stage(2);
         let lost = stage.holds(0, &["svc/orders"], Terms::ttl(2000));
@@ -70,7 +70,7 @@ fn a_renewal_makes_nothing_of_a_lease_that_ran_out_though_the_scope_is_free() {
 }
 
 #[test]
-fn renewals_help_no_longer_than_the_greatest_hold() {
+fn renewals_do_not_extend_a_lease_beyond_max_hold() {
     let mut stage = stage(2);
     let hold = Terms { max_hold_ms: Some(30_000), ..Terms::ttl(5000) };
     let stuck = stage.holds(0, &["svc/orders"], hold);
@@ -87,14 +87,14 @@ fn renewals_help_no_longer_than_the_greatest_hold() {
 }
 
 #[test]
-fn renewals_help_no_longer_than_the_work_moves() {
+fn renewals_do_not_extend_a_stalled_lease() {
     let mut stage = stage(2);
     let stall = Terms { stall_ms: Some(10_000), ..Terms::ttl(5000) };
     let stuck = stage.holds(0, &["svc/orders"], stall);
     let waiter = stage.waits(1, &["svc/orders"], 60_000);
     for second in 1..14 {
         assert_eq!(stage.pass(1000, &[waiter]), []);
-        // It moves for four seconds; what is reported later is the same, or less.
+        // Progress increases for four seconds. Later reports are equal or lower.
         let progress = if second <= 4 { second } else { second % 5 };
         let left_ms = stage.renew(0, stuck.id, Some(progress)).unwrap().expires_in_ms;
         assert_eq!(left_ms, 5000.min(14_000 - second.max(4) * 1000).min(5000), "after {second} s");
@@ -106,19 +106,19 @@ fn renewals_help_no_longer_than_the_work_moves() {
 }
 
 #[test]
-fn of_two_ends_at_the_same_moment_the_one_that_nothing_could_prevent_is_named() {
+fn simultaneous_deadlines_report_the_unavoidable_end_reason() {
     let mut stage = stage(2);
     let both = Terms { max_hold_ms: Some(2000), stall_ms: Some(2000), ..Terms::ttl(5000) };
     let lease = stage.holds(0, &["svc/orders"], both);
     assert_eq!(ended(&stage.world.tick(2000).events), [(lease.id, EndReason::MaxHold)]);
-    // Nobody asks after this one, but its wait is over at that moment anyhow: a grace and 500 ms.
+    // This waiter times out at the same moment as it would be abandoned: after the grace period plus 500 ms.
     stage.holds(0, &["svc/orders"], Terms::ttl(60_000));
     let waiter = stage.waits(1, &["svc/orders"], 1500);
     assert_eq!(left(&stage.world.tick(1500).events), [(waiter, WaitEnd::TimedOut)]);
 }
 
 #[test]
-fn a_heartbeat_names_what_does_not_move_and_prolongs_it_only_as_far_as_that_goes() {
+fn heartbeat_lists_stalling_leases_and_caps_them_at_the_stall_deadline() {
     let mut stage = stage(1);
     let stall = Terms { stall_ms: Some(6000), ..Terms::ttl(5000) };
     let (slow, plain) =
@@ -137,7 +137,7 @@ fn a_heartbeat_names_what_does_not_move_and_prolongs_it_only_as_far_as_that_goes
 }
 
 #[test]
-fn a_heartbeat_tells_of_what_was_lost_and_of_nothing_that_was_never_held() {
+fn heartbeat_reports_lost_leases_but_not_failed_waits() {
     let mut stage = stage(2);
     let lost = stage.holds(0, &["svc/lost"], Terms::ttl(1000));
     let given = stage.holds(0, &["svc/given"], Terms::ttl(60_000));
@@ -154,7 +154,7 @@ fn a_heartbeat_tells_of_what_was_lost_and_of_nothing_that_was_never_held() {
 }
 
 #[test]
-fn a_lease_that_nobody_renews_lasts_for_its_ttl_and_no_longer() {
+fn unrenewed_lease_lasts_exactly_its_ttl() {
     let mut stage = stage(101);
     for run in 0..100 {
         let ttl_ms = [1000, 5000, 30_000][run % 3];
@@ -176,7 +176,7 @@ fn a_lease_that_nobody_renews_lasts_for_its_ttl_and_no_longer() {
 }
 
 #[test]
-fn who_waited_for_a_run_that_died_is_told_that_it_did_not_finish() {
+fn waiter_is_notified_of_the_previous_holders_unclean_end() {
     let mut stage = stage(3);
     let dead = stage.holds(0, &["db/orders/1"], Terms::ttl(10_000));
     let waiter = stage.waits(1, &["db/orders/1"], 60_000);
@@ -198,20 +198,20 @@ fn who_waited_for_a_run_that_died_is_told_that_it_did_not_finish() {
     let next = Fence::new(fence(&dead).get() + 2).unwrap();
     assert_eq!(told, [(waiter, next)]);
     assert_eq!(stage.granted(waiter, 0).previous, [previous]);
-    // Who comes after it has nothing to clear up any more.
+    // Later holders have nothing to clean up.
     stage.release(1, waiter);
     assert_eq!(stage.holds(2, &["db/orders/1"], Terms::ttl(5000)).previous, []);
 }
 
 #[test]
-fn who_asks_again_is_told_again_whose_work_was_left_unfinished() {
+fn retry_reports_the_previous_unclean_end_again() {
     let mut stage = stage(2);
     let dead = stage.holds(0, &["db/orders/1"], Terms::ttl(1000));
     stage.pass(1000, &[]);
     let wish = exclusive(&["db/orders/1"]);
     let lease = held(stage.ask(1, &wish, Terms::ttl(5000), Some("mine")).unwrap());
     assert_eq!(lease.previous.iter().map(|previous| previous.lease).collect::<Vec<_>>(), [dead.id]);
-    // The answer got lost, the lease was renewed, and its holder asks a second time.
+    // The response is lost, the lease is renewed, and the holder retries.
     stage.renew(1, lease.id, None).unwrap();
     let again = stage.ask(1, &wish, Terms::ttl(5000), Some("mine")).unwrap();
     assert!(again.replayed);
@@ -219,20 +219,20 @@ fn who_asks_again_is_told_again_whose_work_was_left_unfinished() {
 }
 
 #[test]
-fn what_is_left_of_a_lease_counts_from_when_it_is_asked_and_not_from_the_last_entry() {
+fn remaining_ttl_is_measured_at_read_time() {
     let mut stage = stage(1);
     let lease = stage.holds(0, &["svc/orders"], Terms::ttl(5000));
     assert_eq!(stage.granted(lease.id, 400).expires_in_ms, 4600);
 }
 
 #[test]
-fn taking_back_means_one_lease_under_one_fence_and_never_its_successor() {
+fn revoke_targets_one_lease_and_fence_and_never_a_successor() {
     let mut stage = stage(3);
     let old = stage.holds(0, &["svc/orders"], Terms::ttl(2000));
     let new = stage.waits(1, &["svc/orders"], 20_000);
     stage.pass(2000, &[new]);
     let current = fence(&stage.read(new));
-    // The old one is over, and answered as it ended.
+    // The old lease has ended and is returned in its final state.
     let (answer, events) = stage.revoke(old.id, fence(&old));
     assert_eq!(held(answer.unwrap()).reason, Some(EndReason::Expired));
     assert_eq!(events, []);
@@ -246,18 +246,18 @@ fn taking_back_means_one_lease_under_one_fence_and_never_its_successor() {
     assert_eq!((ended(&events), granted(&events)), (vec![(new, EndReason::Revoked)], vec![waiter]));
     assert_eq!(fence(&stage.read(waiter)).get(), current.get() + 2);
     let never = LeaseId::from_bits(999_999);
-    assert_eq!(stage.revoke(never, current).0, Err(Refusal::NotFound(Thing::Lease)));
+    assert_eq!(stage.revoke(never, current).0, Err(Refusal::NotFound(ObjectKind::Lease)));
 }
 
 #[test]
-fn nobody_is_granted_what_its_run_would_lose_in_the_same_entry() {
+fn waiter_is_not_granted_if_its_run_ends_in_the_same_entry() {
     let mut stage = stage(2);
     let short = stage.world.create_run(stage.planner, 5000);
     stage.runs.push(short);
     stage.holds(0, &["svc/orders"], Terms::ttl(3000));
     let dying = stage.waits(2, &["svc/orders"], 60_000);
     let behind = stage.waits(1, &["svc/orders"], 60_000);
-    // One entry after a silence: the lease was due at 3 s, the first waiter's run at 5 s, and it is 6 s.
+    // The first entry after a gap is at 6 s. The lease was due at 3 s and the first waiter's run at 5 s.
     stage.world.log_ms += 6000;
     let events = stage.attend(&[dying, behind]);
     assert_eq!(left(&events), [(dying, WaitEnd::RunEnded)]);
@@ -266,7 +266,7 @@ fn nobody_is_granted_what_its_run_would_lose_in_the_same_entry() {
 }
 
 #[test]
-fn the_ends_of_many_runs_that_come_together_are_spread_over_entries() {
+fn mass_run_expiry_is_spread_over_log_entries() {
     let mut stage = stage(0);
     let runs: Vec<_> = (0..10).map(|_| stage.world.create_run(stage.planner, 60_000)).collect();
     for (number, run) in runs.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! The queue and the ends of leases, rule by rule, with the clock turned by hand.
+//! Wait queue and lease termination rules, tested with a manual clock.
 mod bounds;
 mod circles;
 mod emergency;
@@ -11,7 +11,8 @@ mod order;
 
 use crate::world::{World, entry};
 use ringfence_core::{
-    Actor, Beats, Done, EmergencyUse, Event, Now, Operation, Refusal, Reply, Request, Terms, WaitEnd,
+    Actor, BreakGlassRequest, Event, HeartbeatResult, Now, Refusal, Reply, Request, RequestKind, Success,
+    Terms, WaitEnd,
 };
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId, Timestamp,
@@ -46,15 +47,15 @@ const fn terms(ttl_ms: u64, wait_ms: u64) -> Terms {
 }
 
 impl Stage {
-    /// What one of the runs asks for, under a key or without one.
+    /// Sends an acquire request for a run, with an optional idempotency key.
     fn ask(
         &mut self,
         run: usize,
         entries: &[WriteSetEntry],
         terms: Terms,
         key: Option<&str>,
-    ) -> Result<Done, Refusal> {
-        let operation = Operation::Acquire {
+    ) -> Result<Success, Refusal> {
+        let operation = RequestKind::Acquire {
             id: LeaseId::from_bits(self.world.id()),
             run: None,
             write_set: entries.to_vec(),
@@ -78,17 +79,17 @@ impl Stage {
         self.ask(run, &exclusive(scopes), terms, None).unwrap_err()
     }
 
-    /// Somebody still waits for these.
+    /// Sends a keepalive for these waiters.
     fn attend(&mut self, leases: &[LeaseId]) -> Vec<Event> {
         self.world.apply(Request::Attend(leases.to_vec())).events
     }
 
-    /// Whoever waited for these has left.
+    /// Marks these waiters as disconnected.
     fn step_away(&mut self, leases: &[LeaseId]) -> Vec<Event> {
         self.world.apply(Request::Absent(leases.to_vec())).events
     }
 
-    /// Lets time pass in small steps in which all of these are attended; what happened, and when.
+    /// Advances time in small steps, keeping these waiters alive. Returns the events with their times.
     fn pass(&mut self, ms: u64, waiting: &[LeaseId]) -> Vec<(u64, Event)> {
         let until = self.world.log_ms + ms;
         let mut seen = Vec::new();
@@ -101,52 +102,52 @@ impl Stage {
     }
 
     fn release(&mut self, run: usize, lease: LeaseId) -> Vec<Event> {
-        let outcome = self.world.ask(Actor::Run(self.runs[run]), None, Operation::Release { lease });
+        let outcome = self.world.ask(Actor::Run(self.runs[run]), None, RequestKind::Release { lease });
         outcome.reply.unwrap();
         outcome.events
     }
 
     fn renew(&mut self, run: usize, lease: LeaseId, progress: Option<u64>) -> Result<Lease, Refusal> {
-        let operation = Operation::Renew { lease, progress };
+        let operation = RequestKind::Renew { lease, progress };
         self.world.ask(Actor::Run(self.runs[run]), None, operation).reply.map(held)
     }
 
-    fn heartbeat(&mut self, run: usize, progress: &[(LeaseId, u64)]) -> Beats {
+    fn heartbeat(&mut self, run: usize, progress: &[(LeaseId, u64)]) -> HeartbeatResult {
         let run = self.runs[run];
-        let operation = Operation::Heartbeat { run, progress: progress.iter().copied().collect() };
+        let operation = RequestKind::Heartbeat { run, progress: progress.iter().copied().collect() };
         let done = self.world.ask(Actor::Run(run), None, operation).reply.unwrap();
         let Reply::Beats(beats) = done.reply else { panic!("no heartbeat: {done:?}") };
         *beats
     }
 
-    fn cancel(&mut self, run: usize, key: &str) -> (Result<Done, Refusal>, Vec<Event>) {
-        let operation = Operation::Cancel { run: None, key: key.to_owned() };
+    fn cancel(&mut self, run: usize, key: &str) -> (Result<Success, Refusal>, Vec<Event>) {
+        let operation = RequestKind::Cancel { run: None, key: key.to_owned() };
         let outcome = self.world.ask(Actor::Run(self.runs[run]), None, operation);
         (outcome.reply, outcome.events)
     }
 
-    fn revoke(&mut self, lease: LeaseId, fence: Fence) -> (Result<Done, Refusal>, Vec<Event>) {
-        let operation = Operation::RevokeLease { lease, fence, reason: "test".parse().unwrap() };
+    fn revoke(&mut self, lease: LeaseId, fence: Fence) -> (Result<Success, Refusal>, Vec<Event>) {
+        let operation = RequestKind::RevokeLease { lease, fence, reason: "test".parse().unwrap() };
         let outcome = self.world.ask(self.admin, None, operation);
         (outcome.reply, outcome.events)
     }
 
-    /// An admin takes it for one of the runs, whoever has it.
-    fn break_glass(&mut self, run: Option<usize>, scopes: &[&str]) -> (Result<Done, Refusal>, Vec<Event>) {
+    /// Acquires scopes as an admin with break-glass, preempting any holder.
+    fn break_glass(&mut self, run: Option<usize>, scopes: &[&str]) -> (Result<Success, Refusal>, Vec<Event>) {
         let new_run = RunId::from_bits(self.world.id());
-        let operation = Operation::Acquire {
+        let operation = RequestKind::Acquire {
             id: LeaseId::from_bits(self.world.id()),
             run: run.map(|run| self.runs[run]),
             write_set: exclusive(scopes),
             terms: Terms::ttl(5000),
             purpose: None,
-            break_glass: Some(EmergencyUse { reason: "fire".parse().unwrap(), new_run }),
+            break_glass: Some(BreakGlassRequest { reason: "fire".parse().unwrap(), new_run }),
         };
         let outcome = self.world.ask(self.admin, None, operation);
         (outcome.reply, outcome.events)
     }
 
-    /// A held lease as its holder is told of it, so long after the last entry.
+    /// Returns the holder's view of a lease `later_ms` after the last entry.
     fn granted(&self, lease: LeaseId, later_ms: u64) -> Lease {
         let now = Now { log_ms: self.world.log_ms + later_ms, ..self.now() };
         self.world.state.granted(lease, now).unwrap().lease
@@ -166,12 +167,12 @@ impl Stage {
     }
 }
 
-fn held(done: Done) -> Lease {
+fn held(done: Success) -> Lease {
     let Reply::Lease(granted) = done.reply else { panic!("no lease: {done:?}") };
     granted.lease
 }
 
-fn waiting(done: Done) -> Lease {
+fn waiting(done: Success) -> Lease {
     let Reply::Waiting(waiting) = done.reply else { panic!("it does not wait: {done:?}") };
     waiting.lease
 }
@@ -198,7 +199,7 @@ fn ended<'a>(events: impl IntoIterator<Item = &'a Event>) -> Vec<(LeaseId, EndRe
     events.into_iter().filter_map(lease).collect()
 }
 
-/// Who left the queue with nothing, in order.
+/// The waiters that left the queue without a grant, in order.
 fn left<'a>(events: impl IntoIterator<Item = &'a Event>) -> Vec<(LeaseId, WaitEnd)> {
     let lease = |event: &Event| {
         let Event::LeftQueue { lease, why, .. } = event else { return None };
@@ -207,12 +208,12 @@ fn left<'a>(events: impl IntoIterator<Item = &'a Event>) -> Vec<(LeaseId, WaitEn
     events.into_iter().filter_map(lease).collect()
 }
 
-/// When each of these was granted.
+/// The granted leases with their grant times.
 fn grants_at(seen: &[(u64, Event)]) -> Vec<(u64, LeaseId)> {
     seen.iter().flat_map(|(at, event)| granted([event]).into_iter().map(|lease| (*at, lease))).collect()
 }
 
-/// The leases that a refusal names.
+/// The blockers listed in a conflict error.
 fn in_the_way(refusal: &Refusal) -> Vec<(LeaseId, LeaseState)> {
     let Refusal::Conflict { conflicts, .. } = refusal else { panic!("no conflict: {refusal:?}") };
     conflicts.iter().map(|conflict| (conflict.lease, conflict.state)).collect()

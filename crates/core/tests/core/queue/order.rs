@@ -1,13 +1,13 @@
-//! In which order those who wait get what they wait for.
+//! Wait queue ordering and fairness.
 use super::*;
 use ringfence_core::ClientRequest;
 use std::collections::BTreeMap;
 
 #[test]
-fn thirty_two_waiters_get_a_scope_in_the_order_in_which_they_came_each_in_the_entry_that_frees_it() {
+fn waiters_are_granted_in_fifo_order_in_the_entry_that_frees_the_scope() {
     let mut stage = stage(33);
     let mut holder = stage.holds(0, &["svc/orders"], Terms::ttl(HOUR));
-    // Neither the order of the runs nor that of the ids.
+    // Use an order that differs from both run order and ID order.
     let order: Vec<usize> = (0..32).map(|at| 1 + (at * 5) % 32).collect();
     let mut line = Vec::new();
     for run in &order {
@@ -45,22 +45,22 @@ fn scopes_that_do_not_overlap_never_wait_for_each_other() {
 }
 
 #[test]
-fn nobody_overtakes_an_earlier_waiter_that_is_in_the_way_of_subtree_or_leaf() {
+fn request_never_overtakes_a_conflicting_subtree_or_leaf_waiter() {
     let mut stage = stage(5);
     let leaf = stage.holds(0, &["svc/orders/eu"], Terms::ttl(60_000));
     let subtree = stage.waits(1, &["svc/orders/**"], 20_000);
-    // This leaf is free; who waits for all of them came first.
+    // This leaf is free, but a waiter for the whole subtree arrived first.
     let refused = stage.refused(2, &["svc/orders/us"], terms(5000, 0));
     assert_eq!(in_the_way(&refused), [(subtree, LeaseState::Waiting)]);
     let other = stage.waits(2, &["svc/orders/us"], 20_000);
     let behind = stage.waits(3, &["svc/orders/us/1"], 20_000);
     assert_eq!(granted(&stage.release(0, leaf.id)), [subtree]);
-    // These two don't overlap: one entry frees both, in the order in which they came.
+    // These two do not overlap, so one entry grants both in arrival order.
     assert_eq!(granted(&stage.release(1, subtree)), [other, behind]);
 }
 
 #[test]
-fn who_waits_for_part_of_what_an_earlier_one_waits_for_stays_behind_it_though_that_part_is_freed() {
+fn waiter_for_a_freed_subset_stays_behind_an_earlier_waiter() {
     let mut stage = stage(4);
     let eu = stage.holds(0, &["svc/orders/eu"], Terms::ttl(60_000));
     let us = stage.holds(1, &["svc/orders/us"], Terms::ttl(60_000));
@@ -72,7 +72,7 @@ fn who_waits_for_part_of_what_an_earlier_one_waits_for_stays_behind_it_though_th
 }
 
 #[test]
-fn who_goes_with_the_holder_waits_behind_an_earlier_waiter_that_does_not() {
+fn compatible_request_queues_behind_an_incompatible_waiter() {
     let mut stage = stage(5);
     let shared = |stage: &mut Stage, run, wait| {
         stage.ask(run, &[entry("svc/orders", Mode::Shared)], terms(5000, wait), None)
@@ -88,7 +88,7 @@ fn who_goes_with_the_holder_waits_behind_an_earlier_waiter_that_does_not() {
 }
 
 #[test]
-fn a_waiter_that_leaves_lets_those_behind_it_move_up_in_the_same_entry() {
+fn departing_waiter_promotes_later_waiters_in_the_same_entry() {
     for way in 0..4 {
         let mut stage = stage(4);
         stage.holds(0, &["svc/orders/eu"], Terms::ttl(60_000));
@@ -105,8 +105,11 @@ fn a_waiter_that_leaves_lets_those_behind_it_move_up_in_the_same_entry() {
             ),
             2 => (stage.release(1, subtree), WaitEnd::Canceled),
             _ => {
-                let operation =
-                    Operation::EndRun { run: stage.runs[1], revoke: false, reason: "test".parse().unwrap() };
+                let operation = RequestKind::EndRun {
+                    run: stage.runs[1],
+                    revoke: false,
+                    reason: "test".parse().unwrap(),
+                };
                 (stage.world.ask(stage.planner, None, operation).events, WaitEnd::RunEnded)
             }
         };
@@ -123,7 +126,7 @@ fn a_big_write_set_does_not_starve_among_small_ones() {
     let mut small: Vec<LeaseId> =
         (0..8).map(|at| stage.holds(at, &[all[at]], Terms::ttl(60_000)).id).collect();
     let big = stage.waits(8, &all, 60_000);
-    // Each small one that ends asks again at once, as in a tight loop: all of them come after the big one.
+    // Each small request is reissued as soon as its lease ends, and queues behind the large one.
     let mut line = vec![big];
     for at in 0..8 {
         assert_eq!(stage.state(big), LeaseState::Waiting);
@@ -136,14 +139,14 @@ fn a_big_write_set_does_not_starve_among_small_ones() {
     assert_eq!(granted(&stage.release(8, big)), small);
 }
 
-/// A cheap sequence of numbers, the same every time.
+/// A cheap deterministic pseudorandom generator.
 fn next(seed: &mut u64) -> u64 {
     *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     *seed >> 33
 }
 
 #[test]
-fn write_sets_in_opposite_orders_are_never_held_in_part_and_nobody_starves() {
+fn write_sets_in_opposite_orders_are_granted_atomically_without_starvation() {
     let mut stage = stage(3);
     let sets: [&[&str]; 3] = [&["orders/1", "orders/2"], &["orders/2", "orders/1"], &["orders/1"]];
     let mut asked: BTreeMap<usize, (LeaseId, u64)> = BTreeMap::new();
@@ -178,7 +181,7 @@ fn write_sets_in_opposite_orders_are_never_held_in_part_and_nobody_starves() {
     assert!(all > 500 && grants.iter().all(|own| own * 5 >= all), "{grants:?}");
 }
 
-/// Who holds one of the two orders holds all that it asked for.
+/// Asserts that a holder of either order holds its entire write set.
 fn never_in_part(stage: &Stage) {
     let reader = stage.world.state.subject(&stage.planner).unwrap();
     let holders = |resource: &str| {
@@ -195,14 +198,14 @@ fn never_in_part(stage: &Stage) {
 }
 
 #[test]
-fn the_newcomer_to_a_full_queue_is_refused_and_nobody_is_dropped() {
+fn full_queue_rejects_new_requests_and_keeps_existing_waiters() {
     let mut stage = stage(1026);
     let holder = stage.holds(0, &["svc/orders"], Terms::ttl(HOUR));
     let line: Vec<LeaseId> = (1..=1024).map(|run| stage.waits(run, &["svc/orders"], 300_000)).collect();
     let refused = stage.refused(1025, &["svc/orders"], terms(5000, 300_000));
     assert!(matches!(refused, Refusal::LimitExceeded(_)), "{refused:?}");
     assert!(line.iter().all(|lease| stage.state(*lease) == LeaseState::Waiting));
-    // The bound is that of this scope: the one beside it has a queue of its own.
+    // The limit is per scope, so a sibling scope is unaffected.
     stage.holds(1025, &["svc/Orders"], Terms::ttl(HOUR));
     assert_eq!(granted(&stage.release(0, holder.id)), [line[0]]);
     assert_eq!(granted(&stage.release(1, line[0])), [line[1]]);
@@ -211,7 +214,7 @@ fn the_newcomer_to_a_full_queue_is_refused_and_nobody_is_dropped() {
 }
 
 #[test]
-fn one_run_waits_for_so_many_leases_and_no_more() {
+fn waiting_leases_per_run_are_limited() {
     let mut stage = stage(2);
     let scopes: Vec<String> = (0..257).map(|at| format!("svc/{at}")).collect();
     for scope in &scopes {
@@ -226,7 +229,7 @@ fn one_run_waits_for_so_many_leases_and_no_more() {
 }
 
 #[test]
-fn a_run_that_ends_frees_all_that_it_had_before_anybody_moves_up() {
+fn ending_a_run_frees_all_its_leases_before_promoting_waiters() {
     let mut stage = stage(4);
     let (a, b) =
         (stage.holds(0, &["svc/a"], Terms::ttl(60_000)), stage.holds(0, &["svc/b"], Terms::ttl(60_000)));
@@ -234,7 +237,7 @@ fn a_run_that_ends_frees_all_that_it_had_before_anybody_moves_up() {
     let of_run = stage.waits(0, &["svc/c"], 20_000);
     let both = stage.waits(1, &["svc/a", "svc/b"], 20_000);
     let one = stage.waits(2, &["svc/b"], 20_000);
-    let operation = Operation::EndRun { run: stage.runs[0], revoke: true, reason: "test".parse().unwrap() };
+    let operation = RequestKind::EndRun { run: stage.runs[0], revoke: true, reason: "test".parse().unwrap() };
     let events = stage.world.ask(stage.planner, None, operation).events;
     assert_eq!(left(&events), [(of_run, WaitEnd::RunEnded)]);
     assert_eq!(ended(&events), [(a.id, EndReason::RunEnded), (b.id, EndReason::RunEnded)]);
@@ -249,15 +252,15 @@ fn a_run_that_ends_frees_all_that_it_had_before_anybody_moves_up() {
 }
 
 #[test]
-fn only_a_wish_that_may_wait_and_has_a_waiter_before_it_would_line_up() {
+fn queueing_is_predicted_only_with_a_wait_and_an_earlier_waiter() {
     let mut stage = stage(3);
     let would = |stage: &Stage, scope, wait_ms| {
         let (id, write_set, terms) = (LeaseId::from_bits(99), exclusive(&[scope]), terms(5000, wait_ms));
         let operation =
-            Operation::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
+            RequestKind::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
         let request =
             ClientRequest { actor: Actor::Run(stage.runs[2]), key: None, operation, request_id: None };
-        stage.world.state.would_line_up(&Request::Client(request))
+        stage.world.state.would_queue(&Request::Client(request))
     };
     stage.holds(0, &["svc/a"], Terms::ttl(HOUR));
     assert!(!would(&stage, "svc/a", 1000), "the release may be in the log already");

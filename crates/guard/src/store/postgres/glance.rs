@@ -1,6 +1,7 @@
-//! What `ringfence.judge_at_once` is asked about a grant: the locks that its comparison needs, and the marks that count.
+//! The admission fast path: precomputes the locks and scopes that `ringfence.judge_at_once` checks.
 //!
-//! `sql/0002_marks.sql` says which these are; that function falls back to the rules there whenever something is found.
+//! The rules mirror `sql/0002_marks.sql`. The function falls back to the full check whenever it finds a
+//! possible conflict.
 use super::{
     message,
     statement::{Statement, Value},
@@ -8,16 +9,17 @@ use super::{
 use crate::{
     decide::decide,
     judge::{Admission, Effect, Verdict},
-    marks::Seen,
+    marks::FenceState,
     record::Record,
 };
 use ringfence_protocol::{Mode, body::StepKeys, claims::GrantClaims};
 
-/// Of more scopes the functions lock the whole cluster.
-const MOST_SCOPES: usize = 32;
+/// Maximum number of scopes on the fast path. With more, the SQL functions take one lock for the whole
+/// cluster.
+const MAX_SCOPES: usize = 32;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Glance {
+struct FastPath {
     locks: Vec<String>,
     scopes: Vec<String>,
     overlapping: Vec<String>,
@@ -28,34 +30,36 @@ struct Glance {
     modes: Vec<String>,
 }
 
-/// Asks about an attempt; no answer: it may be made, as far as the database knows.
-pub(super) const JUDGE: &str = "SELECT ringfence.judge_at_once(
+/// Checks an attempt. Returns `NULL` if the database found no reason to reject it.
+pub(super) const ADMIT: &str = "SELECT ringfence.judge_at_once(
     $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18)";
-/// Lets an attempt pass, or fails with [`MORE_TO_IT`].
+/// Admits an attempt on the fast path, or fails with [`SLOW_PATH_SQLSTATE`].
 #[cfg(feature = "postgres")]
 pub(super) const PASS: &str = "SELECT to_jsonb(ringfence.pass(
     $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16))";
-/// The state of the error with which `ringfence.pass` sends to `ringfence.judge`.
+/// The SQLSTATE raised by `ringfence.pass` when the full `ringfence.judge` check is required.
 #[cfg(feature = "postgres")]
-pub(super) const MORE_TO_IT: &str = "RF001";
+pub(super) const SLOW_PATH_SQLSTATE: &str = "RF001";
 
-/// `sent_with_begin`: as of [`Session::SENDS_WITH_BEGIN`](super::session::Session::SENDS_WITH_BEGIN).
-pub(super) fn judge_at_once(admission: &Admission<'_>, sent_with_begin: bool) -> Statement {
-    let glance = is_plain(admission).then(|| Glance::at(admission.attempt.grant().claims()));
+/// Builds the admission statement. For `sent_with_begin`, see
+/// [`Session::SENDS_WITH_BEGIN`](super::session::Session::SENDS_WITH_BEGIN).
+pub(super) fn admit_statement(admission: &Admission<'_>, sent_with_begin: bool) -> Statement {
+    let glance = is_fast_path_eligible(admission).then(|| FastPath::at(admission.attempt.grant().claims()));
     let mut values = vec![Value::text(&message::attempt(admission))];
-    values.extend(about(admission, glance));
+    values.extend(fast_path_parameters(admission, glance));
     values.push(Value::Boolean(sent_with_begin));
-    Statement::new(JUDGE, values)
+    Statement::new(ADMIT, values)
 }
 
-/// Nothing where there is more to the attempt than the database could let pass.
+/// Builds the fast-path statement, or returns `None` if the attempt is not eligible.
 #[cfg(feature = "postgres")]
 pub(super) fn pass(admission: &Admission<'_>) -> Option<Statement> {
-    let glance = is_plain(admission).then(|| Glance::at(admission.attempt.grant().claims()))?;
-    Some(Statement::new(PASS, about(admission, Some(glance))))
+    let glance =
+        is_fast_path_eligible(admission).then(|| FastPath::at(admission.attempt.grant().claims()))?;
+    Some(Statement::new(PASS, fast_path_parameters(admission, Some(glance))))
 }
 
-fn about(admission: &Admission<'_>, glance: Option<Glance>) -> [Value; 16] {
+fn fast_path_parameters(admission: &Admission<'_>, glance: Option<FastPath>) -> [Value; 16] {
     let attempt = admission.attempt;
     let claims = attempt.grant().claims();
 
@@ -81,13 +85,13 @@ fn about(admission: &Admission<'_>, glance: Option<Glance>) -> [Value; 16] {
     ]
 }
 
-/// The grant, the resource and the clock say what the database left open: it may have taken its time.
-pub(super) fn judged_here(admission: &Admission<'_>) -> Verdict {
+/// Completes a fast-path check locally. Rechecks expiry, because the database may have waited for locks.
+pub(super) fn local_verdict(admission: &Admission<'_>) -> Verdict {
     let claims = admission.attempt.grant().claims();
-    let (seen, now_unix_ms) = (Seen::nothing_newer_than(claims), admission.clock.unix_ms());
+    let (seen, now_unix_ms) = (FenceState::nothing_newer_than(claims), admission.clock.unix_ms());
     match decide(claims, &seen, admission.attempt.command().request(), admission.expiry, now_unix_ms) {
         Ok(permit) => {
-            // The database knows nothing of it yet.
+            // The record is not in the database yet.
             let record = Record { begun: 0, ..Record::begun_by(admission.attempt, None) };
             Verdict::Permitted { permit, record: Box::new(record) }
         }
@@ -95,24 +99,25 @@ pub(super) fn judged_here(admission: &Admission<'_>) -> Verdict {
     }
 }
 
-/// Whether the attempt is a plain write that its grant covers, so that only what the database knows can be in its way.
-fn is_plain(admission: &Admission<'_>) -> bool {
+/// Returns whether the fast path applies: an ordinary write that its grant covers, which only database state
+/// could reject.
+fn is_fast_path_eligible(admission: &Admission<'_>) -> bool {
     let attempt = admission.attempt;
     let claims = attempt.grant().claims();
     let is_special = attempt.preview
         || attempt.alone
         || attempt.command().business_key().is_some()
         || StepKeys::taken_back(attempt.key.as_str()).is_some();
-    if is_special || admission.effect != Effect::Inside || claims.scopes.len() > MOST_SCOPES {
+    if is_special || admission.effect != Effect::Inside || claims.scopes.len() > MAX_SCOPES {
         return false;
     }
     let now_unix_ms = admission.clock.unix_ms();
     let request = attempt.command().request();
-    decide(claims, &Seen::nothing_newer_than(claims), request, admission.expiry, now_unix_ms)
+    decide(claims, &FenceState::nothing_newer_than(claims), request, admission.expiry, now_unix_ms)
         .is_ok_and(|permit| !permit.needs_approval())
 }
 
-impl Glance {
+impl FastPath {
     fn at(claims: &GrantClaims) -> Self {
         let mut glance = Self::default();
         for entry in &claims.scopes {
@@ -134,13 +139,13 @@ impl Glance {
                 glance.add_overlapping(above, entry.m);
             }
         }
-        // All take them in this order.
+        // A consistent lock order prevents deadlocks.
         glance.locks.sort_unstable();
         glance.locks.dedup();
         glance
     }
 
-    /// What overlaps entries of several modes counts as much as against the strictest of them.
+    /// Adds a scope to check. If it overlaps entries with different modes, a mark in any mode conflicts.
     fn add_overlapping(&mut self, scope: String, mode: Mode) {
         let is_new = !self.overlapping.contains(&scope);
         for (only, list) in
@@ -168,14 +173,14 @@ mod tests {
         id::{ClusterId, Incarnation},
     };
 
-    fn at(scopes: &[(&str, Mode)]) -> Glance {
+    fn at(scopes: &[(&str, Mode)]) -> FastPath {
         let entry = |(scope, m): &(&str, Mode)| GrantScope {
             s: scope.parse().unwrap(),
             m: *m,
             a: Actions::ANY,
             apr: Vec::new(),
         };
-        Glance::at(&GrantClaims {
+        FastPath::at(&GrantClaims {
             iss: ClusterId::from_bits(1),
             inc: Incarnation::from_bits(2),
             tenant: "default".parse().unwrap(),
@@ -192,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subtree_is_locked_and_looked_at_with_all_below_it() {
+    fn subtree_locks_and_checks_its_descendants() {
         let glance = at(&[("a/b/**", Mode::Exclusive)]);
         assert_eq!(glance.locks, ["a", "a/b", "a/b/"]);
         assert_eq!((glance.low, glance.high), (vec!["a/b/".to_owned()], vec!["a/b0".to_owned()]));
@@ -200,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_overlaps_two_modes_counts_against_both() {
+    fn scope_overlapping_two_modes_is_checked_against_both() {
         let glance = at(&[("a/b", Mode::Shared), ("a/c", Mode::Optimistic), ("d/e", Mode::Shared)]);
         assert_eq!(glance.locks, ["a", "a/b", "a/c", "d", "d/e"]);
         assert!(glance.overlapping.contains(&"a/**".to_owned()));

@@ -1,4 +1,4 @@
-//! What is asked of the functions in `sql/`, and what they answer.
+//! Encodes the arguments and decodes the results of the functions in `sql/`.
 use super::{
     rows,
     statement::{Statement, Value},
@@ -8,18 +8,18 @@ use crate::{
     approval,
     decide::{Expiry, Permit},
     judge::{Admission, Effect, Verdict},
-    record::{Kept, Record, RecordId},
-    refusal::{Newer, Reason},
+    record::{Record, RecordId, StoredResponse},
+    refusal::{Reason, StaleCause},
     tag::Version,
 };
 use ringfence_protocol::{Fence, LeaseId, Mode, OperationId, OperationState, Scope};
 use serde::{Deserialize, Deserializer, de::Error};
 use serde_json::{Value as Json, json};
 
-/// Thousands of years, which added to a time still fit into a `bigint`.
-const LONGEST_MS: u64 = 1 << 50;
+/// Maximum duration: thousands of years, yet small enough to add to a timestamp without overflowing `bigint`.
+const MAX_DURATION_MS: u64 = 1 << 50;
 
-/// The attempt, as `ringfence.judge` takes it.
+/// Encodes an attempt for `ringfence.judge`.
 pub(super) fn attempt(admission: &Admission<'_>) -> Json {
     let attempt = admission.attempt;
     let command = attempt.command();
@@ -29,10 +29,10 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
     });
     let (deadline_ms, lookup) = match admission.effect {
         Effect::Inside => (None, false),
-        Effect::Outside { deadline_ms, lookup } => (Some(deadline_ms.min(LONGEST_MS)), lookup),
+        Effect::Outside { deadline_ms, lookup } => (Some(deadline_ms.min(MAX_DURATION_MS)), lookup),
     };
     let leeway_ms = match admission.expiry {
-        Expiry::Leeway { ms } => Some(ms.min(LONGEST_MS)),
+        Expiry::Leeway { ms } => Some(ms.min(MAX_DURATION_MS)),
         Expiry::OrderOnly => None,
     };
     json!({
@@ -47,22 +47,22 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         "deadline_ms": deadline_ms,
         "lookup": lookup,
         "leeway_ms": leeway_ms,
-        "retention_ms": admission.retention_ms.min(LONGEST_MS),
+        "retention_ms": admission.retention_ms.min(MAX_DURATION_MS),
         "now_unix_ms": admission.clock.unix_ms(),
         "preview": attempt.preview,
         "alone": attempt.alone,
     })
 }
 
-/// The record of an effect in this transaction, where the judgement has not begun one.
+/// Inserts the record of a transactional write if admission did not create one.
 pub(super) const INSERT: &str =
     "INSERT INTO ringfence.operations (cluster, tenant, principal, key, state, reference, status,
     headers, body, ended_unix_ms, changed_to, changed_fields, without_answer, fingerprint, resource, action, run, lease,
     fence)
     VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)";
 
-/// Keeps the record of an effect in this transaction, whether or not the judgement has begun one.
-pub(super) fn keep(record: &Record) -> Statement {
+/// Builds the statement that inserts or completes the record of a transactional write.
+pub(super) fn save_record(record: &Record) -> Statement {
     const KEEP: &str = "SELECT to_jsonb(ringfence.keep($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12))";
     let RecordId { realm, principal, key } = &record.id;
     let [status, headers, body] = answer(record);
@@ -95,14 +95,15 @@ pub(super) fn keep(record: &Record) -> Statement {
     Statement::new(INSERT, values)
 }
 
-/// Says what became of an effect elsewhere, unless it was begun anew since.
+/// Builds the statement that settles an external effect, unless it has been claimed again.
 pub(super) fn finish(record: &Record) -> Statement {
     const FINISH: &str = "SELECT to_jsonb(ringfence.finish($1, $2, $3, $4, $5, $6, $7, $8, $9))";
     let [status, headers, body] = answer(record);
     let reference = Value::Text(record.reference.as_deref().map(Into::into));
     let state = Value::text(record.state.as_str());
     let [made, fields] = change(record);
-    let values = [place(record), status, headers, body, state, reference, begun(record), made, fields];
+    let values =
+        [record_locator(record), status, headers, body, state, reference, begun(record), made, fields];
     Statement::new(FINISH, values)
 }
 
@@ -113,7 +114,7 @@ fn change(record: &Record) -> [Value; 2] {
 }
 
 pub(super) fn free(record: &Record) -> Statement {
-    Statement::new("SELECT to_jsonb(ringfence.free($1, $2))", [place(record), begun(record)])
+    Statement::new("SELECT to_jsonb(ringfence.free($1, $2))", [record_locator(record), begun(record)])
 }
 
 fn begun(record: &Record) -> Value {
@@ -122,8 +123,8 @@ fn begun(record: &Record) -> Value {
 
 fn answer(record: &Record) -> [Value; 3] {
     let answer = match &record.answer {
-        Kept::Answer(answer) => Some(answer),
-        Kept::Nothing | Kept::TooLarge | Kept::Retired => None,
+        StoredResponse::Answer(answer) => Some(answer),
+        StoredResponse::Nothing | StoredResponse::TooLarge | StoredResponse::Retired => None,
     };
     [
         Value::Integer(answer.map(|answer| answer.status.into())),
@@ -132,8 +133,8 @@ fn answer(record: &Record) -> [Value; 3] {
     ]
 }
 
-/// As much of an attempt as finds its record.
-fn place(record: &Record) -> Value {
+/// Encodes the attempt fields that identify a record.
+fn record_locator(record: &Record) -> Value {
     let RecordId { realm, principal, key } = &record.id;
     Value::Json(Some(json!({
         "grant": {"iss": realm.cluster, "tenant": realm.tenant, "principal": principal},
@@ -145,14 +146,14 @@ fn place(record: &Record) -> Value {
 
 #[derive(Deserialize)]
 #[serde(tag = "verdict", rename_all = "snake_case")]
-enum Told {
-    Permitted(Permitted),
-    Done(Replayed),
-    Refused(Refused),
+enum SqlVerdict {
+    Permitted(SqlPermit),
+    Done(SqlReplay),
+    Refused(SqlRefusal),
 }
 
 #[derive(Deserialize)]
-struct Permitted {
+struct SqlPermit {
     scope: Scope,
     #[serde(deserialize_with = "letter")]
     mode: Mode,
@@ -163,7 +164,7 @@ struct Permitted {
 }
 
 #[derive(Deserialize)]
-struct Replayed {
+struct SqlReplay {
     outcome: Outcome,
     state: OperationState,
     status: u16,
@@ -171,10 +172,10 @@ struct Replayed {
     body: String,
 }
 
-/// A refusal: its code, and what belongs to that code.
+/// A rejection from the SQL functions: an error code and its details.
 #[derive(Deserialize)]
 #[serde(tag = "error", rename_all = "snake_case")]
-enum Refused {
+enum SqlRefusal {
     FingerprintConflict {
         state: OperationState,
     },
@@ -192,7 +193,7 @@ enum Refused {
     ActionNotPermitted,
     StaleFence {
         fence: Fence,
-        newer: TheNewer,
+        newer: SqlStaleCause,
     },
     GrantExpired {
         lease: LeaseId,
@@ -214,7 +215,7 @@ enum Refused {
 
 #[derive(Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-enum TheNewer {
+enum SqlStaleCause {
     Grant {
         scope: Scope,
         #[serde(deserialize_with = "letter")]
@@ -234,30 +235,30 @@ enum TheNewer {
 fn letter<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Mode, D::Error> {
     let letter = char::deserialize(deserializer)?;
     let mode = Mode::ALL.into_iter().find(|mode| mode.letter() == letter);
-    mode.ok_or_else(|| D::Error::custom("a mode is x, s or o"))
+    mode.ok_or_else(|| D::Error::custom("the mode must be x, s or o"))
 }
 
-/// What `ringfence.judge` said.
+/// Decodes the result of `ringfence.judge`.
 pub(super) fn verdict(told: Json, admission: &Admission<'_>) -> Result<Verdict, serde_json::Error> {
     let claims = admission.attempt.grant().claims();
     Ok(match serde_json::from_value(told)? {
-        Told::Permitted(permitted) => {
-            let Permitted { scope, mode, needs_approval, approval, begun, deadline_unix_ms } = permitted;
+        SqlVerdict::Permitted(permitted) => {
+            let SqlPermit { scope, mode, needs_approval, approval, begun, deadline_unix_ms } = permitted;
             let record = Record::begun_by(admission.attempt, deadline_unix_ms);
             Verdict::Permitted {
                 permit: Permit::under(claims, scope, mode, needs_approval),
                 record: Box::new(Record { begun, approval, ..record }),
             }
         }
-        Told::Done(Replayed { outcome, state, status, headers, body }) => {
+        SqlVerdict::Done(SqlReplay { outcome, state, status, headers, body }) => {
             let answer = Answer { status, headers, body: rows::decoded(&body)? };
             Verdict::Done(Done { outcome, state, answer })
         }
-        Told::Refused(refused) => Verdict::Refused(refused.reason(admission)?),
+        SqlVerdict::Refused(refused) => Verdict::Refused(refused.reason(admission)?),
     })
 }
 
-impl Refused {
+impl SqlRefusal {
     fn reason(self, admission: &Admission<'_>) -> Result<Reason, serde_json::Error> {
         Ok(match self {
             Self::FingerprintConflict { state } => Reason::FingerprintConflict { state },
@@ -273,7 +274,7 @@ impl Refused {
             Self::GrantExpired { lease } => Reason::GrantExpired { lease },
             Self::ApprovalRequired => Reason::ApprovalRequired,
             Self::ApprovalMismatch { what } => {
-                let known = approval::BOUND.into_iter().find(|bound| *bound == what);
+                let known = approval::BOUND_FIELDS.into_iter().find(|bound| *bound == what);
                 Reason::ApprovalMismatch { what: known.ok_or_else(|| serde_json::Error::custom(what))? }
             }
             Self::ApprovalExpired { withdrawn: true } => Reason::ApprovalWithdrawn,
@@ -281,19 +282,19 @@ impl Refused {
             Self::ApprovalConsumed => Reason::ApprovalConsumed,
             Self::InvalidTransition => Reason::NothingToTakeBack,
             Self::StaleVersion { made } => {
-                Reason::taking_back_more(made.and_then(Version::new), admission.attempt.expected())
+                Reason::compensation_conflict(made.and_then(Version::new), admission.attempt.expected())
             }
         })
     }
 }
 
-impl From<TheNewer> for Newer {
-    fn from(newer: TheNewer) -> Self {
+impl From<SqlStaleCause> for StaleCause {
+    fn from(newer: SqlStaleCause) -> Self {
         match newer {
-            TheNewer::Grant { scope, mode, fence } => Self::Grant { scope, mode, fence },
-            TheNewer::End { fence, duplicate: true } => Self::Duplicate { fence },
-            TheNewer::End { fence, duplicate: false } => Self::End { fence },
-            TheNewer::Life { fence } => Self::Life { fence },
+            SqlStaleCause::Grant { scope, mode, fence } => Self::Grant { scope, mode, fence },
+            SqlStaleCause::End { fence, duplicate: true } => Self::Duplicate { fence },
+            SqlStaleCause::End { fence, duplicate: false } => Self::End { fence },
+            SqlStaleCause::Life { fence } => Self::Life { fence },
         }
     }
 }

@@ -1,9 +1,9 @@
-//! The schema `ringfence`, by the numbered steps in `sql/`. They can as well be run by hand, in order.
+//! Migrations for the `ringfence` schema. The files in `sql/` can also be applied manually, in order.
 use super::{session::Session, statement::Statement};
 use crate::error::GuardError;
 use serde_json::Value as Json;
 
-/// The steps: number n takes a database from n − 1 to n. A step that was released is never changed.
+/// The migrations, in order. A released migration is never modified.
 pub const STEPS: [&str; 8] = [
     include_str!("../../../sql/0001_tables.sql"),
     include_str!("../../../sql/0002_marks.sql"),
@@ -16,11 +16,11 @@ pub const STEPS: [&str; 8] = [
 ];
 /// The newest supported schema version. A step raises the version only if older guards cannot use its result;
 /// compatible steps record themselves in the migrations table instead.
-const KNOWN: u64 = 5;
+const MAX_SCHEMA_VERSION: u64 = 5;
 
-/// One of these at a time; the lock is gone with the transaction, and no scope has its name.
-const ALONE: &str = "SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))";
-const IS_THERE: &str = "SELECT to_jsonb(to_regclass('ringfence.schema_version') IS NOT NULL)";
+/// Serializes migrations with a transaction-level advisory lock whose name differs from every scope.
+const LOCK_MIGRATIONS: &str = "SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))";
+const HAS_SCHEMA: &str = "SELECT to_jsonb(to_regclass('ringfence.schema_version') IS NOT NULL)";
 /// Needs the `CREATE` privilege on the database even if the schema exists.
 const CREATE_SCHEMA: &str = "CREATE SCHEMA IF NOT EXISTS ringfence;";
 const ENSURE_SCHEMA: &str =
@@ -28,30 +28,33 @@ const ENSURE_SCHEMA: &str =
 const REPLICA_IDENTITY: &str = include_str!("../../../sql/0001_tables_with_replication.sql");
 const HAS_MIGRATIONS: &str = "SELECT to_jsonb(to_regclass('ringfence.migrations') IS NOT NULL)";
 const LAST_STEP: &str = "SELECT to_jsonb(max(step)) FROM ringfence.migrations";
-const FOUND: &str = "SELECT to_jsonb(version) FROM ringfence.schema_version";
+const SELECT_VERSION: &str = "SELECT to_jsonb(version) FROM ringfence.schema_version";
 
-/// Why a database could not be made ready.
+/// An error migrating the database.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MigrateError<E> {
-    /// It was made ready by a later version of this crate.
-    #[error("the schema `ringfence` is of version {found}, this crate knows {known} at most")]
+    /// The schema requires a newer version of this crate.
+    #[error(
+        "the `ringfence` schema has version {found}, but the newest supported version is {known}; \
+         upgrade ringfence-guard"
+    )]
     TooNew {
         /// The version of the schema.
         found: u64,
-        /// The last version that this crate knows.
+        /// The newest version that this crate supports.
         known: u64,
     },
     /// The database failed.
-    #[error("the database could not be made ready")]
+    #[error("failed to migrate the `ringfence` schema")]
     Database(#[source] GuardError<E>),
 }
 
-/// Brings the schema to the present version within a transaction, and commits it.
-pub(crate) async fn bring_up<S: Session>(mut session: S) -> Result<(), MigrateError<S::Error>> {
-    let found = number(&mut session, IS_THERE, FOUND).await.map_err(MigrateError::Database)?;
-    if found > KNOWN {
-        return Err(MigrateError::TooNew { found, known: KNOWN });
+/// Applies pending migrations in one transaction and commits.
+pub(crate) async fn apply_migrations<S: Session>(mut session: S) -> Result<(), MigrateError<S::Error>> {
+    let found = number(&mut session, HAS_SCHEMA, SELECT_VERSION).await.map_err(MigrateError::Database)?;
+    if found > MAX_SCHEMA_VERSION {
+        return Err(MigrateError::TooNew { found, known: MAX_SCHEMA_VERSION });
     }
     let found =
         found.max(number(&mut session, HAS_MIGRATIONS, LAST_STEP).await.map_err(MigrateError::Database)?);
@@ -60,7 +63,7 @@ pub(crate) async fn bring_up<S: Session>(mut session: S) -> Result<(), MigrateEr
     if found == 0 {
         let (_, tables) = STEPS[0].split_once(CREATE_SCHEMA).expect("the first step creates the schema");
         steps.splice(..1, [ENSURE_SCHEMA, tables, REPLICA_IDENTITY]);
-    } else if found < KNOWN {
+    } else if found < MAX_SCHEMA_VERSION {
         steps.insert(0, REPLICA_IDENTITY);
     }
     session.end(steps.into_iter().map(Statement::command).collect()).await.map_err(MigrateError::Database)
@@ -72,7 +75,7 @@ async fn number<S: Session>(
     exists: &'static str,
     query: &'static str,
 ) -> Result<u64, GuardError<S::Error>> {
-    let told = session.send(vec![Statement::command(ALONE), Statement::new(exists, [])]).await?;
+    let told = session.send(vec![Statement::command(LOCK_MIGRATIONS), Statement::new(exists, [])]).await?;
     if told.last() != Some(&Some(Json::Bool(true))) {
         return Ok(0);
     }

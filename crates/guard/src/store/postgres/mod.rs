@@ -1,13 +1,15 @@
-//! The guard in the service's own PostgreSQL database, within the service's own transaction and pool.
+//! PostgreSQL storage, using the service's own database, pool and transaction.
 //!
-//! What is judged, is judged by the functions in the schema `ringfence`, which services in other languages call as well:
-//! call [`migrate`] once, or run the files in `sql/` by hand.
+//! The checks are SQL functions in the `ringfence` schema, which services in other languages can also call.
+//! Install them with [`migrate`], or apply the files in `sql/` manually.
 //!
-//! [`begin`] makes the transaction of a guarded write: it is sent together with the judgement, and committed together with
-//! the record, so that the write makes three round trips, no more than without the guard. A
-//! [`tokio_postgres::Transaction`] serves as well, where the write is part of something larger, for two more. It must be at
-//! the isolation level `READ COMMITTED`, PostgreSQL's default. The judgement waits for a lock for three seconds at most,
-//! and each later statement for one: contention ends in [`GuardError::Busy`].
+//! [`begin`] creates a transaction that pipelines `BEGIN` with the admission check and `COMMIT` with the
+//! operation record. A guarded write then takes three round trips, the same as an unguarded one. If the write
+//! is part of a larger transaction, use a [`tokio_postgres::Transaction`], which costs two more. Its
+//! isolation level must be `READ COMMITTED`, PostgreSQL's default.
+//!
+//! Unless the session sets `lock_timeout`, the admission check waits up to 3 s for locks, and each later
+//! statement up to 1 s. A timeout returns [`GuardError::Busy`].
 //!
 //! ```
 //! # use ringfence_guard::{Admitted, Answer, Attempt, Done, Expected, Guard, GuardError, Version, Write, postgres};
@@ -27,17 +29,17 @@
 //!         Admitted::Write(write) => write,
 //!         Admitted::Done(done) => return Ok(done),
 //!     };
-//!     // No `?` here: what went wrong is for `finish` to take back.
+//!     // No `?` here: `finish` needs the error to roll back the write.
 //!     let renamed = write.fenced_update(expected, RENAME, &[&id, &name, expected], VERSION, &[&id]).await;
 //!     write.finish(renamed.map(|row| Answer::new(204).at(row.get(0)))).await
 //! }
 //! ```
 //!
-//! Where the service has begun a transaction for more than this, `outer.transaction()` gives the guard a savepoint of it; not for
-//! [`Guard::claim`](crate::Guard::claim), which has to be on the disk before anything is done outside.
+//! Within a larger transaction, pass `outer.transaction()` to give the guard a savepoint. Do not do this for
+//! [`Guard::claim`](crate::Guard::claim), which must be durable before the external effect starts.
 //!
-//! [`Prepared`] keeps the guard's statements ready on a connection, which saves a third of what they cost, and makes a write
-//! that changes one row in one go: [`Prepared::fenced_update`].
+//! [`Prepared`] caches the guard's statements on a connection, reducing their cost by a third.
+//! [`Prepared::fenced_update`] performs a complete single-row write in one call.
 //!
 //! ```
 //! # use ringfence_guard::{Answer, Attempt, Done, Expected, Guard, GuardError, postgres::{FencedUpdate, Prepared}};
@@ -69,8 +71,8 @@
 //! }
 //! ```
 //!
-//! **A database that was put back from a backup has forgotten what it saw since**: see the crate's documentation before it
-//! is put back into service.
+//! **Restoring the database from a backup loses later high-water marks and records.** Read the crate
+//! documentation before returning it to service.
 mod glance;
 mod message;
 mod migrate;
@@ -91,35 +93,38 @@ pub use self::{
     prepared::{FencedUpdate, Prepared},
     tokio::{Transaction, begin, migrate},
 };
-pub(crate) use migrate::bring_up;
+pub(crate) use migrate::apply_migrations;
 pub use migrate::{MigrateError, STEPS};
 
 use crate::{error::GuardError, tag::Version};
 use ringfence_protocol::{ErrorCode, Problem};
 
-/// Whether an error of this SQLSTATE passes: a lock that was not given up in time, a circle of waits, or another
-/// transaction that was quicker.
+/// Returns whether a SQLSTATE is transient: a lock timeout, deadlock or serialization failure.
 pub(crate) fn is_busy(sqlstate: &str) -> bool {
     ["55P03", "40P01", "40001"].contains(&sqlstate)
 }
 
-/// Whether an error of this SQLSTATE that answers a `COMMIT` leaves open whether it was done: a pooler has lost the server, or the
-/// server stops, which it may do between the commit and its answer.
-pub(crate) fn leaves_commit_open(sqlstate: &str) -> bool {
+/// Returns whether a SQLSTATE leaves the outcome of a `COMMIT` unknown. A pooler may have lost its server
+/// connection, or the server may have stopped between committing and responding.
+pub(crate) fn is_commit_uncertain(sqlstate: &str) -> bool {
     ["08", "57P", "58"].iter().any(|class| sqlstate.starts_with(class))
 }
 
-/// A version, as a column holds it.
+/// Converts a column value to a version.
 pub(crate) fn version(number: i64) -> Result<Version, String> {
-    u64::try_from(number).ok().and_then(Version::new).ok_or_else(|| format!("{number} is no version"))
+    u64::try_from(number)
+        .ok()
+        .and_then(Version::new)
+        .ok_or_else(|| format!("invalid version {number}: must be at least 1"))
 }
 
-/// The row that a statement changed, of those that it returned: never none.
+/// Returns the single changed row, or an error if there are several. `changed` must not be empty.
 pub(crate) fn only_one<R, E>(mut changed: Vec<R>) -> Result<R, GuardError<E>> {
     match (changed.pop(), changed.len()) {
         (Some(row), 0) => Ok(row),
         (Some(_) | None, _) => {
-            let detail = "a statement of the service changed more than one row; nothing has been written";
+            let detail = "the service's statement matched more than one row and was rolled back; its predicate \
+                 must select a single row";
             Err(Problem::new(ErrorCode::Internal, detail).into())
         }
     }

@@ -1,4 +1,5 @@
-//! What each guarded write asks, prepared once on a connection: PostgreSQL takes as long to read it as to answer it.
+//! Prepared statements for guarded writes. PostgreSQL takes as long to parse these statements as to execute
+//! them.
 use super::{
     glance, message,
     statement::Statement,
@@ -16,54 +17,54 @@ use crate::{
 use futures_util::future::{join, try_join3};
 use tokio_postgres::{Client, Error, Row, error::SqlState, types::ToSql};
 
-/// The guard's own statements, prepared on one connection, to be kept beside it for as long as it lives.
+/// The guard's statements, prepared on one connection. Keep this value for the lifetime of that connection.
 ///
-/// Behind a pooler that gives each transaction another connection there is nothing to keep: [`begin`](super::begin) needs
-/// none of this.
+/// Behind a transaction-mode pooler, use [`begin`](super::begin), which needs no prepared statements.
 #[derive(Debug, Clone)]
 pub struct Prepared([(&'static str, tokio_postgres::Statement); 3]);
 
-/// The change of one row, as statements that were prepared.
+/// The prepared statements and parameters for a single-row update.
 #[derive(Debug, Clone, Copy)]
 pub struct FencedUpdate<'p> {
     /// The versions that may be replaced.
     pub expected: &'p Expected,
-    /// Holds the version in its predicate and says `RETURNING`: see [`Write::fenced_update`].
+    /// The update, with the version in its predicate and a `RETURNING` clause. See [`Write::fenced_update`].
     pub statement: &'p tokio_postgres::Statement,
-    /// Those of `statement`; [`Expected`] is one of them.
+    /// The parameters of `statement`, including [`Expected`].
     pub parameters: &'p [&'p (dyn ToSql + Sync)],
-    /// Selects the version that is there.
+    /// The query that selects the current version.
     pub current: &'p tokio_postgres::Statement,
-    /// Those of `current`.
+    /// The parameters of `current`.
     pub current_parameters: &'p [&'p (dyn ToSql + Sync)],
-    /// The names of the fields that it changes, as of [`Write::changed`]; none: nobody is told.
+    /// The names of the changed fields, as for [`Write::changed`]. May be empty.
     pub changes: &'p [&'p str],
 }
 
 impl Prepared {
-    /// Prepares them, in one round trip.
+    /// Prepares the guard's statements in one round trip.
     ///
     /// # Errors
-    /// Those of the database; also where [`migrate`](super::migrate) was not called yet.
+    /// Fails on a database error, including when [`migrate`](super::migrate) has not been run.
     pub async fn on(client: &Client) -> Result<Self, Error> {
-        let [pass, judge, insert] = [glance::PASS, glance::JUDGE, message::INSERT];
+        let [pass, judge, insert] = [glance::PASS, glance::ADMIT, message::INSERT];
         let known = try_join3(client.prepare(pass), client.prepare(judge), client.prepare(insert)).await?;
         Ok(Self([(pass, known.0), (judge, known.1), (insert, known.2)]))
     }
 
-    /// A transaction as of [`begin`](super::begin), on the connection on which these were prepared.
+    /// Creates a transaction like [`begin`](super::begin). `client` must be the connection on which the
+    /// statements were prepared.
     pub const fn begin<'c>(&'c self, client: &'c mut Client) -> Transaction<'c> {
         Transaction::on(client, Some(self))
     }
 
-    /// A whole guarded write that changes one row, in three round trips, one of which is the `BEGIN`: judgement and change go
-    /// together, and so do record and commit. `answer` says what the caller is told, from the row that came back.
+    /// Performs a complete guarded write of one row. `answer` builds the response from the returned row.
     ///
-    /// It does what [`Guard::admit`], [`Write::fenced_update`] and [`Write::finish`] do. Where anything is in the way it
-    /// takes everything back and calls these: then `statement` is sent again, and `answer` may be called again.
+    /// The fast path takes three round trips: `BEGIN`, the check with the update, and the record with
+    /// `COMMIT`. If it cannot complete, it rolls back and falls back to the equivalent [`Guard::admit`],
+    /// [`Write::fenced_update`] and [`Write::finish`]. `statement` and `answer` may therefore run twice.
     ///
     /// # Errors
-    /// As these three.
+    /// Returns the errors of those three methods.
     pub async fn fenced_update(
         &self,
         client: &mut Client,
@@ -73,13 +74,13 @@ impl Prepared {
         answer: impl Fn(&Row) -> Result<Answer, GuardError<Error>>,
     ) -> Result<Done, GuardError<Error>> {
         let changes = || update.changes.iter().copied();
-        if let Some((mut write, row)) = self.at_once(client, guard, attempt, update).await?
+        if let Some((mut write, row)) = self.try_fast_path(client, guard, attempt, update).await?
             && let Ok(answer) = answer(&row)
         {
             write.changed(changes());
             match write.finish(Ok(answer)).await {
                 Err(GuardError::Store(error)) if error.code() == Some(&SqlState::UNIQUE_VIOLATION) => {
-                    // The key was used before: the longer way tells what came of that.
+                    // The key was already used. The slow path returns the stored outcome.
                 }
                 done => return done,
             }
@@ -94,8 +95,9 @@ impl Prepared {
         write.finish(row.and_then(|row| answer(&row))).await
     }
 
-    /// The change, made and not yet committed; nothing: it was taken back, for the longer way to say why.
-    async fn at_once<'c>(
+    /// Tries the fast path and returns the uncommitted write. Returns `None`, after rolling back, if the slow
+    /// path is needed.
+    async fn try_fast_path<'c>(
         &'c self,
         client: &'c mut Client,
         guard: &Guard,
@@ -107,10 +109,11 @@ impl Prepared {
             return Ok(None);
         };
         let mut transaction = self.begin(client);
-        // Waited for: if it were canceled, the change behind it would be done by itself, whatever the judgement says.
-        let begun = transaction.opened(Vec::new());
+        // Wait for `BEGIN`: if it were cancelled, a pipelined update would autocommit regardless of the
+        // check.
+        let begun = transaction.with_begin(Vec::new());
         tokio::send(transaction.client, transaction.prepared, &begun).await?;
-        // Sent in this order. An error of the first keeps the second from being done.
+        // Pipelined in order. A failed check aborts the transaction before the update runs.
         let judgement = [pass];
         let (passed, changed) = join(
             tokio::send(transaction.client, transaction.prepared, &judgement),
@@ -119,11 +122,11 @@ impl Prepared {
         .await;
         match passed {
             Ok(_) => {}
-            Err(error) if has_more_to_it(&error) => return Ok(None),
+            Err(error) if needs_slow_path(&error) => return Ok(None),
             Err(error) => return Err(error.into()),
         }
         let changed = changed.ok().filter(|rows| rows.len() == 1).and_then(|mut rows| rows.pop());
-        Ok(match (changed, glance::judged_here(&admission)) {
+        Ok(match (changed, glance::local_verdict(&admission)) {
             (Some(row), Verdict::Permitted { permit, record }) => {
                 Some((Write::new(transaction, guard, attempt, permit, *record), row))
             }
@@ -136,9 +139,10 @@ impl Prepared {
     }
 }
 
-/// A circle of waits, which only statements of the service can close, is one that `ringfence.judge_at_once` tries again.
-fn has_more_to_it(error: &Error) -> bool {
-    error
-        .code()
-        .is_some_and(|code| code.code() == glance::MORE_TO_IT || *code == SqlState::T_R_DEADLOCK_DETECTED)
+/// Returns whether to fall back to the slow path. This includes deadlocks, which only the service's
+/// statements can cause and which `ringfence.judge_at_once` retries.
+fn needs_slow_path(error: &Error) -> bool {
+    error.code().is_some_and(|code| {
+        code.code() == glance::SLOW_PATH_SQLSTATE || *code == SqlState::T_R_DEADLOCK_DETECTED
+    })
 }

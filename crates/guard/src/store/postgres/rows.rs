@@ -1,11 +1,11 @@
-//! Rows as they are read and written outside of a judgement.
+//! Queries and row decoding for everything other than admission.
 use super::statement::{Statement, Value};
 use crate::{
     answer::{Answer, Outcome},
     command::Request,
     marks::{ModeMarks, Realm},
-    outbox::{Letter, Sender, Waiting},
-    record::{Holder, Kept, Record, RecordId},
+    outbox::{OutboxMessage, PendingMessage, Sender},
+    record::{Holder, Record, RecordId, StoredResponse},
     tag::Version,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -27,56 +27,56 @@ const REFER: &str = "UPDATE ringfence.operations SET reference = $5
     WHERE cluster = $1 AND tenant = $2 AND principal = $3 AND key = $4 RETURNING to_jsonb(true)";
 const CHANGED: &str = "SELECT ringfence.changed_since($1, $2, $3, $4)";
 const LEARN: &str = "SELECT NULL::jsonb FROM ringfence.learn($1, $2, $3, $4)";
-/// An empty text stands for none: no principal and no key is empty.
+/// Inserts outbox messages. An empty string encodes `NULL`, since principals and keys are never empty.
 const POST: &str = "INSERT INTO ringfence.outbox (cluster, tenant, topic, key, body, principal, operation)
     SELECT $1, $2, topic, key, body, nullif(principal, ''), nullif(operation, '')
     FROM unnest($3, $4, $5, $6, $7) AS letter (topic, key, body, principal, operation)";
 const WAITING: &str =
     "SELECT jsonb_agg(jsonb_build_array(number, topic, key, body, principal, operation) ORDER BY number)
     FROM (SELECT * FROM ringfence.outbox WHERE cluster = $1 AND tenant = $2 AND topic = $3 ORDER BY number LIMIT $4) AS letters";
-pub(super) const FORGET: &str = "DELETE FROM ringfence.outbox WHERE number = $1";
+pub(super) const DELETE_MESSAGE: &str = "DELETE FROM ringfence.outbox WHERE number = $1";
 const RETIRE: &str = "SELECT to_jsonb(ringfence.retire_before($1, $2, $3))";
 
 pub(super) fn learn(realm: &Realm, events: Json, now_unix_ms: u64) -> Statement {
-    let [cluster, tenant] = place(realm);
+    let [cluster, tenant] = realm_parameters(realm);
     Statement::new(LEARN, [cluster, tenant, Value::Json(Some(events)), Value::number(now_unix_ms)])
 }
 
 pub(super) fn marks_at(realm: &Realm, scope: &str) -> Statement {
-    let [cluster, tenant] = place(realm);
+    let [cluster, tenant] = realm_parameters(realm);
     Statement::new(MARKS, [cluster, tenant, Value::text(scope)])
 }
 
 pub(super) fn changed_since(realm: &Realm, resource: &ResourceId, version: Version) -> Statement {
-    let [cluster, tenant] = place(realm);
+    let [cluster, tenant] = realm_parameters(realm);
     Statement::new(CHANGED, [cluster, tenant, Value::text(resource), Value::number(version.get())])
 }
 
 pub(super) fn record_of(id: &RecordId) -> Statement {
-    let [cluster, tenant] = place(&id.realm);
+    let [cluster, tenant] = realm_parameters(&id.realm);
     Statement::new(RECORD, [cluster, tenant, Value::text(&id.principal), Value::text(&*id.key)])
 }
 
 pub(super) fn refer(id: &RecordId, reference: &str) -> Statement {
-    let [cluster, tenant] = place(&id.realm);
+    let [cluster, tenant] = realm_parameters(&id.realm);
     let values = [cluster, tenant, Value::text(&id.principal), Value::text(&*id.key), Value::text(reference)];
     Statement::new(REFER, values)
 }
 
 pub(super) fn unknown_at(realm: &Realm, now_unix_ms: u64, limit: u32) -> Statement {
-    let [cluster, tenant] = place(realm);
+    let [cluster, tenant] = realm_parameters(realm);
     Statement::new(UNKNOWN, [cluster, tenant, Value::number(now_unix_ms), Value::number(limit.into())])
 }
 
-fn place(realm: &Realm) -> [Value; 2] {
+fn realm_parameters(realm: &Realm) -> [Value; 2] {
     [Value::text(&realm.cluster), Value::text(&realm.tenant)]
 }
 
-pub(super) fn post(realm: &Realm, letters: &[Letter]) -> Statement {
-    let column = |of: fn(&Letter) -> &str| {
+pub(super) fn post(realm: &Realm, letters: &[OutboxMessage]) -> Statement {
+    let column = |of: fn(&OutboxMessage) -> &str| {
         Value::Texts(Some(letters.iter().map(|letter| of(letter).to_owned()).collect()))
     };
-    let [cluster, tenant] = place(realm);
+    let [cluster, tenant] = realm_parameters(realm);
     let columns = [
         cluster,
         tenant,
@@ -90,33 +90,33 @@ pub(super) fn post(realm: &Realm, letters: &[Letter]) -> Statement {
 }
 
 pub(super) fn waiting(realm: &Realm, topic: &str, limit: u32) -> Statement {
-    let [cluster, tenant] = place(realm);
+    let [cluster, tenant] = realm_parameters(realm);
     Statement::new(WAITING, [cluster, tenant, Value::text(topic), Value::number(limit.into())])
 }
 
 pub(super) fn retire_before(realm: &Realm, ended_unix_ms: u64) -> Statement {
-    let [cluster, tenant] = place(realm);
+    let [cluster, tenant] = realm_parameters(realm);
     Statement::new(RETIRE, [cluster, tenant, Value::number(ended_unix_ms)])
 }
 
-/// Nothing waits: there is nothing to put together.
-pub(super) fn letters(found: Json) -> Result<Vec<Waiting>, serde_json::Error> {
+/// Decodes pending messages. `jsonb_agg` returns `NULL` if there are none.
+pub(super) fn decode_messages(found: Json) -> Result<Vec<PendingMessage>, serde_json::Error> {
     type Row = (u64, String, String, String, Option<Principal>, Option<Box<str>>);
     let found: Option<Vec<Row>> = serde_json::from_value(found)?;
     let letter = |(number, topic, key, body, principal, operation): Row| {
         let sender = principal.zip(operation).map(|(principal, key)| Sender { principal, key });
-        Waiting { number, letter: Letter { key, topic, body, sender } }
+        PendingMessage { number, letter: OutboxMessage { key, topic, body, sender } }
     };
     Ok(found.unwrap_or_default().into_iter().map(letter).collect())
 }
 
-/// The table takes no other numbers than 0, which is "never seen", and fences.
+/// Decodes high-water marks. The table allows only valid fences and 0, which means "never seen".
 pub(super) fn marks(found: Json) -> Result<ModeMarks, serde_json::Error> {
     let [exclusive, shared, optimistic] = serde_json::from_value::<[u64; 3]>(found)?.map(Fence::new);
     Ok(ModeMarks { exclusive, shared, optimistic })
 }
 
-/// There are none: there is nothing to put together.
+/// Decodes operation records. `jsonb_agg` returns `NULL` if there are none.
 pub(super) fn records(found: Json, realm: &Realm) -> Result<Vec<Record>, serde_json::Error> {
     #[derive(Deserialize)]
     struct Owner {
@@ -160,11 +160,11 @@ pub(super) fn record(row: Json, id: &RecordId) -> Result<Record, serde_json::Err
     let answer = match (row.status, row.without_answer.as_deref()) {
         (Some(status), _) => {
             let (headers, body) = (row.headers.unwrap_or_default(), decoded(&row.body.unwrap_or_default())?);
-            Kept::Answer(Answer { status, headers, body })
+            StoredResponse::Answer(Answer { status, headers, body })
         }
-        (None, Some("too_large")) => Kept::TooLarge,
-        (None, Some(_)) => Kept::Retired,
-        (None, None) => Kept::Nothing,
+        (None, Some("too_large")) => StoredResponse::TooLarge,
+        (None, Some(_)) => StoredResponse::Retired,
+        (None, None) => StoredResponse::Nothing,
     };
     Ok(Record {
         made: row.changed_to.and_then(Version::new),
@@ -185,7 +185,7 @@ pub(super) fn record(row: Json, id: &RecordId) -> Result<Record, serde_json::Err
     })
 }
 
-/// PostgreSQL breaks base64 into lines.
+/// Decodes base64, removing the line breaks that PostgreSQL inserts.
 pub(super) fn decoded(body: &str) -> Result<Vec<u8>, serde_json::Error> {
     STANDARD.decode(body.replace('\n', "")).map_err(serde_json::Error::custom)
 }

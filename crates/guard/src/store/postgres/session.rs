@@ -1,10 +1,10 @@
-//! What a driver has to do, and all that follows from it.
+//! The PostgreSQL driver interface and the store implementation built on it.
 use super::{glance, message, rows, statement::Statement, statement::Value};
 use crate::{
     error::GuardError,
     judge::{Admission, Verdict},
     marks::{ModeMarks, Realm},
-    outbox::{Letter, Waiting},
+    outbox::{OutboxMessage, PendingMessage},
     record::{Record, RecordId},
     store::Transaction,
     tag::Version,
@@ -20,43 +20,46 @@ use std::slice;
 const SAVEPOINT: Statement = Statement::command("SAVEPOINT ringfence_judged");
 const UNDO: Statement = Statement::command("ROLLBACK TO ringfence_judged");
 
-/// A transaction as its driver has it. Sealed: nobody else can name it.
+/// A driver's transaction. This trait is sealed.
 pub trait Session: Sized + Send {
-    /// What the driver fails with.
+    /// The driver's error type.
     type Error: Send;
-    /// What the service writes through.
+    /// The handle through which the service writes.
     type Target;
-    /// Whether the first statements may be sent before it is known that the transaction was begun.
+    /// Whether the first statements may be sent before `BEGIN` is acknowledged.
     const SENDS_WITH_BEGIN: bool;
 
-    /// Sends statements, in one go where the driver can: what each of them answered. The first that fails is what is told:
-    /// those after it only say that the transaction is at an end.
+    /// Sends statements, pipelined if the driver allows, and returns their results. Only the first error is
+    /// returned, since later ones merely report the aborted transaction.
     fn send(
         &mut self,
         statements: Vec<Statement>,
     ) -> impl Future<Output = Result<Vec<Option<Json>>, GuardError<Self::Error>>> + Send;
 
-    /// Sends the last statements and commits, in one go where the driver can.
+    /// Sends the final statements and commits, pipelined if the driver allows.
     fn end(
         self,
         statements: Vec<Statement>,
     ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;
 
-    /// What the service writes through.
+    /// Returns the handle through which the service writes.
     fn target(&self) -> &Self::Target;
 
-    /// What the service writes through.
+    /// Returns the mutable handle through which the service writes.
     fn target_mut(&mut self) -> &mut Self::Target;
 }
 
-/// What the functions answer is of this crate's own making: what can't be read is damage.
+/// Reports an undecodable result as an internal error, since this crate defines the SQL functions.
 fn unreadable<E>(error: &serde_json::Error) -> GuardError<E> {
-    let detail = format!("the schema `ringfence` answers in another way than this version knows: {error}");
+    let detail = format!(
+        "unexpected result from the `ringfence` schema: {error}; check that the schema matches this \
+         version of ringfence-guard"
+    );
     Problem::new(ErrorCode::Internal, detail).into()
 }
 
-/// One statement, and what it answered.
-async fn ask<S: Session>(
+/// Sends one statement and returns its result.
+async fn send_one<S: Session>(
     session: &mut S,
     statement: Statement,
 ) -> Result<Option<Json>, GuardError<S::Error>> {
@@ -69,29 +72,29 @@ impl<S: Session> Transaction for S {
 
     async fn judge(&mut self, admission: &Admission<'_>) -> Result<Verdict, GuardError<S::Error>> {
         let told = self
-            .send(vec![glance::judge_at_once(admission, S::SENDS_WITH_BEGIN), SAVEPOINT])
+            .send(vec![glance::admit_statement(admission, S::SENDS_WITH_BEGIN), SAVEPOINT])
             .await?
             .swap_remove(0);
         let Some(told) = told else {
-            return Ok(glance::judged_here(admission));
+            return Ok(glance::local_verdict(admission));
         };
         message::verdict(told, admission).map_err(|error| unreadable(&error))
     }
 
     async fn undo(&mut self) -> Result<(), GuardError<S::Error>> {
-        ask(self, UNDO).await.map(drop)
+        send_one(self, UNDO).await.map(drop)
     }
 
     async fn settle(&mut self, record: &Record) -> Result<bool, GuardError<S::Error>> {
-        Ok(ask(self, message::finish(record)).await? == Some(Json::Bool(true)))
+        Ok(send_one(self, message::finish(record)).await? == Some(Json::Bool(true)))
     }
 
     async fn free(&mut self, record: &Record) -> Result<bool, GuardError<S::Error>> {
-        Ok(ask(self, message::free(record)).await? == Some(Json::Bool(true)))
+        Ok(send_one(self, message::free(record)).await? == Some(Json::Bool(true)))
     }
 
-    async fn conclude(self, record: &Record, letters: &[Letter]) -> Result<(), GuardError<S::Error>> {
-        let mut last = vec![message::keep(record)];
+    async fn conclude(self, record: &Record, letters: &[OutboxMessage]) -> Result<(), GuardError<S::Error>> {
+        let mut last = vec![message::save_record(record)];
         if !letters.is_empty() {
             last.push(rows::post(&record.id.realm, letters));
         }
@@ -112,7 +115,7 @@ impl<S: Session> Transaction for S {
 
     async fn observe(&mut self, grant: &GrantClaims) -> Result<(), GuardError<S::Error>> {
         let grant = serde_json::to_value(grant).map_err(|error| unreadable(&error))?;
-        ask(self, Statement::new("SELECT ringfence.see($1)", [Value::Json(Some(grant))])).await.map(drop)
+        send_one(self, Statement::new("SELECT ringfence.see($1)", [Value::Json(Some(grant))])).await.map(drop)
     }
 
     async fn learn(
@@ -122,7 +125,7 @@ impl<S: Session> Transaction for S {
         now_unix_ms: u64,
     ) -> Result<(), GuardError<S::Error>> {
         let events = serde_json::to_value(events).map_err(|error| unreadable(&error))?;
-        ask(self, rows::learn(realm, events, now_unix_ms)).await.map(drop)
+        send_one(self, rows::learn(realm, events, now_unix_ms)).await.map(drop)
     }
 
     async fn withdraw(
@@ -133,23 +136,23 @@ impl<S: Session> Transaction for S {
     ) -> Result<(), GuardError<S::Error>> {
         let events = serde_json::to_value(withdrawals).map_err(|error| unreadable(&error))?;
         let values = [Value::text(&realm.cluster), Value::Json(Some(events)), Value::number(now_unix_ms)];
-        ask(self, Statement::new("SELECT NULL::jsonb FROM ringfence.withdraw($1, $2, $3)", values))
+        send_one(self, Statement::new("SELECT NULL::jsonb FROM ringfence.withdraw($1, $2, $3)", values))
             .await
             .map(drop)
     }
 
     async fn marks_at(&mut self, realm: &Realm, scope: &str) -> Result<ModeMarks, GuardError<S::Error>> {
-        let found = ask(self, rows::marks_at(realm, scope)).await?;
+        let found = send_one(self, rows::marks_at(realm, scope)).await?;
         found.map_or_else(|| Ok(ModeMarks::default()), rows::marks).map_err(|error| unreadable(&error))
     }
 
     async fn record(&mut self, id: &RecordId) -> Result<Option<Record>, GuardError<S::Error>> {
-        let found = ask(self, rows::record_of(id)).await?;
+        let found = send_one(self, rows::record_of(id)).await?;
         found.map(|row| rows::record(row, id)).transpose().map_err(|error| unreadable(&error))
     }
 
     async fn refer(&mut self, id: &RecordId, reference: &str) -> Result<(), GuardError<S::Error>> {
-        ask(self, rows::refer(id, reference)).await.map(drop)
+        send_one(self, rows::refer(id, reference)).await.map(drop)
     }
 
     async fn unknown_at(
@@ -158,7 +161,7 @@ impl<S: Session> Transaction for S {
         now_unix_ms: u64,
         limit: u32,
     ) -> Result<Vec<Record>, GuardError<S::Error>> {
-        let found = ask(self, rows::unknown_at(realm, now_unix_ms, limit)).await?.unwrap_or_default();
+        let found = send_one(self, rows::unknown_at(realm, now_unix_ms, limit)).await?.unwrap_or_default();
         rows::records(found, realm).map_err(|error| unreadable(&error))
     }
 
@@ -168,12 +171,12 @@ impl<S: Session> Transaction for S {
         resource: &ResourceId,
         version: Version,
     ) -> Result<Vec<String>, GuardError<S::Error>> {
-        let fields = ask(self, rows::changed_since(realm, resource, version)).await?.unwrap_or_default();
+        let fields = send_one(self, rows::changed_since(realm, resource, version)).await?.unwrap_or_default();
         serde_json::from_value(fields).map_err(|error| unreadable(&error))
     }
 
-    async fn post(&mut self, realm: &Realm, letter: &Letter) -> Result<(), GuardError<S::Error>> {
-        ask(self, rows::post(realm, slice::from_ref(letter))).await.map(drop)
+    async fn post(&mut self, realm: &Realm, letter: &OutboxMessage) -> Result<(), GuardError<S::Error>> {
+        send_one(self, rows::post(realm, slice::from_ref(letter))).await.map(drop)
     }
 
     async fn waiting(
@@ -181,13 +184,13 @@ impl<S: Session> Transaction for S {
         realm: &Realm,
         topic: &str,
         limit: u32,
-    ) -> Result<Vec<Waiting>, GuardError<S::Error>> {
-        let found = ask(self, rows::waiting(realm, topic, limit)).await?.unwrap_or_default();
-        rows::letters(found).map_err(|error| unreadable(&error))
+    ) -> Result<Vec<PendingMessage>, GuardError<S::Error>> {
+        let found = send_one(self, rows::waiting(realm, topic, limit)).await?.unwrap_or_default();
+        rows::decode_messages(found).map_err(|error| unreadable(&error))
     }
 
     async fn forget_letter(&mut self, number: u64) -> Result<(), GuardError<S::Error>> {
-        ask(self, Statement::new(rows::FORGET, [Value::number(number)])).await.map(drop)
+        send_one(self, Statement::new(rows::DELETE_MESSAGE, [Value::number(number)])).await.map(drop)
     }
 
     async fn retire_before(
@@ -196,6 +199,6 @@ impl<S: Session> Transaction for S {
         ended_unix_ms: u64,
     ) -> Result<u64, GuardError<S::Error>> {
         let retire = rows::retire_before(realm, ended_unix_ms);
-        Ok(ask(self, retire).await?.and_then(|retired| retired.as_u64()).unwrap_or_default())
+        Ok(send_one(self, retire).await?.and_then(|retired| retired.as_u64()).unwrap_or_default())
     }
 }

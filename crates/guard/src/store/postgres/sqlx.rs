@@ -1,7 +1,7 @@
-//! The same through `sqlx`, in a transaction that the service begins on its own pool.
+//! PostgreSQL storage through `sqlx`, in a transaction from the service's pool.
 //!
-//! The judgement takes one round trip more than it has to, and so does the record: this driver sends one statement after the
-//! other. It keeps them prepared by itself.
+//! This driver does not pipeline, so the admission check and the operation record each cost an extra round
+//! trip. It caches prepared statements automatically.
 //!
 //! ```
 //! # use ringfence_guard::{Admitted, Answer, Attempt, Done, Expected, Guard, GuardError, Version, Write};
@@ -21,14 +21,14 @@
 //!         Admitted::Write(write) => write,
 //!         Admitted::Done(done) => return Ok(done),
 //!     };
-//!     // No `?` here: what went wrong is for `finish` to take back.
+//!     // No `?` here: `finish` needs the error to roll back the write.
 //!     let rename = query(RENAME).bind(id).bind(name).bind(expected);
 //!     let renamed = write.fenced_update(expected, rename, query(VERSION).bind(id)).await;
 //!     write.finish(renamed.and_then(|row| Ok(Answer::new(204).at(row.try_get(0)?)))).await
 //! }
 //! ```
 use super::{
-    MigrateError, bring_up, is_busy, leaves_commit_open, only_one,
+    MigrateError, apply_migrations, is_busy, is_commit_uncertain, only_one,
     session::Session,
     statement::{Statement, Value},
 };
@@ -43,13 +43,13 @@ use ::sqlx::{
 };
 use serde_json::Value as Json;
 
-/// Brings the schema `ringfence` to the present version, and commits; leaves all others alone. May be called by many
-/// processes at once, and again at any time.
+/// Migrates the `ringfence` schema and commits, leaving other schemas untouched. Idempotent and safe to call
+/// concurrently.
 ///
 /// # Errors
-/// [`MigrateError`]; the database is as it was.
+/// Returns [`MigrateError`] and leaves the database unchanged if migration fails.
 pub async fn migrate(transaction: Transaction<'_, Postgres>) -> Result<(), MigrateError<Error>> {
-    bring_up(transaction).await
+    apply_migrations(transaction).await
 }
 
 impl From<Error> for GuardError<Error> {
@@ -59,14 +59,17 @@ impl From<Error> for GuardError<Error> {
     }
 }
 
-/// Without a word of the server nobody knows whether it was done.
-fn unless_lost(error: Error) -> GuardError<Error> {
+/// Classifies a commit error. Without a definite response from the server, the outcome is uncertain.
+fn commit_error(error: Error) -> GuardError<Error> {
     let code = error.as_database_error().and_then(|error| error.code());
-    let is_known = code.is_some_and(|code| !leaves_commit_open(&code));
+    let is_known = code.is_some_and(|code| !is_commit_uncertain(&code));
     if is_known { error.into() } else { GuardError::Uncertain(error) }
 }
 
-async fn one(connection: &mut PgConnection, statement: Statement) -> Result<Option<Json>, Error> {
+async fn execute_statement(
+    connection: &mut PgConnection,
+    statement: Statement,
+) -> Result<Option<Json>, Error> {
     if statement.is_command {
         connection.execute(raw_sql(statement.sql)).await?;
         return Ok(None);
@@ -92,14 +95,14 @@ impl Session for Transaction<'_, Postgres> {
     async fn send(&mut self, statements: Vec<Statement>) -> Result<Vec<Option<Json>>, GuardError<Error>> {
         let mut told = Vec::with_capacity(statements.len());
         for statement in statements {
-            told.push(one(self, statement).await?);
+            told.push(execute_statement(self, statement).await?);
         }
         Ok(told)
     }
 
     async fn end(mut self, statements: Vec<Statement>) -> Result<(), GuardError<Error>> {
         self.send(statements).await?;
-        self.commit().await.map_err(unless_lost)
+        self.commit().await.map_err(commit_error)
     }
 
     fn target(&self) -> &PgConnection {
@@ -111,19 +114,20 @@ impl Session for Transaction<'_, Postgres> {
     }
 }
 
-/// Beside this a guarded write is the connection: `query(…).execute(&mut **write)`. The schema `ringfence` is not the
-/// service's.
+/// The write also dereferences to the connection: `query(…).execute(&mut **write)`. Do not modify the
+/// `ringfence` schema.
 impl Write<Transaction<'_, Postgres>> {
-    /// Changes one row by a statement that holds the version in its predicate and says `RETURNING`.
+    /// Updates one row with a statement that checks the version in its predicate and has a `RETURNING`
+    /// clause.
     ///
-    /// [`Expected`] is a parameter of it: `… WHERE id = $1 AND version = ANY ($2)`. A creation lets `ON CONFLICT DO
-    /// NOTHING` find what is there. `current` selects the version that is there; it is asked where no row was changed, and
-    /// for a preview.
+    /// Bind [`Expected`] as a parameter: `… WHERE id = $1 AND version = ANY ($2)`. To create a row, use
+    /// `ON CONFLICT DO NOTHING`. `current` selects the current version, and runs for previews and when no row
+    /// changed.
     ///
     /// # Errors
-    /// [`Reason::StaleVersion`](crate::Reason::StaleVersion) where no row was changed since another version is there;
-    /// `not_found` where nothing was expected and nothing is there; `internal` where the predicate took in more than one
-    /// row.
+    /// - [`Reason::StaleVersion`](crate::Reason::StaleVersion) if the version does not match.
+    /// - `not_found` if no row changed and the resource is absent, as the precondition required.
+    /// - `internal` if the predicate matched more than one row.
     pub async fn fenced_update(
         &mut self,
         expected: &Expected,

@@ -1,7 +1,7 @@
-//! What is asked of the database, whichever driver carries it.
+//! Driver-independent SQL statements and parameters.
 use serde_json::Value as Json;
 
-/// A parameter; its type is known without asking the server.
+/// A parameter whose type is known without a server round trip.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Value {
     /// `text`
@@ -20,12 +20,12 @@ pub(crate) enum Value {
     Bytes(Option<Vec<u8>>),
 }
 
-/// A statement that answers one `jsonb`, or nothing.
+/// A statement that returns at most one `jsonb` value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Statement {
     pub(crate) sql: &'static str,
     pub(crate) values: Vec<Value>,
-    /// Without parameters and answer; may be several in one.
+    /// Whether the SQL has no parameters or result. If so, it may contain several statements.
     pub(crate) is_command: bool,
 }
 
@@ -44,7 +44,7 @@ impl Value {
         Self::Text(Some(value.to_string()))
     }
 
-    /// Later than any clock shows, and more than any counter, is as good as the most.
+    /// Converts to `bigint`, saturating at a value that no clock or counter reaches.
     pub(crate) fn number(value: u64) -> Self {
         Self::Bigint(Some(i64::try_from(value).unwrap_or(i64::MAX)))
     }

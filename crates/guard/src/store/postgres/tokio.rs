@@ -1,6 +1,6 @@
-//! `tokio-postgres`: statements travel together.
+//! The `tokio-postgres` driver, with statement pipelining.
 use super::{
-    MigrateError, bring_up, is_busy, leaves_commit_open,
+    MigrateError, apply_migrations, is_busy, is_commit_uncertain,
     prepared::Prepared,
     session::Session,
     statement::{Statement, Value},
@@ -18,7 +18,8 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-/// Says so within it: see `ringfence.judge_at_once`.
+/// Begins a transaction and sets a flag with which `ringfence.judge_at_once` confirms that it runs inside
+/// one.
 const BEGIN: Statement =
     Statement::command("BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL ringfence.begun = 'on'");
 const COMMIT: Statement = Statement::command("COMMIT");
@@ -29,9 +30,9 @@ impl From<Error> for GuardError<Error> {
     }
 }
 
-/// Without a word of the server nobody knows whether it was done.
-fn unless_lost(error: Error) -> GuardError<Error> {
-    let is_known = error.code().is_some_and(|code| !leaves_commit_open(code.code()));
+/// Classifies a commit error. Without a definite response from the server, the outcome is uncertain.
+fn commit_error(error: Error) -> GuardError<Error> {
+    let is_known = error.code().is_some_and(|code| !is_commit_uncertain(code.code()));
     if is_known { error.into() } else { GuardError::Uncertain(error) }
 }
 
@@ -49,17 +50,21 @@ impl Value {
     }
 }
 
-/// Each is sent when it is first asked for, which is at once and in this order.
+/// Pipelines statements. Each is sent when its future is first polled, which happens immediately and in
+/// order.
 pub(super) async fn send(
     client: &Client,
     prepared: Option<&Prepared>,
     statements: &[Statement],
 ) -> Result<Vec<Option<Json>>, Error> {
-    join_all(statements.iter().map(|statement| one(client, prepared, statement))).await.into_iter().collect()
+    join_all(statements.iter().map(|statement| execute_statement(client, prepared, statement)))
+        .await
+        .into_iter()
+        .collect()
 }
 
-/// One round trip: it was prepared, its types are known, or it has none.
-async fn one(
+/// Executes a statement in one round trip: it is prepared, explicitly typed or without parameters.
+async fn execute_statement(
     client: &Client,
     prepared: Option<&Prepared>,
     statement: &Statement,
@@ -78,18 +83,18 @@ async fn one(
     rows.first().map_or(Ok(None), |row| row.try_get(0))
 }
 
-/// Brings the schema `ringfence` to the present version; leaves all others alone. May be called by many processes at
-/// once, and again at any time.
+/// Migrates the `ringfence` schema, leaving other schemas untouched. Idempotent and safe to call
+/// concurrently.
 ///
 /// # Errors
-/// [`MigrateError`]; the database is as it was.
+/// Returns [`MigrateError`] and leaves the database unchanged if migration fails.
 pub async fn migrate(client: &mut Client) -> Result<(), MigrateError<Error>> {
-    bring_up(begin(client)).await
+    apply_migrations(begin(client)).await
 }
 
-/// A transaction of this driver. Sealed, as [`Session`] is.
+/// A `tokio-postgres` transaction. Sealed, like [`Session`].
 pub trait Connected: Session<Error = Error> {
-    /// Its connection.
+    /// Returns the underlying connection.
     fn client(&self) -> &Client;
 }
 
@@ -117,7 +122,7 @@ impl Session for tokio_postgres::Transaction<'_> {
 
     async fn end(self, statements: Vec<Statement>) -> Result<(), GuardError<Error>> {
         send(self.client(), None, &statements).await?;
-        self.commit().await.map_err(unless_lost)
+        self.commit().await.map_err(commit_error)
     }
 
     fn target(&self) -> &Self {
@@ -129,20 +134,23 @@ impl Session for tokio_postgres::Transaction<'_> {
     }
 }
 
-const NOT_BEGUN: &str = "nothing has begun this transaction yet: to write before the guard does, begin it with `Client::transaction`";
+const NOT_BEGUN: &str =
+    "the transaction has not begun; use `Client::transaction` to write before the guard's check";
 
-/// A transaction that is sent together with the judgement, and committed together with the record: a guarded write makes
-/// three round trips, as many as the same write without the guard.
+/// A transaction that pipelines `BEGIN` with the admission check and `COMMIT` with the operation record.
 ///
-/// Dropped without a commit it is rolled back.
+/// A guarded write takes three round trips, the same as an unguarded one. Dropping an uncommitted transaction
+/// rolls it back.
 pub struct Transaction<'c> {
-    /// Borrowed alone, so that nobody else uses the connection; kept shared, so that no other transaction can be begun.
+    /// Borrowed mutably to exclude other users, but held as a shared reference so that no nested transaction
+    /// can start.
     pub(super) client: &'c Client,
     pub(super) prepared: Option<&'c Prepared>,
     is_open: bool,
 }
 
-/// A transaction for [`Guard::admit`](crate::Guard::admit). Nothing is sent before the first statement.
+/// Creates a transaction for [`Guard::admit`](crate::Guard::admit). `BEGIN` is deferred until the first
+/// statement.
 #[must_use]
 pub const fn begin(client: &mut Client) -> Transaction<'_> {
     Transaction::on(client, None)
@@ -153,8 +161,8 @@ impl<'c> Transaction<'c> {
         Self { client, prepared, is_open: false }
     }
 
-    /// The statements, after what begins the transaction where that was not sent yet. From now on it counts as sent.
-    pub(super) fn opened(&mut self, mut statements: Vec<Statement>) -> Vec<Statement> {
+    /// Prepends `BEGIN` if it has not been sent, and marks the transaction as open.
+    pub(super) fn with_begin(&mut self, mut statements: Vec<Statement>) -> Vec<Statement> {
         if !self.is_open {
             self.is_open = true;
             statements.insert(0, BEGIN);
@@ -170,7 +178,7 @@ impl<'c> Session for Transaction<'c> {
 
     async fn send(&mut self, statements: Vec<Statement>) -> Result<Vec<Option<Json>>, GuardError<Error>> {
         let asked = statements.len();
-        let statements = self.opened(statements);
+        let statements = self.with_begin(statements);
         let mut told = send(self.client, self.prepared, &statements).await?;
         Ok(told.split_off(statements.len() - asked))
     }
@@ -179,24 +187,24 @@ impl<'c> Session for Transaction<'c> {
         if statements.is_empty() && !self.is_open {
             return Ok(());
         }
-        // What fails ends the transaction: then the last one changes nothing.
-        let mut statements = self.opened(statements);
+        // A failed statement aborts the transaction, so the pipelined `COMMIT` then commits nothing.
+        let mut statements = self.with_begin(statements);
         statements.push(COMMIT);
         let sent = send(self.client, self.prepared, &statements);
         self.is_open = false;
-        sent.await.map(drop).map_err(unless_lost)
+        sent.await.map(drop).map_err(commit_error)
     }
 
     /// # Panics
-    /// Before the guard's first statement, which begins the transaction: what is sent earlier would be committed by itself. Whoever has
-    /// something to write first begins with `Client::transaction`.
+    /// Panics if the guard has not yet begun the transaction, because earlier statements would autocommit. To
+    /// write before the guard's check, use `Client::transaction`.
     fn target(&self) -> &&'c Client {
         assert!(self.is_open, "{NOT_BEGUN}");
         &self.client
     }
 
     /// # Panics
-    /// As [`Self::target`].
+    /// See [`Self::target`].
     fn target_mut(&mut self) -> &mut &'c Client {
         assert!(self.is_open, "{NOT_BEGUN}");
         &mut self.client
@@ -212,7 +220,7 @@ impl fmt::Debug for Transaction<'_> {
 impl Drop for Transaction<'_> {
     fn drop(&mut self) {
         if self.is_open {
-            // Sent as soon as it is asked for; the connection takes in the answer.
+            // The first poll sends the statement. The connection task consumes the response.
             let rollback = pin!(self.client.simple_query_raw("ROLLBACK"));
             let _is_sent = rollback.poll(&mut Context::from_waker(Waker::noop())).is_ready();
         }

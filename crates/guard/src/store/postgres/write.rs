@@ -1,4 +1,4 @@
-//! The write itself: statements whose own predicate holds the version.
+//! Conditional updates that check the version in the statement's predicate.
 use super::{only_one, tokio::Connected};
 use crate::{error::GuardError, precondition::Expected, tag::Version, write::Write};
 use bytes::BytesMut;
@@ -10,18 +10,19 @@ use tokio_postgres::{
 
 type Parameters<'p> = &'p [&'p (dyn ToSql + Sync)];
 
-/// Beside these a guarded write is the transaction itself, or its connection. The schema `ringfence` is not the service's.
+/// The write also dereferences to the transaction or its connection. Do not modify the `ringfence` schema.
 impl<S: Connected> Write<S> {
-    /// Changes one row by a statement that holds the version in its predicate and says `RETURNING`.
+    /// Updates one row with a statement that checks the version in its predicate and has a `RETURNING`
+    /// clause.
     ///
-    /// [`Expected`] is a parameter of it: `… WHERE id = $1 AND version = ANY ($2)`. A creation lets `ON CONFLICT DO
-    /// NOTHING` find what is there. `current` selects the version that is there; it is asked where no row was changed, and
-    /// for a preview. Statements that were prepared save a round trip.
+    /// Bind [`Expected`] as a parameter: `… WHERE id = $1 AND version = ANY ($2)`. To create a row, use
+    /// `ON CONFLICT DO NOTHING`. `current` selects the current version, and runs for previews and when no row
+    /// changed. Prepared statements save a round trip.
     ///
     /// # Errors
-    /// [`Reason::StaleVersion`](crate::Reason::StaleVersion) where no row was changed since another version is there;
-    /// `not_found` where nothing was expected and nothing is there; `internal` where the predicate took in more than one
-    /// row.
+    /// - [`Reason::StaleVersion`](crate::Reason::StaleVersion) if the version does not match.
+    /// - `not_found` if no row changed and the resource is absent, as the precondition required.
+    /// - `internal` if the predicate matched more than one row.
     pub async fn fenced_update(
         &mut self,
         expected: &Expected,

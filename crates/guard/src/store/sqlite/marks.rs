@@ -1,6 +1,6 @@
-//! The rows of the marks.
-use super::rows::{Rows, damaged, fence, number, time};
-use crate::marks::{End, Life, Marks, ModeMarks, Realm};
+//! SQLite queries for high-water marks.
+use super::rows::{Rows, corrupt_column, fence, number, time};
+use crate::marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm};
 use ringfence_protocol::{
     ApprovalId, Fence, LeaseId, Mode, Scope,
     claims::GrantClaims,
@@ -8,7 +8,7 @@ use ringfence_protocol::{
 };
 use rusqlite::{OptionalExtension, Row};
 
-/// Nothing is written where nothing rises: a holder that writes often leaves the row alone.
+/// Updates the row only if a mark increases, so repeated writes by one holder do not touch it.
 const RAISE: &str = "
     INSERT INTO ringfence_marks (cluster, tenant, scope, exclusive, shared, optimistic)
     VALUES (?1, ?2, ?3, ?4, ?5, ?6)
@@ -27,13 +27,13 @@ const UNDER: &str = "
     FROM ringfence_marks
     WHERE cluster = ?1 AND tenant = ?2 AND scope >= ?3 AND scope < ?4";
 
-const LIFE: &str = "SELECT incarnation, witness FROM ringfence_lives WHERE cluster = ?1";
+const SELECT_INCARNATION: &str = "SELECT incarnation, witness FROM ringfence_lives WHERE cluster = ?1";
 
-const SET_LIFE: &str = "
+const SET_INCARNATION: &str = "
     INSERT INTO ringfence_lives (cluster, incarnation, witness) VALUES (?1, ?2, ?3)
     ON CONFLICT (cluster) DO UPDATE SET incarnation = excluded.incarnation, witness = excluded.witness";
 
-const REMEMBER_END: &str = "
+const RECORD_LEASE_END: &str = "
     INSERT INTO ringfence_ends (cluster, lease, fence, until_unix_ms) VALUES (?1, ?2, ?3, ?4)
     ON CONFLICT (cluster, lease) DO UPDATE SET
         fence = excluded.fence, until_unix_ms = max(until_unix_ms, excluded.until_unix_ms)";
@@ -47,9 +47,9 @@ pub(super) const WITHDRAW: &str = "INSERT OR REPLACE INTO ringfence_withdrawals 
 pub(super) const EVICT_WITHDRAWALS: &str = "DELETE FROM ringfence_withdrawals WHERE until_unix_ms <= ?1";
 const END_OF: &str = "SELECT fence FROM ringfence_ends WHERE cluster = ?1 AND lease = ?2";
 
-const FORGET_ENDS: &str = "DELETE FROM ringfence_ends WHERE until_unix_ms <= ?1";
+const EVICT_LEASE_ENDS: &str = "DELETE FROM ringfence_ends WHERE until_unix_ms <= ?1";
 
-impl Marks for Rows<'_> {
+impl HighWaterMarks for Rows<'_> {
     type Error = rusqlite::Error;
 
     fn raise(&mut self, realm: &Realm, scope: &Scope, marks: &ModeMarks) -> rusqlite::Result<()> {
@@ -79,14 +79,14 @@ impl Marks for Rows<'_> {
         self.0.prepare_cached(UNDER)?.query_row(range, read_marks)
     }
 
-    fn life(&mut self, cluster: ClusterId) -> rusqlite::Result<Option<Life>> {
-        let mut statement = self.0.prepare_cached(LIFE)?;
-        statement.query_row([cluster.to_string()], read_life).optional()
+    fn latest_incarnation(&mut self, cluster: ClusterId) -> rusqlite::Result<Option<KnownIncarnation>> {
+        let mut statement = self.0.prepare_cached(SELECT_INCARNATION)?;
+        statement.query_row([cluster.to_string()], read_incarnation).optional()
     }
 
-    fn set_life(&mut self, cluster: ClusterId, life: &Life) -> rusqlite::Result<()> {
+    fn set_incarnation(&mut self, cluster: ClusterId, life: &KnownIncarnation) -> rusqlite::Result<()> {
         let row = (cluster.to_string(), life.incarnation.to_string(), number(life.witness));
-        self.0.prepare_cached(SET_LIFE)?.execute(row)?;
+        self.0.prepare_cached(SET_INCARNATION)?.execute(row)?;
         Ok(())
     }
 
@@ -103,9 +103,14 @@ impl Marks for Rows<'_> {
         }
     }
 
-    fn remember_end(&mut self, cluster: ClusterId, lease: LeaseId, end: &End) -> rusqlite::Result<()> {
+    fn record_lease_end(
+        &mut self,
+        cluster: ClusterId,
+        lease: LeaseId,
+        end: &LeaseTombstone,
+    ) -> rusqlite::Result<()> {
         let row = (cluster.to_string(), lease.to_string(), number(end.fence), time(end.until_unix_ms));
-        self.0.prepare_cached(REMEMBER_END)?.execute(row)?;
+        self.0.prepare_cached(RECORD_LEASE_END)?.execute(row)?;
         Ok(())
     }
 
@@ -115,14 +120,14 @@ impl Marks for Rows<'_> {
         found.optional()?.map(|end| fence(end, 0)).transpose()
     }
 
-    fn forget_ends(&mut self, now_unix_ms: u64) -> rusqlite::Result<()> {
-        self.0.prepare_cached(FORGET_ENDS)?.execute([time(now_unix_ms)])?;
+    fn evict_lease_ends(&mut self, now_unix_ms: u64) -> rusqlite::Result<()> {
+        self.0.prepare_cached(EVICT_LEASE_ENDS)?.execute([time(now_unix_ms)])?;
         Ok(())
     }
 }
 
-/// The least text that comes after all that begin with the prefix, in the byte order of SQLite's `BINARY`.
-/// Prefixes here end in `/`; `None` is for texts without end, which have no rows.
+/// Returns the exclusive upper bound of a prefix range in SQLite's `BINARY` collation, or `None` if the
+/// prefix does not end in `/`.
 fn end_of_prefix(prefix: &str) -> Option<String> {
     let head = prefix.strip_suffix('/')?;
     Some(format!("{head}0"))
@@ -136,7 +141,7 @@ fn read_marks(row: &Row<'_>) -> rusqlite::Result<ModeMarks> {
     })
 }
 
-/// 0 is "never seen"; what else is no fence is damage, and must not pass for "never seen".
+/// Reads a high-water mark. Only 0 means "never seen"; any other invalid fence is corruption and must fail.
 fn read_mark(row: &Row<'_>, column: usize) -> rusqlite::Result<Option<Fence>> {
     match row.get(column)? {
         0 => Ok(None),
@@ -144,7 +149,8 @@ fn read_mark(row: &Row<'_>, column: usize) -> rusqlite::Result<Option<Fence>> {
     }
 }
 
-fn read_life(row: &Row<'_>) -> rusqlite::Result<Life> {
-    let incarnation: Incarnation = row.get::<_, String>(0)?.parse().map_err(|error| damaged(0, error))?;
-    Ok(Life { incarnation, witness: fence(row.get(1)?, 1)? })
+fn read_incarnation(row: &Row<'_>) -> rusqlite::Result<KnownIncarnation> {
+    let incarnation: Incarnation =
+        row.get::<_, String>(0)?.parse().map_err(|error| corrupt_column(0, error))?;
+    Ok(KnownIncarnation { incarnation, witness: fence(row.get(1)?, 1)? })
 }

@@ -1,10 +1,9 @@
-//! The guard's tables, by numbered steps.
+//! Migrations for the guard's SQLite tables.
 use crate::store::Transaction as _;
 use rusqlite::Connection;
 use std::{path::Path, time::Duration};
 
-/// The steps: number n takes a database from n − 1 to n. They can as well be run by hand, in order. A step that was released is
-/// never changed.
+/// The migrations, which can also be applied manually, in order. A released migration is never modified.
 pub const STEPS: [&str; 6] = [
     include_str!("0001_marks.sql"),
     include_str!("0002_ends.sql"),
@@ -15,21 +14,24 @@ pub const STEPS: [&str; 6] = [
 ];
 /// The newest supported schema version. A step raises the version only if older guards cannot use its result;
 /// compatible steps record themselves in the migrations table instead.
-const KNOWN: u32 = 4;
+const MAX_SCHEMA_VERSION: u32 = 4;
 
-/// How long a connection of [`open`] waits for others' locks.
+/// The lock timeout for connections created by [`open`].
 const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a database could not be made ready.
+/// An error migrating the database.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MigrateError {
-    /// It was made ready by a later version of this crate.
-    #[error("the guard's tables are of version {found}, this crate knows {known} at most")]
+    /// The schema requires a newer version of this crate.
+    #[error(
+        "the guard's tables have schema version {found}, but the newest supported version is {known}; \
+         upgrade ringfence-guard"
+    )]
     TooNew {
         /// The version of the tables.
         found: u32,
-        /// The last version that this crate knows.
+        /// The newest version that this crate supports.
         known: u32,
     },
     /// The database failed.
@@ -37,10 +39,10 @@ pub enum MigrateError {
     Sqlite(#[from] rusqlite::Error),
 }
 
-/// Opens the file with a write-ahead log, each commit synced, and makes it ready.
+/// Opens a database in WAL mode with `synchronous = FULL`, and migrates it.
 ///
 /// # Errors
-/// [`MigrateError`].
+/// Returns [`MigrateError`] if opening or migrating fails.
 pub fn open(path: impl AsRef<Path>) -> Result<Connection, MigrateError> {
     let mut connection = Connection::open(path)?;
     connection.busy_timeout(BUSY_TIMEOUT)?;
@@ -50,22 +52,22 @@ pub fn open(path: impl AsRef<Path>) -> Result<Connection, MigrateError> {
     Ok(connection)
 }
 
-/// Brings the guard's tables (all named `ringfence_…`) to the present version; leaves all others alone.
-/// May be called by many processes at once, and again at any time: it waits for writers only where there is
-/// something to do.
+/// Migrates the guard's `ringfence_…` tables, leaving other tables untouched.
+///
+/// Idempotent and safe to call concurrently. Takes the write lock only if the schema is not current.
 ///
 /// # Errors
-/// [`MigrateError`]; the database is as it was.
+/// Returns [`MigrateError`] and leaves the database unchanged if migration fails.
 pub fn migrate(connection: &mut Connection) -> Result<(), MigrateError> {
-    if version(connection)? == KNOWN && last_step(connection)? as usize >= STEPS.len() {
+    if version(connection)? == MAX_SCHEMA_VERSION && last_step(connection)? as usize >= STEPS.len() {
         return Ok(());
     }
     let transaction = super::begin(connection)?;
     let database = transaction.target();
-    // Read again: another process may have come first.
+    // Recheck under the lock: another process may have migrated first.
     let found = version(database)?;
-    if found > KNOWN {
-        return Err(MigrateError::TooNew { found, known: KNOWN });
+    if found > MAX_SCHEMA_VERSION {
+        return Err(MigrateError::TooNew { found, known: MAX_SCHEMA_VERSION });
     }
     let found = last_step(database)?;
     for (number, step) in (1..).zip(STEPS) {

@@ -1,8 +1,8 @@
-//! Marks and records in the service's own SQLite database.
+//! SQLite storage, using the service's own database.
 //!
-//! Marks, records and resources are in one file, and all of a guarded write is in one transaction that begins with
-//! `BEGIN IMMEDIATE`, so that no two writers of the file are ever between comparison and commit at once. Call
-//! [`migrate`] (or [`open`]) once before the first guarded call.
+//! High-water marks, operation records and resources share one file. Each guarded write runs in one
+//! `BEGIN IMMEDIATE` transaction, so no other writer can intervene between the check and the commit. Call
+//! [`migrate`] or [`open`] before the first guarded call.
 //!
 //! ```
 //! # use ringfence_guard::{Answer, Attempt, Done, Expected, Guard, GuardError, Version, sqlite};
@@ -28,8 +28,8 @@
 //! }
 //! ```
 //!
-//! **A copy of the file from a backup has forgotten what it saw since**: see the crate's documentation before one
-//! is put back into service.
+//! **Restoring the file from a backup loses later high-water marks and records.** Read the crate
+//! documentation before returning it to service.
 mod marks;
 mod migrate;
 mod outbox;
@@ -42,10 +42,10 @@ pub use migrate::{MigrateError, STEPS, migrate, open};
 use super::InProcess;
 use crate::{
     error::GuardError,
-    judge::{Admission, Verdict, judge},
+    judge::{Admission, Verdict, check_admission},
     learn::learn,
-    marks::{Marks, ModeMarks, Realm, see},
-    outbox::{Letter, Waiting},
+    marks::{HighWaterMarks, ModeMarks, Realm, observe_grant},
+    outbox::{OutboxMessage, PendingMessage},
     record::{Record, RecordId, Records},
     tag::Version,
 };
@@ -63,13 +63,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a transaction tries to begin while others write, beside the one wait of the connection's own
-/// `busy_timeout` that may be under way then.
-pub const BUSY_PATIENCE: Duration = Duration::from_secs(3);
-/// Between two tries of a connection whose `busy_timeout` is short.
+/// Maximum time spent retrying for the write lock. The last attempt can add one `busy_timeout` of the
+/// connection.
+pub const BUSY_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay between attempts, for connections with a short `busy_timeout`.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
 
-/// What `undo` goes back to.
+/// Creates the savepoint to which `undo` rolls back.
 const SAVEPOINT: &str = "SAVEPOINT ringfence_judged";
 const UNDO: &str = "ROLLBACK TO ringfence_judged";
 
@@ -83,7 +83,7 @@ fn is_busy(error: &rusqlite::Error) -> bool {
     matches!(error.sqlite_error_code(), Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked))
 }
 
-/// A transaction that has begun as a writer. Dropped without a commit it is rolled back.
+/// A transaction that holds the write lock. Dropping it uncommitted rolls it back.
 #[derive(Debug)]
 pub struct Transaction<'c> {
     connection: &'c mut Connection,
@@ -91,16 +91,16 @@ pub struct Transaction<'c> {
     has_claim: bool,
 }
 
-/// Begins as a writer, so that the lock is there before the first mark is read.
+/// Begins a transaction, taking the write lock before any high-water mark is read.
 ///
 /// # Errors
-/// `Busy` where others write for longer than [`BUSY_PATIENCE`].
+/// Returns `Busy` if the lock is unavailable for longer than [`BUSY_RETRY_TIMEOUT`].
 pub fn begin(connection: &mut Connection) -> rusqlite::Result<Transaction<'_>> {
     if !connection.is_autocommit() {
-        // The transaction that is open is somebody else's: this fails, and leaves it alone.
+        // The caller already has an open transaction. Fail without rolling it back.
         run(connection, "BEGIN IMMEDIATE")?;
     }
-    // Made first: a `BEGIN` that is interrupted at its last step has begun all the same, and is to be rolled back.
+    // Construct this first: an interrupted `BEGIN` may still open a transaction, which `Drop` must roll back.
     let transaction = Transaction { connection, has_claim: false };
     begin_immediate(transaction.connection)?;
     Ok(transaction)
@@ -110,7 +110,9 @@ fn begin_immediate(connection: &Connection) -> rusqlite::Result<()> {
     let start = Instant::now();
     loop {
         match run(connection, "BEGIN IMMEDIATE") {
-            Err(error) if is_busy(&error) && start.elapsed() < BUSY_PATIENCE => thread::sleep(BUSY_PAUSE),
+            Err(error) if is_busy(&error) && start.elapsed() < BUSY_RETRY_TIMEOUT => {
+                thread::sleep(BUSY_PAUSE);
+            }
             outcome => return outcome,
         }
     }
@@ -146,9 +148,9 @@ impl Transaction<'_> {
         Rows(self.connection)
     }
 
-    /// What [`Bug::MarksOutsideTransaction`] does between comparison and write: others may write, and every other time it
-    /// takes long enough for them to be done.
-    fn let_others_in(&self) -> rusqlite::Result<()> {
+    /// Injects [`Bug::MarksOutsideTransaction`] by releasing the lock between check and write. Every second
+    /// call sleeps to let other writers finish.
+    fn yield_write_lock(&self) -> rusqlite::Result<()> {
         static SLOW: AtomicBool = AtomicBool::new(false);
         run(self.connection, "COMMIT")?;
         if !SLOW.fetch_not(Ordering::Relaxed) {
@@ -161,7 +163,7 @@ impl Transaction<'_> {
 impl Drop for Transaction<'_> {
     fn drop(&mut self) {
         if !self.connection.is_autocommit() {
-            // What fails here leaves the transaction open, and the next one on this connection says so.
+            // If this fails, the transaction stays open and the next `begin` reports an error.
             run(self.connection, "ROLLBACK").unwrap_or_default();
         }
     }
@@ -174,11 +176,11 @@ impl super::Transaction for Transaction<'_> {
     type Target = Connection;
 
     async fn judge(&mut self, admission: &Admission<'_>) -> Result<Verdict, GuardError<rusqlite::Error>> {
-        let verdict = judge(&mut self.rows(), admission)?;
+        let verdict = check_admission(&mut self.rows(), admission)?;
         self.has_claim |=
             matches!(&verdict, Verdict::Permitted { record, .. } if record.deadline_unix_ms.is_some());
         if planted::has(Bug::MarksOutsideTransaction) {
-            self.let_others_in()?;
+            self.yield_write_lock()?;
         }
         run(self.connection, SAVEPOINT)?;
         Ok(verdict)
@@ -193,7 +195,7 @@ impl super::Transaction for Transaction<'_> {
     }
 
     async fn free(&mut self, record: &Record) -> Result<bool, GuardError<rusqlite::Error>> {
-        Ok(self.rows().give_up(record)?)
+        Ok(self.rows().release_key(record)?)
     }
 
     async fn commit(self) -> Result<(), GuardError<rusqlite::Error>> {
@@ -214,7 +216,7 @@ impl super::Transaction for Transaction<'_> {
 
     async fn observe(&mut self, grant: &GrantClaims) -> Result<(), GuardError<rusqlite::Error>> {
         self.rows().bind_fence(grant)?;
-        Ok(see(&mut self.rows(), grant).map(drop)?)
+        Ok(observe_grant(&mut self.rows(), grant).map(drop)?)
     }
 
     async fn learn(
@@ -278,7 +280,11 @@ impl super::Transaction for Transaction<'_> {
         Ok(self.rows().changed_since(realm, resource, version)?)
     }
 
-    async fn post(&mut self, realm: &Realm, letter: &Letter) -> Result<(), GuardError<rusqlite::Error>> {
+    async fn post(
+        &mut self,
+        realm: &Realm,
+        letter: &OutboxMessage,
+    ) -> Result<(), GuardError<rusqlite::Error>> {
         Ok(outbox::post(self.connection, realm, letter)?)
     }
 
@@ -287,7 +293,7 @@ impl super::Transaction for Transaction<'_> {
         realm: &Realm,
         topic: &str,
         limit: u32,
-    ) -> Result<Vec<Waiting>, GuardError<rusqlite::Error>> {
+    ) -> Result<Vec<PendingMessage>, GuardError<rusqlite::Error>> {
         let mut waiting = self.connection.prepare_cached(outbox::WAITING)?;
         let asked = (realm.cluster.to_string(), realm.tenant.as_str(), topic, limit);
         let letters = waiting.query_map(asked, outbox::read)?;
@@ -295,7 +301,7 @@ impl super::Transaction for Transaction<'_> {
     }
 
     async fn forget_letter(&mut self, number: u64) -> Result<(), GuardError<rusqlite::Error>> {
-        self.connection.prepare_cached(outbox::FORGET)?.execute([number.cast_signed()])?;
+        self.connection.prepare_cached(outbox::DELETE_MESSAGE)?.execute([number.cast_signed()])?;
         Ok(())
     }
 

@@ -1,8 +1,8 @@
-//! The rows of the outbox.
-use super::rows::damaged;
+//! SQLite queries for the outbox.
+use super::rows::corrupt_column;
 use crate::{
     marks::Realm,
-    outbox::{Letter, Sender, Waiting},
+    outbox::{OutboxMessage, PendingMessage, Sender},
 };
 use ringfence_protocol::Principal;
 use rusqlite::{Connection, Row};
@@ -11,23 +11,23 @@ const POST: &str = "INSERT INTO ringfence_outbox (cluster, tenant, topic, key, b
     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)";
 pub(super) const WAITING: &str = "SELECT number, topic, key, body, principal, operation FROM ringfence_outbox
     WHERE cluster = ?1 AND tenant = ?2 AND topic = ?3 ORDER BY number LIMIT ?4";
-pub(super) const FORGET: &str = "DELETE FROM ringfence_outbox WHERE number = ?1";
+pub(super) const DELETE_MESSAGE: &str = "DELETE FROM ringfence_outbox WHERE number = ?1";
 
-pub(super) fn post(connection: &Connection, realm: &Realm, letter: &Letter) -> rusqlite::Result<()> {
-    let Letter { key, topic, body, sender } = letter;
+pub(super) fn post(connection: &Connection, realm: &Realm, letter: &OutboxMessage) -> rusqlite::Result<()> {
+    let OutboxMessage { key, topic, body, sender } = letter;
     let (principal, operation) = sender.as_ref().map(|of| (of.principal.as_str(), &*of.key)).unzip();
     let row = (realm.cluster.to_string(), realm.tenant.as_str(), topic, key, body, principal, operation);
     connection.prepare_cached(POST)?.execute(row).map(drop)
 }
 
-pub(super) fn read(row: &Row<'_>) -> rusqlite::Result<Waiting> {
+pub(super) fn read(row: &Row<'_>) -> rusqlite::Result<PendingMessage> {
     let sender = match (row.get::<_, Option<String>>(4)?, row.get::<_, Option<Box<str>>>(5)?) {
         (Some(principal), Some(key)) => {
-            let principal: Principal = principal.parse().map_err(|error| damaged(4, error))?;
+            let principal: Principal = principal.parse().map_err(|error| corrupt_column(4, error))?;
             Some(Sender { principal, key })
         }
         _ => None,
     };
-    let letter = Letter { topic: row.get(1)?, key: row.get(2)?, body: row.get(3)?, sender };
-    Ok(Waiting { number: row.get::<_, i64>(0)?.cast_unsigned(), letter })
+    let letter = OutboxMessage { topic: row.get(1)?, key: row.get(2)?, body: row.get(3)?, sender };
+    Ok(PendingMessage { number: row.get::<_, i64>(0)?.cast_unsigned(), letter })
 }

@@ -1,10 +1,10 @@
-//! The rows of the operations.
-use super::rows::{Rows, damaged, fence, number, time};
+//! SQLite queries for operation records.
+use super::rows::{Rows, corrupt_column, fence, number, time};
 use crate::{
     answer::{Answer, Outcome},
     command::Request,
     marks::Realm,
-    record::{Holder, Kept, MOST_CHANGES, Record, RecordId, Records},
+    record::{Holder, MAX_CHANGES, Record, RecordId, Records, StoredResponse},
     tag::Version,
 };
 use ringfence_protocol::{OperationId, OperationState, Principal, ResourceId};
@@ -16,7 +16,7 @@ const COLUMNS: &str = "cluster, tenant, principal, key, fingerprint, resource, a
      run, lease, fence, begun, deadline_unix_ms, approval, reference, status, headers, body, without_answer, ended_unix_ms, \
      changed_to, changed_fields";
 
-/// Never `OR REPLACE`: that would delete another operation which holds the business key or the approval.
+/// Upserts a record. `OR REPLACE` would delete another operation that owns the same business key or approval.
 const SAVE: &str = "
     INSERT INTO ringfence_operations VALUES (:cluster, :tenant, :principal, :key, :fingerprint, :resource, :action,
         :business_key, :state, :outcome, :run, :lease, :fence, :begun, :deadline, :approval, :reference, :status,
@@ -27,7 +27,7 @@ const SAVE: &str = "
         headers = :headers, body = :body, without_answer = :without_answer, ended_unix_ms = :ended,
         changed_to = :changed_to, changed_fields = :changed_fields";
 
-const FORGET: &str =
+const DELETE_RECORD: &str =
     "DELETE FROM ringfence_operations WHERE cluster = ?1 AND tenant = ?2 AND principal = ?3 AND key = ?4";
 
 const CHANGED: &str = "
@@ -42,7 +42,7 @@ const RETIRE: &str = "
     WHERE cluster = ?1 AND tenant = ?2 AND status IS NOT NULL AND ended_unix_ms < ?3";
 
 impl Rows<'_> {
-    /// The first record for which the condition holds.
+    /// Returns the first record that matches `condition`.
     fn first(&self, condition: &str, values: &[&str]) -> rusqlite::Result<Option<Record>> {
         let sql = format!(
             "SELECT {COLUMNS} FROM ringfence_operations WHERE cluster = ?1 AND tenant = ?2 AND {condition} LIMIT 1"
@@ -60,7 +60,7 @@ impl Records for Rows<'_> {
         self.first("principal = ?3 AND key = ?4", &values)
     }
 
-    fn holder_of(
+    fn find_by_business_key(
         &mut self,
         realm: &Realm,
         request: &Request,
@@ -96,7 +96,7 @@ impl Records for Rows<'_> {
         unknown.query_map((cluster, tenant, time(now_unix_ms), limit), read)?.collect()
     }
 
-    fn user_of(
+    fn approval_consumer(
         &mut self,
         realm: &Realm,
         approval: OperationId,
@@ -133,17 +133,17 @@ impl Records for Rows<'_> {
         let (cluster, tenant) = (realm.cluster.to_string(), realm.tenant.as_str());
         let mut changed = self.0.prepare_cached(CHANGED)?;
         let fields = changed
-            .query_map((cluster, tenant, resource.as_str(), version, MOST_CHANGES), |row| row.get(0))?;
+            .query_map((cluster, tenant, resource.as_str(), version, MAX_CHANGES), |row| row.get(0))?;
         fields.collect()
     }
 
     fn save(&mut self, record: &Record) -> rusqlite::Result<()> {
         let RecordId { realm, principal, key } = &record.id;
         let (answer, without_answer) = match &record.answer {
-            Kept::Answer(answer) => (Some(answer), None),
-            Kept::TooLarge => (None, Some("too_large")),
-            Kept::Retired => (None, Some("retired")),
-            Kept::Nothing => (None, None),
+            StoredResponse::Answer(answer) => (Some(answer), None),
+            StoredResponse::TooLarge => (None, Some("too_large")),
+            StoredResponse::Retired => (None, Some("retired")),
+            StoredResponse::Nothing => (None, None),
         };
         let headers = answer.map(|answer| json(&answer.headers)).transpose()?;
         let fields =
@@ -177,10 +177,10 @@ impl Records for Rows<'_> {
         Ok(())
     }
 
-    fn forget(&mut self, id: &RecordId) -> rusqlite::Result<()> {
+    fn delete(&mut self, id: &RecordId) -> rusqlite::Result<()> {
         let RecordId { realm, principal, key } = id;
         let row = (realm.cluster.to_string(), realm.tenant.as_str(), principal.as_str(), key);
-        self.0.prepare_cached(FORGET)?.execute(row)?;
+        self.0.prepare_cached(DELETE_RECORD)?.execute(row)?;
         Ok(())
     }
 
@@ -219,32 +219,32 @@ fn read(row: &Row<'_>) -> rusqlite::Result<Record> {
 fn changed_fields(row: &Row<'_>) -> rusqlite::Result<Vec<String>> {
     let fields: Option<String> = row.get(23)?;
     let fields = fields.map(|fields| serde_json::from_str(&fields)).transpose();
-    Ok(fields.map_err(|error| damaged(23, error))?.unwrap_or_default())
+    Ok(fields.map_err(|error| corrupt_column(23, error))?.unwrap_or_default())
 }
 
-fn answer(row: &Row<'_>) -> rusqlite::Result<Kept> {
+fn answer(row: &Row<'_>) -> rusqlite::Result<StoredResponse> {
     if let Some(status) = row.get(17)? {
         let headers: String = row.get(18)?;
-        let headers = serde_json::from_str(&headers).map_err(|error| damaged(18, error))?;
-        return Ok(Kept::Answer(Answer { status, headers, body: row.get(19)? }));
+        let headers = serde_json::from_str(&headers).map_err(|error| corrupt_column(18, error))?;
+        return Ok(StoredResponse::Answer(Answer { status, headers, body: row.get(19)? }));
     }
     Ok(match row.get::<_, Option<String>>(20)?.as_deref() {
-        Some("too_large") => Kept::TooLarge,
-        Some(_) => Kept::Retired,
-        None => Kept::Nothing,
+        Some("too_large") => StoredResponse::TooLarge,
+        Some(_) => StoredResponse::Retired,
+        None => StoredResponse::Nothing,
     })
 }
 
 fn state(row: &Row<'_>, column: usize) -> rusqlite::Result<OperationState> {
     let text: String = row.get(column)?;
-    text.parse().map_err(|()| damaged(column, format!("`{text}` is no state")))
+    text.parse().map_err(|()| corrupt_column(column, format!("invalid operation state `{text}`")))
 }
 
 fn parsed<T: FromStr<Err: Error + Send + Sync + 'static>>(
     row: &Row<'_>,
     column: usize,
 ) -> rusqlite::Result<T> {
-    row.get::<_, String>(column)?.parse().map_err(|error| damaged(column, error))
+    row.get::<_, String>(column)?.parse().map_err(|error| corrupt_column(column, error))
 }
 
 fn parsed_option<T>(row: &Row<'_>, column: usize) -> rusqlite::Result<Option<T>>
@@ -252,5 +252,5 @@ where
     T: FromStr<Err: Error + Send + Sync + 'static>,
 {
     let text: Option<String> = row.get(column)?;
-    text.map(|text| text.parse().map_err(|error| damaged(column, error))).transpose()
+    text.map(|text| text.parse().map_err(|error| corrupt_column(column, error))).transpose()
 }

@@ -1,4 +1,4 @@
-//! The write itself: statements whose own predicate holds the version.
+//! Conditional updates that check the version in the statement's predicate.
 use super::Transaction;
 use crate::{error::GuardError, precondition::Expected, tag::Version, write::Write};
 use rusqlite::{
@@ -6,19 +6,22 @@ use rusqlite::{
     types::{FromSql, FromSqlError, FromSqlResult, ToSqlOutput, ValueRef},
 };
 
-/// Beside these a guarded write is the connection itself. The transaction must not be ended from within (`COMMIT`,
-/// `ROLLBACK`), and the tables named `ringfence_…` are not the service's.
+/// The write also dereferences to the connection. Do not run `COMMIT` or `ROLLBACK`, or modify the
+/// `ringfence_…` tables.
 impl Write<Transaction<'_>> {
-    /// Changes one row by a statement that holds the version in its predicate and says `RETURNING`.
+    /// Updates one row with a statement that checks the version in its predicate and has a `RETURNING`
+    /// clause.
     ///
-    /// [`Expected`] is a parameter of it: `… WHERE id = ?1 AND version IN (SELECT value FROM json_each(?2))`. A
-    /// creation lets `ON CONFLICT DO NOTHING` find what is there. `read` takes the row that came back; `current`
-    /// is asked for the version that is there where no row was changed, and for a preview.
+    /// Bind [`Expected`] as a parameter: `… WHERE id = ?1 AND version IN (SELECT value FROM
+    /// json_each(?2))`. To create a row, use `ON CONFLICT DO
+    /// NOTHING`. `read` maps the returned row. `current` returns the current version, and runs for previews
+    /// and when no row changed.
     ///
     /// # Errors
-    /// [`Reason::StaleVersion`](crate::Reason::StaleVersion) where no row was changed since another version is
-    /// there; `not_found` where nothing was expected and nothing is there; [`GuardError::Store`] with
-    /// [`rusqlite::Error::StatementChangedRows`] where the predicate took in more than one row.
+    /// - [`Reason::StaleVersion`](crate::Reason::StaleVersion) if the version does not match.
+    /// - `not_found` if no row changed and the resource is absent, as the precondition required.
+    /// - [`GuardError::Store`] with [`rusqlite::Error::StatementChangedRows`] if the predicate matched more
+    ///   than one row.
     pub fn fenced_update<T>(
         &mut self,
         expected: &Expected,

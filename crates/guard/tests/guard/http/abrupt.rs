@@ -1,4 +1,4 @@
-//! Handlers that break and clients that leave in the middle of a write.
+//! Handler panics and client disconnects during a write.
 use super::target::Served;
 use crate::cluster::Cluster;
 use axum::{
@@ -34,17 +34,17 @@ struct Service {
     dropped: Sender<()>,
 }
 
-/// Says when the request that holds it is dropped.
+/// Signals when the owning request is dropped.
 struct Dropped(Sender<()>);
 
 impl Drop for Dropped {
     fn drop(&mut self) {
-        // Nobody listens any more where the test is over.
+        // The receiver is gone if the test has finished.
         self.0.send(()).unwrap_or_default();
     }
 }
 
-/// What a write that is under way does next.
+/// Next action of a write in progress.
 enum Then {
     Finish,
     Panic,
@@ -110,7 +110,7 @@ const TAG: (&str, &str) = ("if-match", "\"1\"");
 const KEY: (&str, &str) = ("idempotency-key", "one");
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_whose_client_goes_away_in_the_middle_is_done_as_a_whole() {
+async fn write_completes_if_the_client_disconnects() {
     let stage = stage().await;
     let grant = stage.cluster.token(5, &[("thing/one", Mode::Exclusive)]);
     let mut client = TcpStream::connect(stage.served.address).await.unwrap();
@@ -130,9 +130,9 @@ async fn a_write_whose_client_goes_away_in_the_middle_is_done_as_a_whole() {
     assert_eq!(*stage.store.lock().unwrap().data(), 1);
 }
 
-/// The effect takes until it is told to go on; the client does not wait for it.
+/// The effect blocks until signalled, and the client disconnects first.
 #[tokio::test]
-async fn an_effect_outside_of_the_store_is_seen_through_though_nobody_waits() {
+async fn external_effect_completes_if_the_client_disconnects() {
     let (go_on, told) = tokio::sync::oneshot::channel::<()>();
     let (done, seen) = tokio::sync::oneshot::channel();
     let work = see_through(async move {
@@ -146,7 +146,7 @@ async fn an_effect_outside_of_the_store_is_seen_through_though_nobody_waits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_handler_that_panics_has_written_nothing_and_the_service_goes_on() {
+async fn handler_panic_writes_nothing_and_the_service_keeps_running() {
     let stage = stage().await;
     let grant = stage.cluster.token(5, &[("thing/one", Mode::Exclusive)]);
     let headers = [TAG, KEY, ("ringfence-grant", &*grant)];
@@ -160,7 +160,7 @@ async fn a_handler_that_panics_has_written_nothing_and_the_service_goes_on() {
 }
 
 #[tokio::test]
-async fn a_guarded_handler_on_a_route_without_the_layer_is_closed() {
+async fn guarded_handler_without_the_layer_fails_closed() {
     let stage = stage().await;
     let grant = stage.cluster.token(5, &[("thing/one", Mode::Exclusive)]);
     let headers = [TAG, KEY, ("ringfence-grant", &*grant)];
@@ -170,7 +170,7 @@ async fn a_guarded_handler_on_a_route_without_the_layer_is_closed() {
 }
 
 #[tokio::test]
-async fn a_post_that_asks_for_a_guarded_write_is_refused_like_the_other_methods() {
+async fn guarded_post_is_rejected_like_other_methods() {
     let stage = stage().await;
     let reply = stage.served.send("POST", "/thing", &[], "").await;
     assert_eq!((reply.status, reply.error()), (428, "precondition_required"));
@@ -179,7 +179,7 @@ async fn a_post_that_asks_for_a_guarded_write_is_refused_like_the_other_methods(
 }
 
 #[tokio::test]
-async fn a_handler_that_asks_for_nothing_is_not_reached_by_a_write_that_lacks_something() {
+async fn incomplete_write_does_not_reach_a_handler_without_extractors() {
     let stage = stage().await;
     let grant = stage.cluster.token(5, &[("thing/one", Mode::Exclusive)]);
     for method in ["PUT", "PATCH", "DELETE"] {

@@ -1,9 +1,9 @@
-//! A guarded `POST` that creates, with headers that change what it does, and what a service publishes of its routes.
+//! Guarded `POST` routes, headers that are part of the command, and published route metadata.
 use super::target::{LOW, Served, Target};
 use crate::cluster::Cluster;
 use axum::{Router, extract::State, http::Method, routing::post};
 use ringfence_guard::{
-    Answer, Command, Done, Guard, GuardError, Keeping, MemoryStore,
+    Answer, Command, Done, Guard, GuardError, MemoryStore, RetentionConfig,
     http::{
         Conflicts, GuardLayer, GuardedAction, GuardedWrite, Rejection, Route, Routes, StrictJson, run_to_end,
     },
@@ -78,7 +78,7 @@ const DISK: &str = r#"{"title":"disk full","source_event_id":"7c91"}"#;
 const JSON: (&str, &str) = ("content-type", "application/json");
 
 #[tokio::test]
-async fn a_repeated_creation_gives_its_place_again_and_never_the_first_callers_cookie() {
+async fn replayed_create_returns_the_location_but_not_the_cookie() {
     let cluster = Cluster::new();
     let (served, tickets) = served(&cluster).await;
     let grant = cluster.token(5, &[("tickets/ops", Mode::Optimistic)]);
@@ -96,7 +96,7 @@ async fn a_repeated_creation_gives_its_place_again_and_never_the_first_callers_c
 }
 
 #[tokio::test]
-async fn a_published_route_is_guarded_though_its_handler_asks_for_nothing() {
+async fn published_route_is_guarded_without_handler_extractors() {
     let cluster = Cluster::new();
     let (guard, _clock) = cluster.guard();
     let routes = Routes::new(&guard, [Route::new(Method::POST, "/mails", "mails/ops")]).unwrap();
@@ -110,7 +110,7 @@ async fn a_published_route_is_guarded_though_its_handler_asks_for_nothing() {
         (vec![], 428, "precondition_required"),
         (vec![grant], 400, "idempotency_key_missing"),
         (vec![grant, key, ("ringfence-preview", "yes")], 400, "invalid_precondition"),
-        // It would send the mail.
+        // A preview on this route would send the mail.
         (vec![grant, key, ("ringfence-preview", "true")], 400, "invalid_precondition"),
     ] {
         let refused = served.send("POST", "/mails", &headers, "").await;
@@ -121,7 +121,7 @@ async fn a_published_route_is_guarded_though_its_handler_asks_for_nothing() {
 }
 
 #[tokio::test]
-async fn a_service_may_refuse_keys_that_another_action_may_come_to_have() {
+async fn service_can_reject_collision_prone_keys() {
     let cluster = Cluster::new();
     let (guard, _clock) = cluster.guard();
     let routes = Routes::new(&guard, [Route::new(Method::POST, "/mails", "mails/ops")]).unwrap();
@@ -155,7 +155,7 @@ async fn two_agents_and_one_event_make_one_ticket() {
 }
 
 #[tokio::test]
-async fn a_header_that_the_route_names_is_part_of_the_command_and_no_other_is() {
+async fn only_headers_declared_by_the_route_are_part_of_the_command() {
     let cluster = Cluster::new();
     let (served, _) = served(&cluster).await;
     let grant = cluster.token(5, &[("tickets/ops", Mode::Optimistic)]);
@@ -174,7 +174,7 @@ async fn a_header_that_the_route_names_is_part_of_the_command_and_no_other_is() 
 }
 
 #[tokio::test]
-async fn a_version_that_nobody_would_compare_is_refused_and_not_ignored() {
+async fn unsupported_precondition_is_rejected_instead_of_ignored() {
     let cluster = Cluster::new();
     let (served, tickets) = served(&cluster).await;
     let grant = cluster.token(5, &[("tickets/ops", Mode::Optimistic)]);
@@ -196,7 +196,7 @@ async fn a_version_that_nobody_would_compare_is_refused_and_not_ignored() {
 }
 
 #[tokio::test]
-async fn a_conflict_is_for_whom_the_route_names_and_for_a_person_where_nobody_is_named() {
+async fn conflict_resolver_comes_from_the_route_and_defaults_to_human() {
     let cluster = Cluster::new();
     let (served, _) = served(&cluster).await;
     let grant = cluster.token(5, &[("tickets/ops", Mode::Optimistic)]);
@@ -214,7 +214,7 @@ async fn a_conflict_is_for_whom_the_route_names_and_for_a_person_where_nobody_is
 }
 
 #[tokio::test]
-async fn what_is_published_is_found_at_one_place_and_fits_what_is_kept() {
+async fn published_routes_are_discoverable_and_consistent_with_retention() {
     let target = Target::with_policy("p").await;
     let published = target.published().await;
     assert_eq!(published["routes"].as_array().unwrap().len(), 3);
@@ -230,7 +230,7 @@ async fn what_is_published_is_found_at_one_place_and_fits_what_is_kept() {
     let routes = Routes::new(&guard, [route.clone()]).unwrap();
     let openapi = &routes.openapi()["paths"]["/things/{id}"]["put"]["x-ringfence"];
     assert_eq!((&openapi["retry"], &openapi["conflicts"]), (&"never".into(), &"owner".into()));
-    let short = guard.with_keeping(Keeping { retention_ms: 1000, ..Keeping::default() });
+    let short = guard.with_keeping(RetentionConfig { retention_ms: 1000, ..RetentionConfig::default() });
     let error = Routes::new(&short, [route.retry_for_ms(1001)]).unwrap_err().to_string();
     assert!(error.contains("1001 ms") && error.contains("1000 ms"), "{error}");
 }

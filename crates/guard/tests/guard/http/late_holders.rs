@@ -1,12 +1,12 @@
-//! Two runs and one resource: whoever comes late is refused, and told what to do.
+//! Two runs on one resource: the stale writer is rejected with a recovery hint.
 use super::target::{HIGH, LOW, Target};
 use ringfence_guard::{Expiry, protocol::Mode};
 use tokio::task::JoinSet;
 
-/// A run reads, checks, and is paused before it sends; its lease runs out, another run gets the resource and
-/// writes. The late request has the right version, so that the fence alone stands in its way.
+/// A run reads and is paused before sending. Its lease expires, and another run acquires the resource and
+/// writes. The late request has the correct version, so only the fence can reject it.
 #[tokio::test]
-async fn a_holder_that_slept_past_its_lease_is_refused_by_the_fence() {
+async fn holder_paused_past_its_lease_is_fenced() {
     for expiry in [Expiry::default(), Expiry::OrderOnly] {
         let target = Target::start(expiry).await;
         target.create("p").await;
@@ -27,7 +27,7 @@ async fn a_holder_that_slept_past_its_lease_is_refused_by_the_fence() {
 }
 
 #[tokio::test]
-async fn a_read_under_a_newer_grant_is_enough_to_refuse_the_older_holder() {
+async fn read_under_a_newer_grant_fences_the_older_holder() {
     let target = Target::with_policy("p").await;
     let older = target.grant(5, "p", Mode::Exclusive);
     let newer = target.cluster.token(6, &[("notification-policy/**", Mode::Exclusive)]);
@@ -39,9 +39,9 @@ async fn a_read_under_a_newer_grant_is_enough_to_refuse_the_older_holder() {
     assert_eq!(forged.status, 401);
 }
 
-/// Both runs hold the policy optimistically. One reads and is paused; the other changes it; the first goes on.
+/// Both runs hold the policy optimistically. One reads and pauses, the other writes, and the first resumes.
 #[tokio::test]
-async fn a_change_between_read_and_write_refuses_the_write_until_it_is_decided_anew() {
+async fn concurrent_change_rejects_the_write_until_it_rereads() {
     let target = Target::with_policy("p").await;
     let paused = target.grant(5, "p", Mode::Optimistic);
     let other = target.grant(6, "p", Mode::Optimistic);
@@ -49,7 +49,7 @@ async fn a_change_between_read_and_write_refuses_the_write_until_it_is_decided_a
     let between = [("ringfence-grant", &*other), ("if-match", &*tag)];
     assert_eq!(target.send("PATCH", "p", &between, r#"{"destinations":["pager"]}"#).await.status, 200);
 
-    // 1: refused, with what it expected and what is there
+    // 1. The write is rejected with the expected and current versions.
     let released = [("ringfence-grant", &*paused), ("if-match", &*tag)];
     let reply = target.send("PUT", "p", &released, LOW).await;
     assert_eq!((reply.status, reply.error()), (412, "stale_version"));
@@ -57,14 +57,14 @@ async fn a_change_between_read_and_write_refuses_the_write_until_it_is_decided_a
         (&reply.body["expected_etag"], &reply.body["current_etag"]),
         (&"\"1\"".into(), &"\"2\"".into())
     );
-    // 2: what the other one wrote stands
+    // 2. The other run's write is preserved.
     let now = target.read("p").await;
     assert_eq!(now.body, serde_json::json!({"destinations": ["pager"], "severity": "high"}));
-    // 3: the very same request again changes nothing either
+    // 3. An identical retry also changes nothing.
     assert_eq!(reply.body["retryable"], false);
     assert_eq!(target.send("PUT", "p", &released, LOW).await.status, 412);
     assert_eq!(target.state("p").await.0, "\"2\"");
-    // 4: read anew and decided anew, it passes, and keeps what the other one wrote
+    // 4. After a fresh read, the write succeeds and preserves the other run's change.
     let anew = [("ringfence-grant", &*paused), ("if-match", now.header("etag"))];
     let reply = target.send("PATCH", "p", &anew, r#"{"severity":"low"}"#).await;
     assert_eq!((reply.status, reply.header("etag")), (200, "\"3\""));
@@ -72,7 +72,7 @@ async fn a_change_between_read_and_write_refuses_the_write_until_it_is_decided_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_many_requests_with_the_same_tag_exactly_one_wins_each_round() {
+async fn exactly_one_concurrent_request_per_etag_succeeds() {
     let target = std::sync::Arc::new(Target::with_policy("p").await);
     for round in 1..=32_u64 {
         let mut writers = JoinSet::new();

@@ -3,7 +3,7 @@ use super::target::{HIGH, LOW, Target};
 use ringfence_guard::protocol::Mode;
 
 #[tokio::test]
-async fn only_the_strong_tag_that_is_there_lets_a_write_pass() {
+async fn write_requires_the_current_strong_etag() {
     for (header, value, status, error) in [
         ("if-match", "\"1\"", 200, ""),
         ("if-match", "\"7\", \"1\"", 200, ""),
@@ -38,9 +38,10 @@ async fn only_the_strong_tag_that_is_there_lets_a_write_pass() {
     }
 }
 
-/// exists, absent or deleted × no tag, `*`, the tag that is or was there, another × the three methods.
+/// Covers each resource state (existing, absent, deleted) and tag (none, `*`, latest, other) with all three
+/// methods.
 #[tokio::test]
-async fn what_is_absent_or_deleted_answers_as_the_table_says() {
+async fn precondition_status_matches_the_table_for_each_resource_state() {
     for state in ["exists", "absent", "deleted"] {
         for (tag, when_there, else_) in
             [("", 428, 428), ("*", 428, 428), ("\"1\"", 200, 412), ("\"9\"", 412, 412)]
@@ -73,7 +74,7 @@ async fn in_state(state: &str) -> Target {
 }
 
 #[tokio::test]
-async fn a_creation_never_replaces_and_a_change_never_creates() {
+async fn create_never_replaces_and_update_never_creates() {
     let target = Target::with_policy("p").await;
     let grant = target.cluster.token(5, &[("notification-policy/**", Mode::Exclusive)]);
     let create = [("ringfence-grant", &*grant), ("if-none-match", "*")];
@@ -94,7 +95,7 @@ async fn a_creation_never_replaces_and_a_change_never_creates() {
 }
 
 #[tokio::test]
-async fn a_moved_version_says_what_was_expected_and_what_is_there() {
+async fn version_mismatch_reports_expected_and_current_versions() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     let headers = [("ringfence-grant", &*grant), ("if-match", "\"7\", W/\"1\"")];
@@ -116,7 +117,7 @@ async fn a_moved_version_says_what_was_expected_and_what_is_there() {
 }
 
 #[tokio::test]
-async fn a_moved_version_names_what_was_written_since() {
+async fn version_mismatch_lists_subsequent_changes() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     let headers = [("ringfence-grant", &*grant), ("if-match", "\"1\"")];
@@ -130,7 +131,7 @@ async fn a_moved_version_names_what_was_written_since() {
 }
 
 #[tokio::test]
-async fn what_is_missing_is_named() {
+async fn error_names_the_missing_precondition() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     let grant = ("ringfence-grant", &*grant);
@@ -152,7 +153,7 @@ async fn what_is_missing_is_named() {
 }
 
 #[tokio::test]
-async fn a_read_of_what_the_caller_has_is_not_sent_again() {
+async fn conditional_read_returns_not_modified() {
     let target = Target::with_policy("p").await;
     for (header, value, status) in [
         ("if-none-match", "\"1\"", 304),
@@ -173,7 +174,7 @@ async fn a_read_of_what_the_caller_has_is_not_sent_again() {
 }
 
 #[tokio::test]
-async fn several_lines_of_a_header_are_one_list() {
+async fn repeated_header_lines_form_one_list() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     let headers = [("ringfence-grant", &*grant), ("if-match", "\"9\""), ("if-match", "\"1\"")];

@@ -1,4 +1,4 @@
-//! The service in Python: the same refusals, from the functions in its database.
+//! The Python example service, which gets the same rejections from the guard's SQL functions.
 use super::target::Served;
 use crate::{
     cluster::Cluster,
@@ -19,7 +19,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// The service's process, until it is dropped.
+/// The service process, killed on drop.
 struct Service(Child);
 
 impl Drop for Service {
@@ -59,7 +59,7 @@ async fn a_service_in_python_is_guarded_by_the_functions_in_its_database() {
     db.batch_execute("INSERT INTO releases VALUES ('prod-eu', 41, 'none')").await.unwrap();
 
     let mut claims = cluster.claims(5, &[("release/prod-eu", Mode::Exclusive)]);
-    // The database goes by its own clock.
+    // The database uses its own clock.
     claims.exp = u64::from(u32::MAX);
     let grant = cluster.sign(&claims);
     claims.fence = ringfence_guard::protocol::Fence::new(6).unwrap();
@@ -89,7 +89,7 @@ async fn a_service_in_python_is_guarded_by_the_functions_in_its_database() {
     ] {
         let reply = service.0.send("PUT", "/v1/releases/prod-eu", &headers, body).await;
         assert_eq!((reply.status, reply.error()), (status, error), "{headers:?} {reply:?}");
-        // Nothing was written through the guard after 41 but the artifact.
+        // Only the artifact was written through the guard after version 41.
         let since = reply.body["changed_fields"].as_array().map(Vec::len);
         assert_eq!(since, (status == 412).then_some(usize::from(headers.contains(&tag))), "{reply:?}");
         if status == 200 {
@@ -99,7 +99,7 @@ async fn a_service_in_python_is_guarded_by_the_functions_in_its_database() {
     }
     creates_with_an_approval(&service.0, &cluster).await;
     let row = db.query_one("SELECT version, artifact FROM releases WHERE id = 'prod-eu'", &[]).await.unwrap();
-    // Somebody at the console has the row, and does not let go.
+    // Simulate an interactive session that holds the row lock.
     db.batch_execute("BEGIN; SELECT FROM releases FOR UPDATE").await.unwrap();
     let headers = [with(&*newer), ("if-match", "\"42\""), ("idempotency-key", "dep-121")];
     let busy = service.0.send("PUT", "/v1/releases/prod-eu", &headers, &other).await;
@@ -107,7 +107,7 @@ async fn a_service_in_python_is_guarded_by_the_functions_in_its_database() {
     assert_eq!((row.get::<_, i64>(0), row.get::<_, &str>(1)), (42, DIGEST));
 }
 
-/// A release that is not there yet, where somebody has to say yes to it.
+/// Creates a new release that requires approval.
 async fn creates_with_an_approval(service: &Served, cluster: &Cluster) {
     let mut claims = cluster.claims(7, &[("release/us", Mode::Exclusive)]);
     (claims.exp, claims.scopes[0].apr) = (u64::from(u32::MAX), vec!["deploy".parse().unwrap()]);

@@ -1,4 +1,4 @@
-//! Requests that are sent again: one effect for each key, over real HTTP.
+//! Retries over real HTTP: one effect per idempotency key.
 use super::target::{HIGH, LOW, Target};
 use ringfence_guard::protocol::Mode;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 const KEY: &str = "idempotency-key";
 
 #[tokio::test]
-async fn a_retry_of_a_committed_write_gets_its_answer_and_not_412() {
+async fn retry_of_a_committed_write_replays_its_response_instead_of_412() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     let headers = [("ringfence-grant", &*grant), ("if-match", "\"1\""), (KEY, "8e03978e")];
@@ -30,7 +30,7 @@ async fn a_retry_of_a_committed_write_gets_its_answer_and_not_412() {
 }
 
 #[tokio::test]
-async fn a_key_that_another_action_may_come_to_have_is_taken_with_a_warning() {
+async fn collision_prone_key_is_accepted_with_a_warning() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     for (version, key, warning) in
@@ -53,7 +53,7 @@ async fn a_key_belongs_to_one_command() {
         assert_eq!((reply.status, reply.error()), (422, "fingerprint_conflict"), "{method}");
         assert_eq!(reply.body["state"], "succeeded");
     }
-    // Another spelling of the same command is the same command.
+    // A different JSON encoding is still the same command.
     let spelled = r#" { "severity": "\u006cow", "destinations": [ "ops" ] } "#;
     let reply = target.send("PUT", "p", &headers, spelled).await;
     assert_eq!((reply.status, reply.header("idempotency-replayed")), (200, "true"));
@@ -61,7 +61,7 @@ async fn a_key_belongs_to_one_command() {
 }
 
 #[tokio::test]
-async fn a_missing_or_malformed_key_is_refused_and_quotes_make_no_difference() {
+async fn missing_or_malformed_key_is_rejected_and_quotes_are_optional() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     let base = [("ringfence-grant", &*grant), ("if-match", "\"1\""), ("content-type", "application/json")];
@@ -91,9 +91,9 @@ async fn a_missing_or_malformed_key_is_refused_and_quotes_make_no_difference() {
     );
 }
 
-/// The refusal did not take the key: the corrected request is judged anew, and so is the same one.
+/// A rejection does not consume the key, so both corrected and identical retries are checked again.
 #[tokio::test]
-async fn a_refused_request_may_be_sent_again_under_its_key() {
+async fn rejected_request_can_be_retried_with_its_key() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     let with = |tag| [("ringfence-grant", &*grant), ("if-match", tag), (KEY, "one")];
@@ -104,7 +104,7 @@ async fn a_refused_request_may_be_sent_again_under_its_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_many_copies_at_once_one_is_done_and_all_get_its_answer() {
+async fn concurrent_duplicates_execute_once_and_share_the_response() {
     let target = Arc::new(Target::with_policy("p").await);
     let grant = Arc::new(target.grant(5, "p", Mode::Exclusive));
     for round in 1..=20_u64 {
@@ -130,7 +130,7 @@ async fn of_many_copies_at_once_one_is_done_and_all_get_its_answer() {
 }
 
 #[tokio::test]
-async fn a_preview_tells_the_version_and_what_stands_in_the_way() {
+async fn preview_reports_the_version_and_blockers() {
     let target = Target::with_policy("p").await;
     let mut claims = target.cluster.claims(5, &[("notification-policy/p", Mode::Exclusive)]);
     claims.authority = ringfence_guard::protocol::body::Authority::Propose;
@@ -156,9 +156,9 @@ async fn a_preview_tells_the_version_and_what_stands_in_the_way() {
     assert_eq!(unknown.status, 428, "whoever asks needs a grant");
 }
 
-/// A proxy that compresses has made `"1-gzip"` of the tag.
+/// A compressing proxy has rewritten the ETag to `"1-gzip"`.
 #[tokio::test]
-async fn a_version_in_a_header_of_its_own_passes_where_a_proxy_changed_the_tag() {
+async fn version_header_works_when_a_proxy_rewrites_the_etag() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     let read = target.read("p").await;

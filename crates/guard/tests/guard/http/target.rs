@@ -1,4 +1,4 @@
-//! A running target, and a client that says exactly what it is told to.
+//! A running target and a client that sends requests verbatim.
 #[path = "../../../../../examples/notification-policy.rs"]
 #[expect(dead_code, reason = "its `main` and what only that needs are not called here")]
 mod example;
@@ -21,7 +21,7 @@ use std::{
 };
 use tokio::{net::TcpListener, task::JoinSet};
 
-/// A service on a port of its own, until it is dropped.
+/// A service that listens on its own port until dropped.
 pub(crate) struct Served {
     pub(crate) address: SocketAddr,
     client: Client<HttpConnector, Full<axum::body::Bytes>>,
@@ -54,7 +54,7 @@ impl Served {
         Self { _task: task, ..Self::at(address) }
     }
 
-    /// A service that somebody else runs.
+    /// Creates a client for a service that is already running.
     pub(crate) fn at(address: SocketAddr) -> Self {
         Self { address, client: Client::builder(TokioExecutor::new()).build_http(), _task: JoinSet::new() }
     }
@@ -117,7 +117,7 @@ impl Target {
         self.cluster.token(fence, &[(&format!("notification-policy/{id}"), mode)])
     }
 
-    /// Sends a body as JSON, with these headers beside, and a new key where none is among them.
+    /// Sends a JSON body with these headers, adding a new idempotency key if they have none.
     pub(crate) async fn send(&self, method: &str, id: &str, headers: &[(&str, &str)], body: &str) -> Reply {
         static KEYS: AtomicU64 = AtomicU64::new(0);
         let key = format!("key-{}", KEYS.fetch_add(1, Ordering::Relaxed));
@@ -136,7 +136,7 @@ impl Target {
         self.served.send(method, &path, headers, body).await
     }
 
-    /// What the target says of its guarded routes.
+    /// Fetches the target's published route metadata.
     pub(crate) async fn published(&self) -> Value {
         self.served.send("GET", "/.well-known/ringfence-guard", &[], "").await.body
     }
@@ -145,7 +145,7 @@ impl Target {
         self.send("GET", id, &[], "").await
     }
 
-    /// The tag and severity that are there.
+    /// Returns the current ETag and severity.
     pub(crate) async fn state(&self, id: &str) -> (String, String) {
         let reply = self.read(id).await;
         let severity = reply.body["severity"].as_str().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Who may write what: grants, actions, bodies, answers.
+//! Write authorization: grants, actions, bodies and responses.
 use super::target::{HIGH, LOW, Target};
 use ringfence_guard::{
     Expiry,
@@ -6,7 +6,7 @@ use ringfence_guard::{
 };
 
 #[tokio::test]
-async fn a_write_needs_a_grant_of_this_resource_though_nobody_holds_a_lease() {
+async fn write_requires_a_grant_even_if_the_resource_is_not_leased() {
     let target = Target::with_policy("p").await;
     let body = LOW;
     let tag = ("if-match", "\"1\"");
@@ -33,7 +33,7 @@ async fn a_write_needs_a_grant_of_this_resource_though_nobody_holds_a_lease() {
 }
 
 #[tokio::test]
-async fn an_expired_lease_with_the_highest_fence_writes_where_order_alone_decides() {
+async fn expired_lease_with_the_highest_fence_can_write_in_order_only_mode() {
     for (expiry, status) in [(Expiry::default(), 409), (Expiry::OrderOnly, 200)] {
         let target = Target::start(expiry).await;
         target.create("p").await;
@@ -49,7 +49,7 @@ async fn an_expired_lease_with_the_highest_fence_writes_where_order_alone_decide
     }
 }
 
-/// Neither a good session stands in for a version, nor a good version for a session.
+/// A write needs both a valid grant and the correct version.
 #[tokio::test]
 async fn grant_and_version_are_both_checked_and_neither_replaces_the_other() {
     let target = Target::with_policy("p").await;
@@ -79,7 +79,7 @@ async fn grant_and_version_are_both_checked_and_neither_replaces_the_other() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_not_exactly_a_policy_is_refused() {
+async fn invalid_policy_body_is_rejected() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     let headers = [("if-match", "\"1\""), ("ringfence-grant", &*grant)];
@@ -106,7 +106,7 @@ async fn a_body_that_is_not_exactly_a_policy_is_refused() {
 }
 
 #[tokio::test]
-async fn a_merge_patch_changes_what_it_names() {
+async fn merge_patch_changes_only_the_given_fields() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     let headers = [
@@ -122,7 +122,7 @@ async fn a_merge_patch_changes_what_it_names() {
 }
 
 #[tokio::test]
-async fn answers_carry_a_strong_tag_that_nobody_may_change_and_refusals_are_not_kept() {
+async fn responses_have_a_strong_etag_and_no_transform_and_errors_are_uncached() {
     let target = Target::with_policy("p").await;
     let reply = target.read("p").await;
     assert_eq!(reply.header("etag"), "\"1\"");
@@ -138,7 +138,7 @@ async fn answers_carry_a_strong_tag_that_nobody_may_change_and_refusals_are_not_
 }
 
 #[tokio::test]
-async fn a_resource_that_is_made_anew_never_gets_an_old_tag() {
+async fn recreated_resource_never_reuses_an_etag() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     let grant = ("ringfence-grant", &*grant);
@@ -152,7 +152,7 @@ async fn a_resource_that_is_made_anew_never_gets_an_old_tag() {
 }
 
 #[tokio::test]
-async fn a_path_that_is_no_resource_is_refused() {
+async fn invalid_resource_path_is_rejected() {
     let target = Target::with_policy("p").await;
     let grant = target.cluster.token(5, &[("notification-policy/**", Mode::Exclusive)]);
     let headers = [("ringfence-grant", &*grant), ("if-none-match", "*")];
@@ -163,7 +163,7 @@ async fn a_path_that_is_no_resource_is_refused() {
 }
 
 #[tokio::test]
-async fn two_grants_in_one_request_are_none() {
+async fn request_with_two_grants_is_rejected() {
     let target = Target::with_policy("p").await;
     let grant = target.grant(5, "p", Mode::Exclusive);
     let grant = ("ringfence-grant", &*grant);
