@@ -4,15 +4,13 @@
 //! added since. Adding a single member cannot drop any, so it needs no version.
 //!
 //! `cargo run --example groups -- --cluster http://127.0.0.1:7101 --db groups.sqlite`
-mod common;
-#[path = "common/store.rs"]
-mod store;
+use example_common::store;
 
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router, routing::get};
 use clap::Parser;
-use common::Options;
+use example_common::Options;
 use ringfence_guard::http::{GuardedAction, GuardedWrite, Rejection, StrictJson, Versioned};
 use ringfence_guard::protocol::{ErrorCode, Problem};
 use ringfence_guard::{Answer, Command, Expected, Version};

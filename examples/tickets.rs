@@ -6,14 +6,12 @@
 //! commenting on it or reopening it.
 //!
 //! `cargo run --example tickets -- --cluster http://127.0.0.1:7101 --db tickets.sqlite`
-mod common;
-#[path = "common/store.rs"]
-mod store;
+use example_common::store;
 
 use axum::extract::{Path, State};
 use axum::{Json, Router, routing::get};
 use clap::Parser;
-use common::Options;
+use example_common::Options;
 use ringfence_guard::http::{GuardedAction, Rejection, StrictJson};
 use ringfence_guard::{Answer, Command};
 use serde::{Deserialize, Serialize};

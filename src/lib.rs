@@ -16,8 +16,7 @@ pub mod config;
 pub mod http;
 pub mod ids;
 #[cfg(test)]
-#[path = "../tests/support/mutation.rs"]
-mod mutation;
+use ringfence_testkit::mutation;
 pub mod node;
 pub mod raft;
 #[cfg(test)]

@@ -4,9 +4,9 @@
 //! and flushes pending log writes. If consensus fails, the node exits with an error instead of running
 //! partially.
 use crate::{
-    audit::{self, JournalConfig},
-    config::{Config, ConfigError},
-    http::{self, App, Limits, SecretHash, Settings, SettingsError},
+    audit::JournalConfig,
+    config::{Config, ConfigError, limits::Limits},
+    http::{self, App, SecretHash, Settings, SettingsError},
     raft::{BootstrapError, Consensus, ConsensusConfig, PeerTransport, StartError},
     tasks::{DedicatedRuntime, ExitPolicy, Tasks},
     tls::{ApiSource, PeerName, PeerSource, Reloader},
@@ -168,7 +168,8 @@ pub async fn run(
     tasks.spawn("metrics", ExitPolicy::StopsNode, run_metrics_upkeep(metrics.clone()));
     let app = App::new(consensus.clone(), metrics, draining.clone(), settings)?;
     let (signer, heads) = (Arc::clone(&app), consensus.clone());
-    let heads = audit::sign_heads(heads, move |claims| signer.sign_audit_head(claims));
+    let heads =
+        crate::raft::pipeline::tree_heads::sign_heads(heads, move |claims| signer.sign_audit_head(claims));
     tasks.spawn("audit heads", ExitPolicy::StopsNode, heads);
     tasks.spawn("quorum check", ExitPolicy::StopsNode, Arc::clone(&app).check_quorum());
     let served = CancellationToken::new();
@@ -301,8 +302,8 @@ const RESERVED_FILE_DESCRIPTORS: usize = 256;
 fn fit_connection_limit(connections: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    let most = if setrlimit(Resource::Nofile, raised).is_ok() { limit.maximum } else { limit.current };
-    let files = most.and_then(|most| usize::try_from(most).ok()).unwrap_or(usize::MAX);
+    let max = if setrlimit(Resource::Nofile, raised).is_ok() { limit.maximum } else { limit.current };
+    let files = max.and_then(|max| usize::try_from(max).ok()).unwrap_or(usize::MAX);
     let room = files.saturating_sub(RESERVED_FILE_DESCRIPTORS).max(1);
     if room < connections {
         tracing::warn!(

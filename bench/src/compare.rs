@@ -1,13 +1,15 @@
 //! Runs a comparison: starts all systems, measures each load in interleaved rounds, measures failover, and
 //! stops them.
 use crate::{
-    cpu, endurance, failover, guard, hoard,
+    cpu, failover, guard,
     load::{Sample, measure},
     machine::Machine,
+    mass_expiry,
     plan::Plan,
     print_progress,
     report::{self, RunMetadata},
     results::{Load, Results, SystemInfo},
+    soak,
     systems::{self, Peer, System, Workload},
 };
 use anyhow::Result;
@@ -83,7 +85,7 @@ async fn run_round(results: &mut Results, plan: &Plan, systems: &[Box<dyn System
             }
             match &sample {
                 Ok(sample) => {
-                    print_progress(&format!("    {}: {:.0} a second", system.name(), sample.per_second()))
+                    print_progress(&format!("    {}: {:.0} per second", system.name(), sample.per_second()))
                 }
                 Err(error) => print_progress(&format!("    {}: {error:#}", system.name())),
             }
@@ -124,7 +126,7 @@ async fn run_mass_expiry(results: &mut Results, leases: usize, place: &BenchConf
     let systems = systems::start(&place.program, &peers, &folder).await?;
     for system in &systems {
         print_progress(&format!("{}: {leases} live leases", system.name()));
-        results.add_mass_expiry(system.name(), hoard::measure(&**system, leases).await);
+        results.add_mass_expiry(system.name(), mass_expiry::measure(&**system, leases).await);
     }
     stop(systems).await;
     Ok(())
@@ -136,7 +138,7 @@ async fn run_soak(results: &mut Results, time: Duration, place: &BenchConfig) ->
     let systems = systems::start(&place.program, &[], &folder).await?;
     for system in &systems {
         print_progress(&format!("{}: full load for {time:?}", system.name()));
-        results.endurance = endurance::measure(&**system, time).await?;
+        results.endurance = soak::measure(&**system, time).await?;
     }
     stop(systems).await;
     Ok(())

@@ -1,5 +1,5 @@
 //! Closed-loop load generator. Only steps that complete within the measurement window are counted.
-use crate::{cpu, figures::percentile};
+use crate::{cpu, statistics::percentile};
 use anyhow::{Context, Result, ensure};
 use std::{
     pin::Pin,

@@ -1,5 +1,5 @@
 //! Description of the benchmark machine.
-use crate::figures::percentile;
+use crate::statistics::percentile;
 use anyhow::{Context, Result};
 use std::{
     fs::{self, File},

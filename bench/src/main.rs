@@ -3,18 +3,17 @@
 //!
 //! It measures throughput, latency, failover, mass expiry, sustained load and guard overhead. Every system,
 //! including ringfence, is driven through its client library.
-mod aims;
 mod compare;
 mod cpu;
-mod endurance;
 mod failover;
-mod figures;
+mod goals;
+mod soak;
+mod statistics;
 /// Guard overhead benchmark, which needs no cluster.
-#[path = "../../crates/guard/benches/cost/measured.rs"]
-mod guard;
-mod hoard;
+use ringfence_testkit::guard_cost as guard;
 mod load;
 mod machine;
+mod mass_expiry;
 mod plan;
 mod plot;
 mod report;

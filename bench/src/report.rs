@@ -1,15 +1,15 @@
 //! Writes the Markdown report and its throughput and latency plots.
 use crate::{
-    aims,
-    endurance::SoakResult,
-    figures::Spread,
+    goals,
     guard::Cost,
-    hoard::JOBS,
     load::Sample,
     machine::Machine,
+    mass_expiry::JOBS,
     plot::{self, Series},
     results::{Load, Metric, Results},
+    soak::SoakResult,
     stages::STAGES,
+    statistics::Spread,
     systems::Workload,
 };
 use anyhow::Result;
@@ -93,8 +93,8 @@ fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error
 
 fn goals_table(out: &mut String, results: &Results, sync: Duration) -> fmt::Result {
     writeln!(out, "\n## Goals\n\nRatios are computed per round, and their median is reported.\n")?;
-    writeln!(out, "| what | asked | seen | reached |\n| --- | --- | --- | --- |")?;
-    for aims::GoalResult { what, asked, seen, reached } in aims::evaluate(results, sync) {
+    writeln!(out, "| metric | goal | measured | met |\n| --- | --- | --- | --- |")?;
+    for goals::GoalResult { what, asked, seen, reached } in goals::evaluate(results, sync) {
         writeln!(out, "| {what} | {asked} | {seen} | {reached} |")?;
     }
     Ok(())
@@ -374,7 +374,7 @@ mod tests {
         let report = markdown(&terms, &results).unwrap();
         for line in [
             "| 64 | ringfence | 8,000 (7,000–9,000) | 2.00 ms | 4.00 ms | 0.062 | 0.031 | 0.2 |",
-            "| lease cycles a second, 64 clients | ≥ 4 × etcd | 8.00 | yes |",
+            "| lease cycles per second, 64 clients | ≥ 4 × etcd | 8.00 | yes |",
             "- etcd, Cycle, 64 clients: no answer",
         ] {
             assert!(report.contains(line), "{line}\n\n{report}");

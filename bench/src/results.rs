@@ -1,11 +1,11 @@
 //! Per-round benchmark results and ratios between systems.
 use crate::{
-    endurance::SoakResult,
-    figures::Spread,
     guard::Cost,
-    hoard::MassExpiryResult,
     load::Sample,
+    mass_expiry::MassExpiryResult,
+    soak::SoakResult,
     stages::StageMetrics,
+    statistics::Spread,
     systems::{System, Workload},
 };
 use anyhow::{Context, bail};

@@ -3,7 +3,7 @@
 //! A restore invalidates all credentials. The harness then issues new ones, and rejected agents create new
 //! clients.
 use crate::{
-    bed::OPERATOR,
+    testbed::OPERATOR,
     wire::{ChaosTransport, ClientFaults},
 };
 use anyhow::{Context, Result};

@@ -1,9 +1,10 @@
 //! Command-line interface.
 use crate::{
     faults::Fault,
-    judge, program,
+    program,
     run::RunConfig,
     suites::{Runner, print_result},
+    verdict,
 };
 use anyhow::{Result, bail};
 use clap::{Parser, Subcommand};
@@ -100,7 +101,7 @@ pub fn main() -> ExitCode {
 
 fn execute(options: Options) -> Result<bool> {
     if let Command::Check { history } = &options.command {
-        let judged = judge::check_file(history)?;
+        let judged = verdict::check_file(history)?;
         print_result(&format!("{}\n{}", judged.summary(), judged.report.display()))?;
         return Ok(judged.holds());
     }

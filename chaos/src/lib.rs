@@ -7,21 +7,21 @@
 //! *Invariant:* the harness drives the `ringfence` binary over HTTP and never imports `ringfence-core`. Its
 //! model is implemented independently, so that it does not share the core's bugs.
 mod access;
-mod bed;
 pub mod check;
 pub mod cli;
 mod digests;
 mod faults;
 pub mod history;
-mod judge;
+mod injected_bugs;
 pub mod linear;
-mod planted;
 mod pressure;
 mod program;
 mod report;
 mod run;
 mod suites;
 mod target;
+mod testbed;
+mod verdict;
 mod watch;
 mod wire;
 mod workload;

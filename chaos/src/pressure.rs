@@ -1,5 +1,5 @@
 //! Measures CPU contention, so that delays on an overloaded machine are not attributed to ringfence.
-use crate::bed::Pids;
+use crate::testbed::Pids;
 use std::{collections::BTreeMap, fs, sync::PoisonError};
 
 /// Returns the cumulative run queue wait of a process's main thread, which does a node's work (`schedstat`).

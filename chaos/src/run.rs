@@ -2,12 +2,12 @@
 //! history.
 use crate::{
     access::Access,
-    bed::{Testbed, TestbedConfig},
     digests,
     faults::{Fault, Scenario},
     history::{Entry, Event, Header, Recorder, position},
     pressure::PressureWindow,
     target::Target,
+    testbed::{Testbed, TestbedConfig},
     watch::{self, WatchProgress},
     workload::{self, Agent, RunContext},
 };

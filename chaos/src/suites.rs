@@ -2,8 +2,8 @@
 use crate::{
     check::WORKLOADS,
     faults::Fault,
-    judge::{self, RunResult},
     run::RunConfig,
+    verdict::{self, RunResult},
 };
 use anyhow::Result;
 use std::{
@@ -44,7 +44,7 @@ pub(crate) fn print_result(text: &str) -> Result<()> {
 impl Runner {
     /// Executes and checks a run, prints its summary and returns the result.
     pub(crate) async fn run_once(&self, name: &str, play: &RunConfig) -> Result<RunResult> {
-        let judged = judge::run_and_check(play, &self.program, &self.out.join(name)).await?;
+        let judged = verdict::run_and_check(play, &self.program, &self.out.join(name)).await?;
         let word = if judged.holds() { "holds" } else { "BROKEN" };
         let (summary, report) = (judged.summary(), judged.report.display());
         crate::print_progress(&format!("{name}: {word}, seed {}: {summary}\n  {report}", play.seed));

@@ -1,8 +1,8 @@
 //! Background observers that record watch events, leader changes and scheduling delays.
 use crate::{
-    bed::Pids,
     history::{Event, position},
     pressure::RunQueueMonitor,
+    testbed::Pids,
     workload::RunContext,
 };
 use ringfence_client::Error;

@@ -1,4 +1,4 @@
-# What `ringfence collide` has to know of examples/notification-policy.rs.
+# What `ringfence collide` has to know of examples/notification-policy/main.rs.
 resource: notification-policy/{id}
 read: { path: '/v1/notification-policies/{id}' }
 writes:

@@ -1,4 +1,4 @@
-# examples/releases.rs: a pointer that names exact versions only.
+# examples/releases/main.rs: a pointer that names exact versions only.
 resource: release/{id}
 read: { path: '/v1/releases/{id}' }
 writes:

@@ -4,20 +4,20 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use ringfence_guard::protocol::body::TargetEvent;
 use ringfence_guard::protocol::{Tenant, json, jws::Jwks};
-use ringfence_guard::{Guard, Keys, Verifier, keys::FetchError};
+use ringfence_guard::{Guard, Keys, Verifier, verify::keys::FetchError};
 use std::{error::Error, io::Write, net::SocketAddr, sync::Arc, time::Duration};
 
 /// Creates a guard that accepts the cluster's grants for `tenant`. At least one of `nodes` must be reachable.
 ///
 /// To start while the cluster is down, deploy the keys with the service:
 /// `Keys::pinned(id, &kept)?.fetched_from(…)`.
-pub(crate) async fn guard(nodes: Vec<String>, tenant: Tenant) -> Result<Guard, Box<dyn Error>> {
+pub async fn guard(nodes: Vec<String>, tenant: Tenant) -> Result<Guard, Box<dyn Error>> {
     let keys = Keys::from_source(move || fetch_keys(nodes.clone())).await?;
     Ok(Guard::new(Verifier::new(Arc::new(keys), tenant)))
 }
 
 /// Prints the listen address and serves until the process stops.
-pub(crate) async fn serve(listen: SocketAddr, service: Router) -> Result<(), Box<dyn Error>> {
+pub async fn serve(listen: SocketAddr, service: Router) -> Result<(), Box<dyn Error>> {
     let listener = tokio::net::TcpListener::bind(listen).await?;
     writeln!(std::io::stdout(), "listening http://{}", listener.local_addr()?)?;
     Ok(axum::serve(listener, service).await?)
@@ -48,7 +48,7 @@ async fn fetch_keys(nodes: Vec<String>) -> Result<Jwks, FetchError> {
 
 /// Passes each message of the fences stream to `record`, so that revoked leases and withdrawn approvals are rejected
 /// before they expire. Returns only if the cluster rejects the token. Does nothing without a token.
-pub(crate) async fn follow<E: std::fmt::Debug>(
+pub async fn follow<E: std::fmt::Debug>(
     nodes: &[String],
     token: Option<&str>,
     record: impl AsyncFn(Vec<TargetEvent>) -> Result<(), E>,

@@ -1,5 +1,5 @@
 //! A SQLite database protected by the guard.
-use crate::common::Options;
+use crate::Options;
 use axum::Router;
 use ringfence_guard::http::{Rejection, run_to_end};
 use ringfence_guard::{Answer, Attempt, Done, Guard, GuardError, Write, sqlite};
@@ -7,22 +7,22 @@ use rusqlite::Connection;
 use std::error::Error;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub(crate) type Failure = GuardError<rusqlite::Error>;
-pub(crate) type Outcome = Result<Done, Rejection>;
+/// An error of the guard or the database.
+pub type Failure = GuardError<rusqlite::Error>;
+/// The result of a write handler.
+pub type Outcome = Result<Done, Rejection>;
 
+/// A guard with its SQLite database.
 #[derive(Clone)]
-pub(crate) struct Store {
-    pub(crate) guard: Guard,
+pub struct Store {
+    /// The guard.
+    pub guard: Guard,
     db: Arc<Mutex<Connection>>,
 }
 
 impl Store {
     /// Creates the tables and serves `routes` until the process stops.
-    pub(crate) async fn serve(
-        options: Options,
-        tables: &str,
-        routes: Router<Self>,
-    ) -> Result<(), Box<dyn Error>> {
+    pub async fn serve(options: Options, tables: &str, routes: Router<Self>) -> Result<(), Box<dyn Error>> {
         let guard = options.guard().await?;
         let db = sqlite::open(&options.db)?;
         db.execute_batch(tables)?;
@@ -34,12 +34,13 @@ impl Store {
         options.serve(guard, routes.with_state(store.clone()), record).await
     }
 
-    pub(crate) fn db(&self) -> MutexGuard<'_, Connection> {
+    /// Locks the connection.
+    pub fn db(&self) -> MutexGuard<'_, Connection> {
         self.db.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs `write` and commits its changes atomically with the idempotency record.
-    pub(crate) async fn write<W>(&self, attempt: Attempt, write: W) -> Outcome
+    pub async fn write<W>(&self, attempt: Attempt, write: W) -> Outcome
     where
         W: FnOnce(&mut Write<sqlite::Transaction<'_>>) -> Result<Answer, Failure> + Send + 'static,
     {
@@ -47,7 +48,8 @@ impl Store {
         run_to_end(move || store.guard.write(sqlite::begin(&mut store.db())?, &attempt, write)).await
     }
 
-    pub(crate) async fn read<T: Send + 'static>(
+    /// Runs a query on a blocking thread.
+    pub async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Rejection> {

@@ -17,7 +17,8 @@ const MERGE: &str = "UPDATE policies SET version = version + 1, body = json_patc
 type Db = Arc<Mutex<Connection>>;
 type Outcome = Result<Response, StatusCode>;
 
-pub(super) fn router(db: Connection) -> rusqlite::Result<Router> {
+/// Creates the table and returns the routes.
+pub fn router(db: Connection) -> rusqlite::Result<Router> {
     db.execute(TABLE, [])?;
     let methods = get(read).put(write).patch(write).delete(delete);
     let routes = Router::new().route("/v1/notification-policies/{id}", methods);

@@ -1,6 +1,6 @@
 //! Delivery of receipts from the outbox to the cluster's audit journal.
 use ringfence_client::Client as Cluster;
-use ringfence_guard::{Guard, outbox::RECEIPTS, postgres, receipt_for_cluster};
+use ringfence_guard::{Guard, effects::outbox::RECEIPTS, postgres, receipt_for_cluster};
 use std::{error::Error, io::Write, time::Duration};
 use tokio::{sync::Mutex, time::sleep};
 use tokio_postgres::Client;

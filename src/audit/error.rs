@@ -30,9 +30,9 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    pub(super) fn of(folder: &std::path::Path, error: JournalError) -> Self {
+    pub(super) fn of(directory: &std::path::Path, error: JournalError) -> Self {
         if matches!(error, JournalError::Damaged { .. }) {
-            Self::Damaged { folder: folder.to_owned(), error }
+            Self::Damaged { folder: directory.to_owned(), error }
         } else {
             Self::Files(error)
         }

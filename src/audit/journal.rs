@@ -10,7 +10,7 @@ use super::{
     view::View,
     writer::{StartPosition, Writer},
 };
-use crate::storage::journal::JournalError;
+use crate::{config::JournalRetention, storage::journal::JournalError};
 use ringfence_audit::{AuditKey, Origin};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -39,15 +39,6 @@ pub struct JournalConfig {
     pub key: AuditKey,
     /// The retention limits. `None` retains records forever.
     pub keep: Option<JournalRetention>,
-}
-
-/// A node's retention limits. Within them, the retention classes of the tenants' policies apply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct JournalRetention {
-    /// Minimum retention for every record.
-    pub at_least: Duration,
-    /// Maximum retention, overriding retention classes. `None` means no maximum.
-    pub at_most: Option<Duration>,
 }
 
 impl Default for JournalConfig {
@@ -191,18 +182,18 @@ impl fmt::Debug for WriterHandle {
 }
 
 impl Journal {
-    /// Opens the journal in `folder` and starts its writer thread. If `start` is `None`, the journal begins
+    /// Opens the journal in `directory` and starts its writer thread. If `start` is `None`, the journal begins
     /// with the cluster's first command.
     ///
     /// # Errors
     /// Fails if the journal is corrupt or was encrypted with a different key.
     pub(crate) fn open(
-        folder: &Path,
+        directory: &Path,
         config: JournalConfig,
         start: Option<StartPosition>,
     ) -> Result<Self, OpenError> {
         let (is_open, shared) = (config.key == AuditKey::OPEN, Arc::new(Shared::default()));
-        let writer = Writer::open(folder, config, start, Arc::clone(&shared))?;
+        let writer = Writer::open(directory, config, start, Arc::clone(&shared))?;
         #[cfg(test)]
         if crate::simulated::is_active() {
             let writer = Arc::new(Mutex::new(Some(WriterHandle::Here(Box::new(writer)))));
@@ -212,7 +203,7 @@ impl Journal {
         let thread = thread::Builder::new()
             .name("journal".to_owned())
             .spawn(move || writer.run(&items))
-            .map_err(|error| OpenError::Files(JournalError::io("start a thread for", folder, error)))?;
+            .map_err(|error| OpenError::Files(JournalError::io("start a thread for", directory, error)))?;
         Ok(Self { is_open, shared, writer: Arc::new(Mutex::new(Some(WriterHandle::Thread(sender, thread)))) })
     }
 
@@ -289,16 +280,16 @@ impl Journal {
     /// Makes all previously queued records durable. The receiver resolves when they are, or closes on
     /// failure.
     pub(crate) fn sync_for_snapshot(&self) -> oneshot::Receiver<()> {
-        let (answer, durable) = oneshot::channel();
-        self.send(WriterMessage::Mark(answer));
+        let (response, durable) = oneshot::channel();
+        self.send(WriterMessage::Mark(response));
         durable
     }
 
     /// Prepares to install a snapshot at `through`. Missing records up to that index must be fetched from a
     /// peer. The receiver resolves once this would survive a restart.
     pub(crate) fn prepare_snapshot_install(&self, origin: Origin, through: u64) -> oneshot::Receiver<()> {
-        let (answer, durable) = oneshot::channel();
-        self.send(WriterMessage::Replaced { origin, through, durable: answer });
+        let (response, durable) = oneshot::channel();
+        self.send(WriterMessage::Replaced { origin, through, durable: response });
         durable
     }
 

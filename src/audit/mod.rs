@@ -10,12 +10,11 @@
 //! The journal must not be read by `apply` or contain secrets or whole bodies. Requests must not wait for it
 //! unless the write queue is full.
 mod archive;
+mod checkpoint;
 mod error;
 mod export;
-mod heads;
 mod journal;
 mod open;
-mod point;
 mod record;
 mod search;
 #[cfg(test)]
@@ -24,13 +23,12 @@ mod view;
 mod writer;
 
 pub(crate) use archive::{Archive, ArchiveBatch, ArchiveQuery};
+pub(crate) use checkpoint::JournalCheckpoint;
 pub(crate) use error::FindError;
 pub use error::OpenError;
 pub(crate) use export::Export;
-pub(crate) use heads::sign_heads;
+pub use journal::JournalConfig;
 pub(crate) use journal::{Journal, JournalChunk};
-pub use journal::{JournalConfig, JournalRetention};
-pub(crate) use point::JournalCheckpoint;
 pub(crate) use record::{AppliedEntry, AuditOutcome};
 pub(crate) use search::{JournalQuery, RecordFilter, Search};
 pub(crate) use view::View;

@@ -5,7 +5,7 @@
 use ringfence_audit::{RecordCipher, hex};
 use ringfence_core::{
     Actor, Command, Denial, Event, GrantedLease, Identity, OperationReply, OperationRequest, Refusal, Reply,
-    Request, RequestKey, RequestKind, Success, WaitEnd, intents::RetentionClasses,
+    Request, RequestKey, RequestKind, RetentionClasses, Success, WaitEnd,
 };
 use ringfence_protocol::{
     Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Problem, Reason, ResourceId,

@@ -1,10 +1,10 @@
 //! The journal's writer, which appends records from the Raft log and missing records fetched from peers.
 use super::{
     archive::ArchiveBatch,
+    checkpoint::JournalCheckpoint,
     error::OpenError,
     journal::{JournalChunk, JournalConfig, Progress, Shared, WriterMessage},
     open::OpenJournal,
-    point::JournalCheckpoint,
     record::{AppliedEntry, AuditOutcome},
 };
 use crate::storage::journal::{JournalDirectory, JournalError};
@@ -223,8 +223,9 @@ impl Writer {
         if self.open.as_ref().is_some_and(|open| open.origin() == origin) {
             return Ok(());
         }
-        let (folder, config) = (&self.folder, &self.config);
-        self.open = Some(self.shared.retry_while_disk_full(|| OpenJournal::create(folder, config, origin))?);
+        let (directory, config) = (&self.folder, &self.config);
+        self.open =
+            Some(self.shared.retry_while_disk_full(|| OpenJournal::create(directory, config, origin))?);
         self.log_index = 0;
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! `ringfence approval`: lists and decides approval requests.
 use super::{
+    connection::ConnectionArgs,
     failure::Failure,
-    keys::{Key, Paging},
+    options::{Key, Paging},
     show::{Output, Rows, optional, show, step_and_compensation},
-    target::ConnectionArgs,
 };
 use clap::Subcommand;
 use ringfence_protocol::{

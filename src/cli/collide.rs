@@ -1,5 +1,5 @@
 //! `ringfence collide`: runs write-conflict scenarios against a guarded service.
-use super::{failure::Failure, output, show::Output, target::ConnectionArgs as Cluster};
+use super::{connection::ConnectionArgs as Cluster, failure::Failure, output, show::Output};
 use clap::Args;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use ringfence_collide::{Kit, Outcome, Report, Routes, Scenario, Target, Verdict};
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: CollideArgs, cluster: &Cluster, how: Output) -> Re
     let routes: Routes = text.parse().map_err(|error| failed(&error))?;
     let mut target = args.target.with_headers(args.header.into_iter().collect::<HeaderMap>());
     if let Some(file) = &args.target_ca_file {
-        target = target.with_ca_certificate(super::target::read(file)?);
+        target = target.with_ca_certificate(super::connection::read(file)?);
     }
     let scenes = match (args.gate, &*args.scene) {
         (true, _) => Scenario::GATE,

@@ -1,12 +1,12 @@
 //! `ringfence lease`: acquires, renews, releases and inspects leases.
 use super::{
+    connection::ConnectionArgs,
     exec::{self, ExecArgs},
     failure::Failure,
     input::scope::entry,
-    keys::{Key, Paging, fence},
+    options::{Key, Paging, fence},
     show::{Output, show},
     signals::{Signals, signal_exit_code},
-    target::ConnectionArgs,
     terms::Terms,
 };
 use clap::Subcommand;

@@ -1,5 +1,5 @@
 //! `ringfence mcp`: runs the MCP server over standard input and output.
-use super::{failure::Failure, target::ConnectionArgs};
+use super::{connection::ConnectionArgs, failure::Failure};
 use clap::Args;
 use ringfence_client::agent::{Agent, IntentStore};
 use ringfence_protocol::Role;
@@ -29,9 +29,9 @@ pub(crate) async fn run(args: McpArgs, target: &ConnectionArgs) -> Result<ExitCo
         )
     })?;
     let client = target.client(Role::Orchestrator)?;
-    let notebook = IntentStore::open(args.notebook)
+    let store = IntentStore::open(args.notebook)
         .map_err(|error| Failure::local("failed to open the intent store (--notebook)", error))?;
-    let served = ringfence_mcp::serve(Agent::new(client, notebook), run, stdin(), stdout()).await;
+    let served = ringfence_mcp::serve(Agent::new(client, store), run, stdin(), stdout()).await;
     served.map_err(|error| Failure::Local(error.to_string()))?;
     Ok(ExitCode::SUCCESS)
 }

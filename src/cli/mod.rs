@@ -7,16 +7,17 @@ mod approval;
 mod audit;
 pub(crate) mod cluster;
 mod collide;
+mod connection;
 mod demo;
 mod exec;
 mod failure;
 mod input;
-mod keys;
 mod lease;
 mod local;
 #[cfg(feature = "mcp")]
 mod mcp;
 mod op;
+mod options;
 mod output;
 mod plan;
 mod policy;
@@ -24,18 +25,17 @@ mod run;
 mod serve;
 mod show;
 mod signals;
-mod target;
 mod terms;
 mod token;
 mod up;
 mod watch;
 
 use clap::{Parser, Subcommand};
+use connection::ConnectionArgs;
 use failure::{Failure, RetryMode};
 use ringfence_protocol::{ResourceId, Role};
 use show::{Output, show};
 use std::{future::Future, process::ExitCode};
-use target::ConnectionArgs;
 
 /// Leases with fencing tokens for agent runs, so that targets can reject stale writes.
 #[derive(Debug, Parser)]

@@ -1,10 +1,10 @@
 //! `ringfence op`: creates operations and records their outcomes.
 use super::{
+    connection::ConnectionArgs,
     failure::Failure,
     input::document::read_operation,
-    keys::{Key, Paging},
+    options::{Key, Paging},
     show::{Output, Rows, optional, show, step_and_compensation, wire_name},
-    target::ConnectionArgs,
 };
 use clap::{Args, Subcommand, ValueEnum};
 use ringfence_client::OperationFilter;
@@ -195,7 +195,7 @@ impl CreateArgs {
             return Err(Failure::Usage("specify a resource and an action, or --file".to_owned()));
         };
         let steps = Vec::new();
-        let wish = CreateOperation {
+        let request = CreateOperation {
             resource,
             action,
             command,
@@ -205,7 +205,7 @@ impl CreateArgs {
             steps,
             undoes,
         };
-        Ok((wish, key))
+        Ok((request, key))
     }
 }
 
@@ -224,8 +224,8 @@ pub(crate) async fn run(
     let client = target.client(Role::Orchestrator)?;
     match command {
         OpCommand::Create(args) => {
-            let (wish, key) = args.into_request()?;
-            show(how, &client.create_operation(&wish, key).await?)
+            let (request, key) = args.into_request()?;
+            show(how, &client.create_operation(&request, key).await?)
         }
         OpCommand::List { key, business_key, state, run, resource, paging } => {
             let page = paging.page();

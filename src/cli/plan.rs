@@ -1,9 +1,9 @@
 //! `ringfence plan`: finds conflicts between jobs.
 use super::{
+    connection::ConnectionArgs,
     failure::Failure,
     input::{document::read, scope::note_parents},
     show::{Output, Rows, columns, show},
-    target::ConnectionArgs,
 };
 use clap::Args;
 use ringfence_protocol::{
@@ -44,9 +44,9 @@ pub(crate) async fn run(args: PlanArgs, target: &ConnectionArgs, how: Output) ->
         plan.jobs.iter().flat_map(|job| &job.write_set).map(ringfence_protocol::body::JobEntry::scope),
     );
     plan.against_live &= !args.no_live;
-    let answer = target.client(Role::Orchestrator)?.plan(&plan).await?;
-    let done = show(how, &answer)?;
-    Ok(if is_free(&answer.body) { done } else { ExitCode::from(CONFLICT) })
+    let response = target.client(Role::Orchestrator)?.plan(&plan).await?;
+    let done = show(how, &response)?;
+    Ok(if is_free(&response.body) { done } else { ExitCode::from(CONFLICT) })
 }
 
 /// Returns whether all jobs can start now.

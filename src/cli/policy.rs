@@ -1,5 +1,6 @@
 //! `ringfence policy`: shows, replaces and tests policies.
 use super::{
+    connection::ConnectionArgs,
     failure::Failure,
     input::{
         document::{read, read_operation},
@@ -9,14 +10,10 @@ use super::{
     op::value,
     output,
     show::{Output, Rows, columns, optional, print_result, show, wire_name},
-    target::ConnectionArgs,
 };
 use clap::{Args, Subcommand};
 use ringfence_client::Error;
-use ringfence_core::{
-    OperationRequest, Refusal, RequestKind, Terms,
-    intents::{PolicyEvaluator, Requirements},
-};
+use ringfence_core::{OperationRequest, PolicyEvaluator, Refusal, RequestKind, Requirements, Terms};
 use ringfence_protocol::{
     Action, OperationId, ResourceId, Role,
     body::{
@@ -91,9 +88,9 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     match command {
         PolicyCommand::Show => {
-            let answer = target.client(Role::Admin)?.policies_v2().await?;
-            let version = answer.etag.clone().unwrap_or_default();
-            let done = show(how, &answer)?;
+            let response = target.client(Role::Admin)?.policies_v2().await?;
+            let version = response.etag.clone().unwrap_or_default();
+            let done = show(how, &response)?;
             output::note(&format!("version: {version}"));
             Ok(done)
         }
@@ -126,8 +123,8 @@ fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
             "rules[{rule}] is unreachable: rules[{elder}] comes first and matches all of its requests"
         ));
     }
-    let wish = args.operation_request()?;
-    let resource = wish.as_ref().map(|wish| wish.resource.scope());
+    let request = args.operation_request()?;
+    let resource = request.as_ref().map(|request| request.resource.scope());
     note_parents(
         policies
             .rules
@@ -136,8 +133,8 @@ fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
             .chain(args.entries.iter().map(|entry| &entry.scope))
             .chain(&resource),
     );
-    if let Some(wish) = wish {
-        let demand = question.operation(&wish).map_err(refused)?;
+    if let Some(request) = request {
+        let demand = question.operation(&request).map_err(refused)?;
         print_result(how, &demand, || describe_operation(&policies, &demand))?;
     } else if args.entries.is_empty() {
         print_result(how, &document, || columns(PoliciesV2::header(), document.rows()))?;
@@ -145,8 +142,8 @@ fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
         let terms =
             Terms { stall_ms: args.stall_ms, max_hold_ms: args.max_hold_ms, ..Terms::ttl(args.ttl_ms) };
         let (rules, approvals) = question.lease(&args.entries, &terms).map_err(refused)?;
-        let answer = serde_json::json!({"passes": true, "rules": rules, "approvals": approvals});
-        print_result(how, &answer, || describe_lease(&policies, &args.entries, &rules, &approvals))?;
+        let response = serde_json::json!({"passes": true, "rules": rules, "approvals": approvals});
+        print_result(how, &response, || describe_lease(&policies, &args.entries, &rules, &approvals))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -240,8 +237,8 @@ fn row((at, rule): (usize, &PolicyRuleV2)) -> Vec<String> {
     if rule.business_key == BusinessKeyRule::Required {
         asks.push("a business key".to_owned());
     }
-    asks.extend(rule.max_ttl_ms.map(|most| format!("ttl <= {most} ms")));
-    asks.extend(rule.min_segments.map(|least| format!(">= {least} segments")));
+    asks.extend(rule.max_ttl_ms.map(|max| format!("ttl <= {max} ms")));
+    asks.extend(rule.min_segments.map(|min| format!(">= {min} segments")));
     asks.extend(rule.require.iter().map(|bound| format!("requires {}", wire_name(bound))));
     for (what, pointers) in [("immutable", &rule.immutable), ("exact", &rule.exact), ("shows", &rule.show)] {
         asks.extend(pointers.iter().map(|pointer| format!("{what} {pointer}")));

@@ -1,9 +1,9 @@
 //! `ringfence run`: creates, inspects and ends runs.
 use super::{
+    connection::ConnectionArgs,
     failure::Failure,
-    keys::{Key, Paging},
+    options::{Key, Paging},
     show::{Output, show},
-    target::ConnectionArgs,
 };
 use clap::Subcommand;
 use ringfence_client::RunFilter;

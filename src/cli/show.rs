@@ -36,16 +36,16 @@ pub(crate) trait Rows {
 ///
 /// # Errors
 /// Fails if standard output is closed.
-pub(crate) fn show<T: Rows>(how: Output, answer: &Answer<T>) -> Result<ExitCode, Failure> {
+pub(crate) fn show<T: Rows>(how: Output, response: &Answer<T>) -> Result<ExitCode, Failure> {
     let text = match how {
-        Output::Json => String::from_utf8_lossy(&answer.raw).into_owned(),
-        Output::Table => table(&answer.body),
+        Output::Json => String::from_utf8_lossy(&response.raw).into_owned(),
+        Output::Table => table(&response.body),
     };
     output::line(&text).map_err(|error| Failure::local("failed to write to standard output", error))?;
-    if answer.replayed && how == Output::Table {
+    if response.replayed && how == Output::Table {
         output::note("(replayed an earlier outcome: the Idempotency-Key was used before)");
     }
-    if let Some(warning) = &answer.key_warning {
+    if let Some(warning) = &response.key_warning {
         output::note(&format!(
             "(the idempotency key was accepted but is weak: {warning}; generate a random key for \
              each intended action and save it)"

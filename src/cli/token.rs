@@ -1,10 +1,10 @@
 //! `ringfence token`: creates, lists and revokes role tokens.
 use super::{
+    connection::ConnectionArgs,
     failure::Failure,
-    keys::{Key, Paging},
+    options::{Key, Paging},
     output,
     show::{Output, show},
-    target::ConnectionArgs,
 };
 use clap::Subcommand;
 use ringfence_protocol::{Name, Role, Tenant, TokenId, body::CreateToken};

@@ -1,9 +1,9 @@
 //! `ringfence watch`: prints one line per event.
 use super::{
+    connection::ConnectionArgs,
     failure::Failure,
     output,
     show::{Output, optional, wire_name},
-    target::ConnectionArgs,
 };
 use clap::Args;
 use ringfence_client::{EventBatch, Follow, FollowState};

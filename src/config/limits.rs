@@ -1,6 +1,5 @@
 //! `[limits]`: API capacity limits, rate limits and timeouts for slow clients.
 use super::ConfigError;
-use crate::http::Limits;
 use serde::Deserialize;
 use std::{num::NonZeroU32, time::Duration};
 
@@ -83,16 +82,16 @@ impl LimitsConfig {
     }
 
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
-        let most = Limits::default();
+        let max = Limits::default();
         let sizes = [
             ("limits.requests", self.requests, 1, MAX_CONNECTIONS),
             ("limits.waiting", self.waiting, 1, MAX_CONNECTIONS),
             ("limits.connections", self.connections, MIN_CONNECTIONS, MAX_CONNECTIONS),
-            ("limits.header_bytes", self.header_bytes, MIN_HEADER_BYTES, 2 * most.header_bytes),
-            ("limits.body_bytes", self.body_bytes, MIN_BODY_BYTES, most.body_bytes),
+            ("limits.header_bytes", self.header_bytes, MIN_HEADER_BYTES, 2 * max.header_bytes),
+            ("limits.body_bytes", self.body_bytes, MIN_BODY_BYTES, max.body_bytes),
         ];
-        for (key, value, least, most) in sizes {
-            check_range(key, value, least, most)?;
+        for (key, value, min, max) in sizes {
+            check_range(key, value, min, max)?;
         }
         for (key, value) in [
             ("limits.head_timeout_ms", self.head_timeout_ms),
@@ -129,13 +128,61 @@ const MAX_TIMEOUT_MS: u64 = 600_000;
 fn check_range<T: PartialOrd + Copy + std::fmt::Display>(
     key: &str,
     value: T,
-    least: T,
-    most: T,
+    min: T,
+    max: T,
 ) -> Result<(), ConfigError> {
-    if value < least || value > most {
-        return Err(ConfigError::Invalid(format!(
-            "{key} is {value}; use a value between {least} and {most}"
-        )));
+    if value < min || value > max {
+        return Err(ConfigError::Invalid(format!("{key} is {value}; use a value between {min} and {max}")));
     }
     Ok(())
+}
+
+/// Admission limits and timeouts. Requests over a limit are rejected early.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    /// Maximum number of API requests in progress. Further requests get `503 overloaded`. Default: 4,096.
+    pub requests: usize,
+    /// Maximum number of requests waiting for or long-polling a queued lease. Further requests get
+    /// `503 overloaded`. Default: 14,000.
+    pub waiting: usize,
+    /// Maximum number of open event streams. Further requests get `503 overloaded`. Default: 1,024.
+    pub streams: usize,
+    /// Maximum number of connections. At the limit, a new connection evicts the one that has been inactive
+    /// longest. Default: 16,384.
+    pub connections: usize,
+    /// Maximum total size of a request's header names and values, in bytes. Default: 16 KiB.
+    pub header_bytes: usize,
+    /// Maximum size of a request body, in bytes. Default: 256 KiB.
+    pub body_bytes: usize,
+    /// Timeout for the TLS handshake and, separately, for receiving the request headers. Default: 10 s.
+    pub head_timeout: Duration,
+    /// Timeout for receiving a request body. Default: 10 s.
+    pub body_timeout: Duration,
+    /// Time after which an idle connection is closed. Default: 75 s.
+    pub idle_timeout: Duration,
+    /// Maximum time a client may go without reading any of a pending response. Default: 30 s.
+    pub stall_timeout: Duration,
+    /// Requests per second and burst size allowed for each token or run. Default: `None` (unlimited).
+    pub rate: Option<(NonZeroU32, NonZeroU32)>,
+    /// Capacity of the cache of verified run credentials. Default: 100,000.
+    pub remembered_credentials: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            requests: 4096,
+            waiting: 14_000,
+            streams: 1024,
+            connections: 16_384,
+            header_bytes: 16 * 1024,
+            body_bytes: 256 * 1024,
+            head_timeout: Duration::from_secs(10),
+            body_timeout: Duration::from_secs(10),
+            idle_timeout: Duration::from_secs(75),
+            stall_timeout: Duration::from_secs(30),
+            rate: None,
+            remembered_credentials: 100_000,
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! `[tls]`: certificates and trusted CAs for the API and peer listeners.
 use super::ConfigError;
-use crate::tls::PeerName;
+use super::peer_name::PeerName;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 

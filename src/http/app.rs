@@ -1,14 +1,17 @@
 //! State shared by all requests on a node.
 use super::{
-    auth::{OperatorToken, SecretHash},
-    credentials::CredentialCache,
-    openapi,
-    places::TenantLimiter,
-    plan::PlanLimiter,
-    rate::RateLimit,
-    stream::QuorumCheck,
+    handlers::{openapi, plan::PlanLimiter, stream::QuorumCheck},
+    middleware::{
+        auth::{OperatorToken, SecretHash},
+        credential_cache::CredentialCache,
+        rate_limit::RateLimit,
+        tenant_limit::TenantLimiter,
+    },
 };
-use crate::raft::{Consensus, ReadPoint, Unavailable};
+use crate::{
+    config::limits::Limits,
+    raft::{Consensus, ReadPoint, Unavailable},
+};
 use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusHandle;
 use ringfence_protocol::{
@@ -17,7 +20,6 @@ use ringfence_protocol::{
     jws::{Jwk, Jwks, KeySet, Signer25519},
 };
 use std::{
-    num::NonZeroU32,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -47,56 +49,6 @@ pub struct Settings {
     pub limits: Limits,
 }
 
-/// Admission limits and timeouts. Requests over a limit are rejected early.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
-    /// Maximum number of API requests in progress. Further requests get `503 overloaded`. Default: 4,096.
-    pub requests: usize,
-    /// Maximum number of requests waiting for or long-polling a queued lease. Further requests get
-    /// `503 overloaded`. Default: 14,000.
-    pub waiting: usize,
-    /// Maximum number of open event streams. Further requests get `503 overloaded`. Default: 1,024.
-    pub streams: usize,
-    /// Maximum number of connections. At the limit, a new connection evicts the one that has been inactive
-    /// longest. Default: 16,384.
-    pub connections: usize,
-    /// Maximum total size of a request's header names and values, in bytes. Default: 16 KiB.
-    pub header_bytes: usize,
-    /// Maximum size of a request body, in bytes. Default: 256 KiB.
-    pub body_bytes: usize,
-    /// Timeout for the TLS handshake and, separately, for receiving the request headers. Default: 10 s.
-    pub head_timeout: Duration,
-    /// Timeout for receiving a request body. Default: 10 s.
-    pub body_timeout: Duration,
-    /// Time after which an idle connection is closed. Default: 75 s.
-    pub idle_timeout: Duration,
-    /// Maximum time a client may go without reading any of a pending response. Default: 30 s.
-    pub stall_timeout: Duration,
-    /// Requests per second and burst size allowed for each token or run. Default: `None` (unlimited).
-    pub rate: Option<(NonZeroU32, NonZeroU32)>,
-    /// Capacity of the cache of verified run credentials. Default: 100,000.
-    pub remembered_credentials: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            requests: 4096,
-            waiting: 14_000,
-            streams: 1024,
-            connections: 16_384,
-            header_bytes: 16 * 1024,
-            body_bytes: 256 * 1024,
-            head_timeout: Duration::from_secs(10),
-            body_timeout: Duration::from_secs(10),
-            idle_timeout: Duration::from_secs(75),
-            stall_timeout: Duration::from_secs(30),
-            rate: None,
-            remembered_credentials: 100_000,
-        }
-    }
-}
-
 /// An error initializing the API.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
@@ -110,38 +62,38 @@ pub enum SettingsError {
 
 /// A cluster ID and its incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ClusterIncarnation {
-    pub(super) cluster: ClusterId,
-    pub(super) incarnation: Incarnation,
+pub(crate) struct ClusterIncarnation {
+    pub(crate) cluster: ClusterId,
+    pub(crate) incarnation: Incarnation,
 }
 
 /// The consensus handle, keys and limits shared by all requests on a node. Holds no replicated state.
 pub struct App {
-    pub(super) consensus: Consensus,
-    pub(super) operator: OperatorToken,
-    pub(super) keys: KeySet,
-    pub(super) credentials: CredentialCache,
-    pub(super) metrics: PrometheusHandle,
-    pub(super) metrics_need_token: bool,
-    pub(super) unreachable_after: Duration,
-    pub(super) slots: Arc<Semaphore>,
+    pub(crate) consensus: Consensus,
+    pub(crate) operator: OperatorToken,
+    pub(crate) keys: KeySet,
+    pub(crate) credentials: CredentialCache,
+    pub(crate) metrics: PrometheusHandle,
+    pub(crate) metrics_need_token: bool,
+    pub(crate) unreachable_after: Duration,
+    pub(crate) slots: Arc<Semaphore>,
     /// Per-tenant shares of the request permits.
-    pub(super) working: Arc<TenantLimiter>,
+    pub(crate) working: Arc<TenantLimiter>,
     /// Permits reserved for cluster status requests.
-    pub(super) observers: Arc<Semaphore>,
+    pub(crate) observers: Arc<Semaphore>,
     /// Permits for requests that wait for a lease.
-    pub(super) waiting: Arc<TenantLimiter>,
-    pub(super) plans: PlanLimiter,
-    pub(super) streams: Arc<TenantLimiter>,
-    pub(super) quorum: QuorumCheck,
+    pub(crate) waiting: Arc<TenantLimiter>,
+    pub(crate) plans: PlanLimiter,
+    pub(crate) streams: Arc<TenantLimiter>,
+    pub(crate) quorum: QuorumCheck,
     /// Permits for `/v1/revocations`.
-    pub(super) holders: Arc<TenantLimiter>,
-    pub(super) limits: Limits,
-    pub(super) rate: Option<RateLimit>,
+    pub(crate) holders: Arc<TenantLimiter>,
+    pub(crate) limits: Limits,
+    pub(crate) rate: Option<RateLimit>,
     /// Cancelled when shutdown begins.
-    pub(super) draining: CancellationToken,
+    pub(crate) draining: CancellationToken,
     /// The OpenAPI document, generated at startup.
-    pub(super) document: Bytes,
+    pub(crate) document: Bytes,
     signers: Vec<Signer25519>,
     public: Vec<Jwk>,
     life: OnceLock<ClusterIncarnation>,
@@ -195,7 +147,7 @@ impl App {
     }
 
     /// Returns the signing key. All nodes publish it, so each accepts the others' signatures.
-    pub(super) fn signer(&self) -> &Signer25519 {
+    pub(crate) fn signer(&self) -> &Signer25519 {
         &self.signers[self.consensus.signing_key().min(self.signers.len() - 1)]
     }
 
@@ -206,13 +158,16 @@ impl App {
     }
 
     /// Returns all public keys, with the cluster ID once the cluster is bootstrapped.
-    pub(super) fn jwks(&self) -> Jwks {
-        Jwks { keys: self.public.clone(), cluster: self.cluster_incarnation().map(|life| life.cluster) }
+    pub(crate) fn jwks(&self) -> Jwks {
+        Jwks {
+            keys: self.public.clone(),
+            cluster: self.cluster_incarnation().map(|incarnation| incarnation.cluster),
+        }
     }
 
     /// Returns the cluster ID and incarnation, or `None` until the local state has them. They never change
     /// within a process.
-    pub(super) fn cluster_incarnation(&self) -> Option<ClusterIncarnation> {
+    pub(crate) fn cluster_incarnation(&self) -> Option<ClusterIncarnation> {
         if let Some(life) = self.life.get() {
             return Some(*life);
         }
@@ -228,13 +183,13 @@ impl App {
     /// Waits until the local state includes all previously acknowledged writes.
     ///
     /// The wait has a timeout, because a partitioned leader could wait for a quorum indefinitely.
-    pub(super) async fn read_barrier(&self) -> Result<ReadPoint, Unavailable> {
+    pub(crate) async fn read_barrier(&self) -> Result<ReadPoint, Unavailable> {
         timeout(READ_BARRIER_TIMEOUT, self.consensus.read_point()).await.unwrap_or(Err(Unavailable::NoLeader))
     }
 
     /// Returns the revision for a log index, or `None` before bootstrap.
-    pub(super) fn revision(&self, index: u64) -> Option<String> {
-        self.cluster_incarnation().map(|life| format!("{}-{index}", life.incarnation))
+    pub(crate) fn revision(&self, index: u64) -> Option<String> {
+        self.cluster_incarnation().map(|incarnation| format!("{}-{index}", incarnation.incarnation))
     }
 }
 

@@ -20,51 +20,26 @@
 //! A client disconnect drops its handler at any await point. This is safe because handlers hold no locks or
 //! partial work. A proposal is queued atomically and proceeds even if its handler is dropped. A retry with
 //! the same idempotency key returns the original outcome.
-mod answer;
-mod apart;
 mod app;
-mod approvals;
-mod archive;
-mod audit;
-mod auth;
-mod body;
-mod call;
-mod cluster;
-mod credentials;
-mod edge;
-mod frames;
-mod grant;
-mod health;
-mod keys;
-mod leases;
-mod lines;
-mod metrics;
-mod openapi;
-mod operations;
-mod path;
-mod places;
-mod plan;
-mod policies;
-mod problems;
-mod query;
-mod rate;
-mod renewals;
-mod resources;
+mod connection;
+mod extract;
+mod handlers;
+mod middleware;
+mod response;
 mod router;
 mod routes;
-mod runs;
-mod serve;
-mod stream;
-mod tokens;
-mod verify;
-mod waiting;
-mod wire;
+mod signing;
 
-pub use app::{App, Limits, Settings, SettingsError};
-pub use auth::{SecretHash, TOKEN_PREFIX};
-pub use metrics::describe as describe_metrics;
-pub use serve::serve;
+pub use crate::config::limits::Limits;
+pub use app::{App, Settings, SettingsError};
+pub use connection::serve;
+pub use handlers::metrics::describe as describe_metrics;
+pub use middleware::auth::{SecretHash, TOKEN_PREFIX};
 
+use handlers::{
+    approvals, audit, cluster, health, jwks, leases, metrics, openapi, operations, plan, policies, problems,
+    renewals, resources, runs, stream, tokens, verify,
+};
 use std::sync::Arc;
 use utoipa_axum::{router::UtoipaMethodRouter, routes};
 
@@ -113,7 +88,7 @@ fn api_handlers() -> Vec<UtoipaMethodRouter<Arc<App>>> {
         routes!(cluster::remove),
         routes!(cluster::lead),
         routes!(cluster::backup),
-        routes!(keys::show),
+        routes!(jwks::show),
         routes!(health::live),
         routes!(health::ready),
         routes!(metrics::show),

@@ -1,9 +1,10 @@
 //! The axum router. One match selects both the handler and the required permission, so they cannot disagree.
 use super::{
     app::App,
-    edge, problems,
+    connection::ConnectionHandle,
+    handlers::problems,
+    middleware,
     routes::{ROUTES, Route},
-    serve::ConnectionHandle,
 };
 use axum::{
     Router,
@@ -17,17 +18,17 @@ use std::sync::Arc;
 use tower::{Layer, ServiceExt};
 
 /// The entries of the route table for one path.
-pub(super) struct Endpoint {
-    pub(super) app: Arc<App>,
+pub(crate) struct Endpoint {
+    pub(crate) app: Arc<App>,
     routes: Vec<&'static Route>,
 }
 
-pub(super) fn build(app: &Arc<App>) -> Router {
+pub(crate) fn build(app: &Arc<App>) -> Router {
     let service = |path: &str, handlers: MethodRouter<Arc<App>>| {
         let routes = ROUTES.iter().filter(|route| route.path == path).collect();
         let endpoint = Arc::new(Endpoint { app: Arc::clone(app), routes });
         from_fn(move |request: Request, next: Next| {
-            edge::handle_request(Arc::clone(&endpoint), request, next)
+            middleware::handle_request(Arc::clone(&endpoint), request, next)
         })
         .layer(handlers.with_state::<()>(Arc::clone(app)))
     };
@@ -40,7 +41,7 @@ pub(super) fn build(app: &Arc<App>) -> Router {
 }
 
 /// Serves one request of a connection.
-pub(super) async fn dispatch(
+pub(crate) async fn dispatch(
     router: Router,
     connection: Arc<ConnectionHandle>,
     mut request: Request,
@@ -52,12 +53,12 @@ pub(super) async fn dispatch(
 
 impl Endpoint {
     /// Returns the path template, for metrics.
-    pub(super) fn template(&self) -> &'static str {
+    pub(crate) fn template(&self) -> &'static str {
         self.routes.first().map_or("none", |route| route.path)
     }
 
     /// Returns the route for a method. `HEAD` uses the route of `GET`.
-    pub(super) fn route(&self, method: &Method) -> Option<&'static Route> {
+    pub(crate) fn route(&self, method: &Method) -> Option<&'static Route> {
         let method = if method == Method::HEAD { "GET" } else { method.as_str() };
         self.routes.iter().copied().find(|route| route.method == method)
     }

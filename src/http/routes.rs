@@ -5,7 +5,7 @@ use ringfence_protocol::ErrorCode;
 
 /// The access requirement of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Access {
+pub(crate) enum Access {
     /// Requires no credential.
     Open,
     /// Requires the operator token if `metrics.require_token` is set.
@@ -16,19 +16,19 @@ pub(super) enum Access {
 
 /// An entry in the route table.
 #[derive(Debug)]
-pub(super) struct Route {
+pub(crate) struct Route {
     /// `GET`, `POST`, `PUT` or `DELETE`.
-    pub(super) method: &'static str,
+    pub(crate) method: &'static str,
     /// Path template, with parameters written as `{…}`.
-    pub(super) path: &'static str,
+    pub(crate) path: &'static str,
     /// Access requirement.
-    pub(super) access: Access,
+    pub(crate) access: Access,
     /// Accepted query parameters. All others are rejected.
-    pub(super) query: &'static [&'static str],
+    pub(crate) query: &'static [&'static str],
     /// Whether the route accepts an `Idempotency-Key`.
-    pub(super) keyed: bool,
+    pub(crate) keyed: bool,
     /// Error codes that this route can return in addition to the common ones.
-    pub(super) refusals: &'static [ErrorCode],
+    pub(crate) refusals: &'static [ErrorCode],
 }
 
 use ErrorCode::{
@@ -42,12 +42,12 @@ const fn route(method: &'static str, path: &'static str, access: Access) -> Rout
     Route { method, path, access, query: &[], keyed: false, refusals: &[] }
 }
 
-const fn read(path: &'static str, right: Permission) -> Route {
-    route("GET", path, Access::Right(right))
+const fn read(path: &'static str, permission: Permission) -> Route {
+    route("GET", path, Access::Right(permission))
 }
 
-const fn write(method: &'static str, path: &'static str, right: Permission) -> Route {
-    route(method, path, Access::Right(right))
+const fn write(method: &'static str, path: &'static str, permission: Permission) -> Route {
+    route(method, path, Access::Right(permission))
 }
 
 impl Route {
@@ -64,22 +64,22 @@ impl Route {
     }
 
     /// Returns whether the route is under `/v1/`.
-    pub(super) fn is_versioned_api(&self) -> bool {
+    pub(crate) fn is_versioned_api(&self) -> bool {
         self.path.starts_with("/v1/")
     }
 
     /// Returns the permitted kinds of caller, for the OpenAPI document.
-    pub(super) fn callers(&self) -> Vec<Caller> {
+    pub(crate) fn callers(&self) -> Vec<Caller> {
         match self.access {
             Access::Open | Access::Metrics => Vec::new(),
-            Access::Right(right) => {
-                Caller::ALL.into_iter().filter(|caller| right.is_granted_to(*caller)).collect()
+            Access::Right(permission) => {
+                Caller::ALL.into_iter().filter(|caller| permission.is_granted_to(*caller)).collect()
             }
         }
     }
 
     /// Whether the request has a body.
-    pub(super) fn has_body(&self) -> bool {
+    pub(crate) fn has_body(&self) -> bool {
         matches!(self.method, "POST" | "PUT")
     }
 }
@@ -91,7 +91,7 @@ const STALE: &[&str] = &["consistency"];
 const PAGE: &[&str] = &["state", "limit", "cursor", "consistency"];
 
 /// All routes. An OpenAPI test checks this table against the handlers.
-pub(super) static ROUTES: &[Route] = &[
+pub(crate) static ROUTES: &[Route] = &[
     write("POST", "/v1/runs", Permission::CreateRun).keyed().errors(&[
         FingerprintConflict,
         InvalidResource,
@@ -293,7 +293,7 @@ pub(super) static ROUTES: &[Route] = &[
 ];
 
 /// Error codes that any API request can return.
-pub(super) const COMMON_ERRORS: &[ErrorCode] = &[
+pub(crate) const COMMON_ERRORS: &[ErrorCode] = &[
     ErrorCode::Unauthenticated,
     ErrorCode::CredentialExpired,
     ErrorCode::CredentialRevoked,
@@ -309,7 +309,7 @@ pub(super) const COMMON_ERRORS: &[ErrorCode] = &[
 ];
 
 /// Error codes for requests with a body.
-pub(super) const BODY_ERRORS: &[ErrorCode] = &[
+pub(crate) const BODY_ERRORS: &[ErrorCode] = &[
     MalformedJson,
     UnknownField,
     DuplicateField,
@@ -319,10 +319,10 @@ pub(super) const BODY_ERRORS: &[ErrorCode] = &[
 ];
 
 /// Error codes for requests that write to the log.
-pub(super) const WRITE_ERRORS: &[ErrorCode] = &[ErrorCode::OutcomeUncertain, ErrorCode::StorageFull];
+pub(crate) const WRITE_ERRORS: &[ErrorCode] = &[ErrorCode::OutcomeUncertain, ErrorCode::StorageFull];
 
 /// Error codes for requests with an idempotency key.
-pub(super) const KEY_ERRORS: &[ErrorCode] = &[IdempotencyKeyInvalid];
+pub(crate) const KEY_ERRORS: &[ErrorCode] = &[IdempotencyKeyInvalid];
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,7 @@ const NICE_INCREMENT: i32 = 10;
 ///
 /// # Errors
 /// Fails if the thread cannot be spawned or `work` panics.
-pub(super) async fn in_background<T: Send + 'static>(
+pub(crate) async fn in_background<T: Send + 'static>(
     name: &'static str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
@@ -38,7 +38,7 @@ pub(super) async fn in_background<T: Send + 'static>(
 ///
 /// # Errors
 /// Fails if `work` panics or the runtime shuts down.
-pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     #[cfg(test)]
     if crate::simulated::is_active() {
         return Ok(work());

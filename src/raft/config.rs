@@ -1,5 +1,5 @@
 //! Consensus configuration and its mapping to openraft settings.
-use super::{open::StartError, peer::transport::PeerTransport};
+use super::{recovery::open::StartError, transport::socket::PeerTransport};
 use crate::audit::JournalConfig;
 use openraft::SnapshotPolicy;
 use ringfence_core::Retention;
@@ -49,7 +49,7 @@ impl ConsensusConfig {
     }
 
     /// Returns the highest feature level that this node accepts.
-    pub(super) fn max_level(&self) -> u32 {
+    pub(crate) fn max_level(&self) -> u32 {
         ringfence_core::level::supported().min(self.max_feature_level.unwrap_or(u32::MAX))
     }
 
@@ -60,11 +60,11 @@ impl ConsensusConfig {
     }
 
     /// Returns the threshold for a slow fsync: twice the minimum election timeout.
-    pub(super) const fn slow_sync_threshold(&self) -> Duration {
+    pub(crate) const fn slow_sync_threshold(&self) -> Duration {
         Duration::from_millis(self.election_ms * 2)
     }
 
-    pub(super) fn raft(&self) -> Result<openraft::Config, StartError> {
+    pub(crate) fn raft(&self) -> Result<openraft::Config, StartError> {
         let config = openraft::Config {
             cluster_name: self.name.clone(),
             heartbeat_interval: self.heartbeat_ms,

@@ -1,31 +1,37 @@
 //! The consensus handle used by the rest of the node.
 use super::{
     ReadPoint, Unavailable,
+    adapter::{
+        network::{LocalIdentity, Network},
+        types::{Applied, Member},
+        watch,
+    },
     background::blocking,
     config::ConsensusConfig,
-    disk, handover,
-    history::History,
-    journal::{self, JournalKind, Journals},
-    log_clock::LogClock,
-    members::{self, MembershipManager},
-    network::{LocalIdentity, Network},
-    open::{NodeStorage, StartError},
-    peer::{
+    disk,
+    membership::{self, MembershipManager, leader_transfer},
+    peer_status::{self, PeerStatusTracker},
+    pipeline::{
+        history::History,
+        log_clock::LogClock,
+        proposals::{self, Proposal, Proposals},
+        reads::{self, Reads},
+        ticks,
+        waiters::{self, WaiterHandle},
+    },
+    recovery::{
+        journal_transfer::{self, JournalKind, Journals},
+        open::{NodeStorage, StartError},
+    },
+    shared::{Shared, follow_leadership},
+    transport::{
         forward::Forwarder,
-        hello::Purpose,
+        handshake::Purpose,
         message::{ForwardRequest, ForwardResponse},
         server,
-        transport::PeerTransport,
+        service::Service,
+        socket::PeerTransport,
     },
-    proposals::{self, Proposal, Proposals},
-    reads::{self, Reads},
-    service::Service,
-    shared::{Shared, follow_leadership},
-    survey::{self, PeerStatusTracker},
-    ticks,
-    types::{Applied, Member},
-    waits::{self, WaiterHandle},
-    watch,
 };
 use crate::{
     clock,
@@ -126,7 +132,7 @@ impl Consensus {
     }
 
     /// Starts the node with a custom peer server.
-    pub(super) async fn start_serving<F>(
+    pub(crate) async fn start_serving<F>(
         config: ConsensusConfig,
         tasks: &Tasks,
         serve: impl FnOnce(PeerTransport, Arc<Service>) -> F,
@@ -143,7 +149,7 @@ impl Consensus {
         let log_view = log.view();
         let replica = machine.replica();
         let myself = Arc::new(LocalIdentity::new(local, config.transport.clone()));
-        if super::rollback::is_marked(&config.data_dir)? {
+        if super::recovery::rollback::is_marked(&config.data_dir)? {
             myself.rollbacks.quarantine();
         }
         let network = Network { myself: Arc::clone(&myself) };
@@ -215,26 +221,26 @@ impl Consensus {
         tasks.spawn("reads", ExitPolicy::StopsNode, reads::run(shared(), readers));
         tasks.spawn("ticks", ExitPolicy::StopsNode, ticks::run(shared(), self.inner.proposals.clone()));
         for (name, which) in [("journal", JournalKind::Audit), ("archive", JournalKind::Archive)] {
-            let fetch = journal::fetch(shared(), self.inner.journals.clone(), which);
+            let fetch = journal_transfer::fetch(shared(), self.inner.journals.clone(), which);
             tasks.spawn(name, ExitPolicy::StopsNode, fetch);
         }
         let waits = Arc::clone(&self.inner.shared.replica.feed().waits);
-        tasks.spawn("waits", ExitPolicy::StopsNode, waits::report_waiters(self.clone(), waits));
+        tasks.spawn("waits", ExitPolicy::StopsNode, waiters::report_waiters(self.clone(), waits));
         tasks.spawn("leadership", ExitPolicy::StopsNode, follow_leadership(shared()));
         tasks.spawn(
             "half-done",
             ExitPolicy::StopsNode,
-            members::finish_joint_changes(self.inner.changes.clone()),
+            membership::finish_joint_changes(self.inner.changes.clone()),
         );
-        tasks.spawn("removal", ExitPolicy::StopsNode, members::watch_removal(shared()));
+        tasks.spawn("removal", ExitPolicy::StopsNode, membership::watch_removal(shared()));
     }
 
     fn spawn_status_tasks(&self, compare_every: Duration, tasks: &Tasks) {
         let shared = || Arc::clone(&self.inner.shared);
         let (proposals, data_dir) = (self.inner.proposals.clone(), self.inner.data_dir.clone());
-        tasks.spawn("survey", ExitPolicy::StopsNode, survey::run(shared(), data_dir));
-        tasks.spawn("digests", ExitPolicy::StopsNode, survey::follow_digests(shared()));
-        tasks.spawn("upkeep", ExitPolicy::StopsNode, survey::lead(shared(), proposals, compare_every));
+        tasks.spawn("survey", ExitPolicy::StopsNode, peer_status::run(shared(), data_dir));
+        tasks.spawn("digests", ExitPolicy::StopsNode, peer_status::follow_digests(shared()));
+        tasks.spawn("upkeep", ExitPolicy::StopsNode, peer_status::lead(shared(), proposals, compare_every));
     }
 
     /// Returns the index of the signing key in [`ConsensusConfig::kids`], preferring a key that all voters
@@ -244,23 +250,23 @@ impl Consensus {
         self.inner.shared.survey.signing_key()
     }
 
-    pub(super) fn shared(&self) -> &Shared {
+    pub(crate) fn shared(&self) -> &Shared {
         &self.inner.shared
     }
 
-    pub(super) fn changes(&self) -> &MembershipManager {
+    pub(crate) fn changes(&self) -> &MembershipManager {
         &self.inner.changes
     }
 
-    pub(super) fn proposals(&self) -> &Proposals {
+    pub(crate) fn proposals(&self) -> &Proposals {
         &self.inner.proposals
     }
 
-    pub(super) fn journals(&self) -> &Journals {
+    pub(crate) fn journals(&self) -> &Journals {
         &self.inner.journals
     }
 
-    pub(super) fn data_dir(&self) -> &Path {
+    pub(crate) fn data_dir(&self) -> &Path {
         &self.inner.data_dir
     }
 
@@ -359,7 +365,7 @@ impl Consensus {
     /// never responds.
     ///
     /// The future is large. Box it on per-request paths, or the leader also pays for copying it.
-    pub(super) async fn forward(
+    pub(crate) async fn forward(
         &self,
         leader: u64,
         call: ForwardRequest,
@@ -377,7 +383,7 @@ impl Consensus {
     }
 
     /// Waits for a possible leader change, or fails if the request has waited too long.
-    pub(super) async fn wait_for_leader(&self, started: Instant) -> Result<(), Unavailable> {
+    pub(crate) async fn wait_for_leader(&self, started: Instant) -> Result<(), Unavailable> {
         if clock::since(started) > LEADER_WAIT_TIMEOUT {
             return Err(Unavailable::NoLeader);
         }
@@ -460,7 +466,7 @@ impl Consensus {
     }
 
     /// The leases that were recently revoked.
-    pub(crate) fn revocations(&self) -> &super::revocations::Revocations {
+    pub(crate) fn revocations(&self) -> &super::pipeline::revocations::Revocations {
         &self.inner.shared.replica.feed().revocations
     }
 
@@ -502,8 +508,8 @@ impl Consensus {
     /// are written.
     pub async fn stop(&self) {
         let shared = &self.inner.shared;
-        if let Some(successor) = handover::successor(shared).await {
-            handover::transfer_leadership(shared, successor).await;
+        if let Some(successor) = leader_transfer::successor(shared).await {
+            leader_transfer::transfer_leadership(shared, successor).await;
         }
         match timeout(SHUTDOWN_TIMEOUT, shared.raft.shutdown()).await {
             Ok(Ok(())) => {}

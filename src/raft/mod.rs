@@ -12,54 +12,30 @@
 //! # Invariants
 //! - No openraft type leaves this module.
 //! - Reads are confirmed by a round of heartbeats (ReadIndex), never by a clock.
+mod adapter;
 mod background;
-mod backup;
-mod bootstrap;
-mod commits;
-mod compared;
 mod config;
 mod consensus;
 mod disk;
-mod feed;
-mod format;
-mod handover;
-mod history;
-mod journal;
-mod log_clock;
-mod log_store;
-mod members;
-mod network;
-mod open;
-mod peer;
-mod proposals;
-mod reads;
-mod replica;
-mod restore;
-mod revocations;
-mod rollback;
-mod runtime;
-mod service;
+mod membership;
+mod peer_status;
+pub(crate) mod pipeline;
+mod recovery;
 mod shared;
 #[cfg(test)]
 mod simulation;
-#[cfg(test)]
-mod suite_tests;
-mod survey;
-mod ticks;
-mod types;
-mod waits;
-mod watch;
+mod transport;
 
-pub use backup::Backup;
-pub use bootstrap::BootstrapError;
 pub use config::ConsensusConfig;
 pub use consensus::{Consensus, MemberStatus, Status};
-pub(crate) use history::{Compacted, History, HistoryEntry};
-pub use members::{ChangeProgress, MemberChange, MembersError};
-pub use open::StartError;
-pub use peer::transport::PeerTransport;
-pub use restore::{RestoreError, RestoreOptions, RestoreOutcome, RestoredNode, Source, restore};
-pub use waits::{WaitOutcome, WaiterHandle};
+pub use membership::bootstrap::BootstrapError;
+pub use membership::{ChangeProgress, MemberChange, MembersError};
+pub(crate) use pipeline::history::{Compacted, History, HistoryEntry};
+pub use pipeline::waiters::{WaitOutcome, WaiterHandle};
+pub use recovery::backup::Backup;
+pub use recovery::open::StartError;
+pub use recovery::restore::{RestoreError, RestoreOptions, RestoreOutcome, RestoredNode, Source, restore};
+pub use transport::socket::PeerTransport;
 
 use serde::{Deserialize, Serialize};
 

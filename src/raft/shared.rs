@@ -1,12 +1,14 @@
 //! State shared by the consensus tasks, and leadership tracking.
 use super::{
+    adapter::{
+        network::LocalIdentity,
+        state_machine::{Position, Replica, StateMachine},
+        types::{Member, TypeConfig},
+        watch,
+    },
     disk::DiskHealth,
-    log_clock::LogClock,
-    network::LocalIdentity,
-    replica::{Position, Replica, StateMachine},
-    survey::PeerStatusTracker,
-    types::{Member, TypeConfig},
-    watch,
+    peer_status::PeerStatusTracker,
+    pipeline::log_clock::LogClock,
 };
 use crate::{clock, storage::log::TruncationMarker, telemetry};
 use openraft::{
@@ -21,64 +23,64 @@ use tokio::time::timeout;
 
 /// This node's view of the current leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Leadership {
-    pub(super) leader: Option<u64>,
-    pub(super) term: u64,
+pub(crate) struct Leadership {
+    pub(crate) leader: Option<u64>,
+    pub(crate) term: u64,
     /// Whether this node is the leader.
-    pub(super) mine: bool,
+    pub(crate) mine: bool,
 }
 
 /// State shared by the consensus tasks.
-pub(super) struct Shared {
-    pub(super) raft: Raft<TypeConfig, StateMachine>,
-    pub(super) replica: Arc<Replica>,
-    pub(super) clock: LogClock,
-    pub(super) myself: Arc<LocalIdentity>,
-    pub(super) grace_ms: u64,
+pub(crate) struct Shared {
+    pub(crate) raft: Raft<TypeConfig, StateMachine>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) clock: LogClock,
+    pub(crate) myself: Arc<LocalIdentity>,
+    pub(crate) grace_ms: u64,
     /// Set while this node, as sole voter, still has to skip the fences of a truncated log tail.
-    pub(super) truncated: Mutex<Option<TruncationMarker>>,
+    pub(crate) truncated: Mutex<Option<TruncationMarker>>,
     /// The status reported by each member.
-    pub(super) survey: PeerStatusTracker,
+    pub(crate) survey: PeerStatusTracker,
     /// When this node became leader.
-    pub(super) leading_since: Mutex<Option<Instant>>,
+    pub(crate) leading_since: Mutex<Option<Instant>>,
     /// When this node last received an append request or heartbeat from a leader.
-    pub(super) leader_heard: Mutex<Option<Instant>>,
+    pub(crate) leader_heard: Mutex<Option<Instant>>,
     /// Time without a quorum acknowledgement after which a leader rejects requests.
-    pub(super) silence_limit: Duration,
+    pub(crate) silence_limit: Duration,
     /// The health of the local disk.
-    pub(super) disk: Arc<DiskHealth>,
-    pub(super) server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
-    pub(super) leadership: watch::Sender<Leadership>,
-    pub(super) position: watch::Receiver<Position>,
+    pub(crate) disk: Arc<DiskHealth>,
+    pub(crate) server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    pub(crate) leadership: watch::Sender<Leadership>,
+    pub(crate) position: watch::Receiver<Position>,
 }
 
 impl Shared {
     /// Returns the current leadership. The watch channel may lag slightly behind it.
-    pub(super) fn leadership(&self) -> Leadership {
+    pub(crate) fn leadership(&self) -> Leadership {
         let server = self.server.borrow_watched();
         let mine = server.state == ServerState::Leader;
         Leadership { leader: server.current_leader, term: server.vote.leader_id.term, mine }
     }
 
-    pub(super) fn leading_term(&self) -> Option<u64> {
+    pub(crate) fn leading_term(&self) -> Option<u64> {
         let leadership = self.leadership();
         leadership.mine.then_some(leadership.term)
     }
 
     /// Returns the time since this node became leader, if it is the leader.
-    pub(super) fn leading_for(&self) -> Option<Duration> {
+    pub(crate) fn leading_for(&self) -> Option<Duration> {
         let since = *self.leading_since.lock().unwrap_or_else(PoisonError::into_inner);
         since.map(|since| clock::monotonic().saturating_duration_since(since))
     }
 
     /// Records contact from the leader.
-    pub(super) fn record_leader_contact(&self) {
+    pub(crate) fn record_leader_contact(&self) {
         *self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::monotonic());
     }
 
     /// Whether `leader` has recently been active as leader. Raft itself keeps reporting the last known leader
     /// indefinitely.
-    pub(super) fn is_led_by(&self, leader: u64) -> bool {
+    pub(crate) fn is_led_by(&self, leader: u64) -> bool {
         if leader == self.myself.get().node {
             return !self.lost_majority();
         }
@@ -95,7 +97,7 @@ impl Shared {
     ///
     /// openraft keeps such a leader until it learns of a new one, so this check is needed to reject its
     /// requests.
-    pub(super) fn lost_majority(&self) -> bool {
+    pub(crate) fn lost_majority(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let alone = metrics.membership_config.voter_ids().count() < 2;
@@ -105,7 +107,7 @@ impl Shared {
 
     /// Returns the term if this node is a leader with a quorum and has applied the term's first entry. Only
     /// then does the state include all earlier entries and thus the highest log time.
-    pub(super) fn ready_term(&self) -> Option<u64> {
+    pub(crate) fn ready_term(&self) -> Option<u64> {
         let term = self.leading_term()?;
         if self.position.borrow().term != term || self.lost_majority() {
             return None;
@@ -116,7 +118,7 @@ impl Shared {
     }
 
     /// Waits up to `limit` for [`Self::ready_term`] to return a term, if this node is the leader.
-    pub(super) async fn wait_for_ready_term(&self, limit: Duration) -> Option<u64> {
+    pub(crate) async fn wait_for_ready_term(&self, limit: Duration) -> Option<u64> {
         if let Some(term) = self.ready_term() {
             return Some(term);
         }
@@ -128,7 +130,7 @@ impl Shared {
     }
 
     /// Waits until the leader may have changed.
-    pub(super) async fn leadership_changed(&self) {
+    pub(crate) async fn leadership_changed(&self) {
         let mut leadership = self.leadership.subscribe();
         if leadership.changed().await.is_err() {
             // Raft has stopped, so the caller is about to be cancelled.
@@ -137,7 +139,7 @@ impl Shared {
     }
 
     /// Waits until a node other than `leader` is known to be the leader.
-    pub(super) async fn wait_for_other_leader(&self, leader: u64) {
+    pub(crate) async fn wait_for_other_leader(&self, leader: u64) {
         // Use the channel only for wakeups, because its value may lag behind `leadership`.
         let mut changes = self.leadership.subscribe();
         while self.leadership().leader.is_none_or(|other| other == leader) {
@@ -148,7 +150,7 @@ impl Shared {
     }
 
     /// Waits until this node learns that it was removed from the cluster.
-    pub(super) async fn removed(&self) {
+    pub(crate) async fn removed(&self) {
         let mut server = self.server.clone();
         tokio::select! {
             biased;
@@ -173,22 +175,22 @@ impl Shared {
             && self.replica.read(|state, _| state.is_retired(me))
     }
 
-    pub(super) fn member(&self, node: u64) -> Option<Member> {
+    pub(crate) fn member(&self, node: u64) -> Option<Member> {
         self.server.borrow_watched().membership_config.get_node(&node).cloned()
     }
 
     /// Returns a node's storage ID according to the membership.
-    pub(super) fn storage_of(&self, node: u64) -> Option<String> {
+    pub(crate) fn storage_of(&self, node: u64) -> Option<String> {
         self.member(node).map(|member| member.storage)
     }
 }
 
 /// Tracks leader changes until Raft stops.
-pub(super) async fn follow_leadership(shared: Arc<Shared>) {
+pub(crate) async fn follow_leadership(shared: Arc<Shared>) {
     let mut server = shared.server.clone();
     loop {
         shared.myself.set_addresses(
-            super::survey::others(&shared).into_iter().map(|(id, member)| (id, member.peer)).collect(),
+            super::peer_status::others(&shared).into_iter().map(|(id, member)| (id, member.peer)).collect(),
         );
         let known = *shared.leadership.borrow();
         let now = shared.leadership();

@@ -140,8 +140,8 @@ mod tests {
     }
 
     fn read_bytes(bytes: &[u8]) -> Result<(BackupMetadata, Vec<u8>), BackupError> {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("backup");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("backup");
         fs::write(&file, bytes).unwrap();
         read(&file)
     }

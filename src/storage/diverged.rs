@@ -56,22 +56,22 @@ impl DivergenceMarker {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn mark(&self, folder: &Path) -> io::Result<()> {
+    pub fn mark(&self, directory: &Path) -> io::Result<()> {
         let document = Document { format: FORMAT, found: self.clone() };
         let bytes = serde_json::to_vec_pretty(&document).expect("strings and numbers are always valid JSON");
-        durable::replace_file(folder, FILE, &bytes)
+        durable::replace_file(directory, FILE, &bytes)
     }
 
     /// Checks that a directory has no marker, whether valid or not.
     ///
     /// # Errors
     /// [`DivergedError`]
-    pub fn expect_none(folder: &Path) -> Result<(), DivergedError> {
-        match fs::read(folder.join(FILE)) {
+    pub fn expect_none(directory: &Path) -> Result<(), DivergedError> {
+        match fs::read(directory.join(FILE)) {
             Ok(bytes) => {
                 let found = serde_json::from_slice::<Document>(&bytes).ok().map(|document| document.found);
                 let says = found.map(|found| found.to_string());
-                Err(DivergedError::Marked { folder: folder.to_owned(), says })
+                Err(DivergedError::Marked { folder: directory.to_owned(), says })
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error.into()),
@@ -95,18 +95,18 @@ mod tests {
 
     #[test]
     fn marked_directory_is_rejected_regardless_of_marker_contents() {
-        let folder = tempfile::tempdir().unwrap();
-        DivergenceMarker::expect_none(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        DivergenceMarker::expect_none(directory.path()).unwrap();
         let found = DivergenceMarker { index: 7, digest: "aa".into(), majority: Some("bb".into()) };
-        found.mark(folder.path()).unwrap();
-        let refused = DivergenceMarker::expect_none(folder.path()).unwrap_err().to_string();
+        found.mark(directory.path()).unwrap();
+        let refused = DivergenceMarker::expect_none(directory.path()).unwrap_err().to_string();
         assert!(
             refused.contains("entry 7") && refused.contains("bb") && refused.contains("only copy"),
             "{refused}"
         );
-        fs::write(folder.path().join(FILE), "?").unwrap();
+        fs::write(directory.path().join(FILE), "?").unwrap();
         assert!(matches!(
-            DivergenceMarker::expect_none(folder.path()),
+            DivergenceMarker::expect_none(directory.path()),
             Err(DivergedError::Marked { says: None, .. })
         ));
     }

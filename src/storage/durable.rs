@@ -12,19 +12,19 @@ use rustix::io::Errno;
 /// Suffix of files that are still being written. Any found at startup were left by a crash.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".tmp";
 
-/// Makes names created, renamed or removed in `folder` durable.
-pub(crate) fn sync_directory(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+/// Makes names created, renamed or removed in `directory` durable.
+pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
 }
 
-/// Creates `folder` and its missing parents, durably.
-pub(crate) fn create_directory(folder: &Path) -> io::Result<()> {
-    if folder.is_dir() {
+/// Creates `directory` and its missing parents, durably.
+pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
+    if directory.is_dir() {
         return Ok(());
     }
-    let parent = parent_of(folder);
+    let parent = parent_of(directory);
     create_directory(parent)?;
-    match fs::create_dir(folder) {
+    match fs::create_dir(directory) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         Err(error) => return Err(error),
@@ -33,36 +33,36 @@ pub(crate) fn create_directory(folder: &Path) -> io::Result<()> {
 }
 
 /// Atomically replaces `folder/name` with `contents`.
-pub(crate) fn replace_file(folder: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
-    let unfinished = folder.join(format!("{name}{UNFINISHED_SUFFIX}"));
+pub(crate) fn replace_file(directory: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
+    let unfinished = directory.join(format!("{name}{UNFINISHED_SUFFIX}"));
     let mut file = File::create(&unfinished)?;
     let written = file.write_all(contents).and_then(|()| file.sync_all());
-    written.and_then(|()| fs::rename(&unfinished, folder.join(name))).inspect_err(|_| {
+    written.and_then(|()| fs::rename(&unfinished, directory.join(name))).inspect_err(|_| {
         fs::remove_file(&unfinished).ok();
     })?;
-    sync_directory(folder)
+    sync_directory(directory)
 }
 
-/// Removes temporary files left in `folder` by a crash, and returns their number.
-pub(crate) fn remove_unfinished(folder: &Path) -> io::Result<usize> {
+/// Removes temporary files left in `directory` by a crash, and returns their number.
+pub(crate) fn remove_unfinished(directory: &Path) -> io::Result<usize> {
     let mut removed = 0;
-    for name in file_names(folder)? {
+    for name in file_names(directory)? {
         if name.ends_with(UNFINISHED_SUFFIX) {
-            fs::remove_file(folder.join(name))?;
+            fs::remove_file(directory.join(name))?;
             removed += 1;
         }
     }
     if removed > 0 {
-        sync_directory(folder)?;
+        sync_directory(directory)?;
     }
     Ok(removed)
 }
 
-/// Returns the sorted file names in `folder`. Non-UTF-8 names, which ringfence never creates, are converted
+/// Returns the sorted file names in `directory`. Non-UTF-8 names, which ringfence never creates, are converted
 /// lossily.
-pub(crate) fn file_names(folder: &Path) -> io::Result<Vec<String>> {
+pub(crate) fn file_names(directory: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
-    for item in fs::read_dir(folder)? {
+    for item in fs::read_dir(directory)? {
         names.push(item?.file_name().to_string_lossy().into_owned());
     }
     names.sort_unstable();
@@ -87,16 +87,16 @@ pub(crate) fn advice(error: &io::Error) -> &'static str {
     ""
 }
 
-/// Returns the available bytes on the file system of `folder`, ignoring quotas.
-pub(crate) fn free_bytes(folder: &Path) -> io::Result<u64> {
-    let file_system = rustix::fs::statvfs(folder)?;
+/// Returns the available bytes on the file system of `directory`, ignoring quotas.
+pub(crate) fn free_bytes(directory: &Path) -> io::Result<u64> {
+    let file_system = rustix::fs::statvfs(directory)?;
     Ok(file_system.f_bavail.saturating_mul(file_system.f_frsize))
 }
 
-/// Returns the total size of the files in `folder`, excluding subdirectories.
-pub(crate) fn directory_bytes(folder: &Path) -> io::Result<u64> {
+/// Returns the total size of the files in `directory`, excluding subdirectories.
+pub(crate) fn directory_bytes(directory: &Path) -> io::Result<u64> {
     let mut bytes = 0;
-    for item in fs::read_dir(folder)? {
+    for item in fs::read_dir(directory)? {
         match item?.metadata() {
             Ok(file) => bytes += if file.is_file() { file.len() } else { 0 },
             // Removed since it was listed.
@@ -107,8 +107,8 @@ pub(crate) fn directory_bytes(folder: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-fn parent_of(folder: &Path) -> &Path {
-    match folder.parent() {
+fn parent_of(directory: &Path) -> &Path {
+    match directory.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     }

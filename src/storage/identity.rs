@@ -113,27 +113,27 @@ struct Document {
 }
 
 impl Identity {
-    /// Loads the identity from `folder`. Returns `None` for a new node, whose directory is missing or has no
+    /// Loads the identity from `directory`. Returns `None` for a new node, whose directory is missing or has no
     /// node data.
-    pub fn load(folder: &Path) -> Result<Option<Self>, IdentityError> {
-        let file = folder.join(IDENTITY_FILE);
+    pub fn load(directory: &Path) -> Result<Option<Self>, IdentityError> {
+        let file = directory.join(IDENTITY_FILE);
         match fs::read(&file) {
             Ok(bytes) => parse(&file, &bytes).map(Some),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => expect_empty(folder).map(|()| None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => expect_empty(directory).map(|()| None),
             Err(error) => Err(failed("read", &file, error)),
         }
     }
 
-    /// Durably replaces the identity in `folder`, creating the directory if needed.
-    pub fn save(&self, folder: &Path) -> Result<(), IdentityError> {
-        durable::create_directory(folder).map_err(|error| failed("create", folder, error))?;
+    /// Durably replaces the identity in `directory`, creating the directory if needed.
+    pub fn save(&self, directory: &Path) -> Result<(), IdentityError> {
+        durable::create_directory(directory).map_err(|error| failed("create", directory, error))?;
         let mut document = self.document();
         document.checksum = checksum(&document);
         let mut bytes = serde_json::to_vec_pretty(&document)
             .expect("strings, numbers and booleans are always valid JSON");
         bytes.push(b'\n');
-        durable::replace_file(folder, IDENTITY_FILE, &bytes)
-            .map_err(|error| failed("replace", &folder.join(IDENTITY_FILE), error))
+        durable::replace_file(directory, IDENTITY_FILE, &bytes)
+            .map_err(|error| failed("replace", &directory.join(IDENTITY_FILE), error))
     }
 
     /// Returns the [`WalOptions::log_id`](super::log::WalOptions::log_id) for this data directory: the FNV-1a
@@ -193,15 +193,15 @@ fn parse(file: &Path, bytes: &[u8]) -> Result<Identity, IdentityError> {
     })
 }
 
-/// Fails if `folder` contains any entry that a node creates after its identity file.
-fn expect_empty(folder: &Path) -> Result<(), IdentityError> {
-    let names = match durable::file_names(folder) {
+/// Fails if `directory` contains any entry that a node creates after its identity file.
+fn expect_empty(directory: &Path) -> Result<(), IdentityError> {
+    let names = match durable::file_names(directory) {
         Ok(names) => names,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(failed("list", folder, error)),
+        Err(error) => return Err(failed("list", directory, error)),
     };
     match names.into_iter().find(|name| NODE_ENTRIES.contains(&name.as_str())) {
-        Some(found) => Err(IdentityError::PartlyMissing { folder: folder.to_owned(), found }),
+        Some(found) => Err(IdentityError::PartlyMissing { folder: directory.to_owned(), found }),
         None => Ok(()),
     }
 }
@@ -228,52 +228,52 @@ mod tests {
     }
 
     fn saved() -> (TempDir, PathBuf) {
-        let folder = TempDir::new().unwrap();
-        identity().save(folder.path()).unwrap();
-        let file = folder.path().join(IDENTITY_FILE);
-        (folder, file)
+        let directory = TempDir::new().unwrap();
+        identity().save(directory.path()).unwrap();
+        let file = directory.path().join(IDENTITY_FILE);
+        (directory, file)
     }
 
     #[test]
     fn an_identity_round_trips_and_is_replaced() {
-        let (folder, _) = saved();
-        assert_eq!(Identity::load(folder.path()).unwrap(), Some(identity()));
+        let (directory, _) = saved();
+        assert_eq!(Identity::load(directory.path()).unwrap(), Some(identity()));
         let changed = Identity { incarnation: Some("2".into()), ..identity() };
-        changed.save(folder.path()).unwrap();
-        assert_eq!(Identity::load(folder.path()).unwrap(), Some(changed));
-        assert_eq!(durable::file_names(folder.path()).unwrap(), [IDENTITY_FILE]);
+        changed.save(directory.path()).unwrap();
+        assert_eq!(Identity::load(directory.path()).unwrap(), Some(changed));
+        assert_eq!(durable::file_names(directory.path()).unwrap(), [IDENTITY_FILE]);
     }
 
     #[test]
     fn empty_or_missing_directory_is_a_new_node() {
-        let folder = TempDir::new().unwrap();
-        assert_eq!(Identity::load(&folder.path().join("absent")).unwrap(), None);
+        let directory = TempDir::new().unwrap();
+        assert_eq!(Identity::load(&directory.path().join("absent")).unwrap(), None);
         for harmless in [LOCK_FILE, "lost+found", "node.json.tmp"] {
-            fs::write(folder.path().join(harmless), "x").unwrap();
-            assert_eq!(Identity::load(folder.path()).unwrap(), None);
+            fs::write(directory.path().join(harmless), "x").unwrap();
+            assert_eq!(Identity::load(directory.path()).unwrap(), None);
         }
     }
 
     #[test]
     fn missing_identity_next_to_node_data_is_an_error() {
-        let (folder, file) = saved();
-        fs::create_dir(folder.path().join("log")).unwrap();
+        let (directory, file) = saved();
+        fs::create_dir(directory.path().join("log")).unwrap();
         fs::remove_file(file).unwrap();
-        let error = Identity::load(folder.path()).unwrap_err();
+        let error = Identity::load(directory.path()).unwrap_err();
         assert!(matches!(&error, IdentityError::PartlyMissing { found, .. } if found == "log"));
         assert!(error.to_string().contains("rejoin the cluster under a new node id"));
     }
 
     #[test]
     fn any_changed_byte_is_rejected_or_harmless() {
-        let (folder, file) = saved();
+        let (directory, file) = saved();
         let good = fs::read(&file).unwrap();
         for position in 0..good.len() {
             for bit in 0..8 {
                 let mut bad = good.clone();
                 bad[position] ^= 1 << bit;
                 fs::write(&file, &bad).unwrap();
-                if let Ok(loaded) = Identity::load(folder.path()) {
+                if let Ok(loaded) = Identity::load(directory.path()) {
                     assert_eq!(loaded, Some(identity()), "byte {position} bit {bit}");
                 }
             }
@@ -282,24 +282,24 @@ mod tests {
 
     #[test]
     fn truncated_file_is_corrupt() {
-        let (folder, file) = saved();
+        let (directory, file) = saved();
         let good = fs::read(&file).unwrap();
         for length in 0..good.len() - 2 {
             fs::write(&file, &good[..length]).unwrap();
-            let error = Identity::load(folder.path()).unwrap_err();
+            let error = Identity::load(directory.path()).unwrap_err();
             assert!(matches!(error, IdentityError::Damaged { .. }), "{length}: {error}");
         }
     }
 
     #[test]
     fn unknown_formats_and_fields_are_rejected() {
-        let (folder, file) = saved();
+        let (directory, file) = saved();
         let good = fs::read_to_string(&file).unwrap();
         fs::write(&file, good.replace("\"format\": 2", "\"format\": 3, \"more\": true")).unwrap();
-        let error = Identity::load(folder.path()).unwrap_err();
+        let error = Identity::load(directory.path()).unwrap_err();
         assert!(matches!(error, IdentityError::UnknownFormat { found: 3, known: 2, .. }));
         fs::write(&file, good.replace("\"node_id\"", "\"more\": 1, \"node_id\"")).unwrap();
-        assert!(matches!(Identity::load(folder.path()), Err(IdentityError::Damaged { .. })));
+        assert!(matches!(Identity::load(directory.path()), Err(IdentityError::Damaged { .. })));
     }
 
     #[test]

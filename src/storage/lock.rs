@@ -41,18 +41,18 @@ pub enum LockError {
 }
 
 impl DirectoryLock {
-    /// Locks `folder`, which must exist. Never waits.
-    pub fn acquire(folder: &Path) -> Result<Self, LockError> {
-        let failed = |error| LockError::Io { folder: folder.to_owned(), source: Arc::new(error) };
+    /// Locks `directory`, which must exist. Never waits.
+    pub fn acquire(directory: &Path) -> Result<Self, LockError> {
+        let failed = |error| LockError::Io { folder: directory.to_owned(), source: Arc::new(error) };
         let file = File::options()
             .create(true)
             .truncate(false)
             .write(true)
-            .open(folder.join(LOCK_FILE))
+            .open(directory.join(LOCK_FILE))
             .map_err(failed)?;
         match file.try_lock() {
             Ok(()) => Ok(Self { file }),
-            Err(TryLockError::WouldBlock) => Err(LockError::InUse { folder: folder.to_owned() }),
+            Err(TryLockError::WouldBlock) => Err(LockError::InUse { folder: directory.to_owned() }),
             Err(TryLockError::Error(error)) => Err(failed(error)),
         }
     }

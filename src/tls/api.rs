@@ -92,10 +92,10 @@ mod tests {
     use tokio_rustls::TlsConnector;
 
     fn certificates() -> TempDir {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let node: NodeHosts = "1=localhost".parse().unwrap();
-        make(folder.path(), "test", &[node], 1).unwrap();
-        folder
+        make(directory.path(), "test", &[node], 1).unwrap();
+        directory
     }
 
     /// Returns whether a client that trusts the CA in `server` and presents the certificate in `shown` can
@@ -115,10 +115,11 @@ mod tests {
             .unwrap()
             .with_root_certificates(roots("", &server.join("ca.pem")).unwrap());
         let config = match shown {
-            Some(folder) => builder
+            Some(directory) => builder
                 .with_client_auth_cert(
-                    certificates_of(&folder.join("node-1.pem")),
-                    rustls::pki_types::PrivateKeyDer::from_pem_file(folder.join("node-1-key.pem")).unwrap(),
+                    certificates_of(&directory.join("node-1.pem")),
+                    rustls::pki_types::PrivateKeyDer::from_pem_file(directory.join("node-1-key.pem"))
+                        .unwrap(),
                 )
                 .unwrap(),
             None => builder.with_no_client_auth(),

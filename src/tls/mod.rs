@@ -7,14 +7,13 @@
 //! configuration, and reloading closes no connections. This module must not authorize clients, which present
 //! a token with every request.
 mod api;
-mod live;
 mod material;
-mod peer_name;
 mod peers;
+mod reload;
 mod stream;
 
+pub use crate::config::peer_name::{InvalidClusterNameError, PeerName, PeerNameMismatchError};
 pub use api::{ApiSource, ApiTls};
-pub use live::{Reloader, Source};
-pub use peer_name::{InvalidClusterNameError, PeerName, PeerNameMismatchError};
 pub use peers::{PeerSource, PeerTls};
+pub use reload::{Reloader, Source};
 pub(crate) use stream::Stream;

@@ -135,9 +135,9 @@ mod tests {
 
     /// Loads a certificate that expires at the end of year `until`, as node `1` of the cluster `test`.
     fn made_with(until: i32, name: &str) -> Result<PeerTls, String> {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let write = |file: &str, label: &str, der: &[u8]| {
-            let file = folder.path().join(file);
+            let file = directory.path().join(file);
             fs::write(&file, encode_string(label, LineEnding::LF, der).unwrap()).unwrap();
             file
         };

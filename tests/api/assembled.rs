@@ -25,13 +25,13 @@ pub(crate) struct Api {
 
 impl Api {
     pub(crate) async fn start(metrics_need_token: bool, limits: Limits) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let tasks = Tasks::new(CancellationToken::new());
         let peers = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = ConsensusConfig {
             max_feature_level: None,
             node: 1,
-            data_dir: folder.path().join("node"),
+            data_dir: directory.path().join("node"),
             name: "test".to_owned(),
             transport: PeerTransport::Plain,
             api: String::new(),
@@ -61,7 +61,7 @@ impl Api {
         let address = listener.local_addr().unwrap();
         let mut serving = JoinSet::new();
         serving.spawn(async move { serve(listener, None, app, &tasks).await });
-        Self { address, draining, serving, _folder: folder }
+        Self { address, draining, serving, _folder: directory }
     }
 
     pub(crate) async fn get(&self, path: &str, token: &str) -> Response<Bytes> {

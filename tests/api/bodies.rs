@@ -67,8 +67,8 @@ async fn oversized_body_is_rejected_with_any_framing() {
         run.token,
         chunk.repeat(5)
     );
-    let answer = raw(world.address(0), chunked.as_bytes()).await;
-    assert!(answer.starts_with("HTTP/1.1 413") && answer.contains("body_too_large"), "{answer}");
+    let response = raw(world.address(0), chunked.as_bytes()).await;
+    assert!(response.starts_with("HTTP/1.1 413") && response.contains("body_too_large"), "{response}");
 }
 
 #[tokio::test]
@@ -164,7 +164,7 @@ async fn stalled_body_times_out_within_five_seconds() {
         run.token
     );
     let started = std::time::Instant::now();
-    let answer = raw(world.address(0), stalled.as_bytes()).await;
+    let response = raw(world.address(0), stalled.as_bytes()).await;
     assert!(started.elapsed().as_secs_f32() < 5.0, "{:?}", started.elapsed());
-    assert!(answer.starts_with("HTTP/1.1 503") && answer.contains(r#""applied":"no""#), "{answer}");
+    assert!(response.starts_with("HTTP/1.1 503") && response.contains(r#""applied":"no""#), "{response}");
 }

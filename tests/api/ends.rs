@@ -105,8 +105,8 @@ async fn batch_renewal_returns_one_result_per_lease_in_order() {
         let all: Vec<_> = [json!({"lease": ids[2]})].into_iter().chain(unknown).collect();
         json!({"leases": all})
     };
-    let most = world.post("/v1/leases/renew", &so_many(10_000)).by(&run.token).send().await.done(200);
-    let results = most["results"].as_array().unwrap();
+    let max = world.post("/v1/leases/renew", &so_many(10_000)).by(&run.token).send().await.done(200);
+    let results = max["results"].as_array().unwrap();
     assert_eq!(
         (results.len(), &results[0]["error"], &results[9999]["error"]),
         (10_000, &json!(null), &json!("not_found"))

@@ -66,8 +66,8 @@ impl Target {
 }
 
 async fn acquire(world: &World, run: &TestRun, scope: &str, mode: &str) -> Value {
-    let wish = json!({"write_set": [{"scope": scope, "mode": mode}], "ttl_ms": 1000});
-    world.post("/v1/leases", &wish).by(&run.token).send().await.done(201)
+    let request = json!({"write_set": [{"scope": scope, "mode": mode}], "ttl_ms": 1000});
+    world.post("/v1/leases", &request).by(&run.token).send().await.done(201)
 }
 
 #[tokio::test]

@@ -19,10 +19,10 @@ async fn grant_of(world: &World, lease: &Value) -> GrantClaims {
 async fn acquire_returns_a_grant_that_matches_the_lease() {
     let world = World::start().await;
     let run = world.run().await;
-    let wish = json!({"ttl_ms": 20_000, "purpose": "roll out", "wait_ms": 0, "max_hold_ms": null, "write_set": [
+    let request = json!({"ttl_ms": 20_000, "purpose": "roll out", "wait_ms": 0, "max_hold_ms": null, "write_set": [
         {"scope": "release/prod-eu", "mode": "exclusive", "actions": ["deploy"]},
         {"scope": "config/eu/**", "mode": "shared"}]});
-    let reply = world.post("/v1/leases", &wish).by(&run.token).send().await;
+    let reply = world.post("/v1/leases", &request).by(&run.token).send().await;
     assert!(reply.header("location").unwrap().starts_with("/v1/leases/lse_"));
     assert!(reply.header("ringfence-revision").unwrap().starts_with("inc_"));
     let lease = reply.done(201);
@@ -85,11 +85,11 @@ async fn release_is_clean_idempotent_and_never_affects_a_successor() {
 async fn conflict_reports_holders_and_retry_delay() {
     let world = World::start().await;
     let (holder, other) = (world.run().await, world.run().await);
-    let wish =
+    let request =
         json!({"purpose": "migrate", "write_set": [{"scope": "release/prod-eu/**", "mode": "exclusive"}]});
-    let lease = world.post("/v1/leases", &wish).by(&holder.token).send().await.done(201);
-    let wish = world.acquire("release/prod-eu/db").by(&other.token).send().await;
-    let problem = wish.refused(ErrorCode::WriteSetConflict);
+    let lease = world.post("/v1/leases", &request).by(&holder.token).send().await.done(201);
+    let request = world.acquire("release/prod-eu/db").by(&other.token).send().await;
+    let problem = request.refused(ErrorCode::WriteSetConflict);
     let conflict = &problem["conflicts"][0];
     assert_eq!((&conflict["lease"], &conflict["run"]), (&lease["id"], &json!(holder.id)));
     assert_eq!(
@@ -113,8 +113,8 @@ async fn overlap_with_own_lease_names_that_lease() {
 async fn unrenewed_lease_expires_and_its_end_consumes_a_fence() {
     let world = World::start().await;
     let (run, next) = (world.run().await, world.run().await);
-    let wish = json!({"ttl_ms": 1000, "write_set": [{"scope": "release/prod-eu", "mode": "exclusive"}]});
-    let lease = world.post("/v1/leases", &wish).by(&run.token).send().await.done(201);
+    let request = json!({"ttl_ms": 1000, "write_set": [{"scope": "release/prod-eu", "mode": "exclusive"}]});
+    let lease = world.post("/v1/leases", &request).by(&run.token).send().await.done(201);
     let ended = eventually("the lease expires", async || {
         let shown = world.get(&path_of(&lease)).by(&run.token).send().await.done(200);
         (shown["state"] == "ended").then_some(shown)

@@ -54,10 +54,10 @@ async fn slow_headers_slow_bodies_and_idle_connections_time_out() {
     let mut silent = TcpStream::connect(api.address).await.unwrap();
     let mut idle = TcpStream::connect(api.address).await.unwrap();
     idle.write_all(asked.as_bytes()).await.unwrap();
-    let (mut nothing, mut answer) = (Vec::new(), Vec::new());
+    let (mut nothing, mut response) = (Vec::new(), Vec::new());
     silent.read_to_end(&mut nothing).await.unwrap();
-    idle.read_to_end(&mut answer).await.unwrap();
-    assert!(nothing.is_empty() && answer.starts_with(b"HTTP/1.1 200"), "{answer:?}");
+    idle.read_to_end(&mut response).await.unwrap();
+    assert!(nothing.is_empty() && response.starts_with(b"HTTP/1.1 200"), "{response:?}");
 }
 
 #[tokio::test]
@@ -144,8 +144,8 @@ async fn rate_limit_reports_a_retry_delay_and_does_not_affect_others() {
     let (often, seldom) = (api.token("often").await, api.token("seldom").await);
     let (refused, asked_at) = eventually("a refusal", async || {
         let asked_at = Instant::now();
-        let answer = api.get("/v1/cluster", &often).await;
-        (answer.status() != 200).then_some((answer, asked_at))
+        let response = api.get("/v1/cluster", &often).await;
+        (response.status() != 200).then_some((response, asked_at))
     })
     .await;
     assert_eq!((refused.status().as_u16(), error(&refused).as_str()), (429, "rate_limited"));

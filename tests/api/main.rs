@@ -3,9 +3,7 @@
 //! Every response is checked against the node's OpenAPI document. An error that is not documented for its
 //! route fails the test.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on has failed")]
-#[path = "../support/http.rs"]
 mod http;
-#[path = "../support/stream.rs"]
 mod stream;
 
 mod approvals;

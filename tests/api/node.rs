@@ -57,8 +57,8 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Starts the nodes. If `begin` is set, the first one bootstraps the cluster.
     pub(crate) async fn start(count: u64, begin: bool) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        write_secrets(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        write_secrets(directory.path());
         let mut listeners = Vec::new();
         for _ in 0..count {
             listeners.push(Listeners { api: bind().await, peers: bind().await });
@@ -67,13 +67,13 @@ impl Nodes {
             (1..).zip(&listeners).map(|(id, node)| format!("{id}={}", peers(node))).collect();
         let mut nodes = Vec::new();
         for (id, listeners) in (1..).zip(listeners) {
-            let config = config(folder.path(), id, &listeners, &members);
+            let config = config(directory.path(), id, &listeners, &members);
             let (api, stop) = (listeners.api.local_addr().unwrap(), CancellationToken::new());
             let mut running = JoinSet::new();
             running.spawn(run(config, begin && id == 1, listeners, stop.clone()));
             nodes.push(Node { api, stop, running });
         }
-        Self { nodes, _folder: folder }
+        Self { nodes, _folder: directory }
     }
 }
 
@@ -85,15 +85,15 @@ fn peers(node: &Listeners) -> SocketAddr {
     node.peers.local_addr().unwrap()
 }
 
-fn write_secrets(folder: &Path) {
+fn write_secrets(directory: &Path) {
     let key = SigningKey::from_bytes(&SIGNING_SEED).to_pkcs8_pem(LineEnding::LF).unwrap();
-    fs::write(folder.join("signing.pem"), key.as_bytes()).unwrap();
-    fs::write(folder.join("operator.token"), OPERATOR).unwrap();
+    fs::write(directory.join("signing.pem"), key.as_bytes()).unwrap();
+    fs::write(directory.join("operator.token"), OPERATOR).unwrap();
 }
 
-fn config(folder: &Path, id: u64, listeners: &Listeners, members: &[String]) -> Config {
+fn config(directory: &Path, id: u64, listeners: &Listeners, members: &[String]) -> Config {
     let members: Vec<_> = members.iter().map(|member| format!("{member:?}")).collect();
-    let file = folder.join(format!("node-{id}.toml"));
+    let file = directory.join(format!("node-{id}.toml"));
     let text = format!(
         "node = {{ id = {id}, data_dir = \"node-{id}\" }}\n\
          api.listen = \"{}\"\n\

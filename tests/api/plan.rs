@@ -23,7 +23,7 @@ fn job(name: &str, scope: &str, mode: &str) -> Value {
 #[tokio::test]
 async fn token_rotation_and_config_publication_get_separate_waves() {
     let world = World::start().await;
-    let answer = ask(
+    let response = ask(
         &world,
         &json!({"jobs": [
             {"name": "rotate-token", "write_set": [{"scope": "secret/payments-token", "mode": "exclusive"}]},
@@ -36,7 +36,7 @@ async fn token_rotation_and_config_publication_get_separate_waves() {
     .await
     .done(200);
     assert_eq!(
-        answer,
+        response,
         json!({
             "conflicts": [{
                 "between": ["job:rotate-token", "job:publish-config"],
@@ -50,7 +50,7 @@ async fn token_rotation_and_config_publication_get_separate_waves() {
 #[tokio::test]
 async fn shared_defaults_count_as_read_and_version_checks_do_not_block_each_other() {
     let world = World::start().await;
-    let answer = ask(
+    let response = ask(
         &world,
         &json!({"jobs": [
             {"name": "deploy", "write_set": [{"reads_default_of": "defaults/eu/**"}]},
@@ -59,7 +59,7 @@ async fn shared_defaults_count_as_read_and_version_checks_do_not_block_each_othe
     )
     .await
     .done(200);
-    let kinds: Vec<_> = answer["conflicts"]
+    let kinds: Vec<_> = response["conflicts"]
         .as_array()
         .unwrap()
         .iter()
@@ -79,7 +79,7 @@ async fn shared_defaults_count_as_read_and_version_checks_do_not_block_each_othe
             ("optimistic", false, "defaults/eu/limits"),
         ]
     );
-    assert_eq!(answer["waves"], json!([["deploy"], ["retune", "retune too"]]));
+    assert_eq!(response["waves"], json!([["deploy"], ["retune", "retune too"]]));
 }
 
 #[tokio::test]
@@ -89,14 +89,14 @@ async fn live_lease_blocks_jobs_until_it_ends_and_only_if_requested() {
     let lease = world.lease(&run, "release/prod-eu").await;
     let jobs = json!([job("deploy", "release/prod-eu/**", "shared"), job("docs", "docs/a", "exclusive")]);
     let plan = json!({"jobs": jobs});
-    let answer = ask(&world, &plan).await.done(200);
-    let blocked = &answer["blocked"][0];
+    let response = ask(&world, &plan).await.done(200);
+    let blocked = &response["blocked"][0];
     assert_eq!((&blocked["job"], &blocked["by_truncated"]), (&json!("deploy"), &json!(false)));
     let by = &blocked["by"][0];
     assert_eq!((&by["lease"], &by["run"]), (&lease["id"], &json!(run.id)));
     assert_eq!((&by["scope"], &by["mode"]), (&json!("release/prod-eu"), &json!("exclusive")));
     assert!((1..=10_000).contains(&by["expires_in_ms"].as_u64().unwrap()), "{by}");
-    assert_eq!(answer["waves"], json!([["docs"], ["deploy"]]));
+    assert_eq!(response["waves"], json!([["docs"], ["deploy"]]));
 
     let among_themselves = ask(&world, &json!({"jobs": jobs, "against_live": false})).await.done(200);
     assert_eq!(among_themselves["blocked"], json!([]));
@@ -112,14 +112,14 @@ async fn live_lease_blocks_jobs_until_it_ends_and_only_if_requested() {
 async fn expired_lease_does_not_block_jobs() {
     let world = World::start().await;
     let run = world.run().await;
-    let wish = json!({"write_set": [{"scope": "release/prod-eu", "mode": "exclusive"}], "ttl_ms": 1000});
-    world.post("/v1/leases", &wish).by(&run.token).send().await.done(201);
+    let request = json!({"write_set": [{"scope": "release/prod-eu", "mode": "exclusive"}], "ttl_ms": 1000});
+    world.post("/v1/leases", &request).by(&run.token).send().await.done(201);
     let plan = json!({"jobs": [job("deploy", "release/prod-eu", "exclusive")]});
     let first = ask(&world, &plan).await.done(200);
     assert_eq!(first["waves"], json!([[], ["deploy"]]), "all are blocked: nothing can start now");
     eventually("the lease has expired", async || {
-        let answer = ask(&world, &plan).await.done(200);
-        (answer["waves"] == json!([["deploy"]])).then_some(())
+        let response = ask(&world, &plan).await.done(200);
+        (response["waves"] == json!([["deploy"]])).then_some(())
     })
     .await;
 }
@@ -131,8 +131,8 @@ async fn leases_of_another_tenant_are_invisible_and_do_not_block() {
     world.lease(&run, "release/prod-eu").await;
     let other = world.token(OPERATOR, "other", "orchestrator", "planner").await;
     let plan = json!({"jobs": [job("deploy", "release/prod-eu", "exclusive")]});
-    let answer = world.post("/v1/plan", &plan).by(&other).send().await.done(200);
-    assert_eq!((&answer["blocked"], &answer["waves"]), (&json!([]), &json!([["deploy"]])));
+    let response = world.post("/v1/plan", &plan).by(&other).send().await.done(200);
+    assert_eq!((&response["blocked"], &response["waves"]), (&json!([]), &json!([["deploy"]])));
 }
 
 #[tokio::test]
@@ -204,11 +204,11 @@ async fn plan_has_a_larger_body_limit_and_returns_complete_waves() {
             json!({"name": at.to_string(), "write_set": entries})
         })
         .collect();
-    let answer = ask(&world, &json!({"jobs": jobs})).await.done(200);
-    assert_eq!(answer["conflicts"], json!([]));
-    assert_eq!(answer["blocked"][0]["job"], "999", "the last of 10,000 entries");
+    let response = ask(&world, &json!({"jobs": jobs})).await.done(200);
+    assert_eq!(response["conflicts"], json!([]));
+    assert_eq!(response["blocked"][0]["job"], "999", "the last of 10,000 entries");
     let waves: Vec<_> =
-        answer["waves"].as_array().unwrap().iter().map(|wave| wave.as_array().unwrap().len()).collect();
+        response["waves"].as_array().unwrap().iter().map(|wave| wave.as_array().unwrap().len()).collect();
     assert_eq!(waves, [999, 1]);
 
     let large = format!(r#"{{"jobs":[]}}{}"#, " ".repeat(4 * 1024 * 1024));

@@ -71,8 +71,8 @@ async fn orchestrator_cannot_acquire_for_an_ended_run() {
     let run = world.run().await;
     let end = world.post(&format!("/v1/runs/{}/end", run.id), &json!({"reason": "done"}));
     end.by(&world.orchestrator).send().await.done(200);
-    let wish = json!({"run": run.id, "write_set": [{"scope": "a/b", "mode": "shared"}]});
-    world.post("/v1/leases", &wish).by(&world.orchestrator).send().await.refused(ErrorCode::RunEnded);
+    let request = json!({"run": run.id, "write_set": [{"scope": "a/b", "mode": "shared"}]});
+    world.post("/v1/leases", &request).by(&world.orchestrator).send().await.refused(ErrorCode::RunEnded);
 }
 
 #[tokio::test]

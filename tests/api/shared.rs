@@ -121,15 +121,15 @@ async fn framed_calls_authenticate_separately_and_reject_streams() {
 async fn waiting_call_receives_keepalives_and_can_be_cancelled() {
     let (api, client) = with_one_connection().await;
     let (holder, waiter) = (run(&client).await, run(&client).await);
-    let wish = from_value(json!({"write_set": [{"scope": "svc/a", "mode": "exclusive"}]})).unwrap();
-    holder.acquire(&wish, None).await.unwrap();
+    let request = from_value(json!({"write_set": [{"scope": "svc/a", "mode": "exclusive"}]})).unwrap();
+    holder.acquire(&request, None).await.unwrap();
     let filter = LeaseFilter { state: Some(LeaseState::Waiting), ..LeaseFilter::default() };
     let waiting = async || client.leases(&filter).await.unwrap().body.items.len();
-    let mut wish = wish;
-    wish.wait_ms = Some(30_000);
+    let mut request = request;
+    request.wait_ms = Some(30_000);
     // Dropping the call sends a cancellation, and the node removes the waiter well before its timeout.
     tokio::select! {
-        _ = waiter.acquire(&wish, None) => panic!("it is held"),
+        _ = waiter.acquire(&request, None) => panic!("it is held"),
         () = eventually("it waits", async || (waiting().await == 1).then_some(())) => {}
     }
     eventually("nobody waits", async || (waiting().await == 0).then_some(())).await;
@@ -157,7 +157,7 @@ async fn http2_serves_concurrent_requests() {
     let token = api.token("another").await;
     let stream = TokioIo::new(TcpStream::connect(api.address).await.unwrap());
     let (requests, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
-    let answers = async {
+    let responses = async {
         let get = |path: &str| {
             let request = Request::get(format!("http://{}{path}", api.address));
             let request = request.header("authorization", format!("Bearer {token}"));
@@ -166,7 +166,7 @@ async fn http2_serves_concurrent_requests() {
         join_all((0..20).map(|_| get("/v1/cluster"))).await
     };
     tokio::select! {
-        answers = answers => assert!(answers.iter().all(|answer| answer.as_ref().unwrap().status() == 200)),
+        responses = responses => assert!(responses.iter().all(|answer| answer.as_ref().unwrap().status() == 200)),
         ended = connection => panic!("the connection has ended: {ended:?}"),
     }
 }

@@ -17,10 +17,10 @@ async fn ask(world: &World, grant: &str, resource: &str, action: &str) -> crate:
 
 async fn deploying_run(world: &World) -> (TestRun, Value) {
     let run = world.run().await;
-    let wish = json!({"write_set": [
+    let request = json!({"write_set": [
         {"scope": "release/prod-eu", "mode": "exclusive", "actions": ["deploy"]},
         {"scope": "config/eu/**", "mode": "shared"}]});
-    let lease = world.post("/v1/leases", &wish).by(&run.token).send().await.done(201);
+    let lease = world.post("/v1/leases", &request).by(&run.token).send().await.done(201);
     (run, lease)
 }
 

@@ -42,11 +42,11 @@ impl Transport for Approving {
     fn send(&self, request: http::Request<Bytes>) -> Exchange {
         let this = self.clone();
         Box::pin(async move {
-            let answer = exchange(request).await.map_err(|error| SendError::NoAnswer(error.to_string()))?;
-            let mut body: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
-            let Some(grant) = body["grant"].as_str() else { return Ok(answer) };
+            let response = exchange(request).await.map_err(|error| SendError::NoAnswer(error.to_string()))?;
+            let mut body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+            let Some(grant) = body["grant"].as_str() else { return Ok(response) };
             body["grant"] = this.signed_anew(grant).into();
-            Ok(answer.map(|_| body.to_string().into()))
+            Ok(response.map(|_| body.to_string().into()))
         })
     }
 }
@@ -59,11 +59,11 @@ async fn exchange(
     let connection = TcpStream::connect(&address).await?;
     request.headers_mut().insert("host", address.parse()?);
     let (mut sender, connection) = http1::handshake(TokioIo::new(connection)).await?;
-    let answer = async move {
+    let response = async move {
         let (head, body) = sender.send_request(request.map(Full::new)).await?.into_parts();
         Ok(http::Response::from_parts(head, body.collect().await?.to_bytes()))
     };
-    join(answer, connection).await.0
+    join(response, connection).await.0
 }
 
 /// Returns an approval statement for an unrelated operation.

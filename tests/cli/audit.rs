@@ -15,7 +15,7 @@ fn journal_export_verifies_offline_decrypts_and_contains_no_secrets() {
     let canary = "c4n4ry-that-nobody-may-write-down";
     let run = local.json(&["run", "create", canary, "--label", &format!("note={canary}")]);
     let run = run["id"].as_str().unwrap();
-    let wish = [
+    let request = [
         "lease",
         "acquire",
         "--run",
@@ -27,7 +27,7 @@ fn journal_export_verifies_offline_decrypts_and_contains_no_secrets() {
         "--idempotency-key",
         canary,
     ];
-    local.json(&wish);
+    local.json(&request);
     let file = |name: &str| local.dir().join(name).to_str().unwrap().to_owned();
     let records = local.json(&["audit", "list", "--run", run]);
     assert_eq!(records["items"].as_array().unwrap().len(), 2, "{records}");
@@ -74,9 +74,9 @@ fn journal_export_verifies_offline_decrypts_and_contains_no_secrets() {
 
 #[test]
 fn export_streams_to_disk_and_leaves_no_file_if_interrupted() {
-    let (listener, folder) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+    let (listener, directory) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let unfinished = folder.path().join("journal.tmp");
+    let unfinished = directory.path().join("journal.tmp");
     let node = thread::spawn(move || {
         let answer = |framing: &str, body: &str| {
             let (mut stream, _) = listener.accept().unwrap();
@@ -92,9 +92,11 @@ fn export_streams_to_disk_and_leaves_no_file_if_interrupted() {
         until("the first piece is written", || fs::read(&unfinished).is_ok_and(|bytes| bytes == b"first"));
     });
     let mut export = Command::new(env!("CARGO_BIN_EXE_ringfence"));
-    export.args(["--url", &url, "--token", "any", "audit", "export", "journal"]).current_dir(folder.path());
+    export
+        .args(["--url", &url, "--token", "any", "audit", "export", "journal"])
+        .current_dir(directory.path());
     let ended = export.output().unwrap();
     assert!(ended.status.code() == Some(5) && stderr(&ended).contains("broke off"), "{}", stderr(&ended));
     node.join().unwrap();
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }

@@ -106,10 +106,10 @@ impl<'a> Move<'a> {
             json!({"resource": format!("release/{place}"), "action": "deploy", "command": artifact("1"),
                 "compensation": {"action": "deploy", "command": artifact("0")}})
         };
-        let wish = json!({"resource": "release/all", "action": "move", "lease": lease["id"],
+        let request = json!({"resource": "release/all", "action": "move", "lease": lease["id"],
             "steps": PLACES.map(step)});
         let file = local.dir().join("move.json");
-        fs::write(&file, wish.to_string()).unwrap();
+        fs::write(&file, request.to_string()).unwrap();
         let operation = local.json(&["op", "create", "--key", "move-7", "--file", file.to_str().unwrap()]);
         Self { service, grant: lease["grant"].as_str().unwrap().to_owned(), operation }
     }
@@ -224,9 +224,9 @@ async fn explain_finds_receipts_that_match_only_a_step() {
     let command: Value = serde_json::from_str(&deployer.body).unwrap();
     let step = json!({"resource": "release/prod-eu", "action": "deploy", "command": command,
         "compensation": {"action": "deploy", "command": 0}});
-    let wish = json!({"resource": "config/prod-eu", "action": "move", "steps": [step]});
+    let request = json!({"resource": "config/prod-eu", "action": "move", "steps": [step]});
     let file = local.dir().join("move.json");
-    fs::write(&file, wish.to_string()).unwrap();
+    fs::write(&file, request.to_string()).unwrap();
     let create = ["op", "create", "--key", "move-8", "--file", file.to_str().unwrap()];
     let operation = local.json(&create);
     assert_eq!(deployer.deploy(("if-none-match", "*")).said(), "200");

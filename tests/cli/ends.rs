@@ -128,10 +128,10 @@ fn break_glass_requires_an_admin() {
     let local = Local::start();
     let run = run(&local, "holder");
     let held = acquire(&local, &run, &["--ttl-ms", "600000"]);
-    let wish = ["lease", "acquire", "--scope", SCOPE, "--break-glass", "roll back, the holder is gone"];
-    let refused = local.command(&wish).args(["--role", "orchestrator"]).output().unwrap();
+    let request = ["lease", "acquire", "--scope", SCOPE, "--break-glass", "roll back, the holder is gone"];
+    let refused = local.command(&request).args(["--role", "orchestrator"]).output().unwrap();
     assert_eq!(refused.status.code(), Some(4), "{}", stderr(&refused));
-    let granted = local.json(&wish);
+    let granted = local.json(&request);
     assert!(granted["fence"].as_u64() > held["fence"].as_u64());
     let over = local.json(&["lease", "show", held["id"].as_str().unwrap()]);
     assert_eq!(over["reason"], "break_glass");
@@ -144,8 +144,8 @@ fn lock_delay_is_distinguished_from_a_holder() {
     let held = acquire(&local, &holder, &["--lock-delay-ms", "60000", "--ttl-ms", "600000"]);
     let (lease, fence) = (held["id"].as_str().unwrap(), held["fence"].to_string());
     local.json(&["lease", "revoke", lease, "--fence", &fence, "--reason", "stop"]);
-    let wish = ["lease", "acquire", "--run", &other, "--scope", SCOPE];
-    let refused = local.command(&wish).output().unwrap();
+    let request = ["lease", "acquire", "--run", &other, "--scope", SCOPE];
+    let refused = local.command(&request).output().unwrap();
     assert_eq!(refused.status.code(), Some(3), "{}", stderr(&refused));
     assert!(stderr(&refused).contains("lock_delay"), "{}", stderr(&refused));
     acquire(&local, &holder, &[]);

@@ -78,7 +78,7 @@ fn one_event_creates_one_ticket_across_agents() {
         let second = scope.spawn(|| b.post(path, "1", &ticket("7c91", "no room left on db-3")));
         (first.join().unwrap(), second.join().unwrap())
     });
-    let mut outcomes = [&first, &second].map(|answer| answer.header("ringfence-outcome"));
+    let mut outcomes = [&first, &second].map(|response| response.header("ringfence-outcome"));
     outcomes.sort_unstable();
     assert_eq!(outcomes, ["created", "reused"]);
     assert_eq!(first.body, second.body);

@@ -36,9 +36,9 @@ pub(crate) struct Local {
 
 impl Local {
     pub(crate) fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let dir = folder.path().to_owned();
-        let mut local = Self { dir, _folder: Some(folder), up: None, ready: String::new() };
+        let directory = tempfile::tempdir().unwrap();
+        let dir = directory.path().to_owned();
+        let mut local = Self { dir, _folder: Some(directory), up: None, ready: String::new() };
         local.start_again();
         local
     }

@@ -14,8 +14,7 @@ mod local;
 mod mcp;
 mod operations;
 mod plan;
-#[path = "../../crates/guard/tests/guard/server.rs"]
-mod postgres;
+use ringfence_testkit::postgres;
 mod queue;
 mod restore;
 mod service;

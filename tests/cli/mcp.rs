@@ -39,10 +39,10 @@ impl Host {
     async fn call(&mut self, tool: &'static str, arguments: Value) -> Value {
         let Value::Object(arguments) = arguments else { panic!("{arguments}") };
         let call = CallToolRequestParams::new(tool).with_arguments(arguments);
-        let answer = self.session.call_tool(call).await.unwrap();
-        self.heard.push_str(&serde_json::to_string(&answer).unwrap());
-        self.failed = answer.is_error == Some(true);
-        let told = answer.structured_content.unwrap();
+        let response = self.session.call_tool(call).await.unwrap();
+        self.heard.push_str(&serde_json::to_string(&response).unwrap());
+        self.failed = response.is_error == Some(true);
+        let told = response.structured_content.unwrap();
         assert_eq!(told["rules"].as_array().unwrap().len(), 6, "{tool}: the rules are in every answer");
         told
     }
@@ -79,9 +79,9 @@ fn run(local: &Local) -> String {
 }
 
 fn notebook() -> (TempDir, PathBuf) {
-    let folder = tempfile::tempdir().unwrap();
-    let notebook = folder.path().join("notebook");
-    (folder, notebook)
+    let directory = tempfile::tempdir().unwrap();
+    let notebook = directory.path().join("notebook");
+    (directory, notebook)
 }
 
 fn operations(local: &Local) -> usize {

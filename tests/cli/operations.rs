@@ -91,8 +91,8 @@ fn policy_check_covers_steps_and_rollbacks() {
     let step = r#"{"resource": "release/a", "action": "deploy", "command": {"artifact": "main"},
         "compensation": {"action": "deploy", "command": {}}}"#;
     let wish = |step: &str| format!(r#"{{"resource": "release/all", "action": "move", "steps": [{step}]}}"#);
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("move.json");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("move.json");
     let check = |more: &[&str]| {
         let mut command = ringfence();
         let done =

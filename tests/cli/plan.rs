@@ -41,8 +41,8 @@ fn example_plans_list_conflicts_and_exit_3() {
     let defaults = example("shared-defaults.yaml");
     let done = plan(&local, &[defaults.to_str().unwrap(), "--output", "json"]);
     assert_eq!(done.status.code(), Some(3), "{}", stderr(&done));
-    let answer: serde_json::Value = serde_json::from_slice(&done.stdout).unwrap();
-    let met: Vec<_> = answer["conflicts"]
+    let response: serde_json::Value = serde_json::from_slice(&done.stdout).unwrap();
+    let met: Vec<_> = response["conflicts"]
         .as_array()
         .unwrap()
         .iter()
@@ -101,14 +101,14 @@ fn plan_can_be_read_from_standard_input() {
 
 #[test]
 fn invalid_file_exits_1_and_reports_the_location() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let of = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         fs::write(&path, text).unwrap();
         path
     };
     for (file, part) in [
-        (folder.path().join("none.yaml"), "none.yaml"),
+        (directory.path().join("none.yaml"), "none.yaml"),
         (of("twice.yaml", "jobs: []\njobs: []\n"), "duplicate"),
         (of("bad.json", "jobs: []"), "not valid JSON at line 1"),
         (of("field.yml", "jobs:\n- name: a\n  writes: []\n"), "jobs[0].writes"),

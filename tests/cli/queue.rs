@@ -112,8 +112,8 @@ fn wait_timeout_exits_3_and_reports_position_and_blockers() {
     let local = Local::start();
     let (holder, other) = (run(&local, "holder"), run(&local, "other"));
     let held = acquire(&local, &holder, SCOPE);
-    let wish = ["lease", "acquire", "--run", &other, "--scope", SCOPE, "--wait-ms", "300"];
-    let refused = local.command(&wish).output().unwrap();
+    let request = ["lease", "acquire", "--run", &other, "--scope", SCOPE, "--wait-ms", "300"];
+    let refused = local.command(&request).output().unwrap();
     assert_eq!(refused.status.code(), Some(3));
     let said = stderr(&refused);
     for part in ["write_set_conflict", "place: 1", "held", held["id"].as_str().unwrap()] {
@@ -129,8 +129,8 @@ fn deadlock_exits_3_and_shows_the_cycle() {
     acquire(&local, &b, "svc/y");
     let waiter = acquire_waiting(&local, &b, "svc/x");
     waiting(&local, 1);
-    let wish = ["lease", "acquire", "--run", &a, "--scope", "svc/y", "--wait-ms", "60000"];
-    let refused = local.command(&wish).output().unwrap();
+    let request = ["lease", "acquire", "--run", &a, "--scope", "svc/y", "--wait-ms", "60000"];
+    let refused = local.command(&request).output().unwrap();
     assert_eq!(refused.status.code(), Some(3));
     let said = stderr(&refused);
     for part in ["deadlock", "WAITS FOR", &a, &b, "svc/x", "svc/y"] {

@@ -14,8 +14,8 @@ fn acquire(local: &Local, scope: &str) -> Value {
     local.json(&["lease", "acquire", "--run", run, "--scope", scope, "--ttl-ms", "600000"])
 }
 
-fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).unwrap();
+fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).unwrap();
     let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort_unstable();
     names

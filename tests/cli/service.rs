@@ -128,9 +128,9 @@ impl Service {
         text.push_str(&format!("content-length: {}\r\n\r\n{body}", body.len()));
         let mut connection = TcpStream::connect(host).unwrap();
         connection.write_all(text.as_bytes()).unwrap();
-        let mut answer = String::new();
-        connection.read_to_string(&mut answer).unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let mut response = String::new();
+        connection.read_to_string(&mut response).unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
         Answer { status, head: head.to_lowercase(), body: serde_json::from_str(body).unwrap_or_default() }
     }

@@ -101,9 +101,9 @@ fn settings_of_an_existing_directory_are_not_changed_silently() {
 fn port_in_use_error_names_the_port_and_the_fix() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let mut up = ringfence();
-    up.args(["up", "--port", &address.port().to_string(), "--dir"]).arg(folder.path());
+    up.args(["up", "--port", &address.port().to_string(), "--dir"]).arg(directory.path());
     let refused = up.output().unwrap();
     assert_eq!(refused.status.code(), Some(1));
     let said = stderr(&refused);

@@ -77,7 +77,7 @@ async fn operation_has_one_executor_across_a_leader_kill() {
         starts.spawn(async move { client.start_operation(claimed.id, Some(lease.id), None).await });
     }
     let started = starts.join_all().await;
-    let refused = started.iter().filter(|answer| answer.is_err()).count();
+    let refused = started.iter().filter(|response| response.is_err()).count();
     assert_eq!(refused, 11, "copies of one worker, with one run and one lease, are still copies");
     let leader = cluster.leader().await;
     cluster.kill(leader);

@@ -125,9 +125,9 @@ impl Cluster {
     pub(crate) async fn start_on(mount: impl Fn(u64, &Path) -> Option<Mount>) -> Self {
         let mut cluster = Self::prepare(3, "");
         for id in 1..=3 {
-            let folder = cluster.data_dir(id);
-            fs::create_dir(&folder).unwrap();
-            cluster.mounts.extend(mount(id, &folder));
+            let directory = cluster.data_dir(id);
+            fs::create_dir(&directory).unwrap();
+            cluster.mounts.extend(mount(id, &directory));
         }
         cluster.begin().await
     }
@@ -407,8 +407,8 @@ impl Drop for Cluster {
 pub(crate) async fn until<T>(mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
-        if let Some(answer) = ask().await {
-            return answer;
+        if let Some(response) = ask().await {
+            return response;
         }
         assert!(started.elapsed() < PATIENCE, "what was waited for did not come");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -427,6 +427,6 @@ pub(crate) async fn acquire(client: &Client, scope: &str, ttl_ms: u64) -> Lease 
 }
 
 /// Returns the error code of a rejected request.
-pub(crate) fn code<T>(answer: Result<T, Error>) -> Option<ErrorCode> {
-    answer.err().and_then(|error| error.code())
+pub(crate) fn code<T>(response: Result<T, Error>) -> Option<ErrorCode> {
+    response.err().and_then(|error| error.code())
 }

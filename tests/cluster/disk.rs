@@ -31,33 +31,33 @@ fn run(command: &mut Command) -> String {
 
 impl Mount {
     /// Mounts a size-limited tmpfs.
-    fn memory(folder: &Path, size: &str) -> Self {
-        run(Command::new("mount").args(["-t", "tmpfs", "-o", size, "tmpfs"]).arg(folder));
-        Self(folder.to_owned())
+    fn memory(directory: &Path, size: &str) -> Self {
+        run(Command::new("mount").args(["-t", "tmpfs", "-o", size, "tmpfs"]).arg(directory));
+        Self(directory.to_owned())
     }
 
     /// Mounts a file system image that becomes read-only on error.
-    fn image(folder: &Path) -> Self {
-        let image = folder.with_extension("img");
+    fn image(directory: &Path) -> Self {
+        let image = directory.with_extension("img");
         fs::File::create(&image).unwrap().set_len(96 << 20).unwrap();
         run(Command::new("mkfs.ext4").arg("-qF").arg(&image));
-        run(Command::new("mount").args(["-o", "loop,errors=remount-ro"]).arg(image).arg(folder));
-        Self(folder.to_owned())
+        run(Command::new("mount").args(["-o", "loop,errors=remount-ro"]).arg(image).arg(directory));
+        Self(directory.to_owned())
     }
 
-    fn resize(folder: &Path, size: &str) {
-        run(Command::new("mount").args(["-o", &format!("remount,{size}")]).arg(folder));
+    fn resize(directory: &Path, size: &str) {
+        run(Command::new("mount").args(["-o", &format!("remount,{size}")]).arg(directory));
     }
 
     /// Blocks all writes to a file system from [`Self::image`].
-    fn freeze(folder: &Path) -> Frozen {
-        run(Command::new("fsfreeze").arg("-f").arg(folder));
-        Frozen(folder.to_owned())
+    fn freeze(directory: &Path) -> Frozen {
+        run(Command::new("fsfreeze").arg("-f").arg(directory));
+        Frozen(directory.to_owned())
     }
 
     /// Triggers an error on a file system from [`Self::image`].
-    fn fail(folder: &Path) {
-        let device = run(Command::new("findmnt").args(["-no", "SOURCE"]).arg(folder));
+    fn fail(directory: &Path) {
+        let device = run(Command::new("findmnt").args(["-no", "SOURCE"]).arg(directory));
         let name = device.trim().trim_start_matches("/dev/");
         fs::write(format!("/sys/fs/ext4/{name}/trigger_fs_error"), "planted").unwrap();
     }
@@ -81,7 +81,7 @@ impl Drop for Mount {
 
 /// Three nodes, each on a file system of its own.
 async fn start() -> Cluster {
-    Cluster::start_on(|_, folder| Some(Mount::memory(folder, AMPLE))).await
+    Cluster::start_on(|_, directory| Some(Mount::memory(directory, AMPLE))).await
 }
 
 async fn says(cluster: &mut Cluster, id: u64, text: &str) {
@@ -127,7 +127,7 @@ async fn catches_up(cluster: &Cluster, id: u64, lease: LeaseId) {
 async fn follower_with_full_disk_blocks_nothing_and_recovers_as_root() {
     let full = 2;
     let size = |id| if id == full { TINY } else { AMPLE };
-    let mut cluster = Cluster::start_on(|id, folder| Some(Mount::memory(folder, size(id)))).await;
+    let mut cluster = Cluster::start_on(|id, directory| Some(Mount::memory(directory, size(id)))).await;
     let (_, client) = cluster.run().await;
     let mut granted = vec![acquire(&client, "svc/before", 3_600_000).await];
     write_until_stalled(&mut cluster, full).await;
@@ -213,7 +213,7 @@ async fn full_cluster_rejects_new_work_but_renews_and_releases_as_root() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn leader_with_hung_disk_keeps_serving_and_transfers_leadership_as_root() {
-    let mut cluster = Cluster::start_on(|_, folder| Some(Mount::image(folder))).await;
+    let mut cluster = Cluster::start_on(|_, directory| Some(Mount::image(directory))).await;
     let (_, client) = cluster.run().await;
     let mut granted = vec![acquire(&client, "svc/before", 3_600_000).await];
     let hanging = cluster.leader().await;
@@ -238,7 +238,7 @@ async fn leader_with_hung_disk_keeps_serving_and_transfers_leadership_as_root() 
 #[tokio::test]
 #[ignore = "needs root"]
 async fn read_only_disk_stops_the_node_with_path_and_recovery_steps_as_root() {
-    let mut cluster = Cluster::start_on(|id, folder| (id == 3).then(|| Mount::image(folder))).await;
+    let mut cluster = Cluster::start_on(|id, directory| (id == 3).then(|| Mount::image(directory))).await;
     let (_, client) = cluster.run().await;
     acquire(&client, "svc/before", 60_000).await;
     Mount::fail(&cluster.data_dir(3));

@@ -65,8 +65,8 @@ async fn lease_queued_for_longer_than_its_ttl_is_usable_and_renewed() {
     let cluster = Cluster::start().await;
     let ((_, holder), (_, waits)) = (cluster.run().await, cluster.run().await);
     let held = holder.acquire(&exclusive("svc/orders", 60_000), None).await.unwrap().body;
-    let wish = AcquireLease { wait_ms: Some(120_000), ..exclusive("svc/orders", 1000) };
-    let mut hold = pin!(waits.hold(Hold::new(wish, KeepAlive::default()).unwrap()));
+    let request = AcquireLease { wait_ms: Some(120_000), ..exclusive("svc/orders", 1000) };
+    let mut hold = pin!(waits.hold(Hold::new(request, KeepAlive::default()).unwrap()));
     let orchestrator = cluster.client(&cluster.orchestrator);
     let waited = async {
         until(async || {
@@ -93,8 +93,8 @@ async fn waiting_lease_can_be_polled_until_granted() {
     let cluster = Cluster::start().await;
     let ((_, holder), (_, waits)) = (cluster.run().await, cluster.run().await);
     let held = holder.acquire(&exclusive("svc/orders", 60_000), None).await.unwrap().body;
-    let wish = AcquireLease { wait_ms: Some(120_000), ..exclusive("svc/orders", 10_000) };
-    let asked = waits.request_lease(&wish, None).await.unwrap();
+    let request = AcquireLease { wait_ms: Some(120_000), ..exclusive("svc/orders", 10_000) };
+    let asked = waits.request_lease(&request, None).await.unwrap();
     assert_eq!((asked.status, asked.body.state), (202, LeaseState::Waiting));
     let follows = waits.lease_wait(asked.body.id, Duration::from_secs(60));
     let (granted, released) = tokio::join!(follows, holder.release(held.id));

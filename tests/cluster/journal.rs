@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, fs};
 
 /// The segments of a node's journal.
 fn segments(cluster: &Cluster, id: u64) -> BTreeMap<String, Vec<u8>> {
-    let folder = cluster.data_dir(id).join("audit");
-    let files = fs::read_dir(folder).into_iter().flatten().map(|file| file.unwrap().path());
+    let directory = cluster.data_dir(id).join("audit");
+    let files = fs::read_dir(directory).into_iter().flatten().map(|file| file.unwrap().path());
     let segments = files.filter(|file| file.extension().is_some_and(|extension| extension == "wal"));
     // A segment that is being created may be renamed before it is read.
     let read = |file: std::path::PathBuf| {
@@ -62,8 +62,8 @@ async fn node_without_the_journal_fetches_it_before_becoming_ready() {
     }
     let newcomer = cluster.spawn_newcomer();
     let operator = cluster.client(&cluster.operator);
-    let wish = AddMember { id: newcomer, peer: cluster.peer(newcomer), learner: false };
-    until(async || operator.add_member(&wish).await.ok()).await;
+    let request = AddMember { id: newcomer, peer: cluster.peer(newcomer), learner: false };
+    until(async || operator.add_member(&request).await.ok()).await;
     all_the_same(&cluster, &[1, newcomer]).await;
     let loser = cluster.leader().await % 3 + 1;
     cluster.terminate(loser);
@@ -86,9 +86,9 @@ async fn node_cannot_join_without_the_clusters_audit_key() {
     let mut cluster = Cluster::start_sealed().await;
     let newcomer = cluster.spawn_newcomer();
     let operator = cluster.client(&cluster.operator);
-    let wish = AddMember { id: newcomer, peer: cluster.peer(newcomer), learner: false };
+    let request = AddMember { id: newcomer, peer: cluster.peer(newcomer), learner: false };
     until(async || {
-        let refused = operator.add_member(&wish).await.unwrap_err().to_string();
+        let refused = operator.add_member(&request).await.unwrap_err().to_string();
         (refused.contains("audit.key_file") && refused.contains("node 4 seals its journals with no key"))
             .then_some(())
     })
@@ -99,6 +99,6 @@ async fn node_cannot_join_without_the_clusters_audit_key() {
     let config = fs::read_to_string(cluster.config(newcomer)).unwrap();
     fs::write(cluster.config(newcomer), config + "audit.key_file = \"audit.key\"\n").unwrap();
     cluster.spawn(newcomer, false);
-    until(async || operator.add_member(&wish).await.ok()).await;
+    until(async || operator.add_member(&request).await.ok()).await;
     all_the_same(&cluster, &[1, newcomer]).await;
 }

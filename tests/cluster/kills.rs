@@ -78,7 +78,7 @@ async fn work(worker: u64, client: Client, ledger: Arc<Mutex<Ledger>>, stop: Arc
 async fn grant(client: &Client, scope: &str, key: IdempotencyKey, stop: &AtomicBool) -> Option<Lease> {
     loop {
         match client.acquire(&exclusive(scope, TTL_MS), Some(key.clone())).await {
-            Ok(answer) => return Some(answer.body),
+            Ok(response) => return Some(response.body),
             Err(Error::Unknown { .. } | Error::Unreachable { .. }) if !stop.load(Ordering::Relaxed) => {}
             Err(Error::Refused { problem, .. }) if problem.status == 503 && !stop.load(Ordering::Relaxed) => {
             }

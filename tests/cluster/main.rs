@@ -7,20 +7,20 @@
 mod archive;
 mod claims;
 mod cluster;
-mod damage;
+mod corruption;
 mod disk;
 mod handoffs;
 mod holding;
 mod journal;
 mod kills;
 mod members;
-mod repetition;
+mod peer_status;
 mod restore;
+mod retries;
 mod rounds;
 mod scale;
 mod secrets;
 mod streams;
-mod survey;
 mod time;
 mod tls;
 #[cfg(feature = "planted")]

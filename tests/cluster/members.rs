@@ -83,8 +83,8 @@ async fn work(worker: u64, client: Client, granted: Arc<Mutex<Vec<Lease>>>, stop
             return;
         }
         let scope = format!("load/{worker}-{number}");
-        let answer = client.acquire(&exclusive(&scope, 3_600_000), Some(fresh_key())).await;
-        let lease = answer.unwrap_or_else(|error| panic!("a request was lost: {error}")).body;
+        let response = client.acquire(&exclusive(&scope, 3_600_000), Some(fresh_key())).await;
+        let lease = response.unwrap_or_else(|error| panic!("a request was lost: {error}")).body;
         granted.lock().unwrap().push(lease);
         // Leave CPU time for the nodes on a two-core machine.
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;

@@ -50,14 +50,14 @@ async fn verify(cluster: &Cluster, grant: &str) -> Problem {
     target.verify(&question).await.unwrap_err().problem().unwrap().clone()
 }
 
-fn refusal<T>(answer: Result<T, Error>) -> Problem {
-    answer.err().unwrap().problem().unwrap().clone()
+fn refusal<T>(response: Result<T, Error>) -> Problem {
+    response.err().unwrap().problem().unwrap().clone()
 }
 
 /// Reads all files in a directory recursively.
-fn content(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
-    for entry in fs::read_dir(folder).unwrap() {
+    for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             files.extend(content(&path));
@@ -69,8 +69,8 @@ fn content(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 fn set_aside(cluster: &Cluster, id: u64) {
-    let folder = cluster.data_dir(id);
-    fs::rename(&folder, folder.with_extension("before")).unwrap();
+    let directory = cluster.data_dir(id);
+    fs::rename(&directory, directory.with_extension("before")).unwrap();
 }
 
 async fn next_grant(cluster: &mut Cluster) -> (Lease, Client) {

@@ -52,8 +52,8 @@ impl Holder {
         let mut lives_until = Instant::now();
         for number in 0..count {
             let sent = Instant::now();
-            let wish = exclusive(&format!("scale/{name}-{number}"), ttl_ms);
-            let lease = client.acquire(&wish, None).await.unwrap().body;
+            let request = exclusive(&format!("scale/{name}-{number}"), ttl_ms);
+            let lease = client.acquire(&request, None).await.unwrap().body;
             lives_until = sent + Duration::from_millis(lease.expires_in_ms);
             leases.push(lease.id);
         }

@@ -28,8 +28,8 @@ async fn secrets_never_appear_in_logs_metrics_journals_or_errors() {
     }
     let (run, client) = cluster.run().await;
     let key = IdempotencyKey::from_text(KEY).unwrap();
-    let wish = exclusive("svc/orders", 60_000);
-    let lease = until(async || client.acquire(&wish, Some(key.clone())).await.ok()).await.body;
+    let request = exclusive("svc/orders", 60_000);
+    let lease = until(async || client.acquire(&request, Some(key.clone())).await.ok()).await.body;
     let operation = until(async || client.create_operation(&deploy(PASSWORD), fresh_key()).await.ok()).await;
     client.start_operation(operation.body.id, Some(lease.id), None).await.unwrap();
     let done = CompleteOperation { state: Ending::Succeeded, result: None };

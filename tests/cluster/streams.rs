@@ -39,8 +39,8 @@ async fn work(worker: u64, client: Client, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::Relaxed) {
         number += 1;
         let ttl_ms = if random.random_bool(0.3) { SHORT_MS } else { LONG_MS };
-        let wish = exclusive(&format!("stream/{worker}-{number}"), ttl_ms);
-        let Ok(lease) = client.acquire(&wish, None).await else { continue };
+        let request = exclusive(&format!("stream/{worker}-{number}"), ttl_ms);
+        let Ok(lease) = client.acquire(&request, None).await else { continue };
         if random.random_bool(0.6) {
             drop(client.release(lease.body.id).await);
         }

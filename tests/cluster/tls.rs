@@ -39,10 +39,10 @@ fn presented(stream: &TlsStream<TcpStream>) -> CertificateDer<'static> {
 async fn get(mut stream: TlsStream<TcpStream>, path: &str) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // The response is complete even if the node closes without `close_notify`.
-    stream.read_to_end(&mut answer).await.ok();
-    String::from_utf8(answer).unwrap()
+    stream.read_to_end(&mut response).await.ok();
+    String::from_utf8(response).unwrap()
 }
 
 #[tokio::test]
@@ -76,9 +76,9 @@ async fn cluster_with_certificates_serves_only_tls() {
 
     let mut plain = TcpStream::connect(address(cluster.api(1))).await.unwrap();
     plain.write_all(b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
-    let mut answer = Vec::new();
-    plain.read_to_end(&mut answer).await.ok();
-    assert!(!String::from_utf8_lossy(&answer).contains("HTTP"), "{answer:?}");
+    let mut response = Vec::new();
+    plain.read_to_end(&mut response).await.ok();
+    assert!(!String::from_utf8_lossy(&response).contains("HTTP"), "{response:?}");
 
     let mut cli = Command::new(env!("CARGO_BIN_EXE_ringfence"));
     cli.args(["cluster", "status"]).env("RINGFENCE_URL", cluster.api(2));
@@ -93,29 +93,29 @@ async fn cluster_with_certificates_serves_only_tls() {
 #[tokio::test]
 async fn renewed_certificate_applies_to_new_connections_unless_invalid() {
     let mut cluster = Cluster::start_with_certificates().await;
-    let (api, folder) = (cluster.api(1).to_owned(), cluster.certificates());
-    let mut kept = connect(&api, &folder).await;
+    let (api, directory) = (cluster.api(1).to_owned(), cluster.certificates());
+    let mut kept = connect(&api, &directory).await;
     let before = presented(&kept);
     kept.write_all(b"GET /nothing HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
     kept.read_exact(&mut [0; 1]).await.unwrap();
     for file in ["node-1.pem", "node-1-key.pem"] {
-        fs::rename(folder.join(file), folder.join(format!("old-{file}"))).unwrap();
+        fs::rename(directory.join(file), directory.join(format!("old-{file}"))).unwrap();
     }
-    make_certificates(&folder, &[1]);
+    make_certificates(&directory, &[1]);
     let after =
-        until(async || Some(presented(&connect(&api, &folder).await)).filter(|new| *new != before)).await;
+        until(async || Some(presented(&connect(&api, &directory).await)).filter(|new| *new != before)).await;
     assert!(get(kept, "/healthz").await.contains("200 OK"), "what was open stays open");
     until(async || cluster.log(1).contains("listener=\"peer\"").then_some(())).await;
 
-    fs::write(folder.join("node-1.pem"), "nonsense").unwrap();
+    fs::write(directory.join("node-1.pem"), "nonsense").unwrap();
     let metrics = until(async || {
-        let metrics = get(connect(&api, &folder).await, "/metrics").await;
+        let metrics = get(connect(&api, &directory).await, "/metrics").await;
         let failed = |listener| format!("ringfence_tls_reload_failures_total{{listener=\"{listener}\"}} 1");
         (metrics.contains(&failed("api")) && metrics.contains(&failed("peer"))).then_some(metrics)
     })
     .await;
     assert!(metrics.contains("ringfence_tls_certificate_expiry_seconds{listener=\"peer\"}"), "{metrics}");
-    assert_eq!(presented(&connect(&api, &folder).await), after);
+    assert_eq!(presented(&connect(&api, &directory).await), after);
 
     // Restart node 2 so that it reconnects to node 1 and sees its current certificate.
     cluster.terminate(2);
@@ -127,10 +127,10 @@ async fn renewed_certificate_applies_to_new_connections_unless_invalid() {
 
 #[test]
 fn certificate_of_another_node_fails_startup_and_names_that_node() {
-    let folder = tempfile::tempdir().unwrap();
-    make_certificates(folder.path(), &[1, 2]);
-    let root = folder.path().display();
-    let config = folder.path().join("node.toml");
+    let directory = tempfile::tempdir().unwrap();
+    make_certificates(directory.path(), &[1, 2]);
+    let root = directory.path().display();
+    let config = directory.path().join("node.toml");
     let text = format!(
         "node = {{ id = 1, data_dir = \"data\" }}\n\
          api.listen = \"127.0.0.1:0\"\n\
@@ -143,10 +143,15 @@ fn certificate_of_another_node_fails_startup_and_names_that_node() {
          tls.ca_file = \"{root}/ca.pem\"\n"
     );
     fs::write(&config, text).unwrap();
-    fs::write(folder.path().join("operator.token"), "operator-token-of-a-test").unwrap();
+    fs::write(directory.path().join("operator.token"), "operator-token-of-a-test").unwrap();
     let mut keygen = Command::new(env!("CARGO_BIN_EXE_ringfence"));
     assert!(
-        keygen.args(["cluster", "keygen"]).arg(folder.path().join("signing.pem")).status().unwrap().success()
+        keygen
+            .args(["cluster", "keygen"])
+            .arg(directory.path().join("signing.pem"))
+            .status()
+            .unwrap()
+            .success()
     );
     let mut serve = Command::new(env!("CARGO_BIN_EXE_ringfence"));
     let done = serve.args(["serve", "--config"]).arg(config).output().unwrap();
@@ -161,8 +166,8 @@ fn certificate_of_another_node_fails_startup_and_names_that_node() {
 
 #[test]
 fn environment_sets_config_keys_and_inconsistent_values_fail_startup() {
-    let folder = tempfile::tempdir().unwrap();
-    let config = folder.path().join("node.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let config = directory.path().join("node.toml");
     fs::write(
         &config,
         "node = { id = 1, data_dir = \"data\" }\n\

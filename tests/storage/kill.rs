@@ -45,10 +45,10 @@ fn records(index: u64) -> Vec<Record> {
 /// Entry point of the child process. Does nothing unless the environment variable is set.
 #[test]
 fn child_that_appends_until_killed() {
-    let Ok(folder) = env::var(FOLDER_VARIABLE) else {
+    let Ok(directory) = env::var(FOLDER_VARIABLE) else {
         return;
     };
-    let (wal, recovered) = Wal::open(Path::new(&folder), options()).unwrap();
+    let (wal, recovered) = Wal::open(Path::new(&directory), options()).unwrap();
     let start = next_index(&recovered);
     let acknowledged = Arc::new(AtomicU64::new(start - 1));
     for index in start.. {
@@ -73,10 +73,10 @@ fn next_index(recovered: &RecoveredLog) -> u64 {
 }
 
 /// Starts the child, with its acknowledgements on a pipe.
-fn start(folder: &Path) -> (Child, BufReader<ChildStderr>) {
+fn start(directory: &Path) -> (Child, BufReader<ChildStderr>) {
     let mut child = Command::new(env::current_exe().unwrap())
         .args(["kill::child_that_appends_until_killed", "--exact", "--nocapture", "--test-threads=1"])
-        .env(FOLDER_VARIABLE, folder)
+        .env(FOLDER_VARIABLE, directory)
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
@@ -86,8 +86,8 @@ fn start(folder: &Path) -> (Child, BufReader<ChildStderr>) {
 }
 
 /// Kills the child after about `count` acknowledgements and returns the last one.
-fn kill_after(folder: &Path, count: usize) -> u64 {
-    let (mut child, mut lines) = start(folder);
+fn kill_after(directory: &Path, count: usize) -> u64 {
+    let (mut child, mut lines) = start(directory);
     let mut last = 0;
     let mut line = String::new();
     let mut seen = 0;
@@ -126,18 +126,18 @@ fn check(recovered: &RecoveredLog, acknowledged: u64) {
 #[test]
 fn every_acknowledged_record_survives_a_kill() {
     let rounds: u64 = env::var(ROUNDS_VARIABLE).map_or(20, |rounds| rounds.parse().unwrap());
-    let folder = TempDir::new().unwrap();
-    Wal::create(folder.path(), options()).unwrap().close().unwrap();
+    let directory = TempDir::new().unwrap();
+    Wal::create(directory.path(), options()).unwrap().close().unwrap();
     let mut random = StdRng::seed_from_u64(rounds);
     let mut end = 0;
     for round in 0..rounds {
-        let acknowledged = kill_after(folder.path(), random.random_range(1..400));
+        let acknowledged = kill_after(directory.path(), random.random_range(1..400));
         assert!(acknowledged > end, "round {round} has written nothing");
-        let (wal, recovered) = Wal::open(folder.path(), options()).unwrap();
+        let (wal, recovered) = Wal::open(directory.path(), options()).unwrap();
         check(&recovered, acknowledged);
         end = recovered.entries.last().map_or(end, |(index, _)| *index);
         wal.close().unwrap();
     }
-    let segments = std::fs::read_dir(folder.path()).unwrap().count();
+    let segments = std::fs::read_dir(directory.path()).unwrap().count();
     assert!(segments < 20, "purged segments stay: {segments} files");
 }

@@ -1,6 +1,5 @@
 //! Fuzzing of log and snapshot files: each is rejected or yields the data that was written.
-#[path = "../support/mutation.rs"]
-mod mutation;
+use ringfence_testkit::mutation;
 
 use std::fs;
 
@@ -21,23 +20,23 @@ fn content(recovered: RecoveredLog) -> RecoveredLog {
 
 #[test]
 fn accepted_segment_contains_a_prefix_of_the_written_groups() {
-    let folder = TempDir::new().unwrap();
-    Wal::create(folder.path(), options()).unwrap().close().unwrap();
+    let directory = TempDir::new().unwrap();
+    Wal::create(directory.path(), options()).unwrap().close().unwrap();
     let groups = [
         vec![Record::Vote(b"vote".to_vec()), entry(1, 60)],
         vec![entry(2, 200), entry(3, 20)],
         vec![entry(4, 300), Record::Committed(b"three".to_vec())],
     ];
     // Trailing zeros look unwritten, so the segment alone cannot reveal groups lost that way.
-    let mut states = vec![content(recover(folder.path()).unwrap())];
+    let mut states = vec![content(recover(directory.path()).unwrap())];
     for group in groups {
-        let (wal, _) = Wal::open(folder.path(), options()).unwrap();
+        let (wal, _) = Wal::open(directory.path(), options()).unwrap();
         submit_and_wait(&wal, group).unwrap();
         wal.close().unwrap();
-        states.push(content(recover(folder.path()).unwrap()));
+        states.push(content(recover(directory.path()).unwrap()));
     }
 
-    let image = Image::of(folder.path());
+    let image = Image::of(directory.path());
     let (name, good) = image.segments().next().unwrap().clone();
     let end = good.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     let (written, rest) = good.split_at(end);
@@ -66,13 +65,13 @@ fn accepted_segment_contains_a_prefix_of_the_written_groups() {
 
 #[test]
 fn accepted_snapshot_matches_the_written_data() {
-    let folder = TempDir::new().unwrap();
-    let store = SnapshotStore::open(folder.path()).unwrap();
+    let directory = TempDir::new().unwrap();
+    let store = SnapshotStore::open(directory.path()).unwrap();
     let files = [(7, b"state".repeat(30)), (8, Vec::new())].map(|(index, data)| {
         let file = store.write(index, "T1-N2", b"meta", &data).unwrap();
         (fs::read(&file.path).unwrap(), data)
     });
-    let path = folder.path().join("changed.snap");
+    let path = directory.path().join("changed.snap");
     let valid = files.iter().map(|(bytes, _)| bytes.clone()).collect();
     try_for_a_while(&mutated(valid), |bytes| {
         fs::write(&path, &bytes).unwrap();

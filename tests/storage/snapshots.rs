@@ -9,17 +9,17 @@ use ringfence::storage::snapshot::{
 use tempfile::TempDir;
 
 fn store() -> (TempDir, SnapshotStore) {
-    let folder = TempDir::new().unwrap();
-    let store = SnapshotStore::open(folder.path()).unwrap();
-    (folder, store)
+    let directory = TempDir::new().unwrap();
+    let store = SnapshotStore::open(directory.path()).unwrap();
+    (directory, store)
 }
 
 fn data(length: usize) -> Vec<u8> {
     (0..length).map(|place| (place % 251) as u8).collect()
 }
 
-fn names(folder: &TempDir) -> Vec<String> {
-    let mut names: Vec<_> = fs::read_dir(folder.path())
+fn names(directory: &TempDir) -> Vec<String> {
+    let mut names: Vec<_> = fs::read_dir(directory.path())
         .unwrap()
         .map(|item| item.unwrap().file_name().into_string().unwrap())
         .collect();
@@ -54,7 +54,7 @@ fn a_snapshot_round_trips_at_every_size_around_a_block() {
 
 #[test]
 fn a_streamed_snapshot_exists_only_when_finished() {
-    let (folder, store) = store();
+    let (directory, store) = store();
     let mut writer = store.writer(7, "from-peer", b"meta").unwrap();
     for chunk in data(200_000).chunks(777) {
         writer.write_all(chunk).unwrap();
@@ -66,20 +66,20 @@ fn a_streamed_snapshot_exists_only_when_finished() {
     abandoned.write_all(&data(200_000)).unwrap();
     drop(abandoned);
     assert_eq!(store.latest().unwrap().unwrap().file, file);
-    assert_eq!(names(&folder).len(), 1);
+    assert_eq!(names(&directory).len(), 1);
 }
 
 #[test]
 fn an_unfinished_snapshot_is_ignored_and_removed() {
-    let (folder, store) = store();
+    let (directory, store) = store();
     let file = store.write(7, "a", b"", &data(10)).unwrap();
     let mut unfinished = store.writer(8, "b", b"").unwrap();
     unfinished.write_all(&data(BLOCK_BYTES + 1)).unwrap();
     // Simulate a kill: the writer's destructor never runs.
     std::mem::forget(unfinished);
-    assert_eq!(names(&folder).len(), 2);
-    let store = SnapshotStore::open(folder.path()).unwrap();
-    assert_eq!(names(&folder).len(), 1);
+    assert_eq!(names(&directory).len(), 2);
+    let store = SnapshotStore::open(directory.path()).unwrap();
+    assert_eq!(names(&directory).len(), 1);
     assert_eq!(store.latest().unwrap().unwrap().file, file);
 }
 
@@ -149,9 +149,10 @@ fn corrupt_newest_snapshot_does_not_fall_back_to_an_older_one() {
 
 #[test]
 fn renamed_snapshot_and_unknown_format_are_rejected() {
-    let (folder, store) = store();
+    let (directory, store) = store();
     let file = store.write(7, "x", b"", &data(10)).unwrap();
-    let renamed = folder.path().join(file.path.file_name().unwrap().to_str().unwrap().replace("07-", "08-"));
+    let renamed =
+        directory.path().join(file.path.file_name().unwrap().to_str().unwrap().replace("07-", "08-"));
     fs::copy(&file.path, renamed).unwrap();
     let error = store.latest().unwrap_err();
     assert!(matches!(error, SnapshotError::Damaged { reason: SnapshotCorruption::Name { found: 7 }, .. }));

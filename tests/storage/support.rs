@@ -30,8 +30,8 @@ pub(crate) fn submit_and_wait(wal: &Wal, records: Vec<Record>) -> Result<(), Wal
 }
 
 /// Opens and closes the log, and returns the recovered contents.
-pub(crate) fn recover(folder: &Path) -> Result<RecoveredLog, WalError> {
-    let (wal, recovered) = Wal::open(folder, options())?;
+pub(crate) fn recover(directory: &Path) -> Result<RecoveredLog, WalError> {
+    let (wal, recovered) = Wal::open(directory, options())?;
     wal.close().unwrap();
     Ok(recovered)
 }
@@ -40,8 +40,8 @@ pub(crate) fn indexes(recovered: &RecoveredLog) -> Vec<u64> {
     recovered.entries.iter().map(|(index, _)| *index).collect()
 }
 
-pub(crate) fn segment(folder: &Path, number: u64) -> PathBuf {
-    folder.join(format!("{number:016}.wal"))
+pub(crate) fn segment(directory: &Path, number: u64) -> PathBuf {
+    directory.join(format!("{number:016}.wal"))
 }
 
 /// An in-memory copy of a directory's files.
@@ -49,8 +49,8 @@ pub(crate) fn segment(folder: &Path, number: u64) -> PathBuf {
 pub(crate) struct Image(pub(crate) Vec<(String, Vec<u8>)>);
 
 impl Image {
-    pub(crate) fn of(folder: &Path) -> Self {
-        let mut files: Vec<_> = fs::read_dir(folder)
+    pub(crate) fn of(directory: &Path) -> Self {
+        let mut files: Vec<_> = fs::read_dir(directory)
             .unwrap()
             .filter_map(|item| {
                 let path = item.unwrap().path();
@@ -72,18 +72,18 @@ impl Image {
     }
 
     pub(crate) fn restore(&self) -> TempDir {
-        let folder = TempDir::new().unwrap();
-        self.restore_to(folder.path());
-        folder
+        let directory = TempDir::new().unwrap();
+        self.restore_to(directory.path());
+        directory
     }
 
-    /// Makes `folder` hold exactly this image.
-    pub(crate) fn restore_to(&self, folder: &Path) {
-        for item in fs::read_dir(folder).unwrap() {
+    /// Makes `directory` hold exactly this image.
+    pub(crate) fn restore_to(&self, directory: &Path) {
+        for item in fs::read_dir(directory).unwrap() {
             fs::remove_file(item.unwrap().path()).unwrap();
         }
         for (name, bytes) in &self.0 {
-            fs::write(folder.join(name), bytes).unwrap();
+            fs::write(directory.join(name), bytes).unwrap();
         }
     }
 }

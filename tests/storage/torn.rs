@@ -35,8 +35,8 @@ struct LastGroup {
 /// Writes several groups and a final multi-record group. Returns `None` if the final group starts a new
 /// segment.
 fn make(random: &mut StdRng) -> Option<LastGroup> {
-    let folder = TempDir::new().unwrap();
-    let wal = Wal::create(folder.path(), options()).unwrap();
+    let directory = TempDir::new().unwrap();
+    let wal = Wal::create(directory.path(), options()).unwrap();
     let mut index = 1;
     let mut append = |wal: &Wal, random: &mut StdRng, count: u64, longest| {
         let records = (0..count).map(|_| {
@@ -50,14 +50,14 @@ fn make(random: &mut StdRng) -> Option<LastGroup> {
         append(&wal, random, count, 400);
     }
     wal.close().unwrap();
-    let held = recover(folder.path()).unwrap();
-    let before = Image::of(folder.path());
-    let (wal, _) = Wal::open(folder.path(), options()).unwrap();
+    let held = recover(directory.path()).unwrap();
+    let before = Image::of(directory.path());
+    let (wal, _) = Wal::open(directory.path(), options()).unwrap();
     let count = random.random_range(1..5);
     append(&wal, random, count, 500);
     wal.close().unwrap();
-    let after = Image::of(folder.path());
-    let with_group = recover(folder.path()).unwrap();
+    let after = Image::of(directory.path());
+    let with_group = recover(directory.path()).unwrap();
     let changed: Vec<_> = (0..before.0.len()).filter(|file| before.0[*file] != after.0[*file]).collect();
     let [file] = changed[..] else { return None };
     let (old, new) = (&before.0[file].1, &after.0[file].1);
@@ -68,9 +68,9 @@ fn make(random: &mut StdRng) -> Option<LastGroup> {
 
 /// Checks that the torn image recovers to the previous state and accepts new writes.
 fn check(torn: &Image, group: &LastGroup, what: &str) {
-    let folder = torn.restore();
+    let directory = torn.restore();
     let (wal, recovered) =
-        Wal::open(folder.path(), options()).unwrap_or_else(|error| panic!("{what}: {error}"));
+        Wal::open(directory.path(), options()).unwrap_or_else(|error| panic!("{what}: {error}"));
     assert!(
         recovered == group.held,
         "{what}: {:?} instead of {:?}",
@@ -80,7 +80,7 @@ fn check(torn: &Image, group: &LastGroup, what: &str) {
     let next = recovered.entries.last().map_or(1, |(index, _)| index + 1);
     submit_and_wait(&wal, vec![entry(next, 100), Record::Vote(b"new".to_vec())]).unwrap();
     wal.close().unwrap();
-    let again = recover(folder.path()).unwrap();
+    let again = recover(directory.path()).unwrap();
     assert_eq!(again.entries.len(), group.held.entries.len() + 1, "{what}");
     assert_eq!(
         (again.vote.as_deref(), again.group),

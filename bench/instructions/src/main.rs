@@ -3,13 +3,7 @@
 //! The difference between two callgrind runs with different counts gives the instructions per iteration.
 //! Unlike elapsed time, this is stable on a busy machine. `scripts/instructions` measures every case and
 //! compares it with the committed baseline.
-#[path = "../../../crates/core/tests/core/world.rs"]
-#[expect(
-    dead_code,
-    clippy::unwrap_used,
-    reason = "shared with the state machine tests, which use more of it and may panic"
-)]
-mod world;
+use ringfence_testkit::world;
 
 use anyhow::{Context, Result, bail};
 use ringfence_core::{Actor, Command, Now, RequestKind, State};

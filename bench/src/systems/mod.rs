@@ -10,8 +10,8 @@ mod ringfence;
 mod zookeeper;
 
 use crate::{
-    hoard::MassExpiryClient,
     load::{Client, Pending},
+    mass_expiry::MassExpiryClient,
     server::Server,
     stages::StageMetrics,
 };

@@ -4,8 +4,8 @@ use super::{
     cluster::{Cluster, agreed_leader},
 };
 use crate::{
-    hoard::MassExpiryClient,
     load::{Client, Pending},
+    mass_expiry::MassExpiryClient,
     server::{Server, free_port, version},
     stages::StageMetrics,
 };

@@ -194,7 +194,8 @@ fn retries_are_idempotent(facts: &HistoryIndex<'_>, findings: &mut Findings) {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::HistoryBuilder, *};
+    use super::*;
+    use crate::check::fixture::HistoryBuilder;
 
     #[test]
     fn detects_acknowledged_grant_missing_from_the_log() {

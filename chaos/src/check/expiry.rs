@@ -49,7 +49,8 @@ pub(super) fn no_early_expiry(facts: &HistoryIndex<'_>) -> Findings {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::HistoryBuilder, *};
+    use super::*;
+    use crate::check::fixture::HistoryBuilder;
 
     #[test]
     fn detects_expiry_before_the_renewed_deadline() {

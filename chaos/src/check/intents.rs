@@ -127,7 +127,8 @@ fn matches_final_state(
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::HistoryBuilder, OperationState::*, *};
+    use super::{OperationState::*, *};
+    use crate::check::fixture::HistoryBuilder;
 
     /// Builds a valid history in which an operation is created, started and completed.
     fn paid() -> HistoryBuilder {

@@ -219,7 +219,8 @@ impl Attempt {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::HistoryBuilder, *};
+    use super::*;
+    use crate::check::fixture::HistoryBuilder;
 
     #[test]
     fn detects_two_writes_to_one_version_without_the_ledger() {

@@ -110,7 +110,8 @@ pub(super) const fn is_expiry(reason: EndReason) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::HistoryBuilder, *};
+    use super::*;
+    use crate::check::fixture::HistoryBuilder;
 
     #[test]
     fn detects_fence_regression_including_across_a_restore() {

@@ -7,18 +7,18 @@
     clippy::wildcard_enum_match_arm,
     reason = "each checker handles a few event kinds and ignores the rest"
 )]
-mod answers;
 mod effects;
 mod expiry;
 mod facts;
+#[cfg(test)]
+mod fixture;
 mod intents;
 mod linear;
 mod log;
 mod reads;
+mod responses;
 mod scopes;
 mod states;
-#[cfg(test)]
-mod story;
 mod target;
 mod vacuity;
 
@@ -124,12 +124,12 @@ const CHECKERS: &[(&str, &str, Check)] = &[
     ("true-reads", "a read returns the leases held at its revision", reads::match_log),
     ("equal-states", "all nodes have the same state at the same log position", states::equal),
     ("equal-journals", "all nodes have the same audit journal after recovery", states::equal_journals),
-    ("answers-in-time", "a running node responds within five seconds", answers::in_time),
-    ("heals", "a free scope is granted within five seconds after a fault ends", answers::heals),
+    ("answers-in-time", "a running node responds within five seconds", responses::in_time),
+    ("heals", "a free scope is granted within five seconds after a fault ends", responses::heals),
     (
         "nothing-unexpected",
         "there are no unexpected node exits, missing events or internal errors",
-        answers::nothing_unexpected,
+        responses::nothing_unexpected,
     ),
     ("enough-happened", "the run had enough grants, rejections and faults to be meaningful", vacuity::enough),
 ];

@@ -108,7 +108,8 @@ pub(super) fn match_log(facts: &HistoryIndex<'_>) -> Findings {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::HistoryBuilder, *};
+    use super::*;
+    use crate::check::fixture::HistoryBuilder;
 
     #[test]
     fn detects_stale_read() {

@@ -41,7 +41,8 @@ pub(super) fn equal_journals(facts: &HistoryIndex<'_>) -> Findings {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::HistoryBuilder, *};
+    use super::*;
+    use crate::check::fixture::HistoryBuilder;
 
     #[test]
     fn detects_divergent_or_missing_state_digests() {

@@ -63,7 +63,8 @@ pub(super) fn no_lost_update(facts: &HistoryIndex<'_>) -> Findings {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::HistoryBuilder, *};
+    use super::*;
+    use crate::check::fixture::HistoryBuilder;
 
     #[test]
     fn detects_stale_write_through_any_scope_of_its_grant() {

@@ -91,7 +91,8 @@ pub(super) fn enough(facts: &HistoryIndex<'_>) -> Findings {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::story::HistoryBuilder, *};
+    use super::*;
+    use crate::check::fixture::HistoryBuilder;
 
     #[test]
     fn run_with_too_little_activity_fails() {

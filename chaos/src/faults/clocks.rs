@@ -3,7 +3,7 @@
 //! libfaketime is preloaded to alter the wall clock. The monotonic clock is unaffected, as when an operator
 //! or NTP sets the time. This needs no test hook, so the shipped binary can be tested.
 use super::{FaultError, FaultResult, Scenario};
-use crate::bed::can_fake_time;
+use crate::testbed::can_fake_time;
 use rand::RngExt;
 
 fn need_clocks() -> Result<(), FaultError> {

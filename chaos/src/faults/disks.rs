@@ -1,6 +1,6 @@
 //! Disk faults: no free space, stalls, I/O errors and corruption.
 use super::{FaultError, FaultResult, Scenario, members};
-use crate::bed::{Mount, NetworkConditions};
+use crate::testbed::{Mount, NetworkConditions};
 use anyhow::{Context, Result};
 use rand::RngExt;
 use std::{

@@ -11,8 +11,8 @@ mod processes;
 mod replication;
 
 use crate::{
-    bed::{NetworkConditions, Testbed, TestbedConfig, can_fake_time, can_mount},
     history::{Event, FaultPhase},
+    testbed::{NetworkConditions, Testbed, TestbedConfig, can_fake_time, can_mount},
     workload::RunContext,
 };
 use anyhow::Result;

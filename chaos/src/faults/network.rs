@@ -1,6 +1,6 @@
 //! Network faults between nodes. Clients can always reach every node.
 use super::{FaultError, FaultResult, Scenario};
-use crate::bed::NetworkConditions;
+use crate::testbed::NetworkConditions;
 use rand::{RngExt, seq::SliceRandom};
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,6 +1,6 @@
 //! Faults that make it hard for a follower to catch up.
 use super::{FaultError, FaultResult, Scenario, members};
-use crate::bed::NetworkConditions;
+use crate::testbed::NetworkConditions;
 use anyhow::Context;
 use ringfence_protocol::body::CreateOperation;
 use std::{

@@ -16,7 +16,7 @@ mod holders;
 mod intents;
 mod reads;
 mod register;
-mod repeats;
+mod retries;
 
 use crate::{
     access::Access,
@@ -130,7 +130,7 @@ pub(crate) fn spawn_agents(stage: &Arc<RunContext>, nodes: &[u64]) -> JoinSet<()
         agents.spawn(holders::queue(next("queue")));
     }
     for _ in 0..2 {
-        agents.spawn(repeats::retry_loop(next("repeats")));
+        agents.spawn(retries::retry_loop(next("repeats")));
     }
     for _ in 0..3 {
         agents.spawn(register::count(next("register")));

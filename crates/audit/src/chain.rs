@@ -198,6 +198,13 @@ pub fn claims(signed: &str) -> Option<AuditHeadClaims> {
     jws::unverified(signed)
 }
 
+/// The 0.1.0 name of [`BrokenChain`].
+#[deprecated(note = "use `BrokenChain`")]
+pub use self::BrokenChain as Broken;
+/// The 0.1.0 name of [`TREE_HEAD_INTERVAL`].
+#[deprecated(note = "use `TREE_HEAD_INTERVAL`")]
+pub const HEAD_EVERY: u64 = TREE_HEAD_INTERVAL;
+
 #[cfg(test)]
 mod tests {
     use super::*;

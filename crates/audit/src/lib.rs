@@ -19,3 +19,10 @@ pub use link::{Body, Link};
 pub use merkle::Hash;
 pub use seal::{AuditKey, KeyError, KeyName, RecordCipher, hex};
 pub use verify::{Fault, Trust, Verified, decrypt, verify};
+
+/// The 0.1.0 name of [`BrokenChain`].
+#[deprecated(note = "use `BrokenChain`")]
+pub use self::BrokenChain as Broken;
+/// The 0.1.0 name of [`RecordCipher`].
+#[deprecated(note = "use `RecordCipher`")]
+pub type Sealer = RecordCipher;

@@ -176,11 +176,11 @@ mod tests {
     }
 
     /// Checks every test vector in a directory against its expected result.
-    fn check_all_cases(folder: &str, is_good: fn(&Value) -> Option<bool>) {
+    fn check_all_cases(directory: &str, is_good: fn(&Value) -> Option<bool>) {
         let vectors = std::env::var_os("RINGFENCE_VECTORS")
             .expect("RINGFENCE_VECTORS names the directory of test vectors");
         let mut seen = [0, 0];
-        let mut left = vec![Path::new(&vectors).join("merkle-proofs/testdata").join(folder)];
+        let mut left = vec![Path::new(&vectors).join("merkle-proofs/testdata").join(directory)];
         while let Some(path) = left.pop() {
             if path.is_dir() {
                 left.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));

@@ -208,6 +208,10 @@ pub fn hex(bytes: &[u8]) -> String {
     text
 }
 
+/// The 0.1.0 name of [`RecordCipher`].
+#[deprecated(note = "use `RecordCipher`")]
+pub type Sealer = RecordCipher;
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,11 +1,11 @@
 //! Typed API methods. Each sends one request, with the retry semantics of [`Call`].
 use crate::{
-    answer::Answer,
     call::{Call, fresh_key},
     client::Client,
     error::Error,
     hold::CancelOnDrop,
     query::{LeaseFilter, PageOf, Query, RunFilter},
+    response::Answer,
 };
 use ringfence_protocol::{
     Fence, LeaseId, Reason, ResourceId, RunId, TokenId,
@@ -90,11 +90,11 @@ impl Client {
         let owned_here = key.is_none() && !wait.is_zero();
         let key = key.unwrap_or_else(fresh_key);
         let unwanted = owned_here.then(|| CancelOnDrop::new(self, lease.run, key.clone()));
-        let answer = self.ask(Call::post("/v1/leases", lease).key(key).waiting(wait)).await;
+        let response = self.ask(Call::post("/v1/leases", lease).key(key).waiting(wait)).await;
         if let Some(unwanted) = unwanted {
             unwanted.disarm();
         }
-        answer
+        response
     }
 
     /// Requests a lease without waiting for it.
@@ -193,8 +193,8 @@ impl Client {
 
     /// Revokes a token.
     pub async fn delete_token(&self, token: TokenId) -> Result<()> {
-        let answer = self.send(Call::delete(format!("/v1/tokens/{token}"))).await?;
-        Ok(answer.map(drop))
+        let response = self.send(Call::delete(format!("/v1/tokens/{token}"))).await?;
+        Ok(response.map(drop))
     }
 
     /// Returns the cluster's members and leader, as seen by the responding node.
@@ -211,8 +211,8 @@ impl Client {
 
     /// Removes a member, whether or not it is running. Its ID cannot be reused.
     pub async fn remove_member(&self, node: u64) -> Result<()> {
-        let answer = self.send(Call::delete(format!("/v1/cluster/members/{node}"))).await?;
-        Ok(answer.map(drop))
+        let response = self.send(Call::delete(format!("/v1/cluster/members/{node}"))).await?;
+        Ok(response.map(drop))
     }
 
     /// Downloads a backup of the whole state, for `ringfence cluster restore`.

@@ -8,13 +8,13 @@
 //! A request that may have taken effect is never reported as failed. This module does not interpret responses
 //! for leases.
 use crate::{
-    answer::{ParsedResponse, Reply, read},
     backoff::Backoff,
     call::PreparedRequest,
     clock::{BootInstant, Clock},
     error::Error,
+    liveness::with_liveness_probe,
     nodes::Ring,
-    presence::with_liveness_probe,
+    response::{ParsedResponse, Reply, read},
     transport::{SendError, Transport},
 };
 use bytes::Bytes;

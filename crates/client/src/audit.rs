@@ -1,10 +1,10 @@
 //! Typed API methods for the audit journal.
 use crate::{
-    answer::{Answer, ParsedResponse, read_error_response},
     call::Call,
     client::Client,
     error::Error,
     query::{PageOf, Query},
+    response::{Answer, ParsedResponse, read_error_response},
     transport::Chunks,
 };
 use bytes::Bytes;

@@ -123,8 +123,8 @@ impl Call {
 
     /// Sets the maximum response size in bytes, for unusually large responses.
     #[must_use]
-    pub const fn answer_bytes(mut self, most: usize) -> Self {
-        self.most = Some(ResponseLimit(most));
+    pub const fn answer_bytes(mut self, max: usize) -> Self {
+        self.most = Some(ResponseLimit(max));
         self
     }
 
@@ -191,8 +191,8 @@ impl PreparedRequest {
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = node.join(&self.path);
         *request.headers_mut() = self.headers.clone();
-        if let Some(most) = self.most {
-            request.extensions_mut().insert(most);
+        if let Some(max) = self.most {
+            request.extensions_mut().insert(max);
         }
         request
     }

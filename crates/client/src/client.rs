@@ -1,12 +1,12 @@
 //! Client construction and request dispatch.
 use crate::{
-    answer::{Answer, Reply, decode},
     attempts::{Attempts, Link},
     call::{Call, PreparedRequest},
     clock::{Clock, SystemClock},
     error::Error,
     hold::Revocations,
     nodes::{NodeUrl, NodeUrlError, Ring},
+    response::{Answer, Reply, decode},
     transport::{Sharing, Tcp, Transport},
 };
 use bytes::Bytes;

@@ -60,7 +60,6 @@
 //!
 //! The client works on a current-thread tokio runtime, provided that other tasks yield.
 pub mod agent;
-mod answer;
 mod api;
 mod attempts;
 mod audit;
@@ -68,22 +67,24 @@ mod backoff;
 mod call;
 mod client;
 mod clock;
+mod deprecated;
 mod error;
 mod follow;
 mod hold;
+mod liveness;
 mod nodes;
 mod operations;
-mod presence;
 mod query;
+mod response;
 #[cfg(feature = "tls")]
 mod tls;
 mod transport;
 
-pub use answer::Answer;
 pub use audit::{AuditExport, AuditFilter};
 pub use call::{Call, fresh_key};
 pub use client::{BuildError, Client, ClientBuilder, DEFAULT_DEADLINE, MIN_DEADLINE};
 pub use clock::{BootInstant, Clock, SystemClock};
+pub use deprecated::*;
 pub use error::Error;
 pub use follow::{EventBatch, Follow, FollowState};
 pub use hold::{
@@ -93,4 +94,5 @@ pub use hold::{
 pub use nodes::{NodeUrl, NodeUrlError};
 pub use operations::OperationFilter;
 pub use query::{LeaseFilter, PageOf, RunFilter};
+pub use response::Answer;
 pub use transport::{Chunks, Exchange, SendError, StreamExchange, Transport};

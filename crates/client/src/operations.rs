@@ -3,12 +3,12 @@
 //! The caller supplies an operation's key. Persist it before the first request, so that the operation can be
 //! found after a crash.
 use crate::{
-    answer::Answer,
     api::keyed,
     call::{Call, fresh_key},
     client::Client,
     error::Error,
     query::{PageOf, Query},
+    response::Answer,
 };
 use ringfence_protocol::{
     ApprovalId, LeaseId, OperationId, OperationState, Reason, ResourceId, RunId,
@@ -45,8 +45,12 @@ type Result<T> = std::result::Result<Answer<T>, Error>;
 impl Client {
     /// Claims an operation. A retry with the same key and command returns its current state, and `outcome`
     /// indicates the replay.
-    pub async fn create_operation(&self, wish: &CreateOperation, key: IdempotencyKey) -> Result<Operation> {
-        self.ask(Call::post("/v1/operations", wish).key(key)).await
+    pub async fn create_operation(
+        &self,
+        request: &CreateOperation,
+        key: IdempotencyKey,
+    ) -> Result<Operation> {
+        self.ask(Call::post("/v1/operations", request).key(key)).await
     }
 
     /// Returns an operation.

@@ -1,8 +1,8 @@
 //! Builds valid write requests, from which each scenario removes or changes one element.
 use crate::{
-    play::{Grant, ResourceSnapshot},
+    context::{Grant, ResourceSnapshot},
     routes::{EditMarker, Expect, Write, render_body, substitute_id},
-    shown::RecordedExchange,
+    transcript::RecordedExchange,
 };
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, Request, header::CONTENT_TYPE};

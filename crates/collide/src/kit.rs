@@ -1,7 +1,7 @@
 //! The scenario runner, which obtains grants for two competing runs and tests a service with them.
 use crate::{
     Scenario,
-    play::{Abort, Actor, ScenarioContext},
+    context::{Abort, Actor, ScenarioContext},
     report::{Outcome, Report, Verdict},
     routes::{EditMarker, Routes, Write},
     wire::Target,

@@ -27,22 +27,24 @@
 //!
 //! [`Adoption`] reads a service's published metadata to list the writes that are not yet guarded.
 mod adoption;
+mod context;
+mod deprecated;
 mod draft;
-mod judgement;
+mod findings;
 mod junit;
 mod kit;
-mod play;
 mod report;
 mod routes;
-mod scene;
-mod shown;
+mod scenario;
 mod tls;
+mod transcript;
 mod wire;
 
 pub use adoption::{Adoption, AdoptionError, CoverageStatus, PublishedWrite};
+pub use deprecated::*;
 pub use kit::Kit;
 pub use report::{Finding, Outcome, Report, Verdict};
 pub use routes::{Expect, Read, Routes, RoutesError, VersionAt, Worker, Write};
-pub use scene::Scenario;
-pub use shown::{RecordedExchange, RecordedResponse};
+pub use scenario::Scenario;
+pub use transcript::{RecordedExchange, RecordedResponse};
 pub use wire::{Target, TargetError};

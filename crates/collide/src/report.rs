@@ -1,5 +1,5 @@
 //! Scenario results and their formatting.
-use crate::{Scenario, junit, routes::Write, shown::RecordedExchange};
+use crate::{Scenario, junit, routes::Write, transcript::RecordedExchange};
 use serde::Serialize;
 use std::fmt;
 
@@ -98,8 +98,8 @@ impl Outcome {
     /// Returns the most severe findings on one line.
     #[must_use]
     pub fn summary(&self) -> String {
-        let most = self.findings.iter().map(|finding| finding.weight).max();
-        let telling = self.findings.iter().filter(|finding| Some(finding.weight) == most);
+        let max = self.findings.iter().map(|finding| finding.weight).max();
+        let telling = self.findings.iter().filter(|finding| Some(finding.weight) == max);
         telling.map(|finding| finding.what.as_str()).collect::<Vec<_>>().join("; ")
     }
 }

@@ -91,8 +91,8 @@ impl Target {
 
     /// Sends a request and returns the response.
     pub(crate) async fn exchange(&self, request: Request<Bytes>) -> io::Result<TargetResponse> {
-        let mut answers = self.exchange_concurrently(vec![request]).await;
-        answers.pop().unwrap_or_else(|| Err(io::ErrorKind::NotConnected.into()))
+        let mut responses = self.exchange_concurrently(vec![request]).await;
+        responses.pop().unwrap_or_else(|| Err(io::ErrorKind::NotConnected.into()))
     }
 
     /// Sends requests concurrently. Opens all connections first, so that the requests arrive close together.

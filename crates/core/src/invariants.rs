@@ -1,9 +1,9 @@
 //! Full-scan invariant checks, for tests. `apply` never runs them.
-use crate::{
+use crate::state::{
+    State,
     holders::Holders,
-    index::ScopeIndex,
     records::{TenantRecord, TenantUsage, Timer},
-    state::State,
+    scope_index::ScopeIndex,
 };
 use alloc::{collections::BTreeMap, format, string::String};
 use ringfence_protocol::body::RunState;
@@ -151,7 +151,7 @@ impl State {
         }
         let entries: usize = self.waiters.values().map(|waiter| waiter.write_set.len()).sum();
         let lines = self.tenants.values().flat_map(|tenant| tenant.lines.nodes().values());
-        let listed: usize = lines.map(crate::line::WaitQueue::len).sum();
+        let listed: usize = lines.map(crate::state::wait_queue::WaitQueue::len).sum();
         let of_runs: usize = self.runs.values().map(|run| run.waiting.len()).sum();
         if (listed, of_runs) == (entries, self.waiters.len()) {
             Ok(())

@@ -20,70 +20,60 @@
 #![no_std]
 extern crate alloc;
 
-mod ask;
-mod cancel;
-mod check;
-mod codec;
+mod apply;
+mod approval;
+mod auth;
+mod collections;
 pub mod command;
-mod deadlock;
-mod delays;
-mod digest;
-mod emergency;
-mod ended;
-mod extensions;
-mod fingerprint;
-mod holders;
-mod identity;
-mod index;
-pub mod intents;
+mod injected_bugs;
 mod invariants;
-mod journal;
-mod leases;
+mod lease;
 pub mod level;
 pub mod limits;
-mod line;
-mod nodes;
-mod obstacles;
-mod ordered;
+mod membership;
+pub mod operation;
 pub mod outcome;
 pub mod permission;
 pub mod plan;
-mod planted;
+mod policy;
 mod queue;
+mod quota;
 pub mod read;
-mod records;
-mod refusal;
-mod renewals;
 pub mod restore;
-mod runs;
-mod scopes;
-mod shares;
 mod state;
 pub mod stream;
-mod time;
-mod tokens;
+mod timers;
 
-pub use ask::Subject;
-pub use codec::DecodeError;
+pub use approval::statements::Signable;
+pub use auth::Subject;
+pub use auth::identity::Identity;
+/// Exported for the `collections` benchmark.
+#[doc(hidden)]
+pub use collections::OrdMap;
 pub use command::{
     Actor, BreakGlassRequest, ClientRequest, Command, Denial, Genesis, Request, RequestKey, RequestKind,
     Terms,
 };
-pub use identity::Identity;
-pub use intents::{
-    Archived, OperationFilter, OperationListing, OperationRefusal, OperationReply, OperationRequest,
-    Retention, StoredOperation, fill_operation_details,
-};
-/// Exported for the `collections` benchmark.
-#[doc(hidden)]
-pub use ordered::OrdMap;
+pub use command::{operation::OperationRequest, retention::Retention};
+pub use operation::read::{OperationFilter, OperationListing, StoredOperation, fill_operation_details};
+pub use outcome::operation::ApprovalRefusal;
+pub use outcome::operation::ReviewedVersion;
+pub use outcome::operation::etag;
+pub use outcome::operation::{Archived, OperationRefusal, OperationReply};
 pub use outcome::{
     Event, GrantedLease, HeartbeatResult, Outcome, Refusal, Renewed, Reply, Success, WaitEnd, WaitingLease,
 };
 pub use permission::{Caller, Permission};
 pub use plan::{BlockerQuery, Draft, LiveBlockers};
-pub use read::{GrantQuery, LeaseFilter, Now};
+pub use policy::PolicyEvaluator;
+pub use policy::Requirements;
+pub use policy::grant_rules::grant_rules;
+pub use policy::retention_classes::RetentionClass;
+pub use policy::retention_classes::RetentionClasses;
+pub use quota::SharedCapacity;
+pub use read::{GrantQuery, LeaseFilter};
 pub use restore::{Restore, RestoreError};
-pub use shares::SharedCapacity;
+pub use state::Now;
+pub use state::codec::DecodeError;
 pub use state::{State, Stats};
 pub use stream::FencePage;

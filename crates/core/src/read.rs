@@ -3,31 +3,20 @@
 //! The caller supplies the leader's current log time, which may be ahead of the last entry, so that a lease's
 //! remaining time is never overstated.
 use crate::{
-    ask::Subject,
+    auth::Subject,
+    collections::OrdSet,
     limits,
-    line::QueueEntry,
-    ordered::OrdSet,
     outcome::{ObjectKind, Refusal},
     permission::Permission,
-    records::TenantRecord,
-    state::State,
+    state::{Now, State, records::TenantRecord, wait_queue::QueueEntry},
 };
 use alloc::{format, vec::Vec};
 use core::ops::Bound;
 use ringfence_protocol::{
-    Action, Fence, LeaseId, Mode, ResourceId, RunId, Scope, Tenant, Timestamp, TokenId,
+    Action, Fence, LeaseId, Mode, ResourceId, RunId, Scope, Tenant, TokenId,
     body::{Holder, Lease, LeaseState, Resource, Run, RunState, Token, Verdict, Waiter},
     problem::EndReason,
 };
-
-/// The time of a read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Now {
-    /// The leader's log time, in milliseconds.
-    pub log_ms: u64,
-    /// Wall time, for display.
-    pub wall: Timestamp,
-}
 
 /// A filter for listing leases.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -59,9 +48,9 @@ impl State {
     fn record_of<'a>(
         &'a self,
         subject: &'a Subject,
-        right: Permission,
+        permission: Permission,
     ) -> Result<(&'a Tenant, Option<&'a TenantRecord>), Refusal> {
-        subject.require_permission(right)?;
+        subject.require_permission(permission)?;
         let tenant = subject.tenant()?;
         Ok((tenant, self.tenants.get(tenant)))
     }
@@ -229,22 +218,22 @@ impl State {
         now: Now,
     ) -> Result<Resource, Refusal> {
         let (_, record) = self.record_of(subject, Permission::ReadTenant)?;
-        let mut answer = Resource {
+        let mut response = Resource {
             resource: resource.clone(),
             highest_fence: None,
             holders: Vec::new(),
             waiting: Vec::new(),
         };
-        let Some(record) = record else { return Ok(answer) };
+        let Some(record) = record else { return Ok(response) };
         let asked = resource.scope();
         for (scope, holders) in record.index.held().overlapping(&asked) {
-            answer.holders.extend(holders.iter().filter_map(|(_, lease)| self.holder(scope, lease, now)));
+            response.holders.extend(holders.iter().filter_map(|(_, lease)| self.holder(scope, lease, now)));
         }
         let past = record.index.history().overlapping(&asked).map(|(_, past)| past.highest());
-        answer.highest_fence =
-            past.chain(answer.holders.iter().map(|holder| Some(holder.fence))).max().flatten();
-        answer.waiting = waiting_for(record, &asked);
-        Ok(answer)
+        response.highest_fence =
+            past.chain(response.holders.iter().map(|holder| Some(holder.fence))).max().flatten();
+        response.waiting = waiting_for(record, &asked);
+        Ok(response)
     }
 
     pub(crate) fn holder(&self, scope: &Scope, lease: LeaseId, now: Now) -> Option<Holder> {

@@ -8,10 +8,9 @@
 //! executed twice. Retired node IDs are cleared, because nodes of an earlier incarnation are rejected
 //! regardless of ID.
 use crate::{
+    collections::OrdSet,
     limits,
-    ordered::OrdSet,
-    records::Timer,
-    state::{ApplyContext, State},
+    state::{ApplyContext, State, records::Timer},
 };
 use alloc::vec::Vec;
 use core::fmt;
@@ -135,7 +134,7 @@ impl State {
         let tokens = self.tokens.values().map(|token| token.created_at);
         runs.chain(leases)
             .chain(tokens)
-            .chain(self.intents.latest_wall())
+            .chain(self.tables.latest_wall())
             .max()
             .unwrap_or(Timestamp::from_unix_ms(0))
     }
@@ -143,22 +142,22 @@ impl State {
     /// Ends all leases and runs. Events are discarded because there are no watchers yet. Freed scopes are not
     /// granted, because all waiters end with their runs.
     fn end_everything(&mut self, wall: Timestamp) {
-        let mut turn = ApplyContext::at(wall);
+        let mut apply = ApplyContext::at(wall);
         let live = self.leases.iter().filter(|(_, record)| record.is_held());
         let leases: Vec<LeaseId> = live.map(|(id, _)| *id).collect();
         for lease in leases {
-            self.end_lease(lease, EndReason::Restored, None, &mut turn);
-            turn.events.clear();
-            turn.freed.clear();
+            self.end_lease(lease, EndReason::Restored, None, &mut apply);
+            apply.events.clear();
+            apply.freed.clear();
         }
         let active = self.runs.iter().filter(|(_, record)| record.state == RunState::Active);
         let runs: Vec<RunId> = active.map(|(id, _)| *id).collect();
         let reason: Reason = REASON.parse().expect("the reason is short and has no control characters");
         for run in runs {
-            self.terminate_run(run, RunState::Ended, Some(&reason), &mut turn);
-            turn.events.clear();
+            self.terminate_run(run, RunState::Ended, Some(&reason), &mut apply);
+            apply.events.clear();
         }
-        self.restore_operations(&mut turn);
+        self.restore_operations(&mut apply);
     }
 
     fn revoke_all_tokens(&mut self) {

@@ -1,10 +1,9 @@
 //! Events for the watch and fence streams, and the fence stream's initial snapshot.
 use crate::{
-    ask::Subject,
+    auth::Subject,
     outcome::{Event, Refusal, WaitEnd},
     permission::Permission,
-    records::LeaseRecord,
-    state::State,
+    state::{State, records::LeaseRecord},
 };
 use alloc::vec::Vec;
 use core::ops::Bound;

@@ -1,19 +1,22 @@
 //! The guard's entry points: authentication, admission, writes and store maintenance.
 use crate::{
-    answer::{Answer, Done},
-    attempt::Attempt,
+    admission::{Admission, Effect, Verdict},
     clock::{Clock, SystemClock},
-    decide::Expiry,
+    effects::{
+        external::hex,
+        outbox::{OutboxMessage, RECEIPTS},
+        receipt::{Receipt, Stage},
+    },
     error::GuardError,
-    judge::{Admission, Effect, Verdict},
-    marks::Realm,
-    outbox::{OutboxMessage, RECEIPTS},
-    outside::hex,
-    preview,
-    receipt::{Receipt, Stage},
+    fence::{Expiry, high_water_marks::Realm},
+    idempotency::{
+        attempt::Attempt,
+        preview,
+        response::{Answer, Done},
+    },
     refusal::{Reason, Refusal},
     store::{InProcess, Transaction, poll_once},
-    verifier::{VerifiedApproval, VerifiedGrant, Verifier},
+    verify::{VerifiedApproval, VerifiedGrant, Verifier},
     write::Write,
 };
 use ringfence_protocol::{
@@ -98,7 +101,7 @@ impl Guard {
 
     /// Enables receipts, signed with the service's key and stored in the same transaction as each decision.
     ///
-    /// The service must deliver them from the [`RECEIPTS`] topic of the [`outbox`](crate::outbox).
+    /// The service must deliver them from the [`RECEIPTS`] topic of the [`outbox`](crate::effects::outbox).
     #[must_use]
     pub fn with_receipts(mut self, signer: Signer25519) -> Self {
         self.receipts = Some(Arc::new(signer));
@@ -377,8 +380,8 @@ impl Guard {
         mut transaction: S,
         receipt: &Receipt<'_>,
     ) -> Result<(), GuardError<S::Error>> {
-        if let Some(letter) = self.receipt_message(receipt)? {
-            transaction.post(self.realm(), &letter).await?;
+        if let Some(message) = self.receipt_message(receipt)? {
+            transaction.post(self.realm(), &message).await?;
         }
         transaction.commit().await?;
         #[cfg(feature = "tracing")]

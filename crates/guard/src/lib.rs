@@ -111,50 +111,38 @@
 //! - `sqlite`, `postgres`, `sqlx`: store high-water marks and operation records in the service's database.
 //! - `tracing`: emit an event for each decision.
 //! - `axum`: a tower layer, extractors and responses.
+mod admission;
 pub mod amount;
-pub mod answer;
-mod approval;
-mod attempt;
 pub mod clock;
-mod command;
-mod decide;
+mod deprecated;
+pub mod effects;
 mod error;
+mod fence;
 mod guard;
 #[cfg(feature = "axum")]
 pub mod http;
-mod judge;
-pub mod key;
-pub mod keys;
-mod known;
-mod learn;
-mod marks;
-pub mod online;
-pub mod outbox;
-pub mod outside;
+pub mod idempotency;
 mod precondition;
-mod preview;
-mod receipt;
-mod record;
 mod refusal;
 pub mod store;
-mod tag;
-mod verifier;
+pub mod verify;
 mod write;
 
+pub use admission::{Admission, Effect, Verdict};
 pub use amount::Amount;
-pub use answer::{Answer, Done, Outcome};
-pub use attempt::Attempt;
-pub use command::{Command, Request};
-pub use decide::{Expiry, Permit, decide};
+pub use deprecated::*;
+pub use effects::external::{Claim, Claimed, EffectOutcome, ExternalEffect};
+pub use effects::receipt::{RECEIPT_TYPE, Receipt, Stage, Trace, for_cluster as receipt_for_cluster};
 pub use error::GuardError;
+pub use fence::high_water_marks::{FenceState, KnownIncarnation, ModeMarks, Realm, ScopeMarks};
+pub use fence::{Expiry, Permit, decide};
 pub use guard::{Admitted, Guard, RetentionConfig};
-pub use judge::{Admission, Effect, Verdict};
-pub use keys::Keys;
-pub use marks::{FenceState, KnownIncarnation, ModeMarks, Realm, ScopeMarks};
-pub use outside::{Claim, Claimed, EffectOutcome, ExternalEffect};
+pub use idempotency::attempt::Attempt;
+pub use idempotency::command::{Command, Request};
+pub use idempotency::response::{Answer, Done, Outcome};
+pub use idempotency::{Holder, Record, RecordId, StoredResponse};
+pub use precondition::etag::Version;
 pub use precondition::{Expected, Freshness, MissingVersion, Preconditions, Versions};
-pub use receipt::{RECEIPT_TYPE, Receipt, Stage, Trace, for_cluster as receipt_for_cluster};
-pub use record::{Holder, Record, RecordId, StoredResponse};
 pub use refusal::{MissingPrecondition, Reason, Refusal, StaleCause, Unauthenticated};
 pub use ringfence_protocol as protocol;
 #[cfg(any(feature = "postgres", feature = "sqlx"))]
@@ -162,8 +150,8 @@ pub use store::postgres;
 #[cfg(feature = "sqlite")]
 pub use store::sqlite;
 pub use store::{MemoryStore, Transaction};
-pub use tag::Version;
-pub use verifier::{VerifiedApproval, VerifiedGrant, Verifier};
+pub use verify::keys::Keys;
+pub use verify::{VerifiedApproval, VerifiedGrant, Verifier};
 pub use write::Write;
 
 /// Compiles the examples in the guides.

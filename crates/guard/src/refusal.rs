@@ -1,8 +1,7 @@
 //! Rejection reasons and their client-facing messages.
 use crate::{
-    approval::BOUND_FIELDS,
-    precondition::{Expected, MissingVersion},
-    tag::Version,
+    precondition::{Expected, MissingVersion, etag::Version},
+    verify::approval::BOUND_FIELDS,
 };
 use ringfence_protocol::{
     Action, ErrorCode, Fence, LeaseId, Mode, OperationState, Problem, ResourceId, Scope,

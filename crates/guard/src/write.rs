@@ -1,19 +1,22 @@
 //! An admitted write and its commit or rollback.
 use crate::{
-    answer::{Answer, Done, Outcome},
-    attempt::Attempt,
-    decide::Permit,
+    effects::{
+        external::stable_key,
+        outbox::{OutboxMessage, Sender},
+        receipt::{Receipt, Stage},
+    },
     error::GuardError,
+    fence::Permit,
     guard::Guard,
-    outbox::{OutboxMessage, Sender},
-    outside::stable_key,
-    precondition::newest_of,
-    preview,
-    receipt::{Receipt, Stage},
-    record::{Record, RecordId},
+    idempotency::{
+        Record, RecordId,
+        attempt::Attempt,
+        preview,
+        response::{Answer, Done, Outcome},
+    },
+    precondition::{etag::Version, newest_of},
     refusal::Reason,
     store::Transaction,
-    tag::Version,
 };
 use ringfence_protocol::{OperationState, body::MAX_CHANGED_FIELDS};
 use std::ops::{Deref, DerefMut};
@@ -85,7 +88,7 @@ impl<S: Transaction> Write<S> {
         self.seen = version;
     }
 
-    /// Adds a message to the [`outbox`](crate::outbox), to be sent after the write commits.
+    /// Adds a message to the [`outbox`](crate::effects::outbox), to be sent after the write commits.
     pub fn post(&mut self, topic: &str, body: impl Into<String>) {
         let key = format!("{}-{}", stable_key(&self.record.id), self.letters.len());
         let RecordId { principal, key: of, .. } = &self.record.id;
@@ -127,7 +130,7 @@ impl<S: Transaction> Write<S> {
             return preview::build_result(&self.attempt, self.seen, refused);
         }
         match outcome {
-            Ok(answer) => self.commit_outcome(OperationState::Succeeded, answer).await,
+            Ok(response) => self.commit_outcome(OperationState::Succeeded, response).await,
             Err(GuardError::Final(mut problem)) => {
                 problem.resource.get_or_insert_with(|| self.record.request.resource.to_string());
                 self.transaction.undo().await?;

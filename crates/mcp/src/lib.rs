@@ -3,11 +3,11 @@
 //! The retry rules come unchanged from the client library. Each idempotency key is saved in the intent store
 //! before any request uses it, and is included in every later response about that action. The run's
 //! credential stays in this process: no tool accepts or returns one.
-mod answers;
 mod arguments;
 mod input;
 mod progress;
 mod recovery;
+mod responses;
 mod tools;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};

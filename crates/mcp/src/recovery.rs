@@ -1,5 +1,5 @@
 //! Responses for a failed start or finish. A rejected request says nothing about a write that was already sent.
-use super::answers::ToolResponse;
+use crate::responses::ToolResponse;
 use ringfence_client::agent::{Agent, AgentError, IntentRecord, Outcome};
 use ringfence_protocol::{ErrorCode, OperationState, idempotency::IdempotencyKey};
 use serde_json::{Map, Value, json};

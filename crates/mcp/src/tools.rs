@@ -1,6 +1,5 @@
 //! The MCP tools. Their doc comments become the tool descriptions that the model reads.
 use super::{
-    answers::ToolResponse,
     arguments::{
         Acquire, AskApproval, Claim, End, Find, Finish, KeyArgs, LeaseArgs, PlanJobs, Renew, ResourceName,
         Start,
@@ -9,6 +8,7 @@ use super::{
     progress::with_progress,
     recovery::{explain, write_headers},
 };
+use crate::responses::ToolResponse;
 use ringfence_client::{
     Answer, Error, OperationFilter,
     agent::{Agent, AgentError, Intent, IntentRecord, Outcome},
@@ -28,7 +28,6 @@ use rmcp::{
     tool, tool_handler, tool_router,
 };
 use serde::Serialize;
-
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -77,22 +76,29 @@ impl Tools {
     }
 }
 
-fn record_response(note: Result<IntentRecord, AgentError>) -> CallToolResult {
-    note.map_or_else(|failure| ToolResponse::from_failure(&failure), |note| ToolResponse::from_record(&note))
+fn record_response(record: Result<IntentRecord, AgentError>) -> CallToolResult {
+    record
+        .map_or_else(
+            |failure| ToolResponse::from_failure(&failure),
+            |record| ToolResponse::from_record(&record),
+        )
         .into()
 }
 
-fn read<T: Serialize>(name: &str, answer: Result<Answer<T>, Error>) -> CallToolResult {
-    answer
-        .map_or_else(|error| ToolResponse::from_error(&error), |answer| ToolResponse::of(name, &answer.body))
+fn read<T: Serialize>(name: &str, response: Result<Answer<T>, Error>) -> CallToolResult {
+    response
+        .map_or_else(
+            |error| ToolResponse::from_error(&error),
+            |response| ToolResponse::of(name, &response.body),
+        )
         .into()
 }
 
 /// Returns whether a record is unfinished work. A lease request counts only if its outcome is unknown: the
 /// cluster lists held leases, and a conflicting request acquired nothing.
-fn is_unfinished(note: &IntentRecord) -> bool {
-    let is_operation = matches!(note.intent, Intent::Operation(_));
-    !note.is_over() && (is_operation || note.outcome() == Outcome::Unknown)
+fn is_unfinished(record: &IntentRecord) -> bool {
+    let is_operation = matches!(record.intent, Intent::Operation(_));
+    !record.is_over() && (is_operation || record.outcome() == Outcome::Unknown)
 }
 
 #[tool_router]
@@ -119,11 +125,11 @@ impl Tools {
     ))]
     async fn acquire_lease(
         &self,
-        Parameters(Input(wish)): Parameters<Input<Acquire>>,
+        Parameters(Input(request)): Parameters<Input<Acquire>>,
         context: RequestContext<RoleServer>,
     ) -> CallToolResult {
-        let Acquire { write_set, ttl_ms, wait_ms, max_hold_ms, stall_ms, purpose } = wish;
-        let wish = AcquireLease {
+        let Acquire { write_set, ttl_ms, wait_ms, max_hold_ms, stall_ms, purpose } = request;
+        let request = AcquireLease {
             run: Some(self.run),
             write_set,
             ttl_ms: Some(ttl_ms.unwrap_or(DEFAULT_TTL_MS)),
@@ -135,7 +141,7 @@ impl Tools {
             purpose,
         };
         let work =
-            with_progress(&context, "waiting for the lease", self.agent.acquire_until(wish, &context.ct));
+            with_progress(&context, "waiting for the lease", self.agent.acquire_until(request, &context.ct));
         record_response(if wait_ms > Some(0) {
             self.cancel_on_close(&context.ct, work).await
         } else {
@@ -192,7 +198,7 @@ impl Tools {
     ))]
     async fn claim_operation(&self, Parameters(Input(claim)): Parameters<Input<Claim>>) -> CallToolResult {
         let Claim { slot, resource, action, command, expected_version, business_key, undoes } = claim;
-        let wish = CreateOperation {
+        let request = CreateOperation {
             resource,
             action,
             command: Some(command),
@@ -202,7 +208,7 @@ impl Tools {
             steps: Vec::new(),
             undoes,
         };
-        record_response(self.agent.once(slot, wish).await)
+        record_response(self.agent.once(slot, request).await)
     }
 
     /// Returns the outcome of the operation or queued lease request with this key. If the request never
@@ -246,26 +252,26 @@ impl Tools {
         let within = Duration::from_millis(ask.wait_ms.min(MAX_WAIT_MS));
         let asked = self.agent.ask_approval(&ask.key.0, ask.expected_version).await;
         let decided = match asked {
-            Ok(note) if !within.is_zero() => {
+            Ok(record) if !within.is_zero() => {
                 with_progress(
                     &context,
                     "waiting for an approver",
-                    self.agent.await_decision(&note.key, within),
+                    self.agent.await_decision(&record.key, within),
                 )
                 .await
             }
             asked => asked,
         };
-        let note = match decided {
-            Ok(note) => note,
+        let record = match decided {
+            Ok(record) => record,
             Err(failure) => return ToolResponse::from_failure(&failure).into(),
         };
-        let Some(approval) = note.operation().and_then(|operation| operation.approval) else {
-            return ToolResponse::from_record(&note).with("approval", &"none is needed").into();
+        let Some(approval) = record.operation().and_then(|operation| operation.approval) else {
+            return ToolResponse::from_record(&record).with("approval", &"none is needed").into();
         };
         match self.agent.client().approval(approval).await {
-            Ok(approval) => ToolResponse::from_record(&note).with("approval", &approval.body).into(),
-            Err(error) => ToolResponse::from_error(&error).with("key", &note.key.as_str()).into(),
+            Ok(approval) => ToolResponse::from_record(&record).with("approval", &approval.body).into(),
+            Err(error) => ToolResponse::from_error(&error).with("key", &record.key.as_str()).into(),
         }
     }
 
@@ -289,13 +295,13 @@ impl Tools {
             Ok(renewed) => renewed.body.grant,
             Err(error) => return explain(&self.agent, &key.0, &error.into()).await.into(),
         };
-        let note = match self.agent.start(&key.0, Some(lease)).await {
-            Ok(note) => note,
+        let record = match self.agent.start(&key.0, Some(lease)).await {
+            Ok(record) => record,
             Err(failure) => return explain(&self.agent, &key.0, &failure).await.into(),
         };
-        let mut headers = write_headers(&note);
+        let mut headers = write_headers(&record);
         headers.insert("Ringfence-Grant".to_owned(), grant.into());
-        if let Some(approval) = note.operation().and_then(|operation| operation.approval) {
+        if let Some(approval) = record.operation().and_then(|operation| operation.approval) {
             match client.approval(approval).await {
                 Ok(approval) => {
                     headers.extend(
@@ -305,11 +311,13 @@ impl Tools {
                             .map(|statement| ("Ringfence-Approval".to_owned(), statement.into())),
                     );
                 }
-                Err(error) => return ToolResponse::from_error(&error).with("key", &note.key.as_str()).into(),
+                Err(error) => {
+                    return ToolResponse::from_error(&error).with("key", &record.key.as_str()).into();
+                }
             };
         }
-        let told = ToolResponse::from_record(&note).with("headers", &headers);
-        if note.operation().is_none_or(|operation| operation.state != OperationState::Running) {
+        let told = ToolResponse::from_record(&record).with("headers", &headers);
+        if record.operation().is_none_or(|operation| operation.state != OperationState::Running) {
             return told.into();
         }
         // The caller is the executor, so it must not be told to wait for another one.
@@ -341,7 +349,7 @@ impl Tools {
             End::Unknown => self.agent.doubt(&key.0, &DoubtOperation { detail, reference }).await,
         };
         match finished {
-            Ok(note) => ToolResponse::from_record(&note).into(),
+            Ok(record) => ToolResponse::from_record(&record).into(),
             Err(failure) => explain(&self.agent, &key.0, &failure).await.into(),
         }
     }
@@ -359,7 +367,7 @@ impl Tools {
         Parameters(Input(KeyArgs { key })): Parameters<Input<KeyArgs>>,
     ) -> CallToolResult {
         match self.agent.cancel(&key.0).await {
-            Ok(note) => ToolResponse::from_record(&note)
+            Ok(record) => ToolResponse::from_record(&record)
                 .into_success("The operation was canceled and will not run.")
                 .into(),
             Err(failure) => ToolResponse::from_failure(&failure).into(),

@@ -21,11 +21,11 @@ struct Host {
 }
 
 impl Host {
-    async fn start(notebook: &Path) -> Self {
+    async fn start(store: &Path) -> Self {
         // Nothing listens on port 1.
         let client = Client::builder().node("http://127.0.0.1:1").token("secret");
         let client = client.deadline(Duration::from_millis(200)).build().unwrap();
-        let agent = Agent::new(client, IntentStore::open(notebook).unwrap());
+        let agent = Agent::new(client, IntentStore::open(store).unwrap());
         let (host, server) = tokio::io::duplex(1 << 16);
         let (from_host, to_host) = tokio::io::split(server);
         let mut tasks = JoinSet::new();
@@ -41,8 +41,8 @@ impl Host {
 
 #[tokio::test]
 async fn tools_declare_their_effects_to_the_host() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = Host::start(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let host = Host::start(directory.path()).await;
     let tools = host.session.list_all_tools().await.unwrap();
     let only = |hint: fn(&Tool) -> bool| {
         let mut names: Vec<&str> = tools.iter().filter(|tool| hint(tool)).map(|tool| &*tool.name).collect();
@@ -67,8 +67,8 @@ async fn tools_declare_their_effects_to_the_host() {
 
 #[tokio::test]
 async fn key_is_persisted_and_returned_while_the_cluster_is_unreachable() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = Host::start(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let host = Host::start(directory.path()).await;
     let claim = json!({"slot": "deploy", "resource": "release/prod-eu", "action": "deploy", "command": {"artifact": "1.4.2"}});
     let write_set = json!([{"scope": "release/prod-eu", "mode": "exclusive"}]);
     for (tool, arguments) in [("claim_operation", claim), ("acquire_lease", json!({"write_set": write_set}))]
@@ -77,7 +77,7 @@ async fn key_is_persisted_and_returned_while_the_cluster_is_unreachable() {
         assert_eq!((&told["outcome"], &told["rules"]), (&json!(Outcome::Unknown), &json!(RULES)));
         assert_eq!(told["next"], Outcome::Unknown.rule().then);
         let key = IdempotencyKey::from_text(told["key"].as_str().unwrap()).unwrap();
-        assert_eq!(IntentStore::open(folder.path()).unwrap().note(&key).unwrap().attempts, 1);
+        assert_eq!(IntentStore::open(directory.path()).unwrap().note(&key).unwrap().attempts, 1);
         let again = host.call(tool, arguments).await.structured_content.unwrap();
         assert_eq!(again["key"], told["key"], "{tool}: a host that repeats the call asks under the same key");
     }
@@ -87,8 +87,8 @@ async fn key_is_persisted_and_returned_while_the_cluster_is_unreachable() {
 
 #[tokio::test]
 async fn invalid_arguments_are_rejected_before_persisting() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = Host::start(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let host = Host::start(directory.path()).await;
     let claim = |slot: &str, resource: &str| json!({"slot": slot, "resource": resource, "action": "deploy", "command": {}});
     let mut misspelt = claim("deploy", "release/prod-eu");
     misspelt["expected_verison"] = json!("41");
@@ -100,15 +100,15 @@ async fn invalid_arguments_are_rejected_before_persisting() {
         let Value::Object(arguments) = arguments else { panic!("{arguments}") };
         let call = CallToolRequestParams::new("claim_operation").with_arguments(arguments);
         let told = match host.session.call_tool(call).await {
-            Ok(answer) => {
-                assert_eq!(answer.is_error, Some(true));
-                json!(answer).to_string()
+            Ok(response) => {
+                assert_eq!(response.is_error, Some(true));
+                json!(response).to_string()
             }
             Err(refused) => refused.to_string(),
         };
         assert!(told.contains(said), "{told}");
     }
-    assert_eq!(IntentStore::open(folder.path()).unwrap().notes().unwrap(), []);
+    assert_eq!(IntentStore::open(directory.path()).unwrap().notes().unwrap(), []);
 }
 
 #[test]

@@ -36,16 +36,16 @@ macro_rules! name {
     };
 }
 
-fn is_word(text: &str, most: usize, extra: &[u8]) -> bool {
-    (1..=most).contains(&text.len())
+fn is_word(text: &str, max: usize, extra: &[u8]) -> bool {
+    (1..=max).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || extra.contains(&byte))
 }
 
 /// Maximum length of a single-line string, in bytes.
 const MAX_LINE_BYTES: usize = 256;
 
-fn is_line(text: &str, most: usize) -> bool {
-    text.len() <= most && !text.chars().any(char::is_control)
+fn is_line(text: &str, max: usize) -> bool {
+    text.len() <= max && !text.chars().any(char::is_control)
 }
 
 name!(

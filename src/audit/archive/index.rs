@@ -48,10 +48,10 @@ impl Index {
         let id = after.map_or(0, |after| after.bits().saturating_add(1));
         let from = Posting { list, id: OperationId::from_bits(id), number: 0 };
         let mut found = self.find_in_active(search, from, numbers, limit)?;
-        let folder = search.view.reader.directory();
+        let directory = search.view.reader.directory();
         for owner in self.ensure_saved(search)? {
             let postings =
-                PostingsFile::open(&owner.path(folder)).and_then(|saved| saved.next(from, numbers, limit));
+                PostingsFile::open(&owner.path(directory)).and_then(|saved| saved.next(from, numbers, limit));
             let Ok(postings) = postings else {
                 // The file was removed. The next query rebuilds it.
                 lock(&self.saved).remove(&owner.segment);

@@ -63,8 +63,8 @@ pub(super) struct SegmentId {
 }
 
 impl SegmentId {
-    pub(super) fn path(&self, folder: &Path) -> PathBuf {
-        folder.join(postings_file_name(self.segment))
+    pub(super) fn path(&self, directory: &Path) -> PathBuf {
+        directory.join(postings_file_name(self.segment))
     }
 
     fn header(&self, postings: usize) -> Vec<u8> {
@@ -81,19 +81,19 @@ impl SegmentId {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub(super) fn save(&self, folder: &Path, mut postings: Vec<Posting>) -> io::Result<()> {
+    pub(super) fn save(&self, directory: &Path, mut postings: Vec<Posting>) -> io::Result<()> {
         postings.sort_unstable();
         let mut bytes = self.header(postings.len());
         let body: Vec<u8> = postings.into_iter().flat_map(Posting::encode).collect();
         let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes), &body);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes.extend_from_slice(&body);
-        durable::replace_file(folder, &postings_file_name(self.segment), &bytes)
+        durable::replace_file(directory, &postings_file_name(self.segment), &bytes)
     }
 
     /// Returns whether a valid postings file exists.
-    pub(super) fn is_saved(&self, folder: &Path) -> bool {
-        let Ok(bytes) = fs::read(self.path(folder)) else { return false };
+    pub(super) fn is_saved(&self, directory: &Path) -> bool {
+        let Ok(bytes) = fs::read(self.path(directory)) else { return false };
         let Some((header, body)) = bytes.split_at_checked(HEADER) else { return false };
         let crc = crc32c::crc32c_append(crc32c::crc32c(&header[..HEADER - 4]), body);
         header[..HEADER - 4] == self.header(body.len() / POSTING)

@@ -56,10 +56,10 @@ fn operation(number: u64, bytes: usize) -> Operation {
     .unwrap()
 }
 
-fn open(folder: &Path, applied: u64) -> Archive {
+fn open(directory: &Path, applied: u64) -> Archive {
     let config = JournalConfig { key: AuditKey::new([5; 32]), keep: None };
     let start = (applied > 0).then_some(StartPosition { origin: ORIGIN, applied });
-    Archive::new(Journal::open(folder, config, start).unwrap())
+    Archive::new(Journal::open(directory, config, start).unwrap())
 }
 
 /// Archives one operation per log entry and waits until all are readable.
@@ -120,10 +120,10 @@ fn filters() -> Vec<OperationFilter> {
 
 #[tokio::test]
 async fn every_filter_returns_matching_operations_in_id_order() {
-    let folder = tempfile::tempdir().unwrap();
-    let archive = open(folder.path(), 0);
+    let directory = tempfile::tempdir().unwrap();
+    let archive = open(directory.path(), 0);
     add(&archive, 1..MANY, LARGE).await;
-    let has_more_than_one_segment = folder.path().join("0000000000000002.wal").exists();
+    let has_more_than_one_segment = directory.path().join("0000000000000002.wal").exists();
     assert!(has_more_than_one_segment);
     // Also test a range that excludes expired operations and those archived after the query began.
     for numbers in [1..MANY, 500..MANY - 500] {
@@ -142,15 +142,15 @@ async fn every_filter_returns_matching_operations_in_id_order() {
 
 #[tokio::test]
 async fn lost_or_corrupt_index_is_rebuilt_with_the_same_results() {
-    let folder = tempfile::tempdir().unwrap();
-    let archive = open(folder.path(), 0);
+    let directory = tempfile::tempdir().unwrap();
+    let archive = open(directory.path(), 0);
     add(&archive, 1..MANY, LARGE).await;
     let filter = OperationFilter { state: Some(OperationState::Failed), ..OperationFilter::default() };
     let asked = wanted(filter.clone(), 1..MANY);
     let found = pages(&archive, asked.clone()).await;
     archive.journal().sync_for_snapshot().await.unwrap();
     archive.journal().close();
-    let index = folder.path().join("0000000000000001.ops");
+    let index = directory.path().join("0000000000000001.ops");
     let good = fs::read(&index).unwrap();
     let mut damaged = good.clone();
     damaged[good.len() / 2] ^= 1;
@@ -159,13 +159,13 @@ async fn lost_or_corrupt_index_is_rebuilt_with_the_same_results() {
             Some(bad) => fs::write(&index, bad).unwrap(),
             None => fs::remove_file(&index).unwrap(),
         }
-        let archive = open(folder.path(), MANY - 1);
+        let archive = open(directory.path(), MANY - 1);
         assert_eq!(pages(&archive, asked.clone()).await, found);
         assert_eq!(fs::read(&index).unwrap(), good);
         archive.journal().close();
     }
     // A running process detects only the loss of the file.
-    let archive = open(folder.path(), MANY - 1);
+    let archive = open(directory.path(), MANY - 1);
     pages(&archive, asked.clone()).await;
     fs::remove_file(&index).unwrap();
     assert!(matches!(archive.find(asked.clone()).await, Err(FindError::Rebuilding)));
@@ -174,10 +174,10 @@ async fn lost_or_corrupt_index_is_rebuilt_with_the_same_results() {
 
 #[tokio::test]
 async fn segments_are_removed_once_all_their_operations_expire() {
-    let folder = tempfile::tempdir().unwrap();
-    let archive = open(folder.path(), 0);
+    let directory = tempfile::tempdir().unwrap();
+    let archive = open(directory.path(), 0);
     add(&archive, 1..MANY, LARGE).await;
-    let first = folder.path().join("0000000000000001.wal");
+    let first = directory.path().join("0000000000000001.wal");
     let forget = |log_index, forgotten| {
         archive.journal().archive(ArchiveBatch { log_index, operations: Vec::new(), forgotten });
         archive.journal().sync_for_snapshot()
@@ -202,8 +202,8 @@ async fn segments_are_removed_once_all_their_operations_expire() {
 async fn every_filter_finds_an_operation_in_a_large_archive() {
     const TIMES: u32 = 100;
     let count: u64 = std::env::var("RINGFENCE_OPERATIONS").map_or(3000, |text| text.parse().unwrap());
-    let folder = tempfile::tempdir().unwrap();
-    let archive = open(folder.path(), 0);
+    let directory = tempfile::tempdir().unwrap();
+    let archive = open(directory.path(), 0);
     let begun = Instant::now();
     add(&archive, 1..count + 1, SMALL).await;
     println!("{count} operations in the archive after {:?}", begun.elapsed());

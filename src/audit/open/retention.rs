@@ -26,7 +26,7 @@ impl OpenJournal {
             if age <= keep.at_least {
                 break;
             }
-            is_held = keep.at_most.is_none_or(|most| age <= most) && self.held_until(oldest) > now;
+            is_held = keep.at_most.is_none_or(|max| age <= max) && self.held_until(oldest) > now;
             if is_held {
                 break;
             }

@@ -39,6 +39,6 @@ pub(super) async fn run(file: &Path, client: &Client) -> Result<ExitCode, Failur
 }
 
 fn sync_parent_dir(file: &Path) -> io::Result<()> {
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+    let directory = file.parent().filter(|directory| !directory.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -320,8 +320,8 @@ mod tests {
 
     #[test]
     fn keys_are_private_and_files_are_never_overwritten() {
-        let folder = tempfile::tempdir().unwrap();
-        let dir = folder.path().join("certs");
+        let directory = tempfile::tempdir().unwrap();
+        let dir = directory.path().join("certs");
         let two = nodes(&["1=a.example,10.0.0.1,::1", "2=b.example"]);
         let written = make(&dir, "prod", &two, 1).unwrap();
         assert_eq!(written.len(), 6);
@@ -338,14 +338,19 @@ mod tests {
 
     #[test]
     fn existing_ca_is_reused_only_for_the_same_cluster() {
-        let folder = tempfile::tempdir().unwrap();
-        make(folder.path(), "prod", &nodes(&["1=a"]), 1).unwrap();
-        let added = make(folder.path(), "prod", &nodes(&["2=b"]), 1).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        make(directory.path(), "prod", &nodes(&["1=a"]), 1).unwrap();
+        let added = make(directory.path(), "prod", &nodes(&["2=b"]), 1).unwrap();
         assert_eq!(added.len(), 2, "{added:?}");
-        assert!(matches!(make(folder.path(), "test", &nodes(&["3=c"]), 1), Err(CertsError::Unfit(_))));
-        assert!(!folder.path().join(cert_file(3)).exists() && !folder.path().join(key_file(3)).exists());
-        fs::remove_file(folder.path().join(CA_KEY_FILE)).unwrap();
-        assert!(matches!(make(folder.path(), "prod", &nodes(&["3=c"]), 1), Err(CertsError::HalfCa { .. })));
+        assert!(matches!(make(directory.path(), "test", &nodes(&["3=c"]), 1), Err(CertsError::Unfit(_))));
+        assert!(
+            !directory.path().join(cert_file(3)).exists() && !directory.path().join(key_file(3)).exists()
+        );
+        fs::remove_file(directory.path().join(CA_KEY_FILE)).unwrap();
+        assert!(matches!(
+            make(directory.path(), "prod", &nodes(&["3=c"]), 1),
+            Err(CertsError::HalfCa { .. })
+        ));
     }
 
     #[test]

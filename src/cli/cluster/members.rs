@@ -38,11 +38,11 @@ pub(in crate::cli) struct AddArgs {
 
 pub(super) async fn add(args: AddArgs, client: &Client, how: Output) -> Result<ExitCode, Failure> {
     let AddArgs { id, peer, learner } = args;
-    let wish = AddMember { id, peer, learner };
+    let request = AddMember { id, peer, learner };
     let started = clock::monotonic();
     loop {
-        let answer = client.add_member(&wish).await?;
-        if answer.body.voter || learner {
+        let response = client.add_member(&request).await?;
+        if response.body.voter || learner {
             return show(how, &client.cluster().await?);
         }
         if started.elapsed() > CATCH_UP_TIMEOUT {
@@ -51,7 +51,7 @@ pub(super) async fn add(args: AddArgs, client: &Client, how: Output) -> Result<E
                  keep waiting"
             )));
         }
-        let lag = answer.body.lag.map_or_else(String::new, |lag| format!(": {lag} entries behind"));
+        let lag = response.body.lag.map_or_else(String::new, |lag| format!(": {lag} entries behind"));
         output::note(&format!("node {id} is catching up{lag}"));
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -6,9 +6,9 @@ mod members;
 pub(super) mod restore;
 
 use super::{
+    connection::ConnectionArgs,
     failure::Failure,
     show::{Output, show},
-    target::ConnectionArgs,
 };
 use clap::Subcommand;
 use ringfence_protocol::Role;

@@ -86,9 +86,9 @@ const FAR_AHEAD_MS: u64 = 10_000;
 pub(super) fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
     let life = RestoreOptions { fence_above: args.fence_above, keep_tokens: args.keep_tokens };
     if let Some(dir) = &args.to.dir {
-        let folder = up::ClusterDirectory::open(dir, args.nodes, args.port)?;
-        let source = args.source(&folder.scratch())?;
-        let restored = folder.restore(source, life)?;
+        let directory = up::ClusterDirectory::open(dir, args.nodes, args.port)?;
+        let source = args.source(&directory.scratch())?;
+        let restored = directory.restore(source, life)?;
         print_summary(restored, &format!("ringfence up --dir {}", dir.display()));
         return Ok(ExitCode::SUCCESS);
     }
@@ -103,10 +103,12 @@ impl RestoreArgs {
     fn source(&self, scratch: &Path) -> Result<Source, Failure> {
         match (&self.file, &self.from_data_dir) {
             (Some(file), _) => Source::backup(file).map_err(failed),
-            (None, Some(folder)) => Source::data_dir(folder, scratch).map_err(|error| {
+            (None, Some(directory)) => Source::data_dir(directory, scratch).map_err(|error| {
                 // The files were read from a temporary copy, which no longer exists.
                 Failure::Local(
-                    failed(error).to_string().replace(&*scratch.to_string_lossy(), &folder.to_string_lossy()),
+                    failed(error)
+                        .to_string()
+                        .replace(&*scratch.to_string_lossy(), &directory.to_string_lossy()),
                 )
             }),
             (None, None) => Err(Failure::Usage(
@@ -124,16 +126,16 @@ impl RestoreArgs {
             let node = RestoredNode { id: config.node.id, api, peer, folder: config.node.data_dir };
             return Ok((node, format!("ringfence serve --config {}", file.display())));
         }
-        let NodeArgs { api: Some(api), peer: Some(peer), data_dir: Some(folder) } = &self.node else {
+        let NodeArgs { api: Some(api), peer: Some(peer), data_dir: Some(directory) } = &self.node else {
             return Err(Failure::Usage("--node-id requires --api, --peer and --data-dir".to_owned()));
         };
         let id = self.to.node_id.filter(|id| *id > 0);
         let id = id.ok_or_else(|| Failure::Usage("--node-id must be at least 1".to_owned()))?;
-        if let Some(parent) = folder.parent() {
+        if let Some(parent) = directory.parent() {
             fs::create_dir_all(parent)
                 .map_err(|error| Failure::local("failed to create the parent of --data-dir", error))?;
         }
-        let node = RestoredNode { id, api: api.clone(), peer: peer.clone(), folder: folder.clone() };
+        let node = RestoredNode { id, api: api.clone(), peer: peer.clone(), folder: directory.clone() };
         Ok((node, "ringfence serve with this node's configuration".to_owned()))
     }
 }

@@ -1,8 +1,8 @@
 //! Scenario 1: two runs update the same version of a policy, and the second write is rejected.
 use super::{
     Verdict,
+    context::{Actor, DemoContext, GrantedLease, expect, write},
     wire::{Request, Response, print_line},
-    world::{Actor, DemoContext, GrantedLease, expect, write},
 };
 use crate::cli::failure::Failure;
 use serde_json::json;
@@ -26,7 +26,7 @@ pub(super) async fn run_scenario(world: &DemoContext) -> Result<Verdict, Failure
     let change = json!({"destinations": ["mail:ops", "pager:on-call"]});
     let first = world.patch(&under_a, &read_by_a, change.clone()).show("A").await?;
     let second = world.patch(&under_b, &read_by_b, json!({"severity": "low"})).show("B").await?;
-    let after = Request::new("GET", world.policy()).show("anybody").await?;
+    let after = Request::new("GET", world.policy()).show("reader").await?;
     finish(world, [(&a, &under_a), (&b, &under_b)]).await?;
 
     let mut verdict = Verdict::new("collision");
@@ -40,8 +40,8 @@ pub(super) async fn run_scenario(world: &DemoContext) -> Result<Verdict, Failure
     Ok(verdict)
 }
 
-fn is_stale_version(answer: &Response) -> bool {
-    answer.status == 412 && answer.text("error") == "stale_version"
+fn is_stale_version(response: &Response) -> bool {
+    response.status == 412 && response.text("error") == "stale_version"
 }
 
 async fn finish(world: &DemoContext, held: [(&Actor, &GrantedLease); 2]) -> Result<(), Failure> {
@@ -52,12 +52,12 @@ async fn finish(world: &DemoContext, held: [(&Actor, &GrantedLease); 2]) -> Resu
 }
 
 async fn read(world: &DemoContext, actor: &Actor) -> Result<String, Failure> {
-    let answer = expect(Request::new("GET", world.policy()).show(actor.name).await?, 200, "reading")?;
-    etag(&answer)
+    let response = expect(Request::new("GET", world.policy()).show(actor.name).await?, 200, "reading")?;
+    etag(&response)
 }
 
-pub(super) fn etag(answer: &Response) -> Result<String, Failure> {
-    let tag = answer.header("etag").map(str::to_owned);
+pub(super) fn etag(response: &Response) -> Result<String, Failure> {
+    let tag = response.header("etag").map(str::to_owned);
     tag.ok_or_else(|| Failure::Local("the target's response has no ETag".to_owned()))
 }
 

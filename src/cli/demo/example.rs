@@ -16,14 +16,14 @@ pub(super) async fn target_binary(named: Option<&Path>) -> Result<PathBuf, Failu
     }
     let me = std::env::current_exe()
         .map_err(|error| Failure::local("failed to locate the ringfence executable", error))?;
-    let folder = me.parent().unwrap_or_else(|| Path::new("."));
-    let beside = folder.join("examples").join(NAME);
+    let directory = me.parent().unwrap_or_else(|| Path::new("."));
+    let beside = directory.join("examples").join(NAME);
     if beside.is_file() {
         return Ok(beside);
     }
-    match (source_tree(folder), profile(folder)) {
+    match (source_tree(directory), profile(directory)) {
         (Some(tree), Some(release)) => {
-            build(&tree, folder, release).await?;
+            build(&tree, directory, release).await?;
             found(beside)
         }
         _ => Err(Failure::Local(format!(
@@ -43,8 +43,8 @@ fn found(file: PathBuf) -> Result<PathBuf, Failure> {
 }
 
 /// Returns `true` for Cargo's release directory, `false` for its debug directory, and `None` otherwise.
-fn profile(folder: &Path) -> Option<bool> {
-    match folder.file_name()?.to_str()? {
+fn profile(directory: &Path) -> Option<bool> {
+    match directory.file_name()?.to_str()? {
         "release" => Some(true),
         "debug" => Some(false),
         _ => None,
@@ -52,22 +52,22 @@ fn profile(folder: &Path) -> Option<bool> {
 }
 
 /// Finds the source tree among the ancestors of the working directory or of this executable.
-fn source_tree(folder: &Path) -> Option<PathBuf> {
+fn source_tree(directory: &Path) -> Option<PathBuf> {
     let here = std::env::current_dir().ok();
-    let starts = here.iter().map(PathBuf::as_path).chain([folder]);
+    let starts = here.iter().map(PathBuf::as_path).chain([directory]);
     let mut folders = starts.flat_map(Path::ancestors);
     folders
-        .find(|folder| folder.join("examples").join(NAME).with_extension("rs").is_file())
+        .find(|directory| directory.join("examples").join(NAME).with_extension("rs").is_file())
         .map(Path::to_owned)
 }
 
-async fn build(tree: &Path, folder: &Path, release: bool) -> Result<(), Failure> {
+async fn build(tree: &Path, directory: &Path, release: bool) -> Result<(), Failure> {
     let mut command = Command::new("cargo");
     command.args(["build", "--example", NAME]).current_dir(tree).kill_on_drop(true);
     if release {
         command.arg("--release");
     }
-    if let Some(target_dir) = folder.parent() {
+    if let Some(target_dir) = directory.parent() {
         command.arg("--target-dir").arg(target_dir);
     }
     print_line(&format!("Building the target: cargo build --example {NAME} (in {})", tree.display()))?;

@@ -1,8 +1,8 @@
 //! Scenario 3: the leader is killed while a lease is held.
 use super::{
     Verdict,
+    context::{Actor, DemoContext, GrantedLease, expect},
     wire::{Request, print_line},
-    world::{Actor, DemoContext, GrantedLease, expect},
 };
 use crate::cli::failure::Failure;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -29,8 +29,10 @@ pub(super) async fn run_scenario(world: &mut DemoContext) -> Result<Verdict, Fai
     finish(world, [(&a, &held), (&b, &next)]).await?;
 
     let fence = held.fence;
-    let same = |answer: &super::wire::Response| {
-        answer.status == 200 && answer.text("state") == "held" && answer.body["fence"].as_u64() == Some(fence)
+    let same = |response: &super::wire::Response| {
+        response.status == 200
+            && response.text("state") == "held"
+            && response.body["fence"].as_u64() == Some(fence)
     };
     let mut verdict = Verdict::new("leader lost");
     verdict.expect(leader != dead, format!("node {dead} was killed, node {leader} is the leader"));

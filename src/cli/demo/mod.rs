@@ -3,20 +3,20 @@
 //! The demo waits for observed states instead of fixed delays. It stops every process that it started, unless
 //! `--keep` is set.
 mod collision;
+mod context;
 mod example;
 mod failover;
-mod lost_answer;
+mod lost_response;
 mod paused;
-mod stage;
+mod testbed;
 mod wire;
-mod world;
 
-use super::{failure::Failure, signals::Signals, target::ConnectionArgs};
+use super::{connection::ConnectionArgs, failure::Failure, signals::Signals};
 use clap::Args;
-use stage::Testbed;
+use context::DemoContext;
 use std::{path::PathBuf, process::ExitCode};
+use testbed::Testbed;
 use wire::print_line;
-use world::DemoContext;
 
 /// Demonstrate a write conflict, a stale holder, a leader failure and a lost response.
 ///
@@ -61,8 +61,8 @@ impl Verdict {
     }
 
     /// Records an observation and whether it was expected.
-    fn expect(&mut self, right: bool, what: String) {
-        if right { self.seen.push(what) } else { self.wrong.push(what) }
+    fn expect(&mut self, permission: bool, what: String) {
+        if permission { self.seen.push(what) } else { self.wrong.push(what) }
     }
 
     fn failed(scene: &'static str, failure: &Failure) -> Self {
@@ -118,7 +118,7 @@ async fn run_scenarios(args: &DemoArgs, stage: &mut Testbed) -> Result<usize, Fa
         to_verdict("collision", collision::run_scenario(&world).await),
         to_verdict("stale holder", paused::run_scenario(&world).await),
         to_verdict("leader lost", failover::run_scenario(&mut world).await),
-        to_verdict("lost response", lost_answer::run_scenario(&world).await),
+        to_verdict("lost response", lost_response::run_scenario(&world).await),
     ];
     print_line("")?;
     for (number, verdict) in (1..).zip(&verdicts) {

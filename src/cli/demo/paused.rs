@@ -2,10 +2,10 @@
 use super::{
     AgentArgs, Verdict,
     collision::etag,
+    context::{Actor, DemoContext, GrantedLease, POLICY, expect, write},
     wire::{Request, Response, print_line},
-    world::{Actor, DemoContext, GrantedLease, POLICY, expect, write},
 };
-use crate::cli::{failure::Failure, output, target::ConnectionArgs};
+use crate::cli::{connection::ConnectionArgs, failure::Failure, output};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::{fs, io, process::Stdio, time::Duration};
@@ -49,7 +49,7 @@ pub(super) async fn run_scenario(world: &DemoContext) -> Result<Verdict, Failure
     kill_process(holder.pid, Signal::CONT)
         .map_err(|error| Failure::local("failed to resume the holder process", error))?;
     let late = holder.write(&etag(&written)?).await?;
-    let after = Request::new("GET", world.policy()).show("anybody").await?;
+    let after = Request::new("GET", world.policy()).show("reader").await?;
     world.release(&b, &under_b).await?;
     holder.wait_for_exit().await;
 

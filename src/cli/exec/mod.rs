@@ -6,21 +6,21 @@
 //!
 //! After a revocation, or if this process is killed, the grace period is at most 500 ms. If this process is
 //! suspended (SIGSTOP), only fencing at the target rejects late writes.
-mod family;
 mod grant_file;
+mod process_tree;
 pub(super) mod supervisor;
 
 use super::{
+    connection::ConnectionArgs,
     failure::Failure,
     input::scope::entry,
     output,
     signals::{self, Signals, signal_exit_code},
-    target::ConnectionArgs,
     terms::Terms,
 };
 use clap::Args;
-use family::{ProcessTree, Variable};
 use grant_file::GrantFile;
+use process_tree::{ProcessTree, Variable};
 use ringfence_client::{
     Authority, BootInstant, Client, Clock as _, HeldLease, Hold, KeepAlive, LeaseView, Lost, SystemClock,
 };

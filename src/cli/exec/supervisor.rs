@@ -2,7 +2,7 @@
 //!
 //! It has its own process group and is the subreaper of the command's descendants. Over a socket it reports two
 //! integers: the command's PID (or a negated errno), then its wait status. End of file means that `lease exec` is gone.
-use super::family::descendants;
+use super::process_tree::descendants;
 use crate::cli::{failure::Failure, signals::Signals};
 use clap::Args;
 use rustix::{

@@ -145,7 +145,7 @@ async fn wait_for_leader(client: &Client, nodes: &mut Nodes) -> Result<ClusterSt
             nodes.all_running()?;
         }
         match client.cluster().await {
-            Ok(answer) if answer.body.leader.is_some() => return Ok(answer.body),
+            Ok(response) if response.body.leader.is_some() => return Ok(response.body),
             Err(error) if started.elapsed() > READY_TIMEOUT => return Err(error.into()),
             Ok(_) if started.elapsed() > READY_TIMEOUT => {
                 return Err(Failure::Local(

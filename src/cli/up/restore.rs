@@ -106,11 +106,11 @@ fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Renames a directory to the first unused `data.before-restore-N`.
-fn set_aside(folder: &Path) -> io::Result<()> {
-    if !folder.exists() {
+fn set_aside(directory: &Path) -> io::Result<()> {
+    if !directory.exists() {
         return Ok(());
     }
-    let aside = (1..).map(|number| folder.with_file_name(format!("data.before-restore-{number}")));
+    let aside = (1..).map(|number| directory.with_file_name(format!("data.before-restore-{number}")));
     let free = aside.into_iter().find(|path| !path.exists()).expect("the range is unbounded");
-    fs::rename(folder, free)
+    fs::rename(directory, free)
 }

@@ -4,7 +4,7 @@
 //! log's size in bytes and compacts early when the disk is nearly full.
 
 /// Size queries on the in-memory log, which matches the log on disk except for entries awaiting deletion.
-pub(in crate::raft) trait LogBytes {
+pub(crate) trait LogBytes {
     /// Returns the approximate on-disk size of all entries, in bytes.
     fn bytes(&self) -> u64;
     /// Returns the size of the entries after `index`, in bytes.

@@ -10,11 +10,11 @@ mod compaction;
 mod slow;
 mod watch;
 
-pub(super) use compaction::LogBytes;
-pub(super) use slow::SlowSyncDetector;
-pub(super) use watch::watch;
+pub(crate) use compaction::LogBytes;
+pub(crate) use slow::SlowSyncDetector;
+pub(crate) use watch::watch;
 
-use super::{background::in_background, journal::Journals};
+use super::{background::in_background, recovery::journal_transfer::Journals};
 use crate::storage::{
     log::WalStats,
     snapshot::{SnapshotError, SnapshotStore},
@@ -37,7 +37,7 @@ const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The health of this node's disk.
 #[derive(Debug)]
-pub(super) struct DiskHealth {
+pub(crate) struct DiskHealth {
     wal: Arc<WalStats>,
     snapshots: Arc<SnapshotStore>,
     slow_syncs: Arc<SlowSyncDetector>,
@@ -47,7 +47,7 @@ pub(super) struct DiskHealth {
 }
 
 impl DiskHealth {
-    pub(super) fn new(
+    pub(crate) fn new(
         wal: Arc<WalStats>,
         snapshots: Arc<SnapshotStore>,
         slow_syncs: Arc<SlowSyncDetector>,
@@ -63,13 +63,13 @@ impl DiskHealth {
     }
 
     /// Includes the journals, which share the disk, in the health checks.
-    pub(super) fn with_journals(self, journals: Journals) -> Self {
+    pub(crate) fn with_journals(self, journals: Journals) -> Self {
         Self { journals: Some(journals), ..self }
     }
 
     /// Whether a full disk prevents writes from being acknowledged. This happens when the log, a snapshot
     /// installation or a journal with a full buffer is waiting for space.
-    pub(super) fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.wal.stalled()
             || self.journals.as_ref().is_some_and(Journals::is_stalled)
             || self.snapshots.is_installing() && self.installing_waits_for_space()
@@ -81,28 +81,28 @@ impl DiskHealth {
 
     /// Whether applying is blocked because a journal's buffer is full while it fetches missing records from a
     /// peer.
-    pub(super) fn waits_for_records(&self) -> bool {
+    pub(crate) fn waits_for_records(&self) -> bool {
         self.journals.as_ref().is_some_and(Journals::need_records)
     }
 
     /// Whether an fsync is hung, so that no write becomes durable.
-    pub(super) fn is_hung(&self) -> bool {
+    pub(crate) fn is_hung(&self) -> bool {
         self.slow_syncs.is_hung(self.wal.running())
     }
 
     /// Whether Raft may be blocked on the disk or a journal and unable to respond.
-    pub(super) fn is_stuck(&self) -> bool {
+    pub(crate) fn is_stuck(&self) -> bool {
         self.is_stalled() || self.is_hung() || self.waits_for_records()
     }
 
     /// Whether a snapshot is waiting for space, in which case another would block too.
-    pub(super) fn blocks_snapshots(&self) -> bool {
+    pub(crate) fn blocks_snapshots(&self) -> bool {
         self.snapshots.waits_for_space()
     }
 
     /// Whether the disk is full or nearly full. Reserved space still allows votes, ticks, renewals and
     /// releases.
-    pub(super) fn is_low(&self) -> bool {
+    pub(crate) fn is_low(&self) -> bool {
         self.scarce.load(Ordering::Relaxed)
             || self.wal.low_on_space()
             || self.is_stalled()
@@ -110,24 +110,24 @@ impl DiskHealth {
     }
 
     /// Whether fsync latency is high enough to warrant a leadership transfer.
-    pub(super) fn is_slow(&self) -> bool {
+    pub(crate) fn is_slow(&self) -> bool {
         self.slow_syncs.is_slow() || self.is_hung()
     }
 
     /// Whether journal records are still being fetched. New records are buffered meanwhile, and applying
     /// stops when the buffer is full, which would make a leader unresponsive.
-    pub(super) fn is_missing_records(&self) -> bool {
+    pub(crate) fn is_missing_records(&self) -> bool {
         self.journals.as_ref().is_some_and(|journals| !journals.are_complete())
     }
 
     /// Whether the disk and journals are healthy enough for this node to be leader.
-    pub(super) fn is_healthy(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         !self.is_low() && !self.is_slow() && !self.is_missing_records()
     }
 
     /// Whether requests that grow the state are rejected because this leader is low on space and has no
     /// healthy successor.
-    pub(super) fn rejects_growth(&self) -> bool {
+    pub(crate) fn rejects_growth(&self) -> bool {
         self.refuses_work.load(Ordering::Relaxed)
     }
 
@@ -143,7 +143,7 @@ impl DiskHealth {
 
 /// Writes a snapshot, retrying while the disk is full. Returning the error would stop Raft and the node,
 /// although a delayed snapshot loses no data.
-pub(super) async fn retry_while_disk_full<T: Send + 'static>(
+pub(crate) async fn retry_while_disk_full<T: Send + 'static>(
     snapshots: &Arc<SnapshotStore>,
     write: impl Fn(&SnapshotStore) -> Result<T, SnapshotError> + Send + Sync + 'static,
 ) -> io::Result<T> {
@@ -176,16 +176,16 @@ mod tests {
     use super::*;
     use std::sync::atomic::AtomicU32;
 
-    fn health(folder: &std::path::Path) -> DiskHealth {
-        let snapshots = Arc::new(SnapshotStore::open(folder).unwrap());
+    fn health(directory: &std::path::Path) -> DiskHealth {
+        let snapshots = Arc::new(SnapshotStore::open(directory).unwrap());
         let slow_syncs = Arc::new(SlowSyncDetector::new(Duration::from_millis(500)));
         DiskHealth::new(Arc::default(), snapshots, slow_syncs)
     }
 
     #[test]
     fn low_space_status_does_not_flap_at_the_threshold() {
-        let folder = tempfile::tempdir().unwrap();
-        let health = health(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let health = health(directory.path());
         let seen = [
             LOW_SPACE_BYTES,
             LOW_SPACE_BYTES - 1,
@@ -209,14 +209,14 @@ mod tests {
         let request =
             Request::Client(ClientRequest { actor: Actor::Run(run), key: None, operation, request_id: None });
         let command = Command { log_ms: 1 << 42, wall: crate::clock::wall(), request };
-        let bytes = command.to_bytes().len() as u64 + crate::raft::log_store::RECORD_OVERHEAD_BYTES;
+        let bytes = command.to_bytes().len() as u64 + crate::raft::adapter::log_store::RECORD_OVERHEAD_BYTES;
         assert!(LOW_SPACE_BYTES / bytes > 80_000, "a renewal takes {bytes} bytes");
     }
 
     #[tokio::test(start_paused = true)]
     async fn snapshot_is_retried_while_the_disk_is_full() {
-        let folder = tempfile::tempdir().unwrap();
-        let health = health(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let health = health(directory.path());
         let tries = Arc::new(AtomicU32::new(0));
         let (counted, seen) = (Arc::clone(&tries), Arc::clone(&health.snapshots));
         let written = retry_while_disk_full(&health.snapshots, move |store| {
@@ -236,8 +236,8 @@ mod tests {
 
     #[tokio::test]
     async fn other_snapshot_failures_return_an_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let health = health(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let health = health(directory.path());
         let failed = retry_while_disk_full(&health.snapshots, |_| {
             let source = Arc::new(io::ErrorKind::ReadOnlyFilesystem.into());
             Err::<(), _>(SnapshotError::Io { action: "create", path: "a.snap".into(), source })

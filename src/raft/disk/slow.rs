@@ -15,7 +15,7 @@ const HUNG_FACTOR: u32 = 4;
 
 /// A detector of slow disks, based on fsync latency.
 #[derive(Debug)]
-pub(in crate::raft) struct SlowSyncDetector {
+pub(crate) struct SlowSyncDetector {
     limit: Duration,
     slow: AtomicBool,
     /// Number of consecutive recent fsyncs that contradict `slow`.
@@ -24,12 +24,12 @@ pub(in crate::raft) struct SlowSyncDetector {
 
 impl SlowSyncDetector {
     /// Creates a detector that treats fsyncs longer than `limit` as slow.
-    pub(in crate::raft) const fn new(limit: Duration) -> Self {
+    pub(crate) const fn new(limit: Duration) -> Self {
         Self { limit, slow: AtomicBool::new(false), against: AtomicU32::new(0) }
     }
 
     /// Records the duration of an fsync. Called only by the log writer thread.
-    pub(in crate::raft) fn record_sync(&self, took: Duration) {
+    pub(crate) fn record_sync(&self, took: Duration) {
         let slow = self.slow.load(Ordering::Relaxed);
         if (took > self.limit) == slow {
             self.against.store(0, Ordering::Relaxed);

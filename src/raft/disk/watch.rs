@@ -3,7 +3,10 @@
 use super::{DiskHealth, LogBytes, compaction};
 use crate::{
     clock,
-    raft::{background::blocking, handover, journal, log_store::LogView, shared::Shared},
+    raft::{
+        adapter::log_store::LogView, background::blocking, membership::leader_transfer,
+        recovery::journal_transfer, shared::Shared,
+    },
     storage::durable,
 };
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
@@ -29,7 +32,7 @@ const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(2);
 const STATE_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Monitors the disk until the node stops.
-pub(in crate::raft) async fn watch(shared: Arc<Shared>, log: LogView, data_dir: PathBuf) {
+pub(crate) async fn watch(shared: Arc<Shared>, log: LogView, data_dir: PathBuf) {
     let mut watch =
         DiskMonitor { shared, log, data_dir, was: (false, false), next_handover: clock::monotonic() };
     loop {
@@ -58,8 +61,8 @@ impl DiskMonitor {
     }
 
     async fn measure(&self) {
-        let folder = self.data_dir.clone();
-        match blocking(move || Usage::of(&folder)).await {
+        let directory = self.data_dir.clone();
+        match blocking(move || Usage::of(&directory)).await {
             Ok(Ok(usage)) => {
                 self.disk().record_free_space(usage.free);
                 usage.publish();
@@ -134,9 +137,9 @@ impl DiskMonitor {
     }
 
     async fn transfer_leadership(&mut self, low: bool) {
-        let successor = handover::healthy_successor(&self.shared).await;
+        let successor = leader_transfer::healthy_successor(&self.shared).await;
         let handed_over = match successor {
-            Some(successor) => handover::transfer_leadership(&self.shared, successor).await,
+            Some(successor) => leader_transfer::transfer_leadership(&self.shared, successor).await,
             None => false,
         };
         // Without a successor, reserve the remaining space for requests that renew or end existing objects.
@@ -183,8 +186,8 @@ impl Usage {
             free: durable::free_bytes(data_dir)?,
             log: durable::directory_bytes(&data_dir.join("log"))?,
             snapshots: durable::directory_bytes(&data_dir.join("snapshots"))?,
-            journal: journal_bytes(&data_dir.join(journal::AUDIT))?,
-            archive: journal_bytes(&data_dir.join(journal::ARCHIVE))?,
+            journal: journal_bytes(&data_dir.join(journal_transfer::AUDIT))?,
+            archive: journal_bytes(&data_dir.join(journal_transfer::ARCHIVE))?,
         })
     }
 
@@ -198,8 +201,8 @@ impl Usage {
     }
 }
 
-fn journal_bytes(folder: &Path) -> io::Result<u64> {
-    match durable::directory_bytes(folder) {
+fn journal_bytes(directory: &Path) -> io::Result<u64> {
+    match durable::directory_bytes(directory) {
         // The directory does not exist before genesis.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
         other => other,

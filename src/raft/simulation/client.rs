@@ -1,7 +1,7 @@
 //! Simulated clients that compete for a few scopes through randomly chosen nodes.
 use super::{
+    checker::{Checker, HeldLease},
     cluster::{Cluster, REQUEST_TIMEOUT, pause},
-    judge::{Checker, HeldLease},
 };
 use crate::{
     ids,
@@ -33,12 +33,12 @@ impl Client<'_> {
         let key = RequestKey { key: format!("{:x}", ids::ulid_bits()), fingerprint: [1; 32] };
         let request = ClientRequest { actor: self.actor, key: Some(key), operation, request_id: None };
         for _ in 0..MAX_ATTEMPTS {
-            let answer = match self.cluster.any() {
+            let response = match self.cluster.any() {
                 Some(node) => timeout(REQUEST_TIMEOUT, node.propose(request.clone())).await,
                 None => Ok(Err(Unavailable::NoLeader)),
             };
             // Requests cannot be processed before the genesis command.
-            if let Ok(Ok((reply, index))) = answer
+            if let Ok(Ok((reply, index))) = response
                 && !matches!(reply, Err(Refusal::NotReady))
             {
                 record_event((index, reply.is_ok()));

@@ -1,6 +1,6 @@
 //! A simulated three-node cluster with fault injection.
 use super::{
-    judge::Checker,
+    checker::Checker,
     net::SimulatedNetwork,
     node::{Node, address},
 };
@@ -47,9 +47,9 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Starts three nodes and bootstraps a cluster.
-    pub(super) async fn begin(folder: &Path, tasks: Tasks) -> Self {
+    pub(super) async fn begin(directory: &Path, tasks: Tasks) -> Self {
         let cluster = Self {
-            folder: folder.to_owned(),
+            folder: directory.to_owned(),
             wires: SimulatedNetwork::new(tasks),
             nodes: RefCell::default(),
             members: RefCell::new((1..=NODES).collect()),

@@ -5,22 +5,22 @@
 //!
 //! All randomness comes from one seed, so runs are reproducible. Select seeds with `RINGFENCE_SEEDS=17` or
 //! `RINGFENCE_SEEDS=0..100000`.
+mod checker;
 mod client;
 mod cluster;
-mod judge;
 mod net;
 mod node;
 
-pub(super) use net::Net;
+pub(crate) use net::Net;
 
 use crate::{
     raft::Consensus,
     simulated::{self, below},
     tasks::Tasks,
 };
+use checker::Checker;
 use client::Client;
 use cluster::{Cluster, pause};
-use judge::Checker;
 use ringfence_core::Actor;
 use std::{
     cell::Cell,
@@ -58,19 +58,19 @@ impl Summary {
 }
 
 fn run(seed: u64) -> Summary {
-    simulate(seed, async |folder, tasks| run_scenario(seed, folder, tasks).await)
+    simulate(seed, async |directory, tasks| run_scenario(seed, directory, tasks).await)
 }
 
 /// Runs a scenario in simulated time.
 fn simulate<T>(seed: u64, scene: impl AsyncFnOnce(&Path, &Tasks) -> T) -> T {
     // Prefer tmpfs: the durability of the simulated disks does not depend on a real disk.
     let memory = Path::new("/dev/shm");
-    let folder = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
+    let directory = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let came = runtime.unwrap().block_on(async {
         simulated::begin(seed);
         let tasks = Tasks::new(CancellationToken::new());
-        let came = scene(folder.path(), &tasks).await;
+        let came = scene(directory.path(), &tasks).await;
         tasks.stop().cancel();
         came
     });
@@ -78,9 +78,9 @@ fn simulate<T>(seed: u64, scene: impl AsyncFnOnce(&Path, &Tasks) -> T) -> T {
     came
 }
 
-async fn run_scenario(seed: u64, folder: &Path, tasks: &Tasks) -> Summary {
+async fn run_scenario(seed: u64, directory: &Path, tasks: &Tasks) -> Summary {
     let judge = Checker::new(seed);
-    let cluster = Cluster::begin(folder, tasks.clone()).await;
+    let cluster = Cluster::begin(directory, tasks.clone()).await;
     let over = Cell::new(false);
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
@@ -171,8 +171,8 @@ fn seeds() {
 #[test]
 fn unrenewed_lease_expires_within_half_a_second_of_its_deadline() {
     for seed in 0..6 {
-        let late_ms = simulate(seed, async |folder, tasks| {
-            let (judge, cluster) = (Checker::new(seed), Cluster::begin(folder, tasks.clone()).await);
+        let late_ms = simulate(seed, async |directory, tasks| {
+            let (judge, cluster) = (Checker::new(seed), Cluster::begin(directory, tasks.clone()).await);
             let mut client = Client { cluster: &cluster, judge: &judge, actor: Actor::Operator };
             client.create_run().await;
             let held = client.acquire().await.expect("there is no conflicting lease");

@@ -2,7 +2,7 @@
 //! arrives after it heals.
 use crate::{
     simulated::{below, record_event},
-    storage::log::by_hand::SimulatedLog,
+    storage::log::simulated::SimulatedLog,
     tasks::{ExitPolicy, Tasks},
     tls::Stream,
 };
@@ -82,7 +82,7 @@ impl Net {
         arriving
     }
 
-    pub(in crate::raft) async fn connect(&self, address: &str) -> io::Result<Stream> {
+    pub(crate) async fn connect(&self, address: &str) -> io::Result<Stream> {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let to = lock(&self.wires.listeners).get(address).map(|(to, _)| to.node).ok_or_else(refused)?;
         self.wires.wait_for_delivery(self.node, to).await;

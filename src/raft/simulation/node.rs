@@ -2,9 +2,12 @@
 use super::net::{Net, SimulatedNetwork};
 use crate::{
     audit::JournalConfig,
-    raft::{Consensus, ConsensusConfig, PeerTransport, peer::server, service::Service},
+    raft::{
+        Consensus, ConsensusConfig, PeerTransport,
+        transport::{server, service::Service},
+    },
     simulated::below,
-    storage::log::by_hand::{self, SimulatedLog},
+    storage::log::simulated::{self, SimulatedLog},
     tasks::{ExitPolicy, Tasks},
     tls::Stream,
 };
@@ -35,16 +38,21 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Starts a node from `folder`. The data that survives a power failure is saved to `image`.
-    pub(super) async fn start(node: u64, folder: &Path, image: &Path, wires: &Arc<SimulatedNetwork>) -> Self {
-        let log = SimulatedLog::new(folder, image);
+    /// Starts a node from `directory`. The data that survives a power failure is saved to `image`.
+    pub(super) async fn start(
+        node: u64,
+        directory: &Path,
+        image: &Path,
+        wires: &Arc<SimulatedNetwork>,
+    ) -> Self {
+        let log = SimulatedLog::new(directory, image);
         let net = Net::new(node, Arc::clone(&log), Arc::clone(wires));
         let (tasks, sync_ms) = (Tasks::new(CancellationToken::new()), Arc::new(AtomicU64::new(3)));
         tasks.spawn("disk", ExitPolicy::Fine, write(Arc::clone(&log), Arc::clone(&sync_ms)));
         let config = ConsensusConfig {
             max_feature_level: None,
             node,
-            data_dir: folder.to_owned(),
+            data_dir: directory.to_owned(),
             name: "simulated".to_owned(),
             transport: PeerTransport::Simulated(net.clone()),
             api: String::new(),
@@ -58,15 +66,15 @@ impl Node {
             audit: JournalConfig::default(),
         };
         let arriving = net.listen(&address(node));
-        by_hand::open_next(&log);
+        simulated::open_next(&log);
         let serve = |transport, service| accept(arriving, transport, service, tasks.clone());
         let consensus = Consensus::start_serving(config, &tasks, serve).await;
         let consensus = consensus.unwrap_or_else(|error| panic!("failed to start node {node}: {error}"));
         Self { consensus, log, tasks, sync_ms }
     }
 
-    pub(super) fn set_sync_ms(&self, most: u64) {
-        self.sync_ms.store(most, Ordering::Relaxed);
+    pub(super) fn set_sync_ms(&self, max: u64) {
+        self.sync_ms.store(max, Ordering::Relaxed);
     }
 
     /// Stops all of the node's tasks. Call this after a power failure.

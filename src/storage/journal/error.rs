@@ -35,8 +35,8 @@ pub enum JournalError {
 
 impl JournalError {
     /// Returns the error for a segment with valid checksums but inconsistent contents.
-    pub fn inconsistent(folder: &Path, segment: u64, what: &'static str) -> Self {
-        Self::corrupt(&segment::path(folder, segment), 0, CorruptionKind::Contradiction(what))
+    pub fn inconsistent(directory: &Path, segment: u64, what: &'static str) -> Self {
+        Self::corrupt(&segment::path(directory, segment), 0, CorruptionKind::Contradiction(what))
     }
 
     /// Returns the error for a corrupt or missing auxiliary file.

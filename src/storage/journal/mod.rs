@@ -15,29 +15,34 @@
 //! compacted, so it is opened at a durable [`JournalPosition`] and everything after that is zeroed and rewritten.
 
 mod error;
-mod lookup;
+mod index;
 mod reader;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
-use std::fs::File;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
+use super::{
+    durable,
+    log::{
+        disk::{Disk, SystemDisk},
+        record::{Codec, Frame, Kind, encoded_len},
+        segment::{self, FIRST_SEGMENT, SECTOR, SEGMENT_HEADER},
+    },
+};
 use serde::{Deserialize, Serialize};
+use std::{
+    fmt,
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 pub use error::JournalError;
-pub use lookup::{Hit, SegmentIndex};
+pub use index::{Hit, SegmentIndex};
 pub use reader::{JournalRecord, Reader, Segment};
 
-use super::durable;
 #[cfg(test)]
-use super::log::by_hand;
-use super::log::disk::{Disk, SystemDisk};
-use super::log::record::{Codec, Frame, Kind, encoded_len};
-use super::log::segment::{self, FIRST_SEGMENT, SECTOR, SEGMENT_HEADER};
+use super::log::simulated;
 
 /// Segment size in bytes, unless a single record needs more. Part of the format, since it determines segment
 /// boundaries.
@@ -73,8 +78,8 @@ impl JournalDirectory {
     /// Creates a handle to `path`, which need not exist yet.
     pub fn new(path: &Path) -> Self {
         #[cfg(test)]
-        if let Some(log) = by_hand::opened_last() {
-            return Self { path: path.to_owned(), disk: log.disk(), segment_bytes: by_hand::SEGMENT_BYTES };
+        if let Some(log) = simulated::opened_last() {
+            return Self { path: path.to_owned(), disk: log.disk(), segment_bytes: simulated::SEGMENT_BYTES };
         }
         Self { path: path.to_owned(), disk: Arc::new(SystemDisk), segment_bytes: SEGMENT_BYTES }
     }
@@ -121,19 +126,19 @@ impl Appender {
     /// # Errors
     /// Returns [`JournalError::Damaged`] if the segment is missing, or corrupt before `place`.
     pub fn open(
-        folder: &JournalDirectory,
+        directory: &JournalDirectory,
         id: u64,
         place: Option<JournalPosition>,
     ) -> Result<Self, JournalError> {
-        let path = folder.path();
+        let path = directory.path();
         durable::create_directory(path).map_err(|error| JournalError::io("create", path, error))?;
-        durable::remove_unfinished(path).map_err(|error| JournalError::io("tidy", path, error))?;
+        durable::remove_unfinished(path).map_err(|error| JournalError::io("clean up", path, error))?;
         let last = place.map_or(0, |place| place.segment);
         for number in segment::list(path)?.into_iter().rev().filter(|number| *number > last) {
             segment::remove(path, number)?;
-            lookup::remove(path, number).map_err(|error| JournalError::io("tidy", path, error))?;
+            index::remove(path, number).map_err(|error| JournalError::io("clean up", path, error))?;
         }
-        let mut appender = Self { folder: folder.clone(), id, active: None, buffer: Vec::new() };
+        let mut appender = Self { folder: directory.clone(), id, active: None, buffer: Vec::new() };
         if let Some(place) = place {
             appender.active = Some(appender.resume(place)?);
         }
@@ -208,8 +213,8 @@ impl Appender {
     /// # Errors
     /// Fails if a file cannot be written or removed. The segment may then still exist.
     pub fn remove_with_root(&self, number: u64, root: &str) -> Result<(), JournalError> {
-        let folder = self.folder.path();
-        let path = folder.join(ROOTS);
+        let directory = self.folder.path();
+        let path = directory.join(ROOTS);
         let failed = |error| JournalError::io("save a segment's tree head to", &path, error);
         let mut roots = match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -217,7 +222,7 @@ impl Appender {
         };
         roots.push_str(root);
         roots.push('\n');
-        durable::replace_file(folder, ROOTS, roots.as_bytes()).map_err(failed)?;
+        durable::replace_file(directory, ROOTS, roots.as_bytes()).map_err(failed)?;
         self.remove(number)
     }
 
@@ -226,9 +231,9 @@ impl Appender {
     /// # Errors
     /// See [`Self::remove_with_root`].
     pub fn remove(&self, number: u64) -> Result<(), JournalError> {
-        let folder = self.folder.path();
-        lookup::remove(folder, number).map_err(|error| JournalError::io("tidy", folder, error))?;
-        Ok(segment::remove(folder, number)?)
+        let directory = self.folder.path();
+        index::remove(directory, number).map_err(|error| JournalError::io("clean up", directory, error))?;
+        Ok(segment::remove(directory, number)?)
     }
 
     /// Returns the position after the last record, or `None` if there is no segment.
@@ -269,6 +274,6 @@ impl Appender {
     }
 }
 
-fn failed(folder: &Path, action: &'static str, number: u64, error: io::Error) -> JournalError {
-    JournalError::fatal(action, &segment::path(folder, number), error)
+fn failed(directory: &Path, action: &'static str, number: u64, error: io::Error) -> JournalError {
+    JournalError::fatal(action, &segment::path(directory, number), error)
 }

@@ -42,8 +42,8 @@ pub struct JournalRecord {
 }
 
 impl Reader {
-    pub(super) fn new(folder: &Path, id: u64) -> Self {
-        Self { folder: folder.to_owned(), id }
+    pub(super) fn new(directory: &Path, id: u64) -> Self {
+        Self { folder: directory.to_owned(), id }
     }
 
     /// Returns the journal's directory.

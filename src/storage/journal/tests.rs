@@ -28,9 +28,9 @@ fn fill(appender: &mut Appender, from: u64, to: u64, syncs: impl Fn(u64) -> bool
     places
 }
 
-fn files(folder: &Path) -> Vec<(String, Vec<u8>)> {
-    let names = durable::file_names(folder).unwrap();
-    names.into_iter().map(|name| (name.clone(), fs::read(folder.join(name)).unwrap())).collect()
+fn files(directory: &Path) -> Vec<(String, Vec<u8>)> {
+    let names = durable::file_names(directory).unwrap();
+    names.into_iter().map(|name| (name.clone(), fs::read(directory.join(name)).unwrap())).collect()
 }
 
 #[test]
@@ -52,8 +52,8 @@ fn same_payloads_produce_identical_files() {
 
 #[test]
 fn records_are_readable_by_segment_and_by_position() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut appender = Appender::open(&JournalDirectory::new(folder.path()), ID, None).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let mut appender = Appender::open(&JournalDirectory::new(directory.path()), ID, None).unwrap();
     let places = fill(&mut appender, 1, 5000, |_| false);
     let reader = appender.reader();
     let segments: Vec<_> =
@@ -69,8 +69,8 @@ fn records_are_readable_by_segment_and_by_position() {
 
 #[test]
 fn oversized_record_gets_its_own_segment() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut appender = Appender::open(&JournalDirectory::new(folder.path()), ID, None).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let mut appender = Appender::open(&JournalDirectory::new(directory.path()), ID, None).unwrap();
     let large = vec![3; SEGMENT_BYTES + 5];
     appender.start_segment(b"large", large.len()).unwrap();
     assert!(appender.has_room_for(large.len()));
@@ -82,29 +82,29 @@ fn oversized_record_gets_its_own_segment() {
 
 #[test]
 fn corrupt_or_missing_durable_data_is_rejected() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut appender = Appender::open(&JournalDirectory::new(folder.path()), ID, None).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let mut appender = Appender::open(&JournalDirectory::new(directory.path()), ID, None).unwrap();
     fill(&mut appender, 1, 10, |_| false);
     let place = appender.position();
     drop(appender);
-    let file = segment::path(folder.path(), 1);
+    let file = segment::path(directory.path(), 1);
     let good = fs::read(&file).unwrap();
     for at in [0, 100, SEGMENT_HEADER + 3, SEGMENT_HEADER + 700] {
         let mut bad = good.clone();
         bad[at] ^= 1;
         fs::write(&file, bad).unwrap();
-        let error = Appender::open(&JournalDirectory::new(folder.path()), ID, place).unwrap_err();
+        let error = Appender::open(&JournalDirectory::new(directory.path()), ID, place).unwrap_err();
         assert!(matches!(error, JournalError::Damaged { .. }), "byte {at}: {error}");
     }
     fs::write(&file, &good).unwrap();
     let before_the_end = place.map(|place| JournalPosition { offset: place.offset - 8, ..place });
-    assert!(Appender::open(&JournalDirectory::new(folder.path()), ID, before_the_end).is_err());
+    assert!(Appender::open(&JournalDirectory::new(directory.path()), ID, before_the_end).is_err());
     assert!(
-        Appender::open(&JournalDirectory::new(folder.path()), ID + 1, place).is_err(),
+        Appender::open(&JournalDirectory::new(directory.path()), ID + 1, place).is_err(),
         "another journal's"
     );
-    Appender::open(&JournalDirectory::new(folder.path()), ID, place).unwrap();
+    Appender::open(&JournalDirectory::new(directory.path()), ID, place).unwrap();
     fs::remove_file(&file).unwrap();
-    let error = Appender::open(&JournalDirectory::new(folder.path()), ID, place).unwrap_err();
+    let error = Appender::open(&JournalDirectory::new(directory.path()), ID, place).unwrap_err();
     assert!(error.to_string().contains("missing"), "{error}");
 }

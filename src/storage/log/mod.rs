@@ -22,17 +22,17 @@
 //! The queue is unbounded, so the caller must limit its outstanding submissions. Entries are read only when
 //! the log is opened, so the caller must cache those it needs.
 
-#[cfg(test)]
-pub(crate) mod by_hand;
 pub(super) mod disk;
 mod error;
-mod inbox;
-mod prepare;
+mod preallocate;
+mod queue;
 pub(super) mod record;
 mod recovery;
 mod replay;
 pub(super) mod scan;
 pub(super) mod segment;
+#[cfg(test)]
+pub(crate) mod simulated;
 mod state;
 mod stats;
 mod submission;
@@ -42,29 +42,30 @@ mod tests;
 mod watermark;
 mod writer;
 
-use std::fs::{self, File};
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::mpsc::{self, Sender};
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use super::{durable, lock::DirectoryLock};
+use disk::{Disk, SystemDisk};
+use preallocate::{PreallocatedSegment, Preallocator, SegmentFactory};
+use queue::SubmissionQueue;
+use recovery::Recovery;
+use segment::{FIRST_SEGMENT, SECTOR, SEGMENT_HEADER};
+use std::{
+    fs::{self, File},
+    path::Path,
+    sync::{
+        Arc,
+        mpsc::{self, Sender},
+    },
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+use submission::{Completion, Submission};
+use writer::{ActiveSegment, Writer};
 
 pub use error::{CorruptionKind, WalError};
 pub use record::Record;
 pub use stats::WalStats;
 pub use submission::{CompletionCallback, Durability};
 pub use watermark::{TruncationMarker, Watermark};
-
-use disk::{Disk, SystemDisk};
-use inbox::SubmissionQueue;
-use prepare::{PreallocatedSegment, Preallocator, SegmentFactory};
-use recovery::Recovery;
-use segment::{FIRST_SEGMENT, SECTOR, SEGMENT_HEADER};
-use submission::{Completion, Submission};
-use writer::{ActiveSegment, Writer};
-
-use super::durable;
-use super::lock::DirectoryLock;
 
 /// Default segment size, in bytes.
 pub const DEFAULT_SEGMENT_BYTES: usize = 16 << 20;
@@ -92,17 +93,17 @@ pub struct WalOptions {
     pub watermark: Option<Watermark>,
     /// Lets a simulator drive the writes instead of a thread.
     #[cfg(test)]
-    pub(crate) by_hand: Option<Arc<by_hand::SimulatedLog>>,
+    pub(crate) by_hand: Option<Arc<simulated::SimulatedLog>>,
 }
 
 impl WalOptions {
     /// Returns options with segments of [`DEFAULT_SEGMENT_BYTES`] and no observer.
     pub fn new(log_id: u64) -> Self {
         #[cfg(test)]
-        if let Some(by_hand) = by_hand::take_next() {
+        if let Some(by_hand) = simulated::take_next() {
             return Self {
                 log_id,
-                segment_bytes: by_hand::SEGMENT_BYTES,
+                segment_bytes: simulated::SEGMENT_BYTES,
                 on_sync: None,
                 watermark: None,
                 by_hand: Some(by_hand),
@@ -150,24 +151,24 @@ pub struct Wal {
     thread: Option<JoinHandle<Option<WalError>>>,
     stats: Arc<WalStats>,
     #[cfg(test)]
-    by_hand: Option<Arc<by_hand::SimulatedLog>>,
+    by_hand: Option<Arc<simulated::SimulatedLog>>,
 }
 
 impl Wal {
-    /// Creates a log in `folder`, creating the directory if needed. Idempotent until the first record is
+    /// Creates a log in `directory`, creating the directory if needed. Idempotent until the first record is
     /// written.
     ///
     /// Fails with [`WalError::AlreadyStarted`] if a non-empty log exists.
-    pub fn create(folder: &Path, options: WalOptions) -> Result<Self, WalError> {
-        Self::create_on(options.disk(), folder, options)
+    pub fn create(directory: &Path, options: WalOptions) -> Result<Self, WalError> {
+        Self::create_on(options.disk(), directory, options)
     }
 
-    /// Opens the log in `folder` and truncates any torn tail.
+    /// Opens the log in `directory` and truncates any torn tail.
     ///
     /// Fails with [`WalError::Missing`] if there is no log, [`WalError::Damaged`] if it is corrupt,
     /// [`WalError::UnknownFormat`] if its format is unsupported, or [`WalError::Lock`] if it is in use.
-    pub fn open(folder: &Path, options: WalOptions) -> Result<(Self, RecoveredLog), WalError> {
-        Self::open_on(options.disk(), folder, options)
+    pub fn open(directory: &Path, options: WalOptions) -> Result<(Self, RecoveredLog), WalError> {
+        Self::open_on(options.disk(), directory, options)
     }
 
     /// Queues `records` after all earlier submissions from any thread. `done` is called exactly once, on the
@@ -218,42 +219,42 @@ impl Wal {
         }
     }
 
-    fn create_on(disk: Arc<dyn Disk>, folder: &Path, options: WalOptions) -> Result<Self, WalError> {
-        durable::create_directory(folder).map_err(|error| WalError::io("create", folder, error))?;
-        let lock = DirectoryLock::acquire(folder)?;
-        remove_unused(folder)?;
+    fn create_on(disk: Arc<dyn Disk>, directory: &Path, options: WalOptions) -> Result<Self, WalError> {
+        durable::create_directory(directory).map_err(|error| WalError::io("create", directory, error))?;
+        let lock = DirectoryLock::acquire(directory)?;
+        remove_unused(directory)?;
         let size = segment_size(&options);
-        segment::create(&*disk, folder, FIRST_SEGMENT, size, options.log_id)?;
-        let (wal, _empty) = Self::start(disk, folder, options, lock)?;
+        segment::create(&*disk, directory, FIRST_SEGMENT, size, options.log_id)?;
+        let (wal, _empty) = Self::start(disk, directory, options, lock)?;
         Ok(wal)
     }
 
     fn open_on(
         disk: Arc<dyn Disk>,
-        folder: &Path,
+        directory: &Path,
         options: WalOptions,
     ) -> Result<(Self, RecoveredLog), WalError> {
-        if !folder.is_dir() {
-            return Err(WalError::Missing { folder: folder.to_owned() });
+        if !directory.is_dir() {
+            return Err(WalError::Missing { folder: directory.to_owned() });
         }
-        let lock = DirectoryLock::acquire(folder)?;
-        Self::start(disk, folder, options, lock)
+        let lock = DirectoryLock::acquire(directory)?;
+        Self::start(disk, directory, options, lock)
     }
 
     fn start(
         disk: Arc<dyn Disk>,
-        folder: &Path,
+        directory: &Path,
         options: WalOptions,
         lock: DirectoryLock,
     ) -> Result<(Self, RecoveredLog), WalError> {
-        durable::remove_unfinished(folder).map_err(|error| WalError::io("tidy", folder, error))?;
-        let recovery = recovery::recover(&*disk, folder, options.log_id, options.watermark.as_ref())?;
+        durable::remove_unfinished(directory).map_err(|error| WalError::io("clean up", directory, error))?;
+        let recovery = recovery::recover(&*disk, directory, options.log_id, options.watermark.as_ref())?;
         let stats = Arc::new(WalStats::default());
         let (queue, received) = mpsc::channel();
         let inbox = SubmissionQueue::new(received);
         #[cfg(test)]
         let by_hand = options.by_hand.clone();
-        let (writer, recovered) = continue_from(recovery, disk, folder, options, lock, inbox, &stats)?;
+        let (writer, recovered) = continue_from(recovery, disk, directory, options, lock, inbox, &stats)?;
         #[cfg(test)]
         if let Some(by_hand) = &by_hand {
             by_hand.attach_writer(writer);
@@ -263,7 +264,7 @@ impl Wal {
         let thread = thread::Builder::new()
             .name("wal".into())
             .spawn(move || writer.run())
-            .map_err(|error| WalError::io("start a thread for", folder, error))?;
+            .map_err(|error| WalError::io("start a thread for", directory, error))?;
         let wal = Self {
             queue: Some(queue),
             thread: Some(thread),
@@ -287,7 +288,7 @@ impl Drop for Wal {
 fn continue_from(
     recovery: Recovery,
     disk: Arc<dyn Disk>,
-    folder: &Path,
+    directory: &Path,
     options: WalOptions,
     lock: DirectoryLock,
     inbox: SubmissionQueue,
@@ -295,14 +296,15 @@ fn continue_from(
 ) -> Result<(Writer, RecoveredLog), WalError> {
     let Recovery { replay, mut used, offset, prepared } = recovery;
     let segment = used.pop().expect("a recovered log has an active segment");
-    let active = ActiveSegment { file: open_segment(folder, segment.number)?, segment, offset };
+    let active = ActiveSegment { file: open_segment(directory, segment.number)?, segment, offset };
     let ready = match prepared {
         Some((number, size)) => {
-            Some(PreallocatedSegment { number, size, file: open_segment(folder, number)? })
+            Some(PreallocatedSegment { number, size, file: open_segment(directory, number)? })
         }
         None => None,
     };
-    let maker = SegmentFactory { disk: Arc::clone(&disk), folder: folder.to_owned(), log_id: options.log_id };
+    let maker =
+        SegmentFactory { disk: Arc::clone(&disk), folder: directory.to_owned(), log_id: options.log_id };
     let group = replay.group.unwrap_or(0);
     stats.set_segments(used.len() + 1);
     let recovered = RecoveredLog {
@@ -313,7 +315,7 @@ fn continue_from(
         group,
     };
     let writer = Writer {
-        folder: folder.to_owned(),
+        folder: directory.to_owned(),
         log_id: options.log_id,
         segment_bytes: segment_size(&options),
         inbox,
@@ -335,8 +337,8 @@ fn continue_from(
     Ok((writer, recovered))
 }
 
-fn open_segment(folder: &Path, number: u64) -> Result<File, WalError> {
-    let path = segment::path(folder, number);
+fn open_segment(directory: &Path, number: u64) -> Result<File, WalError> {
+    let path = segment::path(directory, number);
     File::options().read(true).write(true).open(&path).map_err(|error| WalError::io("open", &path, error))
 }
 
@@ -345,14 +347,14 @@ fn segment_size(options: &WalOptions) -> usize {
 }
 
 /// Removes segments left by an interrupted [`Wal::create`]. Fails if any contains data.
-fn remove_unused(folder: &Path) -> Result<(), WalError> {
-    for number in segment::list(folder)? {
-        let path = segment::path(folder, number);
+fn remove_unused(directory: &Path) -> Result<(), WalError> {
+    for number in segment::list(directory)? {
+        let path = segment::path(directory, number);
         let bytes = fs::read(&path).map_err(|error| WalError::io("read", &path, error))?;
         if tail::end_of_written(&bytes) > SEGMENT_HEADER {
-            return Err(WalError::AlreadyStarted { folder: folder.to_owned() });
+            return Err(WalError::AlreadyStarted { folder: directory.to_owned() });
         }
-        segment::remove(folder, number)?;
+        segment::remove(directory, number)?;
     }
     Ok(())
 }

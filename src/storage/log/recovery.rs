@@ -47,32 +47,32 @@ pub(super) struct UsedSegment {
     pub(super) max_index: Option<u64>,
 }
 
-/// Reads and verifies the log in `folder`, and ensures that the returned contents are durable.
+/// Reads and verifies the log in `directory`, and ensures that the returned contents are durable.
 pub(super) fn recover(
     disk: &dyn Disk,
-    folder: &Path,
+    directory: &Path,
     log_id: u64,
     watermark: Option<&Watermark>,
 ) -> Result<Recovery, WalError> {
-    let numbers = segment::list(folder)?;
+    let numbers = segment::list(directory)?;
     let Some(oldest) = numbers.first() else {
-        return Err(WalError::Missing { folder: folder.to_owned() });
+        return Err(WalError::Missing { folder: directory.to_owned() });
     };
     for (expected, number) in (*oldest..).zip(&numbers) {
         if expected != *number {
-            return Err(missing_segment(folder, expected));
+            return Err(missing_segment(directory, expected));
         }
     }
-    let mut reader = Reader::new(folder, log_id);
+    let mut reader = Reader::new(directory, log_id);
     for number in &numbers {
-        let bytes = segment::read(folder, *number, log_id)?;
+        let bytes = segment::read(directory, *number, log_id)?;
         reader.read_segment(*number, &bytes)?;
     }
     reader.finish(disk, *oldest, watermark)
 }
 
-fn missing_segment(folder: &Path, number: u64) -> WalError {
-    WalError::corrupt(&segment::path(folder, number), 0, CorruptionKind::SegmentMissing)
+fn missing_segment(directory: &Path, number: u64) -> WalError {
+    WalError::corrupt(&segment::path(directory, number), 0, CorruptionKind::SegmentMissing)
 }
 
 /// The last valid group, which is rewritten to ensure that it is durable.

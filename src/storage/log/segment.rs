@@ -33,17 +33,17 @@ const CRC_AT: usize = SEGMENT_HEADER - 4;
 const FILL_BYTES: usize = 1 << 20;
 
 /// The path of segment `number`.
-pub(in crate::storage) fn path(folder: &Path, number: u64) -> PathBuf {
-    folder.join(file_name(number))
+pub(in crate::storage) fn path(directory: &Path, number: u64) -> PathBuf {
+    directory.join(file_name(number))
 }
 
 fn file_name(number: u64) -> String {
     format!("{number:016}{SUFFIX}")
 }
 
-/// Returns the segment numbers in `folder` in ascending order, ignoring other files.
-pub(in crate::storage) fn list(folder: &Path) -> Result<Vec<u64>, WalError> {
-    let names = durable::file_names(folder).map_err(|error| WalError::io("list", folder, error))?;
+/// Returns the segment numbers in `directory` in ascending order, ignoring other files.
+pub(in crate::storage) fn list(directory: &Path) -> Result<Vec<u64>, WalError> {
+    let names = durable::file_names(directory).map_err(|error| WalError::io("list", directory, error))?;
     let mut numbers = Vec::new();
     for name in names {
         let Some(stem) = name.strip_suffix(SUFFIX) else {
@@ -52,7 +52,7 @@ pub(in crate::storage) fn list(folder: &Path) -> Result<Vec<u64>, WalError> {
         match stem.parse() {
             Ok(number) if file_name(number) == name => numbers.push(number),
             _ => {
-                return Err(WalError::corrupt(&folder.join(name), 0, CorruptionKind::NotASegment));
+                return Err(WalError::corrupt(&directory.join(name), 0, CorruptionKind::NotASegment));
             }
         }
     }
@@ -63,16 +63,16 @@ pub(in crate::storage) fn list(folder: &Path) -> Result<Vec<u64>, WalError> {
 /// Durably creates an empty segment of `size` bytes, replacing an empty one with the same number.
 pub(in crate::storage) fn create(
     disk: &dyn Disk,
-    folder: &Path,
+    directory: &Path,
     number: u64,
     size: usize,
     log_id: u64,
 ) -> Result<File, WalError> {
-    let path = path(folder, number);
-    let unfinished = folder.join(format!("{number:016}{UNFINISHED_SUFFIX}"));
+    let path = path(directory, number);
+    let unfinished = directory.join(format!("{number:016}{UNFINISHED_SUFFIX}"));
     let fill = || -> io::Result<File> {
         // Check first, so that frequent retries do not use up the space that other writers need.
-        if durable::free_bytes(folder)? < size as u64 {
+        if durable::free_bytes(directory)? < size as u64 {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let file = File::options().read(true).write(true).create(true).truncate(true).open(&unfinished)?;
@@ -80,7 +80,7 @@ pub(in crate::storage) fn create(
         disk.write(&file, &header(number, size, log_id), 0)?;
         disk.sync(&file)?;
         fs::rename(&unfinished, &path)?;
-        durable::sync_directory(folder)?;
+        durable::sync_directory(directory)?;
         Ok(file)
     };
     fill().map_err(|error| {
@@ -103,15 +103,15 @@ pub(in crate::storage) fn zero(disk: &dyn Disk, file: &File, start: usize, end: 
 }
 
 /// Durably removes segment `number`, so that removals reach the disk in order.
-pub(in crate::storage) fn remove(folder: &Path, number: u64) -> Result<(), WalError> {
-    let path = path(folder, number);
+pub(in crate::storage) fn remove(directory: &Path, number: u64) -> Result<(), WalError> {
+    let path = path(directory, number);
     fs::remove_file(&path).map_err(|error| WalError::io("remove segment", &path, error))?;
-    durable::sync_directory(folder).map_err(|error| WalError::fatal("sync", folder, error))
+    durable::sync_directory(directory).map_err(|error| WalError::fatal("sync", directory, error))
 }
 
 /// Reads segment `number` and verifies its header.
-pub(in crate::storage) fn read(folder: &Path, number: u64, log_id: u64) -> Result<Vec<u8>, WalError> {
-    let path = path(folder, number);
+pub(in crate::storage) fn read(directory: &Path, number: u64, log_id: u64) -> Result<Vec<u8>, WalError> {
+    let path = path(directory, number);
     let bytes = fs::read(&path).map_err(|error| WalError::io("read", &path, error))?;
     let damaged = |reason| WalError::corrupt(&path, 0, reason);
     let header = bytes.get(..SEGMENT_HEADER).ok_or_else(|| damaged(CorruptionKind::SegmentHeader))?;

@@ -8,25 +8,28 @@
 //! for space. Not even votes can overtake them, because Raft assumes that a durable record implies that all
 //! earlier ones are durable.
 
-use std::collections::VecDeque;
-use std::fs::File;
-use std::mem;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use super::disk::Disk;
-use super::error::WalError;
-use super::inbox::{SubmissionQueue, WaitOutcome};
-use super::prepare::{PreallocatedSegment, Preallocator, RETRY_AFTER};
-use super::record::{Codec, EMPTY_RECORD, Frame, Kind, Record, encoded_len};
-use super::recovery::UsedSegment;
-use super::segment::{self, SECTOR, SEGMENT_HEADER};
-use super::state::{IndexMismatch, IndexRange, LogState};
-use super::stats::WalStats;
-use super::submission::{self, Durability, Submission};
-use super::{MAX_META_BYTES, MAX_SUBMISSION_BYTES, SyncObserver, Watermark};
+use super::{
+    MAX_META_BYTES, MAX_SUBMISSION_BYTES, SyncObserver, Watermark,
+    disk::Disk,
+    error::WalError,
+    preallocate::{PreallocatedSegment, Preallocator, RETRY_AFTER},
+    queue::{SubmissionQueue, WaitOutcome},
+    record::{Codec, EMPTY_RECORD, Frame, Kind, Record, encoded_len},
+    recovery::UsedSegment,
+    segment::{self, SECTOR, SEGMENT_HEADER},
+    state::{IndexMismatch, IndexRange, LogState},
+    stats::WalStats,
+    submission::{self, Durability, Submission},
+};
 use crate::storage::lock::DirectoryLock;
+use std::{
+    collections::VecDeque,
+    fs::File,
+    mem,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// Batch size limit in bytes, further capped at a quarter of a segment. Limits wasted segment space and
 /// commit latency.
@@ -123,14 +126,14 @@ impl Writer {
     fn commit(&mut self, batch: Vec<Submission>) {
         let mut records = mem::take(&mut self.held);
         let mut is_due = false;
-        let mut answers = Vec::with_capacity(batch.len());
+        let mut responses = Vec::with_capacity(batch.len());
         for submission in batch {
             let admitted = self.admit(&submission.records);
             if admitted.is_ok() {
                 is_due |= submission.durability == Durability::Sync;
                 records.extend(submission.records);
             }
-            answers.push((submission.completion, admitted));
+            responses.push((submission.completion, admitted));
         }
         let written = if is_due || submission::encoded_len(&records) > MAX_LAZY_BYTES {
             self.write(records)
@@ -138,7 +141,7 @@ impl Writer {
             self.held = records;
             Ok(())
         };
-        for (completion, admitted) in answers {
+        for (completion, admitted) in responses {
             completion.finish(admitted.and_then(|()| written.clone()));
         }
     }

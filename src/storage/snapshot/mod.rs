@@ -61,13 +61,13 @@ pub struct VerifiedSnapshot {
 }
 
 impl SnapshotStore {
-    /// Opens the store in `folder`, creating the directory if needed, and removes unfinished snapshots.
-    pub fn open(folder: &Path) -> Result<Self, SnapshotError> {
-        let failed = |error| SnapshotError::io("open", folder, error);
-        durable::create_directory(folder).map_err(failed)?;
-        durable::remove_unfinished(folder).map_err(failed)?;
+    /// Opens the store in `directory`, creating the directory if needed, and removes unfinished snapshots.
+    pub fn open(directory: &Path) -> Result<Self, SnapshotError> {
+        let failed = |error| SnapshotError::io("open", directory, error);
+        durable::create_directory(directory).map_err(failed)?;
+        durable::remove_unfinished(directory).map_err(failed)?;
         Ok(Self {
-            folder: folder.to_owned(),
+            folder: directory.to_owned(),
             writers: Arc::default(),
             waits_for_space: Arc::default(),
             installs: Arc::default(),

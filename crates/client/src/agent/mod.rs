@@ -25,26 +25,28 @@
 //!
 //! A missing response is never treated as a failure.
 mod cancellation;
-mod carrying;
-mod note;
-mod notebook;
+mod deprecated;
+mod execution;
+mod record;
 mod rules;
 mod steps;
+mod store;
 
-pub use carrying::{Route, WriteAttempt, WriteOutcome};
-pub use note::{Intent, IntentRecord, IntentStatus, LastResponse, ObservedVersions, Slot, SlotError};
-pub use notebook::{IntentStore, IntentStoreError};
+pub use deprecated::*;
+pub use execution::{Route, WriteAttempt, WriteOutcome};
+pub use record::{Intent, IntentRecord, IntentStatus, LastResponse, ObservedVersions, Slot, SlotError};
 pub use rules::{Outcome, RULES, Rule};
 pub use steps::StepWrite;
+pub use store::{IntentStore, IntentStoreError};
 
-use crate::{answer::Answer, client::Client, error::Error, operations::OperationFilter};
-use notebook::Entry;
+use crate::{client::Client, error::Error, operations::OperationFilter, response::Answer};
 use ringfence_protocol::{
     ErrorCode, LeaseId, OperationId, OperationState,
     body::{AcquireLease, CompleteOperation, CreateOperation, DoubtOperation, Lease, Operation},
     idempotency::IdempotencyKey,
 };
 use std::time::Duration;
+use store::Entry;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// Error from an agent call that returned no intent record or left it unchanged.
@@ -93,16 +95,20 @@ impl Agent {
     /// # Errors
     /// [`AgentError::Notebook`].
     pub async fn notes(&self) -> Result<Vec<IntentRecord>, AgentError> {
-        self.with_store(|notebook| notebook.notes()).await
+        self.with_store(|store| store.notes()).await
     }
 
     /// Creates an operation with a new key, even if an identical one has already ended.
     ///
     /// # Errors
     /// [`IntentStoreError::NotOver`] if an equivalent operation, or an earlier one in this slot, is unfinished.
-    pub async fn new_operation(&self, slot: Slot, wish: CreateOperation) -> Result<IntentRecord, AgentError> {
-        let note = self.with_store(|notebook| notebook.new_operation(slot, Intent::Operation(wish))).await?;
-        self.claim(note).await
+    pub async fn new_operation(
+        &self,
+        slot: Slot,
+        request: CreateOperation,
+    ) -> Result<IntentRecord, AgentError> {
+        let record = self.with_store(|store| store.new_operation(slot, Intent::Operation(request))).await?;
+        self.claim(record).await
     }
 
     /// Creates an operation even if an earlier one is unfinished.
@@ -115,11 +121,11 @@ impl Agent {
     pub async fn force_new_operation(
         &self,
         slot: Slot,
-        wish: CreateOperation,
+        request: CreateOperation,
     ) -> Result<IntentRecord, AgentError> {
-        let note =
-            self.with_store(|notebook| notebook.forced_operation(slot, Intent::Operation(wish))).await?;
-        self.claim(note).await
+        let record =
+            self.with_store(|store| store.forced_operation(slot, Intent::Operation(request))).await?;
+        self.claim(record).await
     }
 
     /// Creates the slot's operation on the first call and returns its state on later calls.
@@ -129,16 +135,16 @@ impl Agent {
     ///
     /// # Errors
     /// [`IntentStoreError::NotOver`] if an equivalent operation is in progress in another slot.
-    pub async fn once(&self, slot: Slot, wish: CreateOperation) -> Result<IntentRecord, AgentError> {
-        match self.with_store(|notebook| notebook.once(slot, Intent::Operation(wish))).await? {
-            Entry::New(note) => self.claim(note).await,
-            Entry::Known(note) => self.resume(note).await,
-            Entry::Other(mut note) => {
+    pub async fn once(&self, slot: Slot, request: CreateOperation) -> Result<IntentRecord, AgentError> {
+        match self.with_store(|store| store.once(slot, Intent::Operation(request))).await? {
+            Entry::New(record) => self.claim(record).await,
+            Entry::Known(record) => self.resume(record).await,
+            Entry::Other(mut record) => {
                 let unheard =
                     || LastResponse::Silence("the slot is used by a different operation".to_owned());
-                let heard = note.standing.take().map_or_else(unheard, |standing| standing.heard);
-                note.standing = Some(IntentStatus { outcome: Outcome::Changed, heard });
-                Ok(note)
+                let heard = record.standing.take().map_or_else(unheard, |standing| standing.heard);
+                record.standing = Some(IntentStatus { outcome: Outcome::Changed, heard });
+                Ok(record)
             }
         }
     }
@@ -156,60 +162,60 @@ impl Agent {
     /// # Errors
     /// [`AgentError::Call`] if the cluster cannot be read.
     pub async fn refresh(&self, key: &IdempotencyKey) -> Result<IntentRecord, AgentError> {
-        let note = self.load_record(key).await?;
-        let Some(known) = note.operation().filter(|_| !note.is_over()) else { return Ok(note) };
+        let record = self.load_record(key).await?;
+        let Some(known) = record.operation().filter(|_| !record.is_over()) else { return Ok(record) };
         let current = self.client.operation(known.id).await?.body;
         if current.state == known.state {
-            return Ok(note);
+            return Ok(record);
         }
         self.record_status(key, IntentStatus::of_operation(current)).await
     }
 
-    async fn resume(&self, note: IntentRecord) -> Result<IntentRecord, AgentError> {
-        if note.is_over() {
-            return Ok(note);
+    async fn resume(&self, record: IntentRecord) -> Result<IntentRecord, AgentError> {
+        if record.is_over() {
+            return Ok(record);
         }
-        match note.intent {
-            Intent::Operation(_) if note.attempts == 0 => self.claim(note).await,
-            Intent::Operation(_) => self.look_up_or_claim(note).await,
-            Intent::Lease(_) => self.send_acquire(note).await,
+        match record.intent {
+            Intent::Operation(_) if record.attempts == 0 => self.claim(record).await,
+            Intent::Operation(_) => self.look_up_or_claim(record).await,
+            Intent::Lease(_) => self.send_acquire(record).await,
         }
     }
 
     /// Looks up an operation by key, and claims it if it does not exist.
-    async fn look_up_or_claim(&self, note: IntentRecord) -> Result<IntentRecord, AgentError> {
-        let filter = OperationFilter { key: Some(note.key.clone()), ..OperationFilter::default() };
+    async fn look_up_or_claim(&self, record: IntentRecord) -> Result<IntentRecord, AgentError> {
+        let filter = OperationFilter { key: Some(record.key.clone()), ..OperationFilter::default() };
         match self.client.operations(&filter).await {
             Ok(found) => match found.body.items.into_iter().next() {
                 Some(operation) => {
-                    let is_ours = note.intent.is_claimed_as(&operation);
+                    let is_ours = record.intent.is_claimed_as(&operation);
                     let mut standing = IntentStatus::of_operation(operation);
                     if !is_ours {
                         standing.outcome = Outcome::Changed;
                     }
-                    self.record_status(&note.key, standing).await
+                    self.record_status(&record.key, standing).await
                 }
-                None => self.claim(note).await,
+                None => self.claim(record).await,
             },
             // Only the lookup failed, so the outcome of the operation is still unknown.
             Err(error) => {
-                let known = note.standing.map(|standing| standing.heard);
+                let known = record.standing.map(|standing| standing.heard);
                 let known = known.filter(|heard| matches!(heard, LastResponse::Operation(_)));
                 let heard = known.unwrap_or_else(|| IntentStatus::of_error(&error).heard);
-                self.record_status(&note.key, IntentStatus { outcome: Outcome::Unknown, heard }).await
+                self.record_status(&record.key, IntentStatus { outcome: Outcome::Unknown, heard }).await
             }
         }
     }
 
     /// Persists the attempt, then sends the claim.
-    async fn claim(&self, note: IntentRecord) -> Result<IntentRecord, AgentError> {
-        let Intent::Operation(wish) = &note.intent else { return Err(AgentError::NoOperation) };
-        self.record_attempt(&note.key).await?;
-        let standing = match self.client.create_operation(wish, note.key.clone()).await {
-            Ok(answer) => IntentStatus::of_operation(answer.body),
+    async fn claim(&self, record: IntentRecord) -> Result<IntentRecord, AgentError> {
+        let Intent::Operation(request) = &record.intent else { return Err(AgentError::NoOperation) };
+        self.record_attempt(&record.key).await?;
+        let standing = match self.client.create_operation(request, record.key.clone()).await {
+            Ok(response) => IntentStatus::of_operation(response.body),
             Err(error) => IntentStatus::of_error(&error),
         };
-        self.record_status(&note.key, standing).await
+        self.record_status(&record.key, standing).await
     }
 
     /// Requests approval again for an operation whose approval was given for a different version.
@@ -226,16 +232,16 @@ impl Agent {
     ) -> Result<IntentRecord, AgentError> {
         self.claimed_operation_id(key).await?;
         let seen = seen.into();
-        let see = |note: &mut IntentRecord| match &mut note.intent {
-            Intent::Operation(wish) => {
-                seen.apply_to(wish);
-                Some(wish.clone())
+        let see = |record: &mut IntentRecord| match &mut record.intent {
+            Intent::Operation(request) => {
+                seen.apply_to(request);
+                Some(request.clone())
             }
             Intent::Lease(_) => None,
         };
-        let (_, wish) = self.change(key, see).await?;
-        let wish = wish.ok_or(AgentError::NoOperation)?;
-        self.record_response(key, self.client.create_operation(&wish, key.clone()).await).await
+        let (_, request) = self.change(key, see).await?;
+        let request = request.ok_or(AgentError::NoOperation)?;
+        self.record_response(key, self.client.create_operation(&request, key.clone()).await).await
     }
 
     /// Waits up to `within` for an approval decision and returns the updated record.
@@ -306,7 +312,7 @@ impl Agent {
         ending: &CompleteOperation,
     ) -> Result<IntentRecord, AgentError> {
         let known = ending.clone();
-        self.change(key, move |note| note.ending = Some(known)).await?;
+        self.change(key, move |record| record.ending = Some(known)).await?;
         let operation = self.claimed_operation_id(key).await?;
         self.record_response(key, self.client.complete_operation(operation, ending).await).await
     }
@@ -340,26 +346,26 @@ impl Agent {
     ///
     /// # Errors
     /// [`AgentError::Notebook`]. Cluster errors are reported in the returned record.
-    pub async fn acquire(&self, wish: AcquireLease) -> Result<IntentRecord, AgentError> {
-        self.acquire_until(wish, &tokio_util::sync::CancellationToken::new()).await
+    pub async fn acquire(&self, request: AcquireLease) -> Result<IntentRecord, AgentError> {
+        self.acquire_until(request, &tokio_util::sync::CancellationToken::new()).await
     }
 
-    async fn send_acquire(&self, note: IntentRecord) -> Result<IntentRecord, AgentError> {
-        let Intent::Lease(wish) = &note.intent else { return Err(AgentError::NoOperation) };
-        let begin = |note: &mut IntentRecord| {
-            note.attempts = note.attempts.saturating_add(1);
+    async fn send_acquire(&self, record: IntentRecord) -> Result<IntentRecord, AgentError> {
+        let Intent::Lease(request) = &record.intent else { return Err(AgentError::NoOperation) };
+        let begin = |record: &mut IntentRecord| {
+            record.attempts = record.attempts.saturating_add(1);
             // The previous response must not be mistaken for the outcome of an interrupted attempt.
-            note.standing = None;
+            record.standing = None;
         };
-        self.change(&note.key, begin).await?;
-        let standing = match self.client.acquire(wish, Some(note.key.clone())).await {
+        self.change(&record.key, begin).await?;
+        let standing = match self.client.acquire(request, Some(record.key.clone())).await {
             Ok(Answer { body, replayed, .. }) => {
                 let outcome = if replayed { Outcome::Replayed } else { Outcome::Created };
                 IntentStatus { outcome, heard: LastResponse::Lease(Box::new(body)) }
             }
             Err(error) => IntentStatus::of_error(&error),
         };
-        self.record_status(&note.key, standing).await
+        self.record_status(&record.key, standing).await
     }
 
     /// Releases a lease, whether or not the intent store has a record of it.
@@ -368,20 +374,20 @@ impl Agent {
     /// [`AgentError::Call`]. A retry never affects a later lease.
     pub async fn release(&self, lease: LeaseId) -> Result<Lease, AgentError> {
         let ended = self.client.release(lease).await?.body;
-        let of_lease = |note: &IntentRecord| {
-            let heard = note.standing.as_ref().map(|standing| &standing.heard);
+        let of_lease = |record: &IntentRecord| {
+            let heard = record.standing.as_ref().map(|standing| &standing.heard);
             matches!(heard, Some(LastResponse::Lease(held)) if held.id == lease)
         };
-        if let Some(note) = self.notes().await?.into_iter().find(of_lease) {
+        if let Some(record) = self.notes().await?.into_iter().find(of_lease) {
             let heard = LastResponse::Lease(Box::new(ended.clone()));
-            self.record_status(&note.key, IntentStatus { outcome: Outcome::Replayed, heard }).await?;
+            self.record_status(&record.key, IntentStatus { outcome: Outcome::Replayed, heard }).await?;
         }
         Ok(ended)
     }
 
     /// Records the start of an attempt. If this fails, nothing is sent.
     async fn record_attempt(&self, key: &IdempotencyKey) -> Result<(), AgentError> {
-        self.change(key, |note| note.attempts = note.attempts.saturating_add(1)).await.map(drop)
+        self.change(key, |record| record.attempts = record.attempts.saturating_add(1)).await.map(drop)
     }
 
     /// Records the latest response.
@@ -390,7 +396,7 @@ impl Agent {
         key: &IdempotencyKey,
         standing: IntentStatus,
     ) -> Result<IntentRecord, AgentError> {
-        Ok(self.change(key, |note| note.standing = Some(standing)).await?.0)
+        Ok(self.change(key, |record| record.standing = Some(standing)).await?.0)
     }
 
     async fn change<T: Send + 'static>(
@@ -399,29 +405,29 @@ impl Agent {
         change: impl FnOnce(&mut IntentRecord) -> T + Send + 'static,
     ) -> Result<(IntentRecord, T), AgentError> {
         let key = key.clone();
-        self.with_store(move |notebook| notebook.change(&key, change)).await
+        self.with_store(move |store| store.change(&key, change)).await
     }
 
     async fn record_response(
         &self,
         key: &IdempotencyKey,
-        answer: Result<Answer<Operation>, Error>,
+        response: Result<Answer<Operation>, Error>,
     ) -> Result<IntentRecord, AgentError> {
-        self.record_status(key, IntentStatus::of_operation(answer?.body)).await
+        self.record_status(key, IntentStatus::of_operation(response?.body)).await
     }
 
     /// Returns the ID of the operation claimed with `key`.
     async fn claimed_operation_id(&self, key: &IdempotencyKey) -> Result<OperationId, AgentError> {
-        let mut note = self.load_record(key).await?;
-        if note.operation().is_none() && !note.is_over() {
-            note = self.resume(note).await?;
+        let mut record = self.load_record(key).await?;
+        if record.operation().is_none() && !record.is_over() {
+            record = self.resume(record).await?;
         }
-        note.operation().map(|operation| operation.id).ok_or(AgentError::NoOperation)
+        record.operation().map(|operation| operation.id).ok_or(AgentError::NoOperation)
     }
 
     async fn load_record(&self, key: &IdempotencyKey) -> Result<IntentRecord, AgentError> {
         let key = key.clone();
-        self.with_store(move |notebook| notebook.note(&key)).await
+        self.with_store(move |store| store.note(&key)).await
     }
 
     /// Accesses the intent store on a blocking thread.
@@ -429,8 +435,8 @@ impl Agent {
         &self,
         work: impl FnOnce(&IntentStore) -> Result<T, IntentStoreError> + Send + 'static,
     ) -> Result<T, AgentError> {
-        let notebook = self.notebook.clone();
-        let done = tokio::task::spawn_blocking(move || work(&notebook)).await;
+        let store = self.notebook.clone();
+        let done = tokio::task::spawn_blocking(move || work(&store)).await;
         // Blocking tasks are cancelled only during runtime shutdown.
         Ok(done.map_err(|error| Error::Invalid(format!("failed to access the intent store: {error}")))??)
     }

@@ -6,12 +6,12 @@ mod connection;
 mod count;
 
 use crate::{
-    answer::{ParsedResponse, read_error_response},
     backoff::Backoff,
     call::Call,
     client::Client,
     error::Error,
     query::Query,
+    response::{ParsedResponse, read_error_response},
     transport::Chunks,
 };
 use connection::Connection;

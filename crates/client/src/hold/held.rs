@@ -1,6 +1,6 @@
 //! The owning handle of a held lease.
 use super::view::{LeaseView, Lost};
-use crate::{answer::Answer, error::Error};
+use crate::{error::Error, response::Answer};
 use ringfence_protocol::body::Lease;
 use std::ops::Deref;
 use tokio::task::JoinHandle;

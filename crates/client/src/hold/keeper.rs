@@ -53,10 +53,10 @@ impl Keeper {
         let owner = CancellationToken::new();
         // Arm this before anything is sent, so that the task always learns if the caller is dropped.
         let guard = owner.clone().drop_guard();
-        let (granted, answer) = oneshot::channel();
+        let (granted, response) = oneshot::channel();
         let task = Task::new(self.client.clone(), &hold, owner.clone(), self.changes())?;
         let task = self.client.tasks.spawn(task.run(granted));
-        let view = answer.await.map_err(|_| task_is_gone())??;
+        let view = response.await.map_err(|_| task_is_gone())??;
         drop(guard.disarm());
         Ok(HeldLease::new(view, owner, task))
     }

@@ -1,4 +1,5 @@
 //! Leases with automatic renewal, and their keep-alive settings.
+mod cancel;
 mod deadline;
 mod held;
 mod keeper;
@@ -7,15 +8,14 @@ mod renewer;
 mod revocations;
 mod task;
 mod view;
-mod withdrawal;
 mod work;
 
+pub(crate) use cancel::CancelOnDrop;
 pub use deadline::local_deadline;
 pub use held::{Ending, HeldLease};
 pub use keeper::{Keeper, Renewals};
 pub(crate) use revocations::Revocations;
 pub use view::{Authority, LeaseView, Lost, Status};
-pub(crate) use withdrawal::CancelOnDrop;
 pub use work::WorkOutcome;
 
 use ringfence_protocol::body::AcquireLease;
@@ -214,11 +214,11 @@ mod tests {
     fn renewal_interval_follows_the_minimum_of_ttl_stall_and_max_hold() {
         let second = Duration::from_secs(1);
         for (stall_ms, max_hold_ms) in [(Some(1000), None), (None, Some(1000)), (Some(5000), Some(1000))] {
-            let wish = AcquireLease { stall_ms, max_hold_ms, ..lease_request(60_000) };
-            let timing = Timing::new(&wish, KeepAlive::default()).unwrap();
+            let request = AcquireLease { stall_ms, max_hold_ms, ..lease_request(60_000) };
+            let timing = Timing::new(&request, KeepAlive::default()).unwrap();
             assert_eq!((timing.ttl, timing.renew_every), (second, second / 3));
             let keep = KeepAlive { margin: Some(second), ..KeepAlive::default() };
-            assert!(matches!(Timing::new(&wish, keep), Err(TimingError::TooSeldom { .. })));
+            assert!(matches!(Timing::new(&request, keep), Err(TimingError::TooSeldom { .. })));
         }
     }
 

@@ -5,12 +5,12 @@
 //! whole batch only if it concerns the credential or the run.
 use super::view::{LeaseExtension, LeaseView, Lost};
 use crate::{
-    answer::{Answer, Reply, decode},
     attempts::{Attempts, Step},
     call::Call,
     client::Client,
     clock::BootInstant,
     error::Error,
+    response::{Answer, Reply, decode},
 };
 use bytes::Bytes;
 use ringfence_protocol::{
@@ -69,13 +69,13 @@ impl Batch {
                 return Acknowledgements::new();
             }
         };
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
             () = stop.cancelled() => None,
-            answer = self.await_response(&mut attempts) => Some(answer),
+            response = self.await_response(&mut attempts) => Some(response),
         };
         attempts.stop().await;
-        match answer.map(|answer| answer.and_then(|reply| self.read(reply))) {
+        match response.map(|response| response.and_then(|reply| self.read(reply))) {
             Some(Ok(acknowledged)) => acknowledged,
             Some(Err(error)) => {
                 self.failed(&error);
@@ -242,10 +242,10 @@ fn parse_heartbeat(reply: Reply) -> Result<RenewalOutcomes, Error> {
 
 /// Decodes a response, ignoring unknown end reasons and error codes from a newer node so that they hide
 /// neither an ended lease nor other results.
-fn decode_newer<T: DeserializeOwned>(answer: Answer<Bytes>) -> Result<T, Error> {
-    let body = answer.body.clone();
-    let unreadable = match decode(answer) {
-        Ok(answer) => return Ok(answer.body),
+fn decode_newer<T: DeserializeOwned>(response: Answer<Bytes>) -> Result<T, Error> {
+    let body = response.body.clone();
+    let unreadable = match decode(response) {
+        Ok(response) => return Ok(response.body),
         Err(error) => error,
     };
     let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
@@ -277,7 +277,7 @@ mod tests {
     fn reply(body: &Value) -> Reply {
         let body = Bytes::from(serde_json::to_vec(body).unwrap());
         let answer = http::Response::builder().status(200).body(body).unwrap();
-        let crate::answer::ParsedResponse::Success(answer) = crate::answer::read(answer) else {
+        let crate::response::ParsedResponse::Success(answer) = crate::response::read(answer) else {
             panic!("a success is one");
         };
         Reply { answer, sent: BootInstant::default() }

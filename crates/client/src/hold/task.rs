@@ -4,18 +4,18 @@
 //! [`LeaseView`] determines validity, and the [renewer](super::renewer) sends renewals.
 use super::{
     Hold, Timing,
+    cancel::{cancel_by_key, retry_rate_limited},
     held::Ending,
     renewer::Change,
     view::{LeaseView, Lost},
-    withdrawal::{cancel_by_key, retry_rate_limited},
 };
 use crate::{
-    answer::{Reply, decode},
     attempts::Attempts,
     call::{Call, fresh_key},
     client::Client,
     clock::BootInstant,
     error::Error,
+    response::{Reply, decode},
 };
 use ringfence_protocol::{LeaseId, RunId, body::Lease, idempotency::IdempotencyKey};
 use std::time::Duration;
@@ -174,8 +174,8 @@ impl Drop for KeepAliveGuard<'_> {
 }
 
 async fn release_lease(client: &Client, lease: LeaseId) -> Result<Ending, Error> {
-    let answer = retry_rate_limited(MAX_CANCEL_TIME, || client.release(lease)).await?;
-    Ok(Ending::GivenBack(Box::new(answer)))
+    let response = retry_rate_limited(MAX_CANCEL_TIME, || client.release(lease)).await?;
+    Ok(Ending::GivenBack(Box::new(response)))
 }
 
 /// Releases a lease and only logs a failure, after which the lease expires.

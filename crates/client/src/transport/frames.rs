@@ -212,8 +212,8 @@ impl PendingReplies {
     }
 }
 
-fn codec(most: usize) -> LengthDelimitedCodec {
-    LengthDelimitedCodec::builder().little_endian().max_frame_length(most).new_codec()
+fn codec(max: usize) -> LengthDelimitedCodec {
+    LengthDelimitedCodec::builder().little_endian().max_frame_length(max).new_codec()
 }
 
 /// Writes frames until the command channel closes.

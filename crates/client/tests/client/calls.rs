@@ -12,11 +12,11 @@ use tokio::time::Instant;
 async fn acquire_with_lost_response_is_retried_and_returns_the_same_lease() {
     let world = world();
     world.cluster.script(|seen| if seen.nth == 1 { Act::DoThenDrop } else { Act::Answer });
-    let answer = world.client.acquire(&wish("svc/orders", 5000), None).await.unwrap();
-    assert!(answer.replayed);
-    assert_eq!((answer.body.fence.unwrap().get(), world.cluster.granted()), (1, 1));
-    assert_eq!(answer.revision.as_deref(), Some("rev-7"));
-    assert_eq!(answer.request_id.as_deref(), Some("req-1"));
+    let response = world.client.acquire(&wish("svc/orders", 5000), None).await.unwrap();
+    assert!(response.replayed);
+    assert_eq!((response.body.fence.unwrap().get(), world.cluster.granted()), (1, 1));
+    assert_eq!(response.revision.as_deref(), Some("rev-7"));
+    assert_eq!(response.request_id.as_deref(), Some("req-1"));
     let acquires = world.cluster.seen(What::Acquire);
     assert_eq!(acquires.len(), 2);
     assert_eq!(acquires[0].key, acquires[1].key);

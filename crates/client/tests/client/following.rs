@@ -75,10 +75,10 @@ impl Transport for Script {
         let after = request.headers().get(sse::LAST_EVENT_ID);
         let after = after.map(|value| value.to_str().unwrap().to_owned());
         self.asked.lock().unwrap().push((request.uri().host().unwrap().to_owned(), after));
-        let answer =
+        let response =
             self.answers.lock().unwrap().pop_front().expect("asked more often than the script has it");
         Box::pin(async move {
-            match answer {
+            match response {
                 Answer::Stream(steps) => Ok(stream(steps)),
                 Answer::Problem(code) => Ok(problem(code)),
                 Answer::Unreachable => Err(SendError::NotSent("connection refused".to_owned())),
@@ -107,8 +107,8 @@ fn granted(number: u64) -> String {
     format!(r#"[{{"lease": "{lease}", "fence": {number}, "scopes": [], "ended": null, "end_fence": null}}]"#)
 }
 
-fn client(answers: Vec<Answer>) -> (Client, Arc<Script>) {
-    let script = Arc::new(Script { answers: Mutex::new(answers.into()), ..Script::default() });
+fn client(responses: Vec<Answer>) -> (Client, Arc<Script>) {
+    let script = Arc::new(Script { answers: Mutex::new(responses.into()), ..Script::default() });
     let client = Client::builder()
         .nodes(["http://node-0", "http://node-1", "http://node-2"])
         .token("secret")

@@ -85,7 +85,7 @@ async fn hung_node_fails_only_one_call_even_with_a_short_deadline() {
     let world = world();
     world.cluster.script(|seen| if seen.node == 0 { Act::Hang } else { Act::Answer });
     let hasty = world.client_with(ms(2000));
-    let wish = patient("svc/orders", 5000, 1000);
-    assert!(hasty.acquire(&wish, None).await.is_err());
-    hasty.acquire(&wish, None).await.unwrap();
+    let request = patient("svc/orders", 5000, 1000);
+    assert!(hasty.acquire(&request, None).await.is_err());
+    hasty.acquire(&request, None).await.unwrap();
 }

@@ -25,8 +25,8 @@ async fn assert_nothing_is_left(world: &World, tasks_before: usize, ttl_ms: u64)
     assert_eq!(tasks(), tasks_before + world.memory.being_served());
 }
 
-fn random_ms(most: f64) -> Duration {
-    ms(1).mul_f64(rand::random_range(0.0..most))
+fn random_ms(max: f64) -> Duration {
+    ms(1).mul_f64(rand::random_range(0.0..max))
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,8 +147,11 @@ async fn release_invalidates_the_lease_and_stops_renewals_before_sending() {
         sleep(ms(250) + ms(round)).await;
         let view = lease.view();
         let released = lease.release().await.unwrap();
-        let Ending::GivenBack(answer) = released else { panic!("{released:?}") };
-        assert_eq!((answer.body.state, answer.body.reason), (LeaseState::Ended, Some(EndReason::Released)));
+        let Ending::GivenBack(response) = released else { panic!("{released:?}") };
+        assert_eq!(
+            (response.body.state, response.body.reason),
+            (LeaseState::Ended, Some(EndReason::Released))
+        );
         assert_eq!(view.lost(), Some(Lost::Released));
         sleep(ms(3000)).await;
         let log = world.cluster.log();

@@ -79,8 +79,8 @@ async fn progress_has_no_effect_without_a_stall_timeout() {
 async fn renewals_do_not_extend_a_lease_beyond_max_hold() {
     for max_hold_ms in [1500, 10_000] {
         let world = world();
-        let wish = AcquireLease { max_hold_ms: Some(max_hold_ms), ..wish("svc/orders", 3000) };
-        let lease = world.client.hold(hold_of(wish)).await.unwrap();
+        let request = AcquireLease { max_hold_ms: Some(max_hold_ms), ..wish("svc/orders", 3000) };
+        let lease = world.client.hold(hold_of(request)).await.unwrap();
         let granted = Instant::now();
         lease.cancelled().await;
         let lived = granted.elapsed();

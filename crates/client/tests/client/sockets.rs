@@ -77,9 +77,9 @@ async fn unknown_lease_is_lost_without_affecting_others_on_the_connection() {
 async fn disconnect_after_apply_is_retried_on_another_node_with_the_same_key() {
     let (cluster, _sockets, client) = three().await;
     cluster.script(|seen| if seen.nth == 1 { Act::DoThenDrop } else { Act::Answer });
-    let answer = timeout(GENEROUS, client.acquire(&wish("a/b", 60_000), None)).await.unwrap().unwrap();
-    assert!(answer.replayed);
-    assert_eq!((answer.body.fence.unwrap().get(), cluster.granted()), (1, 1));
+    let response = timeout(GENEROUS, client.acquire(&wish("a/b", 60_000), None)).await.unwrap().unwrap();
+    assert!(response.replayed);
+    assert_eq!((response.body.fence.unwrap().get(), cluster.granted()), (1, 1));
     let sent = cluster.seen(What::Acquire);
     assert_eq!((sent.len(), &sent[0].key), (2, &sent[1].key));
 }

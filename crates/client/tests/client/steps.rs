@@ -26,8 +26,9 @@ impl Move {
             json!({"resource": format!("svc/{place}"), "action": "set", "command": 1, "expected_version": "7",
                 "compensation": {"action": "reset", "command": 0}})
         };
-        let wish = json!({"resource": "svc/all", "action": "move", "steps": ([1, 2, 3].map(step))});
-        let note = agent.once("move".parse().unwrap(), serde_json::from_value(wish).unwrap()).await.unwrap();
+        let request = json!({"resource": "svc/all", "action": "move", "steps": ([1, 2, 3].map(step))});
+        let record =
+            agent.once("move".parse().unwrap(), serde_json::from_value(request).unwrap()).await.unwrap();
         let mut writes = Vec::new();
         let send = |sending: WriteAttempt| {
             let (name, step) = (sending.key.as_str().split_once('.').unwrap().1, sending.step.unwrap());
@@ -40,8 +41,8 @@ impl Move {
             writes.push(name.to_owned());
             ready(target(name))
         };
-        let note = agent.carry_out(&note.key, None, route, send).await.unwrap();
-        (note.operation().unwrap().state, writes.join(" "))
+        let record = agent.carry_out(&record.key, None, route, send).await.unwrap();
+        (record.operation().unwrap().state, writes.join(" "))
     }
 }
 

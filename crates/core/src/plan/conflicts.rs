@@ -1,6 +1,6 @@
 //! Conflict detection between jobs, using a temporary scope index that is queried once per entry.
 use super::{MAX_JOB_CONFLICTS, waves::JobSet};
-use crate::scopes::ScopeMap;
+use crate::collections::scope_map::ScopeMap;
 use alloc::vec::Vec;
 use ringfence_protocol::{
     Mode, Scope,

@@ -1,6 +1,9 @@
 //! Conflict detection between jobs and held leases. This is the only part of planning that reads the state.
 use crate::{
-    ask::Subject, index::ScopeIndex, outcome::Refusal, permission::Permission, read::Now, state::State,
+    auth::Subject,
+    outcome::Refusal,
+    permission::Permission,
+    state::{Now, State, scope_index::ScopeIndex},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{Mode, Scope, body::Blocker};
@@ -59,8 +62,8 @@ impl State {
         subject.require_permission(Permission::Plan)?;
         let index = self.index(subject.tenant()?);
         for question in questions {
-            let most = blocker_limit(live.total);
-            let found = index.map(|index| self.find_blockers(index, question, most, now)).unwrap_or_default();
+            let max = blocker_limit(live.total);
+            let found = index.map(|index| self.find_blockers(index, question, max, now)).unwrap_or_default();
             live.total += found.by.len();
             live.found.push(found);
         }
@@ -71,7 +74,7 @@ impl State {
         &self,
         index: &ScopeIndex,
         question: &BlockerQuery,
-        most: usize,
+        max: usize,
         now: Now,
     ) -> QueryResult {
         let held = index.held().overlapping(&question.scope).flat_map(|(scope, holders)| {
@@ -82,7 +85,7 @@ impl State {
             let expires_in_ms = record.deadline_ms.saturating_sub(now.log_ms);
             Some(Blocker { lease, run: record.run, scope: scope.clone(), mode, expires_in_ms })
         });
-        let by = blockers.by_ref().take(most).collect();
+        let by = blockers.by_ref().take(max).collect();
         QueryResult { by, more: blockers.next().is_some() }
     }
 }
@@ -100,12 +103,12 @@ impl LiveBlockers {
     }
 
     /// Merges the blockers of these queries, deduplicated by lease and scope.
-    fn merge_blockers(&self, questions: &[usize], most: usize) -> (Vec<Blocker>, bool) {
+    fn merge_blockers(&self, questions: &[usize], max: usize) -> (Vec<Blocker>, bool) {
         let (mut by, mut seen, mut more) = (Vec::new(), BTreeSet::new(), false);
         for found in questions.iter().filter_map(|at| self.found.get(*at)) {
             more |= found.more;
             for blocker in &found.by {
-                if by.len() == most {
+                if by.len() == max {
                     more |= !seen.contains(&(blocker.lease, &blocker.scope));
                 } else if seen.insert((blocker.lease, &blocker.scope)) {
                     by.push(blocker.clone());

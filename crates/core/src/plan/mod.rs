@@ -15,7 +15,7 @@ mod waves;
 pub use live::{BlockerQuery, LiveBlockers};
 
 use crate::{
-    check::{check_count, check_min_segments, first_overlap, invalid, overlap_detail},
+    command::validation::{check_count, check_min_segments, first_overlap, invalid, overlap_detail},
     outcome::Refusal,
 };
 use alloc::{collections::BTreeMap, format, string::String, vec::Vec};

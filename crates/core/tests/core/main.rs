@@ -6,12 +6,13 @@ mod audit;
 mod clones;
 mod crowds;
 mod histories;
-mod intents;
 mod memory;
 mod model;
+mod operations;
 mod plan;
 mod queue;
 mod restore;
 mod rules;
 mod streams;
-mod world;
+
+use ringfence_testkit::world;

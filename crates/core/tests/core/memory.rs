@@ -13,10 +13,10 @@ fn bytes_of_a_lease(with_keys: bool) -> u64 {
     let taken = allocation_counter::measure(|| {
         for (name, run) in (0..LEASES).zip(runs.iter().cycle()) {
             let id = LeaseId::from_bits(world.id());
-            let wish =
+            let request =
                 acquire_operation(id, None, &[entry(&format!("scale/{name}"), Mode::Exclusive)], 60_000);
             let key = with_keys.then(|| key(&format!("0197c9f2-7c1e-7f3a-9b1d-{name:012}"), 1));
-            world.ask(Actor::Run(*run), key, wish).reply.unwrap();
+            world.ask(Actor::Run(*run), key, request).reply.unwrap();
         }
     });
     taken.bytes_current.unsigned_abs() / LEASES

@@ -91,8 +91,8 @@ impl Reading {
     fn acquire(&mut self, scope: &str, ttl_ms: u64) -> Vec<Event> {
         // Scramble the IDs so that a new lease can sort before the current page.
         let id = LeaseId::from_bits(self.world.id().wrapping_mul(0x9E37_79B9_7F4A_7C15) % 1009);
-        let wish = acquire_operation(id, None, &[entry(scope, Mode::Exclusive)], ttl_ms);
-        let outcome = self.world.ask(Actor::Run(self.run), None, wish);
+        let request = acquire_operation(id, None, &[entry(scope, Mode::Exclusive)], ttl_ms);
+        let outcome = self.world.ask(Actor::Run(self.run), None, request);
         if outcome.reply.is_ok() {
             self.leases.push(id);
         }

@@ -1,10 +1,7 @@
 //! Fuzzing of serialized commands and states, as received from peers or read from disk.
 #![expect(clippy::unwrap_used, reason = "what a test builds on ends it where it fails")]
-#[path = "../../../../tests/support/mutation.rs"]
-mod mutation;
-#[expect(dead_code, reason = "the world is shared with tests that need more of it")]
-#[path = "../core/world.rs"]
-mod world;
+use ringfence_testkit::mutation;
+use ringfence_testkit::world;
 
 use mutation::{mutated, try_for_a_while};
 use proptest::prelude::*;

@@ -2,9 +2,7 @@
 //!
 //! This is a single test because bug injection is process-wide.
 #![expect(clippy::unwrap_used, reason = "what a test builds on ends it where it fails")]
-#![expect(dead_code, reason = "the world is shared with tests that need more of it")]
-#[path = "../core/world.rs"]
-mod world;
+use ringfence_testkit::world;
 
 use ringfence_core::{Actor, RequestKind, State, Terms};
 use ringfence_protocol::{
@@ -35,13 +33,13 @@ fn fence_after_a_release(read_back: bool) -> (u64, u64) {
 fn replays_after_a_change_of_leader() -> bool {
     let (mut world, [run, ..]) = world();
     let ask = |world: &mut World| {
-        let wish = acquire_operation(
+        let request = acquire_operation(
             LeaseId::from_bits(world.id()),
             None,
             &[entry("svc/a", Mode::Exclusive)],
             60_000,
         );
-        world.ask(Actor::Run(run), Some(key("k", 1)), wish).reply
+        world.ask(Actor::Run(run), Some(key("k", 1)), request).reply
     };
     ask(&mut world).unwrap();
     world.state.begin_term(2);
@@ -54,11 +52,11 @@ fn serves_in_order() -> bool {
     let held = world.exclusive(holder, "svc/a", 60_000).unwrap();
     let mut wait = |run| {
         let id = LeaseId::from_bits(world.id());
-        let mut wish = acquire_operation(id, None, &[entry("svc/a", Mode::Exclusive)], 60_000);
-        if let RequestKind::Acquire { terms, .. } = &mut wish {
+        let mut request = acquire_operation(id, None, &[entry("svc/a", Mode::Exclusive)], 60_000);
+        if let RequestKind::Acquire { terms, .. } = &mut request {
             *terms = Terms { wait_ms: 30_000, ..*terms };
         }
-        lease_of(world.ask(Actor::Run(run), None, wish).reply.unwrap().reply).id
+        lease_of(world.ask(Actor::Run(run), None, request).reply.unwrap().reply).id
     };
     let (first_lease, _) = (wait(first), wait(second));
     world.release(Actor::Run(holder), held.id).unwrap();

@@ -1,15 +1,14 @@
 //! Request extractors for guarded handlers.
 use super::{
-    answer::{Rejection, internal},
-    inspect::{Credentials, GuardHeaders},
+    headers::{Credentials, GuardHeaders},
+    response::{Rejection, internal},
 };
 use crate::{
-    attempt::Attempt,
-    command::Command,
+    effects::receipt::Trace,
+    idempotency::{attempt::Attempt, command::Command},
     precondition::{Expected, Preconditions},
-    receipt::Trace,
     refusal::{Reason, Refusal},
-    verifier::{VerifiedApproval, VerifiedGrant},
+    verify::{VerifiedApproval, VerifiedGrant},
 };
 use axum_core::{
     extract::{FromRequest, FromRequestParts, Request},

@@ -1,13 +1,13 @@
 //! Middleware that rejects writes without the required grant, idempotency key or version.
 use super::{
-    answer::{RETRY_HEADER, Rejection, apply_resolver},
-    inspect::{GuardHeaders, is_write},
+    headers::{GuardHeaders, is_write},
+    response::{RETRY_HEADER, Rejection, apply_resolver},
     route::{Conflicts, Route, Routes},
 };
 use crate::{
     guard::Guard,
     refusal::{Reason, Refusal},
-    verifier::VerifiedGrant,
+    verify::VerifiedGrant,
 };
 use axum_core::{
     extract::Request,

@@ -9,15 +9,15 @@
 //!
 //! The idempotency, fence and version checks run in [`Guard::write`](crate::Guard::write), within the write's
 //! transaction. Call it through [`run_to_end`] and return the resulting [`Done`](crate::Done).
-mod answer;
 mod extract;
-mod inspect;
+mod headers;
 mod layer;
+mod response;
 mod route;
 mod task;
 
-pub use answer::{NotModified, OUTCOME_HEADER, RETRY_HEADER, Rejection, Versioned};
 pub use extract::{GuardedAction, GuardedRead, GuardedWrite, StrictJson};
 pub use layer::{GuardLayer, GuardService};
+pub use response::{NotModified, OUTCOME_HEADER, RETRY_HEADER, Rejection, Versioned};
 pub use route::{Conflicts, Route, RouteError, Routes};
 pub use task::{run_to_end, see_through};

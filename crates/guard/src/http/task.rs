@@ -1,5 +1,5 @@
 //! Helpers that run work to completion even if the client disconnects.
-use super::answer::{Rejection, internal};
+use super::response::{Rejection, internal};
 
 /// Runs an external effect from claim to settlement in its own task, so that a client disconnect cannot leave
 /// the outcome unknown.

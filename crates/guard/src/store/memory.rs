@@ -1,14 +1,17 @@
 //! An in-memory store for tests. It provides no protection across restarts.
 use super::{InProcess, Transaction};
 use crate::{
-    command::Request,
+    admission::{Admission, Verdict, check_admission},
+    effects::outbox::{OutboxMessage, PendingMessage},
     error::GuardError,
-    judge::{Admission, Verdict, check_admission},
-    learn::learn,
-    marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm, observe_grant},
-    outbox::{OutboxMessage, PendingMessage},
-    record::{MAX_CHANGES, Record, RecordId, Records, StoredResponse},
-    tag::Version,
+    fence::{
+        events::learn,
+        high_water_marks::{
+            HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm, observe_grant,
+        },
+    },
+    idempotency::{MAX_CHANGES, Record, RecordId, Records, StoredResponse, command::Request},
+    precondition::etag::Version,
 };
 use ringfence_protocol::{
     ApprovalId, Fence, LeaseId, OperationId, OperationState, Principal, ResourceId, Scope,
@@ -160,10 +163,10 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         self.working.rows.changed_since(realm, resource, version).map_err(GuardError::Store)
     }
 
-    async fn post(&mut self, realm: &Realm, letter: &OutboxMessage) -> Result<(), GuardError<Infallible>> {
+    async fn post(&mut self, realm: &Realm, message: &OutboxMessage) -> Result<(), GuardError<Infallible>> {
         let outbox = &mut self.working.rows.outbox;
         let number = outbox.last_key_value().map_or(1, |(last, _)| last + 1);
-        outbox.insert(number, (realm.clone(), letter.clone()));
+        outbox.insert(number, (realm.clone(), message.clone()));
         Ok(())
     }
 
@@ -174,9 +177,9 @@ impl<D: Clone + Send> Transaction for MemoryTransaction<'_, D> {
         limit: u32,
     ) -> Result<Vec<PendingMessage>, GuardError<Infallible>> {
         let all = self.working.rows.outbox.iter();
-        let waiting = all.filter(|(_, (of, letter))| of == realm && letter.topic == topic);
+        let waiting = all.filter(|(_, (of, message))| of == realm && message.topic == topic);
         let waiting =
-            waiting.map(|(number, (_, letter))| PendingMessage { number: *number, letter: letter.clone() });
+            waiting.map(|(number, (_, message))| PendingMessage { number: *number, letter: message.clone() });
         Ok(waiting.take(usize::try_from(limit).unwrap_or(usize::MAX)).collect())
     }
 

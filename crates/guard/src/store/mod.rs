@@ -9,12 +9,12 @@ pub mod sqlite;
 pub use memory::{MemoryStore, MemoryTransaction};
 
 use crate::{
+    admission::{Admission, Verdict},
+    effects::outbox::{OutboxMessage, PendingMessage},
     error::GuardError,
-    judge::{Admission, Verdict},
-    marks::{ModeMarks, Realm},
-    outbox::{OutboxMessage, PendingMessage},
-    record::{Record, RecordId},
-    tag::Version,
+    fence::high_water_marks::{ModeMarks, Realm},
+    idempotency::{Record, RecordId},
+    precondition::etag::Version,
 };
 use ringfence_protocol::{
     ErrorCode, Problem, ResourceId,

@@ -1,9 +1,9 @@
 //! Failures of `BEGIN` and `COMMIT`, whose responses may not reflect the transaction's actual state.
 #![expect(clippy::disallowed_methods, reason = "each task ends with its connection")]
 use crate::{
-    at_once::Ready,
     cluster::Cluster,
     conformance::{attempt, wait},
+    fast_path::Ready,
     postgres::{prepared, read},
     server::connect,
 };
@@ -72,10 +72,10 @@ async fn pass_on(client: DuplexStream, socket: PathBuf, instead: Instead, left: 
 
 /// A connection on which statements can be replaced.
 async fn through(config: &Config, instead: Instead) -> (Client, Arc<AtomicU32>) {
-    let [Host::Unix(folder)] = config.get_hosts() else { panic!("it is on this machine") };
+    let [Host::Unix(directory)] = config.get_hosts() else { panic!("it is on this machine") };
     let left = Arc::new(AtomicU32::new(0));
     let (client, proxy) = duplex(65_536);
-    tokio::spawn(pass_on(proxy, folder.join(".s.PGSQL.5432"), instead, left.clone()));
+    tokio::spawn(pass_on(proxy, directory.join(".s.PGSQL.5432"), instead, left.clone()));
     let (client, connection) = config.connect_raw(client, NoTls).await.unwrap();
     tokio::spawn(connection);
     (client, left)

@@ -137,7 +137,7 @@ impl<S: Bench> World<S> {
 
     fn play(&mut self, step: &Step) {
         match step {
-            Step::Grant(wish) => self.grant(wish),
+            Step::Grant(request) => self.grant(request),
             Step::End { lease, clean } => self.end(*lease, *clean),
             Step::Send { lease, entry } => self.send(*lease, *entry),
             Step::Deliver { message, again } => self.deliver(*message, *again),
@@ -147,9 +147,9 @@ impl<S: Bench> World<S> {
         self.marks_never_go_down();
     }
 
-    fn grant(&mut self, wish: &[(usize, usize)]) {
+    fn grant(&mut self, request: &[(usize, usize)]) {
         let mut entries: Vec<(&'static str, Mode)> = Vec::new();
-        for (scope, mode) in wish {
+        for (scope, mode) in request {
             if entries.iter().all(|(other, _)| !touch(SCOPES[*scope], other)) {
                 entries.push((SCOPES[*scope], Mode::ALL[*mode]));
             }

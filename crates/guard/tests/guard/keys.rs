@@ -3,12 +3,12 @@ use crate::cluster::Cluster;
 use ringfence_guard::{
     Guard, Keys, Verifier,
     clock::ManualClock,
-    keys::{FetchError, KeysError, REFETCH_INTERVAL},
     protocol::{
         Mode,
         id::ClusterId,
         jws::{Jwks, Signer25519},
     },
+    verify::keys::{FetchError, KeysError, REFETCH_INTERVAL},
 };
 use std::sync::{
     Arc, Mutex,

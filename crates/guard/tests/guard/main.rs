@@ -1,22 +1,22 @@
 //! Integration tests of the guard: store conformance, concurrent writers and real HTTP.
 #![expect(clippy::unwrap_used, reason = "what a test builds on ends it where it fails")]
 mod approvals;
-mod at_once;
-mod cluster;
 mod conformance;
 mod crashes;
 mod ends_of_transactions;
+mod external_effects;
+mod fast_path;
+mod fence_events;
 mod histories;
 mod http;
 mod keys;
-mod learning;
 mod mutations;
 mod online;
 mod operations;
-mod outside;
 mod payers;
 mod postgres;
 mod receipts;
-mod server;
 mod sqlite;
 mod with_sqlx;
+
+use ringfence_testkit::{issuer as cluster, postgres as server};

@@ -1,6 +1,5 @@
 //! Fuzzing of precondition headers: each is rejected or interpreted exactly.
-#[path = "../../../../tests/support/mutation.rs"]
-mod mutation;
+use ringfence_testkit::mutation;
 
 use mutation::{mutated, try_for_a_while};
 use proptest::prelude::*;

@@ -2,9 +2,9 @@
 use crate::conformance::{Bench, Stage, attempt, on_every_store, play, wait};
 use ringfence_guard::{
     Answer, Attempt, Outcome,
-    keys::FetchError,
-    online::{Cluster, OutagePolicy, VerifyError},
     protocol::{ErrorCode, Mode, Problem, body::Verify},
+    verify::keys::FetchError,
+    verify::online::{Cluster, OutagePolicy, VerifyError},
 };
 
 on_every_store!(ended_lease_cannot_write_but_can_replay_responses);

@@ -157,12 +157,12 @@ fn oversized_response_is_neither_replayed_nor_executed_again<S: Bench>() {
     for (name, size, again) in
         [("fits", limit, None), ("does-not", limit + 1, Some(ErrorCode::AnswerTooLarge))]
     {
-        let answer = Answer::new(200).with_body("text/plain", vec![b'x'; size]);
-        let first = stage.ending(&wish(&grant, name, 1), 1, Ok(answer.clone())).unwrap();
+        let response = Answer::new(200).with_body("text/plain", vec![b'x'; size]);
+        let first = stage.ending(&wish(&grant, name, 1), 1, Ok(response.clone())).unwrap();
         assert_eq!(first.answer.body.len(), size, "the first caller gets all of it");
-        let second = stage.ending(&wish(&grant, name, 1), 7, Ok(answer.clone()));
+        let second = stage.ending(&wish(&grant, name, 1), 7, Ok(response.clone()));
         assert_eq!(second.as_ref().err(), again.as_ref(), "{name}");
-        assert!(second.is_err() || second.unwrap().answer == answer);
+        assert!(second.is_err() || second.unwrap().answer == response);
         assert_eq!(stage.store.value(), 1);
     }
 }
@@ -275,8 +275,8 @@ impl<S: Bench> Stage<S> {
         let absent = if tag.is_none() { Some(&b"*"[..]) } else { None };
         let sent = Preconditions::parse(tag.as_ref().map(String::as_bytes), absent).unwrap();
         let attempt = wish(&grant, name, 1).expecting(sent.for_write().unwrap());
-        let answer = made.map_or_else(|| Answer::new(204), |made| Answer::new(200).at(version(made)));
-        let done = play(&self.guard, &mut self.store, &attempt, 1, Ok(answer));
+        let response = made.map_or_else(|| Answer::new(204), |made| Answer::new(200).at(version(made)));
+        let done = play(&self.guard, &mut self.store, &attempt, 1, Ok(response));
         done.map(|done| done.outcome).map_err(GuardError::into_problem)
     }
 

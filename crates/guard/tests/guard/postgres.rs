@@ -1,8 +1,8 @@
 //! PostgreSQL store: concurrent writers, terminated connections and the SQL interface for other languages.
 use crate::{
-    at_once::Ready,
     cluster::Cluster,
     conformance::{attempt, key, wait},
+    fast_path::Ready,
     server::{connect, fresh_database},
 };
 use ringfence_guard::{

@@ -7,7 +7,7 @@ use ringfence_guard::{
     Admitted, Answer, Attempt, Claimed, Command, EffectOutcome, ExternalEffect, Guard, GuardError, Keys,
     RECEIPT_TYPE, Realm, RecordId, Trace, Transaction, Verifier, Version,
     clock::ManualClock,
-    outbox::{PendingMessage, RECEIPTS},
+    effects::outbox::{PendingMessage, RECEIPTS},
     protocol::{
         ErrorCode, Mode, Problem,
         jws::{Jwks, KeySet, Signer25519},
@@ -167,8 +167,8 @@ fn each_transition_of_an_external_effect_has_a_receipt<S: Bench>() {
 fn receiver_id_of_an_outbox_message_is_linked_to_its_operation<S: Bench>() {
     let (mut stage, keys) = signing::<S>();
     let attempt = stage.write_with_a_letter();
-    let letter = stage.waiting("mail").remove(0);
-    wait(async { stage.guard.sent_as(stage.store.begin().await, &letter, "msg-7").await }).unwrap();
+    let message = stage.waiting("mail").remove(0);
+    wait(async { stage.guard.sent_as(stage.store.begin().await, &message, "msg-7").await }).unwrap();
     assert!(stage.waiting("mail").is_empty());
 
     let claims = attempt.grant().claims().clone();

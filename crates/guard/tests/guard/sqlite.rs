@@ -79,8 +79,8 @@ fn touch(guard: &Guard, db: &mut Connection, grant: &VerifiedGrant, id: &str) ->
 fn sixteen_writers_cause_no_lost_update_or_lockout() {
     const WRITERS: u64 = 16;
     const ROUNDS: u64 = 25;
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("docs.sqlite");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("docs.sqlite");
     let db = prepared(&path);
     for id in ["docs/a", "docs/a/b", "docs/c"] {
         db.execute("INSERT INTO docs VALUES (?1, 1, 0)", [id]).unwrap();
@@ -154,8 +154,8 @@ fn no_older_fence_follows_a_newer_one(db: &Connection) {
 
 #[test]
 fn exactly_one_concurrent_writer_per_version_succeeds() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("docs.sqlite");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("docs.sqlite");
     prepared(&path).execute("INSERT INTO docs VALUES ('docs/a', 1, 0)", []).unwrap();
     let cluster = Cluster::new();
     for round in 1..=20 {
@@ -183,8 +183,8 @@ fn exactly_one_concurrent_writer_per_version_succeeds() {
 
 #[test]
 fn busy_timeout_writes_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("docs.sqlite");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("docs.sqlite");
     let blocker = prepared(&path);
     blocker.execute("INSERT INTO docs VALUES ('docs/a', 1, 0)", []).unwrap();
     let cluster = Cluster::new();
@@ -258,8 +258,8 @@ fn predicate_matching_multiple_rows_changes_none() {
 
 #[test]
 fn marks_survive_the_process() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("docs.sqlite");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("docs.sqlite");
     let cluster = Cluster::new();
     let (guard, _clock) = cluster.guard();
     let newer = cluster.verified(6, &[("docs/**", Mode::Exclusive)]);
@@ -370,8 +370,8 @@ impl Clock for Witness {
 
 #[test]
 fn clock_is_read_after_acquiring_the_database_lock() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("docs.sqlite");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("docs.sqlite");
     let mut db = prepared(&path);
     db.execute("INSERT INTO docs VALUES ('docs/a', 1, 0)", []).unwrap();
     let other = Connection::open(&path).unwrap();
@@ -387,8 +387,8 @@ fn clock_is_read_after_acquiring_the_database_lock() {
 /// A service can build the key from a body field instead of the header.
 #[test]
 fn key_from_the_body_matches_the_same_key_from_the_header() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut db = prepared(&folder.path().join("docs.sqlite"));
+    let directory = tempfile::tempdir().unwrap();
+    let mut db = prepared(&directory.path().join("docs.sqlite"));
     let cluster = Cluster::new();
     let (guard, _clock) = cluster.guard();
     let grant = cluster.verified(5, &[("docs/a", Mode::Exclusive)]);

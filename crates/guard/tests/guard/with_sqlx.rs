@@ -54,10 +54,10 @@ impl Bench for Sqlx {
 /// Connects to a new, migrated database with these tables.
 async fn prepared(tables: &'static str) -> PgConnection {
     let config = fresh_database().await;
-    let [Host::Unix(folder)] = config.get_hosts() else {
+    let [Host::Unix(directory)] = config.get_hosts() else {
         panic!("the server of the tests listens in a folder");
     };
-    let options = PgConnectOptions::new_without_pgpass().socket(folder).username("postgres");
+    let options = PgConnectOptions::new_without_pgpass().socket(directory).username("postgres");
     let options = options.ssl_mode(PgSslMode::Disable).database(config.get_dbname().unwrap());
     let mut db = PgConnection::connect_with(&options).await.unwrap();
     postgres::sqlx::migrate(db.begin().await.unwrap()).await.unwrap();

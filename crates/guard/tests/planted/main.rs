@@ -2,8 +2,7 @@
 //!
 //! This is a single test because bug injection is process-wide.
 #![expect(clippy::unwrap_used, reason = "what a test builds on ends it where it fails")]
-#[path = "../guard/cluster.rs"]
-mod cluster;
+use ringfence_testkit::issuer as cluster;
 
 use cluster::Cluster;
 use ringfence_guard::{
@@ -40,8 +39,8 @@ fn write(guard: &Guard, file: &Path, grant: &VerifiedGrant, resource: &str) -> b
     outcome.is_ok()
 }
 
-fn file(folder: &tempfile::TempDir) -> std::path::PathBuf {
-    let file = folder.path().join("target.sqlite");
+fn file(directory: &tempfile::TempDir) -> std::path::PathBuf {
+    let file = directory.path().join("target.sqlite");
     sqlite::open(&file)
         .unwrap()
         .execute_batch("CREATE TABLE ledger (at INTEGER PRIMARY KEY, fence INTEGER)")
@@ -51,8 +50,8 @@ fn file(folder: &tempfile::TempDir) -> std::path::PathBuf {
 
 /// Returns whether a write is rejected after a different scope of its write set was granted to a newer lease.
 fn rejects_partly_superseded_grant() -> bool {
-    let (cluster, folder) = (Cluster::new(), tempfile::tempdir().unwrap());
-    let ((guard, _), file) = (cluster.guard(), file(&folder));
+    let (cluster, directory) = (Cluster::new(), tempfile::tempdir().unwrap());
+    let ((guard, _), file) = (cluster.guard(), file(&directory));
     let old = cluster.verified(5, &[("docs/a", Mode::Exclusive), ("docs/b", Mode::Exclusive)]);
     let new = cluster.verified(6, &[("docs/b", Mode::Exclusive)]);
     assert!(write(&guard, &file, &new, "docs/b"));
@@ -61,8 +60,8 @@ fn rejects_partly_superseded_grant() -> bool {
 
 /// Returns whether the ledger's fences stay ordered when an old and a new holder repeatedly race.
 fn orders_writes_that_meet() -> bool {
-    let (cluster, folder) = (Cluster::new(), tempfile::tempdir().unwrap());
-    let ((guard, _), file) = (cluster.guard(), file(&folder));
+    let (cluster, directory) = (Cluster::new(), tempfile::tempdir().unwrap());
+    let ((guard, _), file) = (cluster.guard(), file(&directory));
     let scopes = [("docs/a", Mode::Exclusive)];
     for fence in 1..30 {
         let grants = [fence, fence + 1].map(|fence| cluster.verified(fence, &scopes));

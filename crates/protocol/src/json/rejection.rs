@@ -51,8 +51,8 @@ fn kind_of(value: de::Unexpected<'_>) -> &'static str {
     match value {
         de::Unexpected::Bool(_) => "a boolean",
         de::Unexpected::Unsigned(_) | de::Unexpected::Signed(_) | de::Unexpected::Float(_) => "a number",
-        de::Unexpected::Str(_) | de::Unexpected::Char(_) => "a text",
-        de::Unexpected::Seq => "a list",
+        de::Unexpected::Str(_) | de::Unexpected::Char(_) => "a string",
+        de::Unexpected::Seq => "an array",
         de::Unexpected::Map => "an object",
         de::Unexpected::Unit | de::Unexpected::Option => "null",
         de::Unexpected::Bytes(_)

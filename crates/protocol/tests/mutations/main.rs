@@ -2,8 +2,7 @@
 //!
 //! Every accepted input must round-trip through serialization.
 #![expect(clippy::unwrap_used, reason = "what a test builds on ends it where it fails")]
-#[path = "../../../../tests/support/mutation.rs"]
-mod mutation;
+use ringfence_testkit::mutation;
 
 use mutation::{mutated, try_for_a_while};
 use proptest::prelude::*;

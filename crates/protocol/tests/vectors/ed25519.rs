@@ -15,8 +15,8 @@ fn key(bytes: Vec<u8>) -> [u8; 32] {
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
 fn only_valid_signatures_verify() {
-    let folder = vectors("wycheproof");
-    let document = read_json(&folder.join("testvectors_v1/ed25519_test.json"));
+    let directory = vectors("wycheproof");
+    let document = read_json(&directory.join("testvectors_v1/ed25519_test.json"));
     let (mut valid, mut invalid) = (0, 0);
     for group in document["testGroups"].as_array().unwrap() {
         let public = key(hex(text(&group["publicKey"], "pk")));
@@ -33,8 +33,8 @@ fn only_valid_signatures_verify() {
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
 fn edge_cases_on_which_verifiers_differ_are_decided_strictly() {
-    let folder = vectors("cctv-ed25519");
-    let document = read_json(&folder.join("ed25519/ed25519vectors.json"));
+    let directory = vectors("cctv-ed25519");
+    let document = read_json(&directory.join("ed25519/ed25519vectors.json"));
     let mut accepted = 0;
     for case in document.as_array().unwrap() {
         let public = key(hex(text(case, "key")));
@@ -55,8 +55,8 @@ fn edge_cases_on_which_verifiers_differ_are_decided_strictly() {
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
 fn rfc_8037_example_signature_verifies() {
-    let folder = vectors("jose-cookbook");
-    let document = read_json(&folder.join("curve25519/jws.json"));
+    let directory = vectors("jose-cookbook");
+    let document = read_json(&directory.join("curve25519/jws.json"));
     let public = key(URL_SAFE_NO_PAD.decode(text(&document["input"]["key"], "x")).unwrap());
     let signature = URL_SAFE_NO_PAD.decode(text(&document["signing"], "sig")).unwrap();
     let signed = text(&document["signing"], "sig-input").as_bytes();

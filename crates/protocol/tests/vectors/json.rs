@@ -6,8 +6,8 @@ use std::{fs, path::Path};
 /// Cases that RFC 8259 leaves to the implementation. RFC 7493 and ringfence reject them.
 const DUPLICATES: [&str; 2] = ["y_object_duplicated_key.json", "y_object_duplicated_key_and_value.json"];
 
-fn files(folder: &Path) -> impl Iterator<Item = (String, Vec<u8>)> {
-    fs::read_dir(folder).unwrap().map(|entry| {
+fn files(directory: &Path) -> impl Iterator<Item = (String, Vec<u8>)> {
+    fs::read_dir(directory).unwrap().map(|entry| {
         let entry = entry.unwrap();
         (entry.file_name().into_string().unwrap(), fs::read(entry.path()).unwrap())
     })
@@ -16,9 +16,9 @@ fn files(folder: &Path) -> impl Iterator<Item = (String, Vec<u8>)> {
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
 fn json_parsing_conforms_to_rfc_8259() {
-    let folder = vectors("JSONTestSuite");
+    let directory = vectors("JSONTestSuite");
     let mut seen = (0, 0);
-    for (name, bytes) in files(&folder.join("test_parsing")) {
+    for (name, bytes) in files(&directory.join("test_parsing")) {
         let taken = is_strict_json(&bytes);
         match name.split('_').next().unwrap() {
             "y" => {
@@ -39,8 +39,8 @@ fn json_parsing_conforms_to_rfc_8259() {
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
 fn duplicate_members_are_rejected_but_lookalikes_are_accepted() {
-    let folder = vectors("JSONTestSuite");
-    for (name, bytes) in files(&folder.join("test_transform")) {
+    let directory = vectors("JSONTestSuite");
+    for (name, bytes) in files(&directory.join("test_transform")) {
         if name.starts_with("object_same_key") {
             assert!(!is_strict_json(&bytes), "{name}");
         } else if name.starts_with("object_key_nf") {

@@ -17,9 +17,9 @@ mod structured_fields;
 fn vectors(set: &str) -> PathBuf {
     let root =
         std::env::var_os("RINGFENCE_VECTORS").expect("RINGFENCE_VECTORS names the directory of test vectors");
-    let folder = Path::new(&root).join(set);
-    assert!(folder.is_dir(), "{} is missing", folder.display());
-    folder
+    let directory = Path::new(&root).join(set);
+    assert!(directory.is_dir(), "{} is missing", directory.display());
+    directory
 }
 
 fn read_json(file: &Path) -> serde_json::Value {

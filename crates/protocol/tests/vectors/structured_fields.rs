@@ -5,10 +5,10 @@ use ringfence_protocol::idempotency::IdempotencyKey;
 #[test]
 #[ignore = "needs RINGFENCE_VECTORS"]
 fn quoted_key_parsing_conforms_to_rfc_9651() {
-    let folder = vectors("structured-fields");
+    let directory = vectors("structured-fields");
     let mut seen = 0;
     for file in ["string.json", "string-generated.json"] {
-        for case in read_json(&folder.join(file)).as_array().unwrap() {
+        for case in read_json(&directory.join(file)).as_array().unwrap() {
             let raw = case["raw"].as_array().unwrap();
             let [raw] = raw.as_slice() else { continue };
             let raw = raw.as_str().unwrap();

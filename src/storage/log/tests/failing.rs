@@ -82,8 +82,8 @@ impl Disk for StallingDisk {
 }
 
 /// Waits for the next segment, so that the preallocation thread does not consume the injected fault.
-fn await_prepared(folder: &Path) {
-    while !segment::path(folder, 2).exists() {
+fn await_prepared(directory: &Path) {
+    while !segment::path(directory, 2).exists() {
         std::thread::yield_now();
     }
 }
@@ -91,11 +91,11 @@ fn await_prepared(folder: &Path) {
 #[test]
 fn failed_fsync_or_write_fails_all_later_submissions() {
     for fault in [Fault::Sync, Fault::Write] {
-        let folder = TempDir::new().unwrap();
+        let directory = TempDir::new().unwrap();
         let disk = FailingDisk::new(fault, io::ErrorKind::Other);
-        let wal = create(disk.clone(), folder.path());
+        let wal = create(disk.clone(), directory.path());
         submit_and_wait(&wal, vec![entry(1)]).unwrap();
-        await_prepared(folder.path());
+        await_prepared(directory.path());
         disk.break_now();
         let outcomes: Vec<_> =
             (2..6).map(|index| submit(&wal, vec![entry(index)], Durability::Sync)).collect();
@@ -109,15 +109,15 @@ fn failed_fsync_or_write_fails_all_later_submissions() {
         }
         assert_eq!(wal.stats().records(), 1);
         assert!(matches!(wal.close(), Err(WalError::Io { .. })));
-        assert_eq!(reopen(folder.path()).vote, None);
+        assert_eq!(reopen(directory.path()).vote, None);
     }
 }
 
 #[test]
 fn full_disk_during_preallocation_is_reported_and_recovers() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let disk = FailingDisk::new(Fault::Write, io::ErrorKind::StorageFull);
-    let wal = create(disk.clone(), folder.path());
+    let wal = create(disk.clone(), directory.path());
     // The second write is the preallocation. Arm the fault in the callback, before it is requested.
     let armed = disk.clone();
     let (sender, done) = channel();
@@ -140,12 +140,12 @@ fn full_disk_during_preallocation_is_reported_and_recovers() {
         index += 1;
     }
     wal.close().unwrap();
-    assert_eq!(indexes(&reopen(folder.path())), (1..index).collect::<Vec<_>>());
+    assert_eq!(indexes(&reopen(directory.path())), (1..index).collect::<Vec<_>>());
 }
 
 #[test]
 fn submissions_during_an_fsync_share_the_next_one() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let (entered_in, entered) = channel();
     let (go_on, go_on_out) = channel();
     let disk = Arc::new(StallingDisk {
@@ -153,7 +153,7 @@ fn submissions_during_an_fsync_share_the_next_one() {
         entered: Mutex::new(entered_in),
         go_on: Mutex::new(go_on_out),
     });
-    let wal = create(disk.clone(), folder.path());
+    let wal = create(disk.clone(), directory.path());
     disk.stalls.store(true, Ordering::SeqCst);
     let first = submit(&wal, vec![entry(1)], Durability::Sync);
     entered.recv().unwrap();
@@ -179,13 +179,13 @@ fn submissions_during_an_fsync_share_the_next_one() {
 
 #[test]
 fn lazy_record_needs_no_fsync_and_stays_in_order() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let syncs = Arc::new(AtomicUsize::new(0));
     let counter = syncs.clone();
     let on_sync: super::super::SyncObserver = Box::new(move |_took, records| {
         counter.fetch_add(records, Ordering::SeqCst);
     });
-    let wal = Wal::create(folder.path(), WalOptions { on_sync: Some(on_sync), ..options() }).unwrap();
+    let wal = Wal::create(directory.path(), WalOptions { on_sync: Some(on_sync), ..options() }).unwrap();
     submit(&wal, vec![Record::Committed(b"1".to_vec())], Durability::Lazy).recv().unwrap().unwrap();
     submit(&wal, vec![Record::Committed(b"2".to_vec())], Durability::Lazy).recv().unwrap().unwrap();
     assert_eq!(wal.stats().syncs(), 0);
@@ -193,26 +193,26 @@ fn lazy_record_needs_no_fsync_and_stays_in_order() {
     assert_eq!((wal.stats().syncs(), syncs.load(Ordering::SeqCst)), (1, 3));
     submit(&wal, vec![Record::Committed(b"3".to_vec())], Durability::Lazy).recv().unwrap().unwrap();
     wal.close().unwrap();
-    let recovered = reopen(folder.path());
+    let recovered = reopen(directory.path());
     assert_eq!((recovered.committed, recovered.group), (Some(b"3".to_vec()), 2));
 }
 
 #[test]
 fn a_vote_is_durable_before_the_entry_submitted_after_it() {
-    let folder = TempDir::new().unwrap();
-    let wal = create(Arc::new(super::super::SystemDisk), folder.path());
+    let directory = TempDir::new().unwrap();
+    let wal = create(Arc::new(super::super::SystemDisk), directory.path());
     let vote = submit(&wal, vec![Record::Vote(b"vote".to_vec())], Durability::Sync);
     let append = submit(&wal, vec![entry(1)], Durability::Sync);
     append.recv().unwrap().unwrap();
     assert!(matches!(vote.try_recv(), Ok(Ok(()))), "the vote is answered first");
     drop(wal);
     // However they were grouped, the entry must not be recovered without the vote.
-    let path = segment::path(folder.path(), 1);
+    let path = segment::path(directory.path(), 1);
     let mut bytes = std::fs::read(&path).unwrap();
     let checkpoint = record::encoded_len(LogState::default().encode().len());
     bytes[segment::SEGMENT_HEADER + checkpoint + record::RECORD_HEADER] ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    let error = Wal::open(folder.path(), options()).unwrap_err();
+    let error = Wal::open(directory.path(), options()).unwrap_err();
     assert!(
         matches!(&error, WalError::Damaged { reason, .. }
             if matches!(reason, CorruptionKind::BadRecord | CorruptionKind::BadLastGroup)),
@@ -222,19 +222,19 @@ fn a_vote_is_durable_before_the_entry_submitted_after_it() {
 
 #[test]
 fn callbacks_still_run_after_the_writer_thread_dies() {
-    let folder = TempDir::new().unwrap();
-    let wal = create(Arc::new(super::super::SystemDisk), folder.path());
+    let directory = TempDir::new().unwrap();
+    let wal = create(Arc::new(super::super::SystemDisk), directory.path());
     wal.submit(vec![entry(1)], Durability::Sync, Box::new(|_| panic!("planted: a callback that panics")));
     let outcome = submit_and_wait(&wal, vec![entry(2)]);
     assert!(matches!(outcome, Err(WalError::Closed)));
     assert!(matches!(wal.close(), Err(WalError::Closed)));
-    assert_eq!(indexes(&reopen(folder.path())).first(), Some(&1));
+    assert_eq!(indexes(&reopen(directory.path())).first(), Some(&1));
 }
 
 #[test]
 fn log_can_be_dropped_from_its_own_callback() {
-    let folder = TempDir::new().unwrap();
-    let wal = Arc::new(create(Arc::new(super::super::SystemDisk), folder.path()));
+    let directory = TempDir::new().unwrap();
+    let wal = Arc::new(create(Arc::new(super::super::SystemDisk), directory.path()));
     let (sender, done) = channel();
     let owned = wal.clone();
     let keep = move |result: Result<(), WalError>| {

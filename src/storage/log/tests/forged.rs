@@ -49,8 +49,8 @@ fn groups() -> impl Strategy<Value = Vec<(u64, Vec<Forged>)>> {
 
 /// Writes a segment with a checkpoint followed by these groups.
 fn write(groups: &[(u64, Vec<Forged>)]) -> TempDir {
-    let folder = TempDir::new().unwrap();
-    let file: File = segment::create(&SystemDisk, folder.path(), FIRST_SEGMENT, 16 << 10, LOG_ID).unwrap();
+    let directory = TempDir::new().unwrap();
+    let file: File = segment::create(&SystemDisk, directory.path(), FIRST_SEGMENT, 16 << 10, LOG_ID).unwrap();
     let (codec, mut bytes) = (Codec::new(LOG_ID, FIRST_SEGMENT), Vec::new());
     let empty = LogState::default().encode();
     for (at, (number, records)) in groups.iter().enumerate() {
@@ -63,7 +63,7 @@ fn write(groups: &[(u64, Vec<Forged>)]) -> TempDir {
         codec.encode_group(*number, &frames, &mut bytes);
     }
     file.write_all_at(&bytes, SEGMENT_HEADER as u64).unwrap();
-    folder
+    directory
 }
 
 #[test]
@@ -71,15 +71,15 @@ fn inconsistent_records_are_rejected_without_panicking() {
     let (opened, refused) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
     let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(400) };
     let outcome = proptest::test_runner::TestRunner::new(config).run(&groups(), |groups| {
-        let folder = write(&groups);
-        match Wal::open(folder.path(), options()) {
+        let directory = write(&groups);
+        match Wal::open(directory.path(), options()) {
             Ok((wal, recovered)) => {
                 opened.set(opened.get() + 1);
                 let in_order = recovered.entries.windows(2).all(|pair| pair[0].0 + 1 == pair[1].0);
                 prop_assert!(in_order, "{:?}", indexes(&recovered));
                 wal.close().unwrap();
                 // Reopening recovers the same contents.
-                prop_assert_eq!(reopen(folder.path()), recovered);
+                prop_assert_eq!(reopen(directory.path()), recovered);
             }
             Err(error) => {
                 refused.set(refused.get() + 1);

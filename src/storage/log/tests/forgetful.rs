@@ -33,9 +33,9 @@ struct State {
 
 impl ForgetfulDisk {
     /// Returns the directory as it would be after a power loss.
-    fn after_power_cut(&self, folder: &Path) -> TempDir {
+    fn after_power_cut(&self, directory: &Path) -> TempDir {
         let image = TempDir::new().unwrap();
-        for (path, inode) in files(folder) {
+        for (path, inode) in files(directory) {
             let bytes = self.state.lock().unwrap().durable.get(&inode).cloned().unwrap_or_default();
             fs::write(image.path().join(path.file_name().unwrap()), bytes).unwrap();
         }
@@ -43,8 +43,8 @@ impl ForgetfulDisk {
     }
 }
 
-fn files(folder: &Path) -> Vec<(std::path::PathBuf, u64)> {
-    let paths = fs::read_dir(folder).unwrap().map(|item| item.unwrap().path());
+fn files(directory: &Path) -> Vec<(std::path::PathBuf, u64)> {
+    let paths = fs::read_dir(directory).unwrap().map(|item| item.unwrap().path());
     paths.map(|path| (path.clone(), fs::metadata(path).unwrap().ino())).collect()
 }
 
@@ -74,38 +74,38 @@ impl Disk for ForgetfulDisk {
 
 #[test]
 fn recovery_persists_records_left_in_cache_by_a_failed_fsync() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let disk = Arc::new(ForgetfulDisk::default());
-    let wal = create(disk.clone(), folder.path());
+    let wal = create(disk.clone(), directory.path());
     submit_and_wait(&wal, vec![entry(1)]).unwrap();
-    while !segment::path(folder.path(), 2).exists() {
+    while !segment::path(directory.path(), 2).exists() {
         std::thread::yield_now();
     }
     disk.fails_once.store(true, Ordering::SeqCst);
     submit_and_wait(&wal, vec![entry(2)]).unwrap_err();
     drop(wal);
-    assert_eq!(indexes(&reopen(disk.after_power_cut(folder.path()).path())), [1]);
-    let (wal, reported) = Wal::open_on(disk.clone(), folder.path(), options()).unwrap();
+    assert_eq!(indexes(&reopen(disk.after_power_cut(directory.path()).path())), [1]);
+    let (wal, reported) = Wal::open_on(disk.clone(), directory.path(), options()).unwrap();
     assert_eq!(indexes(&reported), [1, 2]);
-    assert_eq!(reopen(disk.after_power_cut(folder.path()).path()), reported);
+    assert_eq!(reopen(disk.after_power_cut(directory.path()).path()), reported);
     drop(wal);
 }
 
 #[test]
 fn recovery_durably_truncates_a_torn_tail() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let disk = Arc::new(ForgetfulDisk::default());
-    let wal = create(disk.clone(), folder.path());
+    let wal = create(disk.clone(), directory.path());
     submit_and_wait(&wal, vec![entry(1)]).unwrap();
     drop(wal);
-    let path = segment::path(folder.path(), 1);
+    let path = segment::path(directory.path(), 1);
     let clean = fs::read(&path).unwrap();
     let mut torn = clean.clone();
     torn[3000..3100].fill(0x11);
     fs::write(&path, &torn).unwrap();
     let inode = fs::metadata(&path).unwrap().ino();
     disk.state.lock().unwrap().durable.insert(inode, torn);
-    let (wal, recovered) = Wal::open_on(disk.clone(), folder.path(), options()).unwrap();
+    let (wal, recovered) = Wal::open_on(disk.clone(), directory.path(), options()).unwrap();
     assert_eq!(indexes(&recovered), [1]);
     assert!(disk.state.lock().unwrap().durable[&inode] == clean);
     drop(wal);

@@ -72,9 +72,9 @@ fn stall(wal: &Wal, disk: &SmallDisk, first: u64) -> Vec<Receiver<Result<(), Wal
 #[test]
 fn full_disk_delays_acknowledgements_and_preserves_their_order() {
     for takes_half in [false, true] {
-        let folder = TempDir::new().unwrap();
+        let directory = TempDir::new().unwrap();
         let disk = Arc::new(SmallDisk { takes_half, ..SmallDisk::default() });
-        let wal = create(disk.clone(), folder.path());
+        let wal = create(disk.clone(), directory.path());
         submit_and_wait(&wal, vec![entry(1)]).unwrap();
         let mut outcomes = stall(&wal, &disk, 2);
         outcomes.push(submit(&wal, vec![Record::Vote(b"vote".to_vec())], Durability::Sync));
@@ -93,7 +93,7 @@ fn full_disk_delays_acknowledgements_and_preserves_their_order() {
         assert!(!wal.stats().stalled());
         submit_and_wait(&wal, vec![entry(5)]).unwrap();
         wal.close().unwrap();
-        let recovered = reopen(folder.path());
+        let recovered = reopen(directory.path());
         assert_eq!(indexes(&recovered), [1, 2, 3, 4, 5]);
         assert_eq!(recovered.vote, Some(b"vote".to_vec()));
     }
@@ -101,25 +101,25 @@ fn full_disk_delays_acknowledgements_and_preserves_their_order() {
 
 #[test]
 fn closing_on_a_full_disk_fails_pending_submissions() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let disk = Arc::new(SmallDisk { takes_half: true, ..SmallDisk::default() });
-    let wal = create(disk.clone(), folder.path());
+    let wal = create(disk.clone(), directory.path());
     submit_and_wait(&wal, vec![entry(1)]).unwrap();
     let outcomes = stall(&wal, &disk, 2);
     assert!(matches!(wal.close(), Err(WalError::DiskFull { .. })));
     for outcome in outcomes {
         assert!(matches!(outcome.recv().unwrap(), Err(WalError::DiskFull { .. })));
     }
-    let left = crate::storage::durable::file_names(folder.path()).unwrap();
+    let left = crate::storage::durable::file_names(directory.path()).unwrap();
     assert!(left.iter().all(|name| !name.ends_with(".tmp")), "half a segment was left: {left:?}");
-    assert_eq!(indexes(&reopen(folder.path())), [1]);
+    assert_eq!(indexes(&reopen(directory.path())), [1]);
 }
 
 #[test]
 fn out_of_space_error_from_fsync_is_fatal() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let disk = Arc::new(SmallDisk { late: true, ..SmallDisk::default() });
-    let wal = create(disk.clone(), folder.path());
+    let wal = create(disk.clone(), directory.path());
     submit_and_wait(&wal, vec![entry(1)]).unwrap();
     disk.fill(true);
     assert!(matches!(submit_and_wait(&wal, vec![entry(2)]), Err(WalError::Io { .. })));
@@ -129,9 +129,9 @@ fn out_of_space_error_from_fsync_is_fatal() {
 
 #[test]
 fn idle_log_detects_that_space_is_available_again() {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     let disk = Arc::new(SmallDisk::default());
-    let wal = create(disk.clone(), folder.path());
+    let wal = create(disk.clone(), directory.path());
     let stats = wal.stats();
     let outcomes = stall(&wal, &disk, 1);
     disk.fill(false);
@@ -154,9 +154,9 @@ impl Disk for ReadOnlyDisk {
 
 #[test]
 fn read_only_disk_is_fatal_and_the_error_gives_file_and_advice() {
-    let folder = TempDir::new().unwrap();
-    Wal::create(folder.path(), options()).unwrap().close().unwrap();
-    let (wal, _) = Wal::open_on(Arc::new(ReadOnlyDisk), folder.path(), options()).unwrap();
+    let directory = TempDir::new().unwrap();
+    Wal::create(directory.path(), options()).unwrap().close().unwrap();
+    let (wal, _) = Wal::open_on(Arc::new(ReadOnlyDisk), directory.path(), options()).unwrap();
     let error = submit_and_wait(&wal, vec![entry(1)]).unwrap_err();
     assert!(matches!(error, WalError::Io { .. }), "{error}");
     let text = error.to_string();

@@ -20,12 +20,12 @@ fn options() -> WalOptions {
     WalOptions { segment_bytes: SEGMENT_BYTES, ..WalOptions::new(LOG_ID) }
 }
 
-fn create(disk: Arc<dyn Disk>, folder: &Path) -> Wal {
-    Wal::create_on(disk, folder, options()).unwrap()
+fn create(disk: Arc<dyn Disk>, directory: &Path) -> Wal {
+    Wal::create_on(disk, directory, options()).unwrap()
 }
 
-fn reopen(folder: &Path) -> RecoveredLog {
-    let (wal, recovered) = Wal::open(folder, options()).unwrap();
+fn reopen(directory: &Path) -> RecoveredLog {
+    let (wal, recovered) = Wal::open(directory, options()).unwrap();
     wal.close().unwrap();
     recovered
 }

@@ -35,14 +35,14 @@ struct PowerCutDisk {
 }
 
 impl PowerCutDisk {
-    fn new(folder: &Path, seed: u64) -> Arc<Self> {
+    fn new(directory: &Path, seed: u64) -> Arc<Self> {
         let mut durable = HashMap::new();
-        for item in fs::read_dir(folder).unwrap() {
+        for item in fs::read_dir(directory).unwrap() {
             let path = item.unwrap().path();
             durable.insert(fs::metadata(&path).unwrap().ino(), fs::read(&path).unwrap());
         }
         Arc::new(Self {
-            folder: folder.to_owned(),
+            folder: directory.to_owned(),
             durable: Mutex::new(durable),
             acknowledged: AtomicUsize::new(0),
             cuts: Mutex::new((StdRng::seed_from_u64(seed), Vec::new())),
@@ -178,11 +178,11 @@ fn run(disk: &Arc<PowerCutDisk>, random: &mut StdRng) -> Vec<RecoveredLog> {
 }
 
 fn restore(cut: &CrashImage) -> TempDir {
-    let folder = TempDir::new().unwrap();
+    let directory = TempDir::new().unwrap();
     for (name, bytes) in &cut.files {
-        fs::write(folder.path().join(name), bytes).unwrap();
+        fs::write(directory.path().join(name), bytes).unwrap();
     }
-    folder
+    directory
 }
 
 fn check(
@@ -201,8 +201,8 @@ fn check(
 fn acknowledged_records_survive_power_loss() {
     let mut cuts_seen = 0;
     for seed in 0..12 {
-        let folder = TempDir::new().unwrap();
-        let disk = PowerCutDisk::new(folder.path(), seed);
+        let directory = TempDir::new().unwrap();
+        let disk = PowerCutDisk::new(directory.path(), seed);
         let mut random = StdRng::seed_from_u64(seed);
         let states = run(&disk, &mut random);
         let cuts = std::mem::take(&mut disk.cuts.lock().unwrap().1);

@@ -218,12 +218,12 @@ impl Cluster {
     }
 
     /// Processes a request for a limited time, then treats the client as disconnected.
-    async fn begin(&self, seen: &Seen, request: &Request<Bytes>, most: Duration) -> Option<Response<Bytes>> {
-        let answer = tokio::time::timeout(most, self.answer(seen, request)).await.ok();
-        if answer.is_none() {
+    async fn begin(&self, seen: &Seen, request: &Request<Bytes>, max: Duration) -> Option<Response<Bytes>> {
+        let response = tokio::time::timeout(max, self.answer(seen, request)).await.ok();
+        if response.is_none() {
             self.gone(request);
         }
-        answer
+        response
     }
 
     /// Gives mutable access to the operations.

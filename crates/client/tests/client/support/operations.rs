@@ -23,8 +23,8 @@ impl Operations {
     }
 
     /// Simulates another client using the key for a different operation.
-    pub(crate) fn take(&mut self, key: &str, wish: &CreateOperation) {
-        self.claim(key, wish).unwrap();
+    pub(crate) fn take(&mut self, key: &str, request: &CreateOperation) {
+        self.claim(key, request).unwrap();
     }
 
     pub(super) fn serve(&mut self, seen: &Seen, body: &[u8]) -> Result<Vec<u8>, Problem> {
@@ -44,9 +44,9 @@ impl Operations {
         }
     }
 
-    fn claim(&mut self, key: &str, wish: &CreateOperation) -> Result<Operation, Problem> {
+    fn claim(&mut self, key: &str, request: &CreateOperation) -> Result<Operation, Problem> {
         if let Some((first, operation)) = self.by_key.get(key) {
-            if (&first.action, &first.command) != (&wish.action, &wish.command) {
+            if (&first.action, &first.command) != (&request.action, &request.command) {
                 return Err(Problem::new(ErrorCode::FingerprintConflict, "it means something else"));
             }
             return Ok(Operation { outcome: Some(ClaimOutcome::Replayed), ..operation.clone() });
@@ -54,13 +54,13 @@ impl Operations {
         let id = OperationId::from_bits(self.by_key.len() as u128 + 1);
         let operation = serde_json::json!({
             "id": id, "outcome": null, "state": "queued", "fingerprint": format!("sha256:{}", "ab".repeat(32)),
-            "approval": null, "key": key, "tenant": "default", "resource": wish.resource, "action": wish.action,
-            "command": wish.command, "expected_version": wish.expected_version, "business_key": null, "steps": wish.steps,
+            "approval": null, "key": key, "tenant": "default", "resource": request.resource, "action": request.action,
+            "command": request.command, "expected_version": request.expected_version, "business_key": null, "steps": request.steps,
             "step_keys": [], "undoes": null, "created_by": "orchestrator:planner", "run": null, "lease": null,
             "executor": null, "result": null, "detail": null, "evidence": null, "resolved_by": null,
             "created_at": "2026-01-01T00:00:00.000Z", "started_at": null, "ended_at": null});
         let operation: Operation = serde_json::from_value(operation).unwrap();
-        self.by_key.insert(key.to_owned(), (wish.clone(), operation.clone()));
+        self.by_key.insert(key.to_owned(), (request.clone(), operation.clone()));
         Ok(Operation { outcome: Some(ClaimOutcome::Created), ..operation })
     }
 
@@ -76,9 +76,9 @@ impl Operations {
             operation.executor = Some(Executor { run: RunId::from_bits(1), lease, by_creator: false });
             operation.state = OperationState::Running;
         }
-        let (id, answer) = (operation.id, json(operation));
+        let (id, response) = (operation.id, json(operation));
         self.begun_with.insert(key, id);
-        Ok(answer)
+        Ok(response)
     }
 
     fn end(&mut self, seen: &Seen, body: &[u8]) -> Result<Vec<u8>, Problem> {

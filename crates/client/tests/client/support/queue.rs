@@ -21,13 +21,13 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    pub(crate) fn new(id: LeaseId, key: &str, wish: &AcquireLease) -> Self {
+    pub(crate) fn new(id: LeaseId, key: &str, request: &AcquireLease) -> Self {
         let now = Instant::now();
         Self {
             id,
             key: key.to_owned(),
-            wish: wish.clone(),
-            wait_until: now + Duration::from_millis(wish.wait_ms.unwrap()),
+            wish: request.clone(),
+            wait_until: now + Duration::from_millis(request.wait_ms.unwrap()),
             attached: 0,
             present_until: now + GRACE,
         }

@@ -107,9 +107,9 @@ impl Cluster {
 
     /// Acquires a lease, waiting in the queue if requested.
     async fn acquire(&self, seen: &Seen, request: &Request<Bytes>) -> Result<(Lease, bool), Problem> {
-        let wish: AcquireLease = ringfence_protocol::json::from_slice(request.body())?;
+        let spec: AcquireLease = ringfence_protocol::json::from_slice(request.body())?;
         let (key, arrived) = (seen.key.clone().unwrap(), Instant::now());
-        let mut acquired = self.table().acquire(&key, &wish)?;
+        let mut acquired = self.table().acquire(&key, &spec)?;
         if matches!(acquired, Acquired::Waits) {
             self.table().queue.attach(&key, true);
         }
@@ -126,10 +126,10 @@ impl Cluster {
     }
 
     fn request(&self, seen: &Seen, request: &Request<Bytes>) -> Result<Lease, Problem> {
-        let wish: AcquireLease = ringfence_protocol::json::from_slice(request.body())?;
+        let spec: AcquireLease = ringfence_protocol::json::from_slice(request.body())?;
         let key = seen.key.clone().unwrap();
         let mut table = self.table();
-        match table.acquire(&key, &wish)? {
+        match table.acquire(&key, &spec)? {
             Acquired::Granted(lease, _) => Ok(*lease),
             Acquired::Waits => Ok(table.waiting(|waiter| waiter.key == key).unwrap()),
         }

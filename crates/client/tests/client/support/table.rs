@@ -51,7 +51,7 @@ pub(crate) struct Renewed {
 
 impl Table {
     /// Handles an acquire request. The caller attaches to the request if it is queued.
-    pub(crate) fn acquire(&mut self, key: &str, wish: &AcquireLease) -> Result<Acquired, Problem> {
+    pub(crate) fn acquire(&mut self, key: &str, request: &AcquireLease) -> Result<Acquired, Problem> {
         self.advance();
         if self.cancelled.contains(key) {
             return Err(Problem::new(ErrorCode::Canceled, "it was cancelled"));
@@ -63,16 +63,16 @@ impl Table {
         if self.queue.holds(key) {
             return Ok(Acquired::Waits);
         }
-        let in_the_way = self.holder(&wish.write_set).or_else(|| self.queue.first(&wish.write_set));
+        let in_the_way = self.holder(&request.write_set).or_else(|| self.queue.first(&request.write_set));
         match in_the_way {
             None => {
                 let id = self.new_id();
-                let lease = self.grant(id, key, wish);
+                let lease = self.grant(id, key, request);
                 Ok(Acquired::Granted(Box::new(lease), false))
             }
-            Some(_) if wish.wait_ms.is_some_and(|wait_ms| wait_ms > 0) => {
+            Some(_) if request.wait_ms.is_some_and(|wait_ms| wait_ms > 0) => {
                 let id = self.new_id();
-                self.queue.join(Waiter::new(id, key, wish));
+                self.queue.join(Waiter::new(id, key, request));
                 Ok(Acquired::Waits)
             }
             Some(other) => Err(conflict(other)),
@@ -204,14 +204,14 @@ impl Table {
         LeaseId::from_bits(self.ids)
     }
 
-    fn grant(&mut self, id: LeaseId, key: &str, wish: &AcquireLease) -> Lease {
+    fn grant(&mut self, id: LeaseId, key: &str, request: &AcquireLease) -> Lease {
         self.fence += 1;
-        let entry = Entry::granted(granted(id, self.fence, wish), wish);
-        let answer = entry.now();
+        let entry = Entry::granted(granted(id, self.fence, request), request);
+        let response = entry.now();
         self.entries.insert(id, entry);
         self.keys.insert(key.to_owned(), id);
         self.live.insert(id);
-        answer
+        response
     }
 
     fn entry(&mut self, id: LeaseId) -> Result<&mut Entry, Problem> {
@@ -220,13 +220,13 @@ impl Table {
 }
 
 impl Entry {
-    fn granted(lease: Lease, wish: &AcquireLease) -> Self {
+    fn granted(lease: Lease, request: &AcquireLease) -> Self {
         let now = Instant::now();
-        let stall = wish.stall_ms.map(Duration::from_millis);
+        let stall = request.stall_ms.map(Duration::from_millis);
         let mut entry = Self {
             lease,
             ends: now,
-            hold_end: wish.max_hold_ms.map(|hold| now + Duration::from_millis(hold)),
+            hold_end: request.max_hold_ms.map(|hold| now + Duration::from_millis(hold)),
             stall,
             stall_end: stall.map(|stall| now + stall),
             progress: None,
@@ -284,7 +284,7 @@ fn over(lease: &Lease) -> Option<Problem> {
     Some(problem)
 }
 
-fn granted(id: LeaseId, fence: u64, wish: &AcquireLease) -> Lease {
+fn granted(id: LeaseId, fence: u64, request: &AcquireLease) -> Lease {
     Lease {
         id,
         run: RunId::from_bits(1),
@@ -292,8 +292,8 @@ fn granted(id: LeaseId, fence: u64, wish: &AcquireLease) -> Lease {
         reason: None,
         fence: Fence::new(fence),
         end_fence: None,
-        write_set: wish.write_set.clone(),
-        ttl_ms: wish.ttl_ms.unwrap(),
+        write_set: request.write_set.clone(),
+        ttl_ms: request.ttl_ms.unwrap(),
         waited_ms: 0,
         expires_in_ms: 0,
         expires_at: Timestamp::default(),

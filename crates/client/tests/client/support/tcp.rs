@@ -68,8 +68,10 @@ async fn connection(stream: TcpStream, cluster: Arc<Cluster>, node: usize) {
             let (head, body) = request.into_parts();
             let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
             let request = http::Request::from_parts(head, body);
-            let answer: Option<http::Response<Bytes>> = cluster.serve(node, request).await;
-            answer.map(|answer| answer.map(Full::new)).ok_or_else(|| io::Error::other("broken on purpose"))
+            let response: Option<http::Response<Bytes>> = cluster.serve(node, request).await;
+            response
+                .map(|response| response.map(Full::new))
+                .ok_or_else(|| io::Error::other("broken on purpose"))
         }
     });
     // Connection errors are irrelevant here.

@@ -4,8 +4,8 @@ use super::{
     seen,
 };
 use crate::{
-    intents::here,
     model::{End, Entry, Lease, No, Run, Stage},
+    operations::here,
 };
 use ringfence_core::{Caller, Now, Refusal, Subject};
 use ringfence_protocol::{
@@ -127,11 +127,11 @@ impl Pair {
             assert_eq!((*truncated, *queue_position), (false, None));
             conflicts.iter().for_each(|conflict| self.check_conflict(conflict));
         }
-        if let Refusal::Deadlock(circle) = refusal {
+        if let Refusal::Deadlock(cycle) = refusal {
             let link = |link: &WaitsFor| {
                 (link.run.bits(), link.waits_for.bits(), link.lease.bits(), link.scope.as_str().to_owned())
             };
-            let links: Vec<_> = circle.iter().map(link).collect();
+            let links: Vec<_> = cycle.iter().map(link).collect();
             assert!(self.model.is_circle(run, entries, &links), "no circle: {links:?}");
         }
     }

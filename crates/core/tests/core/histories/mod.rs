@@ -1,11 +1,11 @@
 //! Random histories: the state machine matches the model at every step and on every replica.
 mod check;
+mod operations;
 mod pair;
 mod seen;
 mod steps;
-mod works;
 
-pub(crate) use works::fingerprint;
+pub(crate) use operations::fingerprint;
 
 use proptest::prelude::*;
 

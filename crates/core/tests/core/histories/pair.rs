@@ -212,7 +212,7 @@ impl Pair {
         run: usize,
         entries: &[(usize, usize)],
         terms: crate::model::Terms,
-        wish: Option<(u8, u8)>,
+        request: Option<(u8, u8)>,
     ) {
         let run = self.run(run);
         let (who, actor) = self.by(by, run);
@@ -226,10 +226,10 @@ impl Pair {
             purpose: None,
             break_glass: None,
         };
-        let request_key = wish.map(|(name, fingerprint)| key(&name.to_string(), fingerprint));
+        let request_key = request.map(|(name, fingerprint)| key(&name.to_string(), fingerprint));
         let outcome = self.ask(actor, request_key, operation);
-        let wish = Wish { id, entries: named.clone(), terms, key: wish };
-        let expected = self.model.acquire(who, run, wish);
+        let request = Wish { id, entries: named.clone(), terms, key: request };
+        let expected = self.model.acquire(who, run, request);
         self.compare(&outcome.reply, expected);
         if let Err(no) = &outcome.reply {
             self.check_refusal(run, &named, no);
@@ -246,7 +246,7 @@ impl Pair {
         run: Option<usize>,
         entries: &[(usize, usize)],
         terms: crate::model::Terms,
-        wish: Option<(u8, u8)>,
+        request: Option<(u8, u8)>,
     ) {
         let run = run.map(|run| self.run(run));
         let (named, write_set) = both(entries);
@@ -263,10 +263,10 @@ impl Pair {
                 new_run: RunId::from_bits(new_run),
             }),
         };
-        let request_key = wish.map(|(name, fingerprint)| key(&name.to_string(), fingerprint));
+        let request_key = request.map(|(name, fingerprint)| key(&name.to_string(), fingerprint));
         let outcome = self.ask(self.tokens[by], request_key, operation);
-        let wish = Wish { id, entries: named, terms, key: wish };
-        let expected = self.model.break_glass(Who::Token(by), run.ok_or(new_run), wish);
+        let request = Wish { id, entries: named, terms, key: request };
+        let expected = self.model.break_glass(Who::Token(by), run.ok_or(new_run), request);
         self.compare(&outcome.reply, expected);
         if self.model.leases.last().is_some_and(|lease| lease.id == id) {
             self.leases.push(id);

@@ -1,16 +1,16 @@
 //! A minimal reference model. It uses lists and full scans, and shares no logic with the code under test.
-mod asks;
+mod operations;
 mod overlap;
 mod queue;
+mod requests;
 mod upkeep;
-mod works;
 
-pub(crate) use asks::{Found, Wish};
+pub(crate) use operations::{Claim, Made, Work};
 pub(crate) use overlap::{Entry, Mode, common, inside, together};
+pub(crate) use requests::{Found, Wish};
 use ringfence_protocol::OperationState;
 use std::collections::BTreeMap;
 pub(crate) use upkeep::Beats;
-pub(crate) use works::{Claim, Made, Work};
 
 /// Retention of ended leases and canceled keys.
 const REMEMBER: u64 = 600_000;

@@ -172,19 +172,19 @@ impl Model {
     }
 
     /// Returns whether every edge of the cycle would exist if this request were queued.
-    pub(crate) fn is_circle(&self, run: u128, entries: &[Entry], circle: &[Link]) -> bool {
-        let ends_meet = circle.first().is_some_and(|first| first.0 == run)
-            && circle.last().is_some_and(|last| last.1 == run)
-            && circle.windows(2).all(|pair| pair[0].1 == pair[1].0);
-        let once = circle.iter().map(|link| link.0).collect::<BTreeSet<_>>().len() == circle.len();
-        let wish = |link: &Link| self.is_link(link, entries, self.leases.len());
+    pub(crate) fn is_circle(&self, run: u128, entries: &[Entry], cycle: &[Link]) -> bool {
+        let ends_meet = cycle.first().is_some_and(|first| first.0 == run)
+            && cycle.last().is_some_and(|last| last.1 == run)
+            && cycle.windows(2).all(|pair| pair[0].1 == pair[1].0);
+        let once = cycle.iter().map(|link| link.0).collect::<BTreeSet<_>>().len() == cycle.len();
+        let request = |link: &Link| self.is_link(link, entries, self.leases.len());
         let waiter = |link: &Link| {
             self.leases.iter().enumerate().any(|(place, waiter)| {
                 waiter.waiting() && waiter.run == link.0 && self.is_link(link, &waiter.entries, place)
             })
         };
-        let mut links = circle.iter();
-        ends_meet && once && links.next().is_some_and(wish) && links.all(waiter)
+        let mut links = cycle.iter();
+        ends_meet && once && links.next().is_some_and(request) && links.all(waiter)
     }
 
     fn is_link(&self, (run, other, lease, scope): &Link, entries: &[Entry], place: usize) -> bool {

@@ -33,12 +33,12 @@ fn out_of_range_terms_error_names_the_field() {
         ("stall_ms", 1000, 3_600_000),
         ("lock_delay_ms", 0, 60_000),
     ];
-    for (field, least, most) in bounds {
-        assert_eq!(wrong(&mut stage, of(field, least)), None, "{field} {least}");
-        assert_eq!(wrong(&mut stage, of(field, most)), None, "{field} {most}");
-        assert_eq!(wrong(&mut stage, of(field, most + 1)).as_deref(), Some(field));
+    for (field, min, max) in bounds {
+        assert_eq!(wrong(&mut stage, of(field, min)), None, "{field} {min}");
+        assert_eq!(wrong(&mut stage, of(field, max)), None, "{field} {max}");
+        assert_eq!(wrong(&mut stage, of(field, max + 1)).as_deref(), Some(field));
         assert_eq!(wrong(&mut stage, of(field, u64::MAX)).as_deref(), Some(field));
-        if let Some(less) = u64::checked_sub(least, 1) {
+        if let Some(less) = u64::checked_sub(min, 1) {
             assert_eq!(wrong(&mut stage, of(field, less)).as_deref(), Some(field));
         }
     }

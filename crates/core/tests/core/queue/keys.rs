@@ -16,8 +16,8 @@ fn retried_acquire_returns_the_same_lease_and_cancel_frees_the_scope() {
     assert!(again.replayed);
     assert_eq!(held(again), first);
     let waiter = stage.waits(1, &["svc/orders"], 20_000);
-    let (answer, events) = stage.cancel(0, "q1");
-    assert_eq!(cancelled(answer), (Cancellation::Released, Some(first.id)));
+    let (response, events) = stage.cancel(0, "q1");
+    assert_eq!(cancelled(response), (Cancellation::Released, Some(first.id)));
     assert_eq!(ended(&events), [(first.id, EndReason::Released)]);
     assert_eq!(granted(&events), [waiter], "free at once");
     // The key remains bound to the lease.
@@ -51,8 +51,8 @@ fn cancelled_waiter_is_not_requeued_by_a_late_retry() {
     let holder = stage.holds(0, &["svc/orders"], Terms::ttl(HOUR));
     let orders = exclusive(&["svc/orders"]);
     let waiter = waiting(stage.ask(1, &orders, terms(5000, 60_000), Some("q1")).unwrap()).id;
-    let (answer, events) = stage.cancel(1, "q1");
-    assert_eq!(cancelled(answer), (Cancellation::LeftQueue, Some(waiter)));
+    let (response, events) = stage.cancel(1, "q1");
+    assert_eq!(cancelled(response), (Cancellation::LeftQueue, Some(waiter)));
     assert_eq!(left(&events), [(waiter, WaitEnd::Canceled)]);
     assert_eq!(stage.ask(1, &orders, terms(5000, 60_000), Some("q1")), Err(Refusal::Canceled));
     assert_eq!(cancelled(stage.cancel(1, "q1").0), (Cancellation::Prevented, None));

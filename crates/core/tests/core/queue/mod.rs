@@ -1,12 +1,12 @@
 //! Wait queue and lease termination rules, tested with a manual clock.
 mod bounds;
-mod circles;
-mod emergency;
-mod held_back;
+mod break_glass;
+mod deadlocks;
 mod judged;
 mod keys;
 mod leaders;
-mod lives;
+mod lifetimes;
+mod lock_delay;
 mod order;
 
 use crate::world::{World, entry};

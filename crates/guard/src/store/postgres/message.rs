@@ -4,13 +4,15 @@ use super::{
     statement::{Statement, Value},
 };
 use crate::{
-    answer::{Answer, Done, Outcome},
-    approval,
-    decide::{Expiry, Permit},
-    judge::{Admission, Effect, Verdict},
-    record::{Record, RecordId, StoredResponse},
+    admission::{Admission, Effect, Verdict},
+    fence::{Expiry, Permit},
+    idempotency::{
+        Record, RecordId, StoredResponse,
+        response::{Answer, Done, Outcome},
+    },
+    precondition::etag::Version,
     refusal::{Reason, StaleCause},
-    tag::Version,
+    verify::approval,
 };
 use ringfence_protocol::{Fence, LeaseId, Mode, OperationId, OperationState, Scope};
 use serde::{Deserialize, Deserializer, de::Error};

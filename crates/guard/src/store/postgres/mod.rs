@@ -44,7 +44,7 @@
 //! ```
 //! # use ringfence_guard::{Answer, Attempt, Done, Expected, Guard, GuardError, postgres::{FencedUpdate, Prepared}};
 //! # use tokio_postgres::{Client, Error, Statement};
-//! /// What a pool holds: a connection, and what was prepared on it.
+//! /// A pooled connection and its prepared statements.
 //! struct Connection {
 //!     client: Client,
 //!     prepared: Prepared,
@@ -73,7 +73,7 @@
 //!
 //! **Restoring the database from a backup loses later high-water marks and records.** Read the crate
 //! documentation before returning it to service.
-mod glance;
+mod fast_path;
 mod message;
 mod migrate;
 #[cfg(feature = "postgres")]
@@ -96,7 +96,7 @@ pub use self::{
 pub(crate) use migrate::apply_migrations;
 pub use migrate::{MigrateError, STEPS};
 
-use crate::{error::GuardError, tag::Version};
+use crate::{error::GuardError, precondition::etag::Version};
 use ringfence_protocol::{ErrorCode, Problem};
 
 /// Returns whether a SQLSTATE is transient: a lock timeout, deadlock or serialization failure.

@@ -1,16 +1,18 @@
 //! Prepared statements for guarded writes. PostgreSQL takes as long to parse these statements as to execute
 //! them.
 use super::{
-    glance, message,
+    fast_path, message,
     statement::Statement,
     tokio::{self, Transaction},
 };
 use crate::{
-    answer::{Answer, Done},
-    attempt::Attempt,
+    admission::{Effect, Verdict},
     error::GuardError,
     guard::{Admitted, Guard},
-    judge::{Effect, Verdict},
+    idempotency::{
+        attempt::Attempt,
+        response::{Answer, Done},
+    },
     precondition::Expected,
     write::Write,
 };
@@ -46,7 +48,7 @@ impl Prepared {
     /// # Errors
     /// Fails on a database error, including when [`migrate`](super::migrate) has not been run.
     pub async fn on(client: &Client) -> Result<Self, Error> {
-        let [pass, judge, insert] = [glance::PASS, glance::ADMIT, message::INSERT];
+        let [pass, judge, insert] = [fast_path::PASS, fast_path::ADMIT, message::INSERT];
         let known = try_join3(client.prepare(pass), client.prepare(judge), client.prepare(insert)).await?;
         Ok(Self([(pass, known.0), (judge, known.1), (insert, known.2)]))
     }
@@ -105,7 +107,7 @@ impl Prepared {
         update: FencedUpdate<'_>,
     ) -> Result<Option<(Write<Transaction<'c>>, Row)>, GuardError<Error>> {
         let admission = guard.admission(attempt, Effect::Inside)?;
-        let Some(pass) = glance::pass(&admission).filter(|_| attempt.doubt.is_none()) else {
+        let Some(pass) = fast_path::pass(&admission).filter(|_| attempt.doubt.is_none()) else {
             return Ok(None);
         };
         let mut transaction = self.begin(client);
@@ -126,7 +128,7 @@ impl Prepared {
             Err(error) => return Err(error.into()),
         }
         let changed = changed.ok().filter(|rows| rows.len() == 1).and_then(|mut rows| rows.pop());
-        Ok(match (changed, glance::local_verdict(&admission)) {
+        Ok(match (changed, fast_path::local_verdict(&admission)) {
             (Some(row), Verdict::Permitted { permit, record }) => {
                 Some((Write::new(transaction, guard, attempt, permit, *record), row))
             }
@@ -143,6 +145,6 @@ impl Prepared {
 /// statements can cause and which `ringfence.judge_at_once` retries.
 fn needs_slow_path(error: &Error) -> bool {
     error.code().is_some_and(|code| {
-        code.code() == glance::SLOW_PATH_SQLSTATE || *code == SqlState::T_R_DEADLOCK_DETECTED
+        code.code() == fast_path::SLOW_PATH_SQLSTATE || *code == SqlState::T_R_DEADLOCK_DETECTED
     })
 }

@@ -1,12 +1,14 @@
 //! Queries and row decoding for everything other than admission.
 use super::statement::{Statement, Value};
 use crate::{
-    answer::{Answer, Outcome},
-    command::Request,
-    marks::{ModeMarks, Realm},
-    outbox::{OutboxMessage, PendingMessage, Sender},
-    record::{Holder, Record, RecordId, StoredResponse},
-    tag::Version,
+    effects::outbox::{OutboxMessage, PendingMessage, Sender},
+    fence::high_water_marks::{ModeMarks, Realm},
+    idempotency::{
+        Holder, Record, RecordId, StoredResponse,
+        command::Request,
+        response::{Answer, Outcome},
+    },
+    precondition::etag::Version,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ringfence_protocol::{
@@ -74,17 +76,17 @@ fn realm_parameters(realm: &Realm) -> [Value; 2] {
 
 pub(super) fn post(realm: &Realm, letters: &[OutboxMessage]) -> Statement {
     let column = |of: fn(&OutboxMessage) -> &str| {
-        Value::Texts(Some(letters.iter().map(|letter| of(letter).to_owned()).collect()))
+        Value::Texts(Some(letters.iter().map(|message| of(message).to_owned()).collect()))
     };
     let [cluster, tenant] = realm_parameters(realm);
     let columns = [
         cluster,
         tenant,
-        column(|letter| &letter.topic),
-        column(|letter| &letter.key),
-        column(|letter| &letter.body),
-        column(|letter| letter.sender.as_ref().map_or("", |of| of.principal.as_str())),
-        column(|letter| letter.sender.as_ref().map_or("", |of| &of.key)),
+        column(|message| &message.topic),
+        column(|message| &message.key),
+        column(|message| &message.body),
+        column(|message| message.sender.as_ref().map_or("", |of| of.principal.as_str())),
+        column(|message| message.sender.as_ref().map_or("", |of| &of.key)),
     ];
     Statement::new(POST, columns)
 }
@@ -103,11 +105,11 @@ pub(super) fn retire_before(realm: &Realm, ended_unix_ms: u64) -> Statement {
 pub(super) fn decode_messages(found: Json) -> Result<Vec<PendingMessage>, serde_json::Error> {
     type Row = (u64, String, String, String, Option<Principal>, Option<Box<str>>);
     let found: Option<Vec<Row>> = serde_json::from_value(found)?;
-    let letter = |(number, topic, key, body, principal, operation): Row| {
+    let message = |(number, topic, key, body, principal, operation): Row| {
         let sender = principal.zip(operation).map(|(principal, key)| Sender { principal, key });
         PendingMessage { number, letter: OutboxMessage { key, topic, body, sender } }
     };
-    Ok(found.unwrap_or_default().into_iter().map(letter).collect())
+    Ok(found.unwrap_or_default().into_iter().map(message).collect())
 }
 
 /// Decodes high-water marks. The table allows only valid fences and 0, which means "never seen".

@@ -1,13 +1,16 @@
 //! The PostgreSQL driver interface and the store implementation built on it.
-use super::{glance, message, rows, statement::Statement, statement::Value};
+use super::{
+    fast_path, message, rows,
+    statement::{Statement, Value},
+};
 use crate::{
+    admission::{Admission, Verdict},
+    effects::outbox::{OutboxMessage, PendingMessage},
     error::GuardError,
-    judge::{Admission, Verdict},
-    marks::{ModeMarks, Realm},
-    outbox::{OutboxMessage, PendingMessage},
-    record::{Record, RecordId},
+    fence::high_water_marks::{ModeMarks, Realm},
+    idempotency::{Record, RecordId},
+    precondition::etag::Version,
     store::Transaction,
-    tag::Version,
 };
 use ringfence_protocol::{
     ErrorCode, Problem, ResourceId,
@@ -72,11 +75,11 @@ impl<S: Session> Transaction for S {
 
     async fn judge(&mut self, admission: &Admission<'_>) -> Result<Verdict, GuardError<S::Error>> {
         let told = self
-            .send(vec![glance::admit_statement(admission, S::SENDS_WITH_BEGIN), SAVEPOINT])
+            .send(vec![fast_path::admit_statement(admission, S::SENDS_WITH_BEGIN), SAVEPOINT])
             .await?
             .swap_remove(0);
         let Some(told) = told else {
-            return Ok(glance::local_verdict(admission));
+            return Ok(fast_path::local_verdict(admission));
         };
         message::verdict(told, admission).map_err(|error| unreadable(&error))
     }
@@ -175,8 +178,8 @@ impl<S: Session> Transaction for S {
         serde_json::from_value(fields).map_err(|error| unreadable(&error))
     }
 
-    async fn post(&mut self, realm: &Realm, letter: &OutboxMessage) -> Result<(), GuardError<S::Error>> {
-        send_one(self, rows::post(realm, slice::from_ref(letter))).await.map(drop)
+    async fn post(&mut self, realm: &Realm, message: &OutboxMessage) -> Result<(), GuardError<S::Error>> {
+        send_one(self, rows::post(realm, slice::from_ref(message))).await.map(drop)
     }
 
     async fn waiting(

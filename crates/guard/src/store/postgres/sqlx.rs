@@ -32,8 +32,13 @@ use super::{
     session::Session,
     statement::{Statement, Value},
 };
-use crate::{error::GuardError, precondition::Expected, tag::Version, write::Write};
-use ::sqlx::{
+use crate::{
+    error::GuardError,
+    precondition::{Expected, etag::Version},
+    write::Write,
+};
+use serde_json::Value as Json;
+use sqlx::{
     Decode, Encode, Error, Executor, PgConnection, Postgres, Row, Transaction, Type,
     encode::IsNull,
     error::BoxDynError,
@@ -41,7 +46,6 @@ use ::sqlx::{
     query::Query,
     raw_sql,
 };
-use serde_json::Value as Json;
 
 /// Migrates the `ringfence` schema and commits, leaving other schemas untouched. Idempotent and safe to call
 /// concurrently.

@@ -1,6 +1,10 @@
 //! Conditional updates that check the version in the statement's predicate.
 use super::{only_one, tokio::Connected};
-use crate::{error::GuardError, precondition::Expected, tag::Version, write::Write};
+use crate::{
+    error::GuardError,
+    precondition::{Expected, etag::Version},
+    write::Write,
+};
 use bytes::BytesMut;
 use std::error::Error as StdError;
 use tokio_postgres::{

@@ -1,6 +1,6 @@
 //! SQLite queries for high-water marks.
 use super::rows::{Rows, corrupt_column, fence, number, time};
-use crate::marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm};
+use crate::fence::high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm};
 use ringfence_protocol::{
     ApprovalId, Fence, LeaseId, Mode, Scope,
     claims::GrantClaims,

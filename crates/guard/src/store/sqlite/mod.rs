@@ -41,13 +41,15 @@ pub use migrate::{MigrateError, STEPS, migrate, open};
 
 use super::InProcess;
 use crate::{
+    admission::{Admission, Verdict, check_admission},
+    effects::outbox::{OutboxMessage, PendingMessage},
     error::GuardError,
-    judge::{Admission, Verdict, check_admission},
-    learn::learn,
-    marks::{HighWaterMarks, ModeMarks, Realm, observe_grant},
-    outbox::{OutboxMessage, PendingMessage},
-    record::{Record, RecordId, Records},
-    tag::Version,
+    fence::{
+        events::learn,
+        high_water_marks::{HighWaterMarks, ModeMarks, Realm, observe_grant},
+    },
+    idempotency::{Record, RecordId, Records},
+    precondition::etag::Version,
 };
 use ringfence_protocol::{
     ResourceId,
@@ -283,9 +285,9 @@ impl super::Transaction for Transaction<'_> {
     async fn post(
         &mut self,
         realm: &Realm,
-        letter: &OutboxMessage,
+        message: &OutboxMessage,
     ) -> Result<(), GuardError<rusqlite::Error>> {
-        Ok(outbox::post(self.connection, realm, letter)?)
+        Ok(outbox::post(self.connection, realm, message)?)
     }
 
     async fn waiting(
@@ -313,3 +315,7 @@ impl super::Transaction for Transaction<'_> {
         Ok(self.rows().retire_before(realm, ended_unix_ms)?)
     }
 }
+
+/// The 0.1.0 name of [`BUSY_RETRY_TIMEOUT`].
+#[deprecated(note = "use `BUSY_RETRY_TIMEOUT`")]
+pub const BUSY_PATIENCE: Duration = BUSY_RETRY_TIMEOUT;

@@ -1,8 +1,8 @@
 //! SQLite queries for the outbox.
 use super::rows::corrupt_column;
 use crate::{
-    marks::Realm,
-    outbox::{OutboxMessage, PendingMessage, Sender},
+    effects::outbox::{OutboxMessage, PendingMessage, Sender},
+    fence::high_water_marks::Realm,
 };
 use ringfence_protocol::Principal;
 use rusqlite::{Connection, Row};
@@ -13,8 +13,8 @@ pub(super) const WAITING: &str = "SELECT number, topic, key, body, principal, op
     WHERE cluster = ?1 AND tenant = ?2 AND topic = ?3 ORDER BY number LIMIT ?4";
 pub(super) const DELETE_MESSAGE: &str = "DELETE FROM ringfence_outbox WHERE number = ?1";
 
-pub(super) fn post(connection: &Connection, realm: &Realm, letter: &OutboxMessage) -> rusqlite::Result<()> {
-    let OutboxMessage { key, topic, body, sender } = letter;
+pub(super) fn post(connection: &Connection, realm: &Realm, message: &OutboxMessage) -> rusqlite::Result<()> {
+    let OutboxMessage { key, topic, body, sender } = message;
     let (principal, operation) = sender.as_ref().map(|of| (of.principal.as_str(), &*of.key)).unzip();
     let row = (realm.cluster.to_string(), realm.tenant.as_str(), topic, key, body, principal, operation);
     connection.prepare_cached(POST)?.execute(row).map(drop)

@@ -1,11 +1,13 @@
 //! SQLite queries for operation records.
 use super::rows::{Rows, corrupt_column, fence, number, time};
 use crate::{
-    answer::{Answer, Outcome},
-    command::Request,
-    marks::Realm,
-    record::{Holder, MAX_CHANGES, Record, RecordId, Records, StoredResponse},
-    tag::Version,
+    fence::high_water_marks::Realm,
+    idempotency::{
+        Holder, MAX_CHANGES, Record, RecordId, Records, StoredResponse,
+        command::Request,
+        response::{Answer, Outcome},
+    },
+    precondition::etag::Version,
 };
 use ringfence_protocol::{OperationId, OperationState, Principal, ResourceId};
 use rusqlite::{OptionalExtension, Row, named_params, params_from_iter};

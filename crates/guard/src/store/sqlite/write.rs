@@ -1,6 +1,10 @@
 //! Conditional updates that check the version in the statement's predicate.
 use super::Transaction;
-use crate::{error::GuardError, precondition::Expected, tag::Version, write::Write};
+use crate::{
+    error::GuardError,
+    precondition::{Expected, etag::Version},
+    write::Write,
+};
 use rusqlite::{
     Connection, Params, Row, ToSql,
     types::{FromSql, FromSqlError, FromSqlResult, ToSqlOutput, ValueRef},

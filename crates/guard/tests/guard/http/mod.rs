@@ -4,6 +4,6 @@ mod actions;
 mod late_holders;
 mod preconditions;
 mod python;
-mod repetition;
+mod retries;
 mod target;
 mod writes;

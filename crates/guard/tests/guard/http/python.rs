@@ -45,8 +45,8 @@ async fn a_service_in_python_is_guarded_by_the_functions_in_its_database() {
     let mut db = connect(&config).await.unwrap();
     migrate(&mut db).await.unwrap();
     let cluster = Cluster::new();
-    let folder = tempfile::tempdir().unwrap();
-    let jwks = folder.path().join("jwks.json");
+    let directory = tempfile::tempdir().unwrap();
+    let jwks = directory.path().join("jwks.json");
     std::fs::write(&jwks, serde_json::to_vec(&cluster.jwks()).unwrap()).unwrap();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/python/releases.py");
     let mut command = Command::new(python());

@@ -1,7 +1,5 @@
 //! A running target and a client that sends requests verbatim.
-#[path = "../../../../../examples/notification-policy.rs"]
-#[expect(dead_code, reason = "its `main` and what only that needs are not called here")]
-mod example;
+use example_notification_policy as example;
 
 use crate::cluster::Cluster;
 use axum::Router;
@@ -66,8 +64,8 @@ impl Served {
             request = request.header(*name, *value);
         }
         let body = Full::from(body.to_owned());
-        let answer = self.client.request(request.body(body).unwrap()).await.unwrap();
-        let (parts, body) = answer.into_parts();
+        let response = self.client.request(request.body(body).unwrap()).await.unwrap();
+        let (parts, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         Reply {
             status: parts.status.as_u16(),

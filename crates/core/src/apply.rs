@@ -1,0 +1,128 @@
+//! Dispatch of commands: the only entry point that changes the state.
+use crate::{
+    command::{ClientRequest, Command, Genesis, Request, RequestKind},
+    outcome::{Outcome, Refusal, Success},
+    state::{ApplyContext, State, empty_reply},
+};
+use alloc::format;
+
+impl State {
+    /// Applies a log entry.
+    ///
+    /// Log time advances and due deadlines are processed before the request is evaluated. A rejected request
+    /// has no other effect.
+    pub fn apply(&mut self, command: Command) -> Outcome {
+        let mut turn = ApplyContext::at(command.wall);
+        if let Request::Attend(leases) = &command.request {
+            self.keep_waiters_alive(leases, self.log_ms.max(command.log_ms));
+        }
+        // Before time advances, because an expiry takes a fence.
+        if command.request == Request::SkipFences {
+            self.skip_fences(command.wall);
+        }
+        self.advance(command.log_ms, &mut turn);
+        let reply = match command.request {
+            request if request.level() > self.level => self.expect_level(&request).map(|()| empty_reply()),
+            Request::Tick
+            | Request::SkipFences
+            | Request::Compare
+            | Request::JournalHead(_)
+            | Request::AdmitNode(_)
+            | Request::Denied(_)
+            | Request::DeniedApproval(..) => Ok(empty_reply()),
+            Request::Attend(leases) => {
+                self.mark_reconnected(&leases, &mut turn);
+                Ok(empty_reply())
+            }
+            Request::Absent(leases) => {
+                self.mark_disconnected(&leases);
+                Ok(empty_reply())
+            }
+            Request::Genesis(genesis) => self.begin(genesis),
+            Request::Client(request) => self.serve(request, &mut turn),
+            Request::RetireNode(node) => self.retire_node(node),
+            Request::RaiseLevel(level) => Ok(self.raise_level(level)),
+            Request::Retain(retention) => Ok(self.set_retention(retention)),
+        };
+        self.grant_waiters(&mut turn);
+        Outcome { reply, events: turn.events, archived: turn.archived }
+    }
+
+    fn begin(&mut self, genesis: Genesis) -> Result<Success, Refusal> {
+        if self.genesis.is_some() {
+            return Err(Refusal::AlreadyBegun);
+        }
+        self.genesis = Some(genesis);
+        Ok(empty_reply())
+    }
+
+    fn serve(&mut self, request: ClientRequest, apply: &mut ApplyContext) -> Result<Success, Refusal> {
+        if self.genesis.is_none() {
+            return Err(Refusal::NotReady);
+        }
+        let subject = self.subject(&request.actor)?;
+        subject.require_permission(request.operation.required_permission())?;
+        request.operation.check()?;
+        let context = crate::auth::RequestContext::new(subject, apply.wall, request.key);
+        match request.operation {
+            RequestKind::CreateRun { id, name, labels, allow, authority, lifetime_ms } => {
+                let spec = crate::auth::runs::RunRequest { id, name, labels, allow, authority, lifetime_ms };
+                self.create_run(&context, spec)
+            }
+            RequestKind::EndRun { run, revoke, reason } => {
+                self.end_run(&context, run, revoke, &reason, apply)
+            }
+            RequestKind::Acquire { id, run, write_set, terms, purpose, break_glass } => {
+                let spec = crate::command::LeaseRequest { id, write_set: write_set.into(), terms, purpose };
+                match break_glass {
+                    None => self.acquire(&context, run, spec, apply),
+                    Some(emergency) => self.break_glass(&context, run, spec, emergency, apply),
+                }
+            }
+            RequestKind::Renew { lease, progress } => self.renew(&context, lease, progress),
+            RequestKind::RenewMany { leases } => Ok(self.renew_many(&context, leases)),
+            RequestKind::Heartbeat { run, progress } => self.heartbeat(&context, run, &progress),
+            RequestKind::Release { lease } => self.release(&context, lease, apply),
+            RequestKind::Cancel { run, key } => self.cancel(&context, run, &key, apply),
+            RequestKind::RevokeLease { lease, fence, reason } => {
+                self.revoke(&context, lease, fence, reason, apply)
+            }
+            RequestKind::CreateToken { id, tenant, role, name, secret_hash } => {
+                let spec = crate::auth::tokens::TokenRequest { id, tenant, role, name, secret_hash };
+                self.create_token(&context, spec)
+            }
+            RequestKind::RevokeToken { id } => self.revoke_token(&context, id, apply),
+            RequestKind::Intent(intent) => self.apply_operation_request(&context, *intent, apply),
+            RequestKind::Receipt(receipt) => {
+                self.supersede_by_write(context.subject.tenant()?, &receipt, apply);
+                Ok(empty_reply())
+            }
+        }
+    }
+}
+
+impl State {
+    /// Returns the active feature level. This build must stop if it exceeds [`supported`].
+    #[must_use]
+    pub const fn level(&self) -> u32 {
+        self.level
+    }
+
+    /// Raises the feature level. It never decreases.
+    pub(crate) fn raise_level(&mut self, level: u32) -> Success {
+        self.level = self.level.max(level);
+        empty_reply()
+    }
+
+    pub(crate) fn expect_level(&self, request: &Request) -> Result<(), Refusal> {
+        let needed = request.level();
+        if needed <= self.level {
+            return Ok(());
+        }
+        Err(Refusal::InvalidTransition(format!(
+            "this request requires feature level {needed}, but the cluster is at level {}; upgrade \
+             all members and check `cluster.max_feature_level`",
+            self.level
+        )))
+    }
+}

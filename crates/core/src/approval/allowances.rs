@@ -1,0 +1,139 @@
+//! Allowances: advance approval of a limited number of versioned writes by one run, under a per-run approval
+//! rule.
+use super::{GrantedApproval, check_approver};
+use crate::{
+    auth::RequestContext,
+    outcome::{ObjectKind, Refusal},
+    state::{
+        ApplyContext, State,
+        operation_tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, Decision},
+    },
+};
+use alloc::vec::Vec;
+use ringfence_protocol::{
+    ApprovalId, OperationState, RunId, Scope,
+    body::{Actions, ApprovalRule, ApprovalState, Operation, RunAllowance, RunState},
+};
+
+/// A request to create an allowance.
+pub(crate) struct AllowanceRequest {
+    pub(crate) id: ApprovalId,
+    pub(crate) run: RunId,
+    pub(crate) scopes: Vec<Scope>,
+    pub(crate) actions: Actions,
+    pub(crate) count: u32,
+    pub(crate) valid_for_ms: u64,
+}
+
+impl State {
+    /// Creates an allowance and applies it to the run's pending operations that it covers.
+    pub(crate) fn allow(
+        &mut self,
+        context: &RequestContext,
+        request: AllowanceRequest,
+        apply: &mut ApplyContext,
+    ) -> Result<ApprovalId, Refusal> {
+        let tenant = context.subject.tenant()?;
+        let run = self.runs.get(&request.run).filter(|run| run.tenant == *tenant);
+        let run = run.ok_or(Refusal::NotFound(ObjectKind::Run))?;
+        let by = check_approver(context, &run.created_by)?;
+        if run.state != RunState::Active {
+            return Err(Refusal::RunEnded(request.run));
+        }
+        self.check_new_approval(tenant, request.id)?;
+        let record = ApprovalRecord {
+            tenant: tenant.clone(),
+            about: ApprovalSubject::Run(RunAllowance {
+                run: request.run,
+                scopes: request.scopes,
+                actions: request.actions,
+                left: request.count,
+            }),
+            state: ApprovalState::Approved,
+            requested_at: apply.wall,
+            expires_at: apply.wall.plus_ms(request.valid_for_ms),
+            until_ms: self.log_ms.saturating_add(request.valid_for_ms),
+            effect: None,
+            reversible: None,
+            expected_version: None,
+            decision: Some(Decision { by, reason: None, beforehand: true }),
+            moved: None,
+        };
+        self.store_approval(request.id, record, apply);
+        self.apply_allowances(request.run, apply);
+        Ok(request.id)
+    }
+
+    /// Applies allowances to the run's pending approvals, in request order.
+    fn apply_allowances(&mut self, run: RunId, apply: &mut ApplyContext) {
+        let waiting = self.tables.approvals_listed(ApprovalIndex::Run(run), None);
+        let waiting: Vec<_> = waiting
+            .filter(|(_, record)| record.state == ApprovalState::Pending)
+            .filter_map(|(id, record)| match record.about {
+                ApprovalSubject::Operation(operation, _) => {
+                    Some((id, self.tables.operation(operation)?.clone()))
+                }
+                ApprovalSubject::Run(_) => None,
+            })
+            .collect();
+        for (id, operation) in waiting {
+            if self.tables.approvals_listed(ApprovalIndex::Allowances(run), None).next().is_none() {
+                return;
+            }
+            let rule = self.requirements_of(&operation).map(|requirements| requirements.approval);
+            if !matches!(rule, Ok(ApprovalRule::PerRun)) {
+                continue;
+            }
+            let Some(yes) = self.spend_allowance(&operation, apply) else { continue };
+            if let Some(record) = self.tables.approvals.get(&id) {
+                let record = record.as_ref().clone();
+                self.store_approval(id, record.approved(yes), apply);
+            }
+            let queued = Operation { state: OperationState::Queued, ..operation.as_ref().clone() };
+            self.store_operation(queued, apply);
+        }
+    }
+
+    /// Charges an operation to an allowance that covers it, and returns that allowance's decision and expiry.
+    /// Only writes with an expected version are covered.
+    pub(crate) fn spend_allowance(
+        &mut self,
+        operation: &Operation,
+        apply: &mut ApplyContext,
+    ) -> Option<GrantedApproval> {
+        let parts = crate::policy::parts_of_operation(operation);
+        let is_gated = self.is_strict()
+            && self.requires_approval(&operation.tenant, &operation.resource, &operation.action);
+        let covers = |allowance: &RunAllowance| {
+            let covers_top_level = allowance.actions.allows(&operation.action)
+                && allowance.scopes.iter().any(|scope| scope.covers(&operation.resource));
+            (covers_top_level || !is_gated)
+                && parts.iter().all(|part| {
+                    part.is_versioned
+                        && allowance.actions.allows(part.action)
+                        && allowance.scopes.iter().any(|scope| scope.covers(part.resource))
+                })
+        };
+        let mut open = self.tables.approvals_listed(ApprovalIndex::Allowances(operation.run?), None);
+        let (id, record) = open.find(|(_, record)| match &record.about {
+            ApprovalSubject::Run(allowance) => {
+                record.state == ApprovalState::Approved
+                    && covers(allowance)
+                    && self.still_approves(record, ApprovalRule::PerRun)
+            }
+            ApprovalSubject::Operation(..) => false,
+        })?;
+        let mut record = record.as_ref().clone();
+        drop(open);
+        let (until_ms, expires_at) = (record.until_ms, record.expires_at);
+        let yes = GrantedApproval { decision: record.decision.clone()?, until_ms, expires_at };
+        if let ApprovalSubject::Run(allowance) = &mut record.about {
+            allowance.left -= 1;
+            if allowance.left == 0 {
+                record.state = ApprovalState::Consumed;
+            }
+        }
+        self.store_approval(id, record, apply);
+        Some(yes)
+    }
+}

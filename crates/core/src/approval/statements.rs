@@ -1,0 +1,130 @@
+//! Approval statements: when one may be signed, and the withdrawal of those already signed.
+use crate::{
+    limits,
+    outcome::Event,
+    state::{
+        ApplyContext, State,
+        operation_tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject},
+    },
+};
+use alloc::vec::Vec;
+use core::ops::Bound;
+use ringfence_protocol::{
+    ApprovalId, OperationState, RunId, Tenant,
+    body::{ApprovalState, RunState, Withdrawal},
+};
+
+/// Extra retention of a withdrawal, for clock skew between nodes and targets.
+const SKEW_MS: u64 = 300_000;
+
+/// Permission to sign the statements of an approval.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Signable {
+    /// The run to bind them to. `None` if the operation has no run yet and the reader is not a run.
+    pub run: Option<RunId>,
+}
+
+impl State {
+    /// Decides whether an approval can still be used, by the run `reader` if one is given.
+    #[must_use]
+    pub fn signable(&self, id: ApprovalId, reader: Option<RunId>, log_ms: u64) -> Option<Signable> {
+        let record = self.tables.approvals.get(&id)?;
+        let ApprovalSubject::Operation(operation, _) = record.about else { return None };
+        let operation =
+            self.tables.operation(operation).filter(|operation| operation.approval == Some(id))?;
+        let run = match (record.state, operation.state) {
+            (ApprovalState::Approved, OperationState::Queued) => {
+                let requirements = self.requirements_of(operation).ok()?;
+                let at_start = self.statement_at_start(&record.tenant);
+                let is_deferred = requirements.rules.iter().any(|rule| at_start.contains(rule));
+                if is_deferred
+                    || record.until_ms <= log_ms
+                    || !self.still_approves(record, requirements.approval)
+                {
+                    return None;
+                }
+                operation.run.or(reader)
+            }
+            (ApprovalState::Consumed, OperationState::Running | OperationState::Unknown) => {
+                Some(operation.executor?.run)
+            }
+            _ => return None,
+        };
+        let is_active = |run| self.runs.get(&run).is_some_and(|run| run.state == RunState::Active);
+        (run.is_none_or(is_active) && reader.is_none_or(|reader| run == Some(reader)))
+            .then_some(Signable { run })
+    }
+
+    pub(crate) fn statement_at_start(&self, tenant: &Tenant) -> &[usize] {
+        self.extensions.statement_at_start.get(tenant).map_or(&[], Vec::as_slice)
+    }
+
+    /// Publishes the withdrawal of an approval, if a statement can have been signed for it.
+    pub(crate) fn withdraw(&mut self, id: ApprovalId, apply: &mut ApplyContext) {
+        let Some(record) = self.tables.approvals.get(&id).filter(|_| self.is_strict()) else { return };
+        let was_given = matches!(record.state, ApprovalState::Approved | ApprovalState::Consumed);
+        let key = (record.tenant.clone(), id);
+        if !was_given
+            || matches!(record.about, ApprovalSubject::Run(_))
+            || self.extensions.withdrawals.contains_key(&key)
+        {
+            return;
+        }
+        let retention_ms = record.until_ms.saturating_sub(self.log_ms).max(IN_PROGRESS_VALIDITY_MS) + SKEW_MS;
+        let withdrawal =
+            Withdrawal::new(id, apply.wall.plus_ms(retention_ms).max(record.expires_at).unix_ms());
+        self.extensions.withdrawals.insert(key.clone(), withdrawal.until_unix_ms);
+        self.extensions.withdrawal_deadlines.insert((self.log_ms.saturating_add(retention_ms), key));
+        apply.events.push(Event::Withdrawn { tenant: record.tenant.clone(), withdrawal });
+    }
+
+    /// Supersedes the unused approvals whose approver has no token left, or that policy no longer accepts.
+    pub(crate) fn supersede_unbacked_approvals(&mut self, tenant: &Tenant, apply: &mut ApplyContext) {
+        if !self.is_strict() {
+            return;
+        }
+        let unbacked = |record: &ApprovalRecord| {
+            let ApprovalSubject::Operation(operation, _) = record.about else { return None };
+            let operation = self.tables.operation(operation)?;
+            let is_backed = self
+                .requirements_of(operation)
+                .is_ok_and(|requirements| self.still_approves(record, requirements.approval));
+            (!is_backed).then(|| operation.clone())
+        };
+        let approved =
+            self.tables.approvals_listed(ApprovalIndex::State(tenant.clone(), ApprovalState::Approved), None);
+        for operation in approved.filter_map(|(_, record)| unbacked(record)).collect::<Vec<_>>() {
+            self.require_reapproval(&operation, None, apply);
+        }
+    }
+
+    pub(crate) fn evict_withdrawals(&mut self) {
+        let extensions = &mut self.extensions;
+        for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
+            if extensions.withdrawal_deadlines.first().is_none_or(|(at, _)| *at > self.log_ms) {
+                return;
+            }
+            if let Some((_, key)) = extensions.withdrawal_deadlines.pop_first() {
+                extensions.withdrawals.remove(&key);
+            }
+        }
+    }
+
+    /// Returns one page of a tenant's withdrawals, in order of approval ID.
+    #[must_use]
+    pub fn withdrawals(&self, tenant: &Tenant, after: Option<ApprovalId>, limit: usize) -> Vec<Withdrawal> {
+        let start = after
+            .map_or(Bound::Included(ApprovalId::from_bits(0)), Bound::Excluded)
+            .map(|id| (tenant.clone(), id));
+        let page = self
+            .extensions
+            .withdrawals
+            .range::<(Tenant, ApprovalId), _>((start, Bound::Unbounded))
+            .take_while(|((owner, _), _)| owner == tenant);
+        page.take(limit).map(|((_, id), until)| Withdrawal::new(*id, *until)).collect()
+    }
+}
+
+/// Minimum validity of an approval that is read while its operation is in progress. A retry or compensation
+/// may run long after the start.
+pub(crate) const IN_PROGRESS_VALIDITY_MS: u64 = 600_000;

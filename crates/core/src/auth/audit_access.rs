@@ -1,0 +1,51 @@
+//! Access control for the audit journal.
+use super::Subject;
+use crate::{
+    outcome::Refusal,
+    permission::{Caller, Permission},
+    state::State,
+};
+use ringfence_protocol::{Role, RunId, Tenant};
+
+impl State {
+    /// Returns the tenant whose audit records the subject may read.
+    ///
+    /// # Errors
+    /// [`Refusal::Forbidden`]
+    pub fn read_audit(&self, subject: &Subject) -> Result<Tenant, Refusal> {
+        subject.require_permission(Permission::ReadAudit)?;
+        subject.tenant().cloned()
+    }
+
+    /// Authorizes an export of the cluster's audit journal. An unencrypted journal (`is_open`) can be
+    /// exported only if there is no other tenant.
+    ///
+    /// # Errors
+    /// [`Refusal::Forbidden`]
+    pub fn export_audit(&self, subject: &Subject, is_open: bool) -> Result<Option<Tenant>, Refusal> {
+        let own = self.read_audit(subject)?;
+        let is_shared = self.tenants.iter().any(|(tenant, _)| *tenant != own);
+        if is_open && is_shared {
+            let detail = "cannot export an unencrypted journal that contains other tenants' records; \
+                 audit.key_file must be set when the cluster is created";
+            return Err(Refusal::Forbidden(detail.into()));
+        }
+        // The tenant to restrict the export to, if there are others.
+        Ok(is_shared.then_some(own))
+    }
+
+    /// Authorizes reading a run's audit records, and returns the tenant.
+    ///
+    /// A run may read its own, an orchestrator those of runs it created, and an auditor those of any run,
+    /// even an evicted one.
+    ///
+    /// # Errors
+    /// [`Refusal::Forbidden`], [`Refusal::NotFound`]
+    pub fn read_run_journal(&self, subject: &Subject, run: RunId) -> Result<Tenant, Refusal> {
+        subject.require_permission(Permission::ReadRunJournal)?;
+        if subject.caller != Caller::Role(Role::Auditor) {
+            self.accessible_run(subject, run)?;
+        }
+        subject.tenant().cloned()
+    }
+}

@@ -1,0 +1,158 @@
+//! The run lifecycle: creation, ending, revocation and expiry.
+use super::{RequestContext, done, owner_of};
+use crate::{
+    collections::OrdSet,
+    limits,
+    outcome::{Event, Refusal, Reply, Success, WaitEnd},
+    state::{
+        ApplyContext, State,
+        records::{Owner, RecordedResult, RunRecord, Timer},
+    },
+};
+use alloc::{boxed::Box, collections::BTreeMap, format, vec::Vec};
+use ringfence_protocol::{
+    Reason, RunId, Scope,
+    body::{Authority, Run, RunState},
+    name::LabelKey,
+    problem::EndReason,
+};
+
+/// A request to create a run.
+pub(crate) struct RunRequest {
+    pub(crate) id: RunId,
+    pub(crate) name: Reason,
+    pub(crate) labels: BTreeMap<LabelKey, Reason>,
+    pub(crate) allow: Option<Vec<Scope>>,
+    pub(crate) authority: Authority,
+    pub(crate) lifetime_ms: u64,
+}
+
+impl State {
+    pub(crate) fn create_run(
+        &mut self,
+        context: &RequestContext,
+        request: RunRequest,
+    ) -> Result<Success, Refusal> {
+        let owner = owner_of(&context.subject);
+        if let Some(done) = self.replay(context, &owner)? {
+            return Ok(done);
+        }
+        let tenant = context.subject.tenant()?.clone();
+        let Some(created_by) = context.subject.principal.clone() else {
+            return Err(Refusal::Unauthenticated);
+        };
+        if self.runs.contains_key(&request.id) {
+            return Err(Refusal::IdTaken);
+        }
+        if self.tenants.get(&tenant).is_some_and(|tenant| tenant.active_runs >= limits::MAX_RUNS_PER_TENANT) {
+            return Err(Refusal::LimitExceeded(format!(
+                "{} active runs per tenant; end unused runs",
+                limits::MAX_RUNS_PER_TENANT
+            )));
+        }
+        let deadline_ms = self.log_ms.saturating_add(request.lifetime_ms);
+        let record = self.tenant(&tenant);
+        record.active_runs += 1;
+        record.runs.insert(request.id);
+        self.deadlines.insert((deadline_ms, Timer::EndRun(request.id)));
+        self.runs.insert(
+            request.id,
+            RunRecord {
+                tenant,
+                name: request.name,
+                labels: request.labels,
+                allow: request.allow.map(Vec::into_boxed_slice),
+                authority: request.authority,
+                created_by,
+                created_at: context.wall,
+                expires_at: context.wall.plus_ms(request.lifetime_ms),
+                deadline_ms,
+                state: RunState::Active,
+                reason: None,
+                leases: OrdSet::default(),
+                waiting: OrdSet::default(),
+                ended: OrdSet::default(),
+            },
+        );
+        self.record_key(context, &owner, RecordedResult::Run(request.id));
+        Ok(self.run_reply(request.id).map(done).expect("the run was just created"))
+    }
+
+    /// Ends or revokes a run. Repeating the request succeeds, but changing a run's final state is rejected.
+    pub(crate) fn end_run(
+        &mut self,
+        context: &RequestContext,
+        run: RunId,
+        revoke: bool,
+        reason: &Reason,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let before = self.accessible_run(&context.subject, run)?.state;
+        if let Some(done) = self.replay(context, &Owner::Run(run))? {
+            return Ok(done);
+        }
+        let wanted = if revoke { RunState::Revoked } else { RunState::Ended };
+        if before == RunState::Active {
+            self.terminate_run(run, wanted, Some(reason), apply);
+        } else if before != wanted {
+            return Err(Refusal::InvalidTransition(format!(
+                "{run} is already {before} and cannot be changed"
+            )));
+        }
+        self.record_key(context, &Owner::Run(run), RecordedResult::Run(run));
+        Ok(self.run_reply(run).map(done).expect("the run was just looked up"))
+    }
+
+    /// Terminates a run, dequeues its waiters and ends its leases in ID order.
+    pub(crate) fn terminate_run(
+        &mut self,
+        run: RunId,
+        state: RunState,
+        reason: Option<&Reason>,
+        apply: &mut ApplyContext,
+    ) {
+        let forget_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
+        let Some(record) = self.runs.get_mut(&run) else {
+            return;
+        };
+        self.deadlines.remove(&(record.deadline_ms, Timer::EndRun(run)));
+        record.state = state;
+        record.reason = reason.cloned();
+        let tenant = record.tenant.clone();
+        let (waiting, leases) = (record.waiting.clone(), record.leases.clone());
+        self.tenant(&tenant).active_runs -= 1;
+        self.ended_runs.insert((forget_ms, run));
+        for &lease in &waiting {
+            self.leave_queue(lease, WaitEnd::RunEnded, apply);
+        }
+        for &lease in &leases {
+            self.end_lease(lease, EndReason::RunEnded, None, apply);
+        }
+        apply.events.push(Event::RunOver { tenant, run, state });
+    }
+
+    pub(crate) fn run_view(&self, run: RunId, log_ms: u64) -> Option<Run> {
+        let record = self.runs.get(&run)?;
+        let active = record.state == RunState::Active;
+        Some(Run {
+            id: run,
+            tenant: record.tenant.clone(),
+            name: record.name.clone(),
+            labels: record.labels.clone(),
+            allow: record.allow.as_ref().map(|scopes| scopes.to_vec()),
+            authority: record.authority,
+            state: record.state,
+            created_by: record.created_by.clone(),
+            created_at: record.created_at,
+            expires_at: record.expires_at,
+            expires_in_ms: if active { record.deadline_ms.saturating_sub(log_ms) } else { 0 },
+            reason: record.reason.clone(),
+            leases: None,
+            token: None,
+        })
+    }
+
+    pub(crate) fn run_reply(&self, run: RunId) -> Option<Reply> {
+        self.run_view(run, self.log_ms).map(|run| Reply::Run(Box::new(run)))
+    }
+}

@@ -1,0 +1,55 @@
+//! The request fingerprint, which binds an idempotency key to its request.
+//!
+//! Form 1 is SHA-256 over `ringfence/request/1`, the method and the path, each followed by a line feed, and then
+//! the request in command format 10 with server-generated IDs and secrets set to zero.
+//!
+//! The form is frozen: fingerprints are stored, and a retry after an upgrade must produce the same one. A request
+//! that 0.1.0 can express must keep its variant and its default values. Only requests that use a new feature may
+//! use a new variant.
+use super::RequestKind;
+use ringfence_protocol::{LeaseId, RunId, TokenId};
+use sha2::{Digest, Sha256};
+
+impl RequestKind {
+    /// Computes the request fingerprint. `caller` is the run whose credential was presented, if any.
+    #[must_use]
+    pub fn fingerprint(&self, method: &str, path: &str, caller: Option<RunId>) -> [u8; 32] {
+        let mut hash = Sha256::new();
+        for part in ["ringfence/request/1", method, path] {
+            hash.update(part);
+            hash.update(b"\n");
+        }
+        hash.update(
+            postcard::to_allocvec(&normalized(self.clone(), caller)).expect("requests are encodable"),
+        );
+        hash.finalize().into()
+    }
+}
+
+fn normalized(mut operation: RequestKind, caller: Option<RunId>) -> RequestKind {
+    match &mut operation {
+        RequestKind::CreateRun { id, .. } => *id = RunId::from_bits(0),
+        RequestKind::Acquire { id, run, break_glass, .. } => {
+            *id = LeaseId::from_bits(0);
+            *run = run.or(caller);
+            if let Some(emergency) = break_glass {
+                emergency.new_run = RunId::from_bits(0);
+            }
+        }
+        RequestKind::CreateToken { id, secret_hash, .. } => {
+            *id = TokenId::from_bits(0);
+            *secret_hash = [0; 32];
+        }
+        RequestKind::Intent(intent) => intent.clear_generated_ids(),
+        RequestKind::EndRun { .. }
+        | RequestKind::Renew { .. }
+        | RequestKind::RenewMany { .. }
+        | RequestKind::Heartbeat { .. }
+        | RequestKind::Release { .. }
+        | RequestKind::Cancel { .. }
+        | RequestKind::RevokeLease { .. }
+        | RequestKind::RevokeToken { .. }
+        | RequestKind::Receipt(_) => {}
+    }
+    operation
+}

@@ -1,0 +1,122 @@
+//! Stateless validation of operation, approval and policy requests.
+use super::{
+    operation::OperationRequest,
+    validation::{check_count, check_min_segments, check_range, invalid},
+};
+use crate::{limits, outcome::Refusal};
+use alloc::{format, string::ToString};
+use ringfence_protocol::{
+    body::{CreateOperation, Json, MAX_POINTERS, MAX_REGISTERED, MAX_RULES, MAX_STEPS, Policies, PolicyRule},
+    scope::MAX_SEGMENTS,
+};
+
+impl OperationRequest {
+    pub(crate) fn check(&self) -> Result<(), Refusal> {
+        match self {
+            Self::Claim { wish, .. } => check_claim(wish),
+            Self::Resolve { resolution, .. } => check_evidence(&resolution.evidence),
+            Self::PutPolicies { policies, .. } | Self::PutPoliciesV2 { policies, .. } => {
+                check_policies(policies)
+            }
+            Self::Approve { valid_for_ms, .. } => {
+                check_range("valid_for_ms", *valid_for_ms, &limits::APPROVAL_MS)
+            }
+            Self::Allow { scopes, count: operations, valid_for_ms, .. } => {
+                check_range("valid_for_ms", *valid_for_ms, &limits::APPROVAL_MS)?;
+                check_range("count", u64::from(*operations), &(1..=limits::MAX_OPERATIONS_PER_ALLOWANCE))?;
+                check_count("scopes", scopes.len(), 1..=limits::MAX_ALLOW)?;
+                scopes.iter().try_for_each(check_min_segments)
+            }
+            Self::Start { .. }
+            | Self::Complete { .. }
+            | Self::Cancel { .. }
+            | Self::Doubt { .. }
+            | Self::Deny { .. } => Ok(()),
+        }
+    }
+}
+
+pub(crate) fn check_claim(request: &CreateOperation) -> Result<(), Refusal> {
+    check_count("steps", request.steps.len(), 0..=MAX_STEPS)?;
+    if request.command.is_none() && request.steps.is_empty() {
+        return Err(invalid("command", "`command` is required unless the operation has `steps`".to_string()));
+    }
+    if request.command.is_some() && !request.steps.is_empty() {
+        return Err(invalid(
+            "command",
+            "`command` cannot be combined with `steps`; set a command on each step instead".to_string(),
+        ));
+    }
+    let steps = request.steps.iter().flat_map(|step| [&step.action, &step.compensation.action]);
+    if steps.chain([&request.action]).any(ringfence_protocol::Action::is_any) {
+        return Err(invalid("action", "`*` is only valid in write sets; name a single action".to_string()));
+    }
+    Ok(())
+}
+
+fn check_evidence(evidence: &Json) -> Result<(), Refusal> {
+    if matches!(evidence.as_str(), "null" | "\"\"" | "{}" | "[]" | "false" | "true") {
+        return Err(invalid(
+            "evidence",
+            "`evidence` cannot be empty or a boolean; describe how the outcome was verified".to_string(),
+        ));
+    }
+    Ok(())
+}
+
+fn check_policies(policies: &Policies) -> Result<(), Refusal> {
+    check_count("rules", policies.rules.len(), 0..=MAX_RULES)?;
+    check_count(
+        "registered",
+        policies.registered.as_ref().map_or(0, |scopes| scopes.len()),
+        0..=MAX_REGISTERED,
+    )?;
+    check_classes(policies)?;
+    policies.rules.iter().enumerate().try_for_each(|(at, rule)| check_rule(rule, &format!("rules[{at}]")))
+}
+
+fn check_classes(policies: &Policies) -> Result<(), Refusal> {
+    let classes = &policies.retention_days;
+    check_count("retention_days", classes.len(), 0..=limits::MAX_CLASSES)?;
+    for (name, days) in classes {
+        check_range(&format!("retention_days.{name}"), u64::from(*days), &limits::CLASS_DAYS)?;
+    }
+    for (at, rule) in policies.rules.iter().enumerate() {
+        if let Some(name) = rule.retention.as_ref().filter(|name| !classes.contains_key(name)) {
+            let detail = format!("retention class `{name}` is not defined; add it to `retention_days`");
+            return Err(invalid(&format!("rules[{at}].retention"), detail));
+        }
+    }
+    Ok(())
+}
+
+fn check_rule(rule: &PolicyRule, path: &str) -> Result<(), Refusal> {
+    if let Some(max) = rule.max_ttl_ms {
+        check_range(&format!("{path}.max_ttl_ms"), max, &limits::TTL_MS)?;
+    }
+    if let Some(within_ms) = rule.approve_within_ms {
+        check_range(&format!("{path}.approve_within_ms"), within_ms, &limits::APPROVE_WITHIN_MS)?;
+    }
+    if let Some(min) = rule.min_segments {
+        check_range(&format!("{path}.min_segments"), u64::from(min), &(1..=MAX_SEGMENTS as u64))?;
+    }
+    for (name, pointers) in [("immutable", &rule.immutable), ("exact", &rule.exact), ("show", &rule.show)] {
+        check_count(&format!("{path}.{name}"), pointers.len(), 0..=MAX_POINTERS)?;
+        // RFC 6901 §3: `~` is followed by 0 or 1.
+        let is_pointer = |text: &str| {
+            text.starts_with('/')
+                && text.len() <= 512
+                && text.split('~').skip(1).all(|rest| rest.starts_with(['0', '1']))
+        };
+        if let Some(at) = pointers.iter().position(|pointer| !is_pointer(pointer)) {
+            let field = format!("{path}.{name}[{at}]");
+            return Err(invalid(
+                &field,
+                "invalid JSON pointer; use an RFC 6901 pointer of at most 512 bytes, such as \
+                 `/artifact`"
+                    .to_string(),
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,152 @@
+//! Stateless request validation.
+use super::{RequestKind, Terms};
+use crate::{limits, outcome::Refusal};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use core::ops::RangeInclusive;
+use ringfence_protocol::{
+    LeaseId, Role, Scope,
+    body::{MAX_CHANGED_FIELDS, MAX_LABELS, MAX_WRITE_SET, WriteSetEntry},
+};
+
+impl RequestKind {
+    /// Validates ranges and counts, and checks that write set entries do not overlap.
+    ///
+    /// # Errors
+    /// [`Refusal::InvalidField`] naming the field, or [`Refusal::ScopeTooBroad`].
+    pub fn check(&self) -> Result<(), Refusal> {
+        match self {
+            Self::CreateRun { labels, allow, lifetime_ms, .. } => {
+                check_range("lifetime_ms", *lifetime_ms, &limits::LIFETIME_MS)?;
+                check_count("labels", labels.len(), 0..=MAX_LABELS)?;
+                allow.as_ref().map_or(Ok(()), |scopes| check_allow(scopes))
+            }
+            Self::Acquire { write_set, terms, break_glass, .. } => {
+                check_terms(terms)?;
+                if break_glass.is_some() && terms.wait_ms > 0 {
+                    return Err(invalid(
+                        "wait_ms",
+                        "a break-glass request cannot wait; omit `wait_ms`".to_string(),
+                    ));
+                }
+                check_write_set(write_set)
+            }
+            Self::RenewMany { leases } => check_renewals(leases),
+            Self::CreateToken { role: Role::Operator, .. } => Err(invalid(
+                "role",
+                "the operator token is a file on the nodes and cannot be created through the API; \
+                 choose a tenant role"
+                    .to_string(),
+            )),
+            Self::Intent(intent) => intent.check(),
+            Self::Heartbeat { progress, .. } => {
+                check_count("progress", progress.len(), 0..=limits::MAX_BATCH_RENEWALS)
+            }
+            Self::Receipt(receipt) => {
+                check_count("changed_fields", receipt.changed_fields.len(), 0..=MAX_CHANGED_FIELDS)
+            }
+            Self::EndRun { .. }
+            | Self::Renew { .. }
+            | Self::Cancel { .. }
+            | Self::RevokeLease { .. }
+            | Self::Release { .. }
+            | Self::CreateToken { .. }
+            | Self::RevokeToken { .. } => Ok(()),
+        }
+    }
+}
+
+pub(crate) fn check_terms(terms: &Terms) -> Result<(), Refusal> {
+    let Terms { ttl_ms, wait_ms, max_hold_ms, stall_ms, lock_delay_ms } = *terms;
+    check_range("ttl_ms", ttl_ms, &limits::TTL_MS)?;
+    check_range("wait_ms", wait_ms, &(0..=limits::MAX_WAIT_MS))?;
+    max_hold_ms.map_or(Ok(()), |hold_ms| check_range("max_hold_ms", hold_ms, &limits::MAX_HOLD_MS))?;
+    stall_ms.map_or(Ok(()), |stall_ms| check_range("stall_ms", stall_ms, &limits::STALL_MS))?;
+    check_range("lock_delay_ms", lock_delay_ms, &(0..=limits::MAX_LOCK_DELAY_MS))
+}
+
+fn check_renewals(leases: &[(LeaseId, Option<u64>)]) -> Result<(), Refusal> {
+    check_count("leases", leases.len(), 1..=limits::MAX_BATCH_RENEWALS)?;
+    let mut seen = BTreeSet::new();
+    match leases.iter().position(|(lease, _)| !seen.insert(*lease)) {
+        Some(at) => Err(invalid(
+            &format!("leases[{at}].lease"),
+            "the lease is listed twice; remove the duplicate".to_string(),
+        )),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn invalid(field: &str, detail: String) -> Refusal {
+    Refusal::InvalidField { field: field.to_string(), detail }
+}
+
+pub(crate) fn check_range(field: &str, value: u64, range: &RangeInclusive<u64>) -> Result<(), Refusal> {
+    if range.contains(&value) {
+        return Ok(());
+    }
+    Err(invalid(
+        field,
+        format!("{value} is out of range; use a value from {} to {}", range.start(), range.end()),
+    ))
+}
+
+pub(crate) fn check_count(field: &str, number: usize, range: RangeInclusive<usize>) -> Result<(), Refusal> {
+    if range.contains(&number) {
+        return Ok(());
+    }
+    Err(invalid(field, format!("found {number} items; expected {} to {}", range.start(), range.end())))
+}
+
+pub(crate) fn check_min_segments(scope: &Scope) -> Result<(), Refusal> {
+    if scope.segments() < limits::MIN_SEGMENTS { Err(Refusal::ScopeTooBroad(scope.clone())) } else { Ok(()) }
+}
+
+fn check_allow(scopes: &[Scope]) -> Result<(), Refusal> {
+    check_count("allow", scopes.len(), 0..=limits::MAX_ALLOW)?;
+    scopes.iter().try_for_each(check_min_segments)
+}
+
+pub(crate) fn check_write_set(entries: &[WriteSetEntry]) -> Result<(), Refusal> {
+    check_count("write_set", entries.len(), 1..=MAX_WRITE_SET)?;
+    entries.iter().try_for_each(|entry| check_min_segments(&entry.scope))?;
+    let scopes: Vec<_> = entries.iter().map(|entry| &entry.scope).collect();
+    match first_overlap(&scopes) {
+        None => Ok(()),
+        Some((first, second)) => {
+            let detail = overlap_detail(scopes[second], &format!("write_set[{first}]"), scopes[first]);
+            Err(invalid(&format!("write_set[{second}].scope"), detail))
+        }
+    }
+}
+
+pub(crate) fn overlap_detail(scope: &Scope, elder: &str, elder_scope: &Scope) -> String {
+    format!("{scope} overlaps {elder} ({elder_scope}); remove one of them")
+}
+
+/// Returns the indexes of two overlapping scopes, in ascending order.
+pub(crate) fn first_overlap(scopes: &[&Scope]) -> Option<(usize, usize)> {
+    // Fast path: most write sets have one entry.
+    if scopes.len() < 2 {
+        return None;
+    }
+    let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
+    for (at, scope) in scopes.iter().enumerate() {
+        if let Some(other) = seen.insert(scope.as_str(), at) {
+            return Some((other, at));
+        }
+    }
+    // Distinct scopes overlap only if one is within the other's `/**` subtree, so look up each scope's
+    // ancestors.
+    for (at, scope) in scopes.iter().enumerate() {
+        let mut above = scope.covering_subtrees().filter(|text| text != scope.as_str());
+        if let Some(other) = above.find_map(|text| seen.get(text.as_str())) {
+            return Some((at.min(*other), at.max(*other)));
+        }
+    }
+    None
+}

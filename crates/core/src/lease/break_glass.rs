@@ -1,0 +1,87 @@
+//! Break-glass acquisition: an admin preempts other holders in an emergency.
+use crate::{
+    auth::{RequestContext, owner_of, runs::RunRequest},
+    command::{BreakGlassRequest, LeaseRequest},
+    limits,
+    outcome::{Refusal, Success},
+    permission::Permission,
+    queue::blockers::{BlockerKind, LeaseRequestRef},
+    state::{ApplyContext, State, records::Owner},
+};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+};
+use ringfence_protocol::{LeaseId, Reason, RunId, body::Authority, problem::EndReason};
+
+impl State {
+    /// Ends all conflicting leases and grants the request immediately with a higher fence, bypassing the wait
+    /// queue and lock delays.
+    pub(crate) fn break_glass(
+        &mut self,
+        context: &RequestContext,
+        run: Option<RunId>,
+        request: LeaseRequest,
+        emergency: BreakGlassRequest,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        context.subject.require_permission(Permission::BreakGlass)?;
+        let BreakGlassRequest { reason, new_run } = emergency;
+        let tenant = context.subject.tenant()?.clone();
+        if let Some(run) = run {
+            self.accessible_run(&context.subject, run)?;
+        }
+        // If no run is named, only the principal's idempotency key can identify a retry.
+        let owner = run.map_or_else(|| owner_of(&context.subject), Owner::Run);
+        if let Some(done) = self.replay(context, &owner)? {
+            return Ok(done);
+        }
+        let run = match run {
+            Some(run) => {
+                self.may_lease(run, &request)?;
+                run
+            }
+            None => {
+                self.may_grant(&request)?;
+                self.make_emergency_run(context, new_run, &reason)?
+            }
+        };
+        let wanted = LeaseRequestRef { tenant: &tenant, run, write_set: &request.write_set, place: None };
+        self.check_self_overlap(wanted)?;
+        let held = self.blockers_of(wanted).filter(|obstacle| obstacle.hindrance == BlockerKind::Held);
+        let in_the_way: BTreeSet<LeaseId> = held.map(|obstacle| obstacle.lease).collect();
+        for lease in in_the_way {
+            self.end_lease(lease, EndReason::BreakGlass, Some(reason.clone()), apply);
+        }
+        Ok(self.grant_now(context, &owner, run, request, apply))
+    }
+
+    /// Creates a one-hour run for a break-glass request that names none.
+    fn make_emergency_run(
+        &mut self,
+        context: &RequestContext,
+        id: RunId,
+        reason: &Reason,
+    ) -> Result<RunId, Refusal> {
+        let request = RunRequest {
+            id,
+            name: name_of(reason),
+            labels: BTreeMap::new(),
+            allow: None,
+            authority: Authority::Write,
+            lifetime_ms: limits::EMERGENCY_RUN_MS,
+        };
+        let without_key = RequestContext::new(context.subject.clone(), context.wall, None);
+        self.create_run(&without_key, request).map(|_| id)
+    }
+}
+
+/// Builds a run name from `break glass: ` and the reason, truncated to the maximum length.
+fn name_of(reason: &Reason) -> Reason {
+    let text = format!("break glass: {reason}");
+    let shorter = (1..=text.len()).rev().filter(|end| text.is_char_boundary(*end));
+    shorter
+        .map(|end| text[..end].trim_end())
+        .find_map(|text| text.parse().ok())
+        .unwrap_or_else(|| reason.clone())
+}

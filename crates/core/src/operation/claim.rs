@@ -1,0 +1,253 @@
+//! Claims: binding an idempotency key to one operation before any side effect occurs.
+use crate::{
+    approval::supersede::update_expected_versions,
+    auth::{RequestContext, owner_of},
+    limits,
+    outcome::{
+        Refusal, Reply, Success,
+        operation::{OperationRefusal, OperationReply},
+    },
+    policy::Requirements,
+    quota::SharedCapacity,
+    state::{
+        ApplyContext, State,
+        digest::KeyId,
+        operation_tables::{OperationIndex, weight},
+    },
+};
+use alloc::{boxed::Box, string::String, sync::Arc};
+use ringfence_protocol::{
+    ApprovalId, Fingerprint, OperationId, OperationState, ResourceId, RunId, Tenant,
+    body::{ClaimOutcome, CreateOperation, Operation, StepKeys},
+};
+
+/// A request to create an operation.
+pub(crate) struct Claim {
+    pub(crate) id: OperationId,
+    pub(crate) approval: ApprovalId,
+    pub(crate) fingerprint: Fingerprint,
+    pub(crate) wish: CreateOperation,
+}
+
+impl State {
+    pub(crate) fn claim(
+        &mut self,
+        context: &RequestContext,
+        claim: &Claim,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let tenant = context.subject.tenant()?.clone();
+        let key = context.key.as_ref().ok_or(OperationRefusal::KeyMissing)?.key.clone();
+        if self.is_strict() {
+            self.check_allowed(&context.subject, &claim.wish.resource, &claim.wish.steps)?;
+        }
+        let id = KeyId::new(&owner_of(&context.subject), &key);
+        if let Some(known) = self.tables.keys.get(&id).copied() {
+            return self.claim_again(context, known, claim, apply);
+        }
+        if let Some(done) = self.claim_archived(id, claim.fingerprint)? {
+            return Ok(done);
+        }
+        if self.keys.contains_key(&id) {
+            return Err(Refusal::FingerprintConflict);
+        }
+        if let Some(first) = self.find_by_business_key(&tenant, &claim.wish) {
+            return Ok(claimed(first, ClaimOutcome::Reused));
+        }
+        if let Some(done) = self.same_business_archived(&tenant, &claim.wish)? {
+            return Ok(done);
+        }
+        let requirements = self.requirements_for(&tenant, &claim.wish)?;
+        self.check_one_at_a_time(&tenant, &requirements.alone, claim.wish.undoes)?;
+        let operation = self.new_operation(context, key, claim, apply)?;
+        self.check_operation_capacity(&operation)?;
+        self.tables.keys.insert(id, claim.id);
+        let known = claim.id;
+        self.request_approval(operation, claim.approval, &requirements, apply);
+        let operation = self.tables.operation(known).expect("the operation was just inserted");
+        Ok(claimed(operation, ClaimOutcome::Created))
+    }
+
+    /// Handles a retried claim. A changed expected version requires a new approval.
+    fn claim_again(
+        &mut self,
+        context: &RequestContext,
+        known: OperationId,
+        claim: &Claim,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let operation = self.tables.operation(known).expect("every key maps to an operation").as_ref();
+        let is_other =
+            operation.business_key != claim.wish.business_key || operation.undoes != claim.wish.undoes;
+        if operation.fingerprint != claim.fingerprint || (self.is_strict() && is_other) {
+            return Err(OperationRefusal::OtherMeaning { operation: known, state: operation.state }.into());
+        }
+        if operation.has_not_begun() && self.check_may_change(context, operation).is_ok() {
+            let mut operation = operation.clone();
+            let moved = update_expected_versions(&mut operation, &claim.wish);
+            let run = self.requesting_run(context, &claim.wish);
+            let anothers = run.filter(|run| self.uses_other_runs_allowance(&operation, *run));
+            operation.run = anothers.or(operation.run);
+            if moved.is_some() || anothers.is_some() || !self.has_valid_or_pending_approval(&operation) {
+                let requirements = self.requirements_of(&operation)?;
+                self.check_new_approval(&operation.tenant, claim.approval)?;
+                self.supersede_approval_of(&operation, moved, apply);
+                self.request_approval(operation, claim.approval, &requirements, apply);
+            }
+        }
+        let operation = self.tables.operation(known).expect("the operation was just looked up");
+        Ok(claimed(operation, ClaimOutcome::Replayed))
+    }
+
+    /// Returns the run that a claim is for: the calling run, or the lease's run if the caller may hold leases
+    /// for it.
+    fn requesting_run(&self, context: &RequestContext, request: &CreateOperation) -> Option<RunId> {
+        let of_lease = || self.run_of_lease(context, request.lease?).ok();
+        context
+            .subject
+            .run
+            .or_else(|| of_lease().filter(|run| self.owned_run(&context.subject, *run).is_ok()))
+    }
+
+    /// Finds an operation with the same business key that has not failed or been canceled.
+    fn find_by_business_key(&self, tenant: &Tenant, request: &CreateOperation) -> Option<&Arc<Operation>> {
+        let list = OperationIndex::Business(tenant.clone(), request.business_key.clone()?);
+        self.tables.listed(list, None).find(|operation| {
+            (&operation.resource, &operation.action) == (&request.resource, &request.action)
+                && !matches!(operation.state, OperationState::Failed | OperationState::Canceled)
+        })
+    }
+
+    /// Enforces `one_at_a_time`. A rollback of an operation with an unknown outcome need not wait for it to
+    /// be resolved.
+    fn check_one_at_a_time(
+        &self,
+        tenant: &Tenant,
+        alone: &[ResourceId],
+        undone: Option<OperationId>,
+    ) -> Result<(), Refusal> {
+        for resource in alone {
+            let mut open = self.tables.listed(OperationIndex::Open(tenant.clone(), resource.clone()), None);
+            let is_taken_back = |operation: &Operation| {
+                Some(operation.id) == undone && operation.state == OperationState::Unknown
+            };
+            if let Some(first) = open.find(|operation| !is_taken_back(operation)) {
+                let (operation, state) = (first.id, first.state);
+                return Err(
+                    OperationRefusal::InProgress { operation, state, resource: resource.clone() }.into()
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn check_operation_capacity(&self, operation: &Operation) -> Result<(), Refusal> {
+        let (intents, tenant) = (&self.tables, &operation.tenant);
+        let archived = SharedCapacity {
+            bound: limits::MAX_ARCHIVED_OPERATIONS as u64,
+            used: intents.archive.len() as u64,
+        };
+        if intents.operations.len() >= limits::MAX_OPERATIONS
+            || !archived.allows(intents.archive.len_of(tenant), 1)
+        {
+            return Err(OperationRefusal::Full.into());
+        }
+        self.check_memory_quota(tenant, weight(operation))
+    }
+
+    /// Checks the memory limit and the tenant's share of it.
+    fn check_memory_quota(&self, tenant: &Tenant, more: u64) -> Result<(), Refusal> {
+        let bytes = SharedCapacity { bound: limits::MAX_OPERATION_BYTES, used: self.tables.bytes };
+        let own = self.tables.bytes_of.of(tenant);
+        if bytes.allows(own, more) { Ok(()) } else { Err(OperationRefusal::Full.into()) }
+    }
+
+    /// Checks that an approval ID is unused and that there is capacity for the approval.
+    pub(crate) fn check_new_approval(&self, tenant: &Tenant, id: ApprovalId) -> Result<(), Refusal> {
+        if self.tables.approvals.contains_key(&id) {
+            return Err(Refusal::IdTaken);
+        }
+        if self.tables.approvals.len() >= limits::MAX_APPROVALS {
+            return Err(OperationRefusal::Full.into());
+        }
+        self.check_memory_quota(tenant, 0)
+    }
+
+    fn new_operation(
+        &self,
+        context: &RequestContext,
+        key: String,
+        claim: &Claim,
+        apply: &ApplyContext,
+    ) -> Result<Operation, Refusal> {
+        let Claim { id, approval, fingerprint, wish } = claim;
+        if self.tables.operations.contains_key(id) || self.tables.archive.contains(*id) {
+            return Err(Refusal::IdTaken);
+        }
+        self.check_new_approval(context.subject.tenant()?, *approval)?;
+        if let Some(undone) = wish.undoes {
+            self.check_rollback(context, undone)?;
+        }
+        let created_by = context.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
+        let mut operation = Operation {
+            id: *id,
+            outcome: None,
+            state: OperationState::Queued,
+            fingerprint: *fingerprint,
+            approval: None,
+            key,
+            tenant: context.subject.tenant()?.clone(),
+            resource: wish.resource.clone(),
+            action: wish.action.clone(),
+            command: wish.command.clone(),
+            expected_version: wish.expected_version.clone(),
+            business_key: wish.business_key.clone(),
+            steps: wish.steps.clone(),
+            step_keys: (1..=wish.steps.len()).map(|place| StepKeys::of(*id, place)).collect(),
+            undoes: wish.undoes,
+            created_by,
+            run: context.subject.run,
+            lease: wish.lease,
+            executor: None,
+            result: None,
+            detail: None,
+            evidence: None,
+            resolved_by: None,
+            created_at: apply.wall,
+            started_at: None,
+            ended_at: None,
+        };
+        if let Some(lease) = wish.lease {
+            operation.run = Some(self.check_lease_covers(context, lease, &operation)?);
+        }
+        Ok(operation)
+    }
+
+    /// Checks that the operation to roll back may have taken effect.
+    fn check_rollback(&self, context: &RequestContext, undone: OperationId) -> Result<(), Refusal> {
+        let state = match self.archived_state(context.subject.tenant()?, undone) {
+            Some(state) => state,
+            None => self.operation_of(&context.subject, undone)?.state,
+        };
+        if matches!(state, OperationState::Running | OperationState::Succeeded | OperationState::Unknown) {
+            return Ok(());
+        }
+        Err(Refusal::InvalidTransition(alloc::format!(
+            "cannot roll back {undone} in state {state}: the operation has not taken effect"
+        )))
+    }
+}
+
+/// Builds the response to a claim.
+fn claimed(operation: &Arc<Operation>, outcome: ClaimOutcome) -> Success {
+    let operation = Operation { outcome: Some(outcome), ..operation.as_ref().clone() };
+    let replayed = outcome == ClaimOutcome::Replayed;
+    Success { reply: Reply::Intent(Box::new(OperationReply::Operation(operation))), replayed }
+}
+
+impl Requirements {
+    /// Returns `true` if no approval is required.
+    pub(crate) fn needs_no_approval(&self) -> bool {
+        self.approval == ringfence_protocol::body::ApprovalRule::None
+    }
+}

@@ -1,0 +1,144 @@
+//! Operations and the approvals and policies that govern them, available from feature level
+//! [`OPERATIONS`](level::OPERATIONS).
+//!
+//! A claim binds an idempotency key to an operation. After any required approval, an executor starts it under
+//! a lease and reports its outcome. Finished operations are archived and later evicted. This module must not
+//! depend on what a command does.
+//!
+//! # Invariants
+//! - An idempotency key identifies one operation.
+//! - An operation has one executor.
+//! - A running operation becomes `unknown` in the log entry that ends its executor's lease.
+//! - An approval is used once, and only for the operation shown to the approver.
+mod archive;
+mod claim;
+mod invariants;
+mod lifecycle;
+pub(crate) mod read;
+mod restore;
+
+use crate::{
+    approval::allowances,
+    auth::{RequestContext, owner_of},
+    command::operation::OperationRequest,
+    outcome::{ObjectKind, Refusal, Reply, Success, operation::OperationReply},
+    state::{ApplyContext, State, records::RecordedResult},
+};
+use alloc::{boxed::Box, vec::Vec};
+
+impl State {
+    pub(crate) fn apply_operation_request(
+        &mut self,
+        context: &RequestContext,
+        intent: OperationRequest,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        match intent {
+            // A claim's key is stored with the operation and shares its lifetime.
+            OperationRequest::Claim { id, approval, fingerprint, wish } => {
+                self.claim(context, &claim::Claim { id, approval, fingerprint, wish: *wish }, apply)
+            }
+            OperationRequest::PutPolicies { expected, policies } => {
+                self.put_policies(context, expected, *policies, Vec::new(), apply)
+            }
+            OperationRequest::PutPoliciesV2 { expected, policies, statement_at_start } => {
+                self.put_policies(context, expected, *policies, statement_at_start, apply)
+            }
+            other @ (OperationRequest::Start { .. }
+            | OperationRequest::Complete { .. }
+            | OperationRequest::Cancel { .. }
+            | OperationRequest::Doubt { .. }
+            | OperationRequest::Resolve { .. }
+            | OperationRequest::Approve { .. }
+            | OperationRequest::Deny { .. }
+            | OperationRequest::Allow { .. }) => self.apply_transition(context, other, apply),
+        }
+    }
+
+    fn apply_transition(
+        &mut self,
+        context: &RequestContext,
+        intent: OperationRequest,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let owner = owner_of(&context.subject);
+        if let Some(done) = self.replay(context, &owner)? {
+            if let OperationRequest::Start { operation, .. } = intent {
+                self.check_same_executor(context, operation)?;
+            }
+            return Ok(done);
+        }
+        if let Some(operation) = self.replay_archived_outcome(context, &intent)? {
+            let reply = self.archived_reply(operation, None)?;
+            self.record_key(context, &owner, RecordedResult::Operation(operation));
+            return Ok(Success { reply, replayed: true });
+        }
+        // Every transition emits an event, so no event means a replay. Marking an operation unknown again can
+        // still add details.
+        let (told, may_add) = (apply.events.len(), matches!(intent, OperationRequest::Doubt { .. }));
+        let made = match intent {
+            OperationRequest::Start { operation, lease } => {
+                RecordedResult::Operation(self.start_operation(context, operation, lease, apply)?)
+            }
+            OperationRequest::Complete { operation, ending } => {
+                RecordedResult::Operation(self.complete_operation(context, operation, *ending, apply)?)
+            }
+            OperationRequest::Cancel { operation } => {
+                RecordedResult::Operation(self.cancel_operation(context, operation, apply)?)
+            }
+            OperationRequest::Doubt { operation, doubt } => {
+                RecordedResult::Operation(self.mark_unknown(context, operation, doubt, apply)?)
+            }
+            OperationRequest::Resolve { operation, resolution } => {
+                RecordedResult::Operation(self.resolve_operation(context, operation, *resolution, apply)?)
+            }
+            OperationRequest::Approve { approval, fingerprint, valid_for_ms } => {
+                RecordedResult::Approval(self.approve(context, approval, fingerprint, valid_for_ms, apply)?)
+            }
+            OperationRequest::Deny { approval, reason } => {
+                RecordedResult::Approval(self.deny(context, approval, reason, apply)?)
+            }
+            OperationRequest::Allow { id, run, scopes, actions, count, valid_for_ms } => {
+                let allowance =
+                    allowances::AllowanceRequest { id, run, scopes, actions, count, valid_for_ms };
+                RecordedResult::Approval(self.allow(context, allowance, apply)?)
+            }
+            OperationRequest::Claim { .. }
+            | OperationRequest::PutPolicies { .. }
+            | OperationRequest::PutPoliciesV2 { .. } => {
+                unreachable!("claims and policy updates are handled by the caller")
+            }
+        };
+        self.record_key(context, &owner, made);
+        let replayed = apply.events.len() == told && !may_add;
+        Ok(Success { reply: self.recorded_reply(context, made)?, replayed })
+    }
+
+    /// Builds a response from the current state of the operation or approval recorded for a key.
+    pub(crate) fn recorded_reply(
+        &self,
+        context: &RequestContext,
+        made: RecordedResult,
+    ) -> Result<Reply, Refusal> {
+        let reply = match made {
+            RecordedResult::Operation(operation) => {
+                let Some(known) = self.tables.operation(operation) else {
+                    return self.archived_reply(operation, None);
+                };
+                OperationReply::Operation(known.as_ref().clone())
+            }
+            RecordedResult::Approval(approval) => {
+                let view = self.approval_view(approval, self.log_ms, context.wall);
+                OperationReply::Approval(view.ok_or(Refusal::NotFound(ObjectKind::Approval))?)
+            }
+            RecordedResult::Run(_)
+            | RecordedResult::Lease(_)
+            | RecordedResult::LeaseOver(..)
+            | RecordedResult::Canceled
+            | RecordedResult::Token(_) => {
+                unreachable!("expected an operation or approval")
+            }
+        };
+        Ok(Reply::Intent(Box::new(reply)))
+    }
+}

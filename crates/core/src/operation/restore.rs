@@ -1,0 +1,39 @@
+//! Handling of operations, approvals and policies on restore.
+use crate::state::{ApplyContext, State, operation_tables::OperationTables};
+use alloc::vec::Vec;
+use ringfence_protocol::Timestamp;
+
+impl OperationTables {
+    /// Returns the recorded wall times, from which the caller takes the latest.
+    pub(crate) fn latest_wall(&self) -> impl Iterator<Item = Timestamp> {
+        let operations = self.operations.values();
+        operations
+            .flat_map(|operation| [Some(operation.created_at), operation.started_at, operation.ended_at])
+            .flatten()
+            .chain([self.archive.latest()])
+    }
+}
+
+impl State {
+    /// Prepares operations, approvals and policies for a new incarnation.
+    ///
+    /// Running operations are already `unknown`, because their leases ended. Open approvals expire, because
+    /// they may have been used since the backup. Archived operations keep only their summaries. Policy
+    /// versions jump, so that a version from the old incarnation cannot match.
+    pub(crate) fn restore_operations(&mut self, apply: &mut ApplyContext) {
+        self.tables.archive.lose_details();
+        let open: Vec<_> =
+            self.tables.approvals.iter().filter(|(_, record)| record.is_open()).map(|(id, _)| *id).collect();
+        for approval in open {
+            self.expire_approval(approval, apply);
+            apply.events.clear();
+        }
+        let tenants: Vec<_> = self.tables.policies.iter().map(|(tenant, _)| tenant.clone()).collect();
+        for tenant in tenants {
+            let first = self.last_fence;
+            if let Some(record) = self.tables.policies.get_mut(&tenant) {
+                record.version = first.max(record.version + 1);
+            }
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! Command outcomes: responses, errors and events.
+pub(crate) mod operation;
+pub(crate) mod problem;
+
+use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
+use operation::{OperationRefusal, OperationReply};
+use ringfence_protocol::{
+    Action, ApprovalId, Fence, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId, RunId,
+    Scope, Tenant,
+    body::{
+        ApprovalState, Authority, Cancellation, Conflict, Lease, Operation, Run, RunState, Token,
+        WriteSetEntry,
+    },
+    problem::{EndReason, WaitsFor},
+};
+use serde::{Deserialize, Serialize};
+
+/// The result of applying a command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outcome {
+    /// The response to the caller.
+    pub reply: Result<Success, Refusal>,
+    /// The emitted events in order, starting with expirations.
+    pub events: Vec<Event>,
+    /// Operations removed from memory, in archive order. The caller must persist them.
+    pub archived: Vec<Arc<Operation>>,
+}
+
+/// An accepted request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Success {
+    /// The response.
+    pub reply: Reply,
+    /// Whether the response replays the result of an earlier request.
+    pub replayed: bool,
+}
+
+/// The response to an accepted request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// An empty response.
+    Nothing,
+    /// The current state of the run.
+    Run(Box<Run>),
+    /// The current state of the lease, with the claims for its grant.
+    Lease(Box<GrantedLease>),
+    /// The request is in the wait queue.
+    Waiting(Box<WaitingLease>),
+    /// The results of a batch renewal, in request order.
+    Renewals(Vec<(LeaseId, Result<Renewed, Refusal>)>),
+    /// The result of a heartbeat.
+    Beats(Box<HeartbeatResult>),
+    /// The result of a cancellation.
+    Cancelled(Cancellation, Option<LeaseId>),
+    /// The token, without its secret.
+    Token(Box<Token>),
+    /// The response to an operation, approval or policy request.
+    Intent(Box<OperationReply>),
+}
+
+/// A lease and the additional claims for its signed grant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrantedLease {
+    /// The lease, with `grant` not yet set.
+    pub lease: Lease,
+    /// The tenant.
+    pub tenant: Tenant,
+    /// The principal of its run.
+    pub principal: Principal,
+    /// Whether the run's grants permit writes.
+    pub authority: Authority,
+}
+
+/// A queued lease request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitingLease {
+    /// The lease, in state `waiting`.
+    pub lease: Lease,
+    /// The log time of this response, from which the request's wait time is measured.
+    pub log_ms: u64,
+}
+
+/// A renewed lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Renewed {
+    /// The lease's fence.
+    pub fence: Fence,
+    /// Time until expiry, in milliseconds.
+    pub expires_in_ms: u64,
+}
+
+/// The result of a heartbeat for each of a run's leases.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeartbeatResult {
+    /// Renewed leases.
+    pub renewed: Vec<(LeaseId, Renewed)>,
+    /// Leases that require progress but reported none.
+    pub stalling: Vec<(LeaseId, Renewed)>,
+    /// Leases that have ended or are unknown.
+    pub ended: Vec<(LeaseId, Option<EndReason>)>,
+}
+
+/// The reason a waiter left the queue without a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum WaitEnd {
+    /// The request's `wait_ms` elapsed.
+    TimedOut,
+    /// The request was released or canceled by key.
+    Canceled,
+    /// The client stopped waiting.
+    Abandoned,
+    /// The run ended.
+    RunEnded,
+}
+
+/// A state change, emitted in log order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Event {
+    /// A lease was granted.
+    Granted {
+        /// The tenant.
+        tenant: Tenant,
+        /// The lease.
+        lease: LeaseId,
+        /// Its run.
+        run: RunId,
+        /// Its fence.
+        fence: Fence,
+        /// The lease's write set.
+        write_set: Arc<[WriteSetEntry]>,
+    },
+    /// A lease request joined the wait queue.
+    Queued {
+        /// The tenant.
+        tenant: Tenant,
+        /// The waiting lease.
+        lease: LeaseId,
+        /// Its run.
+        run: RunId,
+        /// The requested write set.
+        write_set: Arc<[WriteSetEntry]>,
+    },
+    /// A lease request left the wait queue without being granted.
+    LeftQueue {
+        /// The tenant.
+        tenant: Tenant,
+        /// The lease that waited.
+        lease: LeaseId,
+        /// Its run.
+        run: RunId,
+        /// The requested write set.
+        write_set: Arc<[WriteSetEntry]>,
+        /// The reason for leaving.
+        why: WaitEnd,
+    },
+    /// A lease ended.
+    Ended {
+        /// The tenant.
+        tenant: Tenant,
+        /// The lease.
+        lease: LeaseId,
+        /// Its run.
+        run: RunId,
+        /// Its fence.
+        fence: Fence,
+        /// The reason the lease ended.
+        reason: EndReason,
+        /// The fence issued for an unclean end.
+        end_fence: Option<Fence>,
+        /// The lease's write set.
+        write_set: Arc<[WriteSetEntry]>,
+        /// The reason given for a revocation or break-glass request.
+        note: Option<Reason>,
+    },
+    /// A run ended.
+    RunOver {
+        /// The tenant.
+        tenant: Tenant,
+        /// The run.
+        run: RunId,
+        /// The run's final state.
+        state: RunState,
+    },
+    /// An operation was created or changed state.
+    Operation {
+        /// The tenant.
+        tenant: Tenant,
+        /// The operation.
+        operation: OperationId,
+        /// The operation's run, if any.
+        run: Option<RunId>,
+        /// The operation's resources.
+        resources: Arc<[ResourceId]>,
+        /// The operation's action.
+        action: Action,
+        /// The previous state; `None` for a new operation.
+        from: Option<OperationState>,
+        /// The new state.
+        to: OperationState,
+    },
+    /// An approval was created or changed state.
+    Approval {
+        /// The tenant.
+        tenant: Tenant,
+        /// The approval.
+        approval: ApprovalId,
+        /// The operation; `None` for an allowance.
+        operation: Option<OperationId>,
+        /// The run that the approval is for.
+        run: Option<RunId>,
+        /// The operation's resources.
+        resources: Arc<[ResourceId]>,
+        /// The new state.
+        state: ApprovalState,
+    },
+    /// The statements of an approval must no longer be accepted.
+    Withdrawn {
+        /// The approval's tenant.
+        tenant: Tenant,
+        /// The event for targets.
+        withdrawal: ringfence_protocol::body::Withdrawal,
+    },
+}
+
+/// The reason a request was rejected. A rejected request only advances log time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Refusal {
+    /// The cluster has not been initialized.
+    NotReady,
+    /// The cluster is already initialized.
+    AlreadyBegun,
+    /// No such token or run.
+    Unauthenticated,
+    /// The run has expired.
+    CredentialExpired,
+    /// The token or run was revoked.
+    CredentialRevoked,
+    /// The caller lacks permission, for the given reason.
+    Forbidden(String),
+    /// The run has ended.
+    RunEnded(RunId),
+    /// The object does not exist in the caller's tenant.
+    NotFound(ObjectKind),
+    /// The object's state does not allow the request.
+    InvalidTransition(String),
+    /// A field is invalid.
+    InvalidField {
+        /// The path of the field.
+        field: String,
+        /// A description of the problem.
+        detail: String,
+    },
+    /// The scope has too few segments.
+    ScopeTooBroad(Scope),
+    /// The scope is outside the run's `allow` list.
+    OutsideAllowance(Scope),
+    /// Other runs hold or wait for part of the write set.
+    Conflict {
+        /// The blockers, at most [`MAX_CONFLICTS`].
+        conflicts: Vec<Conflict>,
+        /// Whether blockers were omitted.
+        truncated: bool,
+        /// The 1-based queue position at which the request timed out, if it waited.
+        queue_position: Option<u64>,
+    },
+    /// Waiting would create this wait-for cycle.
+    Deadlock(Vec<WaitsFor>),
+    /// The request was canceled by key or removed from the queue.
+    Canceled,
+    /// The run is already waiting for an overlapping scope.
+    AlreadyWaiting {
+        /// The waiting lease.
+        lease: LeaseId,
+        /// The overlapping scope.
+        scope: Scope,
+    },
+    /// The run already holds an overlapping lease.
+    AlreadyHeld {
+        /// The held lease.
+        lease: LeaseId,
+        /// The overlapping scope.
+        scope: Scope,
+    },
+    /// The lease has ended.
+    LeaseEnded {
+        /// The lease ID.
+        lease: LeaseId,
+        /// The reason the lease ended.
+        reason: EndReason,
+    },
+    /// The key was used for another command.
+    FingerprintConflict,
+    /// The generated ID is in use, because of a duplicate command or a random collision.
+    IdTaken,
+    /// The described limit was reached.
+    LimitExceeded(String),
+    /// The idempotency key table is full until old keys expire.
+    RequestRecordsFull,
+    /// The fence is from another incarnation or does not match the lease.
+    StaleFence {
+        /// The fence that was sent.
+        fence: Fence,
+        /// The lease's fence, if known.
+        current: Option<Fence>,
+    },
+    /// The lease does not cover the resource.
+    OutOfScope(ResourceId),
+    /// The lease does not permit the action, or permits no writes.
+    ActionNotPermitted {
+        /// The requested resource.
+        resource: ResourceId,
+        /// The requested action.
+        action: Action,
+    },
+    /// An operation, approval or policy error.
+    Intent(Box<OperationRefusal>),
+}
+
+/// The kind of object that was not found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ObjectKind {
+    /// A run.
+    Run,
+    /// A lease.
+    Lease,
+    /// A token.
+    Token,
+    /// An operation.
+    Operation,
+    /// An approval.
+    Approval,
+}
+
+/// Maximum number of conflicts listed in an error.
+pub const MAX_CONFLICTS: usize = 100;

@@ -1,0 +1,524 @@
+//! Policy evaluation for operations and leases.
+//!
+//! The first rule that matches a resource and action applies. A lease request can cover many resources, and
+//! is subject to every rule that applies to any of them, so a broad scope cannot bypass a narrow rule.
+pub(crate) mod grant_rules;
+pub(crate) mod retention_classes;
+pub(crate) mod values;
+
+use crate::{
+    auth::RequestContext,
+    command::{
+        LeaseRequest, Terms,
+        operation_validation::check_claim,
+        validation::{check_min_segments, check_terms, check_write_set, invalid},
+    },
+    limits,
+    outcome::{
+        GrantedLease, Refusal, Reply, Success,
+        operation::{OperationRefusal, OperationReply},
+    },
+    state::{ApplyContext, State, operation_tables::PolicyRecord},
+};
+use alloc::{
+    boxed::Box,
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+use grant_rules::check_spelling;
+use ringfence_protocol::{
+    Action, Mode, ResourceId, Scope, Tenant,
+    body::{
+        Actions, ApprovalRule, BusinessKeyRule, CreateOperation, Json, LeaseRule, Operation, Policies,
+        PolicyRule, RequiredBound, Step, WriteSetEntry,
+    },
+};
+use serde::Serialize;
+use values::ShownValue;
+
+/// The policy requirements for a permitted operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Requirements {
+    /// The strictest approval rule of any part of the operation.
+    pub approval: ApprovalRule,
+    /// The shortest decision timeout of any part, in milliseconds.
+    pub approve_within_ms: u64,
+    /// The resources that allow only one operation at a time.
+    pub alone: Vec<ResourceId>,
+    /// Whether the whole operation is reversible, if policy specifies it.
+    pub reversible: Option<bool>,
+    /// A one-line summary of the effect.
+    pub effect: String,
+    /// The indexes of the rules that applied.
+    pub rules: Vec<usize>,
+}
+
+/// One action on one resource.
+pub(crate) struct Part<'a> {
+    pub(crate) resource: &'a ResourceId,
+    pub(crate) action: &'a Action,
+    command: Option<&'a Json>,
+    /// Whether the write is conditional on an expected version, or on the version that the preceding step
+    /// produced.
+    pub(crate) is_versioned: bool,
+    /// Whether this is a compensation, which runs only if a later part fails.
+    takes_back: bool,
+    /// The path of the command in the request.
+    field: String,
+}
+
+/// Returns the default approval rule. Rollbacks require approval by default.
+const fn default_approval_rule(is_rollback: bool) -> ApprovalRule {
+    if is_rollback { ApprovalRule::PerOperation } else { ApprovalRule::None }
+}
+
+fn parts<'a>(whole: Part<'a>, steps: &'a [Step]) -> Vec<Part<'a>> {
+    // If there are steps, the top-level action only names them and is not executed.
+    let is_done = steps.is_empty();
+    let steps = steps.iter().enumerate().flat_map(|(at, step)| parts_of_step(at, step));
+    is_done.then_some(whole).into_iter().chain(steps).collect()
+}
+
+/// Returns a step and its compensation. The same lease, policy and approval must cover both.
+fn parts_of_step(at: usize, step: &Step) -> [Part<'_>; 2] {
+    let Step { resource, action, command, expected_version, compensation } = step;
+    let forth = Part {
+        resource,
+        action,
+        command: Some(command),
+        is_versioned: expected_version.is_some(),
+        takes_back: false,
+        field: format!("steps[{at}].command"),
+    };
+    let back = Part {
+        resource,
+        action: &compensation.action,
+        command: Some(&compensation.command),
+        is_versioned: true,
+        takes_back: true,
+        field: format!("steps[{at}].compensation.command"),
+    };
+    [forth, back]
+}
+
+/// The properties of an operation that policy evaluates.
+struct PolicyInput<'a> {
+    parts: Vec<Part<'a>>,
+    /// The top-level resource and action, if the operation has steps.
+    top_level: Option<(&'a ResourceId, &'a Action)>,
+    has_business_key: bool,
+    is_rollback: bool,
+}
+
+impl<'a> From<&'a CreateOperation> for PolicyInput<'a> {
+    fn from(request: &'a CreateOperation) -> Self {
+        let whole = Part {
+            resource: &request.resource,
+            action: &request.action,
+            command: request.command.as_ref(),
+            is_versioned: request.expected_version.is_some(),
+            takes_back: false,
+            field: "command".to_string(),
+        };
+        Self {
+            parts: parts(whole, &request.steps),
+            top_level: (!request.steps.is_empty()).then_some((&request.resource, &request.action)),
+            has_business_key: request.business_key.is_some(),
+            is_rollback: request.undoes.is_some(),
+        }
+    }
+}
+
+impl<'a> From<&'a Operation> for PolicyInput<'a> {
+    fn from(operation: &'a Operation) -> Self {
+        Self {
+            parts: parts_of_operation(operation),
+            top_level: (!operation.steps.is_empty()).then_some((&operation.resource, &operation.action)),
+            has_business_key: operation.business_key.is_some(),
+            is_rollback: operation.undoes.is_some(),
+        }
+    }
+}
+
+pub(crate) fn parts_of_operation(operation: &Operation) -> Vec<Part<'_>> {
+    let whole = Part {
+        resource: &operation.resource,
+        action: &operation.action,
+        command: operation.command.as_ref(),
+        is_versioned: operation.expected_version.is_some(),
+        takes_back: false,
+        field: "command".to_string(),
+    };
+    parts(whole, &operation.steps)
+}
+
+/// An offline policy evaluator, which needs no cluster.
+#[derive(Debug)]
+pub struct PolicyEvaluator<'a>(pub &'a Policies);
+
+impl PolicyEvaluator<'_> {
+    /// Evaluates the policy requirements for an operation.
+    ///
+    /// # Errors
+    /// The validation or policy error with which the operation would be rejected.
+    pub fn operation(&self, request: &CreateOperation) -> Result<Requirements, Refusal> {
+        check_claim(request)?;
+        demand(self.0, &request.into(), true)
+    }
+
+    /// Evaluates a lease request. Returns the indexes of the applicable rules and, for each entry, the
+    /// actions that require approval.
+    ///
+    /// # Errors
+    /// The validation or policy error with which the request would be rejected.
+    pub fn lease(
+        &self,
+        write_set: &[WriteSetEntry],
+        terms: &Terms,
+    ) -> Result<(Vec<usize>, Vec<Vec<Action>>), Refusal> {
+        check_terms(terms)?;
+        check_write_set(write_set)?;
+        write_set.iter().try_for_each(|entry| check_entry(self.0, entry, terms, true))?;
+        let deciding: Vec<_> = write_set
+            .iter()
+            .flat_map(|entry| applicable_rules(self.0, entry))
+            .map(|(rule, _)| rule)
+            .collect();
+        let is_met = |rule: &PolicyRule| deciding.iter().any(|met| core::ptr::eq(*met, rule));
+        let places = self.0.rules.iter().enumerate().filter(|(_, rule)| is_met(rule)).map(|(at, _)| at);
+        Ok((
+            places.collect(),
+            write_set.iter().map(|entry| actions_requiring_approval(self.0, entry)).collect(),
+        ))
+    }
+
+    /// Returns the index of each shadowed rule, paired with that of the earlier rule that shadows it.
+    #[must_use]
+    pub fn unreachable(&self) -> Vec<(usize, usize)> {
+        let rules = &self.0.rules;
+        let elder = |at: usize| {
+            let rule = &rules[at];
+            rules[..at]
+                .iter()
+                .position(|other| other.scope.contains(&rule.scope) && covers(&other.actions, &rule.actions))
+        };
+        (0..rules.len()).filter_map(|at| elder(at).map(|by| (at, by))).collect()
+    }
+}
+
+impl State {
+    pub(crate) fn policies(&self, tenant: &Tenant) -> Option<&Policies> {
+        self.tables.policies.get(tenant).map(|record| record.policies.as_ref())
+    }
+
+    pub(crate) fn requirements_for(
+        &self,
+        tenant: &Tenant,
+        request: &CreateOperation,
+    ) -> Result<Requirements, Refusal> {
+        let none = Policies::default();
+        demand(self.policies(tenant).unwrap_or(&none), &request.into(), self.is_strict())
+    }
+
+    pub(crate) fn requirements_of(&self, operation: &Operation) -> Result<Requirements, Refusal> {
+        let none = Policies::default();
+        let policies = self.policies(&operation.tenant).unwrap_or(&none);
+        demand(policies, &operation.into(), self.is_strict())
+    }
+
+    /// Checks a lease request against the tenant's policies.
+    pub(crate) fn check_lease_policy(&self, tenant: &Tenant, request: &LeaseRequest) -> Result<(), Refusal> {
+        let Some(policies) = self.policies(tenant) else { return Ok(()) };
+        request
+            .write_set
+            .iter()
+            .try_for_each(|entry| check_entry(policies, entry, &request.terms, self.is_strict()))
+    }
+
+    /// Returns the actions that require approval for each write set entry, or an empty list if no entry has
+    /// any.
+    #[must_use]
+    pub fn required_approvals(&self, granted: &GrantedLease) -> Vec<Vec<Action>> {
+        let Some(policies) = self.policies(&granted.tenant) else { return Vec::new() };
+        let wanted: Vec<_> =
+            granted.lease.write_set.iter().map(|entry| actions_requiring_approval(policies, entry)).collect();
+        if wanted.iter().all(Vec::is_empty) { Vec::new() } else { wanted }
+    }
+
+    pub(crate) fn put_policies(
+        &mut self,
+        context: &RequestContext,
+        expected: u64,
+        policies: Policies,
+        statement_at_start: Vec<usize>,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let tenant = context.subject.tenant()?.clone();
+        let put_by = context.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
+        let current = self.tables.policies.get(&tenant);
+        let version = current.map_or(0, |record| record.version);
+        // RFC 9110 §13.1.1: a change that the same caller has already applied may be reported as a success.
+        let is_again = current.is_some_and(|record| {
+            expected.checked_add(1) == Some(record.version)
+                && record.put_by == put_by
+                && *record.policies == policies
+                && self.statement_at_start(&tenant) == statement_at_start
+        });
+        if version != expected && !is_again {
+            return Err(OperationRefusal::StalePolicies { expected, current: version }.into());
+        }
+        let policies = Arc::new(policies);
+        let version = expected.saturating_add(1);
+        let reply = OperationReply::Policies(version, policies.clone());
+        self.tables.policies.insert(tenant.clone(), PolicyRecord { version, policies, put_by });
+        if statement_at_start.is_empty() {
+            self.extensions.statement_at_start.remove(&tenant);
+        } else {
+            self.extensions.statement_at_start.insert(tenant.clone(), statement_at_start);
+        }
+        self.supersede_unbacked_approvals(&tenant, apply);
+        Ok(Success { reply: Reply::Intent(Box::new(reply)), replayed: is_again })
+    }
+}
+
+/// Returns the actions of an entry that require approval.
+fn actions_requiring_approval(policies: &Policies, entry: &WriteSetEntry) -> Vec<Action> {
+    let mut wanted: Vec<Action> = Vec::new();
+    for (rule, actions) in applicable_rules(policies, entry) {
+        let is_free = matches!(rule.approval, None | Some(ApprovalRule::None));
+        if is_free || !entry.mode.may_write() {
+            continue;
+        }
+        let Some(list) = actions.list() else {
+            return Vec::from(["*".parse().expect("`*` is an action")]);
+        };
+        wanted.extend_from_slice(list);
+    }
+    wanted.sort();
+    wanted.dedup();
+    wanted
+}
+
+fn registered(policies: &Policies, scope: &Scope) -> Result<(), Refusal> {
+    match &policies.registered {
+        Some(scopes) if !scopes.iter().any(|known| known.contains(scope)) => {
+            Err(OperationRefusal::ScopeUnknown(scope.clone()).into())
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn check_rule_segments(rule: &PolicyRule, scope: &Scope) -> Result<(), Refusal> {
+    match rule.min_segments {
+        Some(least) if scope.segments() < least as usize => {
+            Err(OperationRefusal::TooBroad { scope: scope.clone(), least }.into())
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn demand(policies: &Policies, input: &PolicyInput<'_>, is_strict: bool) -> Result<Requirements, Refusal> {
+    let mut demand = Requirements {
+        approval: ApprovalRule::None,
+        approve_within_ms: 0,
+        alone: Vec::new(),
+        reversible: None,
+        effect: String::new(),
+        rules: Vec::new(),
+    };
+    let (mut within_ms, mut reversible) = (Vec::new(), Vec::new());
+    if let Some((resource, action)) = input.top_level.filter(|_| is_strict) {
+        check_spelling(policies, &resource.scope(), action)?;
+        if let Some(rule) = apply_rule(policies, input, (resource, action), is_strict, &mut demand)? {
+            within_ms.extend(rule.approve_within_ms);
+            reversible.extend(rule.reversible.map(Some));
+            demand.approval = rule.approval.unwrap_or(ApprovalRule::None);
+        }
+    }
+    for part in &input.parts {
+        let scope = part.resource.scope();
+        if is_strict {
+            check_spelling(policies, &scope, part.action)?;
+        }
+        check_min_segments(&scope)?;
+        registered(policies, &scope)?;
+        let rule = apply_rule(policies, input, (part.resource, part.action), is_strict, &mut demand)?;
+        let shown = rule
+            .map(|rule| {
+                values::check(rule, part.command, &part.field).map_err(name_rule(policies, rule, is_strict))
+            })
+            .transpose()?
+            .unwrap_or_default();
+        within_ms.extend(rule.and_then(|rule| rule.approve_within_ms));
+        if !part.takes_back {
+            reversible.push(rule.and_then(|rule| rule.reversible));
+        }
+        let wanted = rule.and_then(|rule| rule.approval).unwrap_or(default_approval_rule(input.is_rollback));
+        demand.approval = stricter(demand.approval, wanted);
+        describe(&mut demand.effect, part, &shown);
+    }
+    demand.approve_within_ms = within_ms.into_iter().min().unwrap_or(limits::PENDING_APPROVAL_MS);
+    demand.reversible = all_reversible(&reversible);
+    Ok(demand)
+}
+
+/// Finds the rule for a resource and action, and applies its requirements that do not concern the command.
+fn apply_rule<'a>(
+    policies: &'a Policies,
+    input: &PolicyInput<'_>,
+    (resource, action): (&ResourceId, &Action),
+    is_strict: bool,
+    demand: &mut Requirements,
+) -> Result<Option<&'a PolicyRule>, Refusal> {
+    let matches = |rule: &PolicyRule| rule.scope.covers(resource) && rule.actions.allows(action);
+    let Some(index) = policies.rules.iter().position(matches) else { return Ok(None) };
+    let rule = &policies.rules[index];
+    let named = name_rule(policies, rule, is_strict);
+    check_rule_segments(rule, &resource.scope()).map_err(named)?;
+    if rule.business_key == BusinessKeyRule::Required && !input.has_business_key {
+        return Err(named(invalid(
+            "business_key",
+            format!("{action} on {resource} requires a `business_key`"),
+        )));
+    }
+    if rule.one_at_a_time {
+        demand.alone.push(resource.clone());
+    }
+    demand.rules.push(index);
+    Ok(Some(rule))
+}
+
+/// Returns `Some(false)` if any part is irreversible, and otherwise `None` if any is unspecified.
+fn all_reversible(parts: &[Option<bool>]) -> Option<bool> {
+    if parts.contains(&Some(false)) {
+        return Some(false);
+    }
+    parts.iter().all(|part| *part == Some(true)).then_some(true)
+}
+
+const fn stricter(a: ApprovalRule, b: ApprovalRule) -> ApprovalRule {
+    match (a, b) {
+        (ApprovalRule::PerOperation, _) | (_, ApprovalRule::PerOperation) => ApprovalRule::PerOperation,
+        (ApprovalRule::PerRun, _) | (_, ApprovalRule::PerRun) => ApprovalRule::PerRun,
+        (ApprovalRule::None, ApprovalRule::None) => ApprovalRule::None,
+    }
+}
+
+/// Appends a part to the effect summary, such as `deploy release/prod-eu (environment: "prod-eu")`, or
+/// `…, undone by restore` for a compensation.
+fn describe(effect: &mut String, part: &Part<'_>, shown: &[ShownValue]) {
+    let Part { action, resource, .. } = part;
+    if part.takes_back {
+        effect.push_str(&format!(", undone by {action}"));
+    } else {
+        let before = if effect.is_empty() { "" } else { ", then " };
+        effect.push_str(&format!("{before}{action} {resource}"));
+    }
+    for (at, ShownValue { name, value }) in shown.iter().enumerate() {
+        let before = if at == 0 { " (" } else { ", " };
+        effect.push_str(&format!("{before}{name}: {value}"));
+    }
+    if !shown.is_empty() {
+        effect.push(')');
+    }
+}
+
+fn check_entry(
+    policies: &Policies,
+    entry: &WriteSetEntry,
+    terms: &Terms,
+    is_strict: bool,
+) -> Result<(), Refusal> {
+    for action in entry.actions.list().filter(|_| is_strict).unwrap_or_default() {
+        check_spelling(policies, &entry.scope, action)?;
+    }
+    registered(policies, &entry.scope)?;
+    for (rule, _) in applicable_rules(policies, entry) {
+        let scope = &rule.scope;
+        let named = name_rule(policies, rule, is_strict);
+        if rule.lease == LeaseRule::Forbidden && entry.mode != Mode::Optimistic {
+            return Err(named(OperationRefusal::LeaseForbidden(entry.scope.clone()).into()));
+        }
+        check_rule_segments(rule, &entry.scope).map_err(named)?;
+        if let Some(max) = rule.max_ttl_ms.filter(|max| terms.ttl_ms > *max) {
+            let detail = format!(
+                "policy limits `ttl_ms` on {scope} to {max} ms, but the request has {} ms; use a \
+                 shorter TTL",
+                terms.ttl_ms
+            );
+            return Err(named(invalid("ttl_ms", detail)));
+        }
+        for bound in &rule.require {
+            let (field, is_there) = match bound {
+                RequiredBound::StallMs => ("stall_ms", terms.stall_ms.is_some()),
+                RequiredBound::MaxHoldMs => ("max_hold_ms", terms.max_hold_ms.is_some()),
+            };
+            if !is_there {
+                return Err(named(invalid(field, format!("leases on {scope} must set `{field}`"))));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the rules that apply to any part of an entry, each with the actions that it governs.
+pub(crate) fn applicable_rules<'a>(
+    policies: &'a Policies,
+    entry: &'a WriteSetEntry,
+) -> impl Iterator<Item = (&'a PolicyRule, Actions)> + 'a {
+    let touches = |rule: &'a PolicyRule| {
+        let actions = common(&rule.actions, &entry.actions).filter(|_| rule.scope.overlaps(&entry.scope))?;
+        // If two scopes overlap, one contains the other.
+        let region = if rule.scope.contains(&entry.scope) { &entry.scope } else { &rule.scope };
+        Some((rule, region, actions))
+    };
+    let touched: Vec<_> = policies.rules.iter().filter_map(touches).collect();
+    let decides = |at: usize| {
+        let (_, region, actions) = &touched[at];
+        !touched[..at]
+            .iter()
+            .any(|(elder, _, _)| elder.scope.contains(region) && covers(&elder.actions, actions))
+    };
+    let deciding: Vec<usize> = (0..touched.len()).filter(|at| decides(*at)).collect();
+    deciding.into_iter().map(move |at| (touched[at].0, touched[at].2.clone()))
+}
+
+fn common(a: &Actions, b: &Actions) -> Option<Actions> {
+    match (a.list(), b.list()) {
+        (None, _) => Some(b.clone()),
+        (_, None) => Some(a.clone()),
+        (Some(list), Some(_)) => {
+            Actions::new(list.iter().filter(|action| b.allows(action)).cloned().collect())
+        }
+    }
+}
+
+fn covers(outer: &Actions, inner: &Actions) -> bool {
+    match (outer.list(), inner.list()) {
+        (None, _) => true,
+        (Some(_), None) => false,
+        (Some(_), Some(inner)) => inner.iter().all(|action| outer.allows(action)),
+    }
+}
+
+/// Returns a function that adds the rule's index and scope to a rejection.
+fn name_rule<'a>(
+    policies: &'a Policies,
+    rule: &'a PolicyRule,
+    is_strict: bool,
+) -> impl Fn(Refusal) -> Refusal + Copy + 'a {
+    move |mut refusal| {
+        let index = policies.rules.iter().take_while(|other| !core::ptr::eq(*other, rule)).count();
+        let name = format!("rules[{index}] ({})", rule.scope);
+        if let Refusal::InvalidField { detail, .. } = &mut refusal {
+            *detail = format!("{name}: {detail}");
+        } else if let Refusal::Intent(cause) = &refusal
+            && is_strict
+        {
+            return OperationRefusal::Rule(name, cause.clone()).into();
+        }
+        refusal
+    }
+}

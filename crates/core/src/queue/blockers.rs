@@ -1,0 +1,224 @@
+//! Conflict detection: the holders, lock delays and earlier waiters that block a lease request.
+use crate::{
+    command::{Request, RequestKind},
+    outcome::{MAX_CONFLICTS, Refusal},
+    state::{State, records::TenantRecord, wait_queue::Seq},
+};
+use ringfence_protocol::{
+    LeaseId, Mode, RunId, Scope, Tenant,
+    body::{Conflict, LeaseState, WriteSetEntry},
+    problem::EndReason,
+};
+
+/// A borrowed lease request, for conflict detection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LeaseRequestRef<'a> {
+    pub(crate) tenant: &'a Tenant,
+    pub(crate) run: RunId,
+    pub(crate) write_set: &'a [WriteSetEntry],
+    /// The arrival sequence number; `None` for a new request, which is behind all waiters.
+    pub(crate) place: Option<Seq>,
+}
+
+/// The kind of a blocker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BlockerKind {
+    /// A held lease.
+    Held,
+    /// An ended lease whose lock delay is active.
+    Delayed,
+    /// An earlier waiter.
+    Ahead,
+}
+
+/// A lease that blocks one write set entry.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Blocker<'a> {
+    pub(crate) entry: &'a WriteSetEntry,
+    pub(crate) hindrance: BlockerKind,
+    pub(crate) scope: &'a Scope,
+    pub(crate) mode: Mode,
+    pub(crate) lease: LeaseId,
+}
+
+impl State {
+    /// Returns a request's blockers: holders first, then lock delays, then earlier waiters.
+    pub(crate) fn blockers_of<'a>(
+        &'a self,
+        request: LeaseRequestRef<'a>,
+    ) -> impl Iterator<Item = Blocker<'a>> + 'a {
+        let tenant = self.tenants.get(request.tenant);
+        let holds = tenant.into_iter().flat_map(move |tenant| holds(tenant, request));
+        let delays = tenant.into_iter().flat_map(move |tenant| delays(tenant, request));
+        let ahead = tenant.into_iter().flat_map(move |tenant| ahead(tenant, request));
+        let ahead = ahead.filter(move |obstacle| !self.may_bypass(request, obstacle));
+        holds.chain(delays).chain(ahead)
+    }
+
+    /// Returns whether a request would queue behind other waiters, in which case briefly delaying its
+    /// proposal adds no latency.
+    #[must_use]
+    pub fn would_queue(&self, request: &Request) -> bool {
+        let Request::Client(client) = request else { return false };
+        let RequestKind::Acquire { run, write_set, terms, break_glass: None, .. } = &client.operation else {
+            return false;
+        };
+        let has_somebody_ahead = || {
+            let who = self.identify(&client.actor)?;
+            let spec = LeaseRequestRef { tenant: &who.tenant, run: run.or(who.run)?, write_set, place: None };
+            ahead(self.tenants.get(&who.tenant)?, spec).next().map(drop)
+        };
+        terms.wait_ms > 0 && has_somebody_ahead().is_some()
+    }
+
+    /// Returns whether a new request may bypass a waiter.
+    ///
+    /// A run can immediately reacquire the scopes of its expired lease, because waiters blocked by its lock
+    /// delay could not proceed anyway. This does not apply to other scopes or other end reasons, or while the
+    /// run is itself waiting, which could create an undetected deadlock.
+    fn may_bypass(&self, request: LeaseRequestRef<'_>, obstacle: &Blocker<'_>) -> bool {
+        let Some(tenant) = self.tenants.get(request.tenant).filter(|tenant| !tenant.delays.is_empty()) else {
+            return false;
+        };
+        let Some(waiter) = self.waiters.get(&obstacle.lease) else {
+            return false;
+        };
+        let waits = self.runs.get(&request.run).is_none_or(|run| !run.waiting.is_empty());
+        if request.place.is_some() || waits {
+            return false;
+        }
+        let of_run = |delayed: &LeaseId| {
+            let delay = self.delays.get(delayed);
+            delay.filter(|delay| delay.run == request.run && delay.reason == EndReason::Expired)
+        };
+        let keeps_back = |entry: &WriteSetEntry| {
+            let nodes = tenant.delays.overlapping(&entry.scope);
+            let mut delayed = nodes.flat_map(|(_, delayed)| delayed);
+            delayed.any(|(lease, (_, mode))| !mode.is_compatible(entry.mode) && of_run(lease).is_some())
+        };
+        let had = |scope: &Scope| {
+            let nodes = tenant.delays.overlapping(scope);
+            let delays = nodes.flat_map(|(_, delayed)| delayed.keys()).filter_map(of_run);
+            let mut entries = delays.flat_map(|delay| &*delay.write_set);
+            entries.any(|entry| entry.scope.contains(scope))
+        };
+        had(&obstacle.entry.scope) && waiter.write_set.iter().any(keeps_back)
+    }
+
+    /// Rejects a request that overlaps a held or waiting lease of the same run, in any mode.
+    pub(crate) fn check_self_overlap(&self, request: LeaseRequestRef<'_>) -> Result<(), Refusal> {
+        let (Some(tenant), Some(run)) = (self.tenants.get(request.tenant), self.runs.get(&request.run))
+        else {
+            return Ok(());
+        };
+        for entry in request.write_set {
+            for (scope, holders) in tenant.index.held().overlapping(&entry.scope) {
+                if let Some(lease) = holders.of(request.run) {
+                    return Err(Refusal::AlreadyHeld { lease, scope: scope.clone() });
+                }
+            }
+        }
+        // Most runs have no waiting leases, so the queue scan can be skipped.
+        for entry in request.write_set.iter().filter(|_| !run.waiting.is_empty()) {
+            for (scope, line) in tenant.lines.overlapping(&entry.scope) {
+                if let Some((_, _, place)) = line.iter().find(|(_, _, place)| place.run == request.run) {
+                    return Err(Refusal::AlreadyWaiting { lease: place.lease, scope: scope.clone() });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Builds the conflict error that lists a request's blockers.
+    pub(crate) fn conflicts_of(&self, request: LeaseRequestRef<'_>, queue_position: Option<u64>) -> Refusal {
+        let mut obstacles = self.blockers_of(request);
+        let listed = obstacles.by_ref().take(MAX_CONFLICTS);
+        let conflicts = listed.filter_map(|obstacle| self.conflict(obstacle)).collect();
+        Refusal::Conflict { conflicts, truncated: obstacles.next().is_some(), queue_position }
+    }
+
+    fn conflict(&self, obstacle: Blocker<'_>) -> Option<Conflict> {
+        let Blocker { entry, hindrance, scope, mode, lease } = obstacle;
+        let (state, run, fence, purpose, held_since, until_ms) = match hindrance {
+            BlockerKind::Held => {
+                let held = self.leases.get(&lease)?;
+                let (purpose, since) = (held.purpose.clone(), held.granted_at);
+                (LeaseState::Held, held.run, Some(held.fence), purpose, since, held.deadline_ms)
+            }
+            BlockerKind::Delayed => {
+                let delay = self.delays.get(&lease)?;
+                let (purpose, since) = (delay.purpose.clone(), delay.granted_at);
+                (LeaseState::Ended, delay.run, Some(delay.fence), purpose, since, delay.until_ms)
+            }
+            BlockerKind::Ahead => {
+                let waiter = self.waiters.get(&lease)?;
+                let (purpose, since) = (waiter.purpose.clone(), waiter.arrived_at);
+                (LeaseState::Waiting, waiter.run, None, purpose, since, waiter.wait_until_ms)
+            }
+        };
+        Some(Conflict {
+            scope: entry.scope.clone(),
+            mode: entry.mode,
+            held_scope: scope.clone(),
+            held_mode: mode,
+            lease,
+            state,
+            run,
+            fence,
+            purpose,
+            held_since,
+            expires_in_ms: until_ms.saturating_sub(self.log_ms),
+        })
+    }
+}
+
+fn holds<'a>(
+    tenant: &'a TenantRecord,
+    request: LeaseRequestRef<'a>,
+) -> impl Iterator<Item = Blocker<'a>> + 'a {
+    request.write_set.iter().flat_map(move |entry| {
+        tenant.index.held().overlapping(&entry.scope).flat_map(move |(scope, holders)| {
+            holders.incompatible(entry.mode).map(move |(mode, (_, lease))| Blocker {
+                entry,
+                hindrance: BlockerKind::Held,
+                scope,
+                mode,
+                lease,
+            })
+        })
+    })
+}
+
+fn delays<'a>(
+    tenant: &'a TenantRecord,
+    request: LeaseRequestRef<'a>,
+) -> impl Iterator<Item = Blocker<'a>> + 'a {
+    let entries = request.write_set.iter().filter(|_| !tenant.delays.is_empty());
+    entries.flat_map(move |entry| {
+        tenant.delays.overlapping(&entry.scope).flat_map(move |(scope, delayed)| {
+            let others = delayed.iter().filter(move |(_, (run, _))| *run != request.run);
+            others.filter(|(_, (_, mode))| !mode.is_compatible(entry.mode)).map(move |(lease, (_, mode))| {
+                Blocker { entry, hindrance: BlockerKind::Delayed, scope, mode: *mode, lease: *lease }
+            })
+        })
+    })
+}
+
+fn ahead<'a>(
+    tenant: &'a TenantRecord,
+    request: LeaseRequestRef<'a>,
+) -> impl Iterator<Item = Blocker<'a>> + 'a {
+    let place = request.place.unwrap_or(Seq::MAX);
+    let entries = request.write_set.iter().filter(|_| !tenant.lines.is_empty());
+    entries.flat_map(move |entry| {
+        tenant.lines.overlapping(&entry.scope).flat_map(move |(scope, line)| {
+            line.ahead(place, entry.mode).map(move |(mode, place)| Blocker {
+                entry,
+                hindrance: BlockerKind::Ahead,
+                scope,
+                mode,
+                lease: place.lease,
+            })
+        })
+    })
+}

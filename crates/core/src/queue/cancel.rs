@@ -1,0 +1,64 @@
+//! Cancellation of an acquire request by idempotency key.
+//!
+//! A client that lost the response or stopped waiting can ensure that it holds no lease, whether or not the
+//! request has arrived.
+use crate::{
+    auth::{RequestContext, done, effective_run},
+    outcome::{Refusal, Reply, Success, WaitEnd},
+    state::{
+        ApplyContext, State,
+        digest::KeyId,
+        records::{Owner, RecordedResult},
+    },
+};
+use alloc::string::ToString;
+use ringfence_protocol::{LeaseId, RunId, body::Cancellation, problem::EndReason};
+
+impl State {
+    pub(crate) fn cancel(
+        &mut self,
+        context: &RequestContext,
+        run: Option<RunId>,
+        key: &str,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let run = effective_run(context, run)?;
+        self.owned_run(&context.subject, run)?;
+        let id = KeyId::new(&Owner::Run(run), key);
+        let found = match self.keys.get(&id).map(|request| request.made) {
+            None => {
+                self.check_key_capacity(context)?;
+                self.tombstone_key(id, context.subject.tenant.clone());
+                (Cancellation::Prevented, None)
+            }
+            Some(RecordedResult::Canceled) => (Cancellation::Prevented, None),
+            Some(RecordedResult::Lease(lease)) => (self.cancel_lease(lease, apply), Some(lease)),
+            Some(RecordedResult::LeaseOver(lease, _)) => (Cancellation::Over, Some(lease)),
+            Some(
+                RecordedResult::Run(_)
+                | RecordedResult::Token(_)
+                | RecordedResult::Operation(_)
+                | RecordedResult::Approval(_),
+            ) => {
+                return Err(Refusal::InvalidTransition(
+                    "this idempotency key does not belong to an acquire request; pass the key of the \
+                     acquire request to cancel"
+                        .to_string(),
+                ));
+            }
+        };
+        Ok(done(Reply::Cancelled(found.0, found.1)))
+    }
+
+    fn cancel_lease(&mut self, lease: LeaseId, apply: &mut ApplyContext) -> Cancellation {
+        if self.waiters.contains_key(&lease) {
+            self.leave_queue(lease, WaitEnd::Canceled, apply);
+            Cancellation::LeftQueue
+        } else if self.leases.get(&lease).is_some_and(|record| record.is_held()) {
+            self.end_lease(lease, EndReason::Released, None, apply);
+            Cancellation::Released
+        } else {
+            Cancellation::Over
+        }
+    }
+}

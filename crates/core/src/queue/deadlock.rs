@@ -1,0 +1,84 @@
+//! Deadlock detection in the wait-for graph.
+//!
+//! Detection runs when a request would join the wait queue, which is the only time a cycle can form. The
+//! graph's nodes are runs, not leases, because a run that waits for one lease keeps its others. Lock delays
+//! are excluded because they expire on their own.
+use super::blockers::LeaseRequestRef;
+use crate::state::{State, wait_queue::Seq};
+use alloc::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    vec::Vec,
+};
+use ringfence_protocol::{RunId, Scope, problem::WaitsFor};
+
+/// The state of a breadth-first search of the wait-for graph.
+#[derive(Default)]
+struct CycleSearch<'a> {
+    /// The edge through which each run was first reached.
+    runs: BTreeMap<RunId, WaitsFor>,
+    /// Scopes whose holders have all been visited.
+    told: BTreeSet<&'a Scope>,
+}
+
+impl State {
+    /// Returns the wait-for cycle that queueing the request would create, starting and ending at the
+    /// requesting run.
+    pub(crate) fn find_cycle<'a>(&'a self, request: LeaseRequestRef<'a>) -> Option<Vec<WaitsFor>> {
+        let mut found = CycleSearch::default();
+        let mut open: VecDeque<RunId> = self.visit_blockers(request, &mut found).into();
+        while let Some(run) = open.pop_front() {
+            if run == request.run {
+                return Some(trace_cycle(&found.runs, run));
+            }
+            let waiting = self.runs.get(&run).into_iter().flat_map(|record| &record.waiting);
+            for waiter in waiting.filter_map(|lease| self.waiters.get(lease)) {
+                let (tenant, write_set) = (&waiter.tenant, &*waiter.write_set);
+                let behind = LeaseRequestRef { tenant, run, write_set, place: Some(waiter.seq) };
+                open.extend(self.visit_blockers(behind, &mut found));
+            }
+        }
+        None
+    }
+
+    /// Returns the unvisited runs that a request waits for, and records the edges to them.
+    fn visit_blockers<'a>(&'a self, request: LeaseRequestRef<'a>, found: &mut CycleSearch<'a>) -> Vec<RunId> {
+        let mut new = Vec::new();
+        let Some(tenant) = self.tenants.get(request.tenant) else { return new };
+        let CycleSearch { runs, told } = found;
+        let mut tell = |waits_for, lease, scope: &Scope| {
+            runs.entry(waits_for).or_insert_with(|| {
+                new.push(waits_for);
+                WaitsFor { run: request.run, waits_for, lease, scope: scope.clone() }
+            });
+        };
+        for entry in request.write_set {
+            // All holders of a scope use the same mode, so either all of them conflict or none does.
+            for (scope, holders) in tenant.index.held().overlapping(&entry.scope) {
+                if holders.conflicts_with(entry.mode) && told.insert(scope) {
+                    holders.iter().for_each(|(run, lease)| tell(run, lease, scope));
+                }
+            }
+            // All earlier conflicting waiters are reachable through the immediate predecessors.
+            for (scope, line) in tenant.lines.overlapping(&entry.scope) {
+                let ahead = line.immediate_predecessors(request.place.unwrap_or(Seq::MAX), entry.mode);
+                ahead.for_each(|(_, place)| tell(place.run, place.lease, scope));
+            }
+        }
+        new
+    }
+}
+
+/// Reconstructs the cycle through `start`, in wait-for order.
+fn trace_cycle(found: &BTreeMap<RunId, WaitsFor>, start: RunId) -> Vec<WaitsFor> {
+    let mut steps = Vec::new();
+    let mut at = start;
+    while let Some(step) = found.get(&at) {
+        steps.push(step.clone());
+        at = step.run;
+        if at == start {
+            break;
+        }
+    }
+    steps.reverse();
+    steps
+}

@@ -1,0 +1,276 @@
+//! In-memory summaries of archived operations.
+use super::{
+    digest::{Digest, KeyId},
+    operation_tables::OperationTables,
+};
+use crate::{
+    collections::{OrdMap, OrdSet, tally::Tally},
+    limits,
+    outcome::{
+        Refusal,
+        operation::{Archived, OperationRefusal},
+    },
+};
+use alloc::{format, string::String, sync::Arc, vec::Vec};
+use core::ops::Range;
+use ringfence_protocol::{
+    Action, ApprovalId, OperationId, OperationState, Principal, ResourceId, Tenant, Timestamp,
+    body::{ClaimOutcome, Json, Operation, OperationResult},
+    name::BusinessKey,
+};
+use serde::{Deserialize, Serialize};
+
+/// Hashes the reported outcome: the evidence if present, otherwise the creator and the result.
+pub(crate) fn outcome_digest(
+    by: Option<&Principal>,
+    result: Option<&OperationResult>,
+    evidence: Option<&Json>,
+) -> Digest {
+    match evidence {
+        Some(evidence) => Digest::of(&evidence.as_str()),
+        None => Digest::of(&(by, result)),
+    }
+}
+
+/// Hashes a business key with the tenant, resource and action that it applies to.
+pub(crate) fn business_digest(
+    tenant: &Tenant,
+    key: &BusinessKey,
+    resource: &ResourceId,
+    action: &Action,
+) -> Digest {
+    Digest::of(&(tenant, key, resource, action))
+}
+
+/// The in-memory summary of an archived operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OperationSummary {
+    pub(crate) number: u64,
+    pub(crate) tenant: Digest,
+    pub(crate) key: KeyId,
+    pub(crate) meaning: Digest,
+    pub(crate) end: Digest,
+    /// Set only if the operation succeeded. Otherwise its business key can be reused.
+    pub(crate) business: Option<Digest>,
+    pub(crate) state: OperationState,
+}
+
+/// Summaries of archived operations, and retired keys that must not be reused.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Archive {
+    pub(crate) remains: OrdMap<OperationId, OperationSummary>,
+    /// Number of summaries per tenant.
+    of_tenants: Tally<Digest>,
+    /// End time, sequence number and ID of each operation.
+    order: OrdSet<(u64, u64, OperationId)>,
+    /// Approvals by operation. Each is retained as long as its operation.
+    approvals: OrdMap<OperationId, ApprovalId>,
+    /// Operations by key. `None` marks the retired key of an evicted operation.
+    pub(crate) keys: OrdMap<KeyId, Option<OperationId>>,
+    pub(crate) business: OrdMap<Digest, OperationId>,
+    /// Retired keys, ordered by retirement time.
+    retired: OrdSet<(u64, KeyId)>,
+    /// Sequence number of the last archived operation.
+    last: u64,
+    /// Operations up to this sequence number predate a restore and have only a summary.
+    lost: u64,
+    /// The latest wall time in any archived operation.
+    latest: Timestamp,
+}
+
+impl Archive {
+    pub(crate) const fn latest(&self) -> Timestamp {
+        self.latest
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.order.len()
+    }
+
+    /// Returns the number of a tenant's archived operations.
+    pub(crate) fn len_of(&self, tenant: &Tenant) -> u64 {
+        self.of_tenants.of(&Digest::of(tenant))
+    }
+
+    pub(crate) fn contains(&self, id: OperationId) -> bool {
+        self.remains.contains_key(&id)
+    }
+
+    /// Returns the end time of the oldest operation, which is evicted next.
+    pub(crate) fn first_ended_ms(&self) -> Option<u64> {
+        self.order.first().map(|(ended, ..)| *ended)
+    }
+
+    pub(crate) fn has_no_keys(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Returns whether a key belongs to an archived or evicted operation.
+    pub(crate) fn has_key(&self, key: KeyId) -> bool {
+        !self.has_no_keys() && self.keys.contains_key(&key)
+    }
+
+    /// Looks up an operation by key.
+    ///
+    /// # Errors
+    /// [`OperationRefusal::KeyRetired`] if the operation was evicted.
+    pub(crate) fn by_key(&self, key: KeyId) -> Result<Option<OperationId>, Refusal> {
+        let known = if self.has_no_keys() { None } else { self.keys.get(&key) };
+        known.map_or(Ok(None), |known| known.map(Some).ok_or_else(|| OperationRefusal::KeyRetired.into()))
+    }
+
+    pub(crate) fn of_tenant(&self, tenant: &Tenant, id: OperationId) -> Option<&OperationSummary> {
+        self.remains.get(&id).filter(|summary| summary.tenant == Digest::of(tenant))
+    }
+
+    /// Locates an operation in the archive. Returns `None` if its details were lost in a restore.
+    pub(crate) fn locate(&self, id: OperationId, outcome: Option<ClaimOutcome>) -> Option<Archived> {
+        let summary = self.remains.get(&id)?;
+        let number = summary.number.checked_sub(self.lost).filter(|number| *number > 0)?;
+        Some(Archived { operation: id, number, state: summary.state, outcome })
+    }
+
+    /// Returns the sequence numbers of retained operations whose details are available.
+    pub(crate) fn numbers(&self) -> Range<u64> {
+        let first = self.order.first().map_or(self.last + 1, |(_, number, _)| *number);
+        first.saturating_sub(self.lost).max(1)..self.last + 1 - self.lost
+    }
+
+    fn add(&mut self, operation: &Operation, key: KeyId, ended_ms: u64) {
+        self.last += 1;
+        let business =
+            operation.business_key.as_ref().filter(|_| operation.state == OperationState::Succeeded);
+        let business = business
+            .map(|key| business_digest(&operation.tenant, key, &operation.resource, &operation.action));
+        let (by, result) = (Some(&operation.created_by), operation.result.as_ref());
+        let summary = OperationSummary {
+            number: self.last,
+            tenant: Digest::of(&operation.tenant),
+            key,
+            meaning: Digest::of(&operation.fingerprint),
+            end: outcome_digest(by, result, operation.evidence.as_ref()),
+            business,
+            state: operation.state,
+        };
+        let times = [Some(operation.created_at), operation.started_at, operation.ended_at];
+        self.latest = times.into_iter().flatten().fold(self.latest, Timestamp::max);
+        self.keys.insert(summary.key, Some(operation.id));
+        if let Some(business) = business {
+            self.business.insert(business, operation.id);
+        }
+        if let Some(approval) = operation.approval {
+            self.approvals.insert(operation.id, approval);
+        }
+        self.of_tenants.change(&summary.tenant, 1, 0);
+        self.order.insert((ended_ms, summary.number, operation.id));
+        self.remains.insert(operation.id, summary);
+    }
+
+    /// Evicts the oldest operation, retires its keys and returns its approval.
+    fn evict_oldest(&mut self, now_ms: u64) -> Option<ApprovalId> {
+        let (_, _, id) = self.order.pop_first()?;
+        let summary = self.remains.remove(&id)?;
+        self.of_tenants.change(&summary.tenant, 0, 1);
+        if let Some(business) = summary.business {
+            self.business.remove(&business);
+            self.retire(KeyId::of_digest(business), now_ms);
+        }
+        self.retire(summary.key, now_ms);
+        self.approvals.remove(&id)
+    }
+
+    /// Retires the business key of a successful operation, to prevent duplicates.
+    pub(crate) fn retire_business(&mut self, operation: &Operation, now_ms: u64) {
+        let succeeded = operation.state == OperationState::Succeeded;
+        if let Some(key) = operation.business_key.as_ref().filter(|_| succeeded) {
+            let business = business_digest(&operation.tenant, key, &operation.resource, &operation.action);
+            self.retire(KeyId::of_digest(business), now_ms);
+        }
+    }
+
+    /// Retires the key of an evicted operation, to prevent its reuse.
+    pub(crate) fn retire(&mut self, key: KeyId, now_ms: u64) {
+        self.keys.insert(key, None);
+        self.retired.insert((now_ms, key));
+    }
+
+    /// Evicts the oldest retired keys when they expire or exceed the limit.
+    fn evict_retired(&mut self, now_ms: u64) {
+        let old = now_ms.saturating_sub(limits::RETIRED_KEY_RETENTION_MS);
+        while (self.retired.len() > limits::MAX_RETIRED_KEYS
+            || self.retired.first().is_some_and(|(since, _)| *since < old))
+            && let Some((_, key)) = self.retired.pop_first()
+        {
+            self.keys.remove(&key);
+        }
+    }
+
+    /// Marks all details as lost, because a new incarnation starts with an empty on-disk archive.
+    pub(crate) const fn lose_details(&mut self) {
+        self.lost = self.last;
+    }
+
+    /// Checks the archive's invariants.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let business = self.remains.values().filter(|summary| summary.business.is_some()).count();
+        let counts = (self.remains.len(), self.keys.len(), self.business.len());
+        if counts != (self.order.len(), self.order.len() + self.retired.len(), business) {
+            return Err(format!(
+                "inconsistent counts of archive summaries, keys and business keys: {counts:?}"
+            ));
+        }
+        if let Some(id) = self.approvals.iter().map(|(id, _)| *id).find(|id| !self.contains(*id)) {
+            return Err(format!("{id} has an archived approval but is not archived"));
+        }
+        let mut of_tenants = Tally::default();
+        self.remains.values().for_each(|summary| of_tenants.change(&summary.tenant, 1, 0));
+        if of_tenants != self.of_tenants {
+            return Err("per-tenant archive counts do not match the summaries".into());
+        }
+        let numbers = self.order.iter().map(|(_, number, _)| *number);
+        if numbers.is_sorted_by(|one, next| one < next) {
+            Ok(())
+        } else {
+            Err("eviction order does not match archive order".into())
+        }
+    }
+}
+
+impl OperationTables {
+    /// Removes finished operations that exceed the memory limits or their retention. Returns those to
+    /// archive.
+    pub(crate) fn archive_finished(&mut self, now_ms: u64) -> Vec<Arc<Operation>> {
+        let mut gone = Vec::new();
+        while let Some((ended_ms, id)) = self.ended.first().copied() {
+            let is_crowded = self.ended.len() > limits::MAX_RECENT_OPERATIONS
+                || self.bytes > limits::MAX_OPERATION_BYTES / 2;
+            let is_past = self.retention.until_ms(ended_ms) <= now_ms;
+            if !is_past && !is_crowded {
+                break;
+            }
+            self.ended.pop_first();
+            if is_past {
+                self.evict(id, now_ms);
+            } else if let Some((operation, key)) = self.take(id) {
+                self.archive.add(&operation, key, ended_ms);
+                gone.push(operation);
+            }
+        }
+        gone
+    }
+
+    /// Evicts archived operations past their retention, up to the [per-entry limit](limits::MAX_EXPIRATIONS_PER_ENTRY).
+    /// Shortening the retention can make all of them due at once.
+    pub(crate) fn evict_archived(&mut self, now_ms: u64) {
+        for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
+            let ended_ms = self.archive.first_ended_ms();
+            if ended_ms.is_none_or(|ended_ms| self.retention.until_ms(ended_ms) > now_ms) {
+                break;
+            }
+            if let Some(approval) = self.archive.evict_oldest(now_ms) {
+                self.evict_approval(approval);
+            }
+        }
+        self.archive.evict_retired(now_ms);
+    }
+}

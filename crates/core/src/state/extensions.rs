@@ -1,0 +1,69 @@
+//! State fields added after 0.1.0.
+//!
+//! Each is stored under a permanent tag, and omitted while it has its default value. A state that uses no new
+//! feature therefore encodes exactly as the previous release encodes it.
+use super::codec::DecodeError;
+use crate::collections::{OrdMap, OrdSet};
+use alloc::vec::Vec;
+use ringfence_protocol::{ApprovalId, Tenant};
+
+macro_rules! extensions {
+    ($($(#[$doc:meta])* $tag:literal => $name:ident: $type:ty,)*) => {
+        #[derive(Debug, Clone, Default, PartialEq, Eq)]
+        pub(crate) struct Extensions {
+            $($(#[$doc])* pub(crate) $name: $type,)*
+        }
+
+        impl Extensions {
+            pub(crate) fn encode(&self) -> Vec<(u32, Vec<u8>)> {
+                let mut fields = Vec::new();
+                $(if self.$name != <$type>::default() {
+                    fields.push(($tag, postcard::to_allocvec(&self.$name).expect("state fields are encodable")));
+                })*
+                fields
+            }
+
+            pub(crate) fn decode(fields: &[(u32, &[u8])]) -> Result<Self, DecodeError> {
+                let mut extensions = Self::default();
+                for (tag, bytes) in fields {
+                    match *tag {
+                        $($tag => extensions.$name = postcard::from_bytes(bytes).map_err(DecodeError::Malformed)?,)*
+                        unknown => return Err(DecodeError::UnknownField(unknown)),
+                    }
+                }
+                Ok(extensions)
+            }
+        }
+    };
+}
+
+extensions! {
+    /// Number of times the fence counter jumped because the end of the only log was truncated.
+    1 => fence_skips: u64,
+    /// For each tenant, the indexes of the policy rules that set `statement: at_start`.
+    2 => statement_at_start: OrdMap<Tenant, Vec<usize>>,
+    /// Withdrawn approvals, with the Unix time in milliseconds by which their statements have expired.
+    3 => withdrawals: OrdMap<(Tenant, ApprovalId), u64>,
+    /// The keys of `withdrawals`, by the log time at which they are evicted.
+    4 => withdrawal_deadlines: OrdSet<(u64, (Tenant, ApprovalId))>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::State;
+
+    #[test]
+    fn the_state_format_changes_only_when_an_extension_is_set() {
+        let mut state = State::new();
+        assert_eq!(state.to_bytes()[0], 15);
+        state.extensions.fence_skips = 300;
+        assert_eq!(state.to_bytes()[0], 16);
+        assert_eq!(State::from_bytes(&state.to_bytes()), Ok(state));
+    }
+
+    #[test]
+    fn an_unknown_field_is_rejected() {
+        assert_eq!(Extensions::decode(&[(999, &[1])]), Err(DecodeError::UnknownField(999)));
+    }
+}

@@ -1,0 +1,194 @@
+//! The replicated state and command dispatch.
+pub(crate) mod archive;
+pub(crate) mod codec;
+pub(crate) mod digest;
+pub(crate) mod ended_leases;
+pub(crate) mod extensions;
+pub(crate) mod holders;
+pub(crate) mod operation_tables;
+pub(crate) mod records;
+pub(crate) mod scope_index;
+pub(crate) mod wait_queue;
+
+use crate::{
+    collections::{OrdMap, OrdSet},
+    command::Genesis,
+    outcome::{Event, Reply, Success},
+};
+use alloc::{sync::Arc, vec::Vec};
+use digest::KeyId;
+use ended_leases::EndedLeases;
+use extensions::Extensions;
+use operation_tables::OperationTables;
+use records::{
+    DelayRecord, LeaseRecord, RequestRecord, RunRecord, TenantRecord, Timer, TokenRecord, WaitRecord,
+    WaiterRecord,
+};
+use ringfence_protocol::{
+    Fence, LeaseId, RunId, Tenant, Timestamp, TokenId,
+    body::{self, WriteSetEntry},
+    planted::{self, Bug},
+};
+use scope_index::ScopeIndex;
+use serde::{Deserialize, Serialize};
+use wait_queue::Seq;
+
+/// The replicated cluster state. Replicas that have applied the same commands encode identically.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct State {
+    pub(crate) genesis: Option<Genesis>,
+    pub(crate) log_ms: u64,
+    pub(crate) term: u64,
+    pub(crate) last_fence: u64,
+    pub(crate) live_leases: u64,
+    /// Number of write set entries in held and waiting leases.
+    pub(crate) live_entries: u64,
+    pub(crate) tenants: OrdMap<Tenant, TenantRecord>,
+    pub(crate) runs: OrdMap<RunId, RunRecord>,
+    /// Held and retained ended leases.
+    pub(crate) leases: OrdMap<LeaseId, LeaseRecord>,
+    pub(crate) waiters: OrdMap<LeaseId, WaiterRecord>,
+    /// The sequence number of the next waiter.
+    pub(crate) next_seq: Seq,
+    pub(crate) ended_waits: OrdMap<LeaseId, WaitRecord>,
+    /// Ended waits, ordered by eviction time.
+    pub(crate) ended_waits_by_time: OrdSet<(u64, LeaseId)>,
+    pub(crate) ended_wait_entries: u64,
+    pub(crate) delays: OrdMap<LeaseId, DelayRecord>,
+    pub(crate) tokens: OrdMap<TokenId, TokenRecord>,
+    pub(crate) secrets: OrdMap<[u8; 32], TokenId>,
+    pub(crate) keys: OrdMap<KeyId, RequestRecord>,
+    pub(crate) deadlines: OrdSet<(u64, Timer)>,
+    pub(crate) ended_leases: EndedLeases,
+    /// Retained ended runs, ordered by eviction time.
+    pub(crate) ended_runs: OrdSet<(u64, RunId)>,
+    /// Number of write set entries in retained ended leases.
+    pub(crate) ended_entries: u64,
+    /// IDs of removed nodes.
+    pub(crate) retired: OrdSet<u64>,
+    pub(crate) level: u32,
+    /// Operations, approvals and policies, from feature level [`OPERATIONS`](crate::level::OPERATIONS).
+    pub(crate) tables: OperationTables,
+    /// Fields added after 0.1.0, encoded separately.
+    #[serde(skip)]
+    pub(crate) extensions: Extensions,
+}
+
+/// Counters that summarize the state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Stats {
+    /// Number of held leases.
+    pub live_leases: u64,
+    /// Number of retained ended leases.
+    pub ended_leases: usize,
+    /// Number of waiting leases.
+    pub waiters: usize,
+    /// Number of active runs.
+    pub active_runs: u64,
+    /// Number of tokens, including retained revoked tokens.
+    pub tokens: usize,
+    /// Number of retained idempotency keys.
+    pub request_records: usize,
+    /// The last fence issued.
+    pub last_fence: u64,
+    /// Number of fence counter jumps after a truncated log.
+    pub fence_skips: u64,
+}
+
+/// The effects accumulated while applying one command.
+pub(crate) struct ApplyContext {
+    /// Wall time, used in records and responses.
+    pub(crate) wall: Timestamp,
+    pub(crate) events: Vec<Event>,
+    /// Freed scopes whose wait queues have not been checked yet.
+    pub(crate) freed: Vec<(Tenant, Arc<[WriteSetEntry]>)>,
+    /// Operations to archive.
+    pub(crate) archived: Vec<Arc<body::Operation>>,
+}
+
+impl ApplyContext {
+    pub(crate) const fn at(wall: Timestamp) -> Self {
+        Self { wall, events: Vec::new(), freed: Vec::new(), archived: Vec::new() }
+    }
+}
+
+impl State {
+    /// Creates an empty, uninitialized state.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Issues the next fence.
+    pub(crate) fn take_fence(&mut self) -> Fence {
+        if planted::has(Bug::FenceFromRows) {
+            self.last_fence = self.greatest_held_fence();
+        }
+        self.last_fence += 1;
+        Fence::new(self.last_fence).expect("the last 2^32 fences are reserved for ending leases")
+    }
+
+    pub(crate) fn tenant(&mut self, tenant: &Tenant) -> &mut TenantRecord {
+        self.tenants.get_or_default(tenant)
+    }
+
+    pub(crate) fn index(&self, tenant: &Tenant) -> Option<&ScopeIndex> {
+        self.tenants.get(tenant).map(|tenant| &tenant.index)
+    }
+
+    /// Returns the cluster's initial parameters, or `None` before initialization.
+    #[must_use]
+    pub const fn identity(&self) -> Option<&Genesis> {
+        self.genesis.as_ref()
+    }
+
+    /// Returns the highest applied log time, in milliseconds.
+    #[must_use]
+    pub const fn log_ms(&self) -> u64 {
+        self.log_ms
+    }
+
+    /// The term of the leader whose entries are being applied.
+    #[must_use]
+    pub const fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Returns the next deadline, in log time.
+    #[must_use]
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        let ends = self.deadlines.first().map(|(at, _)| *at);
+        let leases = self.ended_leases.next_ms();
+        let runs = self.ended_runs.first().map(|(at, _)| *at);
+        let waits = self.ended_waits_by_time.first().map(|(at, _)| *at);
+        ends.into_iter().chain(leases).chain(runs).chain(waits).chain(self.tables.next_due_ms()).min()
+    }
+
+    /// Returns counters that summarize the state.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        Stats {
+            live_leases: self.live_leases,
+            ended_leases: self.ended_leases.len(),
+            waiters: self.waiters.len(),
+            active_runs: self.tenants.values().map(|tenant| tenant.active_runs).sum(),
+            tokens: self.tokens.len(),
+            request_records: self.keys.len(),
+            last_fence: self.last_fence,
+            fence_skips: self.extensions.fence_skips,
+        }
+    }
+}
+
+pub(crate) const fn empty_reply() -> Success {
+    Success { reply: Reply::Nothing, replayed: false }
+}
+
+/// The time of a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Now {
+    /// The leader's log time, in milliseconds.
+    pub log_ms: u64,
+    /// Wall time, for display.
+    pub wall: Timestamp,
+}

@@ -1,0 +1,59 @@
+//! A target requires approval for exactly the writes for which the cluster creates one.
+use proptest::{
+    collection::vec,
+    prelude::*,
+    sample::{select, subsequence},
+};
+use ringfence_core::{PolicyEvaluator, Terms, grant_rules};
+use ringfence_protocol::{
+    body::{ApprovalRule, CreateOperation, Policies, WriteSetEntry},
+    claims::{GrantRule, GrantScope},
+};
+use serde_json::{Value, from_value, json};
+
+const SCOPES: &[&str] = &["f/a/**", "f/a/b/**", "f/a/b", "f/a/b/c", "f/a/d/**", "f/e/**"];
+const RESOURCES: &[&str] = &["f/a", "f/a/b", "f/a/b/c", "f/a/b/x", "f/a/d", "f/a/x", "f/e/x"];
+const ACTIONS: &[&str] = &["write", "Write", "delete", "read"];
+
+fn actions() -> impl Strategy<Value = Vec<&'static str>> {
+    prop_oneof![Just(vec!["*"]), subsequence(ACTIONS, 1..3)]
+}
+
+fn rule() -> impl Strategy<Value = Value> {
+    (select(SCOPES), actions(), select(&[None, Some("none"), Some("per_run"), Some("per_operation")][..]))
+        .prop_map(
+            |(scope, actions, approval)| json!({"scope": scope, "actions": actions, "approval": approval}),
+        )
+}
+
+fn check(policies: &Policies, write_set: &[WriteSetEntry]) {
+    let Ok((_, lists)) = PolicyEvaluator(policies).lease(write_set, &Terms::ttl(10_000)) else { return };
+    let rules = grant_rules(policies, write_set);
+    for (entry, apr) in write_set.iter().zip(lists) {
+        let scope = GrantScope { s: entry.scope.clone(), m: entry.mode, a: entry.actions.clone(), apr };
+        for (resource, action) in
+            RESOURCES.iter().flat_map(|resource| ACTIONS.iter().map(move |action| (resource, action)))
+        {
+            let write: CreateOperation =
+                from_value(json!({"resource": resource, "action": action, "command": {}})).unwrap();
+            let Ok(demand) = PolicyEvaluator(policies).operation(&write) else { continue };
+            if scope.s.covers(&write.resource) && scope.a.allows(&write.action) {
+                let at_target = scope.needs_approval(&write.action)
+                    && (rules.is_empty()
+                        || GrantRule::require_approval(&rules, &write.resource, &write.action));
+                assert_eq!(at_target, demand.approval != ApprovalRule::None, "{action} {resource}");
+            }
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(2000))]
+
+    #[test]
+    fn cluster_and_target_agree(rules in vec(rule(), 0..6), entries in vec((select(SCOPES), actions()), 1..3)) {
+        let entry = |(scope, actions)| from_value(json!({"scope": scope, "mode": "exclusive", "actions": actions})).unwrap();
+        let write_set: Vec<_> = entries.into_iter().map(entry).collect();
+        check(&from_value(json!({"rules": rules})).unwrap(), &write_set);
+    }
+}

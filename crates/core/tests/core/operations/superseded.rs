@@ -1,0 +1,174 @@
+//! Approvals for a resource version that has been replaced.
+use super::{Stage, deploy, intent_refusal, wish};
+use ringfence_core::{Actor, ApprovalRefusal, OperationRefusal, RequestKind, ReviewedVersion};
+use ringfence_protocol::{
+    OperationId, OperationState,
+    body::{self, ApprovalState, CreateOperation, Ending},
+};
+use serde_json::{Value, json};
+
+fn stage() -> Stage {
+    let mut stage = Stage::new();
+    stage.put(0, &json!({"rules": [{"scope": "release/**", "approval": "per_operation"}]})).unwrap();
+    stage
+}
+
+fn seen(version: &str) -> CreateOperation {
+    CreateOperation { expected_version: version.parse().ok(), ..deploy("a") }
+}
+
+/// Builds a deployment to two resources with these expected versions.
+fn seen_of_steps(first: &str, second: &str) -> CreateOperation {
+    let step = |resource: &str, version: &str| {
+        let back = json!({"action": "restore", "command": {"to": 1}});
+        json!({"resource": resource, "action": "set", "command": {"to": 2}, "expected_version": version, "compensation": back})
+    };
+    let steps = [step("release/a", first), step("release/b", second)];
+    wish(&json!({"resource": "release/prod-eu", "action": "move", "steps": steps}))
+}
+
+impl Stage {
+    /// Submits a receipt for a write from version 41 to 42, with `said` overriding its fields.
+    pub(super) fn tell(&mut self, said: &Value) {
+        let target = self.world.token("default", "target", "releases");
+        self.tell_as(target, said);
+    }
+
+    fn tell_as(&mut self, target: Actor, said: &Value) {
+        let mut receipt = json!({"stage": "completed", "resource": "release/prod-eu", "precondition": "\"41\"", "resulting_etag": "\"42\""});
+        receipt.as_object_mut().unwrap().extend(said.as_object().unwrap().clone());
+        let receipt = RequestKind::Receipt(Box::new(serde_json::from_value(receipt).unwrap()));
+        self.world.ask(target, None, receipt).reply.unwrap();
+        self.world.state.check_invariants().unwrap();
+    }
+
+    /// Returns the reason why an operation cannot start.
+    fn in_the_way(&mut self, id: OperationId) -> ApprovalRefusal {
+        let OperationRefusal::Approval(why) = intent_refusal(self.start(Actor::Run(self.run), id)) else {
+            panic!()
+        };
+        why
+    }
+}
+
+fn of(operation: &body::Operation, resource: &str, version: &str) -> Box<ReviewedVersion> {
+    Box::new(ReviewedVersion {
+        operation: operation.id,
+        resource: resource.parse().unwrap(),
+        version: version.parse().ok(),
+    })
+}
+
+#[test]
+fn direct_write_invalidates_approvals_for_the_replaced_version() {
+    let mut stage = stage();
+    let run = Actor::Run(stage.run);
+    let [pending, approved, newer, blind] =
+        [("k1", seen("41")), ("k2", seen("\"41\"")), ("k3", seen("42")), ("k4", deploy("a"))]
+            .map(|(key, request)| stage.claim(run, key, request).unwrap());
+    stage.approve(stage.approver, &approved).unwrap();
+    stage.tell(&json!({}));
+    for overtaken in [&pending, &approved] {
+        assert!(matches!(stage.in_the_way(overtaken.id), ApprovalRefusal::Overtaken(_)));
+        assert_eq!(stage.operation(overtaken.id).state, OperationState::AwaitingApproval);
+    }
+    assert_eq!(
+        stage.in_the_way(pending.id),
+        ApprovalRefusal::Overtaken(of(&pending, "release/prod-eu", "41"))
+    );
+    for other in [newer, blind] {
+        assert_eq!(stage.approve(stage.approver, &other).unwrap().state, ApprovalState::Approved);
+    }
+}
+
+#[test]
+fn receipt_invalidates_nothing_unless_it_replaced_the_expected_version() {
+    let mut stage = stage();
+    let claimed = stage.claim(Actor::Run(stage.run), "k", seen("41")).unwrap();
+    let elsewhere = stage.world.token("elsewhere", "target", "releases");
+    stage.tell_as(elsewhere, &json!({}));
+    for said in [
+        json!({"resource": "release/us"}),
+        json!({"precondition": "\"40\"", "resulting_etag": "\"41\""}),
+        json!({"precondition": null}),
+        json!({"resulting_etag": null}),
+        json!({"resulting_etag": "41"}),
+        json!({"stage": "rejected", "error": "stale_version"}),
+        json!({"stage": "replayed"}),
+        json!({"error": "lost"}),
+        json!({"operation": claimed.id}),
+    ] {
+        stage.tell(&said);
+        assert_eq!(stage.in_the_way(claimed.id), ApprovalRefusal::Pending, "{said}");
+    }
+}
+
+#[test]
+fn step_whose_resource_changed_requires_a_new_approval() {
+    let mut stage = stage();
+    let run = Actor::Run(stage.run);
+    let first = stage.claim(run, "k", seen_of_steps("41", "7")).unwrap();
+    stage.approve(stage.approver, &first).unwrap();
+    // The caller has read one resource again.
+    let again = stage.claim(run, "k", seen_of_steps("41", "8")).unwrap();
+    assert_eq!((again.id, again.state), (first.id, OperationState::AwaitingApproval));
+    assert_eq!(again.steps[1].expected_version, "8".parse().ok(), "what is approved is for this version");
+    let refused = intent_refusal(stage.approve(stage.approver, &first));
+    let told = ApprovalRefusal::Superseded(Some(of(&first, "release/b", "7")));
+    assert_eq!(refused, OperationRefusal::Approval(told));
+    stage.approve(stage.approver, &again).unwrap();
+    // A target reports a write to the other resource.
+    stage.tell(&json!({"resource": "release/a"}));
+    assert_eq!(stage.in_the_way(first.id), ApprovalRefusal::Overtaken(of(&first, "release/a", "41")));
+    let third = stage.claim(run, "k", seen_of_steps("42", "8")).unwrap();
+    stage.approve(stage.approver, &third).unwrap();
+    // Another operation changes a step's resource.
+    let other = CreateOperation { resource: "release/b".parse().unwrap(), ..deploy("b") };
+    let other = stage.claim(run, "k2", other).unwrap();
+    stage.approve(stage.approver, &other).unwrap();
+    stage.start(run, other.id).unwrap();
+    stage.complete(run, other.id, Ending::Succeeded).unwrap();
+    assert_eq!(stage.in_the_way(first.id), ApprovalRefusal::Overtaken(of(&first, "release/b", "8")));
+}
+
+#[test]
+fn superseded_operation_blocks_others_only_for_the_approval_timeout() {
+    let mut stage = Stage::new();
+    let run = Actor::Run(stage.run);
+    let alone = json!({"scope": "release/**", "approval": "per_operation", "one_at_a_time": true, "approve_within_ms": 60_000});
+    stage.put(0, &json!({"rules": [alone]})).unwrap();
+    let given_up = stage.claim(run, "k1", seen("41")).unwrap();
+    stage.world.tick(50_000);
+    stage.tell(&json!({}));
+    stage.world.tick(59_999);
+    let refused = intent_refusal(stage.claim(run, "k2", seen("42")));
+    assert!(matches!(refused, OperationRefusal::InProgress { operation, .. } if operation == given_up.id));
+    stage.world.tick(1);
+    assert_eq!(stage.operation(given_up.id).state, OperationState::Canceled);
+    // Requesting approval again restarts the timeout.
+    let waiting = stage.claim(run, "k2", seen("42")).unwrap();
+    stage.tell(&json!({"precondition": "42", "resulting_etag": "43"}));
+    stage.world.tick(30_000);
+    stage.claim(run, "k2", seen("43")).unwrap();
+    stage.world.tick(59_999);
+    assert_eq!(stage.operation(waiting.id).state, OperationState::AwaitingApproval);
+}
+
+#[test]
+fn completion_keeps_approvals_for_the_version_it_produced() {
+    let mut stage = stage();
+    let run = Actor::Run(stage.run);
+    let [slow, before] =
+        [("k1", "41"), ("k2", "40")].map(|(key, version)| stage.claim(run, key, seen(version)).unwrap());
+    stage.approve(stage.approver, &slow).unwrap();
+    stage.start(run, slow.id).unwrap();
+    stage.world.wall_ms += 1;
+    // The operation has written version 42 but has not reported it yet.
+    let [after, same] =
+        [("k3", "42"), ("k4", "41")].map(|(key, version)| stage.claim(run, key, seen(version)).unwrap());
+    stage.complete(run, slow.id, Ending::Succeeded).unwrap();
+    for overtaken in [before, same] {
+        assert!(matches!(stage.in_the_way(overtaken.id), ApprovalRefusal::Overtaken(_)));
+    }
+    assert_eq!(stage.in_the_way(after.id), ApprovalRefusal::Pending);
+}

@@ -1,0 +1,4 @@
+//! Effects outside the store: external calls, the outbox and receipts.
+pub mod external;
+pub mod outbox;
+pub(crate) mod receipt;

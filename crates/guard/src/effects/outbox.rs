@@ -1,0 +1,108 @@
+//! A transactional outbox: messages are stored with a write and sent after it commits.
+//!
+//! A committed message is delivered at least once, always with the same key, so that the receiver can
+//! deduplicate it. Rolling back the write discards its messages.
+use super::receipt::{Receipt, Stage};
+use crate::{error::GuardError, guard::Guard, idempotency::RecordId, store::Transaction};
+use ringfence_protocol::{ErrorCode, Principal, Problem};
+
+/// An outbox message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OutboxMessage {
+    /// The deduplication key, identical on every delivery.
+    pub key: String,
+    /// A topic defined by the service.
+    pub topic: String,
+    /// The payload.
+    pub body: String,
+    /// The operation that posted the message, or `None` for a receipt.
+    pub sender: Option<Sender>,
+}
+
+/// The operation that posted an outbox message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sender {
+    /// The principal that owns the operation.
+    pub principal: Principal,
+    /// The operation's idempotency key.
+    pub key: Box<str>,
+}
+
+/// The topic for signed receipts. Convert them for `POST /v1/audit` with
+/// [`receipt_for_cluster`](crate::receipt_for_cluster).
+pub const RECEIPTS: &str = "ringfence/receipts";
+
+/// A pending outbox message and its sequence number.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PendingMessage {
+    /// The sequence number.
+    pub number: u64,
+    /// The message.
+    pub letter: OutboxMessage,
+}
+
+impl Guard {
+    /// Returns a topic's pending messages for this cluster and tenant, oldest first. Acknowledge delivery
+    /// with [`Guard::sent`].
+    ///
+    /// # Errors
+    /// Returns [`GuardError`] if the store fails.
+    pub async fn outbox<S: Transaction>(
+        &self,
+        mut transaction: S,
+        topic: &str,
+        limit: u32,
+    ) -> Result<Vec<PendingMessage>, GuardError<S::Error>> {
+        let waiting = transaction.waiting(self.realm(), topic, limit).await?;
+        transaction.commit().await?;
+        Ok(waiting)
+    }
+
+    /// Removes delivered messages from the outbox. Unacknowledged messages are delivered again.
+    ///
+    /// # Errors
+    /// Returns [`GuardError`] if the store fails. The messages remain pending.
+    pub async fn sent<S: Transaction>(
+        &self,
+        mut transaction: S,
+        numbers: &[u64],
+    ) -> Result<(), GuardError<S::Error>> {
+        for number in numbers {
+            transaction.forget_letter(*number).await?;
+        }
+        transaction.commit().await
+    }
+
+    /// Removes a delivered message and records the ID that its receiver assigned.
+    ///
+    /// `reference` is stored on the operation that posted the message, and in a receipt with stage `sent`.
+    ///
+    /// # Errors
+    /// Returns `not_found` if the operation is not in the store, or [`GuardError`] if the store fails. In
+    /// both cases the message remains pending.
+    pub async fn sent_as<S: Transaction>(
+        &self,
+        mut transaction: S,
+        waiting: &PendingMessage,
+        reference: &str,
+    ) -> Result<(), GuardError<S::Error>> {
+        let sender = waiting.letter.sender.clone();
+        let id =
+            sender.map(|Sender { principal, key }| RecordId { realm: self.realm().clone(), principal, key });
+        let record = match &id {
+            Some(id) => transaction.record(id).await?,
+            None => None,
+        };
+        let Some(record) = record else {
+            let detail = format!(
+                "the operation that posted outbox message {} is not in this store",
+                waiting.letter.key
+            );
+            return Err(Problem::new(ErrorCode::NotFound, detail).into());
+        };
+        transaction.refer(&record.id, reference).await?;
+        transaction.forget_letter(waiting.number).await?;
+        let receipt = Receipt::of_record(&record, Stage::Sent, self.now_unix_ms());
+        self.commit(transaction, &receipt.with_changes(&[], Some(reference))).await
+    }
+}

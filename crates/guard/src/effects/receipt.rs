@@ -1,0 +1,262 @@
+//! Receipts: audit records stored in the same transaction as each decision.
+//!
+//! A receipt records the principal, request, lease and outcome. It holds only hashes of the command and
+//! idempotency key, and no credentials. The target's signature distinguishes it from records made by a
+//! gateway.
+use super::external::hex;
+use crate::idempotency::{Record, attempt::Attempt, key, response::Done};
+use ringfence_protocol::{
+    Action, ErrorCode, Fence, Fingerprint, LeaseId, OperationId, OperationState, Principal, Reason,
+    ResourceId, RunId, Tenant, Timestamp,
+    body::{self, AuditReceipt, MAX_CHANGED_FIELDS},
+    jws::{JwsError, Signer25519, unverified},
+};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+/// The JWS `typ` of a signed receipt.
+pub const RECEIPT_TYPE: &str = "ringfence-receipt+jwt";
+
+/// The stage that an attempt reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Stage {
+    /// An external effect was claimed.
+    Accepted,
+    /// An outbox message was delivered.
+    Sent,
+    /// The operation completed.
+    Completed,
+    /// A stored response was replayed.
+    Replayed,
+    /// The attempt was rejected.
+    Rejected,
+}
+
+/// Request metadata for a receipt.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Trace {
+    /// The request ID.
+    pub request_id: Option<String>,
+    /// The HTTP method.
+    pub method: Option<String>,
+    /// The request path.
+    pub route: Option<String>,
+}
+
+/// The record of one decision. Field names match the cluster's audit log.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[expect(missing_docs, reason = "the fields match the audit log, which the API reference documents")]
+#[non_exhaustive]
+pub struct Receipt<'a> {
+    pub at: Timestamp,
+    pub tenant: &'a Tenant,
+    pub principal: &'a Principal,
+    pub run: RunId,
+    pub request_id: Option<&'a str>,
+    pub stage: Stage,
+    pub event: &'static str,
+    pub resource: &'a ResourceId,
+    pub action: &'a Action,
+    pub method: Option<&'a str>,
+    pub route: Option<&'a str>,
+    pub lease: LeaseId,
+    pub fence: Fence,
+    pub approval: Option<OperationId>,
+    pub key_hash: String,
+    pub fingerprint: Fingerprint,
+    pub from_state: Option<OperationState>,
+    pub to_state: Option<OperationState>,
+    pub precondition: Option<String>,
+    pub changed_fields: &'a [String],
+    pub provider_reference: Option<&'a str>,
+    pub status: Option<u16>,
+    pub error: Option<ErrorCode>,
+    pub resulting_etag: Option<&'a str>,
+    /// The warning for a collision-prone idempotency key, if any.
+    pub key_warning: Option<key::KeyWarning>,
+}
+
+impl<'a> Receipt<'a> {
+    pub(crate) fn of(attempt: &'a Attempt, stage: Stage, now_unix_ms: u64) -> Self {
+        let claims = attempt.grant.claims();
+        let request = attempt.command.request();
+        Self {
+            at: Timestamp::from_unix_ms(now_unix_ms),
+            tenant: &claims.tenant,
+            principal: &claims.principal,
+            run: claims.sub,
+            request_id: attempt.trace.request_id.as_deref(),
+            stage,
+            event: "target.write",
+            resource: &request.resource,
+            action: &request.action,
+            method: attempt.trace.method.as_deref(),
+            route: attempt.trace.route.as_deref(),
+            lease: claims.lease,
+            fence: claims.fence,
+            approval: attempt.approval.as_ref().map(|approval| approval.claims().operation),
+            key_hash: hash_of(attempt.key.as_str()),
+            fingerprint: attempt.fingerprint,
+            from_state: None,
+            to_state: None,
+            precondition: attempt.expected.as_ref().map(ToString::to_string),
+            changed_fields: &[],
+            provider_reference: None,
+            status: None,
+            error: None,
+            resulting_etag: None,
+            key_warning: attempt.key.warning(),
+        }
+    }
+
+    /// Builds a receipt from a stored record when the attempt is no longer available.
+    pub(crate) fn of_record(record: &'a Record, stage: Stage, now_unix_ms: u64) -> Self {
+        let Record { id, request, holder, .. } = record;
+        Self {
+            at: Timestamp::from_unix_ms(now_unix_ms),
+            tenant: &id.realm.tenant,
+            principal: &id.principal,
+            run: holder.run,
+            request_id: None,
+            stage,
+            event: if matches!(stage, Stage::Sent) { "target.send" } else { "target.resolve" },
+            resource: &request.resource,
+            action: &request.action,
+            method: None,
+            route: None,
+            lease: holder.lease,
+            fence: holder.fence,
+            approval: record.approval,
+            key_hash: hash_of(&id.key),
+            fingerprint: record.fingerprint,
+            from_state: None,
+            to_state: None,
+            precondition: None,
+            changed_fields: &[],
+            provider_reference: None,
+            status: None,
+            error: None,
+            resulting_etag: None,
+            key_warning: None,
+        }
+    }
+
+    pub(crate) fn with_result(mut self, done: &'a Done) -> Self {
+        self.to_state = Some(done.state);
+        self.status = Some(done.answer.status);
+        self.resulting_etag = done.answer.header("etag");
+        self
+    }
+
+    pub(crate) const fn with_transition(mut self, from: Option<OperationState>, to: OperationState) -> Self {
+        self.from_state = from;
+        self.to_state = Some(to);
+        self
+    }
+
+    pub(crate) const fn with_changes(mut self, fields: &'a [String], reference: Option<&'a str>) -> Self {
+        self.changed_fields = fields;
+        self.provider_reference = reference;
+        self
+    }
+
+    pub(crate) const fn refused(mut self, code: ErrorCode) -> Self {
+        self.error = Some(code);
+        self.status = Some(code.status());
+        self
+    }
+
+    /// Emits the receipt as a `tracing` event.
+    #[cfg(feature = "tracing")]
+    pub(crate) fn emit_event(&self) {
+        tracing::info!(
+            stage = ?self.stage,
+            resource = %self.resource,
+            action = %self.action,
+            run = %self.run,
+            fence = self.fence.get(),
+            key_hash = self.key_hash,
+            fingerprint = %self.fingerprint,
+            request_id = self.request_id,
+            status = self.status,
+            error = self.error.map(ErrorCode::as_str),
+            etag = self.resulting_etag,
+            "guard decision"
+        );
+    }
+
+    /// Signs the receipt.
+    ///
+    /// # Errors
+    /// Returns [`JwsError::BadClaims`] if serialization fails.
+    pub fn sign(&self, signer: &Signer25519) -> Result<String, JwsError> {
+        signer.sign(RECEIPT_TYPE, self)
+    }
+}
+
+fn hash_of(key: &str) -> String {
+    format!("sha256:{}", hex(&Sha256::digest(key)))
+}
+
+/// The claims of a signed receipt that the cluster accepts.
+#[derive(Deserialize)]
+struct ReceiptClaims {
+    stage: body::Stage,
+    resource: ResourceId,
+    action: Action,
+    method: Option<String>,
+    route: Option<String>,
+    run: RunId,
+    lease: LeaseId,
+    fence: Fence,
+    approval: Option<OperationId>,
+    request_id: Option<String>,
+    fingerprint: String,
+    from_state: Option<OperationState>,
+    to_state: Option<OperationState>,
+    precondition: Option<String>,
+    changed_fields: Vec<String>,
+    provider_reference: Option<String>,
+    resulting_etag: Option<String>,
+    status: Option<u16>,
+    error: Option<String>,
+}
+
+/// Converts a signed receipt to the format of `POST /v1/audit`. Returns `None` if `signed` is not a receipt.
+///
+/// The idempotency key and its hash are omitted, because the cluster hashes keys differently. The audit
+/// journal indexes the receipt by resource, run and operation, and links it to an operation by fingerprint.
+#[must_use]
+pub fn for_cluster(signed: &str) -> Option<AuditReceipt> {
+    let said: ReceiptClaims = unverified(signed)?;
+    let text = |text: Option<String>| text.map(|text| Reason::shortened(&text));
+    Some(AuditReceipt {
+        stage: said.stage,
+        resource: said.resource,
+        action: Some(said.action),
+        method: text(said.method),
+        route: text(said.route),
+        run: Some(said.run),
+        lease: Some(said.lease),
+        fence: Some(said.fence),
+        operation: said.approval,
+        request_id: text(said.request_id),
+        idempotency_key: None,
+        fingerprint: text(Some(said.fingerprint)),
+        from_state: said.from_state,
+        to_state: said.to_state,
+        precondition: text(said.precondition),
+        changed_fields: said
+            .changed_fields
+            .iter()
+            .take(MAX_CHANGED_FIELDS)
+            .map(|field| Reason::shortened(field))
+            .collect(),
+        provider_reference: text(said.provider_reference),
+        resulting_etag: text(said.resulting_etag),
+        status: said.status,
+        error: text(said.error),
+    })
+}

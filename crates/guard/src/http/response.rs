@@ -1,0 +1,162 @@
+//! HTTP responses for errors, operation results and versioned resources.
+use crate::{
+    error::GuardError,
+    idempotency::response::{Done, Outcome, VERSION_HEADER},
+    precondition::etag::Version,
+    refusal::Refusal,
+};
+use axum_core::response::{IntoResponse, Response};
+use http::{
+    HeaderName, HeaderValue, StatusCode,
+    header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, RETRY_AFTER, WWW_AUTHENTICATE},
+};
+use ringfence_protocol::{ErrorCode, Problem, REPLAYED_HEADER, problem::Resolver};
+
+/// An `application/problem+json` error response. Never cacheable, as RFC 6585 §3 requires for 428.
+#[derive(Debug)]
+pub struct Rejection(Box<Problem>);
+
+impl Rejection {
+    /// Returns the problem in the response body.
+    #[must_use]
+    pub const fn problem(&self) -> &Problem {
+        &self.0
+    }
+}
+
+impl From<Problem> for Rejection {
+    fn from(problem: Problem) -> Self {
+        Self(Box::new(problem))
+    }
+}
+
+impl From<Refusal> for Rejection {
+    fn from(refusal: Refusal) -> Self {
+        Problem::from(refusal).into()
+    }
+}
+
+/// Logs store errors without exposing them to the client.
+impl<E: std::error::Error + 'static> From<GuardError<E>> for Rejection {
+    fn from(error: GuardError<E>) -> Self {
+        if let GuardError::Store(source) | GuardError::Uncertain(source) = &error {
+            tracing::error!(error = source as &dyn std::error::Error, "guard store failed");
+        }
+        error.into_problem().into()
+    }
+}
+
+impl IntoResponse for Rejection {
+    fn into_response(self) -> Response {
+        let problem = *self.0;
+        let body = serde_json::to_vec(&problem).expect("a problem always serializes to JSON");
+        let mut response = Response::new(body.into());
+        *response.status_mut() =
+            StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        if let Some((name, value)) = extra_header(&problem) {
+            headers.insert(name, value);
+        }
+        if is_conflict(problem.error) {
+            response.extensions_mut().insert(Conflict(problem));
+        }
+        response
+    }
+}
+
+/// A response extension that identifies a write conflict to the layer.
+#[derive(Clone)]
+struct Conflict(Problem);
+
+/// Returns whether the route chooses the resolver for this error. Other codes have a fixed resolver.
+const fn is_conflict(error: ErrorCode) -> bool {
+    matches!(error, ErrorCode::StaleVersion | ErrorCode::StaleFence)
+}
+
+/// Applies the route's resolver to a conflict response.
+pub(super) fn apply_resolver(resolver: Resolver, mut response: Response) -> Response {
+    match response.extensions_mut().remove::<Conflict>() {
+        Some(Conflict(mut problem)) if problem.resolver != resolver => {
+            problem.resolver = resolver;
+            Rejection::from(problem).into_response()
+        }
+        Some(_) | None => response,
+    }
+}
+
+/// Returns the `WWW-Authenticate` or `Retry-After` header for a problem, if any (RFC 9110).
+fn extra_header(problem: &Problem) -> Option<(HeaderName, HeaderValue)> {
+    if problem.status == 401 {
+        return Some((WWW_AUTHENTICATE, HeaderValue::from_static("Ringfence-Grant")));
+    }
+    let seconds = problem.retry_after_ms?.div_ceil(1000);
+    Some((RETRY_AFTER, seconds.into()))
+}
+
+/// The header that reports a response's origin: `created`, `replayed`, `reused` or `previewed`.
+pub const OUTCOME_HEADER: &str = "ringfence-outcome";
+
+/// The header that reports a published route's retry policy: `never`, or for example
+/// `same-key; for_ms=86400000`.
+pub const RETRY_HEADER: &str = "ringfence-retry";
+
+/// The first attempt receives the full response. Retries receive the stored part, marked as replayed.
+impl IntoResponse for Done {
+    fn into_response(self) -> Response {
+        let Self { outcome, answer, .. } = self;
+        let mut response = Response::new(answer.body.into());
+        let Ok(status) = StatusCode::from_u16(answer.status) else {
+            return internal("the handler returned an invalid HTTP status code").into_response();
+        };
+        *response.status_mut() = status;
+        let headers = response.headers_mut();
+        for (name, value) in answer.headers {
+            if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+                headers.append(name, value);
+            }
+        }
+        let replayed = if outcome == Outcome::Replayed { "true" } else { "false" };
+        headers.insert(REPLAYED_HEADER, HeaderValue::from_static(replayed));
+        headers.insert(OUTCOME_HEADER, HeaderValue::from_static(outcome.as_str()));
+        response
+    }
+}
+
+/// A response for a specific version of a resource.
+///
+/// Sets a strong `ETag` and `Ringfence-Version`. Also sets `Cache-Control: no-transform`, because a
+/// compressing proxy would change or weaken the tag.
+#[derive(Debug, Clone, Copy)]
+pub struct Versioned<R>(pub Version, pub R);
+
+impl<R: IntoResponse> IntoResponse for Versioned<R> {
+    fn into_response(self) -> Response {
+        let Self(version, inner) = self;
+        let mut response = inner.into_response();
+        let headers = response.headers_mut();
+        if let Ok(tag) = HeaderValue::from_str(&version.etag()) {
+            headers.insert(ETAG, tag);
+        }
+        headers.insert(VERSION_HEADER, version.get().into());
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-transform"));
+        response
+    }
+}
+
+/// A `304 Not Modified` response. Wrap it in [`Versioned`].
+#[derive(Debug, Clone, Copy)]
+pub struct NotModified;
+
+impl IntoResponse for NotModified {
+    fn into_response(self) -> Response {
+        StatusCode::NOT_MODIFIED.into_response()
+    }
+}
+
+/// Logs an internal error and returns a generic response.
+pub(super) fn internal(what: &'static str) -> Rejection {
+    tracing::error!("{what}");
+    Problem::new(ErrorCode::Internal, "internal service error; check the service's log").into()
+}

@@ -1,0 +1,99 @@
+//! An attempt at an operation: a grant, an idempotency key and a command.
+use super::command::Command;
+use crate::{
+    effects::receipt::Trace,
+    precondition::Expected,
+    verify::{VerifiedApproval, VerifiedGrant},
+};
+use ringfence_protocol::{Fingerprint, Problem, idempotency::IdempotencyKey};
+
+/// One attempt at an operation.
+///
+/// All attempts at an operation share an idempotency key, but each may use a newer grant.
+#[derive(Debug, Clone)]
+pub struct Attempt {
+    pub(crate) grant: VerifiedGrant,
+    pub(crate) key: IdempotencyKey,
+    pub(crate) command: Command,
+    pub(crate) fingerprint: Fingerprint,
+    pub(crate) expected: Option<Expected>,
+    pub(crate) approval: Option<VerifiedApproval>,
+    pub(crate) preview: bool,
+    pub(crate) alone: bool,
+    /// The error from online verification, if it was performed and failed.
+    pub(crate) doubt: Option<Box<Problem>>,
+    pub(crate) trace: Trace,
+}
+
+impl Attempt {
+    /// Creates an attempt on behalf of the grant's holder.
+    #[must_use]
+    pub fn new(grant: VerifiedGrant, key: IdempotencyKey, command: Command) -> Self {
+        let fingerprint = command.fingerprint(&grant.claims().tenant);
+        let (expected, approval, trace) = (None, None, Trace::default());
+        let (preview, alone, doubt) = (false, false, None);
+        Self { grant, key, command, fingerprint, expected, approval, preview, alone, doubt, trace }
+    }
+
+    /// Sets the expected version. An approval that binds a version must match it.
+    #[must_use]
+    pub fn expecting(mut self, expected: Expected) -> Self {
+        self.expected = Some(expected);
+        self
+    }
+
+    /// Attaches an approval.
+    #[must_use]
+    pub fn approved(mut self, approval: VerifiedApproval) -> Self {
+        self.approval = Some(approval);
+        self
+    }
+
+    /// Makes the attempt a dry run. Everything the service writes in the transaction is rolled back.
+    #[must_use]
+    pub const fn as_preview(mut self) -> Self {
+        self.preview = true;
+        self
+    }
+
+    /// Blocks other writes to the grant's scopes until this write commits.
+    ///
+    /// Use this for invariants that span rows, such as "at most two credentials", which concurrent writers
+    /// could otherwise violate through write skew. SQLite always serializes writers.
+    #[must_use]
+    pub const fn alone(mut self) -> Self {
+        self.alone = true;
+        self
+    }
+
+    /// Attaches request metadata for the receipt.
+    #[must_use]
+    pub fn traced(mut self, trace: Trace) -> Self {
+        self.trace = trace;
+        self
+    }
+
+    /// Returns the client's grant.
+    #[must_use]
+    pub const fn grant(&self) -> &VerifiedGrant {
+        &self.grant
+    }
+
+    /// Returns the command.
+    #[must_use]
+    pub const fn command(&self) -> &Command {
+        &self.command
+    }
+
+    /// Returns the command's fingerprint.
+    #[must_use]
+    pub const fn fingerprint(&self) -> Fingerprint {
+        self.fingerprint
+    }
+
+    /// Returns the expected version, if any.
+    #[must_use]
+    pub const fn expected(&self) -> Option<&Expected> {
+        self.expected.as_ref()
+    }
+}

@@ -1,0 +1,33 @@
+//! Derived idempotency keys for the parts of an operation.
+use crate::effects::external::hex;
+use ringfence_protocol::idempotency::IdempotencyKey;
+pub use ringfence_protocol::idempotency::KeyWarning;
+use sha2::{Digest, Sha256};
+
+/// Derives a deterministic idempotency key that is unique to `parts`.
+///
+/// An agent that restarts a step derives the same keys, so completed calls are replayed and only the
+/// remaining ones execute. Use stable parts, such as the task, step and call index, never a value that a
+/// model generates on each turn.
+#[must_use]
+pub fn derived(parts: &[&str]) -> IdempotencyKey {
+    let mut hash = Sha256::new_with_prefix(b"ringfence/derived-key/1\n");
+    for part in parts {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    IdempotencyKey::from_text(&hex(&hash.finalize()[..16])).expect("a hex string is a valid idempotency key")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn derived_keys_are_stable_and_unique_per_slot() {
+        assert_eq!(derived(&["run7", "s2", "0"]), derived(&["run7", "s2", "0"]));
+        assert_ne!(derived(&["run7", "s2", "0"]), derived(&["run7", "s2", "1"]));
+        assert_ne!(derived(&["run7", "s20"]), derived(&["run7", "s2", "0"]));
+        assert_eq!(derived(&["a"]).warning(), None);
+    }
+}

@@ -1,0 +1,336 @@
+//! Operation records: the request, holder and outcome stored for each idempotency key.
+//!
+//! Keys are scoped to a principal. The same key from another principal identifies a separate operation, so
+//! keys neither leak nor collide between principals.
+pub(crate) mod attempt;
+pub(crate) mod command;
+pub mod key;
+pub(crate) mod preview;
+pub mod response;
+
+use crate::{
+    fence::high_water_marks::Realm,
+    precondition::{etag::Version, newest_of},
+};
+use attempt::Attempt;
+use command::Request;
+use response::{Answer, Done, Outcome};
+use ringfence_protocol::{
+    Fence, Fingerprint, LeaseId, OperationId, OperationState, Principal, ResourceId, RunId,
+};
+
+/// The primary key of an operation record.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RecordId {
+    /// The cluster and tenant.
+    pub realm: Realm,
+    /// The principal that owns the key. An agent that restarts as a new run therefore finds the same record.
+    pub principal: Principal,
+    /// The idempotency key.
+    pub key: Box<str>,
+}
+
+/// The current or most recent executor of an operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Holder {
+    /// The run.
+    pub run: RunId,
+    /// The run's lease.
+    pub lease: LeaseId,
+    /// The lease's fence.
+    pub fence: Fence,
+}
+
+/// The stored response of an operation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StoredResponse {
+    /// No response exists yet.
+    Nothing,
+    /// The response is available for replay.
+    Answer(Answer),
+    /// The response exceeded the size limit and was not stored.
+    TooLarge,
+    /// The response was evicted after the retention period.
+    Retired,
+}
+
+/// A stored operation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record {
+    /// The primary key.
+    pub id: RecordId,
+    /// The command's fingerprint.
+    pub fingerprint: Fingerprint,
+    /// The resource and action.
+    pub request: Request,
+    /// The external ID used for deduplication, if any.
+    pub business_key: Option<Box<str>>,
+    /// The stored state.
+    pub state: OperationState,
+    /// Whether the operation executed or reused the result of another with the same business key.
+    pub outcome: Outcome,
+    /// The current or most recent executor.
+    pub holder: Holder,
+    /// The number of claims, or 0 if the record is not yet stored. Only the latest claim can settle the
+    /// operation.
+    pub begun: u32,
+    /// The deadline of an external effect, in Unix milliseconds. After it, the outcome is unknown until
+    /// settled or resolved.
+    pub deadline_unix_ms: Option<u64>,
+    /// The ID of the operation whose approval was used.
+    pub approval: Option<OperationId>,
+    /// The provider's ID for the operation, or the evidence from a manual resolution.
+    pub reference: Option<Box<str>>,
+    /// The resulting version, if the response had an `ETag`.
+    pub made: Option<Version>,
+    /// The names of the changed fields, as declared by the service, for stale-version errors. Values are
+    /// never stored here.
+    pub changed_fields: Vec<String>,
+    /// The stored response.
+    pub answer: StoredResponse,
+    /// The completion time, in Unix milliseconds.
+    pub ended_unix_ms: Option<u64>,
+}
+
+impl RecordId {
+    pub(crate) fn of(attempt: &Attempt) -> Self {
+        let claims = attempt.grant.claims();
+        Self {
+            realm: Realm { cluster: claims.iss, tenant: claims.tenant.clone() },
+            principal: claims.principal.clone(),
+            key: attempt.key.as_str().into(),
+        }
+    }
+}
+
+impl Record {
+    /// Creates the record for an operation started by `attempt`.
+    pub(crate) fn begun_by(attempt: &Attempt, deadline_unix_ms: Option<u64>) -> Self {
+        let claims = attempt.grant.claims();
+        Self {
+            id: RecordId::of(attempt),
+            fingerprint: attempt.fingerprint,
+            request: attempt.command.request().clone(),
+            business_key: attempt.command.business_key().map(Into::into),
+            state: OperationState::Running,
+            outcome: Outcome::Created,
+            holder: Holder { run: claims.sub, lease: claims.lease, fence: claims.fence },
+            begun: 1,
+            deadline_unix_ms,
+            approval: None,
+            reference: None,
+            made: None,
+            changed_fields: Vec::new(),
+            answer: StoredResponse::Nothing,
+            ended_unix_ms: None,
+        }
+    }
+
+    /// Returns the effective state. An external effect still running at its deadline is `unknown`.
+    #[must_use]
+    pub fn state_at(&self, now_unix_ms: u64) -> OperationState {
+        let late = self.deadline_unix_ms.is_some_and(|deadline| now_unix_ms >= deadline);
+        if self.state == OperationState::Running && late { OperationState::Unknown } else { self.state }
+    }
+
+    /// Returns the milliseconds until the deadline, or `None` if there is none or it has passed.
+    pub(crate) fn left_ms(&self, now_unix_ms: u64) -> Option<u64> {
+        self.deadline_unix_ms?.checked_sub(now_unix_ms).filter(|left| *left > 0)
+    }
+
+    /// Returns whether the operation may still change the resource.
+    #[must_use]
+    pub const fn is_unresolved(&self) -> bool {
+        !self.state.is_terminal()
+    }
+
+    /// Returns whether this operation itself executed successfully.
+    pub(crate) fn has_had_effect(&self) -> bool {
+        self.outcome == Outcome::Created && self.state == OperationState::Succeeded
+    }
+
+    /// Copies the result into a record for an attempt with the same business key and a different idempotency
+    /// key.
+    pub(crate) fn reused_by(&self, attempt: &Attempt, now_unix_ms: u64) -> Self {
+        Self {
+            state: self.state,
+            outcome: Outcome::Reused,
+            reference: self.reference.clone(),
+            answer: self.answer.clone(),
+            ended_unix_ms: Some(now_unix_ms),
+            ..Self::begun_by(attempt, None)
+        }
+    }
+
+    /// Returns whether this operation owns its business key. Reused and failed operations do not.
+    #[must_use]
+    pub fn holds_business_key(&self) -> bool {
+        self.outcome == Outcome::Created && self.state != OperationState::Failed
+    }
+
+    /// Completes the record, storing the response if its body is at most `limit` bytes.
+    pub(crate) fn ended(&mut self, state: OperationState, response: &Answer, limit: usize, now_unix_ms: u64) {
+        let kept = response.to_stored();
+        self.state = state;
+        self.made =
+            response.header("etag").filter(|_| state == OperationState::Succeeded).and_then(newest_of);
+        self.ended_unix_ms = Some(now_unix_ms);
+        self.answer =
+            if kept.body.len() > limit { StoredResponse::TooLarge } else { StoredResponse::Answer(kept) };
+    }
+
+    /// Returns whether this claim still owns the stored record `kept`.
+    ///
+    /// A transactional write has no stored record yet. An external effect has one unless its key was
+    /// released. The claim count then restarts, so the deadline is also compared.
+    fn is_current(&self, kept: Option<&Self>) -> bool {
+        let turn = |record: &Self| (record.begun, record.deadline_unix_ms);
+        kept.map_or(self.deadline_unix_ms.is_none(), |kept| turn(kept) == turn(self) && kept.is_unresolved())
+    }
+
+    pub(crate) fn replayed(&self, response: &Answer, outcome: Outcome) -> Done {
+        Done { outcome, state: self.state, answer: response.clone() }
+    }
+
+    /// Returns whether the operation targets this resource.
+    pub(crate) fn concerns(&self, realm: &Realm, resource: &ResourceId) -> bool {
+        self.id.realm == *realm && self.request.resource == *resource
+    }
+}
+
+/// Maximum number of changes examined for a stale-version error. A client further behind must reread
+/// everything anyway.
+pub(crate) const MAX_CHANGES: u16 = 100;
+
+/// Access to operation records within a transaction, with the same isolation as the high-water marks.
+pub(crate) trait Records {
+    /// The store's error type.
+    type Error;
+
+    /// Returns the record for an idempotency key.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn find(&mut self, id: &RecordId) -> Result<Option<Record>, Self::Error>;
+
+    /// Returns the record that owns a business key for a resource and action.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn find_by_business_key(
+        &mut self,
+        realm: &Realm,
+        request: &Request,
+        business_key: &str,
+    ) -> Result<Option<Record>, Self::Error>;
+
+    /// Returns any unresolved operation on a resource other than `except`.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn unresolved_on(
+        &mut self,
+        realm: &Realm,
+        resource: &ResourceId,
+        except: &RecordId,
+    ) -> Result<Option<Record>, Self::Error>;
+
+    /// Lists the operations that are `unknown` at `now_unix_ms`, earliest deadline first.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn unknown_at(&mut self, realm: &Realm, now_unix_ms: u64, limit: u32)
+    -> Result<Vec<Record>, Self::Error>;
+
+    /// Returns the ID of the record that consumed the approval for this operation and key. Each step has its
+    /// own key.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn approval_consumer(
+        &mut self,
+        realm: &Realm,
+        approval: OperationId,
+        key: &str,
+    ) -> Result<Option<RecordId>, Self::Error>;
+
+    /// Lists a principal's step and compensation records for a multi-step operation.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn steps_of(
+        &mut self,
+        realm: &Realm,
+        principal: &Principal,
+        operation: OperationId,
+    ) -> Result<Vec<Record>, Self::Error>;
+
+    /// Returns the sorted, distinct fields changed after `version`, from at most [`MAX_CHANGES`] records.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn changed_since(
+        &mut self,
+        realm: &Realm,
+        resource: &ResourceId,
+        version: Version,
+    ) -> Result<Vec<String>, Self::Error>;
+
+    /// Inserts or replaces a record.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn save(&mut self, record: &Record) -> Result<(), Self::Error>;
+
+    /// Deletes the record of an operation that had no effect, releasing its key.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn delete(&mut self, id: &RecordId) -> Result<(), Self::Error>;
+
+    /// Evicts the responses of operations that ended before `ended_unix_ms`. The records remain, to detect
+    /// late retries.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn retire_before(&mut self, realm: &Realm, ended_unix_ms: u64) -> Result<u64, Self::Error>;
+
+    /// Sets a record's external reference.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn refer(&mut self, id: &RecordId, reference: &str) -> Result<(), Self::Error> {
+        if let Some(record) = self.find(id)? {
+            self.save(&Record { reference: Some(reference.into()), ..record })?;
+        }
+        Ok(())
+    }
+
+    /// Stores an operation's outcome. Returns `false` if it has been claimed again or has ended.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn settle(&mut self, record: &Record) -> Result<bool, Self::Error> {
+        let current = self.find(&record.id)?;
+        let is_own = record.is_current(current.as_ref());
+        if is_own {
+            self.save(record)?;
+        }
+        Ok(is_own)
+    }
+
+    /// Releases the key of an operation that had no effect. Returns `false` if it has been claimed again or
+    /// has ended.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    fn release_key(&mut self, record: &Record) -> Result<bool, Self::Error> {
+        let current = self.find(&record.id)?;
+        let is_own = record.is_current(current.as_ref());
+        if is_own {
+            self.delete(&record.id)?;
+        }
+        Ok(is_own)
+    }
+}

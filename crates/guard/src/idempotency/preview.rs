@@ -1,0 +1,49 @@
+//! Preview (dry run) responses: the canonical command, and the error that the write would return, if any.
+use super::{
+    attempt::Attempt,
+    response::{Answer, Done, Outcome},
+};
+use crate::{
+    error::GuardError,
+    precondition::{Expected, MissingVersion, etag::Version},
+    refusal::{Reason, Refusal},
+};
+use ringfence_protocol::{OperationState, Problem};
+use serde_json::json;
+
+/// Builds the preview result from the observed version and any rejection.
+pub(crate) fn build_result<E>(
+    attempt: &Attempt,
+    seen: Option<Version>,
+    refused: Option<GuardError<E>>,
+) -> Result<Done, GuardError<E>> {
+    let resource = &attempt.command.request().resource;
+    let refused = match refused {
+        // The client sent no version, so report it as missing rather than stale.
+        Some(GuardError::Refused(Refusal { reason: Reason::StaleVersion { .. }, .. }))
+            if attempt.expected.as_ref().is_some_and(Expected::is_unstated) =>
+        {
+            Some(Problem::from(MissingVersion::Missing))
+        }
+        Some(error @ (GuardError::Busy | GuardError::Store(_) | GuardError::Uncertain(_))) => {
+            return Err(error);
+        }
+        Some(error) => Some(error.about(resource).into_problem()),
+        None => None,
+    };
+    let answer = answer(attempt, seen, refused.as_ref())?;
+    Ok(Done { outcome: Outcome::Previewed, state: OperationState::Queued, answer })
+}
+
+fn answer(attempt: &Attempt, seen: Option<Version>, refused: Option<&Problem>) -> Result<Answer, Problem> {
+    let command = &attempt.command;
+    let told = json!({
+        "command": command.form(),
+        "fingerprint": attempt.fingerprint,
+        "resource": command.request().resource,
+        "action": command.request().action,
+        "version": seen.map(|version| version.get().to_string()),
+        "refused": refused,
+    });
+    Ok(Answer::json(200, &told)?.with_header("cache-control", "no-store"))
+}

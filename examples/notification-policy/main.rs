@@ -1,0 +1,46 @@
+//! A target service for notification policies. Every change requires a valid grant and the expected version.
+//! The guard performs these checks, so this file contains only the service logic.
+//!
+//! `cargo run --example notification-policy -- --cluster http://127.0.0.1:7101 --db policies.sqlite`
+use clap::Parser;
+use example_common::cluster;
+use example_notification_policy::{router, unguarded};
+use ringfence_guard::{protocol::Tenant, sqlite};
+use std::{error::Error, net::SocketAddr, path::PathBuf};
+
+#[derive(Parser)]
+struct Options {
+    /// Address to listen on. Port 0 selects a free port.
+    #[arg(long, default_value = "127.0.0.1:0")]
+    listen: SocketAddr,
+    /// Comma-separated node URLs of the cluster that issues grants.
+    #[arg(long, value_delimiter = ',', required_unless_present = "unguarded")]
+    cluster: Vec<String>,
+    /// Tenant whose grants are accepted.
+    #[arg(long, default_value = "default")]
+    tenant: Tenant,
+    /// SQLite file for the policies and the guard's high-water marks.
+    #[arg(long)]
+    db: PathBuf,
+    /// A token with the `target` role. With it the service follows revoked leases and withdrawn approvals.
+    #[arg(long)]
+    token: Option<String>,
+    /// Serve the same API without the guard, to demonstrate the failures it prevents.
+    #[arg(long)]
+    unguarded: bool,
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let options = Options::parse();
+    let db = sqlite::open(&options.db)?;
+    if options.unguarded {
+        return cluster::serve(options.listen, unguarded::router(db)?).await;
+    }
+    let guard = cluster::guard(options.cluster.clone(), options.tenant).await?;
+    let follower = std::cell::RefCell::new(sqlite::open(&options.db)?);
+    let record =
+        async |events: Vec<_>| guard.apply_events(sqlite::begin(&mut follower.borrow_mut())?, &events);
+    let following = cluster::follow(&options.cluster, options.token.as_deref(), record);
+    tokio::try_join!(cluster::serve(options.listen, router(guard.clone(), db)?), following).map(drop)
+}

@@ -1,0 +1,127 @@
+//! Tests that lost indexes are rebuilt with the same results and without blocking callers for long.
+use super::{AppliedEntry, applied, entry, open, view, wait};
+use crate::audit::{FindError, JournalQuery, RecordFilter, Search, View, search::MAX_INLINE_REBUILDS};
+use ringfence_core::{Actor, ClientRequest, Identity, Request, RequestKind};
+use ringfence_protocol::{Principal, Role, RunId};
+use serde_json::json;
+use std::{fs, path::Path, sync::mpsc};
+use tokio::runtime::{Builder, Runtime};
+
+/// Builds a runtime. Dropping it waits for background searches.
+fn runtime() -> Runtime {
+    Builder::new_current_thread().build().unwrap()
+}
+
+const RUN: RunId = RunId::from_bits(7);
+
+fn of_the_run(log_index: u64) -> AppliedEntry {
+    let principal = Principal::new(Role::Orchestrator, &"planner".parse().unwrap());
+    let who = Identity { tenant: "default".parse().unwrap(), principal, run: Some(RUN) };
+    AppliedEntry { who: Some(who), ..entry(log_index) }
+}
+
+/// Returns the sequence numbers of the run's records.
+fn find(view: &View) -> Result<Vec<u64>, FindError> {
+    let about = RecordFilter { run: Some(RUN), ..RecordFilter::default() };
+    let question = JournalQuery { tenant: "default".parse().unwrap(), about, after: 0, limit: 10 };
+    let found = runtime().block_on(view.clone().search(move |search| search.find(&question)));
+    found.map(|records| records.into_iter().map(|record| record.seq).collect())
+}
+
+/// Returns the index file names of the full segments.
+fn lookups(directory: &Path) -> Vec<String> {
+    let names = fs::read_dir(directory).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
+    let mut lookups: Vec<_> = names.filter(|name| name.ends_with(".idx")).collect();
+    lookups.sort_unstable();
+    lookups
+}
+
+#[test]
+fn search_reports_rebuilding_until_lost_indexes_are_restored() {
+    let directory = tempfile::tempdir().unwrap();
+    let journal = open(directory.path(), None);
+    let last = 30;
+    journal.record(entry(1));
+    journal.record(of_the_run(2));
+    // Large records fill segments quickly.
+    let large = |log_index| applied(log_index, Request::JournalHead("x".repeat(1 << 20)));
+    (3..=last).for_each(|log_index| journal.record(large(log_index)));
+    wait(&journal, |progress| progress.log_index >= last);
+    let (view, saved) = (view(&journal), lookups(directory.path()));
+    assert!(saved.len() > MAX_INLINE_REBUILDS, "{saved:?}");
+    let found = find(&view).unwrap();
+    assert_eq!(found, [2]);
+
+    // A few indexes are rebuilt while the caller waits.
+    let path = directory.path().join(&saved[0]);
+    let good = fs::read(&path).unwrap();
+    fs::write(&path, &good[1..]).unwrap();
+    assert_eq!(find(&view).unwrap(), found);
+    assert_eq!(fs::read(&path).unwrap(), good);
+
+    saved.iter().for_each(|name| fs::remove_file(directory.path().join(name)).unwrap());
+    assert!(matches!(find(&view), Err(FindError::Rebuilding)));
+    assert_eq!(lookups(directory.path()), saved, "nobody waited, and it is there");
+    assert_eq!(find(&view).unwrap(), found);
+    journal.close();
+}
+
+/// Returns a target's receipt for `svc/a`.
+fn receipt(log_index: u64, told: &serde_json::Value) -> AppliedEntry {
+    let operation = RequestKind::Receipt(serde_json::from_value(told.clone()).unwrap());
+    let request = ClientRequest { actor: Actor::Run(RUN), key: None, operation, request_id: None };
+    AppliedEntry { who: of_the_run(log_index).who, ..applied(log_index, Request::Client(request)) }
+}
+
+#[test]
+fn last_write_is_found_despite_many_later_rejections() {
+    let directory = tempfile::tempdir().unwrap();
+    let journal = open(directory.path(), None);
+    journal.record(entry(1));
+    let done = |version| json!({"stage": "completed", "resource": "svc/a", "resulting_etag": version});
+    journal.record(receipt(2, &done("41")));
+    journal.record(receipt(3, &done("42")));
+    let refused = json!({"stage": "rejected", "resource": "svc/a", "error": "stale_version"});
+    let last = 1_200;
+    (4..=last).for_each(|log_index| journal.record(receipt(log_index, &refused)));
+    wait(&journal, |progress| progress.log_index >= last);
+    let wanted = ["svc/a", "svc/b"].map(|resource| resource.parse().unwrap()).into();
+    let search =
+        view(&journal).search(move |search| search.last_writes(&"default".parse().unwrap(), &wanted));
+    let found = runtime().block_on(search).unwrap();
+    let versions: Vec<_> =
+        found.iter().map(|(resource, write)| (resource.as_str(), write.version.as_str())).collect();
+    assert_eq!(versions, [("svc/a", "42")]);
+    journal.close();
+}
+
+/// Simulates finding `segments` segments without an index.
+fn lose(segments: usize, search: &Search) -> Result<(), FindError> {
+    (0..segments).try_for_each(|_| search.load_or_rebuild(|| None, || Ok(())))
+}
+
+#[test]
+fn other_searches_fail_fast_only_during_a_background_rebuild() {
+    let directory = tempfile::tempdir().unwrap();
+    let journal = open(directory.path(), None);
+    journal.record(entry(1));
+    wait(&journal, |progress| progress.log_index >= 1);
+    let (view, runtime) = (view(&journal), runtime());
+    let ask = |runtime: &Runtime, segments| {
+        runtime.block_on(view.clone().search(move |search| lose(segments, search)))
+    };
+    ask(&runtime, MAX_INLINE_REBUILDS).unwrap();
+    let (end, ended) = mpsc::channel::<()>();
+    let long = view.clone().search(move |search| {
+        lose(MAX_INLINE_REBUILDS + 1, search)?;
+        ended.recv().unwrap_err();
+        // Worst case: the rebuild panics.
+        panic!("this search ends without a word")
+    });
+    assert!(matches!(runtime.block_on(long) as Result<(), _>, Err(FindError::Rebuilding)));
+    assert!(matches!(ask(&runtime, 1), Err(FindError::Rebuilding)));
+    drop(end);
+    drop(runtime);
+    ask(&self::runtime(), MAX_INLINE_REBUILDS).unwrap();
+    journal.close();
+}

@@ -1,0 +1,98 @@
+//! Lookup of finished operations in the node's on-disk archive.
+use crate::{
+    audit::{ArchiveQuery, FindError},
+    http::{
+        extract::{
+            call::{Call, Consistency},
+            query::PageRequest,
+        },
+        response::ApiError,
+    },
+};
+use ringfence_core::{
+    Archived, OperationFilter, OperationListing, Refusal, StoredOperation, fill_operation_details,
+    outcome::ObjectKind,
+};
+use ringfence_protocol::{
+    ErrorCode, OperationId,
+    body::{Approval, Operation},
+};
+
+/// Reads the archived operation at the position returned by the state machine.
+pub(crate) async fn read(call: &Call, place: Archived) -> Result<Operation, ApiError> {
+    let found = call.app.consensus.archive().read(place).await?;
+    let operation = found.ok_or_else(|| ApiError::refused(Refusal::NotFound(ObjectKind::Operation)))?;
+    Ok(Operation { outcome: place.outcome, ..operation })
+}
+
+/// Loads an operation from memory or the archive.
+pub(crate) async fn load_operation(call: &Call, kept: StoredOperation) -> Result<Operation, ApiError> {
+    let operation = match kept {
+        StoredOperation::Here(operation) => *operation,
+        StoredOperation::Archived(place) => read(call, place).await?,
+    };
+    check_allowed(call, &operation).await?;
+    Ok(operation)
+}
+
+/// Rejects an operation outside the caller's `allow` list. The state machine cannot check archived ones.
+pub(crate) async fn check_allowed(call: &Call, operation: &Operation) -> Result<(), ApiError> {
+    call.read(Consistency::Stale, |state, subject, _| {
+        state.check_allowed(subject, &operation.resource, &operation.steps)
+    })
+    .await
+    .map(drop)
+}
+
+/// Fills in an approval's operation details if the operation has been archived.
+pub(crate) async fn complete_approval(call: &Call, approval: &mut Approval) -> Result<(), ApiError> {
+    let Some(operation) = approval.operation_id.filter(|_| approval.fingerprint.is_none()) else {
+        return Ok(());
+    };
+    let found = call.read(Consistency::Stale, |state, subject, _| state.read_operation(subject, operation));
+    let operation = load_operation(call, found.await?.0).await?;
+    fill_operation_details(approval, &operation);
+    Ok(())
+}
+
+/// Merges archived operations into a page of in-memory operations.
+pub(crate) async fn merge_archived(
+    call: &Call,
+    listed: OperationListing,
+    filter: OperationFilter,
+    page: &PageRequest<OperationId>,
+) -> Result<Vec<Operation>, ApiError> {
+    let OperationListing { tenant, mut operations, archived: numbers } = listed;
+    let wanted = ArchiveQuery { tenant, filter, numbers, after: page.after, limit: page.fetch_limit() };
+    operations.extend(call.app.consensus.archive().find(wanted).await?);
+    operations.sort_unstable_by_key(|operation| operation.id);
+    operations.truncate(page.fetch_limit());
+    Ok(operations)
+}
+
+impl From<FindError> for ApiError {
+    fn from(error: FindError) -> Self {
+        match error {
+            FindError::Incomplete | FindError::Rebuilding | FindError::Differs => {
+                Self::new(ErrorCode::IndexRebuilding, error.to_string())
+            }
+            FindError::Files(_) | FindError::Stopped(_) => {
+                Self::internal("failed to read the journal", error)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_index_returns_a_retryable_error_instead_of_not_found() {
+        for error in [FindError::Rebuilding, FindError::Incomplete] {
+            let response = ApiError::from(error).render("id");
+            assert_eq!(response.status(), 503);
+            assert!(response.headers().contains_key("retry-after"));
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Request handlers, one module per resource.
+pub(crate) mod approvals;
+pub(crate) mod archive;
+pub(crate) mod audit;
+pub(crate) mod cluster;
+pub(crate) mod health;
+pub(crate) mod jwks;
+pub(crate) mod leases;
+pub(crate) mod metrics;
+pub(crate) mod openapi;
+pub(crate) mod operations;
+pub(crate) mod plan;
+pub(crate) mod policies;
+pub(crate) mod problems;
+pub(crate) mod renewals;
+pub(crate) mod resources;
+pub(crate) mod runs;
+pub(crate) mod stream;
+pub(crate) mod tokens;
+pub(crate) mod verify;
+pub(crate) mod waiting;

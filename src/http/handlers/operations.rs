@@ -1,0 +1,240 @@
+//! Handlers for `/v1/operations`: records of intended actions and their outcomes.
+use super::{approvals, archive};
+use crate::{
+    http::{
+        extract::{
+            body::{Json, OptionalJson},
+            call::{Call, WriteOutcome},
+            path,
+        },
+        response::{ApiError, ApiResponse, large::EncodedResponse},
+    },
+    ids,
+};
+use ringfence_core::{OperationFilter, OperationReply, OperationRequest, Reply, RequestKind};
+use ringfence_protocol::{
+    ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Problem, RunId, Tenant,
+    body::{
+        self, ClaimOutcome, CompleteOperation, CreateOperation, DoubtOperation, Page, ResolveOperation,
+        StartOperation,
+    },
+    fingerprint::inexact_number,
+    problem::Applied,
+};
+use serde_json::{Value, json};
+use std::str::FromStr;
+
+/// Create an operation.
+///
+/// Records an intended action before it has any effect. A retry with the same idempotency key and fingerprint
+/// returns the operation's current state, including its `result` if available. A different key with the same
+/// `business_key` returns the existing operation unchanged.
+#[utoipa::path(post, path = "/v1/operations", operation_id = "create_operation", tag = "operations",
+    request_body = CreateOperation, responses(
+    (status = 201, body = body::Operation, description = "The operation was created: `outcome` is `created`."),
+    (status = 200, body = body::Operation, description = "The operation already exists: `outcome` is `replayed` or `reused`.")))]
+pub(crate) async fn create(
+    call: Call,
+    request: axum::extract::Request,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    let spec = CreateOperation::from_json(
+        &crate::http::extract::body::read(request, call.app.limits.body_bytes).await?,
+    )?;
+    let (business_key, undoes) = (spec.business_key.clone(), spec.undoes);
+    let key_warning = call.require_key()?.warning();
+    let fingerprint = fingerprint(&call.tenant().await?, &spec)?;
+    let intent = OperationRequest::Claim {
+        id: OperationId::from_bits(ids::ulid_bits()),
+        approval: ApprovalId::from_bits(ids::ulid_bits()),
+        fingerprint,
+        wish: Box::new(spec),
+    };
+    let response = ApiResponse { key_warning, ..write(&call, intent).await? };
+    // The state machine keeps neither field for an archived operation.
+    let known = &response.body;
+    if known.outcome == Some(ClaimOutcome::Replayed)
+        && (known.business_key != business_key || known.undoes != undoes)
+    {
+        return Err(ApiError::refused(
+            ringfence_core::OperationRefusal::OtherMeaning { operation: known.id, state: known.state }.into(),
+        ));
+    }
+    if response.body.outcome == Some(ClaimOutcome::Created) {
+        let location = format!("/v1/operations/{}", response.body.id);
+        return Ok(response.created_at(location));
+    }
+    Ok(response)
+}
+
+/// Computes an operation's fingerprint, which includes its steps but not the expected versions.
+fn fingerprint(tenant: &Tenant, request: &CreateOperation) -> Result<Fingerprint, ApiError> {
+    let mut command = request.command.as_ref().map_or(Value::Null, body::Json::value);
+    if !request.steps.is_empty() {
+        let step = |step: &body::Step| json!({"resource": step.resource, "action": step.action, "command": step.command, "compensation": step.compensation});
+        command = json!({"command": command, "steps": request.steps.iter().map(step).collect::<Vec<_>>()});
+    }
+    Fingerprint::of(tenant, &request.resource, &request.action, &command).ok_or_else(|| {
+        let place = inexact_number(&command).unwrap_or_default();
+        let mut problem = Problem::new(
+            ErrorCode::InexactNumber,
+            "the command contains a number beyond 2^53, which cannot be represented exactly; send \
+             it as a string",
+        );
+        problem.field =
+            Some(if place.is_empty() { "command".to_owned() } else { format!("command.{place}") });
+        problem.into()
+    })
+}
+
+/// An operation state parsed from a query parameter.
+struct State(OperationState);
+
+impl FromStr for State {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let unknown = "expected awaiting_approval, queued, running, succeeded, failed, canceled or unknown";
+        text.parse().map(Self).map_err(|()| unknown)
+    }
+}
+
+/// List the tenant's operations, oldest first.
+#[utoipa::path(get, path = "/v1/operations", operation_id = "list_operations", tag = "operations", params(
+    ("key" = Option<String>, Query, description = "Return only the operation that the caller's principal created with this `Idempotency-Key`."),
+    ("business_key" = Option<String>, Query, description = "Filter by business key."),
+    ("state" = Option<OperationState>, Query, description = "Filter by state."),
+    ("run" = Option<RunId>, Query, description = "Filter by run ID."),
+    ("resource" = Option<ringfence_protocol::ResourceId>, Query, description = "Filter by resource ID."),
+    ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
+    ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page."),
+    ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
+         linearizable.")),
+    responses((status = 200, body = Page<body::Operation>, description = "A page of results.")))]
+pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
+    let parameters = call.parameters()?;
+    let mut filter = OperationFilter {
+        within: None,
+        key: parameters.get("key")?,
+        business_key: parameters.get("business_key")?,
+        state: parameters.get::<State>("state")?.map(|State(state)| state),
+        run: parameters.get("run")?,
+        resource: parameters.resource("resource")?,
+    };
+    let page = parameters.page::<OperationId>()?;
+    let read = call.read(parameters.consistency()?, |state, subject, _| {
+        filter.within = state.allow_list(subject).map(<[_]>::to_vec);
+        state.read_operations(subject, &filter, page.after, page.fetch_limit())
+    });
+    let (found, index) = read.await?;
+    let found = archive::merge_archived(&call, found, filter, &page).await?;
+    EncodedResponse::page(page, found, |operation| operation.id, index).await
+}
+
+/// Get an operation.
+#[utoipa::path(get, path = "/v1/operations/{operation}", operation_id = "get_operation", tag = "operations", params(
+    ("operation" = OperationId, Path, description = "Operation ID."),
+    ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
+         linearizable.")),
+    responses((status = 200, body = body::Operation, description = "The operation.")))]
+pub(crate) async fn show(
+    call: Call,
+    path::Id(operation): path::Id<OperationId>,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    let consistency = call.parameters()?.consistency()?;
+    let read = call.read(consistency, |state, subject, _| state.read_operation(subject, operation));
+    let (found, index) = read.await?;
+    Ok(ApiResponse::ok(archive::load_operation(&call, found).await?, index))
+}
+
+/// Start an operation.
+///
+/// Only one executor can start an operation, which may then take effect. If its lease ends for any reason
+/// while it is running, the operation becomes `unknown`.
+#[utoipa::path(post, path = "/v1/operations/{operation}/start", operation_id = "start_operation", tag = "operations",
+    params(("operation" = OperationId, Path, description = "Operation ID.")), request_body = Option<StartOperation>,
+    responses((status = 200, body = body::Operation, description = "The operation is running, with the caller as its executor.")))]
+pub(crate) async fn start(
+    call: Call,
+    path::Id(operation): path::Id<OperationId>,
+    OptionalJson(body): OptionalJson<StartOperation>,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    match write(&call, OperationRequest::Start { operation, lease: body.lease }).await {
+        Err(failure) => Err(approvals::with_current_version(&call, failure).await),
+        begun => begun,
+    }
+}
+
+/// Report an operation's outcome.
+///
+/// The run that started the operation can report the outcome, even late. The run's creator can do so only
+/// while the operation is `running`.
+#[utoipa::path(post, path = "/v1/operations/{operation}/complete", operation_id = "complete_operation",
+    tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
+    request_body = CompleteOperation,
+    responses((status = 200, body = body::Operation, description = "The outcome was recorded.")))]
+pub(crate) async fn complete(
+    call: Call,
+    path::Id(operation): path::Id<OperationId>,
+    Json(body): Json<CompleteOperation>,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    write(&call, OperationRequest::Complete { operation, ending: Box::new(body) }).await
+}
+
+/// Cancel an operation that has not started.
+#[utoipa::path(post, path = "/v1/operations/{operation}/cancel", operation_id = "cancel_operation",
+    tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
+    request_body = Option<body::Nothing>,
+    responses((status = 200, body = body::Operation, description = "The operation is canceled.")))]
+pub(crate) async fn cancel(
+    call: Call,
+    path::Id(operation): path::Id<OperationId>,
+    OptionalJson(body::Nothing {}): OptionalJson<body::Nothing>,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    write(&call, OperationRequest::Cancel { operation }).await
+}
+
+/// Mark an operation's outcome as unknown.
+#[utoipa::path(post, path = "/v1/operations/{operation}/unknown", operation_id = "doubt_operation",
+    tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
+    request_body = Option<DoubtOperation>,
+    responses((status = 200, body = body::Operation, description = "The operation is `unknown` and must be resolved.")))]
+pub(crate) async fn doubt(
+    call: Call,
+    path::Id(operation): path::Id<OperationId>,
+    OptionalJson(doubt): OptionalJson<DoubtOperation>,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    write(&call, OperationRequest::Doubt { operation, doubt }).await
+}
+
+/// Resolve an `unknown` operation by reporting its outcome with evidence.
+#[utoipa::path(post, path = "/v1/operations/{operation}/resolve", operation_id = "resolve_operation",
+    tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
+    request_body = ResolveOperation,
+    responses((status = 200, body = body::Operation, description = "The outcome was recorded.")))]
+pub(crate) async fn resolve(
+    call: Call,
+    path::Id(operation): path::Id<OperationId>,
+    Json(body): Json<ResolveOperation>,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    write(&call, OperationRequest::Resolve { operation, resolution: Box::new(body) }).await
+}
+
+async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<body::Operation>, ApiError> {
+    let WriteOutcome { reply, index, replayed } = call.write(RequestKind::Intent(Box::new(intent))).await?;
+    let Reply::Intent(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
+    let is_archived = matches!(*reply, OperationReply::Archived(_));
+    let operation = match *reply {
+        OperationReply::Operation(operation) => operation,
+        // The request has been applied, even if this node cannot read the archive now.
+        OperationReply::Archived(place) => {
+            archive::read(call, place).await.map_err(|failure| failure.applied(Applied::Unknown))?
+        }
+        other @ (OperationReply::Approval(_) | OperationReply::Policies(..) | OperationReply::Lease(..)) => {
+            return Err(ApiError::unexpected(&Reply::Intent(Box::new(other))));
+        }
+    };
+    if replayed == Some(true) || operation.outcome == Some(ClaimOutcome::Reused) || is_archived {
+        archive::check_allowed(call, &operation).await?;
+    }
+    Ok(ApiResponse::ok(operation, index).replayed(replayed))
+}

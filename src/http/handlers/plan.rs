@@ -1,0 +1,132 @@
+//! Handler for `/v1/plan`, which detects conflicts between jobs before they are dispatched.
+//!
+//! Large plans must not delay Raft heartbeats on the runtime thread. Parsing, job comparison and
+//! serialization therefore run on the blocking pool, and active leases are looked up in batches with a yield
+//! between them. Each batch sees all writes acknowledged before the request. The response has the revision of
+//! the first batch, which is the oldest.
+use crate::http::{
+    extract::{
+        body,
+        call::{Call, Consistency},
+    },
+    middleware::tenant_limit::{TenantLimiter, TenantPermit},
+    response::{ApiError, large::EncodedResponse},
+};
+use axum::extract::Request;
+use ringfence_core::{BlockerQuery, Draft, LiveBlockers, Now, Permission};
+use ringfence_protocol::{
+    ErrorCode, Tenant,
+    body::{Plan, Planned},
+    json,
+};
+use std::sync::Arc;
+use tokio::{
+    sync::Semaphore,
+    task::{spawn_blocking, yield_now},
+};
+
+/// Maximum size of a plan request: about 200 bytes per entry of the largest plan.
+const MAX_PLAN_BYTES: usize = 4 * 1024 * 1024;
+/// Maximum number of plans in memory on a node.
+const MAX_PLANS: usize = 32;
+/// Maximum number of plans processed concurrently on the blocking pool.
+const MAX_PLAN_WORKERS: usize = 2;
+/// Number of lookups between yields, about 1 ms of work.
+const LOOKUP_BATCH_SIZE: usize = 512;
+
+/// A node's concurrency limits for plans.
+#[derive(Debug)]
+pub(crate) struct PlanLimiter {
+    places: Arc<TenantLimiter>,
+    turns: Arc<Semaphore>,
+}
+
+impl Default for PlanLimiter {
+    fn default() -> Self {
+        Self { places: TenantLimiter::new(MAX_PLANS), turns: Arc::new(Semaphore::new(MAX_PLAN_WORKERS)) }
+    }
+}
+
+impl PlanLimiter {
+    fn try_acquire(&self, tenant: &Tenant) -> Result<TenantPermit, ApiError> {
+        self.places.try_acquire(tenant).ok_or_else(|| {
+            let detail = format!(
+                "too many concurrent plans for this node or tenant (limit: {MAX_PLANS}, shared by \
+                 all tenants); retry or use another node"
+            );
+            ApiError::new(ErrorCode::Overloaded, detail)
+        })
+    }
+
+    /// Runs `work` on the blocking pool. The permit is held until it finishes, even if the future is dropped.
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let unfinished =
+            |error: &dyn std::fmt::Display| ApiError::internal("failed to compute the plan", error);
+        let turn = Arc::clone(&self.turns).acquire_owned().await.map_err(|error| unfinished(&error))?;
+        let worker = spawn_blocking(move || {
+            let done = work();
+            drop(turn);
+            done
+        });
+        worker.await.map_err(|error| unfinished(&error))?
+    }
+}
+
+/// Check jobs for conflicts with each other and with active leases.
+///
+/// The request is read-only and reserves nothing. Active leases are looked up in batches, so the result is
+/// not a point-in-time snapshot.
+#[utoipa::path(post, path = "/v1/plan", operation_id = "plan", tag = "leases", request_body = Plan,
+    responses((status = 200, body = Planned, description = "The conflicts, the blocked jobs and the jobs that can run in parallel.")))]
+pub(crate) async fn plan(call: Call, request: Request) -> Result<EncodedResponse, ApiError> {
+    let plans = &call.app.plans;
+    // Acquire the permit before reading the plan into memory.
+    let place = plans.try_acquire(&call.tenant().await?)?;
+    let bytes = body::read(request, MAX_PLAN_BYTES).await?;
+    let (draft, against_live) = plans.run_blocking(move || draft(&bytes)).await?;
+    let (live, index) =
+        if against_live { look_up(&call, draft.queries()).await? } else { check_permission(&call).await? };
+    let json = plans.run_blocking(move || encode_plan(&draft.finish(&live))).await?;
+    drop(place);
+    Ok(EncodedResponse::new(json, index))
+}
+
+fn draft(bytes: &[u8]) -> Result<(Draft, bool), ApiError> {
+    let plan: Plan = json::from_slice(bytes)?;
+    let draft = Draft::new(&plan.jobs).map_err(ApiError::refused)?;
+    Ok((draft, plan.against_live))
+}
+
+async fn look_up(call: &Call, questions: &[BlockerQuery]) -> Result<(LiveBlockers, u64), ApiError> {
+    let mut live = LiveBlockers::default();
+    let mut parts = questions.chunks(LOOKUP_BATCH_SIZE);
+    let first = parts.next().unwrap_or_default();
+    let read = call.read(Consistency::Linearizable, |state, subject, now| {
+        state.blockers(subject, first, now, &mut live).map(|()| now)
+    });
+    let (asked_at, index) = read.await?;
+    for part in parts {
+        yield_now().await;
+        // The local state is never older than the state confirmed for the first batch.
+        let read = call.read(Consistency::Stale, |state, subject, now| {
+            let now = Now { log_ms: now.log_ms.max(asked_at.log_ms), ..now };
+            state.blockers(subject, part, now, &mut live)
+        });
+        read.await?;
+    }
+    Ok((live, index))
+}
+
+/// Checks only the caller's permission, for plans that ignore active leases. Works without a leader.
+async fn check_permission(call: &Call) -> Result<(LiveBlockers, u64), ApiError> {
+    let read = call.read(Consistency::Stale, |_, subject, _| subject.require_permission(Permission::Plan));
+    let ((), index) = read.await?;
+    Ok((LiveBlockers::default(), index))
+}
+
+fn encode_plan(planned: &Planned) -> Result<Vec<u8>, ApiError> {
+    serde_json::to_vec(planned).map_err(|error| ApiError::internal("failed to serialize the plan", error))
+}

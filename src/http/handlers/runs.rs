@@ -1,0 +1,111 @@
+//! Handlers for `/v1/runs`: creating, reading, ending and revoking runs.
+use crate::{
+    http::{
+        extract::{
+            body::Json,
+            call::{Call, WriteOutcome},
+            path,
+        },
+        response::{ApiError, ApiResponse, large::EncodedResponse},
+        signing,
+    },
+    ids,
+};
+use ringfence_core::{Reply, RequestKind};
+use ringfence_protocol::{
+    RunId,
+    body::{CreateRun, EndRun, Page, Run, RunState},
+};
+
+/// Default lifetime of a run: 1 hour.
+const DEFAULT_LIFETIME_MS: u64 = 3_600_000;
+
+/// Create a run.
+///
+/// The response contains the run credential in `token`. A retry with the same idempotency key returns a
+/// credential for the same run. End the run when its work is done, which also ends its leases.
+#[utoipa::path(post, path = "/v1/runs", operation_id = "create_run", tag = "runs", request_body = CreateRun,
+    responses((status = 201, body = Run, description = "The run was created.")))]
+pub(crate) async fn create(call: Call, Json(body): Json<CreateRun>) -> Result<ApiResponse<Run>, ApiError> {
+    let operation = RequestKind::CreateRun {
+        id: RunId::from_bits(ids::ulid_bits()),
+        name: body.name,
+        labels: body.labels,
+        allow: body.allow,
+        authority: body.authority,
+        lifetime_ms: body.lifetime_ms.unwrap_or(DEFAULT_LIFETIME_MS),
+    };
+    let (run, index, replayed) = run_of(call.write(operation).await?)?;
+    // A retry after the run has ended returns its state without a credential.
+    let run = if run.state == RunState::Active { signing::with_credential(&call, run)? } else { run };
+    let location = format!("/v1/runs/{}", run.id);
+    Ok(ApiResponse::ok(run, index).created_at(location).replayed(replayed))
+}
+
+/// List the tenant's runs, oldest first.
+#[utoipa::path(get, path = "/v1/runs", operation_id = "list_runs", tag = "runs", params(
+    ("state" = Option<RunState>, Query, description = "Filter by state."),
+    ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
+    ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page."),
+    ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
+         linearizable.")),
+    responses((status = 200, body = Page<Run>, description = "A page of results.")))]
+pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
+    let parameters = call.parameters()?;
+    let state_filter = parameters.get::<RunState>("state")?;
+    let page = parameters.page::<RunId>()?;
+    let read = call.read(parameters.consistency()?, |state, subject, now| {
+        state.read_runs(subject, state_filter, page.after, page.fetch_limit(), now)
+    });
+    let (found, index) = read.await?;
+    EncodedResponse::page(page, found, |run| run.id, index).await
+}
+
+/// Get a run and its active leases.
+///
+/// A long list of leases is truncated. Use `GET /v1/leases?run=…` to list them all.
+#[utoipa::path(get, path = "/v1/runs/{run}", operation_id = "get_run", tag = "runs", params(
+    ("run" = RunId, Path, description = "Run ID."),
+    ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
+         linearizable.")),
+    responses((status = 200, body = Run, description = "The run.")))]
+pub(crate) async fn show(call: Call, path::Id(run): path::Id<RunId>) -> Result<EncodedResponse, ApiError> {
+    let consistency = call.parameters()?.consistency()?;
+    let (run, index) =
+        call.read(consistency, |state, subject, now| state.read_run(subject, run, now)).await?;
+    EncodedResponse::encode_offloaded(run, index).await
+}
+
+/// End a run and its leases.
+#[utoipa::path(post, path = "/v1/runs/{run}/end", operation_id = "end_run", tag = "runs",
+    params(("run" = RunId, Path, description = "Run ID.")), request_body = EndRun,
+    responses((status = 200, body = Run, description = "The run and its leases have ended.")))]
+pub(crate) async fn end(
+    call: Call,
+    path::Id(run): path::Id<RunId>,
+    Json(body): Json<EndRun>,
+) -> Result<ApiResponse<Run>, ApiError> {
+    finish(&call, RequestKind::EndRun { run, revoke: false, reason: body.reason }).await
+}
+
+/// Revoke a run's credential and end its leases.
+#[utoipa::path(post, path = "/v1/runs/{run}/revoke", operation_id = "revoke_run", tag = "runs",
+    params(("run" = RunId, Path, description = "Run ID.")), request_body = EndRun,
+    responses((status = 200, body = Run, description = "The run's credential is revoked.")))]
+pub(crate) async fn revoke(
+    call: Call,
+    path::Id(run): path::Id<RunId>,
+    Json(body): Json<EndRun>,
+) -> Result<ApiResponse<Run>, ApiError> {
+    finish(&call, RequestKind::EndRun { run, revoke: true, reason: body.reason }).await
+}
+
+async fn finish(call: &Call, operation: RequestKind) -> Result<ApiResponse<Run>, ApiError> {
+    let (run, index, replayed) = run_of(call.write(operation).await?)?;
+    Ok(ApiResponse::ok(run, index).replayed(replayed))
+}
+
+fn run_of(written: WriteOutcome) -> Result<(Run, u64, Option<bool>), ApiError> {
+    let Reply::Run(run) = written.reply else { return Err(ApiError::unexpected(&written.reply)) };
+    Ok((*run, written.index, written.replayed))
+}

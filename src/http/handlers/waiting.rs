@@ -1,0 +1,168 @@
+//! Blocking acquire requests and long polls for queued leases.
+//!
+//! A waiting request releases its request permit. Only its connection keeps its queue position: when the
+//! connection closes, the node records in the log that the waiter has left.
+use crate::{
+    clock,
+    http::{
+        extract::call::Call,
+        middleware::tenant_limit::TenantPermit,
+        response::{ApiError, ApiResponse},
+        signing::{self, GrantInput},
+    },
+    raft::{Unavailable, WaitOutcome, WaiterHandle},
+};
+use ringfence_core::{Now, WaitingLease};
+use ringfence_protocol::{
+    ErrorCode, LeaseId, Problem,
+    body::{Lease, LeaseState},
+    problem::Applied,
+};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Extra wait beyond `wait_ms`, because log time can pause during an election.
+const ELECTION_MARGIN: Duration = Duration::from_millis(4500);
+
+/// The result of waiting for a lease.
+pub(crate) struct WaitResult {
+    pub(crate) lease: Lease,
+    pub(crate) index: u64,
+}
+
+/// Waits until a queued lease is granted or leaves the queue.
+pub(crate) async fn for_grant(
+    call: &Call,
+    waiting: WaitingLease,
+    index: u64,
+    wait_ms: u64,
+) -> Result<WaitResult, ApiError> {
+    let lease = waiting.lease.id;
+    let limit = Duration::from_millis(wait_ms) + ELECTION_MARGIN;
+    let _place = acquire_permit(call).await?;
+    let attachment = call.app.consensus.register_waiter(lease);
+    call.start_waiting(limit);
+    // The lease is queued, even if this node has not applied the entry yet.
+    call.app.consensus.wait_applied(index).await.map_err(|_| Unavailable::Uncertain)?;
+    if let Some(waited) = local_outcome(call, lease, waiting.log_ms)? {
+        return Ok(waited);
+    }
+    match wait_for_outcome(call, attachment, limit).await {
+        Some(WaitOutcome::Granted { log_ms }) => {
+            granted(call, lease, waiting.log_ms, log_ms.saturating_sub(waiting.log_ms))
+        }
+        Some(WaitOutcome::LookAnew) => {
+            local_outcome(call, lease, waiting.log_ms)?.ok_or_else(|| still_queued_error(lease))
+        }
+        Some(WaitOutcome::Lost) | None => Err(still_queued_error(lease)),
+    }
+}
+
+/// Waits up to `wait_ms` for a queued lease to be granted or end, then returns its current state.
+pub(crate) async fn follow(
+    call: &Call,
+    seen: &Lease,
+    seen_ms: u64,
+    wait_ms: u64,
+) -> Result<WaitResult, ApiError> {
+    let lease = seen.id;
+    let _place = acquire_permit(call).await?;
+    let attachment = call.app.consensus.register_waiter(lease);
+    let limit = Duration::from_millis(wait_ms);
+    call.start_waiting(limit);
+    // A read returns the lease's state even if the wait failed.
+    match local_outcome(call, lease, seen_ms) {
+        Ok(Some(waited)) => return Ok(waited),
+        Ok(None) => {}
+        Err(_) => return current_lease(call, lease),
+    }
+    let granted = match wait_for_outcome(call, attachment, limit).await {
+        Some(WaitOutcome::Granted { log_ms }) => {
+            granted(call, lease, seen_ms, log_ms.saturating_sub(seen_ms)).map(Some)
+        }
+        Some(WaitOutcome::LookAnew | WaitOutcome::Lost) | None => local_outcome(call, lease, seen_ms),
+    };
+    granted.ok().flatten().map_or_else(|| current_lease(call, lease), Ok)
+}
+
+async fn acquire_permit(call: &Call) -> Result<TenantPermit, ApiError> {
+    let tenant = call.tenant().await.map_err(|failure| failure.applied(Applied::Unknown))?;
+    call.app.waiting.try_acquire(&tenant).ok_or_else(|| {
+        let detail = format!(
+            "too many waiting requests for this node or tenant (limit: {}, shared by all tenants); \
+             retry on another node with the same idempotency key",
+            call.app.limits.waiting
+        );
+        Problem::new(ErrorCode::Overloaded, detail).with_applied(Applied::Unknown).into()
+    })
+}
+
+/// Waits for the outcome of a queued lease. Returns `None` on timeout or shutdown.
+async fn wait_for_outcome(call: &Call, mut attachment: WaiterHandle, limit: Duration) -> Option<WaitOutcome> {
+    let settled = tokio::select! {
+        // Cancel safe: the outcome remains readable.
+        settled = timeout(limit, attachment.settled()) => settled.ok(),
+        () = call.app.draining.cancelled() => None,
+    };
+    attachment.mark_responded();
+    settled
+}
+
+/// Reads the outcome of a wait from the local state, or `None` if the lease is still queued. See [`granted`]
+/// for `seen_ms`.
+fn local_outcome(call: &Call, lease: LeaseId, seen_ms: u64) -> Result<Option<WaitResult>, ApiError> {
+    let (waits, refusal, index) =
+        call.app.consensus.read(|state, index| (state.is_waiting(lease), state.wait_refusal(lease), index));
+    match refusal {
+        Some(refusal) => Err(ApiError::refused(refusal).at(index)),
+        None if waits => Ok(None),
+        // The lease was granted without notifying this request, so no wait time can be attributed to it.
+        None => granted(call, lease, seen_ms, 0).map(Some),
+    }
+}
+
+/// Returns the lease with its grant if it is still held.
+///
+/// `seen_ms` is a log time known to have passed. The state's own time does not advance without writes, so it
+/// could overstate the remaining TTL.
+fn granted(call: &Call, lease: LeaseId, seen_ms: u64, waited_ms: u64) -> Result<WaitResult, ApiError> {
+    let wall = clock::wall();
+    let (grantable, index) = call.app.consensus.read(|state, index| {
+        let now = Now { log_ms: state.log_ms().max(seen_ms), wall };
+        (GrantInput::read(state, lease, now), index)
+    });
+    let mut grantable =
+        grantable.ok_or_else(|| ApiError::new(ErrorCode::NotFound, "lease not found").at(index))?;
+    let granted = &mut grantable.granted;
+    if granted.lease.state == LeaseState::Ended {
+        let reason = granted.lease.reason.unwrap_or(ringfence_protocol::problem::EndReason::Expired);
+        return Err(ApiError::refused(ringfence_core::Refusal::LeaseEnded { lease, reason }).at(index));
+    }
+    granted.lease.waited_ms = waited_ms;
+    Ok(WaitResult { lease: signing::with_grant(call, grantable)?, index })
+}
+
+fn current_lease(call: &Call, lease: LeaseId) -> Result<WaitResult, ApiError> {
+    let wall = clock::wall();
+    call.app.consensus.read(|state, index| {
+        let view = state.view(lease, Now { log_ms: state.log_ms(), wall });
+        let missing = || ApiError::new(ErrorCode::NotFound, "lease not found").at(index);
+        view.map(|lease| WaitResult { lease, index }).ok_or_else(missing)
+    })
+}
+
+fn still_queued_error(lease: LeaseId) -> ApiError {
+    let detail = format!(
+        "lease {lease} may still be queued; retry with the same idempotency key within the \
+             cluster's grace period"
+    );
+    Problem::new(ErrorCode::OutcomeUncertain, detail).with_applied(Applied::Unknown).into()
+}
+
+impl WaitResult {
+    /// Builds the `201` response to an acquire request.
+    pub(crate) fn created(self, replayed: Option<bool>) -> ApiResponse<Lease> {
+        let location = format!("/v1/leases/{}", self.lease.id);
+        ApiResponse::ok(self.lease, self.index).created_at(location).replayed(replayed)
+    }
+}

@@ -1,0 +1,190 @@
+//! Signing of run credentials, grants and approval statements.
+//!
+//! A grant's `exp` is calculated from the request's arrival time plus its queue time, not from the response
+//! time. The lease's TTL starts later, so the grant never overstates the lease's remaining time, whatever the
+//! commit latency. Checking `exp` is optional for targets: safety depends on the fencing token.
+use super::{
+    app::{App, ClusterIncarnation},
+    extract::call::{Call, Consistency},
+    middleware::RequestMetadata,
+    response::ApiError,
+};
+use crate::{ids, stages::Stage};
+use ringfence_core::{Now, State, outcome::GrantedLease};
+use ringfence_protocol::{
+    Action, Fingerprint, LeaseId, MAX_PORTABLE_GRANT_BYTES, ResourceId, Timestamp,
+    body::{Approval, ApprovalState, Lease, Run, Step, StepKeys, StepStatement},
+    claims::{
+        APPROVAL_TYPE, ApprovalClaims, ApprovalClaimsV2, GRANT_TYPE, GrantClaims, GrantClaimsV2, GrantScope,
+        RUN_TYPE, RunClaims,
+    },
+    name::Version,
+};
+use serde::Serialize;
+use std::sync::Arc;
+
+/// A lease and, for each write set entry, the actions that require approval. The list is empty if none do.
+#[derive(Debug)]
+pub(crate) struct GrantInput {
+    pub(crate) granted: GrantedLease,
+    pub(crate) wanted: Vec<Vec<Action>>,
+}
+
+impl GrantInput {
+    /// Reads a lease and its approval requirements from the state.
+    pub(crate) fn read(state: &State, lease: LeaseId, now: Now) -> Option<Self> {
+        let granted = state.granted(lease, now)?;
+        Some(Self { wanted: state.required_approvals(&granted), granted })
+    }
+}
+
+const GRANT_WARNING: &str = "the grant exceeds the 8 KiB header limit of common proxies; send `Prefer: compact-grant`, \
+    lease fewer scopes, or raise the limit (nginx: large_client_header_buffers)";
+
+/// The request context for signing grants.
+pub(crate) struct Issuer {
+    pub(crate) app: Arc<App>,
+    pub(crate) life: ClusterIncarnation,
+    pub(crate) entry: Arc<RequestMetadata>,
+    /// Whether an oversized grant may use the compact form, which 0.1.0 guards reject.
+    pub(crate) compact: bool,
+}
+
+/// Returns the lease with its signed grant.
+pub(crate) fn with_grant(call: &Call, grantable: GrantInput) -> Result<Lease, ApiError> {
+    let token = sign_grant(&call.issuer(), &grantable)?;
+    Ok(Lease { grant: Some(token), ..grantable.granted.lease })
+}
+
+/// Signs the grant for a lease.
+pub(crate) fn sign_grant(
+    Issuer { app, life, entry, compact }: &Issuer,
+    GrantInput { granted, wanted }: &GrantInput,
+) -> Result<String, ApiError> {
+    let received = entry.received;
+    let GrantedLease { lease, tenant, principal, authority } = granted;
+    let fence = lease.fence.ok_or_else(|| ApiError::internal("signing", "a queued lease has no grant"))?;
+    let scopes = lease.write_set.iter().enumerate().map(|(at, entry)| GrantScope {
+        s: entry.scope.clone(),
+        m: entry.mode,
+        a: entry.actions.clone(),
+        apr: wanted.get(at).cloned().unwrap_or_default(),
+    });
+    let claims = GrantClaims {
+        iss: life.cluster,
+        inc: life.incarnation,
+        tenant: tenant.clone(),
+        sub: lease.run,
+        principal: principal.clone(),
+        lease: lease.id,
+        fence,
+        scopes: scopes.collect(),
+        authority: *authority,
+        iat: seconds(received),
+        exp: seconds(received.plus_ms(lease.waited_ms.saturating_add(lease.expires_in_ms))),
+        jti: jti(),
+    };
+    let mut claims = GrantClaimsV2::from(claims);
+    if !wanted.is_empty() {
+        claims.rules = app.consensus.read(|state, _| state.grant_rules(tenant, &lease.write_set));
+    }
+    let mut token = sign(app, GRANT_TYPE, &claims)?;
+    if token.len() > MAX_PORTABLE_GRANT_BYTES && *compact {
+        claims.compact();
+        token = std::cmp::min_by_key(token, sign(app, GRANT_TYPE, &claims)?, String::len);
+    }
+    if token.len() > MAX_PORTABLE_GRANT_BYTES {
+        entry.grant_warning.get_or_init(|| http::HeaderValue::from_static(GRANT_WARNING));
+    }
+    Ok(token)
+}
+
+/// Adds the signed statements, if the approval can still be used by the caller.
+pub(crate) async fn with_statement(call: &Call, mut approval: Approval) -> Result<Approval, ApiError> {
+    let given = matches!(approval.state, ApprovalState::Approved | ApprovalState::Consumed);
+    let (Some(operation), Some(requested_by), Some(approved_by), Some(key)) =
+        (approval.operation_id, &approval.requested_by, &approval.approved_by, &approval.idempotency_token)
+    else {
+        return Ok(approval);
+    };
+    if !given {
+        return Ok(approval);
+    }
+    let read = call.read(Consistency::Linearizable, |state, subject, now| {
+        Ok(state.signable(approval.id, subject.run, now.log_ms))
+    });
+    let (Some(signable), _) = read.await? else { return Ok(approval) };
+    let claims =
+        |key: &str, resource: &ResourceId, action: &Action, version: Option<&Version>, fingerprint| {
+            let claims = ApprovalClaims {
+                iss: call.cluster_incarnation().cluster,
+                tenant: approval.tenant.clone(),
+                operation,
+                key: key.to_owned(),
+                fingerprint,
+                expected_version: version.map(|version| version.as_str().to_owned()),
+                resource: resource.clone(),
+                action: action.clone(),
+                requested_by: requested_by.clone(),
+                approved_by: approved_by.clone(),
+                exp: seconds(approval.expires_at),
+            };
+            let mut claims = ApprovalClaimsV2::from(claims);
+            (claims.approval, claims.run) = (Some(approval.id), signable.run);
+            sign(&call.app, APPROVAL_TYPE, &claims)
+        };
+    let mut steps = Vec::with_capacity(2 * approval.steps.len());
+    for (at, step) in approval.steps.iter().enumerate() {
+        let Step { resource, action, command, expected_version, compensation } = step;
+        let StepKeys { key, compensation_key } = StepKeys::of(operation, at + 1);
+        // A compensation replaces the version that its step will produce. That version is not known yet, so
+        // the guard checks it.
+        let parts = [
+            (key, action, command, expected_version.as_ref()),
+            (compensation_key, &compensation.action, &compensation.command, None),
+        ];
+        for (key, action, command, version) in parts {
+            let fingerprint = Fingerprint::of(&approval.tenant, resource, action, &command.value())
+                .ok_or_else(|| ApiError::internal("signing", "a step has no fingerprint"))?;
+            let statement = claims(&key, resource, action, version, fingerprint)?;
+            steps.push(StepStatement { key, statement });
+        }
+    }
+    if let (Some(resource), Some(action), Some(fingerprint), true) =
+        (&approval.resource, &approval.action, approval.fingerprint, steps.is_empty())
+    {
+        approval.statement =
+            Some(claims(key, resource, action, approval.expected_version.as_ref(), fingerprint)?);
+    }
+    approval.step_statements = steps;
+    Ok(approval)
+}
+
+/// Returns the run with its signed credential.
+pub(crate) fn with_credential(call: &Call, mut run: Run) -> Result<Run, ApiError> {
+    let claims = RunClaims {
+        iss: call.cluster_incarnation().cluster,
+        inc: call.cluster_incarnation().incarnation,
+        tenant: run.tenant.clone(),
+        sub: run.id,
+        principal: run.created_by.clone(),
+        iat: seconds(call.received()),
+        exp: seconds(call.received().plus_ms(run.expires_in_ms)),
+        jti: jti(),
+    };
+    run.token = Some(sign(&call.app, RUN_TYPE, &claims)?);
+    Ok(run)
+}
+
+fn sign(app: &App, typ: &str, claims: &impl Serialize) -> Result<String, ApiError> {
+    Stage::Sign.timed(|| app.signer().sign(typ, claims)).map_err(|error| ApiError::internal("signing", error))
+}
+
+/// Converts to Unix seconds (RFC 7519 §2), rounding down so that expiry is never extended.
+const fn seconds(at: Timestamp) -> u64 {
+    at.unix_ms() / 1000
+}
+
+fn jti() -> String {
+    format!("{:032x}", ids::ulid_bits())
+}

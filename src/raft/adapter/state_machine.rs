@@ -1,0 +1,508 @@
+//! The local replica of the state machine. openraft applies committed entries to it, and the rest of the node
+//! reads it.
+use super::{
+    format,
+    types::{Applied, Entry, LogId, StoredMembership, TypeConfig},
+    watch,
+};
+use crate::{
+    audit::{AuditOutcome, StartPosition},
+    clock,
+    raft::{
+        background::{blocking, in_background},
+        disk::retry_while_disk_full,
+        peer_status::comparison::ComparisonSlot,
+        pipeline::feed::{EntryEffects, Feed},
+        recovery::journal_transfer::{Journals, SyncReceivers},
+    },
+    stages::Stage,
+    storage::snapshot::{SnapshotError, SnapshotStore},
+    telemetry,
+};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use openraft::{
+    EntryPayload, OptionalSend, RaftSnapshotBuilder,
+    storage::{EntryResponder, RaftStateMachine},
+    type_config::alias::{SnapshotMetaOf, SnapshotOf},
+};
+use ringfence_audit::Origin;
+use ringfence_core::{
+    Actor, ClientRequest, Command, OperationRequest, Outcome, Refusal, Request, RequestKind, State, Success,
+    level,
+};
+use std::{
+    io, mem,
+    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
+};
+
+/// The log position that this node has applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Position {
+    /// The index of the last applied entry.
+    pub(crate) index: u64,
+    /// The term of the leader whose entries are being applied.
+    pub(crate) term: u64,
+}
+
+/// The state and its log position. Clones are cheap and unaffected by later changes.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AppliedState {
+    state: State,
+    last_applied: Option<LogId>,
+    membership: StoredMembership,
+}
+
+impl AppliedState {
+    pub(crate) const fn state(&self) -> &State {
+        &self.state
+    }
+
+    pub(crate) fn position(&self) -> Position {
+        position_of(self)
+    }
+}
+
+/// This node's replicated state and applied position.
+#[derive(Debug)]
+pub(crate) struct Replica {
+    content: RwLock<AppliedState>,
+    feed: Feed,
+    position: watch::Sender<Position>,
+    compared: ComparisonSlot,
+}
+
+impl Replica {
+    fn new() -> Self {
+        Self {
+            content: RwLock::default(),
+            feed: Feed::default(),
+            position: watch::Sender::default(),
+            compared: ComparisonSlot::default(),
+        }
+    }
+
+    fn content(&self) -> RwLockReadGuard<'_, AppliedState> {
+        self.content.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Calls `read` with the state and its applied index. `read` blocks applying and must return quickly.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&State, u64) -> T) -> T {
+        let content = self.content();
+        read(&content.state, content.last_applied.map_or(0, |log_id| log_id.index))
+    }
+
+    /// Returns the consumers of applied entries.
+    pub(crate) const fn feed(&self) -> &Feed {
+        &self.feed
+    }
+
+    /// Returns the slot for the state to compare with other replicas.
+    pub(crate) const fn comparison_slot(&self) -> &ComparisonSlot {
+        &self.compared
+    }
+
+    /// Subscribes to the applied position.
+    pub(crate) fn watch(&self) -> watch::Receiver<Position> {
+        self.position.subscribe()
+    }
+
+    /// Returns a point-in-time copy for long-running reads. Dropping the last clone of a large state is slow,
+    /// so avoid that on a latency-sensitive thread.
+    pub(crate) fn snapshot(&self) -> AppliedState {
+        self.content().clone()
+    }
+
+    /// Replaces the state and returns the old one. See [`Self::snapshot`] for where to drop it.
+    fn replace(&self, content: AppliedState) -> AppliedState {
+        let position = position_of(&content);
+        let old = mem::replace(&mut *self.content.write().unwrap_or_else(PoisonError::into_inner), content);
+        self.feed.reset(position.index);
+        self.position.send_replace(position);
+        old
+    }
+
+    /// Returns the last applied membership.
+    pub(crate) fn membership(&self) -> StoredMembership {
+        self.content().membership.clone()
+    }
+
+    pub(crate) fn apply(&self, entry: Entry) -> io::Result<Applied> {
+        let log_id = entry.log_id;
+        let mut content = self.content.write().unwrap_or_else(PoisonError::into_inner);
+        let term = *log_id.committed_leader_id();
+        let term: u64 = term.term;
+        content.state.begin_term(term);
+        let gave = match entry.payload {
+            EntryPayload::Blank => None,
+            EntryPayload::Membership(membership) => {
+                content.membership = StoredMembership::new(Some(log_id), membership);
+                None
+            }
+            EntryPayload::Normal(payload) => Some(apply_command(&mut content.state, payload.0)?),
+        };
+        content.last_applied = Some(log_id);
+        let log_ms = content.state.log_ms();
+        if gave.as_ref().is_some_and(|gave| gave.compares) {
+            self.compared.put(content.clone());
+        }
+        drop(content);
+        let (reply, caused) = gave.map_or_else(Default::default, |gave| (Some(gave.reply), gave.caused));
+        telemetry::events(term, &caused.events);
+        self.feed.publish(log_id.index, log_ms, caused);
+        self.position.send_replace(Position { index: log_id.index, term });
+        Ok(Applied { index: log_id.index, reply })
+    }
+}
+
+/// A command's result and effects, and whether it triggers a state comparison.
+struct CommandResult {
+    reply: Result<Success, Refusal>,
+    caused: EntryEffects,
+    compares: bool,
+}
+
+fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<CommandResult> {
+    // Skipping an entry that other nodes can decode would make the state diverge, so the node stops instead.
+    let command = Command::from_bytes(&bytes).map_err(|error| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("failed to decode a log entry: {error}"))
+    })?;
+    let compares = command.request == Request::Compare;
+    let at = command.wall;
+    let who = match &command.request {
+        Request::Client(client) => state.identify(&client.actor),
+        Request::Denied(denial) | Request::DeniedApproval(denial, _) => state.identify(&denial.actor),
+        Request::Tick
+        | Request::Genesis(_)
+        | Request::Attend(_)
+        | Request::Absent(_)
+        | Request::RetireNode(_)
+        | Request::Compare
+        | Request::RaiseLevel(_)
+        | Request::JournalHead(_)
+        | Request::AdmitNode(_)
+        | Request::SkipFences
+        | Request::Retain(_) => None,
+    };
+    let begins = matches!(command.request, Request::Genesis(_));
+    let classes = state.classes();
+    let decided =
+        decided_approval(&command.request).and_then(|(actor, id)| state.operation_under_decision(actor, id));
+    let Outcome { reply, events, archived } = state.apply(command);
+    expect_known_level(state)?;
+    let compares = compares && reply.is_ok();
+    let (events, command, came) =
+        (events.into(), Some(bytes), AuditOutcome::of(&reply).with_operation(decided));
+    let began = origin_of(state).filter(|_| begins && reply.is_ok());
+    let forgotten = state.evicted_operations();
+    let caused = EntryEffects { at, events, command, who, came, classes, archived, forgotten, began };
+    Ok(CommandResult { reply, caused, compares })
+}
+
+fn decided_approval(request: &Request) -> Option<(&Actor, ringfence_protocol::ApprovalId)> {
+    if let Request::DeniedApproval(denial, approval) = request {
+        return Some((&denial.actor, *approval));
+    }
+    let Request::Client(ClientRequest { actor, operation: RequestKind::Intent(intent), .. }) = request else {
+        return None;
+    };
+    let (OperationRequest::Approve { approval, .. } | OperationRequest::Deny { approval, .. }) = **intent
+    else {
+        return None;
+    };
+    Some((actor, approval))
+}
+
+/// Checks that this build supports the state's feature level. If not, the node stops to avoid diverging.
+fn expect_known_level(state: &State) -> io::Result<()> {
+    let (found, known, build) = (state.level(), level::supported(), env!("CARGO_PKG_VERSION"));
+    if found <= known {
+        return Ok(());
+    }
+    let text = format!(
+        "the cluster is at feature level {found}, but this version ({build}) supports only level \
+         {known}; upgrade this node"
+    );
+    Err(io::Error::new(io::ErrorKind::InvalidData, text))
+}
+
+fn position_of(content: &AppliedState) -> Position {
+    Position { index: content.last_applied.map_or(0, |log_id| log_id.index), term: content.state.term() }
+}
+
+type Meta = SnapshotMetaOf<TypeConfig>;
+
+fn invalid(what: &str, error: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{what}: {error}"))
+}
+
+/// openraft's view of the replica.
+pub(crate) struct StateMachine {
+    replica: Arc<Replica>,
+    snapshots: Arc<SnapshotStore>,
+}
+
+impl StateMachine {
+    /// Opens the replica at its latest snapshot. openraft applies the rest of the log.
+    ///
+    /// # Errors
+    /// Fails if the snapshot is corrupt or was written by an incompatible version.
+    pub(crate) fn open(snapshots: Arc<SnapshotStore>) -> io::Result<Self> {
+        let replica = Arc::new(Replica::new());
+        if let Some((meta, data)) = read_latest(&snapshots)? {
+            replica.replace(decode(&meta, &data)?);
+        }
+        Ok(Self { replica, snapshots })
+    }
+
+    /// Returns the origin and index that the journals must cover, or `None` before genesis.
+    pub(crate) fn journal_start(&self) -> Option<StartPosition> {
+        let content = self.replica.content();
+        Some(StartPosition { origin: origin_of(&content.state)?, applied: position_of(&content).index })
+    }
+
+    /// Records all subsequently applied entries in `journals`.
+    pub(crate) fn set_journals(&self, journals: Journals) {
+        // The journals are opened only once.
+        self.replica.feed.journals.set(journals).ok();
+    }
+
+    fn journals(&self) -> Option<&Journals> {
+        self.replica.feed.journals.get()
+    }
+
+    /// The replica, for readers.
+    pub(crate) fn replica(&self) -> Arc<Replica> {
+        Arc::clone(&self.replica)
+    }
+}
+
+/// Reads the header and state of the latest snapshot, verifying every block.
+fn read_latest(snapshots: &SnapshotStore) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
+    let files = snapshots.list().map_err(io::Error::other)?;
+    let Some(newest) = files.first() else {
+        return Ok(None);
+    };
+    let mut reader = newest.open().map_err(io::Error::other)?;
+    let mut data = Vec::new();
+    while let Some(block) = reader.next_block().map_err(io::Error::other)? {
+        data.extend_from_slice(block);
+    }
+    Ok(Some((reader.meta().to_vec(), data)))
+}
+
+/// Returns the cluster and incarnation that identify a state's journals, or `None` before genesis.
+pub(crate) fn origin_of(state: &State) -> Option<Origin> {
+    state.identity().map(|genesis| Origin { cluster: genesis.cluster, incarnation: genesis.incarnation })
+}
+
+fn decode(meta: &[u8], data: &[u8]) -> io::Result<AppliedState> {
+    let meta: Meta = format::decode("the snapshot header", meta)?;
+    let state =
+        State::from_bytes(data).map_err(|error| invalid("failed to decode the snapshot state", error))?;
+    Ok(AppliedState { state, last_applied: meta.last_log_id, membership: meta.last_membership })
+}
+
+/// Encodes a snapshot header.
+pub(crate) fn encode_header(last_log_id: Option<LogId>, membership: StoredMembership) -> io::Result<Vec<u8>> {
+    format::encode(&Meta { last_log_id, last_membership: membership })
+}
+
+/// Builds a snapshot of the state as of the builder's creation, without blocking writes, reads or heartbeats.
+pub(crate) struct SnapshotBuilder {
+    snapshots: Arc<SnapshotStore>,
+    content: Option<AppliedState>,
+    /// Completes when the journals are durable up to the snapshot's index.
+    journals: Option<SyncReceivers>,
+}
+
+/// Waits until the journals are durable, which is required before compacting the log.
+async fn durable(journals: Option<SyncReceivers>) -> io::Result<()> {
+    for journal in journals.into_iter().flatten() {
+        journal
+            .await
+            .map_err(|_| io::Error::other("failed to sync a journal because it is closed or not writable"))?;
+    }
+    Ok(())
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = Bytes;
+
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, Bytes>, io::Error> {
+        let content =
+            self.content.take().ok_or_else(|| io::Error::other("the snapshot builder was already used"))?;
+        durable(self.journals.take()).await?;
+        let write = move || {
+            let started = clock::monotonic();
+            let encoded = EncodedSnapshot::of(&content, content.state.to_bytes().into())?;
+            // Free the parts of the state that have since changed before waiting for the disk.
+            drop(content);
+            tracing::debug!(millis = clock::since(started).as_millis(), "serialized the state");
+            io::Result::Ok(encoded)
+        };
+        let encoded = in_background("snapshot", write).await??;
+        retry_while_disk_full(&self.snapshots, move |snapshots| encoded.store(snapshots)).await
+    }
+}
+
+/// A serialized snapshot that is ready to be written.
+struct EncodedSnapshot {
+    index: u64,
+    term: u64,
+    head: Vec<u8>,
+    data: Bytes,
+    meta: SnapshotMetaOf<TypeConfig>,
+}
+
+impl EncodedSnapshot {
+    /// Adds snapshot metadata to `data`, the serialized state.
+    fn of(content: &AppliedState, data: Bytes) -> io::Result<Self> {
+        Ok(Self {
+            index: content.last_applied.map_or(0, |log_id| log_id.index),
+            term: content.state.term(),
+            head: encode_header(content.last_applied, content.membership.clone())?,
+            data,
+            meta: SnapshotMetaOf::<TypeConfig> {
+                last_log_id: content.last_applied,
+                last_membership: content.membership.clone(),
+            },
+        })
+    }
+
+    /// Persists the snapshot and returns it in openraft's representation.
+    fn store(&self, snapshots: &SnapshotStore) -> Result<SnapshotOf<TypeConfig, Bytes>, SnapshotError> {
+        let started = clock::monotonic();
+        snapshots.write(self.index, &self.term.to_string(), &self.head, &self.data)?;
+        let (bytes, millis) = (self.data.len(), clock::since(started).as_millis());
+        tracing::info!(bytes, millis, index = self.index, "wrote a snapshot");
+        Ok(SnapshotOf::<TypeConfig, Bytes> { meta: self.meta.clone(), snapshot: self.data.clone() })
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = Bytes;
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        let content = self.replica.content();
+        Ok((content.last_applied, content.membership.clone()))
+    }
+
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    where
+        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+    {
+        while let Some(next) = entries.next().await {
+            let (entry, responder) = next?;
+            if let Some(journals) = self.journals() {
+                journals.wait_for_capacity().await?;
+            }
+            let applied = Stage::Apply.timed(|| self.replica.apply(entry))?;
+            if let Some(responder) = responder {
+                responder.send(applied);
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder {
+            snapshots: Arc::clone(&self.snapshots),
+            content: Some(self.replica.snapshot()),
+            journals: self.journals().map(Journals::request_sync),
+        }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMetaOf<TypeConfig>,
+        snapshot: Bytes,
+    ) -> Result<(), io::Error> {
+        let (last_applied, membership) = (meta.last_log_id, meta.last_membership.clone());
+        // Decoding, writing and dropping a large state are slow, so each runs on a separate thread.
+        let read = move || {
+            let state = State::from_bytes(&snapshot)
+                .map_err(|error| invalid("failed to decode the snapshot state", error))?;
+            let content = AppliedState { state, last_applied, membership };
+            EncodedSnapshot::of(&content, snapshot).map(|encoded| (encoded, content))
+        };
+        let (encoded, content) = in_background("snapshot", read).await??;
+        self.snapshots.set_installing(true);
+        if let (Some(journals), Some(origin)) = (self.journals(), origin_of(&content.state)) {
+            durable(Some(journals.replaced(origin, position_of(&content).index))).await?;
+        }
+        // Persist first: the log that the snapshot replaces is purged after this returns.
+        retry_while_disk_full(&self.snapshots, move |snapshots| encoded.store(snapshots)).await?;
+        self.snapshots.set_installing(false);
+        let replica = Arc::clone(&self.replica);
+        blocking(move || drop(replica.replace(content))).await
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<TypeConfig, Bytes>>, io::Error> {
+        let snapshots = Arc::clone(&self.snapshots);
+        let latest = blocking(move || read_latest(&snapshots)).await??;
+        let Some((meta, data)) = latest else {
+            return Ok(None);
+        };
+        let meta = format::decode("the snapshot header", &meta)?;
+        Ok(Some(SnapshotOf::<TypeConfig, Bytes> { meta, snapshot: Bytes::from(data) }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft::{entry::RaftEntry as _, testing::log_id};
+
+    /// Applies Raft-internal entries. Each advances the applied index, which is enough to distinguish states.
+    async fn apply(machine: &mut StateMachine, indexes: std::ops::RangeInclusive<u64>) {
+        let entry = |index| Ok((Entry::new_blank(log_id::<TypeConfig>(index, 1, index)), None));
+        machine.apply(futures_util::stream::iter(indexes.map(entry))).await.unwrap();
+    }
+
+    fn machine(directory: &tempfile::TempDir) -> StateMachine {
+        StateMachine::open(Arc::new(SnapshotStore::open(directory.path()).unwrap())).unwrap()
+    }
+
+    #[tokio::test]
+    async fn snapshot_is_point_in_time_and_does_not_block_writes() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut machine = machine(&directory);
+        apply(&mut machine, 1..=3).await;
+        let then = machine.replica.snapshot();
+        let mut builder = machine.get_snapshot_builder().await;
+        apply(&mut machine, 4..=9).await;
+        let made = builder.build_snapshot().await.unwrap();
+
+        assert_eq!(machine.replica().read(|state, index| (state.term(), index)), (9, 9));
+        assert_eq!(made.meta.last_log_id, then.last_applied);
+        assert_eq!(made.snapshot, then.state.to_bytes());
+        let reopened = self::machine(&directory);
+        assert_eq!(reopened.replica().read(|state, index| (state.term(), index)), (3, 3));
+    }
+
+    #[tokio::test]
+    async fn installed_snapshot_is_visible_immediately_and_after_restart() {
+        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut leader = machine(&from);
+        apply(&mut leader, 1..=5).await;
+        let made = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        let mut follower = machine(&to);
+        apply(&mut follower, 1..=2).await;
+        let mut position = follower.replica().watch();
+        position.mark_unchanged();
+        follower.install_snapshot(&made.meta, made.snapshot.clone()).await.unwrap();
+
+        assert!(position.has_changed().unwrap());
+        for follower in [follower, machine(&to)] {
+            let content = follower.replica().snapshot();
+            assert_eq!(
+                (content.last_applied, content.state.to_bytes()),
+                (made.meta.last_log_id, made.snapshot.to_vec())
+            );
+        }
+        let damaged = made.snapshot.slice(1..);
+        assert!(machine(&to).install_snapshot(&made.meta, damaged).await.is_err());
+    }
+}

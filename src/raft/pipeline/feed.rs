@@ -1,0 +1,71 @@
+//! Delivers the effects of applied entries to local waiters, the event history and the journals.
+use super::{history::History, waiters::WaiterRegistry};
+use crate::{
+    audit::{AppliedEntry, ArchiveBatch, AuditOutcome},
+    raft::recovery::journal_transfer::Journals,
+};
+use bytes::Bytes;
+use ringfence_audit::Origin;
+use ringfence_core::{Event, Identity, RetentionClasses};
+use ringfence_protocol::{Timestamp, body::Operation};
+use std::sync::{Arc, OnceLock};
+
+/// The consumers of applied entries.
+///
+/// Entries are published in order, after the state changes and before the applied index advances. A task that
+/// has waited for an index therefore sees that entry's effects.
+#[derive(Debug, Default)]
+pub(crate) struct Feed {
+    pub(crate) waits: Arc<WaiterRegistry>,
+    pub(crate) history: Arc<History>,
+    pub(crate) revocations: super::revocations::Revocations,
+    /// Unset while the state is loaded only for a restore.
+    pub(crate) journals: OnceLock<Journals>,
+}
+
+/// The effects of one log entry. There are no events if the entry only advanced time.
+#[derive(Debug, Default)]
+pub(crate) struct EntryEffects {
+    /// The leader's wall-clock timestamp.
+    pub(crate) at: Timestamp,
+    pub(crate) events: Arc<[Event]>,
+    /// The encoded command, or `None` for Raft-internal entries.
+    pub(crate) command: Option<Bytes>,
+    /// The identity of the caller.
+    pub(crate) who: Option<Identity>,
+    /// The outcome of the command.
+    pub(crate) came: AuditOutcome,
+    /// The retention classes that policy assigns to the entry's records.
+    pub(crate) classes: RetentionClasses,
+    /// Operations moved from memory to the archive.
+    pub(crate) archived: Vec<Arc<Operation>>,
+    /// The number of archived operations evicted so far.
+    pub(crate) forgotten: u64,
+    /// The cluster's origin, if this is the genesis entry.
+    pub(crate) began: Option<Origin>,
+}
+
+impl Feed {
+    /// Publishes the effects of the entry at `index`. `log_ms` is the log time after applying it.
+    pub(crate) fn publish(&self, index: u64, log_ms: u64, caused: EntryEffects) {
+        let EntryEffects { at, events, command, who, came, classes, archived, forgotten, began } = caused;
+        self.waits.notify_events(log_ms, &events);
+        self.revocations.publish(&events);
+        if let Some(Journals { audit, archive }) = self.journals.get() {
+            let events = Arc::clone(&events);
+            audit.record(AppliedEntry { log_index: index, command, who, came, events, classes });
+            if let Some(origin) = began {
+                // The archive starts empty, so there is no need to wait for durability.
+                drop(archive.journal().prepare_snapshot_install(origin, 0));
+            }
+            archive.journal().archive(ArchiveBatch { log_index: index, operations: archived, forgotten });
+        }
+        self.history.record(index, at, events);
+    }
+
+    /// Resets consumers after installing a snapshot at `index`. The skipped entries were never published.
+    pub(crate) fn reset(&self, index: u64) {
+        self.waits.request_recheck();
+        self.history.reset(index);
+    }
+}

@@ -1,0 +1,10 @@
+//! The request path: proposals, linearizable reads, log time, and delivery of applied events.
+pub(crate) mod feed;
+pub(crate) mod history;
+pub(crate) mod log_clock;
+pub(crate) mod proposals;
+pub(crate) mod reads;
+pub(crate) mod revocations;
+pub(crate) mod ticks;
+pub(crate) mod tree_heads;
+pub(crate) mod waiters;

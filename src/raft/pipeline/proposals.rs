@@ -1,0 +1,271 @@
+//! The bounded proposal queue and the task that drains it into the log.
+//!
+//! Queued commands are proposed as one batch, and commands that arrive during an fsync share the next one.
+//! There is no general linger timer. Only acquire requests that would join the wait queue anyway are delayed,
+//! to share a batch with the release that is likely to follow. Proposed alone, they would delay that release
+//! and thus every waiter.
+use crate::{
+    clock,
+    raft::{
+        Unavailable,
+        adapter::types::{Applied, Payload},
+        shared::Shared,
+    },
+    stages::Stage,
+    tasks::{ExitPolicy, Tasks},
+};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use openraft::errors::ClientWriteError;
+use ringfence_core::{Command, RequestKind, command::Request};
+use std::{
+    convert::Infallible,
+    io,
+    sync::{Arc, PoisonError},
+    time::{Duration, Instant},
+};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
+
+/// Capacity of the proposal queue. Further requests are rejected as overloaded.
+const QUEUE_CAPACITY: usize = 8192;
+/// Maximum number of requests per batch.
+const MAX_BATCH: usize = 1024;
+/// Time that requests wait for a new leader to apply an entry of its own term.
+const LEADER_READY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time that an acquire request bound for the wait queue lingers for another request to batch with.
+const ACQUIRE_LINGER: Duration = Duration::from_millis(2);
+
+/// Maximum wait for the previous batch. Followers receive nothing more until they have that batch, so
+/// proposing earlier only costs an fsync. The timeout lets requests be rejected when the log is stalled.
+const PREVIOUS_BATCH_TIMEOUT: Duration = Duration::from_millis(3);
+/// Number of results delivered before yielding. Otherwise clients that share a connection would proceed in
+/// lockstep, leaving this thread idle during each log write.
+const RESULTS_PER_YIELD: usize = 8;
+
+/// A request and the channel for its outcome.
+pub(crate) struct Proposal {
+    request: Request,
+    /// When the request was queued.
+    since: Instant,
+    answer: oneshot::Sender<Result<Applied, Unavailable>>,
+}
+
+/// The sending half of the proposal queue.
+#[derive(Clone)]
+pub(crate) struct Proposals {
+    queue: mpsc::Sender<Proposal>,
+}
+
+impl Proposals {
+    /// Creates the queue and returns both halves.
+    pub(crate) fn channel() -> (Self, mpsc::Receiver<Proposal>) {
+        let (queue, waiting) = mpsc::channel(QUEUE_CAPACITY);
+        (Self { queue }, waiting)
+    }
+
+    /// Appends a request to the log, if this node is the leader, and waits for its result.
+    pub(crate) async fn propose(&self, request: Request) -> Result<Applied, Unavailable> {
+        let (answer, answered) = oneshot::channel();
+        self.queue.try_send(Proposal { request, since: clock::monotonic(), answer }).map_err(|error| {
+            match error {
+                mpsc::error::TrySendError::Full(_) => Unavailable::Overloaded,
+                mpsc::error::TrySendError::Closed(_) => Unavailable::ShuttingDown,
+            }
+        })?;
+        // If the batch was dropped, the outcome is unknown.
+        answered.await.unwrap_or(Err(Unavailable::Uncertain))
+    }
+}
+
+/// Drains the queue until the node stops.
+pub(crate) async fn run(shared: Arc<Shared>, mut waiting: mpsc::Receiver<Proposal>, tasks: Tasks) {
+    let mut batch = Vec::new();
+    let mut last = None;
+    while waiting.recv_many(&mut batch, MAX_BATCH).await > 0 {
+        if let Some(decided) = last.take().filter(|_| batch.len() < MAX_BATCH) {
+            timeout(PREVIOUS_BATCH_TIMEOUT, decided).await.ok();
+        }
+        if shared.replica.read(|state, _| batch.iter().all(|proposal| state.would_queue(&proposal.request))) {
+            // Cancel safe: `recv` removes a request only when it returns it.
+            batch.extend(timeout(ACQUIRE_LINGER, waiting.recv()).await.ok().flatten());
+        }
+        // Yield once, so that ready tasks can add their requests to this batch.
+        tokio::task::yield_now().await;
+        while batch.len() < MAX_BATCH
+            && let Ok(next) = waiting.try_recv()
+        {
+            batch.push(next);
+        }
+        // A request is reported as not applied only if it never will be, even if its caller stopped waiting.
+        let (under_way, decided) = oneshot::channel();
+        last = Some(decided);
+        submit(&shared, &mut batch, &tasks, under_way).await;
+    }
+}
+
+/// A guard that is dropped when a batch gets its first outcome or is not proposed.
+type InFlightGuard = oneshot::Sender<Infallible>;
+
+async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, under_way: InFlightGuard) {
+    let Some(term) = shared.wait_for_ready_term(LEADER_READY_TIMEOUT).await else {
+        refuse(batch, Unavailable::NoLeader);
+        return;
+    };
+    if let Err(error) = skip_lost_fences(shared).await {
+        tracing::error!(%error, "failed to advance the fence counter past the truncated log tail");
+        refuse(batch, Unavailable::NoLeader);
+        return;
+    }
+    if shared.disk.is_stalled() {
+        refuse_clients(batch, |_| true);
+    } else if shared.disk.rejects_growth() {
+        refuse_clients(batch, RequestKind::grows);
+    }
+    if batch.is_empty() {
+        return;
+    }
+    let Some(log_ms) = shared.clock.stamp(term, clock::monotonic()) else {
+        refuse(batch, Unavailable::NoLeader);
+        return;
+    };
+    let wall = clock::wall();
+    let (mut payloads, mut waiting) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
+    for Proposal { request, since, answer } in batch.drain(..) {
+        Stage::Queue.record_since(since);
+        payloads.push(Payload(Bytes::from(Command { log_ms, wall, request }.to_bytes())));
+        waiting.push(answer);
+    }
+    metrics::counter!("ringfence_operations_total").increment(payloads.len() as u64);
+    metrics::counter!("ringfence_appends_total").increment(1);
+    let proposed = clock::monotonic();
+    match shared.raft.client_write_many(payloads).await {
+        Ok(outcomes) => {
+            tasks.spawn(
+                "outcomes",
+                ExitPolicy::Fine,
+                deliver_outcomes(outcomes, proposed, waiting, under_way),
+            );
+        }
+        Err(error) => {
+            tracing::error!(%error, "failed to append to the log because raft has stopped");
+            for answer in waiting {
+                answer.send(Err(Unavailable::ShuttingDown)).ok();
+            }
+        }
+    }
+}
+
+/// Commits [`Request::SkipFences`] before any other command, if the log was truncated and no peer has a copy.
+async fn skip_lost_fences(shared: &Shared) -> io::Result<()> {
+    let pending = || shared.truncated.lock().unwrap_or_else(PoisonError::into_inner);
+    let Some(truncated) = pending().clone() else { return Ok(()) };
+    let (has_begun, log_ms) = shared.replica.read(|state, _| (state.identity().is_some(), state.log_ms()));
+    if has_begun {
+        let command = Command { log_ms, wall: clock::wall(), request: Request::SkipFences };
+        shared.raft.client_write(Payload(command.to_bytes().into())).await.map_err(io::Error::other)?;
+        tracing::warn!("the log had an incomplete tail and no peer has a copy; fencing tokens jump ahead");
+    }
+    crate::raft::background::blocking(move || truncated.clear()).await??;
+    *pending() = None;
+    Ok(())
+}
+
+fn refuse(batch: &mut Vec<Proposal>, why: Unavailable) {
+    for proposal in batch.drain(..) {
+        proposal.answer.send(Err(why)).ok();
+    }
+}
+
+/// Rejects the client requests that match `refused` for lack of disk space.
+///
+/// On a nearly full disk, reserved space still allows ticks, renewals and releases. Once that is exhausted,
+/// all client requests are rejected instead of waiting in memory indefinitely.
+fn refuse_clients(batch: &mut Vec<Proposal>, refused: impl Fn(&RequestKind) -> bool) {
+    // Audit records of denied requests are best effort and can be dropped.
+    let refused = |request: &Request| {
+        matches!(request, Request::Client(client) if refused(&client.operation))
+            || matches!(request, Request::Denied(_) | Request::DeniedApproval(..))
+    };
+    for proposal in batch.extract_if(.., |proposal| refused(&proposal.request)) {
+        proposal.answer.send(Err(Unavailable::StorageFull)).ok();
+    }
+}
+
+type Outcomes = futures_util::stream::BoxStream<
+    'static,
+    Result<
+        openraft::raft::WriteResult<crate::raft::adapter::types::TypeConfig>,
+        openraft::errors::Fatal<crate::raft::adapter::types::TypeConfig>,
+    >,
+>;
+
+async fn deliver_outcomes(
+    outcomes: Outcomes,
+    proposed: Instant,
+    waiting: Vec<oneshot::Sender<Result<Applied, Unavailable>>>,
+    under_way: InFlightGuard,
+) {
+    // The stream ends early if Raft stops, but is still polled once per remaining caller.
+    let mut outcomes = outcomes.fuse();
+    let mut under_way = Some(under_way);
+    for (told, response) in waiting.into_iter().enumerate() {
+        if told > 0 && told.is_multiple_of(RESULTS_PER_YIELD) {
+            tokio::task::yield_now().await;
+        }
+        let outcome = match outcomes.next().await {
+            Some(Ok(Ok(written))) => Ok(written.response),
+            // Not appended to the log.
+            Some(Ok(Err(ClientWriteError::ForwardToLeader(_)))) => Err(Unavailable::NoLeader),
+            // Appended before leadership was lost, so it may still be committed.
+            Some(Ok(Err(
+                ClientWriteError::LogEntryDiscarded(_)
+                | ClientWriteError::ChangeMembershipError(_)
+                | ClientWriteError::PreconditionFailed(_),
+            )))
+            | Some(Err(_))
+            | None => Err(Unavailable::Uncertain),
+        };
+        drop(under_way.take());
+        Stage::Log.record_since(proposed);
+        // The caller may have timed out.
+        response.send(outcome).ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft::errors::Fatal;
+
+    #[tokio::test]
+    async fn next_batch_can_start_before_all_results_are_delivered() {
+        let (waiting, mut responses): (Vec<_>, Vec<_>) =
+            (0..=RESULTS_PER_YIELD).map(|_| oneshot::channel()).unzip();
+        let (under_way, decided) = oneshot::channel();
+        let next = async {
+            decided.await.unwrap_err();
+            responses.iter_mut().filter_map(|response| response.try_recv().ok()).count()
+        };
+        let outcomes = futures_util::stream::empty().boxed();
+        let ((), told) =
+            tokio::join!(deliver_outcomes(outcomes, clock::monotonic(), waiting, under_way), next);
+        assert_eq!(told, RESULTS_PER_YIELD);
+    }
+
+    #[tokio::test]
+    async fn all_callers_get_a_result_if_raft_stops_mid_batch() {
+        // Like openraft's stream, this one ends after the failure and must not be polled again.
+        let stopped = futures_util::stream::unfold(Some(()), |state| async move {
+            state.map(|()| (Err(Fatal::Stopped), None))
+        });
+        let (waiting, responses): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
+        deliver_outcomes(stopped.boxed(), clock::monotonic(), waiting, oneshot::channel().0).await;
+        for answer in responses {
+            assert!(matches!(answer.await, Ok(Err(Unavailable::Uncertain))));
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The read barrier: one confirmation of leadership serves all reads that arrived before it began.
+use crate::{
+    clock,
+    raft::{ReadPoint, Unavailable, shared::Shared},
+};
+use openraft::raft::ReadPolicy;
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
+
+/// Capacity of the read queue. Further reads are rejected as overloaded.
+const QUEUE_CAPACITY: usize = 8192;
+/// Number of reads released before yielding. Releasing all at once would delay the first response on a shared
+/// connection until the last is ready, leaving the clients and this node idle in turn.
+const READS_PER_YIELD: usize = 16;
+const LEADER_READY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for one leadership confirmation, after which the waiting reads fail with a no-leader error.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) type Waiter = oneshot::Sender<Result<ReadPoint, Unavailable>>;
+
+/// The sending half of the read queue.
+#[derive(Clone)]
+pub(crate) struct Reads {
+    queue: mpsc::Sender<Waiter>,
+}
+
+impl Reads {
+    pub(crate) fn channel() -> (Self, mpsc::Receiver<Waiter>) {
+        let (queue, waiting) = mpsc::channel(QUEUE_CAPACITY);
+        (Self { queue }, waiting)
+    }
+
+    /// Waits for a leadership confirmation that starts after this call.
+    pub(crate) async fn confirm(&self) -> Result<ReadPoint, Unavailable> {
+        let (waiter, answered) = oneshot::channel();
+        self.queue.try_send(waiter).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => Unavailable::Overloaded,
+            mpsc::error::TrySendError::Closed(_) => Unavailable::ShuttingDown,
+        })?;
+        // Reads have no side effects, so an unknown outcome can be reported as not applied.
+        answered.await.unwrap_or(Err(Unavailable::NoLeader))
+    }
+}
+
+/// Confirms batches of reads until the node stops.
+pub(crate) async fn run(shared: Arc<Shared>, mut waiting: mpsc::Receiver<Waiter>) {
+    let mut batch = Vec::new();
+    while waiting.recv_many(&mut batch, QUEUE_CAPACITY).await > 0 {
+        tokio::task::yield_now().await;
+        while let Ok(next) = waiting.try_recv() {
+            batch.push(next);
+        }
+        let point = timeout(CONFIRM_TIMEOUT, confirm(&shared)).await.unwrap_or(Err(Unavailable::NoLeader));
+        notify_readers(&mut batch, point).await;
+    }
+}
+
+async fn notify_readers(batch: &mut Vec<Waiter>, point: Result<ReadPoint, Unavailable>) {
+    while !batch.is_empty() {
+        for waiter in batch.drain(..batch.len().min(READS_PER_YIELD)) {
+            waiter.send(point).ok();
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+async fn confirm(shared: &Shared) -> Result<ReadPoint, Unavailable> {
+    shared.wait_for_ready_term(LEADER_READY_TIMEOUT).await.ok_or(Unavailable::NoLeader)?;
+    metrics::counter!("ringfence_read_rounds_total").increment(1);
+    let linearizer = shared.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|error| {
+        tracing::debug!(%error, "leadership could not be confirmed");
+        Unavailable::NoLeader
+    })?;
+    let ready = linearizer.await_ready(&shared.raft).await.map_err(|_| Unavailable::ShuttingDown)?;
+    // Read the clock after the confirmation, so that an already deposed leader never returns its log time.
+    let log_ms = shared.clock.peek(clock::monotonic()).ok_or(Unavailable::NoLeader)?;
+    Ok(ReadPoint { index: ready.read_log_id().index(), log_ms })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn first_reads_complete_before_the_last_are_released() {
+        let channels = (0..=READS_PER_YIELD).map(|_| oneshot::channel::<Result<ReadPoint, Unavailable>>());
+        let (mut batch, mut responses): (Vec<_>, Vec<_>) = channels.unzip();
+        let (first, mut last) = (responses.remove(0), responses.pop().unwrap());
+        let reader = async {
+            first.await.unwrap().unwrap();
+            last.try_recv().is_err()
+        };
+        let ((), is_last_waiting) =
+            tokio::join!(notify_readers(&mut batch, Ok(ReadPoint { index: 1, log_ms: 1 })), reader);
+        assert!(is_last_waiting, "all were told at once");
+    }
+}

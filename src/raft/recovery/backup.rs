@@ -1,0 +1,50 @@
+//! State backups. A backup includes every write acknowledged before it was requested.
+use crate::{
+    clock,
+    raft::{
+        Unavailable,
+        adapter::state_machine::{AppliedState, Position},
+        consensus::Consensus,
+    },
+    storage::backup::BackupMetadata,
+};
+use bytes::Bytes;
+
+/// A serialized state and its header.
+#[derive(Debug)]
+pub struct Backup {
+    /// The backup metadata.
+    pub head: BackupMetadata,
+    /// The serialized state.
+    pub state: Bytes,
+}
+
+impl Consensus {
+    /// Takes a backup on this node. Serialization runs on a separate thread and does not block writes.
+    ///
+    /// # Errors
+    /// Returns [`Unavailable`] if the state cannot be confirmed as current. Never falls back to stale state.
+    pub async fn backup(&self) -> Result<Backup, Unavailable> {
+        self.read_point().await?;
+        let content = self.shared().replica.snapshot();
+        // Read after cloning the state, so that no included entry has a later timestamp if clocks are
+        // correct.
+        let taken_unix_ms = clock::wall().unix_ms();
+        let write = move || serialize_backup(&content, taken_unix_ms);
+        tokio::task::spawn_blocking(write).await.map_err(|_| Unavailable::ShuttingDown)?
+    }
+}
+
+fn serialize_backup(content: &AppliedState, taken_unix_ms: u64) -> Result<Backup, Unavailable> {
+    // There is nothing to back up before the genesis command.
+    let genesis = content.state().identity().ok_or(Unavailable::NoLeader)?;
+    let Position { index, term } = content.position();
+    let head = BackupMetadata {
+        cluster: genesis.cluster.to_string(),
+        incarnation: genesis.incarnation.to_string(),
+        index,
+        term,
+        taken_unix_ms,
+    };
+    Ok(Backup { head, state: Bytes::from(content.state().to_bytes()) })
+}

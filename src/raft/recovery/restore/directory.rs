@@ -1,0 +1,119 @@
+//! Writes the data directories of restored nodes.
+use super::{RestoreError, RestoreOutcome, RestoredNode};
+use crate::{
+    audit::JournalCheckpoint,
+    raft::{
+        adapter::{
+            format::encode,
+            state_machine,
+            types::{LogId, Member, StoredMembership, Vote},
+        },
+        recovery::{journal_transfer, open::new_storage_id},
+    },
+    storage::{
+        durable,
+        identity::Identity,
+        lock::DirectoryLock,
+        log::{Durability, Record, Wal, WalOptions},
+        snapshot::SnapshotStore,
+    },
+};
+use openraft::Membership;
+use ringfence_core::State;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    sync::mpsc,
+};
+
+/// The initial data shared by all restored nodes.
+struct InitialData {
+    journal: JournalCheckpoint,
+    log_id: LogId,
+    head: Vec<u8>,
+    state: Vec<u8>,
+}
+
+pub(super) fn write_all(
+    nodes: &[RestoredNode],
+    state: &State,
+    restored: RestoreOutcome,
+    term: u64,
+    index: u64,
+) -> Result<(), RestoreError> {
+    let identities: Vec<Identity> = nodes.iter().map(|node| identity(node.id, restored)).collect();
+    let member = |(node, identity): (&RestoredNode, &Identity)| {
+        let (peer, api, storage) = (node.peer.clone(), node.api.clone(), identity.storage_id.clone());
+        (node.id, Member { peer, api, storage })
+    };
+    let members: BTreeMap<u64, Member> = nodes.iter().zip(&identities).map(member).collect();
+    let voters: BTreeSet<u64> = members.keys().copied().collect();
+    let membership = Membership::new(vec![voters], members).map_err(io::Error::other)?;
+    let log_id = LogId::new_term_index(term, index);
+    let head = state_machine::encode_header(Some(log_id), StoredMembership::new(Some(log_id), membership))?;
+    let origin = state_machine::origin_of(state)
+        .ok_or_else(|| io::Error::other("the restored state has no cluster identity"))?;
+    let journal = JournalCheckpoint::empty(origin, index);
+    let beginning = InitialData { journal, log_id, head, state: state.to_bytes() };
+    nodes.iter().zip(identities).try_for_each(|(node, identity)| beginning.write(node, identity))
+}
+
+fn identity(node_id: u64, restored: RestoreOutcome) -> Identity {
+    Identity {
+        cluster_id: Some(restored.cluster.to_string()),
+        incarnation: Some(restored.incarnation.to_string()),
+        node_id,
+        storage_id: new_storage_id(),
+        log_started: false,
+    }
+}
+
+impl InitialData {
+    /// Writes one data directory, in an order that prevents a node from starting with partial data after a
+    /// crash.
+    fn write(&self, node: &RestoredNode, mut identity: Identity) -> Result<(), RestoreError> {
+        let directory = &node.folder;
+        fs::create_dir_all(directory)?;
+        let _lock = DirectoryLock::acquire(directory)?;
+        if Identity::load(directory)?.is_some() {
+            return Err(RestoreError::NotEmpty(directory.clone()));
+        }
+        let snapshots = SnapshotStore::open(&directory.join("snapshots"))?;
+        snapshots.write(
+            self.log_id.index,
+            &self.log_id.committed_leader_id().term.to_string(),
+            &self.head,
+            &self.state,
+        )?;
+        for journal in [journal_transfer::AUDIT, journal_transfer::ARCHIVE] {
+            let journal = directory.join(journal);
+            durable::create_directory(&journal)?;
+            self.journal.save(&journal).map_err(io::Error::other)?;
+        }
+        let wal = Wal::create(&directory.join("log"), WalOptions::new(identity.log_id()))?;
+        self.init_log(&wal, node.id)?;
+        wal.close()?;
+        // Write the identity last: without it, the directory belongs to no node.
+        identity.log_started = true;
+        identity.save(directory)?;
+        Ok(())
+    }
+
+    /// Initializes the log with a vote in the previous incarnation's last term, so that the next leader has a
+    /// higher term.
+    fn init_log(&self, wal: &Wal, node: u64) -> Result<(), RestoreError> {
+        let vote = Vote::new(self.log_id.committed_leader_id().term, node);
+        let purge = Record::Purge { upto_index: self.log_id.index, bytes: encode(&self.log_id)? };
+        let (done, durable) = mpsc::channel();
+        wal.submit(
+            vec![Record::Vote(encode(&vote)?), purge],
+            Durability::Sync,
+            Box::new(move |result| {
+                // The receiver below waits for this result.
+                done.send(result).ok();
+            }),
+        );
+        durable.recv().map_err(|_| io::Error::other("the log was closed"))??;
+        Ok(())
+    }
+}

@@ -1,0 +1,141 @@
+//! Restore sources: a backup file, or the data directory of a surviving node.
+use super::RestoreError;
+use crate::{
+    raft::adapter::{
+        format,
+        state_machine::{Position, StateMachine},
+        types::Entry,
+    },
+    storage::{
+        backup,
+        diverged::DivergenceMarker,
+        identity::Identity,
+        lock::DirectoryLock,
+        log::{RecoveredLog, Wal, WalOptions},
+        snapshot::SnapshotStore,
+    },
+};
+use openraft::EntryPayload;
+use ringfence_core::{Command, State};
+use ringfence_protocol::Timestamp;
+use std::{fs, io, path::Path, sync::Arc};
+
+/// A state to restore and its log position.
+#[derive(Debug)]
+pub struct Source {
+    pub(super) state: State,
+    pub(super) term: u64,
+    pub(super) index: u64,
+    /// An upper bound on the timestamps of the included entries.
+    pub(super) taken: Timestamp,
+}
+
+impl Source {
+    /// Loads and fully verifies a backup.
+    ///
+    /// # Errors
+    /// Returns [`RestoreError`] if the backup is unreadable or corrupt.
+    pub fn backup(file: &Path) -> Result<Self, RestoreError> {
+        let (head, data) = backup::read(file)?;
+        let state = State::from_bytes(&data).map_err(|error| RestoreError::Unreadable(error.to_string()))?;
+        let taken = Timestamp::from_unix_ms(head.taken_unix_ms);
+        Ok(Self { state, term: head.term, index: head.index, taken })
+    }
+
+    /// Loads the latest snapshot in a data directory and replays the entire log.
+    ///
+    /// Uncommitted entries are included, because one disk does not show which entries were acknowledged, and
+    /// those must not be lost. An unacknowledged entry at worst adds a lease, and a restore ends all leases.
+    ///
+    /// `directory` is not modified. Its files are first copied to `scratch`, which must not exist and is removed
+    /// afterwards.
+    ///
+    /// # Errors
+    /// Returns [`RestoreError`] if the directory is in use or has no usable state, or if `scratch` cannot be
+    /// created.
+    pub fn data_dir(directory: &Path, scratch: &Path) -> Result<Self, RestoreError> {
+        let no_source = |reason| RestoreError::NoSource { folder: directory.to_owned(), reason };
+        if !directory.is_dir() {
+            return Err(no_source("the directory does not exist"));
+        }
+        let _lock = DirectoryLock::acquire(directory)?;
+        DivergenceMarker::expect_none(directory)?;
+        let identity = Identity::load(directory)?
+            .ok_or_else(|| no_source("the directory is empty or has no node identity file"))?;
+        if !identity.log_started {
+            return Err(no_source("the node never joined a cluster"));
+        }
+        if let Some(parent) = scratch.parent() {
+            fs::create_dir_all(parent)?;
+        }
+        // Never reuse an existing directory: it could be the source itself.
+        fs::create_dir(scratch).map_err(|error| {
+            let is_there = error.kind() == io::ErrorKind::AlreadyExists;
+            if is_there { RestoreError::InTheWay(scratch.to_owned()) } else { error.into() }
+        })?;
+        let copied = copy(directory, scratch).map_err(RestoreError::Io);
+        let source = copied.and_then(|()| replay(scratch, &identity));
+        fs::remove_dir_all(scratch)?;
+        source
+    }
+}
+
+const LOG: &str = "log";
+const SNAPSHOTS: &str = "snapshots";
+
+fn copy(directory: &Path, scratch: &Path) -> io::Result<()> {
+    for part in [LOG, SNAPSHOTS] {
+        let (from, to) = (directory.join(part), scratch.join(part));
+        fs::create_dir_all(&to)?;
+        if !from.is_dir() {
+            continue;
+        }
+        for entry in fs::read_dir(from)? {
+            let entry = entry?;
+            fs::copy(entry.path(), to.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Applies the whole log to the newest snapshot.
+fn replay(directory: &Path, identity: &Identity) -> Result<Source, RestoreError> {
+    let (wal, recovered) = Wal::open(&directory.join(LOG), WalOptions::new(identity.log_id()))?;
+    wal.close()?;
+    let snapshots = Arc::new(SnapshotStore::open(&directory.join(SNAPSHOTS))?);
+    let replica = StateMachine::open(snapshots)?.replica();
+    let snapshot = replica.read(|_, index| index);
+    check_contiguous(&recovered, snapshot)?;
+    let mut taken = Timestamp::from_unix_ms(0);
+    for (index, bytes) in recovered.entries {
+        let entry: Entry = format::decode("a log entry", &bytes)?;
+        taken = taken.max(wall_of(&entry)?);
+        if index > snapshot {
+            replica.apply(entry)?;
+        }
+    }
+    let content = replica.snapshot();
+    let Position { index, term } = content.position();
+    Ok(Source { state: content.state().clone(), term, index, taken })
+}
+
+fn check_contiguous(recovered: &RecoveredLog, snapshot: u64) -> Result<(), RestoreError> {
+    let purged = recovered.purged.as_ref().map_or(0, |(index, _)| *index);
+    let first = recovered.entries.first().map(|(index, _)| *index);
+    if purged > snapshot || first.is_some_and(|first| first > snapshot + 1) {
+        let gap = "entries are missing between the newest snapshot and the start of the log";
+        return Err(RestoreError::Unreadable(gap.to_owned()));
+    }
+    Ok(())
+}
+
+fn wall_of(entry: &Entry) -> Result<Timestamp, RestoreError> {
+    match &entry.payload {
+        EntryPayload::Normal(payload) => {
+            let command = Command::from_bytes(&payload.0)
+                .map_err(|error| RestoreError::Unreadable(error.to_string()))?;
+            Ok(command.wall)
+        }
+        EntryPayload::Blank | EntryPayload::Membership(_) => Ok(Timestamp::from_unix_ms(0)),
+    }
+}

@@ -1,0 +1,220 @@
+//! Forwards client requests from a follower to the leader over one multiplexed connection.
+use super::{
+    connection::{Connection, PeerError},
+    frame,
+    handshake::Hello,
+    message::{Envelope, ForwardRequest, ForwardResponse},
+    socket::PeerTransport,
+};
+use crate::{
+    raft::Unavailable,
+    tasks::{ExitPolicy, Tasks},
+};
+use std::{collections::HashMap, io, sync::Arc, time::Duration};
+use tokio::{
+    io::AsyncWriteExt,
+    sync::{Mutex, mpsc, oneshot},
+};
+
+/// Capacity of the send queue. Further requests are rejected as overloaded.
+const QUEUE_CAPACITY: usize = 4096;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+struct PendingRequest {
+    call: ForwardRequest,
+    answer: oneshot::Sender<ForwardResponse>,
+}
+
+/// The shared connection to the leader, opened on first use and after each leader change.
+pub(crate) struct Forwarder {
+    tasks: Tasks,
+    transport: PeerTransport,
+    current: Mutex<LeaderConnection>,
+}
+
+/// The state of the connection to the last known leader.
+#[derive(Default)]
+enum LeaderConnection {
+    #[default]
+    Unused,
+    Open(String, mpsc::Sender<PendingRequest>),
+    /// Connecting to this address failed. Suppresses repeated warnings.
+    Dead(String),
+}
+
+impl Forwarder {
+    pub(crate) fn new(tasks: Tasks, transport: PeerTransport) -> Arc<Self> {
+        Arc::new(Self { tasks, transport, current: Mutex::default() })
+    }
+
+    /// Sends a request to the leader at `address`. The caller must enforce a deadline.
+    ///
+    /// # Errors
+    /// Returns [`Unavailable::NoLeader`] if nothing was sent, or [`Unavailable::Uncertain`] if the connection
+    /// failed while the request was pending.
+    pub(crate) async fn send_request(
+        &self,
+        address: &str,
+        hello: impl FnOnce() -> Hello,
+        call: ForwardRequest,
+    ) -> Result<ForwardResponse, Unavailable> {
+        let queue = self.queue_to(address, hello).await?;
+        let (answer, answered) = oneshot::channel();
+        queue.try_send(PendingRequest { call, answer }).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => Unavailable::Overloaded,
+            mpsc::error::TrySendError::Closed(_) => Unavailable::NoLeader,
+        })?;
+        answered.await.map_err(|_| Unavailable::Uncertain)
+    }
+
+    async fn queue_to(
+        &self,
+        address: &str,
+        hello: impl FnOnce() -> Hello,
+    ) -> Result<mpsc::Sender<PendingRequest>, Unavailable> {
+        let mut current = self.current.lock().await;
+        if let LeaderConnection::Open(connected, queue) = &*current
+            && connected == address
+            && !queue.is_closed()
+        {
+            return Ok(queue.clone());
+        }
+        let opened = Connection::open(&self.transport, address, &hello(), CONNECT_TIMEOUT).await;
+        let (connection, _) = match opened {
+            Ok(opened) => opened,
+            Err(error) => {
+                if !matches!(&*current, LeaderConnection::Dead(known) if known == address) {
+                    tracing::warn!(%error, "failed to connect to the leader to forward requests");
+                    *current = LeaderConnection::Dead(address.to_owned());
+                }
+                return Err(Unavailable::NoLeader);
+            }
+        };
+        let (queue, questions) = mpsc::channel(QUEUE_CAPACITY);
+        self.tasks.spawn("forward", ExitPolicy::Fine, drive_connection(connection, questions));
+        *current = LeaderConnection::Open(address.to_owned(), queue.clone());
+        Ok(queue)
+    }
+}
+
+/// Sends requests and dispatches responses until the connection closes. Pending callers then see their
+/// channels close.
+async fn drive_connection(connection: Connection, mut questions: mpsc::Receiver<PendingRequest>) {
+    let address = connection.address.clone();
+    if let Err(source) = multiplex(connection, &mut questions).await {
+        let error = PeerError::Broken { address, source };
+        tracing::warn!(%error, "lost the forwarding connection to the leader");
+    }
+}
+
+async fn multiplex(
+    mut connection: Connection,
+    questions: &mut mpsc::Receiver<PendingRequest>,
+) -> io::Result<()> {
+    let mut waiting: HashMap<u64, oneshot::Sender<ForwardResponse>> = HashMap::new();
+    let mut next_id = 0_u64;
+    let mut batch = Vec::new();
+    let mut out = Vec::new();
+    let mut responses = ResponseReader { connection: connection.reader, buffer: Vec::new() };
+    let (answered, mut incoming) = mpsc::channel(QUEUE_CAPACITY);
+    let read = responses.read_all(answered);
+    tokio::pin!(read);
+    loop {
+        tokio::select! {
+            // Poll responses first. They cannot outnumber requests, so neither branch starves.
+            biased;
+            // Cancel safe: `recv` takes nothing unless it returns.
+            Some(Envelope { id, body }) = incoming.recv() => {
+                if let Some(answer) = waiting.remove(&id) {
+                    // The caller may have timed out, in which case it treats the outcome as unknown.
+                    answer.send(body).ok();
+                }
+            }
+            // Every iteration polls the same future, so partial reads are not lost.
+            result = &mut read => return result,
+            // Cancel safe: `recv_many` takes nothing unless it returns.
+            count = questions.recv_many(&mut batch, 256) => {
+                if count == 0 {
+                    return Ok(());
+                }
+                out.clear();
+                for PendingRequest { call, answer } in batch.drain(..) {
+                    frame::push(&mut out, &Envelope { id: next_id, body: call })?;
+                    waiting.insert(next_id, answer);
+                    next_id += 1;
+                }
+                connection.writer.write_all(&out).await?;
+                connection.writer.flush().await?;
+            }
+        }
+    }
+}
+
+struct ResponseReader<R> {
+    connection: R,
+    buffer: Vec<u8>,
+}
+
+impl<R: tokio::io::AsyncRead + Unpin> ResponseReader<R> {
+    async fn read_all(&mut self, responses: mpsc::Sender<Envelope<ForwardResponse>>) -> io::Result<()> {
+        while let Some(response) = frame::read(&mut self.connection, &mut self.buffer).await? {
+            if responses.send(response).await.is_err() {
+                return Ok(());
+            }
+        }
+        Err(io::ErrorKind::UnexpectedEof.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::transport::handshake::{PEER_VERSION, Purpose};
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use tokio::net::TcpListener;
+    use tokio_util::sync::CancellationToken;
+    use tracing::{Event, Level, Subscriber};
+    use tracing_subscriber::{Layer, layer::Context, prelude::*, registry};
+
+    #[derive(Default, Clone)]
+    struct Warnings(Arc<AtomicUsize>);
+
+    impl<S: Subscriber> Layer<S> for Warnings {
+        fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+            self.0.fetch_add((*event.metadata().level() == Level::WARN).into(), Ordering::Relaxed);
+        }
+    }
+
+    fn hello() -> Hello {
+        Hello {
+            version: PEER_VERSION,
+            audit_key: ringfence_audit::KeyName::NONE,
+            name: "test".to_owned(),
+            life: None,
+            from: 2,
+            from_storage: String::new(),
+            to: 1,
+            to_storage: None,
+            purpose: Purpose::Forward,
+        }
+    }
+
+    /// Returns an address without a listener.
+    async fn nowhere() -> String {
+        TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string()
+    }
+
+    #[tokio::test]
+    async fn unreachable_leader_is_logged_once() {
+        let warnings = Warnings::default();
+        let _listening = tracing::subscriber::set_default(registry().with(warnings.clone()));
+        let forwarder = Forwarder::new(Tasks::new(CancellationToken::new()), PeerTransport::Plain);
+        for (leader, told) in [(nowhere().await, 1), (nowhere().await, 2)] {
+            for _ in 0..50 {
+                let refused = forwarder.send_request(&leader, hello, ForwardRequest::ReadPoint).await;
+                assert!(matches!(refused, Err(Unavailable::NoLeader)));
+            }
+            assert_eq!(warnings.0.load(Ordering::Relaxed), told);
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Wire layouts of the Raft RPCs, and their conversion to and from openraft's messages.
+use crate::raft::adapter::{
+    format,
+    types::{Entry, LogId, TypeConfig, Vote},
+};
+use openraft::raft;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AppendRequest {
+    #[serde(with = "format")]
+    pub(crate) vote: Vote,
+    #[serde(with = "format")]
+    prev_log_id: Option<LogId>,
+    #[serde(with = "format")]
+    entries: Vec<Entry>,
+    #[serde(with = "format")]
+    leader_commit: Option<LogId>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum AppendResponse {
+    Success,
+    PartialSuccess(#[serde(with = "format")] Option<LogId>),
+    Conflict,
+    HigherVote(#[serde(with = "format")] Vote),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct VoteRequest {
+    #[serde(with = "format")]
+    vote: Vote,
+    #[serde(with = "format")]
+    last_log_id: Option<LogId>,
+    /// The leader of the preceding term asked the candidate to take over.
+    leadership_transfer: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct VoteResponse {
+    #[serde(with = "format")]
+    vote: Vote,
+    vote_granted: bool,
+    #[serde(with = "format")]
+    last_log_id: Option<LogId>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TransferRequest {
+    #[serde(with = "format")]
+    from: Vote,
+    to: u64,
+    #[serde(with = "format")]
+    last_log_id: Option<LogId>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum TransferError {
+    VoteChanged {
+        #[serde(with = "format")]
+        expected: Vote,
+        #[serde(with = "format")]
+        actual: Vote,
+    },
+    LogNotFlushed {
+        #[serde(with = "format")]
+        expected: Option<LogId>,
+        #[serde(with = "format")]
+        actual: Option<LogId>,
+    },
+}
+
+impl From<raft::AppendEntriesRequest<TypeConfig>> for AppendRequest {
+    fn from(message: raft::AppendEntriesRequest<TypeConfig>) -> Self {
+        Self {
+            vote: message.vote,
+            prev_log_id: message.prev_log_id,
+            entries: message.entries,
+            leader_commit: message.leader_commit,
+        }
+    }
+}
+
+impl From<AppendRequest> for raft::AppendEntriesRequest<TypeConfig> {
+    fn from(message: AppendRequest) -> Self {
+        Self {
+            vote: message.vote,
+            prev_log_id: message.prev_log_id,
+            entries: message.entries,
+            leader_commit: message.leader_commit,
+        }
+    }
+}
+
+impl From<raft::VoteResponse<TypeConfig>> for VoteResponse {
+    fn from(message: raft::VoteResponse<TypeConfig>) -> Self {
+        Self { vote: message.vote, vote_granted: message.vote_granted, last_log_id: message.last_log_id }
+    }
+}
+
+impl From<VoteResponse> for raft::VoteResponse<TypeConfig> {
+    fn from(message: VoteResponse) -> Self {
+        Self { vote: message.vote, vote_granted: message.vote_granted, last_log_id: message.last_log_id }
+    }
+}
+
+impl From<raft::AppendEntriesResponse<TypeConfig>> for AppendResponse {
+    fn from(message: raft::AppendEntriesResponse<TypeConfig>) -> Self {
+        match message {
+            raft::AppendEntriesResponse::Success => Self::Success,
+            raft::AppendEntriesResponse::PartialSuccess(matched) => Self::PartialSuccess(matched),
+            raft::AppendEntriesResponse::Conflict => Self::Conflict,
+            raft::AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote),
+        }
+    }
+}
+
+impl From<raft::VoteRequest<TypeConfig>> for VoteRequest {
+    fn from(message: raft::VoteRequest<TypeConfig>) -> Self {
+        Self {
+            vote: message.vote,
+            last_log_id: message.last_log_id,
+            leadership_transfer: message.leadership_transfer,
+        }
+    }
+}
+
+impl From<VoteRequest> for raft::VoteRequest<TypeConfig> {
+    fn from(message: VoteRequest) -> Self {
+        Self {
+            vote: message.vote,
+            last_log_id: message.last_log_id,
+            leadership_transfer: message.leadership_transfer,
+        }
+    }
+}
+
+impl From<raft::TransferLeaderRequest<TypeConfig>> for TransferRequest {
+    fn from(message: raft::TransferLeaderRequest<TypeConfig>) -> Self {
+        Self {
+            from: *message.from_leader(),
+            to: *message.to_node_id(),
+            last_log_id: message.last_log_id().copied(),
+        }
+    }
+}
+
+impl From<TransferRequest> for raft::TransferLeaderRequest<TypeConfig> {
+    fn from(message: TransferRequest) -> Self {
+        Self::new(message.from, message.to, message.last_log_id)
+    }
+}
+
+impl From<raft::TransferLeaderError<TypeConfig>> for TransferError {
+    fn from(message: raft::TransferLeaderError<TypeConfig>) -> Self {
+        match message {
+            raft::TransferLeaderError::VoteChanged { expected, actual } => {
+                Self::VoteChanged { expected, actual }
+            }
+            raft::TransferLeaderError::LogNotFlushed { expected, actual } => {
+                Self::LogNotFlushed { expected, actual }
+            }
+        }
+    }
+}
+
+impl From<TransferError> for raft::TransferLeaderError<TypeConfig> {
+    fn from(message: TransferError) -> Self {
+        match message {
+            TransferError::VoteChanged { expected, actual } => Self::VoteChanged { expected, actual },
+            TransferError::LogNotFlushed { expected, actual } => Self::LogNotFlushed { expected, actual },
+        }
+    }
+}

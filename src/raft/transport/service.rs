@@ -1,0 +1,191 @@
+//! Handling of incoming peer requests.
+use super::{
+    handshake::{self, Admission, Hello, MembershipStatus, NodeInfo},
+    message::{ForwardRequest, ForwardResponse, RaftRequest, RaftResponse},
+    server::PeerService,
+};
+use crate::{
+    raft::{
+        Unavailable,
+        adapter::types::TypeConfig,
+        background::blocking,
+        membership::MembershipManager,
+        peer_status::PeerStatus,
+        pipeline::{proposals::Proposals, reads::Reads},
+        recovery::{
+            journal_transfer::{self, Journals},
+            rollback::{self, ROLLED_BACK},
+        },
+        shared::Shared,
+    },
+    storage::identity::Identity,
+};
+use bytes::Bytes;
+use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
+use ringfence_core::command::Request;
+use std::{fmt::Display, io, path::PathBuf, sync::Arc};
+use tokio::sync::Mutex;
+
+/// The peer request handler, backed by the local Raft instance.
+pub(crate) struct Service {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) proposals: Proposals,
+    pub(crate) reads: Reads,
+    pub(crate) changes: MembershipManager,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) journals: Journals,
+    pub(crate) joining: Mutex<()>,
+}
+
+fn to_response<T, E: Display>(result: Result<T, E>, wrap: impl FnOnce(T) -> RaftResponse) -> RaftResponse {
+    result.map_or_else(|error| RaftResponse::Failed(error.to_string()), wrap)
+}
+
+impl Service {
+    async fn quarantine(&self, acknowledged: u64) -> RaftResponse {
+        if self.shared.myself.rollbacks.quarantine() {
+            let data_dir = self.data_dir.clone();
+            if let Err(error) = blocking(move || rollback::mark(&data_dir, acknowledged)).await.flatten() {
+                tracing::error!(%error, "failed to mark the data directory as rolled back; do not restart this node");
+            }
+        }
+        RaftResponse::Failed(ROLLED_BACK.to_owned())
+    }
+
+    fn membership_status(&self, node: u64) -> MembershipStatus {
+        match self.shared.storage_of(node) {
+            Some(storage) => MembershipStatus::Member(storage),
+            None if self.shared.replica.read(|state, _| state.is_retired(node)) => MembershipStatus::Removed,
+            None => MembershipStatus::Stranger,
+        }
+    }
+
+    /// Returns the reason to reject a call before it reaches Raft, if any. While Raft is blocked on the disk
+    /// or a journal, retries from peers would otherwise pile up.
+    fn blocked_reason(&self, call: &RaftRequest) -> Option<&'static str> {
+        let of_snapshots = matches!(call, RaftRequest::SnapshotPart(_) | RaftRequest::SnapshotEnd { .. });
+        if matches!(call, RaftRequest::MayLead | RaftRequest::RolledBack { .. }) {
+            None
+        } else if self.shared.disk.is_stalled() {
+            Some("the node's disk is full; log writes are blocked until space is freed")
+        } else if self.shared.disk.is_hung() {
+            Some("the node's disk is not responding")
+        } else if self.shared.disk.waits_for_records() {
+            Some("the node cannot apply entries until it has fetched missing journal records")
+        } else if of_snapshots && self.shared.disk.blocks_snapshots() {
+            Some("the node's disk is full; snapshots are blocked until space is freed")
+        } else {
+            None
+        }
+    }
+}
+
+impl PeerService for Service {
+    async fn admit(&self, hello: &Hello) -> io::Result<Admission> {
+        // Serialize handshakes: all members contact a new node at about the same time, and joining writes the
+        // identity file.
+        let _one_at_a_time = self.joining.lock().await;
+        let local = self.shared.myself.get();
+        let admission = handshake::admit(&local, hello, &self.membership_status(hello.from));
+        if let Admission::Join(life, _) = &admission {
+            let joined = NodeInfo { life: Some(*life), ..local };
+            save_identity(&self.data_dir, &joined).await?;
+            tracing::info!(cluster = %life.cluster, incarnation = %life.incarnation, "joined a cluster");
+            self.shared.myself.set(joined);
+        }
+        Ok(admission)
+    }
+
+    async fn raft(&self, call: RaftRequest, parts: &mut Vec<u8>) -> RaftResponse {
+        if self.shared.myself.rollbacks.is_quarantined() {
+            return RaftResponse::Failed(ROLLED_BACK.to_owned());
+        }
+        if let RaftRequest::Append(rpc) = &call
+            && rpc.vote.leader_id.term >= self.shared.leadership().term
+        {
+            // Record the contact even if the request is rejected below.
+            self.shared.record_leader_contact();
+        }
+        if let Some(why) = self.blocked_reason(&call) {
+            return RaftResponse::Failed(why.to_owned());
+        }
+        let raft = &self.shared.raft;
+
+        match call {
+            RaftRequest::MayLead => RaftResponse::MayLead(self.shared.disk.is_healthy()),
+            RaftRequest::Append(rpc) => {
+                to_response(raft.append_entries(rpc.into()).await.map(Into::into), RaftResponse::Append)
+            }
+            RaftRequest::Vote(rpc) => {
+                to_response(raft.vote(rpc.into()).await.map(Into::into), RaftResponse::Vote)
+            }
+            RaftRequest::PreVote(rpc) => {
+                to_response(raft.pre_vote(rpc.into()).await.map(Into::into), RaftResponse::Vote)
+            }
+            RaftRequest::TransferLeader(rpc) => to_response(
+                raft.handle_transfer_leader(rpc.into()).await.map(|result| result.map_err(Into::into)),
+                RaftResponse::TransferLeader,
+            ),
+            RaftRequest::RolledBack { acknowledged } => self.quarantine(acknowledged).await,
+            RaftRequest::SnapshotPart(part) => {
+                parts.extend_from_slice(&part);
+                RaftResponse::PartTaken
+            }
+            RaftRequest::SnapshotEnd { vote, last_log_id, membership } => {
+                let snapshot = SnapshotOf::<TypeConfig, Bytes> {
+                    meta: SnapshotMetaOf::<TypeConfig> { last_log_id, last_membership: membership },
+                    snapshot: Bytes::from(std::mem::take(parts)),
+                };
+                to_response(raft.install_full_snapshot(vote, snapshot).await, |response| {
+                    RaftResponse::Snapshot(response.vote)
+                })
+            }
+        }
+    }
+
+    async fn forward(&self, call: ForwardRequest) -> ForwardResponse {
+        match call {
+            // Only client and waiter requests may be forwarded. Internal commands, such as ticks and genesis,
+            // originate on the leader.
+            ForwardRequest::Propose(request)
+                if !matches!(
+                    *request,
+                    Request::Client(_)
+                        | Request::Attend(_)
+                        | Request::Absent(_)
+                        | Request::Denied(_)
+                        | Request::DeniedApproval(..)
+                ) =>
+            {
+                ForwardResponse::Proposed(Box::new(Err(Unavailable::NoLeader)))
+            }
+            // Never forward a second time: a node that is not the leader returns an error.
+            ForwardRequest::Propose(request) => {
+                ForwardResponse::Proposed(Box::new(self.proposals.propose(*request).await))
+            }
+            ForwardRequest::ReadPoint => ForwardResponse::ReadPoint(self.reads.confirm().await),
+            ForwardRequest::Describe => {
+                let has_journals = self.journals.are_complete();
+                ForwardResponse::Described(PeerStatus { has_journals, ..self.shared.survey.describe() })
+            }
+            ForwardRequest::Journal { which, after, through } => ForwardResponse::Journal(
+                journal_transfer::read_for_peer(self.journals.get(which), after, through).await,
+            ),
+            ForwardRequest::Members(change) => ForwardResponse::Members(self.changes.execute(change).await),
+        }
+    }
+}
+
+/// Persists the node identity without blocking the Raft thread.
+pub(crate) async fn save_identity(data_dir: &std::path::Path, local: &NodeInfo) -> io::Result<()> {
+    let identity = Identity {
+        cluster_id: local.life.map(|life| life.cluster.to_string()),
+        incarnation: local.life.map(|life| life.incarnation.to_string()),
+        node_id: local.node,
+        storage_id: local.storage.clone(),
+        log_started: true,
+    };
+    let directory = data_dir.to_owned();
+    let save = move || identity.save(&directory).map_err(io::Error::other);
+    blocking(save).await?
+}

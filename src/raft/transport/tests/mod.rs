@@ -1,0 +1,4 @@
+//! Tests of the peer protocol.
+mod compat;
+mod fuzz;
+mod tls;

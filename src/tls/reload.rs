@@ -1,0 +1,177 @@
+//! Automatic reloading of TLS configuration when its files change.
+use crate::{
+    clock,
+    config::ConfigError,
+    tasks::{ExitPolicy, Tasks},
+};
+use sha2::{Digest, Sha256};
+use std::{
+    path::Path,
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
+};
+
+/// Interval between checks for file changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before retrying a failed reload if the files have not changed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A set of files from which a configuration is loaded.
+pub trait Source: Send + Sync + 'static {
+    /// The loaded configuration.
+    type Made: Send + Sync + 'static;
+    /// Listener name, used as a metric label.
+    const LISTENER: &'static str;
+
+    /// Returns the files to watch.
+    fn files(&self) -> Vec<&Path>;
+
+    /// Loads the configuration from the files.
+    ///
+    /// # Errors
+    /// Returns [`ConfigError::File`] if a file is unreadable or invalid.
+    fn load(&self) -> Result<Self::Made, ConfigError>;
+}
+
+/// The most recently loaded configuration. New connections use it, and open connections are unaffected by
+/// reloads.
+#[derive(Debug)]
+pub struct Reloader<S: Source> {
+    source: S,
+    current: RwLock<Arc<S::Made>>,
+    first: Fingerprint,
+}
+
+/// A hash of the contents of all files. An unreadable file contributes its error message.
+type Fingerprint = [u8; 32];
+
+impl<S: Source> Reloader<S> {
+    /// Loads the files and spawns a task that reloads them when their contents change.
+    ///
+    /// # Errors
+    /// Returns [`ConfigError::File`] if a file is unreadable or invalid.
+    pub fn start(source: S, tasks: &Tasks) -> Result<Arc<Self>, ConfigError> {
+        // Hash before loading, so that a change in between triggers a reload.
+        let first = fingerprint(&source);
+        let current = RwLock::new(Arc::new(source.load()?));
+        let live = Arc::new(Self { source, current, first });
+        tasks.spawn("certificates", ExitPolicy::StopsNode, Arc::clone(&live).watch());
+        Ok(live)
+    }
+
+    /// Returns the configuration for a new connection.
+    #[must_use]
+    pub fn get(&self) -> Arc<S::Made> {
+        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Polls the files for changes. Compares contents, because modification times are unreliable for
+    /// symlinked files.
+    async fn watch(self: Arc<Self>) {
+        let (mut tried, mut seen) = (self.first, self.first);
+        let mut failed_at = None;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let Some(now) = self.blocking(|live| fingerprint(&live.source)).await else { continue };
+            // Require two identical polls, so that a key is not loaded while its certificate is still being
+            // written. Retry failures, which may be transient: a certificate that was not yet valid, or a
+            // read error.
+            let is_due = failed_at.is_some_and(|at| clock::since(at) > RETRY_INTERVAL);
+            if now == seen && (now != tried || is_due) {
+                tried = now;
+                let is_done = self.blocking(Self::reload).await.unwrap_or(false);
+                failed_at = (!is_done).then(clock::monotonic);
+            }
+            seen = now;
+        }
+    }
+
+    /// Runs `work` on the blocking pool, because file I/O can hang.
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Option<T> {
+        let live = Arc::clone(self);
+        tokio::task::spawn_blocking(move || work(&live)).await.ok()
+    }
+
+    /// Reloads the files and returns whether that succeeded.
+    fn reload(&self) -> bool {
+        match self.source.load() {
+            Ok(made) => {
+                *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(made);
+                tracing::info!(listener = S::LISTENER, "reloaded TLS certificates");
+                true
+            }
+            Err(error) => {
+                metrics::counter!("ringfence_tls_reload_failures_total", "listener" => S::LISTENER)
+                    .increment(1);
+                tracing::error!(listener = S::LISTENER, %error, "failed to reload TLS certificates; keeping the previous ones");
+                false
+            }
+        }
+    }
+}
+
+fn fingerprint(source: &impl Source) -> Fingerprint {
+    let mut hash = Sha256::new();
+    for file in source.files() {
+        match ringfence_input::file::read_pem(file) {
+            Ok(content) => hash.update(Sha256::digest(&content)),
+            Err(error) => hash.update(error.to_string()),
+        }
+    }
+    hash.finalize().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::path::PathBuf;
+    use tokio_util::sync::CancellationToken;
+
+    /// A source whose file is valid if it contains a number.
+    #[derive(Debug)]
+    struct Number(PathBuf);
+
+    impl Source for Number {
+        type Made = u32;
+        const LISTENER: &'static str = "test";
+
+        fn files(&self) -> Vec<&Path> {
+            vec![&self.0]
+        }
+
+        fn load(&self) -> Result<u32, ConfigError> {
+            let text = fs::read_to_string(&self.0).unwrap_or_default();
+            text.parse().map_err(|_| ConfigError::Invalid(text))
+        }
+    }
+
+    async fn until(live: &Reloader<Number>, wanted: u32) {
+        let reached = async {
+            while *live.get() != wanted {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), reached).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn previous_value_is_kept_until_the_file_is_valid_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("number");
+        let tasks = Tasks::new(CancellationToken::new());
+        assert!(Reloader::start(Number(file.clone()), &tasks).is_err());
+        fs::write(&file, "1").unwrap();
+        let live = Reloader::start(Number(file.clone()), &tasks).unwrap();
+        fs::write(&file, "broken").unwrap();
+        live.reload();
+        assert_eq!(*live.get(), 1);
+        fs::write(&file, "2").unwrap();
+        until(&live, 2).await;
+        tasks.stop().cancel();
+        tasks.join().await;
+    }
+}
