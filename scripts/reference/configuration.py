@@ -1,0 +1,63 @@
+"""The configuration reference, from doc comments. Numeric defaults must agree with the code."""
+
+import re
+from collections.abc import Iterator
+
+from . import rust
+from .markdown import table
+
+INTRODUCTION = """\
+# Configuration
+
+`ringfence serve --config FILE` reads TOML and rejects unknown keys. Relative paths are relative to the file.
+Each key has an environment variable: `RINGFENCE_RAFT_ELECTION_MS` sets `election_ms` in `[raft]`.
+[Flags](cli.md#ringfence-serve) override variables, which override the file. For an example, see
+[Deploy](../operating/deploy.md)."""
+
+HEADER = ["Key", "Type", "Default", "Description"]
+TYPES = {
+    **dict.fromkeys(["u8", "u16", "u32", "u64", "usize"], "integer"),
+    "bool": "boolean",
+    "String": "string",
+    "PathBuf": "path",
+    "SocketAddr": "address",
+    "Vec<String>": "list of strings",
+    "Vec<PathBuf>": "list of paths",
+}
+
+
+def numeric_default(source: str, struct: str, key: str) -> int:
+    if re.search(rf"#\[serde\(default\)\]\s+pub {key}:", source):
+        return 0
+    expression = rust.default_field(source, struct, key)
+    if delegated := re.fullmatch(r"(?:millis\()?limits\.(\w+)\)?", expression):
+        expression = rust.default_field(source, "Limits", delegated[1])
+    elif expression == "Retention::default().days()":
+        source, expression = rust.read("crates/core/src/command/retention.rs"), "DEFAULT_DAYS"
+    return rust.integer(expression, rust.constants(source))
+
+
+def row(source: str, struct: str, key: str, rust_type: str, summary: str) -> list[str]:
+    description, _, default = summary.partition(" Default: ")
+    if not default and "required" not in description.lower():
+        raise ValueError(f"{struct}.{key} has no documented default; add `Default: ...` or `Required.`")
+    if default and TYPES.get(rust_type) == "integer":
+        actual = f"{numeric_default(source, struct, key):,}"
+        if rust.capture(r"^([\d,]+)", default) != actual:
+            raise ValueError(f"{struct}.{key} defaults to {actual}, but its doc comment says {default}")
+    kind = TYPES[re.sub(r"^Option<(.+)>$", r"\1", rust_type)]
+    return [f"`{key}`", kind, default.removesuffix(".") or "none", description]
+
+
+def render() -> Iterator[str]:
+    source = rust.read("src/config/*.rs")
+    fields = list(rust.members(source, "Config"))
+    sections = {name: struct for name, struct, _ in fields if struct.endswith("Config")}
+    yield INTRODUCTION
+    yield "## Top level"
+    yield table(HEADER, (row(source, "Config", *field) for field in fields if field[0] not in sections))
+    for name, struct in sections.items():
+        summary = rust.summary(source, f"struct {struct}").removeprefix(f"`[{name}]`: ")
+        yield f"## `[{name}]`"
+        yield summary[0].upper() + summary[1:]
+        yield table(HEADER, (row(source, struct, *field) for field in rust.members(source, struct)))

@@ -1,0 +1,39 @@
+"""The metrics reference, from the source, because a node exports a metric only after its first use."""
+
+import json
+import re
+from collections.abc import Iterator
+
+from harness import REPOSITORY
+
+from . import rust
+from .markdown import code_list, table
+
+INTRODUCTION = """\
+# Metrics
+
+Every node serves `/metrics` in the Prometheus text format. Most counters appear only after their first
+increment. For alerts and how to respond to them, see [Monitoring](../operating/monitoring.md)."""
+
+
+def with_literal_names(source: str) -> str:
+    """Substitute the constants that name a metric."""
+    for constant, literal in re.findall(r'const (\w+): &str = ("ringfence_\w+");', source):
+        source = re.sub(rf"\b{constant}\b", literal, source)
+    return source
+
+
+def row(source: str, name: str) -> list[str]:
+    kind = rust.capture(rf'describe_(\w+)!\(\s*"{name}"', source)
+    literal = rust.capture(rf'describe_{kind}!\(\s*"{name}",\s*("[^"]+"),?\s*\)', source)
+    arguments = "".join(re.findall(rf'\b{kind}!\(\s*"{name}"((?:[^()]|\([^()]*\))*)', source))
+    labels = sorted(set(re.findall(r'"(\w+)" =>', arguments)))
+    return [f"`{name}`", kind, code_list(labels), json.loads(re.sub(r"\\\n\s*", "", literal))]
+
+
+def render() -> Iterator[str]:
+    files = (str(file.relative_to(REPOSITORY)) for file in REPOSITORY.glob("src/**/*.rs"))
+    source = "".join(with_literal_names(rust.read(file)) for file in files)
+    names = sorted(set(re.findall(r'"(ringfence_\w+)"', source)))
+    yield INTRODUCTION
+    yield table(["Metric", "Type", "Labels", "Description"], (row(source, name) for name in names))

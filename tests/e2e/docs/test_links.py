@@ -1,0 +1,57 @@
+"""Relative links in Markdown resolve, and so do the pages that code and scripts name."""
+
+import re
+from collections import Counter
+from urllib.parse import unquote, urlsplit
+
+from harness import REPOSITORY
+
+from .sources import files
+
+
+def prose(page):
+    return re.sub(r"(?ms)^ *```.*?^ *```", "", page.read_text(encoding="utf-8"))
+
+
+def anchors(page):
+    """Yield the anchors that GitHub gives to the headings."""
+    seen = Counter()
+    for heading in re.findall(r"(?m)^#+ (.+)", prose(page)):
+        slug = re.sub(r"\]\(.*?\)|[^\w -]", "", heading.lower()).replace(" ", "-")
+        yield f"{slug}-{seen[slug]}" if seen[slug] else slug
+        seen[slug] += 1
+
+
+def resolves(page, link):
+    url = urlsplit(link)
+    if url.scheme:
+        return True
+    target = page.parent / unquote(url.path) if url.path else page
+    return target.exists() and (not url.fragment or (target.is_file() and url.fragment in anchors(target)))
+
+
+def broken_links(page):
+    links = re.findall(r"(?m)(?:\]\(|^\[[^\]]+\]: +)([^\s)]+)", re.sub(r"`[^`]+`", "code", prose(page)))
+    return [link for link in links if not resolves(page, link)]
+
+
+def test_markdown_links_resolve():
+    broken = [f"{page}: {link}" for page in files(".md") for link in broken_links(page)]
+    assert not broken, "\n".join(broken)
+
+
+def test_pages_named_in_code_exist():
+    broken = [
+        f"{file}: {path}"
+        for file in files("", ".md", ".py", ".rs", ".sh", ".sql", ".toml", ".yaml", ".yml")
+        if not file.is_relative_to(REPOSITORY / "tests/fixtures")
+        for path in re.findall(r"(?<!\w/)\bdocs/[\w/-]+\.\w+(?:#[\w-]+)?", file.read_text("utf-8", "replace"))
+        if not resolves(REPOSITORY / "README.md", path)
+    ]
+    assert not broken, "\n".join(broken)
+
+
+def test_broken_links_are_detected(tmp_path):
+    page = tmp_path / "page.md"
+    page.write_text("# A `b`\n```\n# c\n```\n[1](#a-b) [2](page.md#c) [`3`](gone.md)\n\n[4]: lost.md\n")
+    assert broken_links(page) == ["page.md#c", "gone.md", "lost.md"]

@@ -1,0 +1,98 @@
+"""The Rust sources follow the module conventions and boundaries in ARCHITECTURE.md."""
+
+import re
+from collections import defaultdict
+from graphlib import CycleError, TopologicalSorter
+from itertools import pairwise
+
+import pytest
+
+from docs.sources import files
+from harness import REPOSITORY
+
+COMMENT_OR_LITERAL = re.compile(
+    r"""//[^\n]*|/\*.*?\*/|\bb?r(#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])'""", re.DOTALL
+)
+# rustfmt aligns a module's closing brace with its attribute.
+TEST_ITEM = re.compile(r"(?ms)^( *)#\[cfg\(test\)\]\s+(?:pub\S* )?(?:use [^;]+;|mod \w+ \{\n.*?^\1\})")
+
+
+def code(file):
+    return COMMENT_OR_LITERAL.sub("", file.read_text(encoding="utf-8"))
+
+
+def paths(source):
+    """Return every qualified path, with `a::{b, c}` expanded to `a::b` and `a::c`."""
+
+    def expand(group):
+        return ", ".join(group[1] + item.strip() for item in group[2].split(",") if item.strip())
+
+    expanded = True
+    while expanded:
+        source, expanded = re.subn(r"\b((?:\w+::)+)\{([^{}]*)\}", expand, source)
+    return [path.split("::") for path in re.findall(r"\b(?:\w+::)+[\w*]+", source)]
+
+
+def imports(root):
+    """Map each top-level module to the others that its non-test code names, with one such file for each."""
+    modules = {entry.stem: entry.stem for entry in root.iterdir()}
+    reexports = paths(code(root / "lib.rs").replace("crate::", ""))
+    owners = {path[-1]: path[0] for path in reexports} | modules
+    graph = defaultdict(dict)
+    for file in root.rglob("*.rs"):
+        module = [part for part in file.relative_to(root).with_suffix("").parts if part != "mod"]
+        if "tests" in module or module[0] in ("lib", "bin"):
+            continue
+        for path in paths(TEST_ITEM.sub("", code(file))):
+            if path[0] == "crate" or path.count("super") >= len(module):
+                name = next(part for part in path if part not in ("crate", "super"))
+                assert name in owners, f"{file}: cannot resolve {'::'.join(path)}"
+                if owners[name] != module[0]:
+                    graph[module[0]][owners[name]] = str(file.relative_to(root))
+    return graph
+
+
+def test_no_path_attributes():
+    attribute = re.compile(r"#\[(?:cfg_attr\([^\]]*,\s*)?path\s*=")
+    assert [file for file in files(".rs") if attribute.search(code(file))] == []
+
+
+def test_module_directories_use_mod_rs():
+    assert [file for file in files(".rs") if any(file.with_suffix("").rglob("*.rs"))] == []
+
+
+def test_core_imports_are_acyclic():
+    graph = imports(REPOSITORY / "crates/core/src")
+    assert "state" in graph["lease"]
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as error:
+        cycle = error.args[1]
+        pytest.fail("; ".join(f"{graph[b][a]} imports {a}" for a, b in pairwise(cycle)))
+
+
+def test_config_imports_no_other_server_module():
+    assert imports(REPOSITORY / "src")["config"] == {}
+
+
+def test_audit_imports_neither_raft_nor_http():
+    imported = imports(REPOSITORY / "src")["audit"]
+    assert "storage" in imported
+    assert not imported.keys() & {"raft", "http"}, imported
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ("use crate::{a::{X, Y}, b::{self, Z}};", {"b"}),
+        ("use crate::Exported;", {"b"}),
+        ("fn f() { super::b::g() }", {"b"}),
+        ("/// See [`crate::b`].", set()),
+        ("#[cfg(test)]\nmod tests {\n    use crate::b;\n}", set()),
+        ("#[cfg(test)]\nmod tests;\nuse crate::b;", {"b"}),
+    ],
+)
+def test_imports_are_detected(tmp_path, source, expected):
+    for name, text in {"lib.rs": "pub use b::Exported;", "a.rs": source, "b.rs": ""}.items():
+        (tmp_path / name).write_text(text)
+    assert imports(tmp_path)["a"].keys() == expected
