@@ -281,11 +281,11 @@ mod tests {
         let next = |failure: Failure, repeat| failure.next(repeat).unwrap();
         assert!(next(unknown(Some(key.clone())), RetryMode::WithItsKey).contains("--idempotency-key k-1"));
         for (key, repeat) in [(Some(key), RetryMode::AsTyped), (None, RetryMode::WithItsKey)] {
-            assert!(next(unknown(key), repeat).ends_with("repeat the same command to find out"));
+            assert!(next(unknown(key), repeat).ends_with("retry the same command to learn the outcome"));
         }
         let problem = Box::new(Problem::new(ErrorCode::NoLeader, "x"));
         let refused = Failure::Call(Error::Refused { problem, unanswered: None });
-        assert_eq!(next(refused, RetryMode::AsTyped), "repeat the command in a moment");
+        assert_eq!(next(refused, RetryMode::AsTyped), "retry the command in a moment");
     }
 
     #[test]

@@ -473,7 +473,7 @@ mod tests {
             ("\"2=127.0.0.1:7202\"", "\"2\"", "cluster.initial"),
             ("\"2=127.0.0.1:7202\"", "\"1=127.0.0.1:7202\"", "twice"),
             ("\"2=127.0.0.1:7202\"", "\"2=127.0.0.1:7201\"", "twice"),
-            ("1=127.0.0.1:7201", "1=127.0.0.1:7301", "node 1 is at"),
+            ("1=127.0.0.1:7201", "1=127.0.0.1:7301", "lists node 1 at"),
             ("[\"signing.pem\"]", "[]", "signing.key_files"),
             ("[node]", "[raft]\nheartbeat_ms = 300\nelection_ms = 250\n[node]", "raft.election_ms is 250"),
             ("[node]", "[raft]\nheartbeat_ms = 0\n[node]", "raft.heartbeat_ms is 0"),

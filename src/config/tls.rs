@@ -177,7 +177,7 @@ mod tests {
         assert!(config.tls.api().unwrap().cert.is_absolute(), "paths lie beside the configuration");
         assert!(parse(&format!("insecure_plaintext = true\n{open}")).is_ok());
         let nowhere = GOOD.replacen("127.0.0.1:7101", "0.0.0.0:7101", 1);
-        refused(&format!("{nowhere}\n{api}"), &["api.listen is 0.0.0.0:7101", "api.advertise is not set"]);
+        refused(&format!("{nowhere}\n{api}"), &["api.listen is 0.0.0.0:7101", "set api.advertise"]);
         let found = nowhere.replacen("[peer]", "advertise = \"a.example:7101\"\n[peer]", 1);
         assert!(parse(&format!("{found}\n{api}")).is_ok());
     }

@@ -11,7 +11,7 @@ pub(crate) enum Access {
     /// Requires the operator token if `metrics.require_token` is set.
     Metrics,
     /// Requires a credential with this permission.
-    Right(Permission),
+    Permission(Permission),
 }
 
 /// An entry in the route table.
@@ -43,11 +43,11 @@ const fn route(method: &'static str, path: &'static str, access: Access) -> Rout
 }
 
 const fn read(path: &'static str, permission: Permission) -> Route {
-    route("GET", path, Access::Right(permission))
+    route("GET", path, Access::Permission(permission))
 }
 
 const fn write(method: &'static str, path: &'static str, permission: Permission) -> Route {
-    route(method, path, Access::Right(permission))
+    route(method, path, Access::Permission(permission))
 }
 
 impl Route {
@@ -72,7 +72,7 @@ impl Route {
     pub(crate) fn callers(&self) -> Vec<Caller> {
         match self.access {
             Access::Open | Access::Metrics => Vec::new(),
-            Access::Right(permission) => {
+            Access::Permission(permission) => {
                 Caller::ALL.into_iter().filter(|caller| permission.is_granted_to(*caller)).collect()
             }
         }
@@ -198,7 +198,9 @@ pub(crate) static ROUTES: &[Route] = &[
     write("POST", "/v1/operations/{operation}/complete", Permission::Operate)
         .keyed()
         .errors(TRANSITION_ERRORS),
-    write("POST", "/v1/operations/{operation}/cancel", Permission::CallOff).keyed().errors(TRANSITION_ERRORS),
+    write("POST", "/v1/operations/{operation}/cancel", Permission::CancelOperation)
+        .keyed()
+        .errors(TRANSITION_ERRORS),
     write("POST", "/v1/operations/{operation}/unknown", Permission::Operate)
         .keyed()
         .errors(TRANSITION_ERRORS),
@@ -340,7 +342,12 @@ mod tests {
     #[test]
     fn exactly_the_v1_routes_require_a_permission() {
         for route in ROUTES {
-            assert_eq!(matches!(route.access, Access::Right(_)), route.is_versioned_api(), "{}", route.path);
+            assert_eq!(
+                matches!(route.access, Access::Permission(_)),
+                route.is_versioned_api(),
+                "{}",
+                route.path
+            );
         }
     }
 

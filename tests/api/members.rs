@@ -27,7 +27,7 @@ async fn invalid_membership_changes_are_rejected() {
 
     let remove = |id: &str| world.ask(Method::DELETE, &format!("/v1/cluster/members/{id}")).by(OPERATOR);
     let last = remove("1").send().await.refused(ErrorCode::InvalidTransition);
-    assert!(last["detail"].as_str().unwrap().contains("last one that votes"), "{last}");
+    assert!(last["detail"].as_str().unwrap().contains("last voter"), "{last}");
     for id in ["9", "0", "x"] {
         remove(id).send().await.refused(ErrorCode::NotFound);
     }

@@ -112,7 +112,9 @@ async fn framed_calls_authenticate_separately_and_reject_streams() {
     speaker.get(1, "/v1/cluster", "nobody").await;
     assert!(matches!(speaker.answer().await, (1, 401, problem) if problem.contains("unauthenticated")));
     speaker.get(2, "/v1/watch", &token).await;
-    assert!(matches!(speaker.answer().await, (2, 422, problem) if problem.contains("ask for it over HTTP")));
+    assert!(
+        matches!(speaker.answer().await, (2, 422, problem) if problem.contains("send the request over HTTP"))
+    );
     speaker.get(3, "/v1/runs", &token).await;
     assert!(matches!(speaker.answer().await, (3, 200, page) if page.contains("items")));
 }

@@ -96,7 +96,11 @@ fn export_streams_to_disk_and_leaves_no_file_if_interrupted() {
         .args(["--url", &url, "--token", "any", "audit", "export", "journal"])
         .current_dir(directory.path());
     let ended = export.output().unwrap();
-    assert!(ended.status.code() == Some(5) && stderr(&ended).contains("broke off"), "{}", stderr(&ended));
+    assert!(
+        ended.status.code() == Some(5) && stderr(&ended).contains("was interrupted"),
+        "{}",
+        stderr(&ended)
+    );
     node.join().unwrap();
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }

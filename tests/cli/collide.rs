@@ -77,7 +77,7 @@ async fn only_the_guarded_service_rejects_another_operations_approval() {
 fn only_the_guarded_service_passes_the_gate() {
     let local = Local::start();
     for (more, code, said) in
-        [("", 0, "fit for a wider scope: yes"), ("--unguarded", 1, "fit for a wider scope: no")]
+        [("", 0, "ready for a wider rollout: yes"), ("--unguarded", 1, "ready for a wider rollout: no")]
     {
         let service = Service::start("notification-policy", &local, more);
         let junit = service.script("report.xml");
@@ -166,7 +166,7 @@ fn documented_commands_work() {
         .output()
         .unwrap();
     assert!(done.status.success(), "{}{}", stdout(&done), stderr(&done));
-    assert!(stdout(&done).contains("fit for a wider scope: yes"));
+    assert!(stdout(&done).contains("ready for a wider rollout: yes"));
     for scene in Scenario::ALL {
         assert!(text.contains(&format!("| `{scene}` |")), "{scene} is not described");
     }

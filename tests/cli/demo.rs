@@ -29,7 +29,7 @@ fn demo_runs_all_scenarios_and_cleans_up() {
     for (line, seen) in judged.iter().zip([
         "412 stale_version",
         "409 stale_fence",
-        "the lease, read at another node: 200",
+        "the lease, read from another node: 200",
         "Idempotency-Replayed: true",
     ]) {
         assert!(line.contains(seen), "{line}");

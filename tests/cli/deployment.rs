@@ -150,7 +150,9 @@ async fn newer_commit_is_rejected_until_the_previous_outcome_is_known() {
     assert_eq!(refused.status.code(), Some(3), "{}", stdout(&refused));
     assert!(stderr(&refused).contains("operation_in_progress"), "{}", stderr(&refused));
 
-    until("the service has told", || reconciled(&local, "release/**").1.contains("a target has done it"));
+    until("the service has told", || {
+        reconciled(&local, "release/**").1.contains("a target applied the write")
+    });
 
     let again = first.deploy(("if-none-match", "*"));
     assert_eq!((again.status, again.header("ringfence-outcome")), (200, "replayed"));
@@ -203,7 +205,7 @@ async fn each_approved_step_has_its_own_statement_and_receipt() {
     assert_eq!(deploy(0, 0).said(), "200");
     local.json(&["op", "complete", id, "succeeded", "--status", "200"]);
     let is_told = |what: &str| reconciled(&local, "release/**").1.contains(what);
-    until("the step that nobody did is named", || is_told("no target has sent a receipt of its step 2"));
+    until("the step that nobody did is named", || is_told("no target has sent a receipt for step 2"));
     // A stale version keeps the write from passing before the withdrawal has arrived.
     let late = [
         ("if-match", "\"9\""),

@@ -104,7 +104,7 @@ fn orphans_are_reaped_and_a_stopped_command_is_reported() {
     let mut child = exec(&local, &[], script).spawn().unwrap();
     let orphan = pids(&local.dir().join("pids"), 1)[0].as_raw_pid();
     let mut said = BufReader::new(child.stderr.take().unwrap()).lines();
-    assert!(said.any(|line| line.unwrap().contains("the command stands still")));
+    assert!(said.any(|line| line.unwrap().contains("the command is suspended")));
     until("it is reaped", || !Path::new(&format!("/proc/{orphan}")).exists());
     fs::write(local.dir().join("go"), "").unwrap();
     kill_process(Pid::from_child(&child), Signal::HUP).unwrap();
@@ -236,6 +236,6 @@ fn the_lease_is_kept_while_a_child_cannot_be_stopped_as_root() {
     let left = Pid::from_raw(stdout(&done).trim().parse().unwrap()).unwrap();
     let (still_runs, held) = (lives(left), leases(&local, "held"));
     kill_process(left, Signal::KILL).unwrap();
-    assert!(still_runs && stderr(&done).contains("goes on"), "{}", stderr(&done));
+    assert!(still_runs && stderr(&done).contains("is still running"), "{}", stderr(&done));
     assert_eq!((done.status.code(), held.len()), (Some(3), 1));
 }

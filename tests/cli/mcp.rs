@@ -126,7 +126,7 @@ async fn operation_executes_once_across_a_kill_and_retry() {
     };
     let verdict = client(&local, "target").verify(&question).await.unwrap().body;
     assert_eq!(json!(verdict.fence), leased["lease"]["fence"]);
-    assert!(started["next"].as_str().unwrap().contains("Write at the service now"), "{started}");
+    assert!(started["next"].as_str().unwrap().contains("Send the write to the service now"), "{started}");
     let again = host.call("start_operation", start).await;
     assert_eq!(again["operation"]["state"], "running", "the same beginning");
     assert!(again["next"].as_str().unwrap().contains("may have been made"), "{again}");
@@ -232,7 +232,7 @@ async fn model_can_plan_renew_leases_and_report_outcomes() {
     let canceled = host.call("cancel_operation", json!({"key": unwanted["key"]})).await;
     assert_eq!(canceled["operation"]["state"], "canceled", "{canceled}");
     assert_eq!(canceled["outcome"], "refused", "there is no result to use");
-    assert!(!host.failed && canceled["next"].as_str().unwrap().contains("called off"), "{canceled}");
+    assert!(!host.failed && canceled["next"].as_str().unwrap().contains("was canceled"), "{canceled}");
 }
 
 #[tokio::test]

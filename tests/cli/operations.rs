@@ -62,7 +62,7 @@ fn example_policies_enforce_their_requirements() {
         (with(paid(payment), &billed), "approval: per_operation"),
         (with(paid(payment), &billed), "amount_minor: \"1250\""),
         (with(paid(&number), &billed), "approval: per_operation"),
-        (with(paid(payment), &billed), "can't be taken back"),
+        (with(paid(payment), &billed), "irreversible"),
         (with(paid(&float), &billed), "inexact_number"),
         (with(paid(&payment.replace("amount_minor", "memo")), &billed), "command.amount_minor"),
         (paid(payment), "business_key"),
@@ -163,7 +163,7 @@ fn operation_is_claimed_approved_and_completed() {
     assert_eq!(local.json(&["audit", "explain", operation])["state"], "running");
     local.json(&["op", "complete", operation, "succeeded", "--status", "201", "--reference", "dep-9"]);
     let explained = stdout(&local.command(&["audit", "explain", operation]).output().unwrap());
-    for part in ["dep-118", "dep-9", "as its executor says"] {
+    for part in ["dep-118", "dep-9", "reported by the executor"] {
         assert!(explained.contains(part), "{part}: {explained}");
     }
     // A different command sent with the same key appears in the audit records of the operation.

@@ -33,7 +33,7 @@ fn restore_brings_up_all_local_nodes_and_moves_old_data_aside() {
     let dir = local.dir().to_str().unwrap().to_owned();
     let restore = ["cluster", "restore", backup, "--dir", &dir];
     let running = local.command(&restore).output().unwrap();
-    assert!(stderr(&running).contains("runs in"), "{}", stderr(&running));
+    assert!(stderr(&running).contains("is running in"), "{}", stderr(&running));
     local.stop();
 
     ok(&local, &restore);
@@ -81,7 +81,7 @@ fn backup_requires_a_regular_file_and_restore_keeps_unrelated_files() {
     let restore =
         [&["cluster", "restore", "--from-data-dir", &source], &node[..], &[new.to_str().unwrap()]].concat();
     let refused = local.command(&restore).output().unwrap();
-    assert!(stderr(&refused).contains("is in the way"), "{}", stderr(&refused));
+    assert!(stderr(&refused).contains("already exists"), "{}", stderr(&refused));
     assert_eq!(names(Path::new(&source)), before);
 }
 
@@ -104,7 +104,7 @@ fn restore_populates_a_new_directory_and_invalid_backup_changes_nothing() {
         command.output().unwrap()
     };
     let damaged = restore(&bad);
-    assert!(stderr(&damaged).contains("is damaged"), "{}", stderr(&damaged));
+    assert!(stderr(&damaged).contains("is corrupt"), "{}", stderr(&damaged));
     assert!(!new.join("node-1/data").exists());
     let done = restore(&file);
     assert!(done.status.success(), "{}", stderr(&done));

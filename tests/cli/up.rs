@@ -82,7 +82,7 @@ fn second_up_in_a_directory_fails_without_affecting_the_first() {
     let local = Local::start();
     let second = ringfence().args(["up", "--dir"]).arg(local.dir()).output().unwrap();
     assert_eq!(second.status.code(), Some(1));
-    assert!(stderr(&second).contains("another `ringfence up` runs in"), "{}", stderr(&second));
+    assert!(stderr(&second).contains("another `ringfence up` is running in"), "{}", stderr(&second));
     local.json(&["cluster", "status"]);
 }
 
@@ -140,7 +140,7 @@ fn stopping_up_stops_the_nodes_and_orphaned_nodes_are_reported() {
     local.json(&["cluster", "status"]);
     let again = ringfence().args(["up", "--dir"]).arg(local.dir()).output().unwrap();
     assert_eq!(again.status.code(), Some(1));
-    assert!(stderr(&again).contains("cluster.json has their pids"), "{}", stderr(&again));
+    assert!(stderr(&again).contains("cluster.json"), "{}", stderr(&again));
     local.kill_nodes();
 }
 

@@ -100,7 +100,7 @@ async fn write_until_stalled(cluster: &mut Cluster, id: u64) {
     let bulky = bulky();
     let one = async || until(async || orchestrator.create_run(&bulky, None).await.ok()).await;
     for _ in 0..150 {
-        if cluster.log(id).contains("acknowledges nothing until there is space") {
+        if cluster.log(id).contains("log writes are stalled") {
             return;
         }
         tokio::join!(one(), one(), one(), one());
@@ -164,7 +164,7 @@ async fn leader_with_full_disk_transfers_leadership_and_recovers_as_root() {
     // Clients see no disk-full error, because the other nodes have space.
     let scope = format!("svc/{}", granted.len());
     granted.push(client.acquire(&exclusive(&scope, 3_600_000), None).await.unwrap().body);
-    assert!(cluster.log(full).contains("handing leadership over"));
+    assert!(cluster.log(full).contains("transferring leadership"));
     Mount::resize(&cluster.data_dir(full), AMPLE);
     says(&mut cluster, full, "the disk has enough space again").await;
     let other = (1..=3).find(|id| *id != full && *id != next).unwrap();
@@ -222,7 +222,7 @@ async fn leader_with_hung_disk_keeps_serving_and_transfers_leadership_as_root() 
     until(async || {
         let scope = format!("svc/{}", granted.len());
         granted.push(client.acquire(&exclusive(&scope, 3_600_000), None).await.ok()?.body);
-        cluster.log(hanging).contains("handing leadership over").then_some(())
+        cluster.log(hanging).contains("transferring leadership").then_some(())
     })
     .await;
     let other = hanging % 3 + 1;
@@ -248,11 +248,11 @@ async fn read_only_disk_stops_the_node_with_path_and_recovery_steps_as_root() {
         at += 1;
     }
     let log = cluster.log(3);
-    assert!(log.contains(".wal: Read-only file system") && log.contains("mount it writable again"), "{log}");
+    assert!(log.contains(".wal: Read-only file system") && log.contains("remount it read-write"), "{log}");
     cluster.kill(3);
     cluster.spawn(3, false);
     until(async || (!cluster.is_alive(3)).then_some(())).await;
     let log = cluster.log(3).split_off(log.len());
-    assert!(log.contains("cannot lock") && log.contains("mount it writable again"), "{log}");
+    assert!(log.contains("cannot lock") && log.contains("remount it read-write"), "{log}");
     acquire(&client, "svc/after", 60_000).await;
 }

@@ -176,7 +176,7 @@ async fn graceful_shutdown_transfers_leadership_and_the_node_rejoins() {
     for _ in 0..2 {
         let leader = cluster.leader().await;
         cluster.terminate(leader);
-        assert!(cluster.log(leader).contains("handing leadership over"));
+        assert!(cluster.log(leader).contains("transferring leadership"));
         let renewed = until(async || client.renew(held.id, &RenewLease::default()).await.ok()).await.body;
         assert_eq!(renewed.fence, held.fence);
         cluster.spawn(leader, false);

@@ -132,7 +132,7 @@ async fn dead_node_is_replaced_under_load_and_its_id_is_never_reused() {
         let refused = refused.await;
         assert_eq!(refused.error, ErrorCode::InvalidTransition);
         assert!(
-            refused.detail.contains(&format!("the id {victim} belonged to a node")),
+            refused.detail.contains(&format!("node ID {victim} belonged to a removed node")),
             "{}",
             refused.detail
         );
@@ -227,14 +227,14 @@ async fn removal_that_would_lose_quorum_is_rejected() {
     let refused = operator.remove_member(other).await.unwrap_err();
     let problem = refused.problem().unwrap();
     assert_eq!(problem.error, ErrorCode::InvalidTransition);
-    assert!(problem.detail.contains("only 1 of them answer"), "{}", problem.detail);
+    assert!(problem.detail.contains("only 1 responded"), "{}", problem.detail);
     assert_eq!(code(operator.remove_member(9).await), Some(ErrorCode::NotFound));
 
     // The dead node can be removed, then one more, but not the last.
     operator.remove_member(dead).await.unwrap();
     operator.remove_member(other).await.unwrap();
     let refused = operator.remove_member(leader).await.unwrap_err();
-    assert!(refused.problem().unwrap().detail.contains("last one that votes"));
+    assert!(refused.problem().unwrap().detail.contains("last voter"));
     assert_eq!(ids(&status(&cluster, leader).await), [leader]);
     acquire(&cluster.run().await.1, "svc/after", 1000).await;
 }

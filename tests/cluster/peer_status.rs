@@ -34,7 +34,7 @@ async fn diverged_node_stops_and_cannot_restart_while_others_keep_serving() {
     let status = cluster.ended(victim).await;
     assert!(!status.success());
     let log = cluster.log(victim);
-    assert!(log.contains("this node's state is not the cluster's") && log.contains("majority="), "{log}");
+    assert!(log.contains("this node's state has diverged") && log.contains("majority="), "{log}");
     assert!(cluster.data_dir(victim).join("diverged.json").exists());
 
     cluster.spawn(victim, false);
@@ -43,7 +43,7 @@ async fn diverged_node_stops_and_cannot_restart_while_others_keep_serving() {
     acquire(&client, "svc/after", 1000).await;
     let others: Vec<_> = (1..=3).filter(|id| *id != victim).collect();
     for id in others {
-        assert!(cluster.is_running(id) && !cluster.log(id).contains("not the cluster's"));
+        assert!(cluster.is_running(id) && !cluster.log(id).contains("has diverged"));
     }
 }
 

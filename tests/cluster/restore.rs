@@ -105,7 +105,7 @@ async fn restore_issues_higher_fences_and_rejects_the_old_incarnation() {
     }
     let (backup, config) = (path(&file), path(&cluster.config(1)));
     let refused = restore(&cluster, &[&backup, "--config", &config]).await;
-    assert!(text(&refused).contains("belongs to a node already"), "{}", text(&refused));
+    assert!(text(&refused).contains("already belongs to a node"), "{}", text(&refused));
     set_aside(&cluster, 1);
     let restored = restore(&cluster, &[&backup, "--config", &config]).await;
     assert!(restored.status.success(), "{}", text(&restored));
@@ -137,12 +137,12 @@ async fn restore_issues_higher_fences_and_rejects_the_old_incarnation() {
 
     // A node of the previous incarnation can neither connect nor be added.
     cluster.spawn(2, false);
-    until(async || cluster.log(2).contains("another life of this one").then_some(())).await;
+    until(async || cluster.log(2).contains("another incarnation of this one").then_some(())).await;
     let operator = cluster.client_of(1, &cluster.operator);
     let second = AddMember { id: 2, peer: cluster.peer(2), learner: false };
     let unfit = refusal(operator.add_member(&second).await);
     assert_eq!(unfit.error, ErrorCode::InvalidTransition);
-    assert!(unfit.detail.contains("earlier life"), "{}", unfit.detail);
+    assert!(unfit.detail.contains("earlier incarnation"), "{}", unfit.detail);
     cluster.kill(2);
     cluster.wipe(2);
     cluster.spawn(2, false);
@@ -190,10 +190,10 @@ async fn second_restore_of_a_backup_has_a_new_incarnation_and_higher_fences() {
     fs::write(&ahead, head.file(state.into()).unwrap().flatten().collect::<Vec<u8>>()).unwrap();
     fs::rename(cluster.data_dir(1), cluster.root().join("aside")).unwrap();
     let refused = restore(&cluster, &[&path(&ahead), "--config", &config]).await;
-    assert!(text(&refused).contains("clock says"), "{}", text(&refused));
+    assert!(text(&refused).contains("the system clock ("), "{}", text(&refused));
     assert!(!cluster.data_dir(1).exists());
     let fences = restore(&cluster, &[&file, "--config", &config, "--fence-above", "9007199254740991"]).await;
-    assert!(text(&fences).contains("at the latest"), "{}", text(&fences));
+    assert!(text(&fences).contains("exceeds the maximum"), "{}", text(&fences));
 }
 
 #[tokio::test]
@@ -239,5 +239,5 @@ async fn restore_from_the_last_disk_loses_nothing_and_leaves_it_unchanged() {
     let newcomer = cluster.prepare_newcomer();
     let config = path(&cluster.config(newcomer));
     let refused = restore(&cluster, &["--from-data-dir", &from, "--config", &config]).await;
-    assert!(!refused.status.success() && text(&refused).contains("not the cluster's"), "{}", text(&refused));
+    assert!(!refused.status.success() && text(&refused).contains("has diverged"), "{}", text(&refused));
 }

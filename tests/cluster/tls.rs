@@ -189,7 +189,7 @@ fn environment_sets_config_keys_and_inconsistent_values_fail_startup() {
         (&[("RINGFENCE_TLS_API_CERT_FILE", "a.pem")][..], "tls.api_key_file is not set"),
         (&[("RINGFENCE_LIMITS_BURST", "5")], "limits.burst is 5"),
         (&[open], "tls.api_cert_file is not set"),
-        (&[open, ("RINGFENCE_INSECURE_PLAINTEXT", "true")], "can't listen on 192.0.2.1:7101"),
+        (&[open, ("RINGFENCE_INSECURE_PLAINTEXT", "true")], "failed to listen on 192.0.2.1:7101"),
     ] {
         let said = said(variables);
         assert!(said.contains(named), "{named}: {said}");

@@ -62,7 +62,7 @@ mod tests {
     fn invalid_certificate_error_names_the_input() {
         let error = |settings: TlsSettings| settings.config().unwrap_err().to_string();
         let ca = TlsSettings { ca: Some(b"nonsense".to_vec()), identity: None };
-        assert!(error(ca).contains("the CA's certificate"));
+        assert!(error(ca).contains("the CA certificate"));
         let identity = TlsSettings { ca: None, identity: Some((Vec::new(), b"hunter2".to_vec())) };
         assert!(!format!("{identity:?}").contains("hunter2"));
         assert!(error(identity).contains("the client certificate's key"));

@@ -59,7 +59,7 @@ pub enum Permission {
     Operate,
     /// Cancel an operation before it starts. A principal can cancel its own operations, and an admin any
     /// operation.
-    CallOff,
+    CancelOperation,
     /// Resolve an operation's unknown outcome with evidence.
     Resolve,
     /// Approve or deny operations, and create allowances.
@@ -79,7 +79,7 @@ pub enum Permission {
     ReadRunJournal,
     /// Read the cluster status.
     ReadCluster,
-    /// Change membership, transfer leadership and take backups.
+    /// Change membership, transfer leadership and take backups, and export the audit journal of all tenants.
     ManageCluster,
     /// Read metrics when they require authentication.
     ReadMetrics,
@@ -114,7 +114,7 @@ impl Permission {
             Self::ReadTenant => !matches!(caller, Of(Role::Operator)),
             Self::ManageTokens => matches!(caller, Of(Role::Operator | Role::Admin)),
             Self::Operate => matches!(caller, Run | Of(Role::Orchestrator)),
-            Self::CallOff => matches!(caller, Run | Of(Role::Orchestrator | Role::Admin)),
+            Self::CancelOperation => matches!(caller, Run | Of(Role::Orchestrator | Role::Admin)),
             Self::Resolve => matches!(caller, Of(Role::Orchestrator | Role::Approver)),
             Self::Approve => matches!(caller, Of(Role::Approver)),
             Self::ManagePolicies => matches!(caller, Of(Role::Admin)),

@@ -93,7 +93,7 @@ async fn invalid_arguments_are_rejected_before_persisting() {
     let mut misspelt = claim("deploy", "release/prod-eu");
     misspelt["expected_verison"] = json!("41");
     for (arguments, said) in [
-        (claim("call_a1b2c3", "release/prod-eu"), "id of a tool call"),
+        (claim("call_a1b2c3", "release/prod-eu"), "tool call ID"),
         (claim("deploy", "release//prod-eu"), "segment 2 is empty"),
         (misspelt, "expected_verison"),
     ] {

@@ -146,7 +146,7 @@ mod tests {
     fn duplicate_and_unknown_keys_are_rejected() {
         for (yaml, part) in [
             ("jobs: []\njobs: []\n", "duplicate"),
-            ("jobs: []\nagainst_life: true\n", "against_life: there is no such field"),
+            ("jobs: []\nagainst_life: true\n", "against_life: unknown field"),
             ("jobs: []\nagainst_live: yes please\n", "against_live: "),
             ("jobs:\n- name: 118\n  write_set: []\n", "jobs[0].name: "),
             ("jobs: [", "line 1"),

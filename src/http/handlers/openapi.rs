@@ -72,7 +72,7 @@ fn complete(operation: &mut Operation, route: &Route) {
     if route.access != Access::Open {
         operation.security = Some(vec![SecurityRequirement::new(SCHEME, [] as [&str; 0])]);
     }
-    if let Access::Right(_) = route.access {
+    if let Access::Permission(_) = route.access {
         let roles: Vec<_> = route.callers().into_iter().map(|caller| caller.as_str()).collect();
         operation
             .extensions

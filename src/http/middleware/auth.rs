@@ -110,7 +110,7 @@ pub(crate) async fn authorize(
             }
             check_permission(app, bearer, Permission::ReadMetrics, asked).await.map(Some)
         }
-        Access::Right(permission) => {
+        Access::Permission(permission) => {
             check_permission(app, bearer(headers)?, permission, asked).await.map(Some)
         }
     }

@@ -178,7 +178,7 @@ async fn admit(
     check_head(request, app.limits.header_bytes)?;
     let Some(route) = route else { return Ok(()) };
     // Cluster status has its own permits, so that operators can read it during overload.
-    let is_observer = matches!(route.access, Access::Right(Permission::ReadCluster));
+    let is_observer = matches!(route.access, Access::Permission(Permission::ReadCluster));
     if route.is_versioned_api() {
         check_node(app)?;
         *entry.progress.slot() = Some(slot(app, if is_observer { &app.observers } else { &app.slots })?);

@@ -243,6 +243,6 @@ mod tests {
             Err::<(), _>(SnapshotError::Io { action: "create", path: "a.snap".into(), source })
         });
         let text = failed.await.unwrap_err().to_string();
-        assert!(text.contains("a.snap") && text.contains("mount it writable"), "{text}");
+        assert!(text.contains("a.snap") && text.contains("remount it read-write"), "{text}");
     }
 }

@@ -132,7 +132,7 @@ impl OperationRequest {
             Self::Claim { .. } | Self::Start { .. } | Self::Complete { .. } | Self::Doubt { .. } => {
                 Permission::Operate
             }
-            Self::Cancel { .. } => Permission::CallOff,
+            Self::Cancel { .. } => Permission::CancelOperation,
             Self::Resolve { .. } => Permission::Resolve,
             Self::PutPolicies { .. } | Self::PutPoliciesV2 { .. } => Permission::ManagePolicies,
             Self::Approve { .. } | Self::Deny { .. } | Self::Allow { .. } => Permission::Approve,

@@ -410,6 +410,6 @@ fn unsupported_feature_level_error_names_both_levels() {
     world.apply(Request::RaiseLevel(level::supported() + 1)).reply.unwrap();
     let refused = ringfence_core::State::from_bytes(&world.state.to_bytes()).unwrap_err().to_string();
     let (found, known) = (level::supported() + 1, level::supported());
-    let said = format!("feature level {found}, this build knows {known}");
+    let said = format!("feature level {found}, but this build supports up to {known}");
     assert!(refused.contains(&said), "{refused}");
 }

@@ -298,14 +298,14 @@ fn compensation_preserves_later_writes_by_others<S: Bench>() {
     stage.step(&third.key, Some(44), Some(45)).unwrap();
     // Compensate in reverse order. The operation's own writes do not count as conflicts.
     assert_eq!(stage.step(&third.compensation_key, Some(45), Some(46)), Ok(Outcome::Created));
-    assert_eq!(stage.refuses(&second.compensation_key, Some(47)), ErrorCode::StaleVersion, "written since");
+    assert_eq!(stage.refuses(&second.compensation_key, Some(47)), ErrorCode::StaleVersion, "later changes");
     assert_eq!(stage.refuses(&second.compensation_key, None), ErrorCode::StaleVersion, "deleted since");
     assert_eq!(stage.step(&second.compensation_key, Some(46), Some(47)), Ok(Outcome::Created));
     assert_eq!(stage.step(&second.compensation_key, Some(46), Some(47)), Ok(Outcome::Replayed));
     // This compensation would overwrite another writer's change.
     let refused = stage.step(&first.compensation_key, Some(47), Some(48)).unwrap_err();
     assert_eq!((refused.error, refused.expected_etag.as_deref()), (ErrorCode::StaleVersion, Some("\"47\"")));
-    assert!(refused.detail.contains("made version \"42\""), "{}", refused.detail);
+    assert!(refused.detail.contains("produced version \"42\""), "{}", refused.detail);
 }
 
 fn step_without_effect_is_not_compensated<S: Bench>() {

@@ -160,5 +160,5 @@ fn read_only_disk_is_fatal_and_the_error_gives_file_and_advice() {
     let error = submit_and_wait(&wal, vec![entry(1)]).unwrap_err();
     assert!(matches!(error, WalError::Io { .. }), "{error}");
     let text = error.to_string();
-    assert!(text.contains("0000000000000001.wal") && text.contains("mount it writable"), "{text}");
+    assert!(text.contains("0000000000000001.wal") && text.contains("remount it read-write"), "{text}");
 }

@@ -140,7 +140,7 @@ async fn error_names_the_missing_precondition() {
         (vec![tag], vec!["Ringfence-Grant"], vec!["If-Match"]),
         (vec![grant], vec!["If-Match"], vec!["Ringfence-Grant"]),
         (vec![], vec!["Ringfence-Grant", "If-Match"], vec![]),
-        (vec![grant, ("if-match", "*")], vec!["names no version"], vec!["Ringfence-Grant"]),
+        (vec![grant, ("if-match", "*")], vec!["does not specify a version"], vec!["Ringfence-Grant"]),
     ] {
         for method in ["PUT", "PATCH", "DELETE"] {
             let reply = target.send(method, "p", &headers, LOW).await;
