@@ -1,6 +1,7 @@
 """Fixtures for the end-to-end tests. Process logs stay in each test's `tmp_path`."""
 
 import itertools
+import signal
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -73,3 +74,10 @@ def spawn(tmp_path: Path, cleanup: ExitStack) -> Callable[..., Process]:
         return process
 
     return start
+
+
+def pytest_configure() -> None:
+    # A background job ignores these signals, and its children would too. A handler is not inherited.
+    for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
+        if signal.getsignal(number) == signal.SIG_IGN:
+            signal.signal(number, lambda *_: None)
