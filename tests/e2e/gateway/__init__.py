@@ -1,0 +1,1 @@
+"""The gateway, in front of mock and real upstreams."""
