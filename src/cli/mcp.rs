@@ -18,6 +18,12 @@ pub(crate) struct McpArgs {
     /// Directory of this task's intent store. Created if missing.
     #[arg(long, visible_alias = "intent-store", value_name = "DIR", env = "RINGFENCE_NOTEBOOK")]
     notebook: PathBuf,
+    /// URL of a gateway. Adds the tools `http_request`, `ssh_exec` and `list_routes`.
+    #[arg(long, value_name = "URL", env = "RINGFENCE_GATEWAY_URL")]
+    gateway: Option<String>,
+    /// CA certificates (PEM) of an `https://` gateway. Default: those of the system.
+    #[arg(long, value_name = "FILE", env = "RINGFENCE_GATEWAY_CA_FILE")]
+    gateway_ca_file: Option<PathBuf>,
 }
 
 pub(crate) async fn run(args: McpArgs, target: &ConnectionArgs) -> Result<ExitCode, Failure> {
@@ -31,7 +37,15 @@ pub(crate) async fn run(args: McpArgs, target: &ConnectionArgs) -> Result<ExitCo
     let client = target.client(Role::Orchestrator)?;
     let store = IntentStore::open(args.notebook)
         .map_err(|error| Failure::local("failed to open the intent store (--notebook)", error))?;
-    let served = ringfence_mcp::serve(Agent::new(client, store), run, stdin(), stdout()).await;
+    let ca = args.gateway_ca_file.as_deref().map(super::connection::read).transpose()?;
+    let credential = super::input::flags::token(target.token.as_deref().unwrap_or_default());
+    let gateway = args
+        .gateway
+        .map(|url| ringfence_mcp::Gateway::new(&url, credential, ca.as_deref()))
+        .transpose()
+        .map_err(|error| Failure::Usage(format!("--gateway: {error}")))?;
+    let served =
+        ringfence_mcp::serve_with_gateway(Agent::new(client, store), run, gateway, stdin(), stdout()).await;
     served.map_err(|error| Failure::Local(error.to_string()))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -11,6 +11,7 @@ mod connection;
 mod demo;
 mod exec;
 mod failure;
+mod gateway;
 mod input;
 mod lease;
 mod local;
@@ -74,6 +75,7 @@ enum Command {
     Run(run::RunCommand),
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
+    Gateway(gateway::GatewayArgs),
     Plan(plan::PlanArgs),
     #[command(subcommand)]
     Op(op::OpCommand),
@@ -163,6 +165,7 @@ fn execute(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Supervise(args) => block_on(exec::supervisor::run(args)),
         Command::Run(command) => block_on(run::run(command, &target, output)),
         Command::Lease(command) => block_on(lease::run(command, &target, output)),
+        Command::Gateway(args) => block_on(gateway::run(args, &target, output)),
         Command::Plan(args) => block_on(plan::run(args, &target, output)),
         Command::Op(command) => block_on(op::run(command, &target, output)),
         Command::Approval(command) => block_on(approval::run(command, &target, output)),

@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets::NOTHING};
 use ringfence_client::Answer;
 use ringfence_protocol::body::{
-    CancelledLease, ClusterStatus, Heartbeats, Lease, Page, RenewedLease, Resource, Run, Step, Token,
+    CancelledLease, ClusterStatus, Heartbeats, Lease, Page, RenewedLease, Resource, Run, Step, TokenV2,
     WriteSetEntry,
 };
 use std::process::ExitCode;
@@ -229,14 +229,19 @@ impl<T: Rows> Rows for Page<T> {
     }
 }
 
-impl Rows for Token {
+impl Rows for TokenV2 {
     fn header() -> &'static [&'static str] {
         &["TOKEN", "TENANT", "PRINCIPAL", "CREATED AT"]
     }
 
     fn rows(&self) -> Vec<Vec<String>> {
         let (id, at) = (self.id.to_string(), self.created_at.to_string());
-        vec![vec![id, self.tenant.to_string(), self.principal.to_string(), at]]
+        vec![vec![
+            id,
+            self.tenant.to_string(),
+            format!("{}{}", self.principal, if self.gateway { " (gateway)" } else { "" }),
+            at,
+        ]]
     }
 
     fn footer(&self) -> Option<String> {

@@ -37,8 +37,8 @@ pub use handlers::metrics::describe as describe_metrics;
 pub use middleware::auth::{SecretHash, TOKEN_PREFIX};
 
 use handlers::{
-    approvals, audit, cluster, health, jwks, leases, metrics, openapi, operations, plan, policies, problems,
-    renewals, resources, runs, stream, tokens, verify,
+    approvals, audit, cluster, gateway, health, jwks, leases, metrics, openapi, operations, plan, policies,
+    problems, renewals, resources, runs, stream, tokens, verify,
 };
 use std::sync::Arc;
 use utoipa_axum::{router::UtoipaMethodRouter, routes};
@@ -75,6 +75,12 @@ fn api_handlers() -> Vec<UtoipaMethodRouter<Arc<App>>> {
         routes!(tokens::create, tokens::list),
         routes!(tokens::revoke),
         routes!(verify::verify),
+        routes!(gateway::claim),
+        routes!(gateway::start),
+        routes!(gateway::report),
+        routes!(gateway::read),
+        routes!(gateway::statement),
+        routes!(gateway::freeze, gateway::show_freeze),
         routes!(stream::fences),
         routes!(stream::watch),
         routes!(stream::revocations::follow),

@@ -112,6 +112,7 @@ pub(crate) static ROUTES: &[Route] = &[
     ]),
     write("POST", "/v1/runs/{run}/heartbeat", Permission::HoldLease).errors(&[NotFound]),
     write("POST", "/v1/leases", Permission::HoldLease).keyed().errors(&[
+        ErrorCode::ApprovalPending,
         AlreadyHeld,
         ErrorCode::Canceled,
         ErrorCode::Deadlock,
@@ -149,6 +150,7 @@ pub(crate) static ROUTES: &[Route] = &[
     read("/v1/resources/{*resource}", Permission::ReadTenant).query(STALE).errors(&[InvalidResource]),
     write("POST", "/v1/plan", Permission::Plan).errors(&[InvalidResource, ScopeTooBroad]),
     write("POST", "/v1/operations", Permission::Operate).keyed().errors(&[
+        ErrorCode::ApprovalPending,
         OutsideAllowance,
         ActionNotPermitted,
         ErrorCode::IdempotencyKeyMissing,
@@ -246,6 +248,13 @@ pub(crate) static ROUTES: &[Route] = &[
     read("/v1/fences", Permission::FollowFences)
         .query(&["after", "withdrawals"])
         .errors(&[RevisionCompacted]),
+    write("POST", "/v1/gateway/claim", Permission::UseGateway).errors(GATEWAY_ERRORS),
+    write("POST", "/v1/gateway/start", Permission::UseGateway).errors(GATEWAY_ERRORS),
+    write("POST", "/v1/gateway/report", Permission::UseGateway).errors(GATEWAY_ERRORS),
+    write("POST", "/v1/gateway/read", Permission::UseGateway).errors(GATEWAY_ERRORS),
+    write("POST", "/v1/gateway/statement", Permission::UseGateway).errors(GATEWAY_ERRORS),
+    write("POST", "/v1/gateway/freeze", Permission::Freeze).errors(&[InvalidTransition]),
+    read("/v1/gateway/freeze", Permission::ReadTenant),
     read("/v1/revocations", Permission::ReadTenant),
     read("/v1/watch", Permission::ReadTenant)
         .query(&["scope", "after"])
@@ -325,6 +334,28 @@ pub(crate) const WRITE_ERRORS: &[ErrorCode] = &[ErrorCode::OutcomeUncertain, Err
 
 /// Error codes for requests with an idempotency key.
 pub(crate) const KEY_ERRORS: &[ErrorCode] = &[IdempotencyKeyInvalid];
+
+const GATEWAY_ERRORS: &[ErrorCode] = &[
+    ActionNotPermitted,
+    ErrorCode::ApprovalPending,
+    ErrorCode::ApprovalRequired,
+    FingerprintConflict,
+    IdempotencyKeyInvalid,
+    IndexRebuilding,
+    ErrorCode::InexactNumber,
+    InvalidResource,
+    InvalidTransition,
+    ErrorCode::KeyRetired,
+    ErrorCode::MutableReference,
+    NotFound,
+    OperationInProgress,
+    OutOfScope,
+    ErrorCode::OutcomeUnknown,
+    OutsideAllowance,
+    ScopeTooBroad,
+    ErrorCode::ScopeUnknown,
+    ErrorCode::StaleVersion,
+];
 
 #[cfg(test)]
 mod tests {

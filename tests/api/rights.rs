@@ -3,7 +3,7 @@ use crate::{node::OPERATOR, world::World};
 use ringfence_protocol::ErrorCode;
 use std::collections::BTreeMap;
 
-const ALL: &str = "operator admin orchestrator target approver auditor run";
+const ALL: &str = "operator admin orchestrator target approver auditor run gateway";
 const TENANT: &str = "admin orchestrator target approver auditor run";
 
 /// Returns the contract's permission table, maintained independently of the implementation.
@@ -55,6 +55,13 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("POST /v1/cluster/leader", "operator"),
         ("POST /v1/verify", "target"),
         ("GET /v1/fences", "target"),
+        ("POST /v1/gateway/claim", "gateway"),
+        ("POST /v1/gateway/start", "gateway"),
+        ("POST /v1/gateway/report", "gateway"),
+        ("POST /v1/gateway/read", "gateway"),
+        ("POST /v1/gateway/statement", "gateway"),
+        ("POST /v1/gateway/freeze", "admin approver"),
+        ("GET /v1/gateway/freeze", TENANT),
         ("GET /v1/revocations", TENANT),
         ("GET /v1/cluster/audit/export", "operator"),
         ("GET /v1/watch", TENANT),

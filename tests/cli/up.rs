@@ -120,7 +120,7 @@ fn node_exit_is_reported_with_a_working_restart_command() {
     until("the death is reported", || local.log().contains(&command));
     let api = node["api"].as_str().unwrap().trim_start_matches("http://").to_owned();
     assert!(TcpStream::connect(&api).is_err(), "it was started again");
-    local.json(&["run", "create", "the others go on"]);
+    local.json(&["run", "create", "Restart it with"]);
     let mut serve =
         ringfence().args(["serve", "--config", node["config"].as_str().unwrap()]).spawn().unwrap();
     until("the node is back", || TcpStream::connect(&api).is_ok());

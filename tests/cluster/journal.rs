@@ -89,7 +89,7 @@ async fn node_cannot_join_without_the_clusters_audit_key() {
     let request = AddMember { id: newcomer, peer: cluster.peer(newcomer), learner: false };
     until(async || {
         let refused = operator.add_member(&request).await.unwrap_err().to_string();
-        (refused.contains("audit.key_file") && refused.contains("node 4 seals its journals with no key"))
+        (refused.contains("audit.key_file") && refused.contains("node 4 encrypts its journals with no key"))
             .then_some(())
     })
     .await;

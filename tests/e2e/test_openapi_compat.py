@@ -16,6 +16,7 @@ EXTENSIBLE = {"WatchEvent", "ErrorCode"}
 
 # Reported changes that cannot reach an old client, as {glob pattern: reason}.
 ACCEPTED = {
+    "POST /v1/[lo][ep]*s 409*approval_pending*": "Only for a run that a policy holds for admission.",
     "GET /v1/policies 200 application/json .rules items .statement: added to a closed object": (
         "Sent only to a tenant that set the option. Hiding it would let an old client silently remove it."
     ),

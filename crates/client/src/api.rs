@@ -10,9 +10,10 @@ use crate::{
 use ringfence_protocol::{
     Fence, LeaseId, Reason, ResourceId, RunId, TokenId,
     body::{
-        AcquireLease, AddMember, CancelLease, CancelledLease, ClusterStatus, CreateRun, CreateToken, EndRun,
-        Heartbeat, Heartbeats, Lease, MoveLeader, NodeStatus, Page, Plan, Planned, RenewLease, RenewLeases,
-        RenewedLeases, Resource, RevokeLease, Run, Token, Verdict, VerdictV2, Verify, VerifyV2,
+        AcquireLease, AddMember, CancelLease, CancelledLease, ClusterStatus, CreateRun, CreateToken,
+        CreateTokenV2, EndRun, Heartbeat, Heartbeats, Lease, MoveLeader, NodeStatus, Page, Plan, Planned,
+        RenewLease, RenewLeases, RenewedLeases, Resource, RevokeLease, Run, Token, TokenV2, Verdict,
+        VerdictV2, Verify, VerifyV2,
     },
     idempotency::IdempotencyKey,
 };
@@ -185,8 +186,23 @@ impl Client {
         self.ask(keyed(Call::post("/v1/tokens", token), key)).await
     }
 
+    /// [`Self::create_token`], with the roles added after 0.1.0.
+    pub async fn create_token_v2(
+        &self,
+        token: &CreateTokenV2,
+        key: Option<IdempotencyKey>,
+    ) -> Result<TokenV2> {
+        self.ask(keyed(Call::post("/v1/tokens", token), key)).await
+    }
+
     /// Returns a page of tokens, without their secrets.
     pub async fn tokens(&self, page: &PageOf) -> Result<Page<Token>> {
+        let query = Query::new("/v1/tokens").page(page);
+        self.ask(Call::get(query.stale(self.stale_reads).build())).await
+    }
+
+    /// [`Self::tokens`], with the roles added after 0.1.0.
+    pub async fn tokens_v2(&self, page: &PageOf) -> Result<Page<TokenV2>> {
         let query = Query::new("/v1/tokens").page(page);
         self.ask(Call::get(query.stale(self.stale_reads).build())).await
     }

@@ -36,7 +36,7 @@ mod kit;
 mod report;
 mod routes;
 mod scenario;
-mod tls;
+
 mod transcript;
 mod wire;
 

@@ -123,13 +123,13 @@ impl Target {
 
     async fn connect(&self) -> io::Result<Connection> {
         let uri: Uri = self.to_string().parse().map_err(io::Error::other)?;
-        timeout(REQUEST_TIMEOUT, crate::tls::connector(self.ca_pem.as_deref())?.oneshot(uri)).await?.map_err(
-            |error| {
+        timeout(REQUEST_TIMEOUT, ringfence_connect::connector(self.ca_pem.as_deref())?.oneshot(uri))
+            .await?
+            .map_err(|error| {
                 let cause = error.source().unwrap_or(&*error);
                 let hint = if self.is_https { "; for a private CA, use --target-ca-file" } else { "" };
                 io::Error::other(format!("failed to connect to {self}: {cause}{hint}"))
-            },
-        )
+            })
     }
 
     fn addressed(&self, mut request: Request<Bytes>) -> Request<Bytes> {

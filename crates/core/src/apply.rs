@@ -67,7 +67,7 @@ impl State {
         match request.operation {
             RequestKind::CreateRun { id, name, labels, allow, authority, lifetime_ms } => {
                 let spec = crate::auth::runs::RunRequest { id, name, labels, allow, authority, lifetime_ms };
-                self.create_run(&context, spec)
+                self.create_run(&context, spec, apply)
             }
             RequestKind::EndRun { run, revoke, reason } => {
                 self.end_run(&context, run, revoke, &reason, apply)
@@ -93,6 +93,7 @@ impl State {
             }
             RequestKind::RevokeToken { id } => self.revoke_token(&context, id, apply),
             RequestKind::Intent(intent) => self.apply_operation_request(&context, *intent, apply),
+            RequestKind::Gateway(request) => self.apply_gateway_request(&context, *request, apply),
             RequestKind::Receipt(receipt) => {
                 self.supersede_by_write(context.subject.tenant()?, &receipt, apply);
                 Ok(empty_reply())

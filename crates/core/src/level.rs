@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = AUTHORITY;
+const MAX_SUPPORTED: u32 = GATEWAY;
 
 /// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
@@ -26,3 +26,6 @@ pub const RECOVERY: u32 = 4;
 
 /// Approval withdrawals, `statement: at_start`, `allow` lists for operations, and stricter policy and key checks.
 pub const AUTHORITY: u32 = 5;
+
+/// Gateway tokens and operations, the emergency freeze, and admission of runs.
+pub const GATEWAY: u32 = 6;

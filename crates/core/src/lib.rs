@@ -25,6 +25,7 @@ mod approval;
 mod auth;
 mod collections;
 pub mod command;
+mod gateway;
 mod injected_bugs;
 mod invariants;
 mod lease;
@@ -50,6 +51,7 @@ pub use auth::identity::Identity;
 /// Exported for the `collections` benchmark.
 #[doc(hidden)]
 pub use collections::OrdMap;
+pub use command::gateway::GatewayRequest;
 pub use command::{
     Actor, BreakGlassRequest, ClientRequest, Command, Denial, Genesis, Request, RequestKey, RequestKind,
     Terms,

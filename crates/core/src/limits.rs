@@ -106,3 +106,9 @@ pub const MAX_OPERATIONS_PER_ALLOWANCE: u64 = 1000;
 pub const MAX_EXPIRATIONS_PER_ENTRY: usize = 2000;
 /// Number of fences reserved for ending leases. They are never issued to new leases.
 pub const RESERVED_FENCES: u64 = 1 << 32;
+/// Time that one gateway attempt may take, in milliseconds.
+pub const GATEWAY_ATTEMPT_MS: core::ops::RangeInclusive<u64> = 100..=3_700_000;
+/// Maximum number of sends of one gateway operation whose outcome is unknown.
+pub const MAX_GATEWAY_SENDS: usize = 100;
+/// Maximum number of resources with a gateway version. Evicting one can only cause an unnecessary 412.
+pub const MAX_GATEWAY_VERSIONS: usize = 200_000;

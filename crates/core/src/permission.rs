@@ -9,11 +9,13 @@ pub enum Caller {
     Role(Role),
     /// A run with its own credential.
     Run,
+    /// A gateway token.
+    Gateway,
 }
 
 impl Caller {
     /// All kinds of caller.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Role(Role::Operator),
         Self::Role(Role::Admin),
         Self::Role(Role::Orchestrator),
@@ -21,6 +23,7 @@ impl Caller {
         Self::Role(Role::Approver),
         Self::Role(Role::Auditor),
         Self::Run,
+        Self::Gateway,
     ];
 
     /// Returns the name used in the OpenAPI document.
@@ -29,6 +32,7 @@ impl Caller {
         match self {
             Self::Role(role) => role.as_str(),
             Self::Run => "run",
+            Self::Gateway => "gateway",
         }
     }
 }
@@ -83,6 +87,10 @@ pub enum Permission {
     ManageCluster,
     /// Read metrics when they require authentication.
     ReadMetrics,
+    /// Execute operations on behalf of runs.
+    UseGateway,
+    /// Freeze and unfreeze gateway calls.
+    Freeze,
 }
 
 impl Permission {
@@ -111,7 +119,7 @@ impl Permission {
             Self::HoldLease => matches!(caller, Run | Of(Role::Orchestrator | Role::Admin)),
             Self::BreakGlass => matches!(caller, Of(Role::Admin)),
             Self::RevokeLease => matches!(caller, Of(Role::Orchestrator | Role::Admin)),
-            Self::ReadTenant => !matches!(caller, Of(Role::Operator)),
+            Self::ReadTenant => !matches!(caller, Of(Role::Operator) | Caller::Gateway),
             Self::ManageTokens => matches!(caller, Of(Role::Operator | Role::Admin)),
             Self::Operate => matches!(caller, Run | Of(Role::Orchestrator)),
             Self::CancelOperation => matches!(caller, Run | Of(Role::Orchestrator | Role::Admin)),
@@ -122,6 +130,8 @@ impl Permission {
             Self::ReadAudit => matches!(caller, Of(Role::Auditor)),
             Self::ReadRunJournal => matches!(caller, Run | Of(Role::Orchestrator | Role::Auditor)),
             Self::ReadCluster => true,
+            Self::UseGateway => matches!(caller, Caller::Gateway),
+            Self::Freeze => matches!(caller, Of(Role::Admin | Role::Approver)),
             Self::ManageCluster | Self::ReadMetrics => matches!(caller, Of(Role::Operator)),
         }
     }

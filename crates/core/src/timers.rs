@@ -39,7 +39,10 @@ impl State {
                 Timer::EndLease(lease) => self.end_lease(lease, self.expiry_reason(lease), None, apply),
                 Timer::EndDelay(lease) => self.end_delay(lease, apply),
                 Timer::EndWait(lease) => self.expire_wait(lease, apply),
-                Timer::ForgetToken(token) => self.evict_token(token),
+                Timer::ForgetToken(token) => {
+                    self.extensions.gateway_tokens.remove(&token);
+                    self.evict_token(token);
+                }
                 Timer::ForgetKey(key) => self.evict_key(key),
             }
             self.grant_waiters(apply);

@@ -50,7 +50,7 @@ fn convert(value: &mut Value, schema: &Value, name: &str) -> Result<(), String> 
     if let Some(text) = value.as_str().map(str::trim) {
         let is_json = text.starts_with(['{', '[']) || text == "null";
         let mut words = items(&schema["enum"]).chain(items(&schema["oneOf"]).map(|choice| &choice["const"]));
-        if is_json && (expects("object") || expects("array")) {
+        if is_json && !expects("string") && (expects("object") || expects("array")) {
             *value = json::value_from_slice(text.as_bytes()).map_err(|problem| {
                 format!("`{name}`: {}; send a JSON value, not a string", problem.detail)
             })?;

@@ -4,6 +4,7 @@
 //! before any request uses it, and is included in every later response about that action. The run's
 //! credential stays in this process: no tool accepts or returns one.
 mod arguments;
+mod gateway;
 mod input;
 mod progress;
 mod recovery;
@@ -17,6 +18,8 @@ use rmcp::ServiceExt;
 use std::pin::Pin;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tools::Tools;
+
+pub use gateway::client::Gateway;
 
 /// The session with the MCP host failed to start or ended abnormally.
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +38,21 @@ pub async fn serve(
     from_host: impl AsyncRead + Send + Unpin + 'static,
     to_host: impl AsyncWrite + Send + Unpin + 'static,
 ) -> Result<(), SessionError> {
-    session(Tools::new(agent, run), Box::new(from_host), Box::new(to_host)).await
+    serve_with_gateway(agent, run, None, from_host, to_host).await
+}
+
+/// [`serve`], with tools that read and write through a gateway.
+///
+/// # Errors
+/// As [`serve`].
+pub async fn serve_with_gateway(
+    agent: Agent,
+    run: RunId,
+    gateway: Option<Gateway>,
+    from_host: impl AsyncRead + Send + Unpin + 'static,
+    to_host: impl AsyncWrite + Send + Unpin + 'static,
+) -> Result<(), SessionError> {
+    session(Tools::new(agent, run, gateway), Box::new(from_host), Box::new(to_host)).await
 }
 
 type FromHost = Box<dyn AsyncRead + Send + Unpin>;

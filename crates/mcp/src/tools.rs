@@ -54,19 +54,28 @@ const MAX_WAIT_MS: u64 = 50_000;
 /// The tools of one run.
 #[derive(Debug, Clone)]
 pub(super) struct Tools {
-    agent: Agent,
+    pub(super) agent: Agent,
     run: RunId,
+    pub(super) gateway: Option<crate::Gateway>,
     /// Cancelled when the host closes its end of the connection.
     pub(super) closed: CancellationToken,
 }
 
 impl Tools {
-    pub(super) fn new(agent: Agent, run: RunId) -> Self {
-        Self { agent, run, closed: CancellationToken::new() }
+    pub(super) fn new(agent: Agent, run: RunId, gateway: Option<crate::Gateway>) -> Self {
+        Self { agent, run, gateway, closed: CancellationToken::new() }
+    }
+
+    fn router(&self) -> rmcp::handler::server::tool::ToolRouter<Self> {
+        if self.gateway.is_some() { Self::tool_router() + Self::gateway_tools() } else { Self::tool_router() }
     }
 
     /// Treats a disconnect as a cancellation, so that no lease is granted after the host has gone.
-    async fn cancel_on_close<T>(&self, cancel: &CancellationToken, work: impl Future<Output = T>) -> T {
+    pub(super) async fn cancel_on_close<T>(
+        &self,
+        cancel: &CancellationToken,
+        work: impl Future<Output = T>,
+    ) -> T {
         let mut work = std::pin::pin!(work);
         if let Some(result) = self.closed.run_until_cancelled(&mut work).await {
             return result;
@@ -432,11 +441,13 @@ impl Tools {
     }
 }
 
-#[tool_handler]
+#[tool_handler(router = self.router())]
 impl ServerHandler for Tools {
     fn get_info(&self) -> ServerConfig {
         ServerConfig::new(ServerCapabilities::builder().enable_tools().build())
             .with_server_info(Implementation::new("ringfence", env!("CARGO_PKG_VERSION")))
-            .with_instructions(INSTRUCTIONS)
+            .with_instructions(
+                self.gateway.as_ref().map_or("", |_| crate::gateway::INSTRUCTIONS).to_owned() + INSTRUCTIONS,
+            )
     }
 }

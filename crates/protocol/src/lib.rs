@@ -28,6 +28,9 @@ pub mod fingerprint;
 pub mod format;
 #[cfg(feature = "frames")]
 pub mod frames;
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub mod gateway;
 pub mod id;
 pub mod idempotency;
 #[cfg(feature = "json")]

@@ -33,7 +33,7 @@ impl World {
     /// Creates a bootstrapped cluster with all features enabled.
     pub fn new() -> Self {
         let mut world = Self::young();
-        world.apply(Request::RaiseLevel(level::AUTHORITY)).reply.unwrap();
+        world.apply(Request::RaiseLevel(level::GATEWAY)).reply.unwrap();
         world
     }
 
@@ -159,6 +159,7 @@ pub fn lease_of(reply: Reply) -> Lease {
         | Reply::Renewals(_)
         | Reply::Beats(_)
         | Reply::Cancelled(..)
-        | Reply::Token(_)) => panic!("no lease: {other:?}"),
+        | Reply::Token(_)
+        | Reply::Gateway(_)) => panic!("no lease: {other:?}"),
     }
 }

@@ -45,6 +45,14 @@ impl OperationEntry {
 
     /// Describes the mismatch, if any.
     fn difference(&self) -> Option<String> {
+        // The admission of a run has no target.
+        if self
+            .resource
+            .as_ref()
+            .is_some_and(|scope| scope.as_str().starts_with(ringfence_protocol::gateway::ADMISSION_PREFIX))
+        {
+            return None;
+        }
         match (self.state.as_deref(), self.receipt) {
             (Some("succeeded"), None) => {
                 let what = self.missing_step.map_or_else(|| "it".to_owned(), |step| format!("step {step}"));

@@ -1,4 +1,5 @@
 //! `ringfence up`: runs a local cluster with one process per node.
+pub(super) mod gateway;
 mod layout;
 mod members;
 mod nodes;
@@ -61,6 +62,9 @@ pub(crate) struct UpArgs {
     /// Default: the newest level.
     #[arg(long, env = "RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL", value_name = "LEVEL", value_parser = clap::value_parser!(u32).range(3..))]
     max_feature_level: Option<u32>,
+    /// Also run a gateway with this configuration file.
+    #[arg(long, value_name = "FILE")]
+    gateway: Option<PathBuf>,
 }
 
 /// Runs the cluster until interrupted.
@@ -68,6 +72,7 @@ pub(crate) struct UpArgs {
 /// # Errors
 /// Stops the nodes that were started, then returns the [`Failure`].
 pub(crate) async fn run(args: UpArgs) -> Result<ExitCode, Failure> {
+    let gateway = gateway::LocalGateway::new(args.gateway.clone(), args.max_feature_level)?;
     check_count(args.nodes)?;
     let dir = open_directory(&args.dir)?;
     let _lock = DirectoryLock::acquire(&dir).map_err(|error| locked(&error))?;
@@ -82,8 +87,9 @@ pub(crate) async fn run(args: UpArgs) -> Result<ExitCode, Failure> {
     let outcome = tokio::select! {
         // Cancel safe: the nodes are stopped below, and the next start resumes from the state on disk.
         _ = signals.next() => Ok(()),
-        outcome = serve(&dir, &mut nodes, known) => outcome,
+        outcome = serve(&dir, &mut nodes, known, &gateway) => outcome,
     };
+    gateway.stop().await;
     nodes.stop().await;
     outcome.map(|()| ExitCode::SUCCESS)
 }
@@ -112,7 +118,12 @@ fn open_directory(dir: &Path) -> Result<PathBuf, Failure> {
     fs::canonicalize(dir).map_err(failed)
 }
 
-async fn serve(dir: &Path, nodes: &mut Nodes, known: Option<ClusterFile>) -> Result<(), Failure> {
+async fn serve(
+    dir: &Path,
+    nodes: &mut Nodes,
+    known: Option<ClusterFile>,
+    gateway: &gateway::LocalGateway,
+) -> Result<(), Failure> {
     let operator = layout::operator_token(dir)?;
     let urls: Vec<String> = nodes.list().into_iter().map(|node| node.api).collect();
     let client = Client::new(urls, &operator)
@@ -130,8 +141,10 @@ async fn serve(dir: &Path, nodes: &mut Nodes, known: Option<ClusterFile>) -> Res
         tokens,
     };
     file.write(dir).map_err(|error| Failure::local("failed to write cluster.json", error))?;
+    let server = gateway.bind(dir, &client).await?;
     output::line(&format!("ready {}", urls.join(",")))
         .map_err(|error| Failure::local("failed to write to standard output", error))?;
+    server.map(|server| gateway.start(server)).transpose()?;
     nodes.watch().await;
     Ok(())
 }

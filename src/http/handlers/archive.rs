@@ -10,12 +10,13 @@ use crate::{
     },
 };
 use ringfence_core::{
-    Archived, OperationFilter, OperationListing, Refusal, StoredOperation, fill_operation_details,
+    Archived, OperationFilter, OperationListing, Refusal, StoredOperation, Subject, fill_operation_details,
     outcome::ObjectKind,
 };
 use ringfence_protocol::{
     ErrorCode, OperationId,
     body::{Approval, Operation},
+    gateway::{MARKER, is_gateway_command},
 };
 
 /// Reads the archived operation at the position returned by the state machine.
@@ -27,11 +28,12 @@ pub(crate) async fn read(call: &Call, place: Archived) -> Result<Operation, ApiE
 
 /// Loads an operation from memory or the archive.
 pub(crate) async fn load_operation(call: &Call, kept: StoredOperation) -> Result<Operation, ApiError> {
-    let operation = match kept {
+    let mut operation = match kept {
         StoredOperation::Here(operation) => *operation,
         StoredOperation::Archived(place) => read(call, place).await?,
     };
     check_allowed(call, &operation).await?;
+    redact(call, &mut operation).await?;
     Ok(operation)
 }
 
@@ -46,12 +48,17 @@ pub(crate) async fn check_allowed(call: &Call, operation: &Operation) -> Result<
 
 /// Fills in an approval's operation details if the operation has been archived.
 pub(crate) async fn complete_approval(call: &Call, approval: &mut Approval) -> Result<(), ApiError> {
-    let Some(operation) = approval.operation_id.filter(|_| approval.fingerprint.is_none()) else {
-        return Ok(());
-    };
-    let found = call.read(Consistency::Stale, |state, subject, _| state.read_operation(subject, operation));
-    let operation = load_operation(call, found.await?.0).await?;
-    fill_operation_details(approval, &operation);
+    if let Some(operation) = approval.operation_id.filter(|_| approval.fingerprint.is_none()) {
+        let found =
+            call.read(Consistency::Stale, |state, subject, _| state.read_operation(subject, operation));
+        let operation = load_operation(call, found.await?.0).await?;
+        fill_operation_details(approval, &operation);
+    }
+    if is_gateway_command(approval.command.as_ref())
+        && !subject(call).await?.may_inspect(approval.requested_by.as_ref())
+    {
+        (approval.command, approval.effect) = (Some(redacted_command()), None);
+    }
     Ok(())
 }
 
@@ -67,7 +74,32 @@ pub(crate) async fn merge_archived(
     operations.extend(call.app.consensus.archive().find(wanted).await?);
     operations.sort_unstable_by_key(|operation| operation.id);
     operations.truncate(page.fetch_limit());
+    for operation in &mut operations {
+        redact(call, operation).await?;
+    }
     Ok(operations)
+}
+
+/// Hides the command and result of a gateway operation from all but its owner, approvers and auditors.
+pub(crate) async fn redact(call: &Call, operation: &mut Operation) -> Result<(), ApiError> {
+    if is_gateway_command(operation.command.as_ref()) {
+        redact_for(&subject(call).await?, operation);
+    }
+    Ok(())
+}
+
+pub(crate) fn redact_for(reader: &Subject, operation: &mut Operation) {
+    if !reader.may_inspect(Some(&operation.created_by)) {
+        (operation.command, operation.result) = (Some(redacted_command()), None);
+    }
+}
+
+fn redacted_command() -> ringfence_protocol::body::Json {
+    (&serde_json::json!({MARKER: null})).into()
+}
+
+async fn subject(call: &Call) -> Result<Subject, ApiError> {
+    Ok(call.read(Consistency::Stale, |_, subject, _| Ok(subject.clone())).await?.0)
 }
 
 impl From<FindError> for ApiError {

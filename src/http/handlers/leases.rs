@@ -220,6 +220,7 @@ fn grantable(reply: Reply) -> Result<GrantInput, Reply> {
         | Reply::Renewals(_)
         | Reply::Beats(_)
         | Reply::Cancelled(..)
-        | Reply::Token(_)) => Err(other),
+        | Reply::Token(_)
+        | Reply::Gateway(_)) => Err(other),
     }
 }

@@ -89,6 +89,9 @@ fn refresh(app: &App) {
     set("ringfence_audit_unsigned_records", journal.uncovered);
     set("ringfence_audit_complete", u64::from(journal.lacks_through.is_none()));
     set("ringfence_archived_operations", app.consensus.archive().journal().progress().borrow().size);
+    for (table, used, limit) in app.consensus.read(|state, _| state.table_usage()) {
+        gauge!("ringfence_table_usage_ratio", "table" => table).set(used as f64 / limit as f64);
+    }
     set("ringfence_fence_skips", stats.fence_skips);
     set("ringfence_raft_rolled_back", app.consensus.is_rolled_back().into());
     set("ringfence_raft_rolled_back_peers", app.consensus.rolled_back_peers() as u64);
@@ -217,6 +220,7 @@ fn describe_node() {
         "ringfence_state_diverged_total",
         "Times this node's state was found to differ from the cluster's."
     );
+    describe_gauge!("ringfence_table_usage_ratio", "Used share of each state table, from 0 to 1.");
     describe_gauge!(
         "ringfence_fence_skips",
         "Jumps of the fence counter after a sole voter truncated its log."

@@ -3,6 +3,7 @@ pub(crate) mod approvals;
 pub(crate) mod archive;
 pub(crate) mod audit;
 pub(crate) mod cluster;
+pub(crate) mod gateway;
 pub(crate) mod health;
 pub(crate) mod jwks;
 pub(crate) mod leases;

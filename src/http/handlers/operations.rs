@@ -223,7 +223,7 @@ async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<body
     let WriteOutcome { reply, index, replayed } = call.write(RequestKind::Intent(Box::new(intent))).await?;
     let Reply::Intent(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
     let is_archived = matches!(*reply, OperationReply::Archived(_));
-    let operation = match *reply {
+    let mut operation = match *reply {
         OperationReply::Operation(operation) => operation,
         // The request has been applied, even if this node cannot read the archive now.
         OperationReply::Archived(place) => {
@@ -236,5 +236,6 @@ async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<body
     if replayed == Some(true) || operation.outcome == Some(ClaimOutcome::Reused) || is_archived {
         archive::check_allowed(call, &operation).await?;
     }
+    archive::redact(call, &mut operation).await?;
     Ok(ApiResponse::ok(operation, index).replayed(replayed))
 }

@@ -171,7 +171,11 @@ async fn wait_for_incarnation(app: &App) -> Result<ClusterIncarnation, ApiError>
     app.cluster_incarnation().ok_or_else(|| ApiError::refused(Refusal::NotReady))
 }
 
-async fn actor(app: &App, bearer: &str, incarnation: ClusterIncarnation) -> Result<Actor, ApiError> {
+pub(crate) async fn actor(
+    app: &App,
+    bearer: &str,
+    incarnation: ClusterIncarnation,
+) -> Result<Actor, ApiError> {
     let hash = SecretHash::of(bearer);
     if app.operator.is(&hash) {
         Ok(Actor::Operator)

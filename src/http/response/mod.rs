@@ -140,6 +140,14 @@ pub(crate) struct ApiError {
 }
 
 impl ApiError {
+    /// Attributes a 401 or 403 to the run that a gateway acts for, and not to the gateway's token.
+    pub(crate) fn of_run(mut self) -> Self {
+        if matches!(self.problem.status, 401 | 403) {
+            self.problem.field = Some("credential".to_owned());
+        }
+        self
+    }
+
     /// Creates an error with the given code. `detail` describes this occurrence.
     pub(crate) fn new(error: ErrorCode, detail: impl Into<String>) -> Self {
         Problem::new(error, detail).into()

@@ -157,6 +157,14 @@ impl Agent {
         self.resume(self.load_record(key).await?).await
     }
 
+    /// Returns the durable idempotency key for a write through a gateway. A slot always has the same key.
+    ///
+    /// # Errors
+    /// If the key cannot be stored. Nothing may be sent then.
+    pub async fn gateway_key(&self, slot: Slot) -> Result<IdempotencyKey, AgentError> {
+        self.with_store(move |store| store.slot_key(&slot)).await
+    }
+
     /// Reads the current state of a claimed operation and stores it. Sends nothing else.
     ///
     /// # Errors

@@ -199,6 +199,25 @@ impl IntentStore {
         replace(&self.folder, &file, &json).map_err(|source| IntentStoreError::Io { file, source })
     }
 
+    /// Returns the key of a slot in `gateway/`, after storing a new one if there is none.
+    pub(super) fn slot_key(&self, slot: &Slot) -> Result<IdempotencyKey, IntentStoreError> {
+        let _lock = self.lock()?;
+        let directory = self.folder.join("gateway");
+        let name = ringfence_protocol::ResourceId::from_name(&slot.to_string().replace('/', "\n"))
+            .expect("one segment is always an ID");
+        let file = directory.join(format!("{name}.key"));
+        let load = || {
+            if file.try_exists()? {
+                return IdempotencyKey::from_header(&read_limited(&file)?).map_err(io::Error::other);
+            }
+            DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+            File::open(&self.folder)?.sync_all()?;
+            let key = fresh_key();
+            replace(&directory, &file, key.as_str().as_bytes()).map(|()| key)
+        };
+        load().map_err(|source| IntentStoreError::Io { file, source })
+    }
+
     fn file(&self, key: &IdempotencyKey) -> PathBuf {
         self.folder.join(key.as_str()).with_extension("json")
     }

@@ -1,4 +1,5 @@
 //! Approvals: a person's single-use authorization of one operation, exactly as it was shown.
+pub(crate) mod admission;
 pub(crate) mod allowances;
 pub(crate) mod statements;
 pub(crate) mod supersede;

@@ -94,6 +94,7 @@ impl RequestKind {
             Self::RevokeLease { .. } => Permission::RevokeLease,
             Self::CreateToken { .. } | Self::RevokeToken { .. } => Permission::ManageTokens,
             Self::Intent(intent) => intent.required_permission(),
+            Self::Gateway(request) => request.required_permission(),
             Self::Receipt(_) => Permission::AddReceipt,
         }
     }
@@ -117,7 +118,11 @@ impl State {
                     return Err(Refusal::CredentialRevoked);
                 }
                 Ok(Subject {
-                    caller: Caller::Role(token.role),
+                    caller: if self.is_gateway_token(*id) {
+                        Caller::Gateway
+                    } else {
+                        Caller::Role(token.role)
+                    },
                     tenant: Some(token.tenant.clone()),
                     principal: Some(Principal::new(token.role, &token.name)),
                     run: None,
@@ -149,7 +154,7 @@ impl State {
         let may = match subject.caller {
             Caller::Run => subject.run == Some(run),
             Caller::Role(ringfence_protocol::Role::Admin) => true,
-            Caller::Role(_) => subject.principal.as_ref() == Some(&record.created_by),
+            Caller::Role(_) | Caller::Gateway => subject.principal.as_ref() == Some(&record.created_by),
         };
         if may {
             Ok(record)
@@ -240,7 +245,7 @@ impl State {
 fn ownership_hint(subject: &Subject) -> &'static str {
     match subject.caller {
         Caller::Run => "a run credential can only act for its own run",
-        Caller::Role(_) => "an orchestrator can only act for runs that it created",
+        Caller::Role(_) | Caller::Gateway => "an orchestrator can only act for runs that it created",
     }
 }
 

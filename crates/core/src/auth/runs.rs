@@ -32,6 +32,7 @@ impl State {
         &mut self,
         context: &RequestContext,
         request: RunRequest,
+        apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let owner = owner_of(&context.subject);
         if let Some(done) = self.replay(context, &owner)? {
@@ -50,6 +51,13 @@ impl State {
                 limits::MAX_RUNS_PER_TENANT
             )));
         }
+        // An admin creates a run only for break-glass, which must not wait.
+        let admission =
+            if context.subject.caller == crate::permission::Caller::Role(ringfence_protocol::Role::Admin) {
+                None
+            } else {
+                self.admission_timeout_ms(&tenant, &created_by, request.id)?
+            };
         let deadline_ms = self.log_ms.saturating_add(request.lifetime_ms);
         let record = self.tenant(&tenant);
         record.active_runs += 1;
@@ -74,6 +82,9 @@ impl State {
                 ended: OrdSet::default(),
             },
         );
+        if let Some(timeout_ms) = admission {
+            self.hold_for_admission(request.id, timeout_ms, apply);
+        }
         self.record_key(context, &owner, RecordedResult::Run(request.id));
         Ok(self.run_reply(request.id).map(done).expect("the run was just created"))
     }
@@ -128,6 +139,7 @@ impl State {
         for &lease in &leases {
             self.end_lease(lease, EndReason::RunEnded, None, apply);
         }
+        self.cancel_admission(run, apply);
         apply.events.push(Event::RunOver { tenant, run, state });
     }
 

@@ -32,6 +32,8 @@ impl RequestKind {
     pub fn level(&self) -> u32 {
         if let Self::Intent(intent) = self {
             intent.level()
+        } else if matches!(self, Self::Gateway(_)) {
+            crate::level::GATEWAY
         } else if matches!(self, Self::Receipt(_)) {
             JOURNAL
         } else {

@@ -1,6 +1,7 @@
 //! State machine commands: validated requests, timestamped by the leader that proposes them.
 pub(crate) mod feature_level;
 pub(crate) mod fingerprint;
+pub(crate) mod gateway;
 pub(crate) mod operation;
 pub(crate) mod operation_validation;
 pub(crate) mod retention;
@@ -260,6 +261,8 @@ pub enum RequestKind {
     Intent(Box<OperationRequest>),
     /// Records a target's receipt. Only the audit journal stores it.
     Receipt(Box<AuditReceipt>),
+    /// A request of a gateway, or about gateways.
+    Gateway(Box<gateway::GatewayRequest>),
 }
 
 impl RequestKind {
@@ -280,6 +283,7 @@ impl RequestKind {
             | Self::RevokeLease { .. }
             | Self::RevokeToken { .. } => false,
             Self::Intent(intent) => intent.grows(),
+            Self::Gateway(request) => request.grows(),
         }
     }
 }

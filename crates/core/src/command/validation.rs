@@ -43,6 +43,7 @@ impl RequestKind {
                     .to_string(),
             )),
             Self::Intent(intent) => intent.check(),
+            Self::Gateway(request) => request.check(),
             Self::Heartbeat { progress, .. } => {
                 check_count("progress", progress.len(), 0..=limits::MAX_BATCH_RENEWALS)
             }

@@ -43,7 +43,7 @@ impl State {
             }
             None => {
                 self.may_grant(&request)?;
-                self.make_emergency_run(context, new_run, &reason)?
+                self.make_emergency_run(context, new_run, &reason, apply)?
             }
         };
         let wanted = LeaseRequestRef { tenant: &tenant, run, write_set: &request.write_set, place: None };
@@ -62,6 +62,7 @@ impl State {
         context: &RequestContext,
         id: RunId,
         reason: &Reason,
+        apply: &mut ApplyContext,
     ) -> Result<RunId, Refusal> {
         let request = RunRequest {
             id,
@@ -72,7 +73,7 @@ impl State {
             lifetime_ms: limits::EMERGENCY_RUN_MS,
         };
         let without_key = RequestContext::new(context.subject.clone(), context.wall, None);
-        self.create_run(&without_key, request).map(|_| id)
+        self.create_run(&without_key, request, apply).map(|_| id)
     }
 }
 

@@ -43,6 +43,7 @@ impl State {
             }
             return Ok(done);
         }
+        self.check_admitted(Some(run))?;
         self.may_lease(run, &request)?;
         self.check_lease_quota(&tenant, &request)?;
         self.check_lease_policy(&tenant, &request)?;

@@ -57,7 +57,7 @@ impl State {
         if let Some(done) = self.same_business_archived(&tenant, &claim.wish)? {
             return Ok(done);
         }
-        let requirements = self.requirements_for(&tenant, &claim.wish)?;
+        let requirements = self.with_gateway_rules(claim.id, self.requirements_for(&tenant, &claim.wish)?);
         self.check_one_at_a_time(&tenant, &requirements.alone, claim.wish.undoes)?;
         let operation = self.new_operation(context, key, claim, apply)?;
         self.check_operation_capacity(&operation)?;
@@ -110,7 +110,11 @@ impl State {
     }
 
     /// Finds an operation with the same business key that has not failed or been canceled.
-    fn find_by_business_key(&self, tenant: &Tenant, request: &CreateOperation) -> Option<&Arc<Operation>> {
+    pub(crate) fn find_by_business_key(
+        &self,
+        tenant: &Tenant,
+        request: &CreateOperation,
+    ) -> Option<&Arc<Operation>> {
         let list = OperationIndex::Business(tenant.clone(), request.business_key.clone()?);
         self.tables.listed(list, None).find(|operation| {
             (&operation.resource, &operation.action) == (&request.resource, &request.action)
@@ -131,7 +135,10 @@ impl State {
             let is_taken_back = |operation: &Operation| {
                 Some(operation.id) == undone && operation.state == OperationState::Unknown
             };
-            if let Some(first) = open.find(|operation| !is_taken_back(operation)) {
+            if let Some(first) = open.find(|operation| {
+                !(is_taken_back(operation)
+                    || (operation.has_not_begun() && self.is_gateway_call(operation.id)))
+            }) {
                 let (operation, state) = (first.id, first.state);
                 return Err(
                     OperationRefusal::InProgress { operation, state, resource: resource.clone() }.into()

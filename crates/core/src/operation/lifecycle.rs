@@ -49,7 +49,12 @@ impl State {
                 }
             }
         }
+        let (id, state) = (operation.id, operation.state);
+        if before != Some(state) {
+            self.track_gateway_call(&operation, before);
+        }
         self.tables.put(operation);
+        self.settle_admission(id, state, apply);
     }
 
     /// Looks up an operation in the caller's tenant.
@@ -91,7 +96,11 @@ impl State {
     }
 
     /// Looks up an operation that the caller's principal created.
-    fn own_operation(&self, context: &RequestContext, id: OperationId) -> Result<Operation, Refusal> {
+    pub(crate) fn own_operation(
+        &self,
+        context: &RequestContext,
+        id: OperationId,
+    ) -> Result<Operation, Refusal> {
         let operation = self.operation_of(&context.subject, id)?;
         if context.subject.principal.as_ref() == Some(&operation.created_by) {
             return Ok(operation.as_ref().clone());
@@ -105,6 +114,7 @@ impl State {
     /// Looks up an operation started by the caller or by a run that the caller created.
     fn started_operation(&self, context: &RequestContext, id: OperationId) -> Result<Operation, Refusal> {
         let operation = self.own_operation(context, id)?;
+        self.check_direct(id)?;
         let Some(executor) = operation.executor else {
             return Err(Refusal::InvalidTransition(format!(
                 "{id} has not been started (state: {}); only a started operation can have an outcome",
@@ -247,7 +257,7 @@ impl State {
         Ok(id)
     }
 
-    fn end_operation(
+    pub(crate) fn end_operation(
         &mut self,
         mut operation: Operation,
         state: OperationState,
@@ -272,7 +282,7 @@ impl State {
         let operation = match context.subject.caller {
             // The creator may be gone while the operation still blocks others.
             Caller::Role(Role::Admin) => self.operation_of(&context.subject, id)?.as_ref().clone(),
-            Caller::Role(_) | Caller::Run => self.own_operation(context, id)?,
+            Caller::Role(_) | Caller::Run | Caller::Gateway => self.own_operation(context, id)?,
         };
         self.check_may_change(context, &operation)?;
         if operation.state == OperationState::Canceled {
@@ -387,6 +397,7 @@ impl State {
         apply.archived.extend(self.tables.archive_finished(self.log_ms));
         self.tables.evict_archived(self.log_ms);
         self.evict_withdrawals();
+        self.expire_gateway_calls(apply);
     }
 }
 

@@ -11,7 +11,7 @@
 //! - A running operation becomes `unknown` in the log entry that ends its executor's lease.
 //! - An approval is used once, and only for the operation shown to the approver.
 mod archive;
-mod claim;
+pub(crate) mod claim;
 mod invariants;
 mod lifecycle;
 pub(crate) mod read;
@@ -36,6 +36,7 @@ impl State {
         match intent {
             // A claim's key is stored with the operation and shares its lifetime.
             OperationRequest::Claim { id, approval, fingerprint, wish } => {
+                self.check_direct_claim(context, &wish)?;
                 self.claim(context, &claim::Claim { id, approval, fingerprint, wish: *wish }, apply)
             }
             OperationRequest::PutPolicies { expected, policies } => {
@@ -78,6 +79,7 @@ impl State {
         let (told, may_add) = (apply.events.len(), matches!(intent, OperationRequest::Doubt { .. }));
         let made = match intent {
             OperationRequest::Start { operation, lease } => {
+                self.check_direct(operation)?;
                 RecordedResult::Operation(self.start_operation(context, operation, lease, apply)?)
             }
             OperationRequest::Complete { operation, ending } => {

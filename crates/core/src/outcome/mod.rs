@@ -56,6 +56,8 @@ pub enum Reply {
     Token(Box<Token>),
     /// The response to an operation, approval or policy request.
     Intent(Box<OperationReply>),
+    /// The result of a gateway request.
+    Gateway(Box<ringfence_protocol::gateway::GatewayStatus>),
 }
 
 /// A lease and the additional claims for its signed grant.

@@ -67,6 +67,10 @@ pub enum OperationRefusal {
     Approval(ApprovalRefusal),
     /// A rejection with the name of the policy rule that caused it. Requires feature level 5.
     Rule(String, Box<Self>),
+    /// The resource was written after the agent read it through the gateway.
+    StaleVersion(ResourceId),
+    /// The run waits for admission under this approval.
+    NotAdmitted(ringfence_protocol::ApprovalId),
 }
 
 /// The reason an approval cannot be used or given.
@@ -153,7 +157,11 @@ impl From<OperationRefusal> for Problem {
                 problem = (*cause).into();
                 problem.detail = detail;
             }
-            OperationRefusal::KeyMissing | OperationRefusal::KeyRetired | OperationRefusal::Approval(_) => {}
+            OperationRefusal::StaleVersion(resource) => problem.resource = Some(resource.as_str().into()),
+            OperationRefusal::NotAdmitted(_)
+            | OperationRefusal::KeyMissing
+            | OperationRefusal::KeyRetired
+            | OperationRefusal::Approval(_) => {}
         }
         problem
     }
@@ -238,6 +246,14 @@ impl OperationRefusal {
                 format!("the policies are now at version {current}; read them again and retry"),
             ),
             Self::Approval(refusal) => refusal.code_and_detail(),
+            Self::StaleVersion(resource) => (
+                ErrorCode::StaleVersion,
+                format!("{resource} does not have the expected version; read it again"),
+            ),
+            Self::NotAdmitted(approval) => (
+                ErrorCode::ApprovalPending,
+                format!("the run is waiting for admission; ask an approver to decide {approval}"),
+            ),
             Self::Rule(rule, cause) => {
                 let (code, detail) = cause.code_and_detail();
                 (code, format!("{rule}: {detail}"))

@@ -226,6 +226,7 @@ impl State {
         let none = Policies::default();
         let policies = self.policies(&operation.tenant).unwrap_or(&none);
         demand(policies, &operation.into(), self.is_strict())
+            .map(|requirements| self.with_gateway_rules(operation.id, requirements))
     }
 
     /// Checks a lease request against the tenant's policies.

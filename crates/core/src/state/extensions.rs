@@ -2,10 +2,10 @@
 //!
 //! Each is stored under a permanent tag, and omitted while it has its default value. A state that uses no new
 //! feature therefore encodes exactly as the previous release encodes it.
-use super::codec::DecodeError;
+use super::{codec::DecodeError, gateway_calls::Calls, versions::Versions};
 use crate::collections::{OrdMap, OrdSet};
 use alloc::vec::Vec;
-use ringfence_protocol::{ApprovalId, Tenant};
+use ringfence_protocol::{ApprovalId, Reason, RunId, Tenant, TokenId};
 
 macro_rules! extensions {
     ($($(#[$doc:meta])* $tag:literal => $name:ident: $type:ty,)*) => {
@@ -46,6 +46,16 @@ extensions! {
     3 => withdrawals: OrdMap<(Tenant, ApprovalId), u64>,
     /// The keys of `withdrawals`, by the log time at which they are evicted.
     4 => withdrawal_deadlines: OrdSet<(u64, (Tenant, ApprovalId))>,
+    /// Tokens with the `gateway` role. Their records have the role `target`.
+    5 => gateway_tokens: OrdSet<TokenId>,
+    /// Gateway operations that have not finished.
+    6 => calls: Calls,
+    /// Versions of the resources written through the gateway.
+    7 => versions: Versions,
+    /// Tenants whose gateway calls are frozen, with the reason.
+    8 => frozen: OrdMap<Tenant, Reason>,
+    /// Runs that wait for admission.
+    9 => held_runs: OrdSet<RunId>,
 }
 
 #[cfg(test)]

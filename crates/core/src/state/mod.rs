@@ -4,10 +4,12 @@ pub(crate) mod codec;
 pub(crate) mod digest;
 pub(crate) mod ended_leases;
 pub(crate) mod extensions;
+pub(crate) mod gateway_calls;
 pub(crate) mod holders;
 pub(crate) mod operation_tables;
 pub(crate) mod records;
 pub(crate) mod scope_index;
+pub(crate) mod versions;
 pub(crate) mod wait_queue;
 
 use crate::{
@@ -161,7 +163,13 @@ impl State {
         let leases = self.ended_leases.next_ms();
         let runs = self.ended_runs.first().map(|(at, _)| *at);
         let waits = self.ended_waits_by_time.first().map(|(at, _)| *at);
-        ends.into_iter().chain(leases).chain(runs).chain(waits).chain(self.tables.next_due_ms()).min()
+        ends.into_iter()
+            .chain(leases)
+            .chain(runs)
+            .chain(waits)
+            .chain(self.extensions.calls.next_deadline().map(|(at, _)| at))
+            .chain(self.tables.next_due_ms())
+            .min()
     }
 
     /// Returns counters that summarize the state.

@@ -5,6 +5,7 @@
 mod audit;
 mod clones;
 mod crowds;
+mod gateway;
 mod histories;
 mod memory;
 mod model;

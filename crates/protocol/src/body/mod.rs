@@ -58,7 +58,7 @@ pub use policy_v2::{PoliciesV2, PolicyRuleV2, StatementRule};
 pub use resource::{Holder, Resource, Waiter};
 pub use run::{Authority, CreateRun, EndRun, MAX_LABELS, Run, RunState};
 pub use stream::{FenceEvent, FenceScope, Happening, LeftQueueBecause, MAX_MESSAGE, WatchEvent};
-pub use token::{CreateToken, Token};
+pub use token::{CreateToken, CreateTokenV2, RoleV2, Token, TokenV2};
 pub use verify::{Verdict, VerdictV2, Verify, VerifyV2};
 pub use withdrawal::{Revocation, TargetEvent, Withdrawal};
 

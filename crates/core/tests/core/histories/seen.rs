@@ -46,6 +46,8 @@ fn intent_refusal(refusal: &OperationRefusal) -> No {
         OperationRefusal::KeyMissing
         | OperationRefusal::KeyRetired
         | OperationRefusal::Full
+        | OperationRefusal::StaleVersion(_)
+        | OperationRefusal::NotAdmitted(_)
         | OperationRefusal::Rule(..)
         | OperationRefusal::MutableReference { .. }
         | OperationRefusal::InexactNumber { .. }

@@ -11,6 +11,9 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
+/// A connector for both schemes.
+pub type Connector = HttpsConnector<HttpConnector>;
+
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> =
     LazyLock::new(|| roots(rustls_native_certs::load_native_certs().certs));
 
@@ -21,13 +24,19 @@ fn roots(certificates: Vec<CertificateDer<'static>>) -> Arc<RootCertStore> {
 }
 
 /// Returns a connector that trusts the CAs in `ca_pem`, or else those of the system.
-pub(crate) fn connector(ca_pem: Option<&[u8]>) -> io::Result<HttpsConnector<HttpConnector>> {
+///
+/// # Errors
+/// If `ca_pem` contains no certificate.
+pub fn connector(ca_pem: Option<&[u8]>) -> io::Result<Connector> {
     let roots = match ca_pem {
         Some(pem) => {
             roots(CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(io::Error::other)?)
         }
         None => SYSTEM_ROOTS.clone(),
     };
+    if ca_pem.is_some() && roots.is_empty() {
+        return Err(io::Error::other("the CA file contains no PEM certificate"));
+    }
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?

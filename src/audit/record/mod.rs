@@ -2,6 +2,8 @@
 //!
 //! All nodes must produce identical records, even across versions. A change here must be gated on a feature
 //! level or a new peer protocol version.
+mod gateway;
+
 use ringfence_audit::{RecordCipher, hex};
 use ringfence_core::{
     Actor, Command, Denial, Event, GrantedLease, Identity, OperationReply, OperationRequest, Refusal, Reply,
@@ -113,6 +115,22 @@ impl ReplySummary {
             Reply::Cancelled(_, of) => Self { lease: *of, ..none },
             Reply::Token(token) => Self { tenant: Some(token.tenant.clone()), ..none },
             Reply::Intent(intent) => Self::of_intent(intent),
+            Reply::Gateway(status) => Self {
+                fence: status.fence,
+                ..status.operation.as_ref().map(Self::of_operation).unwrap_or_default()
+            },
+        }
+    }
+
+    fn of_operation(of: &ringfence_protocol::body::Operation) -> Self {
+        Self {
+            // Prefer the current or last executor, then the run that the operation was claimed for.
+            run: of.executor.map(|executor| executor.run).or(of.run),
+            lease: of.executor.map(|executor| executor.lease).or(of.lease),
+            operation: Some(of.id),
+            approval: of.approval,
+            state: Some(of.state.as_str()),
+            ..Self::default()
         }
     }
 
@@ -124,15 +142,7 @@ impl ReplySummary {
 
     fn of_intent(intent: &OperationReply) -> Self {
         match intent {
-            OperationReply::Operation(of) => Self {
-                // Prefer the current or last executor, then the run that the operation was claimed for.
-                run: of.executor.map(|executor| executor.run).or(of.run),
-                lease: of.executor.map(|executor| executor.lease).or(of.lease),
-                operation: Some(of.id),
-                approval: of.approval,
-                state: Some(of.state.as_str()),
-                ..Self::default()
-            },
+            OperationReply::Operation(of) => Self::of_operation(of),
             OperationReply::Archived(of) => {
                 Self { operation: Some(of.operation), state: Some(of.state.as_str()), ..Self::default() }
             }
@@ -155,6 +165,8 @@ pub(super) fn records(command: Command, applied: AppliedEntry, sealer: &RecordCi
     let mut records = Vec::new();
     match command.request {
         Request::Client(client) => {
+            let receipt =
+                gateway::receipt(at, &client.operation).filter(|_| matches!(came, AuditOutcome::Done { .. }));
             let mut record = request_record(at, client.operation, sealer, who.as_ref());
             record.request_id = record.request_id.or(client.request_id);
             set_caller(&mut record, who, client.actor);
@@ -164,7 +176,15 @@ pub(super) fn records(command: Command, applied: AppliedEntry, sealer: &RecordCi
                 // Keep an operation's own fingerprint, which is the one that the approver saw.
                 record.fingerprint.get_or_insert_with(|| format!("sha256:{}", hex(&fingerprint)));
             }
+            let receipt = receipt.map(|receipt| AuditRecord {
+                tenant: record.tenant.clone(),
+                principal: record.principal.clone(),
+                run: record.run,
+                lease: record.lease,
+                ..receipt
+            });
             records.push(record);
+            records.extend(receipt);
         }
         Request::Denied(denial) => records.push(denial_record(at, *denial, who)),
         Request::DeniedApproval(denial, approval) => {
@@ -543,6 +563,7 @@ fn request_record(
             AuditRecord { key_hash, ..receipt_record(at, *receipt) }
         }
         RequestKind::Intent(intent) => of_intent(at, *intent),
+        RequestKind::Gateway(request) => gateway::record(at, *request, sealer, who),
     }
 }
 

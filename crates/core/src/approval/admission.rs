@@ -1,0 +1,146 @@
+//! Admission: policy can hold a new run until an approver admits it.
+//!
+//! The decision is an ordinary approval of the action `admit` on `ringfence/runs/CREATOR`. The operation and its
+//! approval reuse the bits of the run's ID.
+use crate::{
+    level, limits,
+    outcome::{Refusal, operation::OperationRefusal},
+    policy::Requirements,
+    state::{ApplyContext, State, operation_tables::key_of},
+};
+use alloc::{format, vec::Vec};
+use ringfence_protocol::{
+    ApprovalId, OperationId, OperationState, Principal, ResourceId, RunId, Tenant,
+    body::{ApprovalRule, ApprovalState, Json, Operation, RunState},
+    gateway::ADMISSION_PREFIX,
+};
+use sha2::{Digest, Sha256};
+
+const ADMIT: &str = "admit";
+
+fn resource(creator: &Principal) -> ResourceId {
+    ResourceId::from_name(&format!("{ADMISSION_PREFIX}{}", super::name_of(creator)))
+        .expect("three segments fit an ID")
+}
+
+impl State {
+    /// Returns how long an approver has to decide, or `None` if the run needs no admission.
+    pub(crate) fn admission_timeout_ms(
+        &self,
+        tenant: &Tenant,
+        creator: &Principal,
+        run: RunId,
+    ) -> Result<Option<u64>, Refusal> {
+        // A rule must name the action, so that rules written for 0.1.0 keep their meaning.
+        let mut rules = self
+            .policies(tenant)
+            .filter(|_| self.level >= level::GATEWAY)
+            .into_iter()
+            .flat_map(|policies| &policies.rules);
+        let rule = rules.find(|rule| {
+            rule.actions
+                .list()
+                .into_iter()
+                .flatten()
+                .any(|action| action.as_str().eq_ignore_ascii_case(ADMIT))
+                && rule.scope.covers(&resource(creator))
+        });
+        let Some(rule) = rule.filter(|rule| !matches!(rule.approval, None | Some(ApprovalRule::None))) else {
+            return Ok(None);
+        };
+        self.check_new_approval(tenant, ApprovalId::from_bits(run.bits()))?;
+        Ok(Some(rule.approve_within_ms.unwrap_or(limits::PENDING_APPROVAL_MS)))
+    }
+
+    pub(crate) fn hold_for_admission(&mut self, id: RunId, approve_within_ms: u64, apply: &mut ApplyContext) {
+        let Some(run) = self.run_view(id, self.log_ms) else { return };
+        let command = Json::from(
+            &serde_json::json!({"run": id, "created_by": run.created_by, "name": run.name, "allow": run.allow, "authority": run.authority}),
+        );
+        let digest = Sha256::digest(command.as_str())
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect::<Vec<_>>()
+            .concat();
+        let effect = format!("admit the run \"{}\" of {}", run.name, run.created_by);
+        let operation = Operation {
+            id: OperationId::from_bits(id.bits()),
+            outcome: None,
+            state: OperationState::AwaitingApproval,
+            fingerprint: format!("sha256:{digest}").parse().expect("a SHA-256 digest"),
+            approval: None,
+            key: format!("{ADMIT}:{id}"),
+            tenant: run.tenant,
+            resource: resource(&run.created_by),
+            action: ADMIT.parse().expect("an action"),
+            command: Some(command),
+            expected_version: None,
+            business_key: None,
+            steps: Vec::new(),
+            step_keys: Vec::new(),
+            undoes: None,
+            created_by: run.created_by,
+            run: Some(id),
+            lease: None,
+            executor: None,
+            result: None,
+            detail: None,
+            evidence: None,
+            resolved_by: None,
+            created_at: apply.wall,
+            started_at: None,
+            ended_at: None,
+        };
+        let requirements = Requirements {
+            approval: ApprovalRule::PerOperation,
+            approve_within_ms,
+            alone: Vec::new(),
+            reversible: None,
+            effect,
+            rules: Vec::new(),
+        };
+        self.extensions.held_runs.insert(id);
+        self.tables.keys.insert(key_of(&operation), operation.id);
+        self.request_approval(operation, ApprovalId::from_bits(id.bits()), &requirements, apply);
+    }
+
+    pub(crate) fn check_admitted(&self, run: Option<RunId>) -> Result<(), Refusal> {
+        let held = run.filter(|run| self.extensions.held_runs.contains(run));
+        held.map_or(
+            Ok(()),
+            |run| Err(OperationRefusal::NotAdmitted(ApprovalId::from_bits(run.bits())).into()),
+        )
+    }
+
+    /// Admits or revokes a held run once its operation has been approved or canceled.
+    pub(crate) fn settle_admission(
+        &mut self,
+        id: OperationId,
+        state: OperationState,
+        apply: &mut ApplyContext,
+    ) {
+        let run = RunId::from_bits(id.bits());
+        if state == OperationState::AwaitingApproval {
+            return;
+        }
+        let Some(operation) = self.take_admission(run) else { return };
+        if state == OperationState::Queued {
+            self.end_approval_of(&operation, ApprovalState::Consumed, None, apply);
+            self.end_operation(operation, OperationState::Succeeded, None, apply);
+        } else if self.runs.get(&run).is_some_and(|run| run.state == RunState::Active) {
+            self.terminate_run(run, RunState::Revoked, operation.detail.as_ref(), apply);
+        }
+    }
+
+    pub(crate) fn cancel_admission(&mut self, run: RunId, apply: &mut ApplyContext) {
+        if let Some(operation) = self.take_admission(run) {
+            self.supersede_approval_of(&operation, None, apply);
+            self.mark_canceled(operation, "the run ended", apply);
+        }
+    }
+
+    fn take_admission(&mut self, run: RunId) -> Option<Operation> {
+        self.extensions.held_runs.remove(&run).then_some(())?;
+        self.tables.operation(OperationId::from_bits(run.bits())).map(|operation| operation.as_ref().clone())
+    }
+}

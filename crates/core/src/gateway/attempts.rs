@@ -1,0 +1,228 @@
+//! Attempts to send a gateway operation: start, resend, report and deadline.
+use super::{ordering::in_progress, reply};
+use crate::{
+    approval::reason,
+    auth::RequestContext,
+    limits,
+    outcome::{Refusal, Success, operation::OperationRefusal},
+    state::{ApplyContext, State, operation_tables::ApprovalRecord},
+};
+use alloc::format;
+use ringfence_protocol::{
+    OperationId,
+    OperationState::{self, Failed, Queued, Running, Succeeded, Unknown},
+    Timestamp,
+    body::{ApprovalRule, ApprovalState, Executor, Operation},
+    gateway::{AttemptOutcome, GatewayReport, GatewayStart, GatewayStatus},
+};
+
+impl State {
+    pub(super) fn call_status(&self, operation: &Operation, wall: Timestamp) -> GatewayStatus {
+        let starts = self.extensions.calls.get(operation.id).map_or(0, |call| call.starts);
+        GatewayStatus {
+            starts,
+            may_resend: self.may_resend(operation, wall),
+            operation: Some(operation.clone()),
+            ..GatewayStatus::default()
+        }
+    }
+
+    fn status_of(&self, id: OperationId, wall: Timestamp) -> GatewayStatus {
+        self.tables.operation(id).map(|operation| self.call_status(operation, wall)).unwrap_or_default()
+    }
+
+    fn may_resend(&self, operation: &Operation, wall: Timestamp) -> bool {
+        let Some(call) = self.extensions.calls.get(operation.id) else { return false };
+        let approval = operation.approval.and_then(|id| self.tables.approvals.get(&id));
+        operation.state == Unknown
+            && call.attempts.len() < limits::MAX_GATEWAY_SENDS
+            && self.log_ms < call.resend_until_ms.0
+            && wall.unix_ms() < call.resend_until_ms.1
+            && approval.is_none_or(|record| self.still_approves(record, ApprovalRule::None))
+    }
+
+    /// The status has a fence only if this attempt may send.
+    pub(super) fn start_attempt(
+        &mut self,
+        context: &RequestContext,
+        start: &GatewayStart,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let operation = self.own_operation(context, start.operation)?;
+        let Some(call) = self.extensions.calls.get(operation.id) else { return Err(in_progress(&operation)) };
+        let replayed = operation.state == Running && call.attempts.last() == Some(&start.attempt);
+        if !replayed {
+            if call.starts != start.starts || operation.state == Running {
+                return Err(in_progress(&operation));
+            }
+            self.begin_attempt(context, operation, start, call.needs_subtree, apply)?;
+        }
+        let status = self.status_of(start.operation, apply.wall);
+        let lease =
+            status.operation.as_ref().and_then(|operation| self.leases.get(&operation.executor?.lease));
+        Ok(Success { replayed, ..reply(GatewayStatus { fence: lease.map(|lease| lease.fence), ..status }) })
+    }
+
+    fn begin_attempt(
+        &mut self,
+        context: &RequestContext,
+        mut operation: Operation,
+        start: &GatewayStart,
+        needs_subtree: bool,
+        apply: &mut ApplyContext,
+    ) -> Result<(), Refusal> {
+        let (id, is_resend) = (operation.id, operation.state == Unknown);
+        let is_same_version = operation.expected_version == start.expected_version;
+        if is_resend
+            && !(is_same_version && start.resend_within_ms > 0 && self.may_resend(&operation, apply.wall))
+        {
+            return Err(OperationRefusal::OutcomeUnknown(id).into());
+        }
+        if !is_same_version {
+            return Err(OperationRefusal::StaleVersion(operation.resource).into());
+        }
+        let lease =
+            self.covering_lease(&context.subject, &operation.resource, &operation.action, needs_subtree)?;
+        self.check_order(&operation)?;
+        if is_resend {
+            operation.state = Running;
+            operation.executor = context.subject.run.map(|run| Executor { run, lease, by_creator: false });
+            self.store_operation(operation, apply);
+        } else {
+            if let Some(expected) = start.expected_version.as_ref().filter(|_| start.checks_version) {
+                self.check_version(&operation, expected)?;
+            }
+            self.start_operation(context, id, Some(lease), apply)?;
+        }
+        let now = self.log_ms;
+        self.extensions.calls.update(id, |call| {
+            call.starts = call.starts.wrapping_add(1);
+            call.attempts.push(start.attempt);
+            call.deadline_ms = Some(now.saturating_add(start.timeout_ms));
+            if !is_resend {
+                call.resend_until_ms = (
+                    now.saturating_add(start.resend_within_ms),
+                    apply.wall.unix_ms().saturating_add(start.resend_within_ms),
+                );
+            }
+        });
+        Ok(())
+    }
+
+    pub(super) fn report_attempt(
+        &mut self,
+        context: &RequestContext,
+        report: GatewayReport,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let (id, tenant) = (report.operation, context.subject.tenant()?);
+        // A report after `resolve` changes nothing, but the audit journal records it.
+        if self.archived_state(tenant, id).is_some() {
+            return Ok(Success { replayed: true, ..reply(GatewayStatus::default()) });
+        }
+        let mut operation = self.operation_of(&context.subject, id)?.as_ref().clone();
+        let Some(call) = self.extensions.calls.get(id) else {
+            return Ok(Success { replayed: true, ..reply(self.status_of(id, apply.wall)) });
+        };
+        let is_proof = report.outcome == AttemptOutcome::Succeeded && !operation.has_not_begun();
+        if !report.attempt.map_or(is_proof, |attempt| call.attempts.contains(&attempt)) {
+            return Err(Refusal::InvalidTransition(format!("{id} was not started by this attempt")));
+        }
+        // With several copies sent, only a success proves anything: another copy may still land.
+        let (is_only, is_latest) =
+            (call.attempts.len() == 1, call.attempts.last() == report.attempt.as_ref());
+        let resource = operation.resource.clone();
+        operation.detail = None;
+        match report.outcome {
+            AttemptOutcome::Succeeded => self.end_operation(operation, Succeeded, Some(report.result), apply),
+            AttemptOutcome::Failed if is_only => {
+                self.end_operation(operation, Failed, Some(report.result), apply);
+            }
+            AttemptOutcome::NoEffect if is_only => self.requeue(operation, apply),
+            _ if is_latest => {
+                let detail = report.result.status.map_or_else(
+                    || "the upstream did not respond".into(),
+                    |status| format!("the upstream responded with status {status}"),
+                );
+                self.store_operation(
+                    Operation { state: Unknown, detail: reason(&detail), ..operation },
+                    apply,
+                );
+            }
+            AttemptOutcome::Failed | AttemptOutcome::NoEffect | AttemptOutcome::Unknown => {}
+        }
+        Ok(reply(GatewayStatus {
+            version: Some(self.current_tag(tenant, &resource)),
+            ..self.status_of(id, apply.wall)
+        }))
+    }
+
+    /// Returns an operation that had no effect to the queue, with its approval and its version still valid.
+    fn requeue(&mut self, operation: Operation, apply: &mut ApplyContext) {
+        self.store_operation(
+            Operation { state: Queued, executor: None, started_at: None, ..operation.clone() },
+            apply,
+        );
+        let version = self.extensions.versions.sample(&operation.tenant, &operation.resource);
+        self.extensions.calls.update(operation.id, |call| {
+            call.attempts.clear();
+            call.checked = operation.expected_version.map(|tag| (tag, version));
+        });
+        if let Some(id) = operation.approval
+            && let Some(record) = self.tables.approvals.get(&id)
+        {
+            self.store_approval(
+                id,
+                ApprovalRecord { state: ApprovalState::Approved, ..record.as_ref().clone() },
+                apply,
+            );
+            if self.freeze_reason(&operation.tenant).is_some() {
+                self.expire_approval(id, apply);
+            }
+        }
+    }
+
+    /// Updates versions and deadlines when an operation changes state, whatever caused it.
+    pub(crate) fn track_gateway_call(&mut self, operation: &Operation, before: Option<OperationState>) {
+        if !self.is_gateway_call(operation.id) {
+            return;
+        }
+        if operation.state == Running || matches!(before, Some(Running | Unknown)) {
+            self.extensions.versions.advance(&operation.tenant, &operation.resource);
+        }
+        if operation.state.is_terminal() {
+            self.extensions.calls.remove(operation.id);
+        } else {
+            let deadline_ms = (operation.state == Queued)
+                .then_some(self.log_ms.saturating_add(limits::RECORD_RETENTION_MS));
+            self.extensions.calls.update(operation.id, |call| call.deadline_ms = deadline_ms);
+        }
+    }
+
+    pub(crate) fn expire_gateway_calls(&mut self, apply: &mut ApplyContext) {
+        for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
+            let Some((_, id)) = self.extensions.calls.next_deadline().filter(|(at, _)| *at <= self.log_ms)
+            else {
+                return;
+            };
+            self.extensions.calls.update(id, |call| call.deadline_ms = None);
+            let Some(operation) = self.tables.operation(id).map(|operation| operation.as_ref().clone())
+            else {
+                continue;
+            };
+            if operation.state == Running {
+                self.store_operation(
+                    Operation {
+                        state: Unknown,
+                        detail: reason("the gateway reported no outcome by the deadline"),
+                        ..operation
+                    },
+                    apply,
+                );
+            } else {
+                self.supersede_approval_of(&operation, None, apply);
+                self.mark_canceled(operation, "the request was not resent within a day", apply);
+            }
+        }
+    }
+}

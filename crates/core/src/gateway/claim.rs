@@ -1,0 +1,153 @@
+//! Claims of gateway operations, and the lease that covers them.
+use super::reply;
+use crate::{
+    auth::{RequestContext, Subject, owner_of},
+    command::RequestKey,
+    operation::claim::Claim,
+    outcome::{Refusal, Reply, Success, operation::OperationReply},
+    policy::Requirements,
+    state::{ApplyContext, State, digest::KeyId},
+};
+use alloc::vec::Vec;
+use ringfence_protocol::{
+    Action, ApprovalId, Fingerprint, LeaseId, Mode, OperationId, ResourceId,
+    body::{ApprovalRule, Authority, CreateOperation, RunState},
+    gateway::GatewayClaim,
+};
+
+impl State {
+    pub(super) fn claim_call(
+        &mut self,
+        mut context: RequestContext,
+        claim: GatewayClaim,
+        fingerprint: Fingerprint,
+        (id, approval): (OperationId, ApprovalId),
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let GatewayClaim {
+            key,
+            resource,
+            action,
+            command,
+            expected_version,
+            business_key,
+            needs_approval,
+            needs_subtree,
+        } = claim;
+        let request = CreateOperation {
+            resource,
+            action,
+            command: Some(command),
+            expected_version,
+            business_key,
+            lease: None,
+            steps: Vec::new(),
+            undoes: None,
+        };
+        let claim = Claim { id, approval, fingerprint, wish: request };
+        self.check_allowed(&context.subject, &claim.wish.resource, &[])?;
+        if self.tables.operation(id).is_some() {
+            return Err(Refusal::IdTaken);
+        }
+        let owner = owner_of(&context.subject);
+        // A replay needs no lease.
+        if !self.tables.has_key(&owner, &key) {
+            self.covering_lease(&context.subject, &claim.wish.resource, &claim.wish.action, needs_subtree)?;
+            self.release_business_key(&context.subject, &claim, apply)?;
+        }
+        let known =
+            self.tables.keys.get(&KeyId::new(&owner, &key)).and_then(|known| self.tables.operation(*known));
+        let known = known.filter(|known| known.fingerprint == fingerprint && self.is_gateway_call(known.id));
+        // `claim` reads this record to find the requirements.
+        self.extensions.calls.update(known.map_or(id, |known| known.id), |call| {
+            call.needs_approval |= needs_approval;
+            call.needs_subtree |= needs_subtree;
+        });
+        context.key = Some(RequestKey { key, fingerprint: [0; 32] });
+        let claimed = self.claim(&context, &claim, apply);
+        if self.tables.operation(id).is_none() {
+            self.extensions.calls.remove(id);
+        }
+        let claimed = claimed?;
+        if let Reply::Intent(found) = &claimed.reply
+            && let OperationReply::Operation(operation) = &**found
+        {
+            return Ok(Success {
+                replayed: claimed.replayed,
+                ..reply(self.call_status(operation, apply.wall))
+            });
+        }
+        Ok(claimed)
+    }
+
+    /// Cancels an operation that holds the business key but has not started, unless its run is waiting for approval.
+    fn release_business_key(
+        &mut self,
+        subject: &Subject,
+        claim: &Claim,
+        apply: &mut ApplyContext,
+    ) -> Result<(), Refusal> {
+        let Some(first) = self.find_by_business_key(subject.tenant()?, &claim.wish).cloned() else {
+            return Ok(());
+        };
+        let is_active =
+            first.run.and_then(|run| self.runs.get(&run)).is_some_and(|run| run.state == RunState::Active);
+        // The gateway executes an identical operation under either key.
+        let is_identical = first.fingerprint == claim.fingerprint
+            && first.expected_version == claim.wish.expected_version
+            && subject.principal.as_ref() == Some(&first.created_by);
+        if first.has_not_begun()
+            && self.is_gateway_call(first.id)
+            && !(is_active && (is_identical || first.approval.is_some()))
+        {
+            self.supersede_approval_of(&first, None, apply);
+            self.mark_canceled(first.as_ref().clone(), "a newer request took its business key", apply);
+        }
+        Ok(())
+    }
+
+    pub(super) fn covering_lease(
+        &self,
+        subject: &Subject,
+        resource: &ResourceId,
+        action: &Action,
+        needs_subtree: bool,
+    ) -> Result<LeaseId, Refusal> {
+        let scope = resource.scope();
+        let may_write = subject
+            .run
+            .and_then(|run| self.runs.get(&run))
+            .is_some_and(|run| run.authority == Authority::Write);
+        let mut refusal = Refusal::OutOfScope(resource.clone());
+        let held =
+            self.index(subject.tenant()?).into_iter().flat_map(|index| index.held().overlapping(&scope));
+        for (_, id) in held.flat_map(|(_, holders)| holders.iter()) {
+            let lease =
+                self.leases.get(&id).filter(|lease| lease.is_held() && Some(lease.run) == subject.run);
+            let Some(entry) =
+                lease.and_then(|lease| lease.write_set.iter().find(|entry| entry.scope.covers(resource)))
+            else {
+                continue;
+            };
+            if needs_subtree && !(entry.scope.is_subtree() && entry.mode == Mode::Exclusive) {
+                continue;
+            }
+            if may_write && entry.mode.may_write() && entry.actions.allows(action) {
+                return Ok(id);
+            }
+            refusal = Refusal::ActionNotPermitted { resource: resource.clone(), action: action.clone() };
+        }
+        Err(refusal)
+    }
+
+    /// Applies the upstream's approval rule if it is stricter. `start` orders gateway writes, so `one_at_a_time` is unused.
+    pub(crate) fn with_gateway_rules(&self, id: OperationId, mut requirements: Requirements) -> Requirements {
+        if let Some(call) = self.extensions.calls.get(id) {
+            requirements.alone.clear();
+            if call.needs_approval {
+                requirements.approval = ApprovalRule::PerOperation;
+            }
+        }
+        requirements
+    }
+}

@@ -1,0 +1,137 @@
+//! Operations that a gateway executes on behalf of runs.
+//!
+//! A proxy cannot stop a write in flight, so the cluster makes the next writer wait: nothing starts while an
+//! overlapping operation is running or unknown.
+mod attempts;
+mod claim;
+mod ordering;
+
+use crate::{
+    auth::{RequestContext, Subject, done, tokens::TokenRequest},
+    command::{Actor, gateway::GatewayRequest, validation::invalid},
+    level,
+    outcome::{Refusal, Reply, Success},
+    permission::Caller,
+    state::{ApplyContext, State, empty_reply, operation_tables::ApprovalIndex},
+};
+use alloc::{boxed::Box, format, vec::Vec};
+use ringfence_protocol::{
+    OperationId, Principal, Reason, Role, RunId, Tenant, TokenId,
+    body::{ApprovalState, CreateOperation},
+    gateway::{GatewayFreeze, GatewayStatus, is_gateway_command},
+};
+
+fn reply(status: GatewayStatus) -> Success {
+    done(Reply::Gateway(Box::new(status)))
+}
+
+impl Subject {
+    /// Whether the caller may read the command and result of a gateway operation of `owner`.
+    #[must_use]
+    pub fn may_inspect(&self, owner: Option<&Principal>) -> bool {
+        matches!(self.caller, Caller::Role(Role::Approver | Role::Auditor))
+            || self.principal.as_ref() == owner
+    }
+}
+
+impl State {
+    pub(crate) fn apply_gateway_request(
+        &mut self,
+        context: &RequestContext,
+        request: GatewayRequest,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        match request {
+            GatewayRequest::Claim(run, claim, fingerprint, ids) => {
+                self.claim_call(self.on_behalf_of(context, run)?, claim, fingerprint, ids, apply)
+            }
+            GatewayRequest::Start(run, start) => {
+                self.start_attempt(&self.on_behalf_of(context, run)?, &start, apply)
+            }
+            GatewayRequest::Report(report) => self.report_attempt(context, report, apply),
+            GatewayRequest::Read(run, read) => {
+                self.authorize_read(&self.on_behalf_of(context, run)?.subject, &read).map(reply)
+            }
+            GatewayRequest::Freeze(freeze) => {
+                self.freeze(context.subject.tenant()?, freeze, apply);
+                Ok(empty_reply())
+            }
+            GatewayRequest::CreateToken(id, tenant, name, secret_hash) => {
+                let created = self.create_token(
+                    context,
+                    TokenRequest { id, tenant, role: Role::Target, name, secret_hash },
+                )?;
+                self.extensions.gateway_tokens.extend((!created.replayed).then_some(id));
+                Ok(created)
+            }
+        }
+    }
+
+    /// Returns the context of a run that may make a new gateway call.
+    fn on_behalf_of(&self, gateway: &RequestContext, run: RunId) -> Result<RequestContext, Refusal> {
+        let subject = self.subject(&Actor::Run(run))?;
+        if subject.tenant != gateway.subject.tenant {
+            return Err(Refusal::Forbidden("this gateway serves another tenant".into()));
+        }
+        if let Some(reason) = self.freeze_reason(subject.tenant()?) {
+            return Err(Refusal::Forbidden(format!(
+                "gateway calls are frozen ({reason}); an admin or approver can run `ringfence gateway unfreeze`"
+            )));
+        }
+        self.check_admitted(Some(run))?;
+        Ok(RequestContext::new(subject, gateway.wall, None))
+    }
+
+    fn freeze(&mut self, tenant: &Tenant, freeze: GatewayFreeze, apply: &mut ApplyContext) {
+        if !freeze.frozen {
+            self.extensions.frozen.remove(tenant);
+            return;
+        }
+        self.extensions.frozen.insert(tenant.clone(), freeze.reason);
+        for state in [ApprovalState::Pending, ApprovalState::Approved] {
+            let open = self.tables.approvals_listed(ApprovalIndex::State(tenant.clone(), state), None);
+            for id in open.map(|(id, _)| id).collect::<Vec<_>>() {
+                self.expire_approval(id, apply);
+            }
+        }
+    }
+
+    /// Returns why a tenant's gateway calls are frozen, if they are.
+    #[must_use]
+    pub fn freeze_reason(&self, tenant: &Tenant) -> Option<&Reason> {
+        self.extensions.frozen.get(tenant)
+    }
+
+    /// Whether a token has the `gateway` role.
+    #[must_use]
+    pub fn is_gateway_token(&self, id: TokenId) -> bool {
+        self.extensions.gateway_tokens.contains(&id)
+    }
+
+    /// Whether an operation belongs to a gateway and has not finished.
+    #[must_use]
+    pub fn is_gateway_call(&self, id: OperationId) -> bool {
+        self.extensions.calls.get(id).is_some()
+    }
+
+    /// Keeps a run from starting a gateway operation, or from reporting its outcome.
+    pub(crate) fn check_direct(&self, id: OperationId) -> Result<(), Refusal> {
+        if self.is_gateway_call(id) {
+            return Err(Refusal::Forbidden(format!(
+                "{id} is executed by the gateway; resend the request there with the same key"
+            )));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn check_direct_claim(
+        &self,
+        context: &RequestContext,
+        request: &CreateOperation,
+    ) -> Result<(), Refusal> {
+        if self.level >= level::GATEWAY && is_gateway_command(request.command.as_ref()) {
+            return Err(invalid("command", "the member `$gateway` is reserved; rename it".into()));
+        }
+        self.check_admitted(context.subject.run)
+    }
+}

@@ -1,0 +1,53 @@
+//! Attempts and deadlines of the gateway operations that have not finished.
+use crate::collections::{OrdMap, OrdSet};
+use alloc::vec::Vec;
+use ringfence_protocol::{OperationId, name::Version};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CallRecord {
+    pub(crate) needs_approval: bool,
+    pub(crate) needs_subtree: bool,
+    /// Attempts ever started. Never reset, so that a delayed copy of a start request cannot start again.
+    pub(crate) starts: u32,
+    /// Attempts that may have reached the upstream, oldest first.
+    pub(crate) attempts: Vec<u64>,
+    /// Log time and Unix time at which resends stop. Both apply, because log time pauses without a leader.
+    pub(crate) resend_until_ms: (u64, u64),
+    /// A version that passed the check, and the counter up to which only this operation has advanced it.
+    pub(crate) checked: Option<(Version, u64)>,
+    /// When a running attempt becomes unknown, or a queued operation is canceled.
+    pub(crate) deadline_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Calls {
+    records: OrdMap<OperationId, CallRecord>,
+    deadlines: OrdSet<(u64, OperationId)>,
+}
+
+impl Calls {
+    pub(crate) fn get(&self, id: OperationId) -> Option<&CallRecord> {
+        self.records.get(&id)
+    }
+
+    pub(crate) fn remove(&mut self, id: OperationId) -> Option<CallRecord> {
+        let record = self.records.remove(&id)?;
+        if let Some(at) = record.deadline_ms {
+            self.deadlines.remove(&(at, id));
+        }
+        Some(record)
+    }
+
+    /// Changes a record, creating it if necessary.
+    pub(crate) fn update(&mut self, id: OperationId, change: impl FnOnce(&mut CallRecord)) {
+        let mut record = self.remove(id).unwrap_or_default();
+        change(&mut record);
+        self.deadlines.extend(record.deadline_ms.map(|at| (at, id)));
+        self.records.insert(id, record);
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<(u64, OperationId)> {
+        self.deadlines.first().copied()
+    }
+}

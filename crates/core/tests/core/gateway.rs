@@ -1,0 +1,138 @@
+//! Random interleavings of gateway attempts, reports, duplicate messages and expiring leases.
+use proptest::{collection::vec, prelude::*, sample::select, test_runner::TestRunner};
+use ringfence_core::{Actor, GatewayRequest, Reply, RequestKind, State};
+use ringfence_protocol::{
+    ApprovalId, OperationId, RunId, TokenId,
+    body::OperationResult,
+    gateway::{AttemptOutcome, GatewayReport, GatewayStart, GatewayStatus},
+};
+use ringfence_testkit::world::World;
+use serde_json::json;
+use std::cell::Cell;
+
+const RESOURCES: [&str; 4] = ["a/b", "a/b/c", "a/b/c/d", "a/b/c-d"];
+const OUTCOMES: [AttemptOutcome; 4] =
+    [AttemptOutcome::Succeeded, AttemptOutcome::Failed, AttemptOutcome::NoEffect, AttemptOutcome::Unknown];
+
+/// One copy of a write on its way to the upstream.
+struct Sent {
+    key: usize,
+    start: GatewayStart,
+    outcome: Option<AttemptOutcome>,
+}
+
+struct Model {
+    world: World,
+    gateway: Actor,
+    run: RunId,
+    sent: Vec<Sent>,
+}
+
+fn resource(key: usize) -> &'static str {
+    RESOURCES[key % RESOURCES.len()]
+}
+
+impl Model {
+    fn new() -> Self {
+        let (mut world, token) = (World::new(), TokenId::from_bits(999));
+        let create = GatewayRequest::CreateToken(token, "t".parse().ok(), "g".parse().unwrap(), [9; 32]);
+        world.ask(Actor::Operator, None, RequestKind::Gateway(Box::new(create))).reply.unwrap();
+        let planner = world.token("t", "orchestrator", "planner");
+        Self {
+            run: world.create_run(planner, 3_600_000),
+            world,
+            gateway: Actor::Token(token),
+            sent: Vec::new(),
+        }
+    }
+
+    fn call(&mut self, request: GatewayRequest) -> Option<Box<GatewayStatus>> {
+        let reply =
+            self.world.ask(self.gateway, None, RequestKind::Gateway(Box::new(request))).reply.ok()?.reply;
+        let Reply::Gateway(status) = reply else { panic!("{reply:?}") };
+        Some(status)
+    }
+
+    fn write(&mut self, key: usize) -> Option<()> {
+        self.world.exclusive(self.run, "a/b/**", 1000).ok();
+        let claim = json!({
+            "key": key.to_string(), "resource": resource(key), "action": "update", "command": {"$gateway": key},
+            "needs_approval": false, "needs_subtree": false,
+        });
+        let (id, fingerprint) = (self.world.id(), format!("sha256:{key:064}").parse().unwrap());
+        let status = self.call(GatewayRequest::Claim(
+            self.run,
+            serde_json::from_value(claim).unwrap(),
+            fingerprint,
+            (OperationId::from_bits(id), ApprovalId::from_bits(id)),
+        ))?;
+        let deduplicates = !key.is_multiple_of(3);
+        let start = GatewayStart {
+            operation: status.operation?.id,
+            attempt: id as u64,
+            starts: status.starts,
+            timeout_ms: 500,
+            resend_within_ms: if deduplicates { 60_000 } else { 0 },
+            expected_version: None,
+            checks_version: false,
+            needs_grant: false,
+        };
+        self.call(GatewayRequest::Start(self.run, start.clone()))?.fence?;
+        let succeeded = |key| {
+            self.sent.iter().any(|sent| sent.key == key && sent.outcome == Some(AttemptOutcome::Succeeded))
+        };
+        assert!(!succeeded(key), "{key} was sent after it succeeded");
+        for other in self.sent.iter().filter(|sent| {
+            matches!(sent.outcome, None | Some(AttemptOutcome::Unknown)) && !succeeded(sent.key)
+        }) {
+            let overlaps = resource(key)
+                .split('/')
+                .zip(resource(other.key).split('/'))
+                .all(|(left, right)| left == right);
+            assert!(
+                !overlaps || (other.key == key && deduplicates),
+                "{key} was sent while {} could land",
+                other.key
+            );
+        }
+        self.sent.push(Sent { key, start, outcome: None });
+        Some(())
+    }
+
+    /// Reports an attempt, possibly again, and then delivers a late copy of its start.
+    fn report(&mut self, age: usize, outcome: AttemptOutcome) -> Option<()> {
+        let sent = self.sent.iter_mut().nth_back(age)?;
+        let (start, outcome) = (sent.start.clone(), *sent.outcome.get_or_insert(outcome));
+        let report = GatewayReport {
+            operation: start.operation,
+            resource: resource(sent.key).parse().unwrap(),
+            attempt: Some(start.attempt),
+            outcome,
+            result: OperationResult::default(),
+        };
+        self.call(GatewayRequest::Report(report));
+        assert_eq!(self.call(GatewayRequest::Start(self.run, start)), None);
+        Some(())
+    }
+}
+
+#[test]
+fn no_write_starts_while_an_overlapping_one_may_land() {
+    let sends = Cell::new(0);
+    let run = |steps: Vec<(u8, usize, AttemptOutcome)>| {
+        let mut model = Model::new();
+        for (kind, number, outcome) in steps {
+            match kind {
+                0..=3 => _ = model.write(number),
+                4..=6 => _ = model.report(number % 3, outcome),
+                _ => _ = model.world.tick(600),
+            }
+            model.world.state.check_invariants().unwrap();
+        }
+        prop_assert!(State::from_bytes(&model.world.state.to_bytes()).unwrap() == model.world.state);
+        sends.set(sends.get() + model.sent.len());
+        Ok(())
+    };
+    TestRunner::default().run(&vec((0..8_u8, 0..12_usize, select(&OUTCOMES[..])), 80), run).unwrap();
+    assert!(sends.get() > 500, "only {} sends", sends.get());
+}

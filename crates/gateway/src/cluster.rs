@@ -1,0 +1,91 @@
+//! The gateway's requests to the cluster.
+use ringfence_client::{Call, Client, Error};
+use ringfence_protocol::{
+    ErrorCode, LeaseId, Problem,
+    body::LeaseState,
+    gateway::{ForRun, GatewayReport, GatewayStatus},
+    problem::Applied,
+};
+use serde::Serialize;
+use std::time::Duration;
+
+/// How long a report is retried. An outcome that is never reported stays unknown.
+const REPORT_WITHIN: Duration = Duration::from_secs(60);
+const LEASE_POLL: Duration = Duration::from_millis(500);
+
+/// The cluster, on behalf of one run.
+pub(crate) struct Cluster<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) credential: &'a str,
+}
+
+impl Cluster<'_> {
+    /// Sends a request that is safe to repeat.
+    pub(crate) async fn call(
+        &self,
+        name: &str,
+        request: &(impl Serialize + Sync),
+    ) -> Result<GatewayStatus, Error> {
+        let body = ForRun { credential: self.credential.to_owned(), request };
+        // The cluster ignores the key, but with one the client reports whether an earlier try went unanswered.
+        Ok(self.client.ask(Call::post(format!("/v1/gateway/{name}"), &body)).await?.body)
+    }
+
+    pub(crate) async fn report(&self, mut report: GatewayReport) -> Result<GatewayStatus, Error> {
+        let deadline = tokio::time::Instant::now() + REPORT_WITHIN;
+        loop {
+            match self.client.ask(Call::renewal("/v1/gateway/report", &report)).await {
+                Ok(response) => return Ok(response.body),
+                Err(error)
+                    if error.code() == Some(ErrorCode::BodyTooLarge) && report.result.body.is_some() =>
+                {
+                    report.result.body = None;
+                }
+                Err(error)
+                    if error.problem().is_none_or(|problem| problem.retryable)
+                        && tokio::time::Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(LEASE_POLL).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns once the lease has ended, or can no longer be confirmed to be held.
+    pub(crate) async fn lease_ended(&self, lease: LeaseId) {
+        let Ok(client) = self.client.with_token(self.credential) else { return };
+        let mut held_until = tokio::time::Instant::now();
+        loop {
+            tokio::time::sleep(LEASE_POLL).await;
+            match client.lease(lease).await {
+                Ok(found) if found.body.state == LeaseState::Held => {
+                    held_until =
+                        tokio::time::Instant::now() + Duration::from_millis(found.body.expires_in_ms);
+                }
+                Err(error)
+                    if error.problem().is_none_or(|problem| problem.retryable)
+                        && tokio::time::Instant::now() < held_until => {}
+                Ok(_) | Err(_) => return,
+            }
+        }
+    }
+}
+
+/// Converts the failure of a request that precedes any send.
+pub(crate) fn rejection(error: &Error) -> Problem {
+    match error.problem() {
+        Some(problem) if matches!(problem.status, 401 | 403) && problem.field.is_none() => {
+            tracing::error!(%problem, "the cluster rejected the gateway's token");
+            crate::response::unavailable(
+                "the cluster rejected the gateway's token; its operator must create one with the role `gateway`",
+            )
+        }
+        Some(problem) if problem.error != ErrorCode::OutcomeUncertain => problem.clone(),
+        _ => Problem::new(
+            ErrorCode::NoLeader,
+            "the cluster is unavailable, so this request was not sent; retry with the same key",
+        )
+        .with_applied(Applied::No),
+    }
+}

@@ -1,0 +1,118 @@
+//! Reading the configuration, and applying defaults.
+use super::{
+    Auth, Config, Exec, Idempotency, Parameter, ParameterType, Route, Upstream, VersionSource, Versioning,
+    validate,
+};
+use ringfence_input::file::{read_config, resolve};
+use std::path::{Path, PathBuf};
+
+/// Assumed key retention of a guarded upstream, well below the guard's default.
+const GUARD_RETENTION_MS: u64 = 3_600_000;
+
+impl Config {
+    /// Reads and validates a configuration and the files that it names. Connects to nothing.
+    ///
+    /// # Errors
+    /// A message that names the key to correct.
+    pub fn load(file: &Path) -> Result<Self, String> {
+        Self::parse(file).map_err(|error| format!("{}: {error}", file.display()))
+    }
+
+    fn parse(file: &Path) -> Result<Self, String> {
+        let text = read_config(file).map_err(|error| error.to_string())?;
+        // The line itself is not quoted, in case someone wrote a secret into it.
+        let line = |error: &toml::de::Error| {
+            text.bytes().take(error.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count()
+                + 1
+        };
+        let mut config: Self =
+            toml::from_str(&text).map_err(|error| format!("line {}: {}", line(&error), error.message()))?;
+        config.listen = config.listen.replace("localhost:", "127.0.0.1:");
+        for path in config.files() {
+            *path =
+                resolve(file.parent().unwrap_or(Path::new("")), path).map_err(|error| error.to_string())?;
+        }
+        validate::listener(&config)?;
+        for (name, upstream) in &mut config.upstreams {
+            upstream.apply_defaults();
+            validate::upstream(name, upstream).map_err(|error| format!("upstreams.{name}: {error}"))?;
+        }
+        Ok(config)
+    }
+
+    pub(crate) fn files(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+        let upstreams = self
+            .upstreams
+            .values_mut()
+            .flat_map(|upstream| upstream.auth.iter_mut().flat_map(Auth::files).chain(&mut upstream.ca_file));
+        self.tls.iter_mut().flat_map(|tls| [&mut tls.cert_file, &mut tls.key_file]).chain(upstreams)
+    }
+}
+
+impl Auth {
+    pub(crate) fn files(&mut self) -> Vec<&mut PathBuf> {
+        match self {
+            Self::Bearer { secret_file }
+            | Self::Basic { secret_file, .. }
+            | Self::Header { secret_file, .. }
+            | Self::Oauth2 { secret_file, .. }
+            | Self::SshKey { secret_file } => vec![secret_file],
+            Self::AwsSigv4 { access_key_id_file, secret_file, session_token_file, .. } => {
+                [access_key_id_file, secret_file].into_iter().chain(session_token_file).collect()
+            }
+        }
+    }
+}
+
+impl Upstream {
+    fn apply_defaults(&mut self) {
+        self.url = self.url.trim().trim_end_matches('/').to_owned();
+        for (name, command) in self.commands.clone() {
+            self.routes.push(Route {
+                method: "POST".into(),
+                path: format!("/commands/{name}"),
+                resource: command.resource,
+                action: command.action.or_else(|| name.parse().ok()),
+                description: command.description,
+                params: command.params,
+                timeout_ms: command.timeout_ms,
+                exec: Some(Exec { argv: Some(command.argv), user: command.user }),
+                ..Route::default()
+            });
+        }
+        if let Some(any) = self.free_form.clone() {
+            self.routes.push(Route {
+                method: "POST".into(),
+                path: "/exec".into(),
+                resource: any.resource,
+                action: "exec".parse().ok(),
+                params: [("command".into(), Parameter::Typed(ParameterType::String))].into(),
+                exec: Some(Exec { argv: None, user: any.user }),
+                ..Route::default()
+            });
+        }
+        if self.guarded {
+            self.version
+                .get_or_insert_with(|| Versioning { source: VersionSource::Header, ..Versioning::default() });
+            self.idempotency.get_or_insert_with(|| Idempotency {
+                header: "idempotency-key".into(),
+                retention_ms: GUARD_RETENTION_MS,
+            });
+        }
+        for route in &mut self.routes {
+            route.method.make_ascii_uppercase();
+            route.query.extend_from_slice(&self.query);
+            route.headers.extend_from_slice(&self.headers);
+            route.headers.iter_mut().for_each(|name| name.make_ascii_lowercase());
+            route.version = route.version.take().or_else(|| self.version.clone());
+            route.idempotency = route.idempotency.take().or_else(|| self.idempotency.clone());
+            route.timeout_ms = route.timeout_ms.or(self.timeout_ms);
+            if route.is_read() && route.action.is_none() {
+                route.action = "read".parse().ok();
+            }
+            if route.exec.is_some() {
+                route.show = route.params.keys().map(|name| format!("/{name}")).collect();
+            }
+        }
+    }
+}

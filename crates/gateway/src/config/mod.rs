@@ -1,0 +1,319 @@
+//! The keys of `gateway.toml`. Paths are relative to the file.
+mod load;
+mod validate;
+
+use ringfence_protocol::Action;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, path::PathBuf};
+
+/// The configuration of a gateway.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    /// Listen address. Must be loopback unless `tls` or `insecure_plaintext` is set. Not reloaded.
+    pub(crate) listen: String,
+    /// Certificate of the listener.
+    pub(crate) tls: Option<Tls>,
+    /// Allows plain HTTP on other addresses, if something else encrypts the traffic.
+    #[serde(default)]
+    pub(crate) insecure_plaintext: bool,
+    /// URL that agents use, for rewritten links. Default: from the `Host` header.
+    pub(crate) public_url: Option<String>,
+    /// Size and time limits.
+    #[serde(default)]
+    pub(crate) limits: Limits,
+    /// The upstreams, by the first segment of the path.
+    pub(crate) upstreams: BTreeMap<String, Upstream>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Tls {
+    /// Certificate chain, PEM.
+    pub(crate) cert_file: PathBuf,
+    /// Private key, PEM.
+    pub(crate) key_file: PathBuf,
+}
+
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Limits {
+    /// Maximum request body.
+    pub(crate) request_bytes: usize,
+    /// Maximum response to a write, and maximum SSH output. Reads are streamed without a limit.
+    pub(crate) response_bytes: usize,
+    /// Maximum client connections. Not reloaded.
+    pub(crate) connections: usize,
+    /// How long a write waits for an overlapping one that is running.
+    pub(crate) wait_ms: u64,
+    /// How long a shutdown waits for calls in progress.
+    pub(crate) drain_ms: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            request_bytes: 1 << 20,
+            response_bytes: 8 << 20,
+            connections: 1024,
+            wait_ms: 5000,
+            drain_ms: 60_000,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Upstream {
+    /// `http://` or `https://` base URL, or `ssh://user@host:port`.
+    pub(crate) url: String,
+    /// The credential.
+    pub(crate) auth: Option<Auth>,
+    /// CA certificates. Default: those of the system.
+    pub(crate) ca_file: Option<PathBuf>,
+    /// Pinned SSH host key, as in a `.pub` file.
+    pub(crate) host_key: Option<String>,
+    /// Calls that need approval regardless of policy.
+    #[serde(default)]
+    pub(crate) approval: Approval,
+    /// Whether the upstream embeds the guard, and is sent the grant and the approval.
+    #[serde(default)]
+    pub(crate) guarded: bool,
+    /// Query parameters allowed on every route, or `*`.
+    #[serde(default)]
+    pub(crate) query: Vec<String>,
+    /// Request headers forwarded on every route.
+    #[serde(default)]
+    pub(crate) headers: Vec<String>,
+    /// Default for the routes.
+    pub(crate) version: Option<Versioning>,
+    /// Default for the routes.
+    pub(crate) idempotency: Option<Idempotency>,
+    /// Default for the routes. Default: 30 s.
+    pub(crate) timeout_ms: Option<u64>,
+    /// HTTP routes.
+    #[serde(default)]
+    pub(crate) routes: Vec<Route>,
+    /// Named SSH commands.
+    #[serde(default)]
+    pub(crate) commands: BTreeMap<String, Command>,
+    /// Allows any SSH command.
+    pub(crate) free_form: Option<FreeForm>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Approval {
+    #[default]
+    Policy,
+    Writes,
+    /// Reads become operations too, so they need a lease and a key.
+    EveryCall,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum Auth {
+    Bearer {
+        secret_file: PathBuf,
+    },
+    Basic {
+        username: String,
+        secret_file: PathBuf,
+    },
+    Header {
+        name: String,
+        #[serde(default)]
+        prefix: String,
+        secret_file: PathBuf,
+    },
+    Oauth2 {
+        token_url: String,
+        client_id: String,
+        secret_file: PathBuf,
+        #[serde(default)]
+        scopes: Vec<String>,
+        audience: Option<String>,
+        #[serde(default)]
+        secret_in_body: bool,
+    },
+    AwsSigv4 {
+        region: String,
+        service: String,
+        access_key_id_file: PathBuf,
+        secret_file: PathBuf,
+        session_token_file: Option<PathBuf>,
+    },
+    SshKey {
+        secret_file: PathBuf,
+    },
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Route {
+    /// GET and HEAD are reads. A GET route also serves HEAD.
+    pub(crate) method: String,
+    /// Path with `{name}` segments, and optionally a final `{*name}`.
+    pub(crate) path: String,
+    /// Resource template: `{name}` is a parameter, and `{/pointer}` a field of the body.
+    pub(crate) resource: String,
+    /// Required for writes.
+    pub(crate) action: Option<Action>,
+    /// Shown in the list of routes.
+    pub(crate) description: Option<String>,
+    /// Types of path parameters.
+    pub(crate) params: BTreeMap<String, Parameter>,
+    /// Allowed query parameters, or `*`.
+    pub(crate) query: Vec<String>,
+    /// Forwarded request headers, besides `Accept` and `Content-Type`.
+    pub(crate) headers: Vec<String>,
+    /// Where the version lives.
+    pub(crate) version: Option<Versioning>,
+    /// The upstream's idempotency keys.
+    pub(crate) idempotency: Option<Idempotency>,
+    /// Accepts writes without `Idempotency-Key`. Their retries are not deduplicated.
+    pub(crate) key_optional: bool,
+    /// Template of the business key.
+    pub(crate) business_key: Option<String>,
+    /// JSON pointers to the fields that approvers and policy see.
+    pub(crate) show: Vec<String>,
+    /// Overrides the meaning of status codes.
+    pub(crate) status: Statuses,
+    /// Time limit of one attempt.
+    pub(crate) timeout_ms: Option<u64>,
+    /// A read that can prove that an unknown write succeeded.
+    pub(crate) lookup: Option<Lookup>,
+    /// Set on the routes that are derived from SSH commands.
+    #[serde(skip)]
+    pub(crate) exec: Option<Exec>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Exec {
+    /// `None` for a free-form command.
+    pub(crate) argv: Option<Vec<String>>,
+    /// Default: the user in the URL.
+    pub(crate) user: Option<String>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Command {
+    /// Program and arguments. Each is a template, and is quoted as one word.
+    pub(crate) argv: Vec<String>,
+    /// Resource template.
+    pub(crate) resource: String,
+    /// Default: the command's name.
+    pub(crate) action: Option<Action>,
+    /// Shown in the list of routes.
+    pub(crate) description: Option<String>,
+    /// The arguments and their types.
+    #[serde(default)]
+    pub(crate) params: BTreeMap<String, Parameter>,
+    /// Account. Default: the user in the URL.
+    pub(crate) user: Option<String>,
+    /// Time limit.
+    pub(crate) timeout_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct FreeForm {
+    /// The host's resource. The caller needs an exclusive lease on `RESOURCE/**`.
+    pub(crate) resource: String,
+    /// Account. Default: the user in the URL.
+    pub(crate) user: Option<String>,
+}
+
+#[derive(Debug, Clone, Deserialize, Serialize)]
+#[serde(
+    untagged,
+    expecting = "expected \"string\", \"lowercase\", \"integer\", \"path\" or a list of allowed values"
+)]
+pub(crate) enum Parameter {
+    Typed(ParameterType),
+    OneOf(Vec<String>),
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ParameterType {
+    #[default]
+    String,
+    /// The upstream ignores case.
+    Lowercase,
+    /// Decimal digits; leading zeros are removed.
+    Integer,
+    /// May contain encoded slashes.
+    Path,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Versioning {
+    /// The party that checks versions.
+    pub(crate) source: VersionSource,
+    /// The version's place in the body, for `source = "body"`.
+    pub(crate) pointer: Option<String>,
+    /// Whether the upstream's versions never recur, which makes a resend safe.
+    pub(crate) unique: bool,
+    /// Rejects writes without a version.
+    pub(crate) required: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum VersionSource {
+    #[default]
+    Gateway,
+    Header,
+    Body,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Idempotency {
+    /// The header that carries the key.
+    pub(crate) header: String,
+    /// How long the upstream retains keys. Resends stop after half of it.
+    pub(crate) retention_ms: u64,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Statuses {
+    pub(crate) succeeded: Vec<u16>,
+    pub(crate) failed: Vec<u16>,
+    pub(crate) no_effect: Vec<u16>,
+    pub(crate) unknown: Vec<u16>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Lookup {
+    /// Path and query of a GET. May use `{operation}` and the route's parameters.
+    pub(crate) path: String,
+    /// JSON pointers and their required values. One must contain `{operation}`.
+    pub(crate) expect: BTreeMap<String, String>,
+    /// JSON pointer at which the operation ID is added to the body of the write.
+    pub(crate) insert_at: Option<String>,
+}
+
+impl Route {
+    pub(crate) fn is_read(&self) -> bool {
+        matches!(self.method.as_str(), "GET" | "HEAD")
+    }
+
+    pub(crate) fn timeout_ms(&self) -> u64 {
+        self.timeout_ms.unwrap_or(30_000)
+    }
+
+    pub(crate) fn version_source(&self) -> VersionSource {
+        self.version.as_ref().map(|version| version.source).unwrap_or_default()
+    }
+
+    pub(crate) fn is_free_form(&self) -> bool {
+        self.exec.as_ref().is_some_and(|exec| exec.argv.is_none())
+    }
+}

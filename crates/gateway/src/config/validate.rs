@@ -1,0 +1,202 @@
+//! Checks of the configuration that its types cannot express.
+use super::{Auth, Config, Route, Upstream, VersionSource};
+use crate::{
+    request::{path::parameter_name, template::expand},
+    upstream::{self, auth::read_secret},
+};
+use http::{HeaderName, Method, Uri};
+use ringfence_protocol::ResourceId;
+use std::{collections::BTreeSet, net::SocketAddr};
+
+/// Headers that carry credentials or framing, override the method, or would let a secret pass the mask in pieces.
+const RESERVED_HEADERS: &str = "accept-encoding authorization connection content-encoding content-length cookie expect host \
+    idempotency-key if-match proxy-authorization range te transfer-encoding upgrade x-amz-security-token x-api-key \
+    x-http-method-override";
+
+fn ensure(condition: bool, message: &str) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(message.to_owned()) }
+}
+
+pub(super) fn listener(config: &Config) -> Result<(), String> {
+    let address: SocketAddr = config
+        .listen
+        .parse()
+        .map_err(|_| "`listen` must be an IP address and a port, such as 127.0.0.1:7300")?;
+    ensure(
+        address.ip().is_loopback() || config.tls.is_some() || config.insecure_plaintext,
+        "`listen` is not a loopback address; set [tls], or `insecure_plaintext = true`",
+    )?;
+    ensure(
+        (1..=1_000_000).contains(&config.limits.connections),
+        "`limits.connections` must be from 1 to 1000000",
+    )?;
+    ensure(
+        config.limits.wait_ms.max(config.limits.drain_ms) <= 3_600_000,
+        "`limits.wait_ms` and `limits.drain_ms` must be at most 3600000",
+    )?;
+    config.tls.iter().try_for_each(|tls| crate::server::reload::acceptor(tls).map(drop))
+}
+
+pub(super) fn upstream(name: &str, upstream: &Upstream) -> Result<(), String> {
+    ensure(
+        name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+            && !["healthz", "readyz", "metrics"].contains(&name),
+        "use a name of letters, digits, `-`, `_` and `.`, other than healthz, readyz and metrics",
+    )?;
+    let url: Uri = upstream.url.parse().map_err(|_| "`url` is not a valid URL")?;
+    let is_ssh = url.scheme_str() == Some("ssh");
+    let has_valid_port = url.port().is_some()
+        || url.authority().is_some_and(|authority| authority.as_str().ends_with(authority.host()));
+    ensure(
+        has_valid_port
+            && url.query().is_none()
+            && (is_ssh
+                || matches!(url.scheme_str(), Some("http" | "https")) && !upstream.url.contains(['@', '#'])),
+        "`url` must be http(s)://host[:port][/path] without credentials, or ssh://user@host[:port]",
+    )?;
+    ensure(
+        is_ssh == matches!(upstream.auth, Some(Auth::SshKey { .. })),
+        "an ssh:// URL and the auth type `ssh_key` require each other",
+    )?;
+    ensure(
+        !upstream.routes.is_empty() && upstream.routes.iter().all(|route| route.exec.is_some() == is_ssh),
+        "an HTTP upstream needs `routes`, and an SSH upstream `commands` or `free_form`",
+    )?;
+    ensure(
+        !is_ssh || (upstream.idempotency.is_none() && upstream.version.is_none()),
+        "`idempotency`, `version` and `guarded` do not apply to SSH",
+    )?;
+    upstream
+        .auth
+        .clone()
+        .iter_mut()
+        .flat_map(Auth::files)
+        .try_for_each(|file| read_secret(file).map(drop))?;
+    upstream::Backend::new(upstream)?;
+    if let Some(Auth::Header { name, .. }) = &upstream.auth {
+        ensure(name.parse::<HeaderName>().is_ok(), "`auth.name` is not a header name")?;
+    }
+    let mut seen = BTreeSet::new();
+    for route in &upstream.routes {
+        let shape: Vec<_> = route
+            .path
+            .split('/')
+            .map(|part| if parameter_name(part).is_some() { Err(part.starts_with("{*")) } else { Ok(part) })
+            .collect();
+        let is_on_host = upstream
+            .free_form
+            .as_ref()
+            .is_none_or(|host| format!("{}/", route.resource).starts_with(&format!("{}/", host.resource)));
+        ensure(seen.insert((&route.method, shape)), "the route is declared twice")
+            .and(ensure(is_on_host, "`resource` must be at or below `free_form.resource`"))
+            .and_then(|()| templates(route))
+            .and_then(|()| options(route))
+            .map_err(|error| format!("{} {}: {error}", route.method, route.path))?;
+    }
+    Ok(())
+}
+
+fn templates(route: &Route) -> Result<(), String> {
+    let parts: Vec<_> = route.path.split('/').collect();
+    ensure(
+        route.path.starts_with('/')
+            && parts.iter().all(|part| !parameter_name(part).unwrap_or(part).contains(['{', '}', '?', '*']))
+            && parts.iter().rev().skip(1).all(|part| !part.starts_with("{*")),
+        "`path` must start with `/`, and consist of literal segments, `{name}` and a final `{*name}`",
+    )?;
+    let mut names: Vec<_> = parts.into_iter().filter_map(parameter_name).collect();
+    ensure(BTreeSet::from_iter(&names).len() == names.len(), "a parameter appears twice in `path`")?;
+    if route.exec.is_some() {
+        names.extend(route.params.keys().map(String::as_str));
+    }
+    ensure(
+        route.params.keys().all(|name| names.contains(&name.as_str())),
+        "`params` names a parameter that is not in `path`",
+    )?;
+    let sample = |template: &str| {
+        expand(template, |name| {
+            if names.contains(&name) || (name.starts_with('/') && !route.is_read()) {
+                Ok("x".to_owned())
+            } else {
+                Err(format!("`{{{name}}}` is not a parameter of this route; write a literal brace as `{{{{`"))
+            }
+        })
+    };
+    ensure(
+        sample(&route.resource)?
+            .parse::<ResourceId>()
+            .is_ok_and(|id| id.as_str().contains('/') && !id.as_str().contains('~')),
+        "`resource` must be a resource ID with at least two segments, such as `tickets/{project}`",
+    )?;
+    let argv = route.exec.as_ref().and_then(|exec| exec.argv.as_ref());
+    ensure(
+        argv.is_none_or(|argv| argv.first().is_some_and(|program| !program.contains(['{', '=']))),
+        "`argv` must start with a fixed program",
+    )?;
+    argv.into_iter()
+        .flatten()
+        .chain(&route.business_key)
+        .try_for_each(|template| sample(template).map(drop))?;
+    let Some(lookup) = &route.lookup else { return Ok(()) };
+    ensure(
+        lookup.path.starts_with('/') && lookup.expect.values().any(|value| value.contains("{operation}")),
+        "`lookup` needs a `path`, and an `expect` value with `{operation}` as proof",
+    )?;
+    lookup
+        .expect
+        .values()
+        .chain([&lookup.path])
+        .try_for_each(|template| sample(&template.replace("{operation}", "")).map(drop))
+}
+
+fn options(route: &Route) -> Result<(), String> {
+    ensure(
+        route
+            .method
+            .parse::<Method>()
+            .is_ok_and(|method| method != Method::CONNECT && method != Method::TRACE),
+        "`method` must be an HTTP method other than CONNECT and TRACE",
+    )?;
+    ensure(
+        route.action.as_ref().is_some_and(|action| !action.is_any()),
+        "a write needs an `action`, such as `create`",
+    )?;
+    ensure((100..=3_600_000).contains(&route.timeout_ms()), "`timeout_ms` must be from 100 to 3600000")?;
+    for name in &route.headers {
+        ensure(
+            name.parse::<HeaderName>().is_ok()
+                && !name.starts_with("ringfence-")
+                && !RESERVED_HEADERS.split(' ').any(|reserved| reserved == name),
+            &format!("the header `{name}` cannot be forwarded; remove it from `headers`"),
+        )?;
+    }
+    ensure(
+        route.idempotency.as_ref().is_none_or(|keys| keys.header.parse::<HeaderName>().is_ok()),
+        "`idempotency.header` is not a header name",
+    )?;
+    let version = route.version.clone().unwrap_or_default();
+    ensure(
+        (version.source == VersionSource::Body) == version.pointer.is_some(),
+        "`version.pointer` and `version.source = \"body\"` require each other",
+    )?;
+    ensure(
+        !version.unique || version.source != VersionSource::Gateway,
+        "`version.unique` describes the upstream's versions; set `version.source`",
+    )?;
+    let of_lookup = route.lookup.iter().flat_map(|lookup| lookup.expect.keys().chain(&lookup.insert_at));
+    for pointer in route.show.iter().chain(&version.pointer).chain(of_lookup) {
+        ensure(
+            pointer.starts_with('/') && pointer.as_str() >= "/%",
+            &format!("`{pointer}` is not a JSON pointer to a field, such as `/title`"),
+        )?;
+    }
+    let codes =
+        [&route.status.succeeded[..], &route.status.failed, &route.status.no_effect, &route.status.unknown]
+            .concat();
+    ensure(
+        BTreeSet::from_iter(&codes).len() == codes.len()
+            && codes.iter().all(|code| (200..600).contains(code)),
+        "`status` must list each code once, from 200 to 599",
+    )
+}

@@ -1,0 +1,19 @@
+//! The gateway: leases, duplicate suppression, approvals and audit for HTTP APIs and SSH hosts without the guard.
+//!
+//! It holds the upstream credentials and stores nothing. All state is in the cluster, which it reaches through the
+//! public API only, so any number of replicas can run. This crate is internal and has no stable API.
+mod cluster;
+mod config;
+mod draft;
+mod mask;
+mod read;
+mod request;
+mod response;
+mod server;
+mod upstream;
+mod write;
+
+pub use config::Config;
+pub use draft::draft;
+pub use request::explain;
+pub use server::Server;

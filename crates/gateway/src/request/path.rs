@@ -1,0 +1,122 @@
+//! Route matching. The upstream path is rebuilt from decoded segments, so that both sides read it the same way.
+use crate::config::{Parameter, ParameterType, Route};
+use http::Method;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use ringfence_protocol::{ErrorCode, Problem};
+use std::collections::BTreeMap;
+
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+pub(crate) fn encode(text: &str) -> String {
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+pub(crate) fn parameter_name(segment: &str) -> Option<&str> {
+    Some(segment.strip_prefix('{')?.strip_suffix('}')?.trim_start_matches('*'))
+}
+
+pub(super) struct Matched<'a> {
+    pub(super) route: &'a Route,
+    /// Normalized values.
+    pub(super) params: BTreeMap<String, String>,
+    /// The path to send.
+    pub(super) path: String,
+    /// The path with normalized values, for the fingerprint.
+    pub(super) canonical: String,
+}
+
+fn decode(segment: &str) -> Result<String, Problem> {
+    let is_unsafe = |text: &str| {
+        text.contains(|letter: char| letter.is_control() || letter == '\\')
+            || text.split(['/', ';']).any(|part| matches!(part.trim(), "." | ".."))
+            || percent_decode_str(text).count() != text.len()
+    };
+    let text = percent_decode_str(segment).decode_utf8().ok().filter(|text| !is_unsafe(text));
+    text.map(String::from).ok_or_else(|| {
+        Problem::invalid_field(
+            "path",
+            "the path must be UTF-8 without dot segments, backslashes, control characters or double encoding",
+        )
+    })
+}
+
+fn fits(route: &Route, segments: &[String]) -> bool {
+    let parts = route.path.split('/');
+    let count = parts.clone().count();
+    (count == segments.len() || (route.path.contains("{*") && count < segments.len()))
+        && parts.zip(segments).all(|(part, segment)| {
+            if parameter_name(part).is_some() { !segment.is_empty() } else { part == segment }
+        })
+}
+
+pub(super) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Result<Matched<'a>, Problem> {
+    let segments: Vec<_> = path.split('/').map(decode).collect::<Result<_, _>>()?;
+    let candidates = routes.iter().filter(|route| {
+        (route.method == method.as_str() || (route.method == "GET" && method == Method::HEAD))
+            && fits(route, &segments)
+    });
+    // A literal segment wins over a parameter, and a parameter over a wildcard.
+    let rank = |route: &&Route| {
+        route.path.split('/').map(|part| (part.starts_with('{'), part.starts_with("{*"))).collect::<Vec<_>>()
+    };
+    let route = candidates.min_by_key(rank).ok_or_else(no_route)?;
+    let (mut params, mut sent, mut canonical) = (BTreeMap::new(), Vec::new(), Vec::new());
+    for (index, part) in route.path.split('/').enumerate() {
+        let Some(name) = parameter_name(part) else {
+            sent.push(part.to_owned());
+            canonical.push(part.to_owned());
+            continue;
+        };
+        let taken = if part.starts_with("{*") { &segments[index..] } else { &segments[index..=index] };
+        let (kind, text) = (route.params.get(name), taken.join("/"));
+        let allows_slash = matches!(kind, Some(Parameter::Typed(ParameterType::Path)));
+        if text.split('/').any(str::is_empty)
+            || (!allows_slash && taken.iter().any(|segment| segment.contains('/')))
+        {
+            return Err(Problem::invalid_field(
+                name,
+                format!("`{name}` cannot contain an encoded slash or an empty segment"),
+            ));
+        }
+        let value = normalize(name, kind, &text)?;
+        // An upstream might read `010` as octal.
+        if matches!(kind, Some(Parameter::Typed(ParameterType::Integer))) {
+            sent.push(value.clone());
+        } else {
+            sent.extend(taken.iter().map(|segment| encode(segment)));
+        }
+        canonical.push(if allows_slash {
+            encode(&value)
+        } else {
+            value.split('/').map(encode).collect::<Vec<_>>().join("/")
+        });
+        params.insert(name.to_owned(), value);
+    }
+    Ok(Matched { route, params, path: sent.join("/"), canonical: canonical.join("/") })
+}
+
+pub(super) fn no_route() -> Problem {
+    Problem::new(
+        ErrorCode::NotFound,
+        "no gateway route matches this method and path; GET /_ringfence/routes lists them",
+    )
+}
+
+pub(super) fn normalize(name: &str, kind: Option<&Parameter>, text: &str) -> Result<String, Problem> {
+    let invalid = |expected: &str| Problem::invalid_field(name, format!("`{name}` must be {expected}"));
+    match kind {
+        None | Some(Parameter::Typed(ParameterType::String | ParameterType::Path)) => Ok(text.to_owned()),
+        Some(Parameter::Typed(ParameterType::Lowercase)) if text.is_ascii() => Ok(text.to_ascii_lowercase()),
+        // Upstreams disagree on how to fold other letters.
+        Some(Parameter::Typed(ParameterType::Lowercase)) => Err(invalid("ASCII")),
+        Some(Parameter::Typed(ParameterType::Integer)) => text
+            .parse::<u64>()
+            .map(|number| number.to_string())
+            .map_err(|_| invalid("a non-negative integer")),
+        Some(Parameter::OneOf(values)) => values
+            .iter()
+            .find(|value| *value == text)
+            .cloned()
+            .ok_or_else(|| invalid(&format!("one of: {}", values.join(", ")))),
+    }
+}

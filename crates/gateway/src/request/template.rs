@@ -1,0 +1,20 @@
+//! Templates with `{name}` placeholders. `{{` and `}}` are literal braces.
+
+pub(crate) fn expand<E>(
+    template: &str,
+    mut value: impl FnMut(&str) -> Result<String, E>,
+) -> Result<String, E> {
+    let (mut text, mut rest) = (String::new(), template);
+    while let Some((literal, after)) = rest.split_once('{') {
+        text += &literal.replace("}}", "}");
+        if let Some(after) = after.strip_prefix('{') {
+            text.push('{');
+            rest = after;
+        } else {
+            let (name, after) = after.split_once('}').unwrap_or((after, ""));
+            text += &value(name)?;
+            rest = after;
+        }
+    }
+    Ok(text + &rest.replace("}}", "}"))
+}

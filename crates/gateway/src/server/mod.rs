@@ -1,0 +1,158 @@
+//! The listener, with connection limits and a draining shutdown.
+mod handler;
+pub(crate) mod reload;
+
+use crate::mask::Secrets;
+use hyper::{server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use reload::Active;
+use ringfence_client::Client;
+use std::{
+    convert::Infallible,
+    path::{Path, PathBuf},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    time::{sleep, timeout},
+};
+use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
+
+/// Time limit for a TLS handshake, for request headers (including idle time), and for a request body.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
+
+struct Shared {
+    client: Client,
+    active: watch::Sender<Arc<Active>>,
+    secrets: Secrets,
+    metrics: PrometheusHandle,
+    tasks: TaskTracker,
+    draining: CancellationToken,
+}
+
+/// A gateway that is bound to its address.
+pub struct Server {
+    file: PathBuf,
+    url: String,
+    listener: TcpListener,
+    shared: Arc<Shared>,
+}
+
+impl Server {
+    /// Loads the configuration and binds. `client` needs a token with the role `gateway`.
+    ///
+    /// # Errors
+    /// If the configuration is invalid or the address is taken.
+    pub async fn bind(file: &Path, client: Client) -> Result<Self, String> {
+        let secrets = Secrets::default();
+        let active = Active::load(file, &secrets)?;
+        let failed = |error| format!("failed to listen on {}: {error}", active.config.listen);
+        let listener = TcpListener::bind(&active.config.listen).await.map_err(failed)?;
+        let url = format!(
+            "{}://{}",
+            if active.tls.is_some() { "https" } else { "http" },
+            listener.local_addr().map_err(failed)?
+        );
+        let metrics = PrometheusBuilder::new()
+            .set_buckets(&[0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0])
+            .and_then(PrometheusBuilder::install_recorder)
+            .map_err(|error| error.to_string())?;
+        metrics::describe_counter!(
+            "ringfence_gateway_attempts_total",
+            "Attempts to send a write, by upstream and outcome."
+        );
+        metrics::describe_histogram!(
+            "ringfence_gateway_request_seconds",
+            "Time until the response headers, by upstream and status."
+        );
+        metrics::describe_gauge!(
+            "ringfence_gateway_config_valid",
+            "0 while a changed configuration fails to load, otherwise 1."
+        );
+        let shared = Shared {
+            client,
+            active: watch::Sender::new(Arc::new(active)),
+            secrets,
+            metrics,
+            tasks: TaskTracker::new(),
+            draining: CancellationToken::new(),
+        };
+        Ok(Self { file: file.to_owned(), url, listener, shared: Arc::new(shared) })
+    }
+
+    /// Returns the URL of the listener.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Serves until `stop` is cancelled, then waits for the calls in progress.
+    pub async fn run(self, stop: CancellationToken) {
+        let Self { file, listener, shared, .. } = self;
+        let upkeep = async {
+            loop {
+                sleep(Duration::from_secs(5)).await;
+                shared.metrics.run_upkeep();
+            }
+        };
+        stop.run_until_cancelled(futures_util::future::join3(
+            accept(listener, &shared),
+            reload::follow(&file, &shared.active, &shared.secrets),
+            upkeep,
+        ))
+        .await;
+        shared.draining.cancel();
+        shared.tasks.close();
+        let limit = Duration::from_millis(shared.active.borrow().config.limits.drain_ms);
+        if timeout(limit, shared.tasks.wait()).await.is_err() {
+            tracing::warn!("stopping with calls in progress; unfinished writes will become unknown");
+        }
+    }
+}
+
+async fn accept(listener: TcpListener, shared: &Arc<Shared>) -> Infallible {
+    let permits = Arc::new(Semaphore::new(shared.active.borrow().config.limits.connections));
+    loop {
+        let permit = Arc::clone(&permits).acquire_owned().await.expect("the semaphore is never closed");
+        match listener.accept().await {
+            Ok((stream, _)) => drop(shared.tasks.spawn(serve(stream, Arc::clone(shared), Arc::new(permit)))),
+            Err(error) => {
+                tracing::error!(%error, "failed to accept a connection");
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+async fn serve(stream: TcpStream, shared: Arc<Shared>, permit: Arc<OwnedSemaphorePermit>) -> Option<()> {
+    stream.set_nodelay(true).ok()?;
+    let tls = shared.active.borrow().tls.clone();
+    let stream = match tls {
+        Some(tls) => Either::Left(timeout(CLIENT_TIMEOUT, tls.accept(stream)).await.ok()?.ok()?),
+        None => Either::Right(stream),
+    };
+    // Each request is a task, so that a write is reported even if the agent disconnects. It keeps the permit.
+    let service = service_fn(|request| {
+        let (response, permit) = (handler::handle(Arc::clone(&shared), request), Arc::clone(&permit));
+        shared.tasks.spawn(Box::pin(async move {
+            let _permit = permit;
+            response.await
+        }))
+    });
+    let mut connection = pin!(
+        http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(CLIENT_TIMEOUT)
+            .max_buf_size(64 << 10)
+            .serve_connection(TokioIo::new(stream), service)
+    );
+    if shared.draining.run_until_cancelled(&mut connection).await.is_none() {
+        connection.as_mut().graceful_shutdown();
+        connection.await.ok()?;
+    }
+    Some(())
+}

@@ -1,0 +1,188 @@
+//! SSH exec. The account's login shell must be a POSIX shell.
+use super::{Attempt, Sent, auth::read_secret};
+use crate::{
+    config::Upstream,
+    request::{Call, template::expand},
+    response::{Buffered, set},
+    write::Write,
+};
+use axum::BoxError;
+use http::{HeaderMap, StatusCode, Uri};
+use ringfence_protocol::{Problem, gateway::AttemptOutcome};
+use russh::{
+    Channel, ChannelMsg, Sig,
+    client::{self, Handle, Msg},
+    keys::{PrivateKey, PrivateKeyWithHashAlg, PublicKey, PublicKeyOrCertificate, decode_secret_key},
+};
+use std::{
+    path::{Path, PathBuf},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::timeout_at;
+
+/// Time for the command to exit after the TERM that its timeout causes.
+const EXIT_GRACE: Duration = Duration::from_secs(1);
+
+pub(crate) struct Ssh {
+    address: String,
+    user: String,
+    host_key: PublicKey,
+    key_file: PathBuf,
+}
+
+struct PinnedKey(PublicKey);
+
+impl client::Handler for PinnedKey {
+    type Error = BoxError;
+
+    async fn check_server_key(&mut self, presented: &PublicKeyOrCertificate) -> Result<bool, BoxError> {
+        if matches!(presented, PublicKeyOrCertificate::PublicKey { key, .. } if key.key_data() == self.0.key_data())
+        {
+            return Ok(true);
+        }
+        Err("the host key differs from `host_key`; verify the new key before updating the configuration"
+            .into())
+    }
+}
+
+/// Returns the command with every word quoted.
+pub(crate) fn command_line(call: &Call<'_>) -> Result<String, Problem> {
+    let words: Vec<String> = match call.route.exec.as_ref().and_then(|exec| exec.argv.as_ref()) {
+        Some(argv) => {
+            argv.iter().map(|word| expand(word, |name| call.value(name))).collect::<Result<_, _>>()?
+        }
+        None => vec!["sh".into(), "-c".into(), call.value("command")?],
+    };
+    shlex::try_join(words.iter().map(String::as_str))
+        .map_err(|error| Problem::invalid_field("command", error.to_string()))
+}
+
+fn private_key(text: &str) -> Result<PrivateKey, &'static str> {
+    decode_secret_key(text, None)
+        .ok()
+        .filter(|key| !key.algorithm().is_rsa())
+        .ok_or("`auth.secret_file` must be an Ed25519 or ECDSA private key without a passphrase")
+}
+
+impl Ssh {
+    pub(super) fn new(upstream: &Upstream, key_file: &Path) -> Result<Self, String> {
+        let url: Uri = upstream.url.parse().map_err(|_| "`url` is not a valid URL")?;
+        let (user, _) = url
+            .authority()
+            .and_then(|authority| authority.as_str().split_once('@'))
+            .filter(|(user, _)| !user.contains(':'))
+            .ok_or("write `url` as ssh://user@host[:port]")?;
+        // The output of ssh-keyscan starts with the host name.
+        let line = upstream.host_key.as_deref().unwrap_or_default().trim();
+        let host_key = PublicKey::from_openssh(line)
+            .ok()
+            .or_else(|| PublicKey::from_openssh(line.split_once(' ')?.1).ok())
+            .filter(|key| !key.algorithm().is_rsa());
+        let host_key = host_key.ok_or(
+            "set `host_key` to the host's Ed25519 or ECDSA key, such as /etc/ssh/ssh_host_ed25519_key.pub",
+        )?;
+        private_key(&read_secret(key_file)?)?;
+        Ok(Self {
+            address: format!("{}:{}", url.host().unwrap_or_default(), url.port_u16().unwrap_or(22)),
+            user: user.to_owned(),
+            host_key,
+            key_file: key_file.to_owned(),
+        })
+    }
+
+    pub(super) async fn connect(&self, write: &Write<'_>, command: String) -> Result<Session, BoxError> {
+        let text = read_secret(&self.key_file)?;
+        text.lines()
+            .filter(|line| !line.starts_with("-----") && line.len() > 32)
+            .for_each(|line| write.secrets.add(line));
+        let key = PrivateKeyWithHashAlg::new(Arc::new(private_key(&text)?), None);
+        let mut config = client::Config {
+            nodelay: true,
+            keepalive_interval: Some(Duration::from_secs(15)),
+            ..client::Config::default()
+        };
+        config.preferred.key.to_mut().sort_by_key(|algorithm| *algorithm != self.host_key.algorithm());
+        let mut handle =
+            client::connect(Arc::new(config), self.address.clone(), PinnedKey(self.host_key.clone())).await?;
+        let user = write.call.route.exec.as_ref().and_then(|exec| exec.user.as_ref()).unwrap_or(&self.user);
+        if !handle.authenticate_publickey(user.clone(), key).await?.success() {
+            return Err(format!("the host rejected the key for user `{user}`").into());
+        }
+        Ok(Session { channel: handle.channel_open_session().await?, _handle: handle, command })
+    }
+}
+
+/// An authenticated channel for one command.
+pub(crate) struct Session {
+    _handle: Handle<PinnedKey>,
+    channel: Channel<Msg>,
+    command: String,
+}
+
+impl Session {
+    pub(super) async fn exec(mut self, write: &Write<'_>, attempt: &Attempt) -> Sent {
+        // In the command line, because sshd silently drops variables that it is not configured to accept.
+        let Attempt { operation, executor, fence, deadline, .. } = attempt;
+        let command = format!(
+            "exec env RINGFENCE_RUN={} RINGFENCE_OPERATION={operation} RINGFENCE_FENCE={fence} {}",
+            executor.run, self.command
+        );
+        if self.channel.exec(true, command).await.is_err() {
+            return Sent::NO_RESPONSE;
+        }
+        self.channel.eof().await.ok();
+        let mut must_stop = pin!(timeout_at(*deadline, write.cluster.lease_ended(executor.lease)));
+        let (mut output, mut bytes, mut exit, mut is_stopping, mut is_complete) =
+            ([Vec::new(), Vec::new()], 0, None, false, false);
+        while tokio::time::Instant::now() < *deadline + EXIT_GRACE {
+            let message = tokio::select! {
+                _ = &mut must_stop, if !is_stopping => {
+                    is_stopping = true;
+                    self.channel.signal(Sig::TERM).await.ok();
+                    continue;
+                }
+                message = timeout_at(*deadline + EXIT_GRACE, self.channel.wait()) => message,
+            };
+            let (stream, data) = match message {
+                Ok(Some(ChannelMsg::Data { data })) => (0, data),
+                Ok(Some(ChannelMsg::ExtendedData { data, .. })) => (1, data),
+                Ok(Some(ChannelMsg::Failure)) => return Sent::NOTHING,
+                Ok(Some(ChannelMsg::ExitStatus { exit_status })) => {
+                    exit = Some(exit_status);
+                    continue;
+                }
+                Ok(Some(other)) => {
+                    is_complete |= matches!(other, ChannelMsg::Eof);
+                    continue;
+                }
+                Ok(None) | Err(_) => break,
+            };
+            bytes += data.len();
+            if bytes <= write.limits.response_bytes {
+                output[stream].extend_from_slice(&data);
+            }
+        }
+        // While the output is still open, a child of the command may still be writing.
+        let Some(exit) = exit.filter(|_| is_complete) else { return Sent::NO_RESPONSE };
+        let [stdout, stderr] =
+            output.map(|bytes| String::from_utf8_lossy(&write.secrets.mask().apply(&bytes)).into_owned());
+        let body = serde_json::json!({"exit_status": exit, "stdout": stdout, "stderr": stderr});
+        let (outcome, status) = if exit == 0 {
+            (AttemptOutcome::Succeeded, StatusCode::OK)
+        } else {
+            (AttemptOutcome::Failed, StatusCode::UNPROCESSABLE_ENTITY)
+        };
+        let mut headers = HeaderMap::new();
+        set(&mut headers, "content-type", "application/json");
+        Sent {
+            outcome,
+            response: Some(Buffered {
+                status,
+                headers,
+                body: (bytes <= write.limits.response_bytes).then(|| body.to_string().into()),
+            }),
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The HTTP client for a gateway, and what its responses mean for a model.
+use base64::{Engine, prelude::BASE64_STANDARD};
+use http::{HeaderMap, HeaderValue, Request, Uri};
+use http_body_util::{BodyExt, Limited};
+use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use serde_json::{Value, json};
+use std::{io, sync::Arc};
+
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
+
+/// The address of a gateway, with the run's credential.
+#[derive(Debug, Clone)]
+pub struct Gateway {
+    url: String,
+    credential: HeaderValue,
+    client: Client<ringfence_connect::Connector, String>,
+    /// Serializes writes, so that one call cannot release the lease that another is using.
+    pub(super) writing: Arc<tokio::sync::Mutex<()>>,
+}
+
+pub(super) struct Reply {
+    status: http::StatusCode,
+    headers: HeaderMap,
+    pub(super) body: Result<Value, &'static str>,
+}
+
+impl Gateway {
+    /// Creates the client. Without `ca_pem`, it trusts the CAs of the system.
+    ///
+    /// # Errors
+    /// If the URL, credential or certificate is invalid.
+    pub fn new(url: &str, credential: &str, ca_pem: Option<&[u8]>) -> io::Result<Self> {
+        let url = url.trim().trim_end_matches('/');
+        if !url.parse::<Uri>().is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https"))) {
+            return Err(io::Error::other("expected http(s)://host:port"));
+        }
+        let mut credential =
+            HeaderValue::try_from(format!("Bearer {credential}")).map_err(io::Error::other)?;
+        credential.set_sensitive(true);
+        let client = Client::builder(TokioExecutor::new())
+            .pool_max_idle_per_host(0)
+            .build(ringfence_connect::connector(ca_pem)?);
+        Ok(Self { url: url.to_owned(), credential, client, writing: Arc::default() })
+    }
+
+    /// Accepts a path, or a link that this gateway returned. The credential never goes to another host.
+    pub(super) fn uri(&self, path: &str) -> String {
+        format!(
+            "{}/{}",
+            self.url,
+            path.strip_prefix(&self.url)
+                .unwrap_or(path)
+                .trim_start_matches('/')
+                .replace(' ', "%20")
+                .replace('#', "%23")
+        )
+    }
+
+    pub(super) async fn send(&self, mut request: Request<String>) -> Option<Reply> {
+        request.headers_mut().insert("authorization", self.credential.clone());
+        let (head, body) = self.client.request(request).await.ok()?.into_parts();
+        let body = Limited::new(body, MAX_RESPONSE_BYTES)
+            .collect()
+            .await
+            .map_err(|_| "the body exceeds 1 MiB or is incomplete; request a smaller page");
+        let decode = |bytes: &[u8]| {
+            serde_json::from_slice(bytes)
+                .or_else(|_| str::from_utf8(bytes).map(Value::from))
+                .unwrap_or_else(|_| json!({"base64": BASE64_STANDARD.encode(bytes)}))
+        };
+        Some(Reply {
+            status: head.status,
+            headers: head.headers,
+            body: body.map(|body| decode(&body.to_bytes())),
+        })
+    }
+}
+
+pub(super) const UNKNOWN: (&str, &str) = (
+    "unknown",
+    "The write may have happened. Call again with the same slot and arguments. If it stays unknown, ask a person to \
+     resolve the operation. Never repeat it in a new slot.",
+);
+pub(super) const RETRY: (&str, &str) =
+    ("in_progress", "Wait, then call again with the same slot and arguments.");
+pub(super) const DENIED: (&str, &str) =
+    ("denied", "This call sent nothing; see `reason`. A different request needs a new slot.");
+
+impl Reply {
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    fn outcome(&self, is_write: bool) -> (&'static str, &'static str) {
+        match (self.header("ringfence-state"), self.header("ringfence-error")) {
+            (Some("succeeded"), _) if self.header("idempotency-replayed") == Some("true") => {
+                ("replayed", "This was done earlier. Use the result, and do not repeat it.")
+            }
+            (Some("succeeded"), _) => ("created", "Done. Do not repeat it."),
+            (Some("failed"), _) => {
+                ("failed", "The upstream reported a failure; see `body`. Another attempt needs a new slot.")
+            }
+            (Some("unknown"), _) => UNKNOWN,
+            (_, Some("approval_pending")) => (
+                "approval_pending",
+                "A person must approve this. Call again later with the same slot and arguments.",
+            ),
+            (_, Some("outcome_unknown")) => (
+                "in_progress",
+                "An earlier write to this resource has an unknown outcome. Once it is settled, call again unchanged.",
+            ),
+            (Some(_), _) | (_, Some("operation_in_progress" | "approval_required" | "rate_limited")) => RETRY,
+            (_, Some(_)) if self.status.is_server_error() => RETRY,
+            (_, Some(_)) => DENIED,
+            // Not from the gateway, but from a proxy in front of it.
+            (None, None) if is_write => UNKNOWN,
+            (None, None) => ("read", "To edit what you read, pass its `etag` as `if_match`."),
+        }
+    }
+
+    pub(super) fn describe(&self, is_write: bool) -> Value {
+        let (outcome, next) = self.outcome(is_write);
+        let mut result = json!({"outcome": outcome, "next": next, "status": self.status.as_u16()});
+        for name in ["etag", "link", "location", "ringfence-operation", "ringfence-error"] {
+            if let Some(value) = self.header(name) {
+                result[name.trim_start_matches("ringfence-")] = value.into();
+            }
+        }
+        match &self.body {
+            Ok(problem) if self.header("ringfence-error").is_some() => {
+                result["reason"] = problem["detail"].clone();
+                result["operation"] = problem["operation"].clone();
+            }
+            Ok(body) => result["body"] = body.clone(),
+            Err(reason) => result["reason"] = (*reason).into(),
+        }
+        result
+    }
+}

@@ -1,0 +1,165 @@
+//! Messages between the gateway and the cluster.
+//!
+//! The Rust types are internal. The requests are stored in the Raft log, so their layout is fixed.
+use crate::{
+    Action, Fence, OperationId, Reason, ResourceId, Scope,
+    body::{Json, Operation, OperationResult},
+    name::{BusinessKey, Version},
+};
+use alloc::{string::String, vec::Vec};
+use serde::{Deserialize, Serialize};
+
+/// The reserved member that describes the request in the command of a gateway operation.
+pub const MARKER: &str = "$gateway";
+/// The resource below which policy controls the admission of runs.
+pub const ADMISSION_PREFIX: &str = "ringfence/runs/";
+
+/// Whether a command belongs to a gateway operation. Members are sorted, and the marker must be the first.
+#[must_use]
+pub fn is_gateway_command(command: Option<&Json>) -> bool {
+    command.is_some_and(|command| command.as_str().starts_with("{\"$gateway\":"))
+}
+
+/// A request on behalf of a run.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ForRun<T> {
+    /// The credential that the run presented to the gateway.
+    pub credential: String,
+    /// The request.
+    pub request: T,
+}
+
+/// Creates the operation for a write, or finds it by its key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct GatewayClaim {
+    /// The agent's idempotency key.
+    pub key: String,
+    /// The resource to write.
+    pub resource: ResourceId,
+    /// The action.
+    pub action: Action,
+    /// The digest of the request in `$gateway`, and the fields shown to approvers.
+    pub command: Json,
+    /// The version that the agent read.
+    pub expected_version: Option<Version>,
+    /// External ID used to deduplicate operations.
+    pub business_key: Option<BusinessKey>,
+    /// Whether approval is required regardless of policy.
+    pub needs_approval: bool,
+    /// Whether the lease must be exclusive and cover everything below the resource.
+    pub needs_subtree: bool,
+}
+
+/// Starts one attempt to send a write.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct GatewayStart {
+    /// The operation.
+    pub operation: OperationId,
+    /// A random number that identifies this attempt.
+    pub attempt: u64,
+    /// The `starts` value of the last status. The attempt is rejected if another has started since.
+    pub starts: u32,
+    /// Time after which the outcome becomes unknown, 100 to 3,700,000 ms.
+    pub timeout_ms: u64,
+    /// How long the upstream makes a resend safe, or 0.
+    pub resend_within_ms: u64,
+    /// The version that this attempt sends or checks.
+    pub expected_version: Option<Version>,
+    /// Whether the cluster issued that version and must compare it.
+    pub checks_version: bool,
+    /// Whether to return the lease's grant, for a guarded upstream.
+    pub needs_grant: bool,
+}
+
+/// The outcome of one attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum AttemptOutcome {
+    /// The write took effect.
+    Succeeded,
+    /// The upstream rejected the write.
+    Failed,
+    /// The write had no effect and may be retried.
+    NoEffect,
+    /// The write may have taken effect, or may still.
+    Unknown,
+}
+
+/// Reports the outcome of an attempt.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct GatewayReport {
+    /// The operation.
+    pub operation: OperationId,
+    /// Its resource, for the audit journal.
+    pub resource: ResourceId,
+    /// The attempt, or `null` if a lookup proved that the operation succeeded.
+    pub attempt: Option<u64>,
+    /// The outcome.
+    pub outcome: AttemptOutcome,
+    /// The response to replay.
+    pub result: OperationResult,
+}
+
+/// Authorizes and audits a read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct GatewayRead {
+    /// The resource, or `null` to list routes.
+    pub resource: Option<ResourceId>,
+    /// The method and route template.
+    pub route: Reason,
+    /// Whether to read although the outcome of a write is unknown.
+    pub despite_unknown: bool,
+}
+
+/// Requests the approval statement for a guarded upstream.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct GatewayStatement {
+    /// A running gateway operation.
+    pub operation: OperationId,
+    /// The command as the upstream's guard sees it.
+    pub command: Json,
+}
+
+/// The response to a gateway request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct GatewayStatus {
+    /// The operation.
+    pub operation: Option<Operation>,
+    /// The number of attempts started so far.
+    pub starts: u32,
+    /// Whether the outcome is unknown and a resend is safe.
+    pub may_resend: bool,
+    /// The fencing token, only if this attempt may send.
+    pub fence: Option<Fence>,
+    /// The version of the resource.
+    pub version: Option<String>,
+    /// The run's `allow` list, when listing routes.
+    pub allow: Option<Vec<Scope>>,
+    /// The grant or approval statement, if requested.
+    pub token: Option<String>,
+}
+
+/// The emergency freeze of a tenant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct GatewayFreeze {
+    /// Whether new gateway calls are rejected.
+    pub frozen: bool,
+    /// The reason, shown to agents and recorded in the audit journal.
+    pub reason: Reason,
+}

@@ -1,0 +1,192 @@
+//! `/v1/gateway`: the calls that a gateway makes on behalf of runs, and the emergency freeze.
+use super::archive;
+use crate::{
+    http::{
+        extract::{
+            body::Json,
+            call::{Call, Consistency},
+        },
+        middleware::auth,
+        response::{ApiError, ApiResponse},
+        signing::{self, GrantInput},
+    },
+    ids,
+    raft::Unavailable,
+};
+use ringfence_core::{Actor, GatewayRequest, OperationReply, Reply, RequestKind, StoredOperation};
+use ringfence_protocol::{
+    ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Reason, RunId,
+    gateway::{
+        ForRun, GatewayClaim, GatewayFreeze, GatewayRead, GatewayReport, GatewayStart, GatewayStatement,
+        GatewayStatus, MARKER,
+    },
+    idempotency::IdempotencyKey,
+};
+
+/// Claim a write on behalf of a run.
+#[utoipa::path(post, path = "/v1/gateway/claim", operation_id = "gateway_claim", tag = "gateway",
+    request_body = ForRun<GatewayClaim>,
+    responses((status = 200, body = GatewayStatus, description = "The current state.")))]
+pub(crate) async fn claim(
+    call: Call,
+    Json(body): Json<ForRun<GatewayClaim>>,
+) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    let (run, claim) = (run_of(&call, &body.credential).await?, body.request);
+    IdempotencyKey::from_text(&claim.key)
+        .map_err(|error| ApiError::new(ErrorCode::IdempotencyKeyInvalid, error.to_string()))?;
+    // The shown fields are left out, so that a retry still matches after they are reconfigured.
+    let identity = serde_json::json!({MARKER: claim.command.value()[MARKER]});
+    let fingerprint = Fingerprint::of(&call.tenant().await?, &claim.resource, &claim.action, &identity)
+        .ok_or_else(inexact)?;
+    let ids = (OperationId::from_bits(ids::ulid_bits()), ApprovalId::from_bits(ids::ulid_bits()));
+    let mut response = write(&call, GatewayRequest::Claim(run, claim, fingerprint, ids)).await?;
+    // A business key can lead to the operation of another principal.
+    if let Some(operation) = response
+        .body
+        .operation
+        .as_mut()
+        .filter(|operation| operation.outcome == Some(ringfence_protocol::body::ClaimOutcome::Reused))
+    {
+        let (subject, _) = call
+            .read(Consistency::Linearizable, |state, _, _| state.subject(&Actor::Run(run)))
+            .await
+            .map_err(ApiError::of_run)?;
+        archive::redact_for(&subject, operation);
+    }
+    Ok(response)
+}
+
+/// Start one attempt to send a claimed write.
+#[utoipa::path(post, path = "/v1/gateway/start", operation_id = "gateway_start", tag = "gateway",
+    request_body = ForRun<GatewayStart>,
+    responses((status = 200, body = GatewayStatus, description = "The current state.")))]
+pub(crate) async fn start(
+    call: Call,
+    Json(body): Json<ForRun<GatewayStart>>,
+) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    let needs_grant = body.request.needs_grant;
+    let mut response =
+        write(&call, GatewayRequest::Start(run_of(&call, &body.credential).await?, body.request)).await?;
+    if let Some(executor) =
+        response.body.operation.as_ref().and_then(|operation| operation.executor).filter(|_| needs_grant)
+    {
+        let read = call.read(Consistency::Linearizable, |state, _, now| {
+            Ok(GrantInput::read(state, executor.lease, now))
+        });
+        let (lease, _) = read.await.map_err(|_| Unavailable::Uncertain)?;
+        response.body.token = lease.map(|lease| signing::sign_grant(&call.issuer(), &lease)).transpose()?;
+    }
+    Ok(response)
+}
+
+/// Report the outcome of an attempt, even if its run has ended.
+#[utoipa::path(post, path = "/v1/gateway/report", operation_id = "gateway_report", tag = "gateway",
+    request_body = GatewayReport,
+    responses((status = 200, body = GatewayStatus, description = "The current state.")))]
+pub(crate) async fn report(
+    call: Call,
+    Json(body): Json<GatewayReport>,
+) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    write(&call, GatewayRequest::Report(body)).await
+}
+
+/// Authorize and audit a read, and sample the version of its resource.
+#[utoipa::path(post, path = "/v1/gateway/read", operation_id = "gateway_read", tag = "gateway",
+    request_body = ForRun<GatewayRead>,
+    responses((status = 200, body = GatewayStatus, description = "The current state.")))]
+pub(crate) async fn read(
+    call: Call,
+    Json(body): Json<ForRun<GatewayRead>>,
+) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    write(&call, GatewayRequest::Read(run_of(&call, &body.credential).await?, body.request)).await
+}
+
+/// Sign the approval of a running gateway operation for a guarded upstream.
+#[utoipa::path(post, path = "/v1/gateway/statement", operation_id = "gateway_statement", tag = "gateway",
+    request_body = ForRun<GatewayStatement>,
+    responses((status = 200, body = GatewayStatus, description = "The current state.")))]
+pub(crate) async fn statement(
+    call: Call,
+    Json(body): Json<ForRun<GatewayStatement>>,
+) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    let (run, request) = (run_of(&call, &body.credential).await?, body.request);
+    let read = call.read(Consistency::Linearizable, |state, gateway, now| {
+        let subject = state.subject(&Actor::Run(run))?;
+        let StoredOperation::Here(operation) = state.read_operation(&subject, request.operation)? else {
+            return Ok(None);
+        };
+        let is_usable = subject.tenant == gateway.tenant
+            && operation.state == OperationState::Running
+            && state.is_gateway_call(operation.id);
+        operation
+            .approval
+            .filter(|_| is_usable)
+            .map(|id| Ok((state.read_approval(&subject, id, now)?, operation)))
+            .transpose()
+    });
+    let (found, index) = read.await.map_err(ApiError::of_run)?;
+    let (mut approval, operation) = found.ok_or_else(|| {
+        ApiError::new(ErrorCode::InvalidTransition, "the operation is not running under an approval")
+    })?;
+    approval.idempotency_token = Some(operation.id.to_string());
+    approval.fingerprint = Some(
+        Fingerprint::of(&operation.tenant, &operation.resource, &operation.action, &request.command.value())
+            .ok_or_else(inexact)?,
+    );
+    let token = signing::with_statement(&call, approval).await?.statement;
+    Ok(ApiResponse::ok(GatewayStatus { token, ..GatewayStatus::default() }, index))
+}
+
+/// Freeze or unfreeze the tenant's gateway calls. A freeze also voids all open approvals.
+#[utoipa::path(post, path = "/v1/gateway/freeze", operation_id = "gateway_freeze", tag = "gateway",
+    request_body = GatewayFreeze,
+    responses((status = 200, body = GatewayFreeze, description = "The current state.")))]
+pub(crate) async fn freeze(
+    call: Call,
+    Json(body): Json<GatewayFreeze>,
+) -> Result<ApiResponse<GatewayFreeze>, ApiError> {
+    let written = call.write(RequestKind::Gateway(Box::new(GatewayRequest::Freeze(body.clone())))).await?;
+    Ok(ApiResponse::ok(body, written.index))
+}
+
+/// Read whether the tenant's gateway calls are frozen.
+#[utoipa::path(get, path = "/v1/gateway/freeze", operation_id = "gateway_show_freeze", tag = "gateway",
+    responses((status = 200, body = GatewayFreeze, description = "The current state.")))]
+pub(crate) async fn show_freeze(call: Call) -> Result<ApiResponse<GatewayFreeze>, ApiError> {
+    let tenant = call.tenant().await?;
+    let (reason, index) =
+        call.read(Consistency::Linearizable, |state, _, _| Ok(state.freeze_reason(&tenant).cloned())).await?;
+    Ok(ApiResponse::ok(
+        GatewayFreeze { frozen: reason.is_some(), reason: reason.unwrap_or_else(|| Reason::shortened("")) },
+        index,
+    ))
+}
+
+fn inexact() -> ApiError {
+    ApiError::new(ErrorCode::InexactNumber, "the command contains a number beyond 2^53; send it as a string")
+}
+
+async fn run_of(call: &Call, credential: &str) -> Result<RunId, ApiError> {
+    let Actor::Run(run) =
+        auth::actor(&call.app, credential, call.cluster_incarnation()).await.map_err(ApiError::of_run)?
+    else {
+        return Err(ApiError::new(
+            ErrorCode::Forbidden,
+            "the gateway requires a run credential; get one from `ringfence run create`",
+        )
+        .of_run());
+    };
+    Ok(run)
+}
+
+async fn write(call: &Call, request: GatewayRequest) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    let written = call.write(RequestKind::Gateway(Box::new(request))).await.map_err(ApiError::of_run)?;
+    if let Reply::Intent(reply) = &written.reply
+        && let OperationReply::Archived(location) = **reply
+    {
+        let operation = Some(archive::read(call, location).await?);
+        return Ok(ApiResponse::ok(GatewayStatus { operation, ..GatewayStatus::default() }, written.index));
+    }
+    let Reply::Gateway(status) = written.reply else { return Err(ApiError::unexpected(&written.reply)) };
+    Ok(ApiResponse::ok(*status, written.index))
+}
