@@ -76,6 +76,7 @@ def test_bad_bodies(agent):
 
 
 def test_bad_headers(agent):
+    assert result(agent.read(headers={"Range": "bytes=0-9"})) == (400, "invalid_field")
     assert result(agent.create("")) == (400, "idempotency_key_missing")
     assert result(agent.create("k" * 256)) == (400, "idempotency_key_invalid")
     for name, value in (
