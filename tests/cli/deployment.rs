@@ -166,7 +166,7 @@ async fn newer_commit_is_rejected_until_the_previous_outcome_is_known() {
     let agree = "2 operations agree, 0 differ";
     until("both sides tell the same", || reconciled(&local, "release/**").1.starts_with(agree));
     let explained = stdout(&local.command(&["audit", "explain", id]).output().unwrap());
-    for part in ["succeeded", "deploy release/prod-eu", "completed by target:", "now at \"1\""] {
+    for part in ["succeeded", "deploy release/prod-eu", "completed by target:", "new version \"1\""] {
         assert!(explained.contains(part), "{part}: {explained}");
     }
     let (code, told) = reconciled(&local, "config/**");

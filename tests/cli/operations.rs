@@ -73,11 +73,11 @@ fn example_policies_enforce_their_requirements() {
         (operation("ticket-queue/ops", "create", ticket), "business_key"),
         (operation("window/2026-12-20/db-3", "patch", "{}"), "approval: per_run"),
         (operation("window/2026-12-20", "patch", "{}"), "scope_too_broad"),
-        (vec!["--lease", "tenant/acme/billing"], "pass"),
+        (vec!["--lease", "tenant/acme/billing"], "policy allows"),
         (vec!["--lease", "tenant/acme/**"], "scope_too_broad"),
         (vec!["--lease", "pull/orders/main"], "stall_ms"),
-        (vec!["--lease", "pull/orders/main", "--stall-ms", "60000"], "pass"),
-        (vec!["--lease", "incident/7c91/rollback"], "pass"),
+        (vec!["--lease", "pull/orders/main", "--stall-ms", "60000"], "policy allows"),
+        (vec!["--lease", "incident/7c91/rollback"], "policy allows"),
         (vec!["--lease", "incident/7c91"], "scope_too_broad"),
     ] {
         let done = ringfence().args(["policy", "check", &policies()]).args(&arguments).output().unwrap();
@@ -146,7 +146,7 @@ fn operation_is_claimed_approved_and_completed() {
     assert!(!early.status.success() && stderr(&early).contains("approval_pending"), "{}", stderr(&early));
 
     let listed = stdout(&local.command(&["approval", "list"]).output().unwrap());
-    for part in ["command: {", "fingerprint: sha256:", "held now: release/prod-eu", DIGEST] {
+    for part in ["command: {", "fingerprint: sha256:", "release/prod-eu:exclusive by", DIGEST] {
         assert!(listed.contains(part), "{part}: {listed}");
     }
     let pending = local.json(&["approval", "list"]);

@@ -116,7 +116,7 @@ fn wait_timeout_exits_3_and_reports_position_and_blockers() {
     let refused = local.command(&request).output().unwrap();
     assert_eq!(refused.status.code(), Some(3));
     let said = stderr(&refused);
-    for part in ["write_set_conflict", "place: 1", "held", held["id"].as_str().unwrap()] {
+    for part in ["write_set_conflict", "position at timeout: 1", "held", held["id"].as_str().unwrap()] {
         assert!(said.contains(part), "{part}: {said}");
     }
 }

@@ -22,9 +22,8 @@ async fn log_corruption_stops_the_node_with_rejoin_instructions() {
     segments.sort();
     let mut bytes = fs::read(&segments[0]).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-    // Skip zeros, which may be padding between groups.
-    let hit = used / 2 + bytes[used / 2..].iter().position(|byte| *byte != 0).unwrap();
-    bytes[hit] ^= 0x40;
+    // Longer than a record's padding and end marker, which hold no data and have no checksum.
+    bytes[used / 2..][..24].iter_mut().for_each(|byte| *byte ^= 0x40);
     fs::write(&segments[0], bytes).unwrap();
     cluster.spawn(victim, false);
     ends(&mut cluster, victim, "rejoin the cluster").await;

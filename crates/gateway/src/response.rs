@@ -99,6 +99,23 @@ pub(crate) struct Buffered {
 }
 
 impl Buffered {
+    /// Masks a token that only this request carried.
+    pub(crate) fn hide(&mut self, token: &[u8]) {
+        let hide = |bytes: &mut [u8]| {
+            for start in 0..bytes.len() {
+                if bytes[start..].starts_with(token) {
+                    bytes[start..][..token.len()].fill(b'*');
+                }
+            }
+        };
+        self.body.iter_mut().for_each(|body| hide(body));
+        for value in self.headers.values_mut() {
+            let mut bytes = value.as_bytes().to_vec();
+            hide(&mut bytes);
+            *value = HeaderValue::from_bytes(&bytes).expect("`*` is valid in a header");
+        }
+    }
+
     pub(crate) fn to_result(&self) -> OperationResult {
         let stored = self.body.as_deref().filter(|body| body.len() <= MAX_STORED_BYTES).map(|body| {
             let headers: Value = STORED_HEADERS

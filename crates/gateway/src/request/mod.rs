@@ -77,13 +77,20 @@ impl<'a> Call<'a> {
                 || (name == "if-none-match" && is_conditional)
                 || route.headers.iter().any(|allowed| allowed == name)
         };
-        let headers = head
+        let mut headers: HeaderMap = head
             .headers
             .iter()
             .filter(|(name, _)| is_forwarded(name.as_str()))
             .map(|(name, value)| (name.clone(), value.clone()))
             .collect();
-        let content_type = if route.exec.is_some() {
+        // Some clients send JSON without a type. Adding it makes the upstream read the body as the gateway does.
+        let is_untyped_json = !headers.contains_key("content-type")
+            && bytes.starts_with(b"{")
+            && ringfence_protocol::json::is_strict_json(&bytes);
+        if is_untyped_json {
+            crate::response::set(&mut headers, "content-type", "application/json");
+        }
+        let content_type = if route.exec.is_some() || is_untyped_json {
             "application/json"
         } else {
             header(&head.headers, "content-type")?.unwrap_or_default()

@@ -201,6 +201,7 @@ impl Prepared<'_> {
         else {
             return if may_have_written { Sent::NO_RESPONSE } else { Sent::NOTHING };
         };
+        let tokens = [GRANT_HEADER, APPROVAL_HEADER].map(|name| request.headers().get(name).cloned());
         let response = match timeout_at(attempt.deadline, self.sender.try_send_request(request)).await {
             Ok(Ok(response)) => response,
             Ok(Err(mut error)) => {
@@ -212,7 +213,8 @@ impl Prepared<'_> {
             }
             Err(_) => return Sent::NO_RESPONSE,
         };
-        let response = buffer(write, response, attempt.deadline).await;
+        let mut response = buffer(write, response, attempt.deadline).await;
+        tokens.iter().flatten().for_each(|token| response.hide(token.as_bytes()));
         if response.status == StatusCode::UNAUTHORIZED {
             self.http.tokens.clear().await;
         }

@@ -83,8 +83,11 @@ pub(super) const UNKNOWN: (&str, &str) = (
 );
 pub(super) const RETRY: (&str, &str) =
     ("in_progress", "Wait, then call again with the same slot and arguments.");
-pub(super) const DENIED: (&str, &str) =
-    ("denied", "This call sent nothing; see `reason`. A different request needs a new slot.");
+pub(super) const DENIED: (&str, &str) = (
+    "denied",
+    "This call sent nothing; see `reason`. An earlier call may have, so retry the same request only in the same \
+     slot. A different request needs a new slot.",
+);
 
 impl Reply {
     pub(super) fn header(&self, name: &str) -> Option<&str> {

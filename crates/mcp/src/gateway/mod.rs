@@ -4,7 +4,7 @@ pub(crate) mod client;
 use crate::{input::Input, progress::with_progress, tools::Tools};
 use client::{DENIED, Gateway, RETRY, Reply, UNKNOWN};
 use http::Request;
-use ringfence_client::{Hold, KeepAlive, agent::Slot};
+use ringfence_client::{Error, HeldLease, Hold, KeepAlive, agent::Slot};
 use ringfence_protocol::body::AcquireLease;
 use rmcp::{
     RoleServer,
@@ -117,22 +117,38 @@ impl HttpArgs {
 }
 
 /// Returns the lease that a rejection asks for.
-fn missing_lease(reply: &Reply) -> Option<Hold> {
+fn missing_lease(reply: &Reply) -> Option<AcquireLease> {
     let entry = json!({"scope": reply.body.as_ref().ok()?["resource"], "mode": "exclusive", "actions": [reply.header("ringfence-action")?]});
     let request: AcquireLease = serde_json::from_value(json!({"write_set": [entry]})).ok()?;
-    Hold::new(
-        AcquireLease {
-            wait_ms: Some(LEASE_WAIT_MS),
-            max_hold_ms: Some(MAX_HOLD_MS),
-            stall_ms: Some(MAX_HOLD_MS),
-            ..request
-        },
-        KeepAlive::default(),
-    )
-    .ok()
+    Some(AcquireLease {
+        wait_ms: Some(LEASE_WAIT_MS),
+        max_hold_ms: Some(MAX_HOLD_MS),
+        stall_ms: Some(MAX_HOLD_MS),
+        ..request
+    })
 }
 
 impl Tools {
+    /// Shortens the TTL until policy accepts it.
+    async fn hold(&self, request: AcquireLease) -> Result<HeldLease, Error> {
+        let mut ttl_ms = 8000;
+        loop {
+            let hold =
+                Hold::new(AcquireLease { ttl_ms: Some(ttl_ms), ..request.clone() }, KeepAlive::default());
+            match self.agent.client().hold(hold.map_err(|error| Error::Invalid(error.to_string()))?).await {
+                Err(error)
+                    if ttl_ms > 1000
+                        && error
+                            .problem()
+                            .is_some_and(|problem| problem.field.as_deref() == Some("ttl_ms")) =>
+                {
+                    ttl_ms /= 2;
+                }
+                result => return result,
+            }
+        }
+    }
+
     async fn through_gateway(&self, args: HttpArgs, context: &RequestContext<RoleServer>) -> Value {
         let (Ok(result) | Err(result)) =
             with_progress(context, "waiting for the gateway", Box::pin(self.exchange(args, context))).await;
@@ -155,20 +171,18 @@ impl Tools {
         let lost = || outcome(if is_write { UNKNOWN } else { RETRY }, "the gateway did not respond");
         let reply =
             context.ct.run_until_cancelled(gateway.send(request.clone())).await.flatten().ok_or_else(lost)?;
-        let Some(hold) = missing_lease(&reply) else { return Ok(reply.describe(is_write)) };
-        let lease = match self
-            .cancel_on_close(&context.ct, context.ct.run_until_cancelled(self.agent.client().hold(hold)))
-            .await
-        {
-            Some(Ok(lease)) => lease,
-            Some(Err(error)) if reply.header("ringfence-state").is_none() => {
-                return Err(outcome(
-                    if error.problem().is_none_or(|problem| problem.retryable) { RETRY } else { DENIED },
-                    &error,
-                ));
-            }
-            Some(Err(_)) | None => return Ok(reply.describe(is_write)),
-        };
+        let Some(lease) = missing_lease(&reply) else { return Ok(reply.describe(is_write)) };
+        let lease =
+            match self.cancel_on_close(&context.ct, context.ct.run_until_cancelled(self.hold(lease))).await {
+                Some(Ok(lease)) => lease,
+                Some(Err(error)) if reply.header("ringfence-state").is_none() => {
+                    return Err(outcome(
+                        if error.problem().is_none_or(|problem| problem.retryable) { RETRY } else { DENIED },
+                        &error,
+                    ));
+                }
+                Some(Err(_)) | None => return Ok(reply.describe(is_write)),
+            };
         let reply = gateway.send(request).await;
         // If this fails, the lease expires.
         lease.release().await.ok();

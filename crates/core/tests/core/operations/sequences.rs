@@ -83,6 +83,7 @@ impl World {
                 let id = TokenId::from_bits(id.bits());
                 self.stage.world.ask(Actor::Operator, None, RequestKind::RevokeToken { id }).reply.unwrap();
                 self.revoked[approver] = true;
+                self.overtake(|kept| matches!(kept.yes, Yes::Given { by, .. } if by == approver));
             }
         }
     }
