@@ -1,0 +1,68 @@
+"""Helpers shared by the tests of real upstreams."""
+
+import os
+import re
+import shutil
+from collections.abc import Callable
+
+import httpx
+
+from approvals.tenant import Run, Tenant
+from harness import REPOSITORY, Process, wait_until
+from harness.gateway import DROP, Received, Reply
+
+TOOLS = REPOSITORY / "target/tools"
+
+
+def program(name: str, tool: str) -> str:
+    path = shutil.which(name, path=f"{TOOLS}/bin:{os.environ['PATH']}:/usr/sbin")
+    assert path, f"{name} is missing; run `scripts/setup {tool}`"
+    return path
+
+
+def wait_ready(server: Process, probe: Callable[[], object]) -> None:
+    def is_ready() -> object:
+        assert server.running, f"the server exited: {server.stdout}{server.stderr}"
+        return probe()
+
+    wait_until("the server is ready", is_ready, timeout_s=180)
+
+
+def on_free_port(config: str) -> str:
+    return re.sub(r"(?m)^listen = .*", 'listen = "127.0.0.1:0"', config)
+
+
+def recipe(name: str, url: str) -> str:
+    """Return a shipped recipe with only its addresses changed."""
+    config = (REPOSITORY / f"examples/gateway/{name}.toml").read_text()
+    return re.sub(r"(?m)^url = .*", f'url = "{url}"', on_free_port(config))
+
+
+def holder(tenant: Tenant, scope: str, mode: str = "exclusive", ttl_ms: int = 300_000) -> Run:
+    run = Run(tenant)
+    run.lease = run.api.acquire(scope, mode, ttl_ms=ttl_ms)
+    return run
+
+
+def result(response: httpx.Response) -> int | str:
+    """Return the gateway's error code, or the status if the response is the upstream's."""
+    return str(response.headers.get("ringfence-error", "")) or response.status_code
+
+
+def relay(server: httpx.Client, lose_response: bool = False) -> Callable[[Received], Reply]:
+    """Return a responder that makes a `MockUpstream` forward requests to a real server."""
+
+    def forward(request: Received) -> Reply:
+        response = server.request(request.method, request.path, headers=request.headers, content=request.body)
+        headers = {
+            name: value for name, value in response.headers.items() if name in ("content-type", "etag")
+        }
+        return DROP if lose_response else Reply(response.status_code, response.content, headers)
+
+    return forward
+
+
+def resolve(tenant: Tenant, unknown: httpx.Response) -> None:
+    """Record that the operation of a response succeeded."""
+    path = f"/v1/operations/{unknown.headers['ringfence-operation']}/resolve"
+    tenant.approver.call("POST", path, {"state": "succeeded", "evidence": "checked at the upstream"})

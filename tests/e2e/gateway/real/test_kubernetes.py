@@ -1,0 +1,215 @@
+"""The Kubernetes recipe, with kube-apiserver and the official Python client."""
+
+import ssl
+import uuid
+from contextlib import ExitStack
+
+import httpx
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from harness import Process, reserve_port
+from harness.gateway import DROP
+
+from .support import holder, program, recipe, relay, wait_ready
+
+pytestmark = pytest.mark.long
+
+TOKEN = "kubernetes-upstream-token"
+SETTINGS = {"metadata": {"name": "settings"}, "data": {"mode": "first"}}
+
+
+@pytest.fixture(scope="module")
+def sdk():
+    """The client library, which is too slow to import when these tests are deselected."""
+    import kubernetes
+
+    return kubernetes
+
+
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory):
+    return tmp_path_factory.mktemp("kubernetes")
+
+
+@pytest.fixture(scope="module")
+def etcd(directory):
+    url, peer = (f"http://127.0.0.1:{reserve_port()}" for _ in range(2))
+    flags = f"""--listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={peer}
+        --initial-advertise-peer-urls={peer} --initial-cluster=default={peer}"""
+    server = Process([program("etcd", "kubernetes"), *flags.split()], directory / "etcd", cwd=directory)
+    yield url
+    server.kill()
+
+
+@pytest.fixture(scope="module")
+def apiserver(directory, etcd):
+    """A client with direct access."""
+    port, key = reserve_port(), ec.generate_private_key(ec.SECP256R1())
+    pem = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
+    (directory / "accounts.key").write_bytes(pem)
+    (directory / "tokens.csv").write_text(f"{TOKEN},gateway,1,system:masters\n")
+    url = f"https://127.0.0.1:{port}"
+    flags = f"""--etcd-servers={etcd} --bind-address=127.0.0.1 --advertise-address=127.0.0.1
+        --secure-port={port} --cert-dir=. --endpoint-reconciler-type=none --authorization-mode=RBAC
+        --token-auth-file=tokens.csv --service-account-issuer={url}
+        --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key"""
+    with ExitStack() as stack:
+        command = [program("kube-apiserver", "kubernetes"), *flags.split()]
+        server = Process(command, directory / "apiserver", cwd=directory)
+        stack.callback(server.kill)
+        wait_ready(server, (directory / "apiserver.key").exists)
+        tls = ssl.create_default_context(cafile=directory / "apiserver.crt")
+        client = stack.enter_context(httpx.Client(base_url=url, verify=tls, timeout=60, trust_env=False))
+        client.headers["Authorization"] = f"Bearer {TOKEN}"
+        wait_ready(server, lambda: client.get("/readyz").is_success)
+        yield client
+
+
+@pytest.fixture
+def namespace(apiserver, tenant):
+    apiserver.post("/api/v1/namespaces", json={"metadata": {"name": tenant.name}}).raise_for_status()
+    return tenant.name
+
+
+@pytest.fixture
+def connect(sdk, apiserver, directory, make_gateway, tenant, namespace, cleanup):
+    def connect(url=apiserver.base_url):
+        files = {"kubernetes.token": TOKEN, "kubernetes-ca.pem": (directory / "apiserver.crt").read_text()}
+        gateway = make_gateway(recipe("kubernetes", url), files)
+        run = holder(tenant, f"kubernetes/{namespace}/**").api
+        settings = sdk.client.Configuration(host=f"{gateway.url}/kubernetes")
+        settings.proxy = None
+        client = sdk.client.ApiClient(settings, "Authorization", f"Bearer {run.token}")
+        return sdk.client.CoreV1Api(cleanup.enter_context(client))
+
+    return connect
+
+
+@pytest.fixture
+def stored(apiserver, namespace):
+    """Read the ConfigMap directly from the API server."""
+    return lambda: apiserver.get(f"/api/v1/namespaces/{namespace}/configmaps/settings").json()
+
+
+@pytest.fixture
+def rejected(sdk):
+    return lambda text: pytest.raises(sdk.client.ApiException, match=text)
+
+
+def key(value=None):
+    return {"Idempotency-Key": value or str(uuid.uuid4())}
+
+
+def create(core, namespace, idempotency_key=None):
+    return core.create_namespaced_config_map(namespace, SETTINGS, _headers=key(idempotency_key))
+
+
+def replace(core, read, mode, **headers):
+    read.data = {"mode": mode}
+    return core.replace_namespaced_config_map(
+        "settings", read.metadata.namespace, read, _headers=key() | headers
+    )
+
+
+def test_client_creates_once_lists_and_deletes(connect, namespace, stored, rejected):
+    core = connect()
+    created = create(core, namespace, "same")
+    assert create(core, namespace, "same") == created
+    with rejected("AlreadyExists"):
+        create(core, namespace)
+    assert [item.data for item in core.list_namespaced_config_map(namespace).items] == [SETTINGS["data"]]
+    options = {"preconditions": {"resourceVersion": created.metadata.resource_version}}
+    core.delete_namespaced_config_map("settings", namespace, body=options, _headers=key())
+    assert stored()["reason"] == "NotFound"
+
+
+def test_update_needs_the_current_version_in_the_body(connect, namespace, stored, rejected):
+    core = connect()
+    create(core, namespace)
+    read = core.read_namespaced_config_map("settings", namespace)
+    replace(core, read, "second")
+    with rejected("the object has been modified"):
+        replace(core, read, "stale")
+    with rejected("ignores If-Match"):
+        replace(core, read, "stale", **{"If-Match": '"1"'})
+    # The API server treats each of these as an unconditional update.
+    for read.metadata.resource_version in (None, "", "0", "00"):
+        with rejected("precondition_required"):
+            replace(core, read, "blind")
+    assert stored()["data"] == {"mode": "second"}
+
+
+def test_other_namespaces_and_kinds_are_rejected(connect, namespace, rejected):
+    core = connect()
+    with rejected("out_of_scope"):
+        create(core, "default")
+    with rejected("no gateway route"):
+        core.list_namespaced_secret(namespace)
+
+
+def test_watch_delivers_each_event_while_the_stream_is_open(sdk, connect, namespace):
+    core = connect()
+    created = create(core, namespace)
+    events = sdk.watch.Watch().stream(
+        core.list_namespaced_config_map, namespace, resource_version="0", _request_timeout=30
+    )
+    assert next(events)["type"] == "ADDED"
+    replace(core, created, "second")
+    assert next(events)["object"].data == {"mode": "second"}
+    events.close()
+
+
+def test_client_scales_a_deployment(sdk, apiserver, connect, namespace, rejected):
+    labels = {"app": "web"}
+    template = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "web", "image": "web"}]}}
+    body = {"metadata": {"name": "web"}, "spec": {"selector": {"matchLabels": labels}, "template": template}}
+    apiserver.post(f"/apis/apps/v1/namespaces/{namespace}/deployments", json=body).raise_for_status()
+    apps = sdk.client.AppsV1Api(connect().api_client)
+    version = apps.read_namespaced_deployment("web", namespace).metadata.resource_version
+
+    def scale(replicas):
+        patch = {"metadata": {"resourceVersion": version}, "spec": {"replicas": replicas}}
+        apps.patch_namespaced_deployment_scale(
+            "web", namespace, patch, _headers=key(), _content_type="application/merge-patch+json"
+        )
+
+    scale(3)
+    with rejected("the object has been modified"):
+        scale(5)
+    assert apps.read_namespaced_deployment("web", namespace).spec.replicas == 3
+
+
+def test_lookup_settles_a_creation_whose_response_was_lost(apiserver, connect, upstream, namespace, stored):
+    upstream.default = relay(apiserver)
+    upstream.script(relay(apiserver, lose_response=True))
+    assert create(connect(upstream.url), namespace).metadata.uid == stored()["metadata"]["uid"]
+    assert len(upstream.writes) == 1
+
+
+def test_lookup_does_not_accept_the_object_of_another_operation(
+    apiserver, connect, upstream, namespace, rejected
+):
+    upstream.default = relay(apiserver)
+    core = connect(upstream.url)
+    create(core, namespace)
+    upstream.script(DROP)
+    with rejected("outcome_unknown"):
+        create(core, namespace)
+
+
+def test_only_a_successful_resend_settles_an_update(
+    apiserver, connect, upstream, namespace, stored, rejected
+):
+    upstream.default = relay(apiserver)
+    core = connect(upstream.url)
+    created = create(core, namespace)
+    upstream.script(DROP)
+    updated = replace(core, created, "request lost")
+    assert stored()["data"] == {"mode": "request lost"}
+
+    upstream.script(relay(apiserver, lose_response=True))
+    with rejected("outcome_unknown"):
+        replace(core, updated, "response lost")
+    assert stored()["data"] == {"mode": "response lost"}
