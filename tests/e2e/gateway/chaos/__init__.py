@@ -1,0 +1,1 @@
+"""Fault injection at each step of a gateway write."""
