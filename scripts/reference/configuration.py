@@ -12,7 +12,7 @@ INTRODUCTION = """\
 `ringfence serve --config FILE` reads TOML and rejects unknown keys. Relative paths are relative to the file.
 Each key has an environment variable: `RINGFENCE_RAFT_ELECTION_MS` sets `election_ms` in `[raft]`.
 [Flags](cli.md#ringfence-serve) override variables, which override the file. For an example, see
-[Deploy](../operating/deploy.md)."""
+[Deploy](../operating/deploy.md). The gateway has [its own file](gateway.md)."""
 
 HEADER = ["Key", "Type", "Default", "Description"]
 TYPES = {

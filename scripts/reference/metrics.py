@@ -13,7 +13,8 @@ INTRODUCTION = """\
 # Metrics
 
 Every node serves `/metrics` in the Prometheus text format. Most counters appear only after their first
-increment. For alerts and how to respond to them, see [Monitoring](../operating/monitoring.md)."""
+increment. For alerts and how to respond to them, see [Monitoring](../operating/monitoring.md).
+The gateway has [its own metrics](gateway.md#metrics)."""
 
 
 def with_literal_names(source: str) -> str:

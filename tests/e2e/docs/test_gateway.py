@@ -1,0 +1,84 @@
+"""The gateway guide prints what it shows, with only the ports changed, and the reference is complete."""
+
+import os
+import re
+
+import pytest
+
+from gateway.real.sshd import KeyPair
+from harness import Api, reserve_port, wait_until
+from harness.api import HTTP
+from reference import rust
+
+from .pages import blocks, read
+
+
+def test_guide(tmp_path, binaries, spawn, cleanup):
+    ports = {"3000": str(reserve_port()), "7300": str(reserve_port())}
+    env = {"PATH": f"{binaries.ringfence.parent}:{os.environ['PATH']}", "no_proxy": "*"}
+
+    def guide(language):
+        found = blocks("guides/gateway.md", language)
+        return [re.sub("|".join(ports), lambda port: ports[port[0]], block) for block in found]
+
+    def start(script):
+        return spawn("bash", "-euo", "pipefail", "-c", script, cwd=tmp_path, env=env)
+
+    def run(script):
+        shell = start(script)
+        assert shell.wait(120) == 0, shell.stderr
+        return shell.stdout
+
+    api, check, up, *commands = guide("sh")
+    cleanup.callback(start(api).kill)
+    wait_until("the API listens", lambda: HTTP.get(f"http://127.0.0.1:{ports['3000']}").status_code == 401)
+    (tmp_path / "gateway.toml").write_text(guide("toml")[0])
+    output = run(check)
+    cluster = start(f"exec {up.strip()} --port 0")
+    wait_until("the gateway listens", lambda: "listening" in cluster.stdout or not cluster.running)
+    assert cluster.running, cluster.stderr
+    assert output + run("".join(commands)) == "".join(guide("text"))
+    assert cluster.stop() == 0
+
+
+def test_reference_examples_are_valid(tmp_path, binaries):
+    (tmp_path / "web1.key").write_text(KeyPair().private)
+    (tmp_path / "billing.token").write_text("billing-secret")
+    examples = "".join(['listen = "127.0.0.1:0"\n', *blocks("reference/gateway.md", "toml")])
+    (tmp_path / "gateway.toml").write_text(examples.replace("ssh-ed25519 AAAA...", KeyPair().public))
+    binaries.cli("gateway", "check", "--config", tmp_path / "gateway.toml")
+
+
+def test_admission_example(tmp_path, cluster):
+    admin, policy = cluster.role("admin"), tmp_path / "policy.yaml"
+    policy.write_text(blocks("reference/policies.md", "yaml")[1])
+    version = admin.send("GET", "/v1/policies").headers["etag"].strip('"')
+    cluster.cli("policy", "put", policy, "--if-match", version, token=admin.token)
+    exempt, held = (
+        cluster.role("orchestrator", name).call(
+            "POST", "/v1/runs", {"name": "triage", "allow": ["tickets/ops"]}
+        )
+        for name in ("ci", "chatbot")
+    )
+    [approval] = admin.call("GET", "/v1/approvals")["items"]
+    shown = cluster.cli("approval", "show", approval["id"], token=cluster.role("approver").token).stdout
+    assert all(text in shown for text in ("chatbot", "triage", "tickets/ops")), shown
+
+    cluster.cli("gateway", "freeze", token=admin.token)
+    assert admin.call("GET", f"/v1/runs/{held['id']}")["state"] == "revoked"
+    Api(cluster.urls, exempt["token"]).acquire("tickets/ops")
+
+
+@pytest.mark.parametrize(
+    ("files", "pattern"),
+    [
+        pytest.param("config/mod.rs", r"(?m)^ +(?:pub\S* )?(\w+): ", id="keys"),
+        pytest.param("**/*.rs", r'"(ringfence_gateway_\w+)"', id="metrics"),
+        pytest.param("**/*.rs", r'(?:set|header)\([^"\n]+"(ringfence-[\w-]+)"', id="headers"),
+    ],
+)
+def test_reference_is_complete(files, pattern):
+    names = set(re.findall(pattern, rust.read(f"crates/gateway/src/{files}")))
+    spans = " ".join(re.findall(r"`([^`\n]+)`", read("reference/gateway.md")))
+    assert names
+    assert not names - set(re.findall(r"[\w-]+", spans.lower()))
