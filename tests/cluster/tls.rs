@@ -78,7 +78,10 @@ async fn cluster_with_certificates_serves_only_tls() {
     plain.write_all(b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
     let mut response = Vec::new();
     plain.read_to_end(&mut response).await.ok();
-    assert!(!String::from_utf8_lossy(&response).contains("HTTP"), "{response:?}");
+    assert!(
+        response.starts_with(b"HTTP/1.1 400") && String::from_utf8_lossy(&response).contains("https://"),
+        "{response:?}"
+    );
 
     let mut cli = Command::new(env!("CARGO_BIN_EXE_ringfence"));
     cli.args(["cluster", "status"]).env("RINGFENCE_URL", cluster.api(2));

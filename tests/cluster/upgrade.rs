@@ -52,7 +52,10 @@ async fn rolling_upgrade_raises_the_feature_level_after_the_last_node() {
     cluster.terminate(3);
     cluster.spawn(3, false);
     let why = until(async || cluster.has_ended(3)).await;
-    assert!(why.contains(&format!("level {AFTER}")) && why.contains(&format!("knows {BEFORE}")), "{why}");
+    assert!(
+        why.contains(&format!("level {AFTER}")) && why.contains(&format!("only level {BEFORE}")),
+        "{why}"
+    );
     cluster.spawn_next_build(3);
     wait_for_level(&cluster, 3, AFTER).await;
 }

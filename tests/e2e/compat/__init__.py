@@ -1,1 +1,1 @@
-"""Compatibility with release 0.1.0. See docs/formats.md."""
+"""Compatibility with release 0.1.0. See docs/reference/formats.md."""

@@ -138,6 +138,8 @@ def test_the_old_release_refuses_to_start_once_the_hold_is_lifted(raised_in, clu
     holds_for("the level is held", lambda: levels(cluster) == {OLD_LEVEL}, SEVERAL_POLLS_S)
     restart(cluster, cluster.nodes[0], binaries)
     wait_level_raised(cluster)
+    # Nodes learn which peer version to offer at their next status poll.
+    holds_for("the level stays raised", lambda: min(levels(cluster)) > OLD_LEVEL, SEVERAL_POLLS_S)
     load.wait_progress()
     if raised_in == "snapshot":
         write_snapshots(cluster)

@@ -136,8 +136,8 @@ async fn resume_after(app: &App, after: Revision) -> Result<StartPosition, ApiEr
 fn compacted(app: &App, oldest: u64) -> ApiError {
     let oldest = app.revision(oldest).unwrap_or_default();
     let detail = format!(
-        "events after the requested revision are no longer available (oldest revision: {oldest}); \
-         reconnect without `after` or `Last-Event-ID`"
+        "events after the requested revision are no longer available; reconnect without `after` or \
+         `Last-Event-ID`, or from the oldest revision, {oldest}"
     );
     ApiError::new(ErrorCode::RevisionCompacted, detail)
 }
