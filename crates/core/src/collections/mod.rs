@@ -7,8 +7,10 @@
 //! may depend on a tree's shape, which can differ between replicas.
 //!
 //! IDs start with a timestamp, so most insertions are appends. The last leaf therefore stays nearly full when
-//! it splits. Leaves have little spare capacity, and small siblings are merged. Published persistent maps use
-//! more memory per entry or require `std`.
+//! it splits. Leaves have little spare capacity, and small siblings are merged.
+//!
+//! `rpds` would be the library choice, but its map takes 4.0 times the memory per entry and 4.1 to 5.5 times
+//! as long per operation (200,000 ascending keys; `cargo bench -p ringfence-core --bench collections`).
 mod ascending;
 mod iter;
 mod leaf;
