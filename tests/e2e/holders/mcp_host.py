@@ -42,6 +42,12 @@ class McpHost:
             self._server.kill()
             self._reader.join()
 
+    def disconnect(self) -> int:
+        """Close the server's standard input and return its exit code."""
+        assert self._server.stdin
+        self._server.stdin.close()
+        return self._server.wait(RESPONSE_TIMEOUT_S)
+
     def request(self, method: str, **params: Any) -> int:
         request_id = next(self._ids)
         self._send(id=request_id, method=method, params=params)

@@ -17,6 +17,8 @@ SCOPE = "job/nightly"
 EXIT_LEASE_LOST = 3
 # No renewal is due during a test, so a renewal cannot be what stops the command.
 TTL_MS = 3_600_000
+# The goal is about one second. The rest is a margin for a busy machine.
+STOP_TIMEOUT_S = 10
 # Each script prints the IDs of its processes once they run.
 WITH_CHILD = "sleep 600 & echo $$ $!; wait"
 SCRIPTS = {
@@ -34,7 +36,7 @@ def is_running(pid):
 
 
 def wait_stopped(pids):
-    wait_until("the command and its children have stopped", lambda: not any(map(is_running, pids)))
+    wait_until("the command and its children stop", lambda: not any(map(is_running, pids)), STOP_TIMEOUT_S)
 
 
 def kill_survivors(pids):
@@ -132,3 +134,9 @@ def test_the_command_keeps_its_environment(tenant):
     env = {"EMPTY": "", "PADDED": " ~/file "}
     result = tenant.cli("lease", "exec", "--scope", SCOPE, "--", "printenv", *env, **env)
     assert result.stdout.splitlines() == list(env.values())
+
+
+def test_the_help_states_when_the_command_may_survive(binaries):
+    page = " ".join(binaries.cli("lease", "exec", "--help").stdout.split())
+    assert "SIGKILL" in page
+    assert "not guaranteed" in page

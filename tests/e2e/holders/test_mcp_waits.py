@@ -35,6 +35,17 @@ def test_a_cancelled_call_leaves_the_queue(mcp, tenant, release_blocker):
     assert tenant.leases() == []
 
 
+def test_closing_standard_input_cancels_a_queued_call(mcp, tenant, release_blocker):
+    join_queue(mcp, tenant)
+    [waiter] = tenant.leases("waiting")
+    assert mcp.disconnect() == 0
+    release_blocker()
+    assert tenant.leases() == tenant.leases("waiting") == []
+    # A wait that the cluster ends after a lost connection has another reason.
+    ended = tenant.admin.call("GET", f"/v1/leases/{waiter['id']}")
+    assert (ended["reason"], ended["fence"]) == ("released", None)
+
+
 def test_a_cancelled_call_can_be_repeated(mcp, tenant, release_blocker):
     cancel(mcp, tenant, join_queue(mcp, tenant))
     call = join_queue(mcp, tenant)

@@ -24,3 +24,20 @@ def test_a_byte_order_mark_is_rejected_by_name(tenant):
     response = tenant.run.send("POST", "/v1/leases", lease_request(45_000).encode("utf-8-sig"))
     assert (response.status_code, response.json()["error"]) == (400, "malformed_json")
     assert "BOM" in response.text
+
+
+def claim(tenant, amount):
+    body = f'{{"resource": "invoice/a", "action": "charge", "command": {{"amount": {amount}}}}}'
+    return tenant.run.send("POST", "/v1/operations", body.encode())
+
+
+@pytest.mark.parametrize("amount", ["19.99", "0.9999999999999999", "1.000000000000000001", "1e-30"])
+def test_a_fraction_in_a_command_is_the_nearest_double(amount, tenant):
+    assert claim(tenant, amount).json()["command"] == {"amount": float(amount)}
+
+
+@pytest.mark.parametrize("amount", ["19.99", "1.000000000000000001"])
+def test_an_exact_field_takes_a_fraction_only_as_a_string(amount, tenant):
+    tenant.put_rules({"scope": "invoice/**", "exact": ["/amount"]})
+    assert claim(tenant, amount).json().get("error") == "inexact_number"
+    assert claim(tenant, f'"{amount}"').json()["command"] == {"amount": amount}

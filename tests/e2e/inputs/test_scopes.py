@@ -88,3 +88,18 @@ def test_a_directory_beside_its_file_gets_a_note(command, other, noted, tenant, 
     result = tenant.cli(*args[command])
     assert result.returncode == 0, result.stderr
     assert ("site/lib/**" in result.stderr) == noted
+
+
+def test_an_explicit_mode_keeps_a_final_colon_and_gets_a_note(tenant):
+    result = tenant.cli("lease", "acquire", "--scope", "app/eu::shared")
+    [lease] = tenant.leases()
+    assert [(entry["scope"], entry["mode"]) for entry in lease["write_set"]] == [("app/eu:", "shared")]
+    assert "the scope is `app/eu:`" in result.stderr
+
+
+@pytest.mark.parametrize("scope", ["site/Read~20Me.md", "site/draft~", "site/~2F", "app/eu:Exclusive"])
+def test_a_valid_id_is_never_rewritten(scope, tenant):
+    assert tenant.run.acquire(scope)["write_set"][0]["scope"] == scope
+    rival = tenant.new_run().token
+    result = tenant.cli("lease", "acquire", "--scope", f"{scope}:exclusive", RINGFENCE_TOKEN=rival)
+    assert result.returncode == 3, result.stderr

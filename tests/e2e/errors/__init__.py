@@ -1,0 +1,1 @@
+"""An error names the object, the problem and the next step."""
