@@ -13,7 +13,7 @@ use clap::Parser;
 use example_common::Options;
 use ringfence_guard::http::{GuardedAction, GuardedWrite, Rejection, StrictJson, Versioned};
 use ringfence_guard::protocol::{ErrorCode, Problem};
-use ringfence_guard::{Answer, Command, Expected, Version};
+use ringfence_guard::{Command, Expected, Version, WriteResponse};
 use rusqlite::{Connection, OptionalExtension, Row};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -71,7 +71,7 @@ async fn replace(
             let current = |db: &Connection| db.query_row(READ, [&id], |row| row.get(0)).optional();
             let params = (&id, json!(list.members).to_string(), &expected);
             let (version, members) = tx.fenced_update(&expected, sql, params, group, current)?;
-            Ok(Answer::json(200, &members)?.at(version))
+            Ok(WriteResponse::json(200, &members)?.at(version))
         })
         .await
 }
@@ -95,7 +95,7 @@ async fn add(
             }
             tx.execute(ADD, (&id, member))?;
             let (version, members) = tx.query_row(READ, [&id], group).optional()?.ok_or_else(absent)?;
-            Ok::<_, Failure>(Answer::json(200, &members)?.at(version))
+            Ok::<_, Failure>(WriteResponse::json(200, &members)?.at(version))
         })
         .await
 }

@@ -13,7 +13,7 @@ use axum::{Json, Router, routing::get};
 use clap::Parser;
 use example_common::Options;
 use ringfence_guard::http::{GuardedAction, Rejection, StrictJson};
-use ringfence_guard::{Answer, Command};
+use ringfence_guard::{Command, WriteResponse};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use store::{Outcome, Store};
@@ -68,7 +68,7 @@ async fn create(
             let NewTicket { source, source_event_id, title } = ticket;
             let id: i64 =
                 tx.query_row(CREATE, (queue, &source, &source_event_id, &title), |row| row.get(0))?;
-            Ok(Answer::json(201, &json!({"id": id, "title": title}))?)
+            Ok(WriteResponse::json(201, &json!({"id": id, "title": title}))?)
         })
         .await
 }

@@ -12,7 +12,8 @@ pub(crate) enum Part {
     /// Mass expiry of live leases.
     Leases,
     /// Soak test of ringfence at full load.
-    Endurance,
+    #[value(alias = "endurance")]
+    Soak,
     /// Guard overhead, in memory and on PostgreSQL.
     Guard,
 }
@@ -96,7 +97,7 @@ impl Plan {
         if !parts.contains(&Part::Leases) {
             self.hoard = 0;
         }
-        if !parts.contains(&Part::Endurance) {
+        if !parts.contains(&Part::Soak) {
             self.endurance = Duration::ZERO;
         }
         self.guard &= parts.contains(&Part::Guard);

@@ -42,7 +42,8 @@ enum Command {
         seed: u64,
     },
     /// Verify that each injected bug is detected by the expected checker.
-    Planted {
+    #[command(alias = "planted")]
+    InjectedBugs {
         /// Names of the bugs to inject. Default: all.
         bugs: Vec<String>,
     },
@@ -53,7 +54,8 @@ enum Command {
         minutes: u64,
     },
     /// Inject selected faults in random order.
-    Play {
+    #[command(alias = "play")]
+    Run {
         /// Faults to inject. Default: all.
         #[arg(value_enum)]
         faults: Vec<Fault>,
@@ -122,9 +124,9 @@ async fn perform(place: &Runner, command: Command) -> Result<bool> {
     match command {
         Command::Smoke { seed } => place.smoke(seed).await,
         Command::Matrix { seed } => place.matrix(seed).await,
-        Command::Planted { bugs } => place.injected_bugs(&bugs).await,
+        Command::InjectedBugs { bugs } => place.injected_bugs(&bugs).await,
         Command::Soak { minutes } => place.soak(Duration::from_secs(60 * minutes)).await,
-        Command::Play { faults, seconds, seed, nodes, dying } => {
+        Command::Run { faults, seconds, seed, nodes, dying } => {
             let faults = if faults.is_empty() { Fault::ALL } else { &faults };
             let seed = seed.unwrap_or_else(rand::random);
             let play =

@@ -121,7 +121,7 @@ impl Runner {
         let mut command = tokio::process::Command::new(std::env::current_exe()?);
         command.env(VARIABLE, hunt.bug.name()).env_remove("CARGO").kill_on_drop(true);
         command.arg("--program").arg(&self.program).arg("--out").arg(&out);
-        command.arg("play").args(hunt.faults.iter().map(|fault| fault.name()));
+        command.arg("run").args(hunt.faults.iter().map(|fault| fault.name()));
         command.args(["--seconds", &hunt.seconds.to_string(), "--seed", &seed.to_string()]);
         command.args(hunt.more).envs(hunt.settings.iter().copied());
         let played = command.output().await.context("failed to start the injected-bug run")?;

@@ -65,7 +65,7 @@ impl RunConfig {
         }
         let names: Vec<_> = self.faults.iter().map(|fault| fault.name()).collect();
         let (names, seconds, seed) = (names.join(" "), self.time.as_secs(), self.seed);
-        let mut command = format!("ringfence-chaos play {names} --seconds {seconds} --seed {seed}");
+        let mut command = format!("ringfence-chaos run {names} --seconds {seconds} --seed {seed}");
         if self.nodes != 3 {
             command.push_str(&format!(" --nodes {}", self.nodes));
         }

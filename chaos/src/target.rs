@@ -5,7 +5,8 @@
 use crate::history::{Event, LedgerRow, Outcome, Recorder};
 use anyhow::{Context, Result};
 use ringfence_guard::{
-    Answer, Attempt, Command, Guard, GuardError, Keys, MissingVersion, Preconditions, Verifier, Version,
+    Attempt, Command, Guard, GuardError, Keys, MissingVersion, Preconditions, Verifier, Version,
+    WriteResponse,
     protocol::{
         ErrorCode, Fence, LeaseId, Problem, ResourceId,
         id::ClusterId,
@@ -154,7 +155,7 @@ fn change(guard: &Guard, db: &mut Connection, write: &Write) -> Result<u64, Fail
             tx.fenced_update(&expected_now, REPLACE, params, |row| row.get(0), current)?
         };
         tx.execute(APPEND, (op, resource.as_str(), version, &lease, fence))?;
-        Ok(Answer::json(200, &version.get())?)
+        Ok(WriteResponse::json(200, &version.get())?)
     })?;
     serde_json::from_slice(&done.answer.body).map_err(|error| {
         Problem::new(ErrorCode::Internal, format!("failed to parse the response as a version: {error}"))

@@ -1,4 +1,4 @@
-# examples/files/main.rs: the text of a file is replaced under its version.
+# examples/files/main.rs: replacing a file's text requires its current version.
 resource: file/{id}.md
 read: { path: '/v1/files/{id}.md' }
 writes:

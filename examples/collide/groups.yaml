@@ -1,4 +1,4 @@
-# examples/groups.rs: the whole list is replaced under its version; adding one member needs none.
+# examples/groups.rs: replacing the list requires its current version; adding a member does not.
 resource: group/{id}
 read: { path: '/v1/groups/{id}/members' }
 writes:

@@ -1,4 +1,4 @@
-# What `ringfence collide` has to know of examples/notification-policy/main.rs.
+# Routes of examples/notification-policy/main.rs for `ringfence collide`.
 resource: notification-policy/{id}
 read: { path: '/v1/notification-policies/{id}' }
 writes:

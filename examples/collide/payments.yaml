@@ -1,4 +1,4 @@
-# examples/payments/main.rs: refunds of a captured order, each an instruction of its own. The provider is slow and loses answers.
+# examples/payments/main.rs: independent refunds of a captured order. The provider is slow and drops responses.
 resource: payment/{id}
 read: { path: '/v1/payments/{id}' }
 create:

@@ -1,4 +1,4 @@
-# examples/releases/main.rs: a pointer that names exact versions only.
+# examples/releases/main.rs: a release pointer that accepts only exact versions.
 resource: release/{id}
 read: { path: '/v1/releases/{id}' }
 writes:

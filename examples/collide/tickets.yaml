@@ -1,4 +1,4 @@
-# examples/tickets.rs: a creation has no version to expect, and each event is one ticket.
+# examples/tickets.rs: each event creates one ticket, with no expected version.
 resource: ticket-queue/{id}
 read: { path: '/v1/queues/{id}/tickets' }
 writes:

@@ -2,7 +2,7 @@
 use crate::Options;
 use axum::Router;
 use ringfence_guard::http::{Rejection, run_to_end};
-use ringfence_guard::{Answer, Attempt, Done, Guard, GuardError, Write, sqlite};
+use ringfence_guard::{Attempt, Done, Guard, GuardError, Write, WriteResponse, sqlite};
 use rusqlite::Connection;
 use std::error::Error;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,7 +42,7 @@ impl Store {
     /// Runs `write` and commits its changes atomically with the idempotency record.
     pub async fn write<W>(&self, attempt: Attempt, write: W) -> Outcome
     where
-        W: FnOnce(&mut Write<sqlite::Transaction<'_>>) -> Result<Answer, Failure> + Send + 'static,
+        W: FnOnce(&mut Write<sqlite::Transaction<'_>>) -> Result<WriteResponse, Failure> + Send + 'static,
     {
         let store = self.clone();
         run_to_end(move || store.guard.write(sqlite::begin(&mut store.db())?, &attempt, write)).await

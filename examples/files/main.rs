@@ -16,7 +16,7 @@ use clap::Parser;
 use example_common::Options;
 use ringfence_guard::http::{GuardedWrite, Rejection, StrictJson, Versioned};
 use ringfence_guard::protocol::{ErrorCode, Problem};
-use ringfence_guard::{Answer, Command, Expected, Version};
+use ringfence_guard::{Command, Expected, Version, WriteResponse};
 use rusqlite::{Connection, OptionalExtension};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -103,7 +103,7 @@ async fn put(
                 // same text again.
                 replace(&path, &new.text).map_err(|error| failed(&error))?;
             }
-            Ok(Answer::json(200, &json!({"resource": resource}))?.at(version))
+            Ok(WriteResponse::json(200, &json!({"resource": resource}))?.at(version))
         })
         .await
 }

@@ -8,7 +8,9 @@ use axum::{Router, routing::get};
 use ringfence_guard::http::{Conflicts, GuardLayer, GuardedRead, GuardedWrite, NotModified, Rejection};
 use ringfence_guard::http::{Route, Routes, StrictJson, Versioned, run_to_end};
 use ringfence_guard::protocol::{ErrorCode, Problem, json};
-use ringfence_guard::{Answer, Command, Done, Expected, Freshness, Guard, GuardError, Version, sqlite};
+use ringfence_guard::{
+    Command, Done, Expected, Freshness, Guard, GuardError, Version, WriteResponse, sqlite,
+};
 use rusqlite::{Connection, OptionalExtension, Row, types::FromSql};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -126,10 +128,10 @@ impl Service {
                 let params = (&*id, body.map(|body| body.to_string()), &write.expected);
                 let current = |db: &Connection| db.query_row(READ, [&*id], |row| row.get(0)).optional();
                 let changed = tx.fenced_update(&write.expected, sql, params, row, current)?;
-                let (version, Some(body)) = changed else { return Ok(Answer::new(status)) };
+                let (version, Some(body)) = changed else { return Ok(WriteResponse::new(status)) };
                 // Roll back if the merged result is not a valid policy.
                 json::from_slice::<Policy>(String::as_bytes(&body))?;
-                Ok::<_, Failure>(Answer::new(status).with_body("application/json", body).at(version))
+                Ok::<_, Failure>(WriteResponse::new(status).with_body("application/json", body).at(version))
             })
         })
         .await

@@ -18,7 +18,7 @@ use money::transfer;
 use provider::Provider;
 use ringfence_guard::http::{GuardedAction, Rejection, StrictJson};
 use ringfence_guard::protocol::{ErrorCode, Problem};
-use ringfence_guard::{Answer, Command};
+use ringfence_guard::{Command, WriteResponse};
 use rusqlite::OptionalExtension;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -67,7 +67,7 @@ async fn create_intent(store: State<Store>, action: GuardedAction, intent: Stric
     store
         .write(action.attempt(command)?, move |tx| {
             tx.execute(insert, row)?;
-            Ok(Answer::json(201, &intent.0)?)
+            Ok(WriteResponse::json(201, &intent.0)?)
         })
         .await
 }

@@ -3,7 +3,9 @@ use crate::provider::{NoResponse, Provider};
 use crate::store::{Failure, Outcome, Store};
 use ringfence_guard::http::run_to_end;
 use ringfence_guard::protocol::Problem;
-use ringfence_guard::{Answer, Attempt, Claimed, Done, EffectOutcome, ExternalEffect, Transaction, sqlite};
+use ringfence_guard::{
+    Attempt, Claimed, Done, EffectOutcome, ExternalEffect, Transaction, WriteResponse, sqlite,
+};
 use rusqlite::Connection;
 use serde_json::json;
 use tokio::runtime::Handle;
@@ -53,7 +55,10 @@ async fn execute_transfer(
         Ok((amount, reference)) => {
             tx.target().execute(INSERT_TRANSFER, (key, order, amount, what))?;
             claim.refer_to(&reference);
-            EffectOutcome::Done(Answer::json(200, &json!({"amount_minor": amount, "reference": reference}))?)
+            EffectOutcome::Done(WriteResponse::json(
+                200,
+                &json!({"amount_minor": amount, "reference": reference}),
+            )?)
         }
         Err(ended) => ended,
     };

@@ -18,7 +18,9 @@ use clap::Parser;
 use example_common::Options;
 use ringfence_guard::http::{GuardedWrite, Rejection, StrictJson, Versioned};
 use ringfence_guard::protocol::{ErrorCode, Problem, jws::Signer25519};
-use ringfence_guard::{Admitted, Answer, Command, Done, Expected, Guard, GuardError, Version, postgres};
+use ringfence_guard::{
+    Admitted, Command, Done, Expected, Guard, GuardError, Version, WriteResponse, postgres,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::sync::Arc;
@@ -119,7 +121,7 @@ async fn put(
     let moved = write.fenced_update(&expected, sql, &[&id, &release.artifact, &expected], READ, &[&id]).await;
     write.changed(["artifact"]);
     let answer = moved.and_then(|row| {
-        Ok::<_, GuardError<Error>>(Answer::json(200, &release)?.at(row.get::<_, Version>(0)))
+        Ok::<_, GuardError<Error>>(WriteResponse::json(200, &release)?.at(row.get::<_, Version>(0)))
     });
     Ok(write.finish(answer).await?)
 }

@@ -5,7 +5,7 @@
 //! durable, and replaced before that data is removed.
 //!
 //! ```text
-//! magic 8 · CRC of the rest u32 (little-endian) · whose journal, up to where in the log, and the place (postcard)
+//! magic 8 · CRC of the rest u32 (little-endian) · journal origin, log index and journal position (postcard)
 //! ```
 use crate::storage::{
     durable,

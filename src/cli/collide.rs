@@ -13,7 +13,7 @@ use std::{fs, path::PathBuf, process::ExitCode};
 #[command(after_help = "Examples:
   ringfence collide --target http://127.0.0.1:8080 routes.yaml
   ringfence collide --target http://127.0.0.1:8080 routes.yaml --gate
-  ringfence collide --target http://127.0.0.1:8080 routes.yaml --scene paused --scene lost-answer --junit report.xml
+  ringfence collide --target http://127.0.0.1:8080 routes.yaml --scenario paused --scenario lost-answer --junit report.xml
 
 See docs/guides/collide.md for the file format and the scenarios.
 Exit codes: 0 all applicable scenarios are safe; 1 a scenario is unsafe or inconclusive.")]
@@ -27,11 +27,11 @@ pub(crate) struct CollideArgs {
     /// YAML file that describes the service's routes.
     routes: PathBuf,
     /// Run only the lost-update test, and report whether the service is ready for a wider rollout.
-    #[arg(long, conflicts_with = "scene")]
+    #[arg(long, conflicts_with = "scenario")]
     gate: bool,
     /// Scenario to run; may be repeated. Default: all scenarios.
-    #[arg(long, visible_alias = "scenario", value_name = "NAME")]
-    scene: Vec<Scenario>,
+    #[arg(long, visible_alias = "scene", value_name = "NAME")]
+    scenario: Vec<Scenario>,
     /// Write a JUnit XML report to this file.
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
@@ -61,7 +61,7 @@ pub(crate) async fn run(args: CollideArgs, cluster: &Cluster, how: Output) -> Re
     if let Some(file) = &args.target_ca_file {
         target = target.with_ca_certificate(super::connection::read(file)?);
     }
-    let scenes = match (args.gate, &*args.scene) {
+    let scenarios = match (args.gate, &*args.scenario) {
         (true, _) => Scenario::GATE,
         (false, []) => Scenario::ALL,
         (false, chosen) => chosen,
@@ -78,7 +78,7 @@ pub(crate) async fn run(args: CollideArgs, cluster: &Cluster, how: Output) -> Re
             told = output::line(&format!("{outcome}\n"));
         }
     };
-    let report = kit.play(scenes, tell).await?;
+    let report = kit.run(scenarios, tell).await?;
     if let Some(file) = &args.junit {
         fs::write(file, report.to_junit())
             .map_err(|error| Failure::local(&file.display().to_string(), error))?;

@@ -10,14 +10,14 @@ use tokio::io::{stdin, stdout};
 #[derive(Debug, Args)]
 #[command(
     after_help = "Configure the agent host to start this command with a run credential from `ringfence run create`:
-  RINGFENCE_URL=http://127.0.0.1:7101 RINGFENCE_TOKEN=<run credential> ringfence mcp --notebook DIR
+  RINGFENCE_URL=http://127.0.0.1:7101 RINGFENCE_TOKEN=<run credential> ringfence mcp --intent-store DIR
 
 DIR stores the idempotency key of each request. Use the same directory to resume a task after a crash."
 )]
 pub(crate) struct McpArgs {
     /// Directory of this task's intent store. Created if missing.
-    #[arg(long, visible_alias = "intent-store", value_name = "DIR", env = "RINGFENCE_NOTEBOOK")]
-    notebook: PathBuf,
+    #[arg(long, visible_alias = "notebook", value_name = "DIR", env = "RINGFENCE_NOTEBOOK")]
+    intent_store: PathBuf,
     /// URL of a gateway. Adds the tools `http_request`, `ssh_exec` and `list_routes`.
     #[arg(long, value_name = "URL", env = "RINGFENCE_GATEWAY_URL")]
     gateway: Option<String>,
@@ -35,8 +35,8 @@ pub(crate) async fn run(args: McpArgs, target: &ConnectionArgs) -> Result<ExitCo
         )
     })?;
     let client = target.client(Role::Orchestrator)?;
-    let store = IntentStore::open(args.notebook)
-        .map_err(|error| Failure::local("failed to open the intent store (--notebook)", error))?;
+    let store = IntentStore::open(args.intent_store)
+        .map_err(|error| Failure::local("failed to open the intent store (--intent-store)", error))?;
     let ca = args.gateway_ca_file.as_deref().map(super::connection::read).transpose()?;
     let credential = super::input::flags::token(target.token.as_deref().unwrap_or_default());
     let gateway = args

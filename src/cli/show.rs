@@ -2,7 +2,7 @@
 use super::{failure::Failure, output};
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets::NOTHING};
-use ringfence_client::Answer;
+use ringfence_client::ApiResponse;
 use ringfence_protocol::body::{
     CancelledLease, ClusterStatus, Heartbeats, Lease, Page, RenewedLease, Resource, Run, Step, TokenV2,
     WriteSetEntry,
@@ -36,7 +36,7 @@ pub(crate) trait Rows {
 ///
 /// # Errors
 /// Fails if standard output is closed.
-pub(crate) fn show<T: Rows>(how: Output, response: &Answer<T>) -> Result<ExitCode, Failure> {
+pub(crate) fn show<T: Rows>(how: Output, response: &ApiResponse<T>) -> Result<ExitCode, Failure> {
     let text = match how {
         Output::Json => String::from_utf8_lossy(&response.raw).into_owned(),
         Output::Table => table(&response.body),

@@ -33,7 +33,7 @@ impl ApiSource {
 }
 
 impl Source for ApiSource {
-    type Made = ApiTls;
+    type Loaded = ApiTls;
     const LISTENER: &'static str = "api";
 
     fn files(&self) -> Vec<&Path> {

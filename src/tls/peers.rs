@@ -56,7 +56,7 @@ impl PeerSource {
 }
 
 impl Source for PeerSource {
-    type Made = PeerTls;
+    type Loaded = PeerTls;
     const LISTENER: &'static str = "peer";
 
     fn files(&self) -> Vec<&Path> {

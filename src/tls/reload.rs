@@ -19,7 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// A set of files from which a configuration is loaded.
 pub trait Source: Send + Sync + 'static {
     /// The loaded configuration.
-    type Made: Send + Sync + 'static;
+    type Loaded: Send + Sync + 'static;
     /// Listener name, used as a metric label.
     const LISTENER: &'static str;
 
@@ -30,7 +30,7 @@ pub trait Source: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns [`ConfigError::File`] if a file is unreadable or invalid.
-    fn load(&self) -> Result<Self::Made, ConfigError>;
+    fn load(&self) -> Result<Self::Loaded, ConfigError>;
 }
 
 /// The most recently loaded configuration. New connections use it, and open connections are unaffected by
@@ -38,7 +38,7 @@ pub trait Source: Send + Sync + 'static {
 #[derive(Debug)]
 pub struct Reloader<S: Source> {
     source: S,
-    current: RwLock<Arc<S::Made>>,
+    current: RwLock<Arc<S::Loaded>>,
     first: Fingerprint,
 }
 
@@ -61,7 +61,7 @@ impl<S: Source> Reloader<S> {
 
     /// Returns the configuration for a new connection.
     #[must_use]
-    pub fn get(&self) -> Arc<S::Made> {
+    pub fn get(&self) -> Arc<S::Loaded> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -98,8 +98,8 @@ impl<S: Source> Reloader<S> {
     /// Reloads the files and returns whether that succeeded.
     fn reload(&self) -> bool {
         match self.source.load() {
-            Ok(made) => {
-                *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(made);
+            Ok(loaded) => {
+                *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
                 tracing::info!(listener = S::LISTENER, "reloaded TLS certificates");
                 true
             }
@@ -136,7 +136,7 @@ mod tests {
     struct Number(PathBuf);
 
     impl Source for Number {
-        type Made = u32;
+        type Loaded = u32;
         const LISTENER: &'static str = "test";
 
         fn files(&self) -> Vec<&Path> {

@@ -193,10 +193,10 @@ async fn superseded_approval_reports_the_version_and_can_be_requested_again() {
         assert_eq!(versions, (&json!("41"), &json!("42"), &json!(["/artifact"])), "{problem}");
         assert_eq!((&problem["resource"], &problem["operation"]), (&json!("release/prod-eu"), &first["id"]));
     }
-    let anew = here.claim("dep-1", "42").await;
-    assert_ne!(anew["approval"], first["approval"]);
-    here.approve(&anew).await.done(200);
-    here.say(&anew, "start", json!({})).await.done(200);
+    let fresh = here.claim("dep-1", "42").await;
+    assert_ne!(fresh["approval"], first["approval"]);
+    here.approve(&fresh).await.done(200);
+    here.say(&fresh, "start", json!({})).await.done(200);
 }
 
 #[tokio::test]

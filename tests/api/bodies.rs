@@ -1,7 +1,7 @@
 //! Request validation.
 use crate::{
     http::raw,
-    world::{World, wish},
+    world::{World, lease_spec},
 };
 use hyper::Method;
 use ringfence_protocol::ErrorCode;
@@ -43,7 +43,7 @@ async fn unsupported_content_type_is_rejected() {
     let world = World::start().await;
     let run = world.run().await;
     let ask = |content_type: &str| {
-        let body = wish("a/b").to_string();
+        let body = lease_spec("a/b").to_string();
         world.ask(Method::POST, "/v1/leases").by(&run.token).body(content_type, body)
     };
     for bad in ["text/plain", "application/x-www-form-urlencoded", "application/json; charset=latin1"] {
@@ -56,7 +56,7 @@ async fn unsupported_content_type_is_rejected() {
 async fn oversized_body_is_rejected_with_any_framing() {
     let world = World::start().await;
     let run = world.run().await;
-    let large = format!("{}{}", wish("a/b"), " ".repeat(256 * 1024));
+    let large = format!("{}{}", lease_spec("a/b"), " ".repeat(256 * 1024));
     let ask = world.ask(Method::POST, "/v1/leases").by(&run.token).body("application/json", large.clone());
     ask.send().await.refused(ErrorCode::BodyTooLarge);
 
@@ -108,7 +108,7 @@ async fn unknown_query_parameter_is_named_in_the_error() {
     }
     let scope = world.get("/v1/leases?scope=a//b").by(&run.token).send().await;
     scope.refused(ErrorCode::InvalidResource);
-    let write = world.post("/v1/leases?dry_run=true", &wish("a/b")).by(&run.token).send().await;
+    let write = world.post("/v1/leases?dry_run=true", &lease_spec("a/b")).by(&run.token).send().await;
     assert_eq!(write.refused(ErrorCode::InvalidField)["field"], "dry_run");
 }
 

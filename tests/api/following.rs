@@ -4,7 +4,7 @@ use crate::{
     world::{TestRun, World},
 };
 use ringfence_client::{Client, Follow};
-use ringfence_guard::{Answer, Attempt, Command, Expiry, Guard, Keys, MemoryStore, Verifier};
+use ringfence_guard::{Attempt, Command, Expiry, Guard, Keys, MemoryStore, Verifier, WriteResponse};
 use ringfence_protocol::{ErrorCode, body::FenceEvent, idempotency::IdempotencyKey, jws::Jwks};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -59,7 +59,7 @@ impl Target {
         let attempt = Attempt::new(grant, key, Command::new(resource, "update", &()).unwrap());
         let outcome = self.guard.write(self.store.begin(), &attempt, |number| {
             **number += 1;
-            Ok(Answer::new(200))
+            Ok(WriteResponse::new(200))
         });
         outcome.map(drop).map_err(|error| error.into_problem().error)
     }

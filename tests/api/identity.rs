@@ -71,7 +71,7 @@ async fn caller_supplied_identity_headers_and_fields_have_no_effect() {
         ask.header("x-forwarded-authorization", &format!("Bearer {}", other.token)).send().await.done(201);
     assert_eq!(lease["run"], own.id);
 
-    let mut body = crate::world::wish("release/prod-us");
+    let mut body = crate::world::lease_spec("release/prod-us");
     body["run"] = json!(other.id);
     world.post("/v1/leases", &body).by(&own.token).send().await.refused(ErrorCode::Forbidden);
     for field in ["tenant", "principal", "created_by"] {

@@ -2,7 +2,7 @@
 use crate::{
     http::Connection,
     node::eventually,
-    world::{World, path_of, wish},
+    world::{World, lease_spec, path_of},
 };
 use ringfence_protocol::ErrorCode;
 use serde_json::json;
@@ -56,7 +56,7 @@ async fn key_is_bound_to_the_request_content_and_not_its_encoding() {
         let ask = world.ask(hyper::Method::POST, "/v1/leases").body("application/json", body);
         ask.by(&run.token).key("k")
     };
-    let plain = wish("a/b").to_string();
+    let plain = lease_spec("a/b").to_string();
     let first = acquire(plain.clone()).send().await.done(201);
     let spelled_out = format!(
         r#" {{"ttl_ms":10000, "run":"{}", "write_set":[{{"mode":"exclusive","actions":["*"],"scope":"a\u002fb"}}]}}"#,
@@ -136,7 +136,7 @@ async fn lease_keys_are_scoped_to_the_run() {
     let acquire = |token: &str, scope: &str| world.acquire(scope).by(token).key("k");
     acquire(&a.token, "a/1").send().await.done(201);
     acquire(&b.token, "a/2").send().await.done(201);
-    let mut body = wish("a/1");
+    let mut body = lease_spec("a/1");
     body["run"] = json!(a.id);
     let by_orchestrator = world.post("/v1/leases", &body).by(&world.orchestrator).key("k").send().await;
     assert_eq!(by_orchestrator.header("idempotency-replayed"), Some("true"));
@@ -146,7 +146,7 @@ async fn lease_keys_are_scoped_to_the_run() {
 async fn retry_after_disconnect_returns_the_original_outcome() {
     let world = World::start().await;
     let run = world.run().await;
-    let body = wish("release/prod-eu").to_string();
+    let body = lease_spec("release/prod-eu").to_string();
     let head = format!(
         "POST /v1/leases HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {}\r\nidempotency-key: k\r\n\
          content-type: application/json\r\ncontent-length: {}\r\n\r\n",

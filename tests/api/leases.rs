@@ -1,6 +1,6 @@
 use crate::{
     node::eventually,
-    world::{World, path_of, wish},
+    world::{World, lease_spec, path_of},
 };
 use ringfence_protocol::{
     ErrorCode, Timestamp,
@@ -148,7 +148,7 @@ async fn disallowed_or_overly_broad_scope_is_named_in_the_error() {
 async fn an_orchestrator_acquires_renews_and_releases_for_a_run_that_it_created() {
     let world = World::start().await;
     let run = world.run().await;
-    let mut body = wish("release/prod-eu");
+    let mut body = lease_spec("release/prod-eu");
     body["run"] = json!(run.id);
     let lease = world.post("/v1/leases", &body).by(&world.orchestrator).send().await.done(201);
     assert_eq!(lease["run"], run.id);
@@ -174,7 +174,7 @@ async fn overlapping_entries_and_out_of_range_numbers_are_rejected() {
     for (field, value) in
         [("ttl_ms", 999), ("ttl_ms", 3_600_001), ("wait_ms", 300_001), ("stall_ms", 1), ("max_hold_ms", 1)]
     {
-        let mut body = wish("a/b");
+        let mut body = lease_spec("a/b");
         body[field] = json!(value);
         assert_eq!(refused(body).await, field);
     }

@@ -1,5 +1,5 @@
 //! Policies over HTTP: an update must name the current version.
-use crate::world::{World, wish};
+use crate::world::{World, lease_spec};
 use hyper::Method;
 use ringfence_protocol::ErrorCode;
 use serde_json::{Value, json};
@@ -53,7 +53,7 @@ async fn policy_update_requires_the_current_version() {
     let refused =
         world.acquire("release/prod-eu").by(&run.token).send().await.refused(ErrorCode::InvalidField);
     assert_eq!(refused["field"], "ttl_ms");
-    let mut short = wish("release/prod-eu");
+    let mut short = lease_spec("release/prod-eu");
     short["ttl_ms"] = json!(5000);
     world.post("/v1/leases", &short).by(&run.token).send().await.done(201);
 }

@@ -7,7 +7,7 @@ use crate::{
 use ringfence_protocol::ErrorCode;
 use serde_json::{Value, json};
 
-fn wish(scope: &str, wait_ms: u64) -> Value {
+fn lease_spec(scope: &str, wait_ms: u64) -> Value {
     json!({"write_set": [{"scope": scope, "mode": "exclusive"}], "wait_ms": wait_ms})
 }
 
@@ -29,7 +29,7 @@ async fn waiter_is_granted_on_release_and_receives_its_wait_time() {
     let world = World::start().await;
     let (holder, waiter) = (world.run().await, world.run().await);
     let lease = world.lease(&holder, "svc/orders").await;
-    let ask = world.post("/v1/leases", &wish("svc/orders", 20_000)).by(&waiter.token).key("w");
+    let ask = world.post("/v1/leases", &lease_spec("svc/orders", 20_000)).by(&waiter.token).key("w");
     let (granted, ()) = tokio::join!(ask.send(), async {
         let shown = waiting(&world, &holder, "svc/orders", 1).await;
         assert_eq!(shown["waiting"][0]["run"], json!(waiter.id));
@@ -42,7 +42,8 @@ async fn waiter_is_granted_on_release_and_receives_its_wait_time() {
     assert!(granted["grant"].is_string());
     assert!(granted["waited_ms"].as_u64().unwrap() < 20_000);
     // A retry returns the same lease with zero wait time.
-    let again = world.post("/v1/leases", &wish("svc/orders", 20_000)).by(&waiter.token).key("w").send().await;
+    let again =
+        world.post("/v1/leases", &lease_spec("svc/orders", 20_000)).by(&waiter.token).key("w").send().await;
     let again = again.done(201);
     assert_eq!((&again["id"], &again["waited_ms"]), (&granted["id"], &json!(0)));
 }
@@ -52,12 +53,14 @@ async fn wait_timeout_reports_blockers_and_queue_position() {
     let world = World::start().await;
     let (holder, waiter) = (world.run().await, world.run().await);
     let lease = world.lease(&holder, "svc/orders").await;
-    let problem = world.post("/v1/leases", &wish("svc/orders", 50)).by(&waiter.token).key("w").send().await;
+    let problem =
+        world.post("/v1/leases", &lease_spec("svc/orders", 50)).by(&waiter.token).key("w").send().await;
     let problem = problem.refused(ErrorCode::WriteSetConflict);
     assert_eq!((&problem["queue_position"], &problem["conflicts"][0]["lease"]), (&json!(1), &lease["id"]));
     release(&world, &lease, &holder).await;
     // The rejected request did not consume its key, so the retry is evaluated again.
-    let granted = world.post("/v1/leases", &wish("svc/orders", 50)).by(&waiter.token).key("w").send().await;
+    let granted =
+        world.post("/v1/leases", &lease_spec("svc/orders", 50)).by(&waiter.token).key("w").send().await;
     assert_eq!(granted.done(201)["waited_ms"], 0);
 }
 
@@ -68,14 +71,14 @@ async fn disconnect_removes_the_waiter_and_advances_the_queue() {
     let lease = world.lease(&runs[0], "svc/orders").await;
     let gone = async {
         let mut connection = Connection::open(world.address(0)).await;
-        let ask = world.post("/v1/leases", &wish("svc/orders", 60_000)).by(&runs[1].token);
+        let ask = world.post("/v1/leases", &lease_spec("svc/orders", 60_000)).by(&runs[1].token);
         tokio::select! {
             reply = ask.send_over(&mut connection) => panic!("{reply:?}"),
             _ = waiting(&world, &runs[0], "svc/orders", 1) => {}
         }
     };
     gone.await;
-    let patient = world.post("/v1/leases", &wish("svc/orders", 60_000)).by(&runs[2].token);
+    let patient = world.post("/v1/leases", &lease_spec("svc/orders", 60_000)).by(&runs[2].token);
     let (granted, ()) = tokio::join!(patient.send(), async {
         waiting(&world, &runs[0], "svc/orders", 2).await;
         let left = waiting(&world, &runs[0], "svc/orders", 1).await;
@@ -103,7 +106,7 @@ async fn recently_disconnected_waiter_is_not_granted() {
         let scope = format!("svc/{round}");
         let lease = world.lease(&runs[0], &scope).await;
         let mut connection = Connection::open(world.address(0)).await;
-        let ask = world.post("/v1/leases", &wish(&scope, 60_000)).by(&runs[1].token);
+        let ask = world.post("/v1/leases", &lease_spec(&scope, 60_000)).by(&runs[1].token);
         tokio::select! {
             reply = ask.send_over(&mut connection) => panic!("{reply:?}"),
             _ = waiting(&world, &runs[0], &scope, 1) => {}
@@ -111,7 +114,8 @@ async fn recently_disconnected_waiter_is_not_granted() {
         drop(connection);
         no_request_waits(&world).await;
         release(&world, &lease, &runs[0]).await;
-        let next = world.post("/v1/leases", &wish(&scope, 60_000)).by(&runs[2].token).send().await.done(201);
+        let next =
+            world.post("/v1/leases", &lease_spec(&scope, 60_000)).by(&runs[2].token).send().await.done(201);
         assert_eq!(next["run"], json!(runs[2].id));
         let fences = [&lease, &next].map(|lease| lease["fence"].as_u64().unwrap());
         assert_eq!(fences[1], fences[0] + 1, "nobody was granted it in between");
@@ -123,7 +127,7 @@ async fn async_acquire_can_be_polled_until_granted() {
     let world = World::start().await;
     let (holder, waiter) = (world.run().await, world.run().await);
     let lease = world.lease(&holder, "svc/orders").await;
-    let ask = world.post("/v1/leases", &wish("svc/orders", 60_000)).by(&waiter.token);
+    let ask = world.post("/v1/leases", &lease_spec("svc/orders", 60_000)).by(&waiter.token);
     let accepted = ask.header("prefer", "respond-async").send().await;
     assert!(accepted.header("location").is_some());
     let accepted = accepted.done(202);
@@ -155,7 +159,7 @@ async fn unpolled_waiter_leaves_the_queue_and_remains_readable() {
     let world = World::start().await;
     let (holder, waiter) = (world.run().await, world.run().await);
     world.lease(&holder, "svc/orders").await;
-    let ask = world.post("/v1/leases", &wish("svc/orders", 60_000)).by(&waiter.token);
+    let ask = world.post("/v1/leases", &lease_spec("svc/orders", 60_000)).by(&waiter.token);
     let accepted = ask.header("prefer", "respond-async").send().await.done(202);
     waiting(&world, &holder, "svc/orders", 0).await;
     let shown = world.get(&path_of(&accepted)).by(&waiter.token).send().await.done(200);
@@ -169,7 +173,7 @@ async fn cancel_by_key_handles_queued_granted_and_future_requests() {
     let cancel =
         |by: &TestRun, key: &str| world.post("/v1/leases/cancel", &json!({"key": key})).by(&by.token);
     let held = world.acquire("svc/orders").by(&holder.token).key("h").send().await.done(201);
-    let ask = world.post("/v1/leases", &wish("svc/orders", 60_000)).by(&waiter.token).key("w");
+    let ask = world.post("/v1/leases", &lease_spec("svc/orders", 60_000)).by(&waiter.token).key("w");
     let (refused, ()) = tokio::join!(ask.clone().send(), async {
         waiting(&world, &holder, "svc/orders", 1).await;
         assert_eq!(cancel(&waiter, "w").send().await.done(200)["outcome"], "left_queue");
@@ -187,10 +191,10 @@ async fn deadlock_is_rejected_immediately_with_its_cycle() {
     let world = World::start().await;
     let (a, b) = (world.run().await, world.run().await);
     let (held_a, held_b) = (world.lease(&a, "svc/a").await, world.lease(&b, "svc/b").await);
-    let ask = world.post("/v1/leases", &wish("svc/b", 60_000)).by(&a.token).send();
+    let ask = world.post("/v1/leases", &lease_spec("svc/b", 60_000)).by(&a.token).send();
     let (granted, ()) = tokio::join!(ask, async {
         waiting(&world, &b, "svc/b", 1).await;
-        let problem = world.post("/v1/leases", &wish("svc/a", 60_000)).by(&b.token).send().await;
+        let problem = world.post("/v1/leases", &lease_spec("svc/a", 60_000)).by(&b.token).send().await;
         let problem = problem.refused(ErrorCode::Deadlock);
         let cycle = problem["cycle"].as_array().unwrap();
         assert_eq!((&cycle[0]["run"], &cycle[0]["lease"]), (&json!(b.id), &held_a["id"]));
@@ -205,7 +209,7 @@ async fn stopping_node_asks_waiters_to_retry_on_another_node() {
     let world = World::start().await;
     let (holder, waiter) = (world.run().await, world.run().await);
     world.lease(&holder, "svc/orders").await;
-    let ask = world.post("/v1/leases", &wish("svc/orders", 60_000)).by(&waiter.token).key("w");
+    let ask = world.post("/v1/leases", &lease_spec("svc/orders", 60_000)).by(&waiter.token).key("w");
     let mut connection = Connection::open(world.address(0)).await;
     let stop = world.nodes.nodes[0].stop.clone();
     let (refused, ()) = tokio::join!(ask.send_over(&mut connection), async {

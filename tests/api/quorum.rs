@@ -2,7 +2,7 @@
 use crate::{
     http::Connection,
     node::{Nodes, OPERATOR, eventually},
-    world::{World, path_of, wish},
+    world::{World, lease_spec, path_of},
 };
 use ringfence_protocol::ErrorCode;
 use serde_json::json;
@@ -73,7 +73,7 @@ async fn node_without_quorum_rejects_writes_and_serves_stale_reads() {
     world.get("/v1/cluster").by(OPERATOR).send().await.done(200);
     let read = world.get("/v1/leases").by(&run.token).send().await.refused(ErrorCode::NoLeader);
     assert_eq!(read["applied"], "no");
-    let write = world.post("/v1/leases", &wish("a/b")).by(&run.token).send().await.json;
+    let write = world.post("/v1/leases", &lease_spec("a/b")).by(&run.token).send().await.json;
     let (error, applied) = (write["error"].as_str().unwrap(), write["applied"].as_str().unwrap());
     assert!([("no_leader", "no"), ("outcome_uncertain", "unknown")].contains(&(error, applied)), "{write}");
 }

@@ -40,13 +40,13 @@ async fn run(client: &Client) -> Client {
 async fn waiting_calls_do_not_block_others_on_the_connection() {
     let (_api, client) = with_one_connection().await;
     let (holder, waiter) = (run(&client).await, run(&client).await);
-    let wish = |scope: &str| {
+    let spec = |scope: &str| {
         from_value(json!({"write_set": [{"scope": scope, "mode": "exclusive"}], "wait_ms": 20_000})).unwrap()
     };
-    let held = holder.acquire(&wish("svc/queues/**"), None).await.unwrap().body;
+    let held = holder.acquire(&spec("svc/queues/**"), None).await.unwrap().body;
     let waits = (0..WAITS).map(|number| {
-        let (waiter, wish) = (&waiter, wish(&format!("svc/queues/{number}")));
-        async move { waiter.acquire(&wish, None).await.unwrap().body }
+        let (waiter, spec) = (&waiter, spec(&format!("svc/queues/{number}")));
+        async move { waiter.acquire(&spec, None).await.unwrap().body }
     });
     let (granted, ()) = tokio::join!(join_all(waits), async {
         let waiting = LeaseFilter {

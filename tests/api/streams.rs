@@ -2,7 +2,7 @@
 use crate::{
     node::{OPERATOR, eventually},
     stream::Stream,
-    world::{Reply, World, path_of, wish},
+    world::{Reply, World, lease_spec, path_of},
 };
 use ringfence_protocol::ErrorCode;
 use serde_json::{Value, json};
@@ -128,9 +128,9 @@ async fn watch_includes_queue_events_and_a_handoff_is_one_message() {
     let (holder, waiter) = (world.run().await, world.run().await);
     let held = world.lease(&holder, "release/eu").await;
     let mut stream = world.stream("/v1/watch?scope=release/eu", &world.admin).await;
-    let mut wish = wish("release/eu");
-    wish["wait_ms"] = 60_000.into();
-    let wait = || world.post("/v1/leases", &wish).by(&waiter.token).header("prefer", "respond-async").send();
+    let mut spec = lease_spec("release/eu");
+    spec["wait_ms"] = 60_000.into();
+    let wait = || world.post("/v1/leases", &spec).by(&waiter.token).header("prefer", "respond-async").send();
     let left = wait().await.done(202);
     assert_eq!(brief(&stream.told().await.1), [pair("queued", "release/eu")]);
     world.release(&waiter.token, &left).await;
@@ -264,7 +264,7 @@ async fn shutdown_ends_streams_cleanly() {
 }
 
 /// Builds a request with many long scopes, so that its event fills buffers.
-fn large_wish() -> Value {
+fn large_lease_spec() -> Value {
     let segment = "x".repeat(100);
     let entry =
         |number| json!({"scope": format!("{segment}/{segment}/{segment}/{number}"), "mode": "exclusive"});
@@ -283,7 +283,7 @@ async fn only_the_stalled_reader_is_disconnected() {
     let run = world.run().await;
     let cut = "ringfence_streams_cut_total{reason=\"slow\"} 1";
     eventually("the lazy reader is cut off", async || {
-        let lease = world.post("/v1/leases", &large_wish()).by(&run.token).send().await.done(201);
+        let lease = world.post("/v1/leases", &large_lease_spec()).by(&run.token).send().await.done(201);
         world.release(&run.token, &lease).await;
         world.get("/metrics").send().await.text.contains(cut).then_some(())
     })
@@ -299,7 +299,7 @@ async fn only_the_stalled_reader_is_disconnected() {
         }
     };
     tokio::time::timeout(Duration::from_secs(30), ended).await.unwrap();
-    let lease = world.post("/v1/leases", &wish("release/a")).by(&run.token).send().await.done(201);
+    let lease = world.post("/v1/leases", &lease_spec("release/a")).by(&run.token).send().await.done(201);
     assert_eq!(healthy.told().await.1[0]["lease"], lease["id"]);
 }
 

@@ -1,7 +1,7 @@
 //! Tenant isolation.
 use crate::{
     node::OPERATOR,
-    world::{World, wish},
+    world::{World, lease_spec},
 };
 use ringfence_protocol::ErrorCode;
 use serde_json::json;
@@ -21,7 +21,7 @@ async fn objects_of_another_tenant_return_404_and_leak_nothing() {
         world.get("/v1/tokens").by(&world.admin).send().await.done(200)["items"][0]["id"].clone();
 
     let reason = json!({"reason": "x"});
-    let mut for_their_run = wish("release/other");
+    let mut for_their_run = lease_spec("release/other");
     for_their_run["run"] = json!(run.id);
     let verify = json!({"grant": lease["grant"], "resource": "release/secret-scope", "action": "deploy"});
     for ask in [

@@ -90,7 +90,7 @@ impl World {
 
     /// The request for a lease on one exclusive scope.
     pub(crate) fn acquire(&self, scope: &str) -> Ask<'_> {
-        self.post("/v1/leases", &wish(scope))
+        self.post("/v1/leases", &lease_spec(scope))
     }
 
     /// Parses a response and checks it against the contract.
@@ -118,7 +118,7 @@ impl World {
 }
 
 /// Builds an acquire body for one exclusive scope.
-pub(crate) fn wish(scope: &str) -> Value {
+pub(crate) fn lease_spec(scope: &str) -> Value {
     json!({"write_set": [{"scope": scope, "mode": "exclusive"}]})
 }
 

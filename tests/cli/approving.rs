@@ -30,7 +30,7 @@ impl Approving {
         Self { signer: Arc::new(signer(dir)), action }
     }
 
-    fn signed_anew(&self, grant: &str) -> String {
+    fn sign_again(&self, grant: &str) -> String {
         let keys = KeySet::new(&Jwks { keys: vec![self.signer.verifier()], cluster: None });
         let mut claims: Value = keys.verify(GRANT_TYPE, grant).unwrap();
         claims["scopes"][0]["apr"] = json!([self.action]);
@@ -45,7 +45,7 @@ impl Transport for Approving {
             let response = exchange(request).await.map_err(|error| SendError::NoAnswer(error.to_string()))?;
             let mut body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
             let Some(grant) = body["grant"].as_str() else { return Ok(response) };
-            body["grant"] = this.signed_anew(grant).into();
+            body["grant"] = this.sign_again(grant).into();
             Ok(response.map(|_| body.to_string().into()))
         })
     }

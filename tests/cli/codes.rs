@@ -77,7 +77,7 @@ fn permission_error_exits_4() {
 }
 
 #[test]
-fn nobody_there_is_5() {
+fn unreachable_cluster_exits_5() {
     let done = ringfence().args(["run", "list", "--url", NOBODY, "--token", "t"]).output().unwrap();
     assert_eq!(done.status.code(), Some(5), "{}", stderr(&done));
     assert!(stderr(&done).contains("next:"), "{}", stderr(&done));

@@ -67,7 +67,7 @@ async fn only_the_guarded_service_rejects_another_operations_approval() {
         let routes = fs::read_to_string(service.routes(ROUTES)).unwrap().parse().unwrap();
         let kit = Kit::new(client.build().unwrap(), service.url.parse().unwrap(), routes);
         let kit = kit.with_foreign_approval(statement.clone());
-        let report = kit.play(&[Scenario::OtherApproval], |_| {}).await.unwrap();
+        let report = kit.run(&[Scenario::OtherApproval], |_| {}).await.unwrap();
         let verdicts: Vec<Verdict> = report.outcomes.iter().map(|outcome| outcome.verdict).collect();
         assert_eq!(verdicts, [Verdict::Skipped, Verdict::Skipped, judged], "{report}");
     }

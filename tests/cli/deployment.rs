@@ -297,9 +297,9 @@ async fn approval_cannot_be_reused_after_a_failed_precondition() {
 
     let reused = third.deploy_with(("if-match", "\"2\""), &for_third);
     assert_eq!(reused.said(), "409 approval_mismatch");
-    let anew = Deployer::new(&local, &service, "dep-4", "3");
-    let for_anew = approved(&anew, Some("\"2\""));
-    assert_eq!(anew.deploy_with(("if-match", "\"2\""), &for_anew).said(), "200");
+    let fresh = Deployer::new(&local, &service, "dep-4", "3");
+    let for_fresh = approved(&fresh, Some("\"2\""));
+    assert_eq!(fresh.deploy_with(("if-match", "\"2\""), &for_fresh).said(), "200");
 }
 
 #[tokio::test]

@@ -186,8 +186,8 @@ async fn only_a_person_can_approve_and_the_model_receives_the_statement() {
 
     let leased =
         host.call("acquire_lease", json!({"write_set": [{"scope": "window/db", "mode": "exclusive"}]})).await;
-    let wish = |slot| json!({"slot": slot, "resource": "window/db", "action": "patch", "command": 1});
-    let claimed = host.call("claim_operation", wish("patch")).await;
+    let spec = |slot| json!({"slot": slot, "resource": "window/db", "action": "patch", "command": 1});
+    let claimed = host.call("claim_operation", spec("patch")).await;
     let start = json!({"key": claimed["key"], "lease": leased["lease"]["id"]});
     // The approval expires without a decision.
     let late = loop {
@@ -201,7 +201,7 @@ async fn only_a_person_can_approve_and_the_model_receives_the_statement() {
         (&json!("refused"), &json!("canceled")),
         "{late}"
     );
-    let again = host.call("claim_operation", wish("patch-once-more")).await;
+    let again = host.call("claim_operation", spec("patch-once-more")).await;
     assert_eq!(again["operation"]["state"], "awaiting_approval", "{again}");
 }
 
@@ -264,7 +264,14 @@ async fn two_models_sharing_a_task_execute_each_operation_once() {
 fn mcp_accepts_only_a_run_credential() {
     let (_folder, notebook) = notebook();
     let mut command = ringfence();
-    command.args(["mcp", "--url", "http://127.0.0.1:1", "--token", "rft_of_an_orchestrator", "--notebook"]);
+    command.args([
+        "mcp",
+        "--url",
+        "http://127.0.0.1:1",
+        "--token",
+        "rft_of_an_orchestrator",
+        "--intent-store",
+    ]);
     let done = command.arg(&notebook).output().unwrap();
     assert_eq!(done.status.code(), Some(2), "{}", stderr(&done));
     assert!(!notebook.exists() && !stderr(&done).contains("rft_of"));

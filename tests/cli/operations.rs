@@ -90,7 +90,7 @@ fn example_policies_enforce_their_requirements() {
 fn policy_check_covers_steps_and_rollbacks() {
     let step = r#"{"resource": "release/a", "action": "deploy", "command": {"artifact": "main"},
         "compensation": {"action": "deploy", "command": {}}}"#;
-    let wish = |step: &str| format!(r#"{{"resource": "release/all", "action": "move", "steps": [{step}]}}"#);
+    let spec = |step: &str| format!(r#"{{"resource": "release/all", "action": "move", "steps": [{step}]}}"#);
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("move.json");
     let check = |more: &[&str]| {
@@ -99,7 +99,7 @@ fn policy_check_covers_steps_and_rollbacks() {
             command.args(["policy", "check", &policies(), "--output", "json"]).args(more).output().unwrap();
         (serde_json::from_slice::<Value>(&done.stdout).unwrap_or_default(), stderr(&done))
     };
-    fs::write(&file, wish(step)).unwrap();
+    fs::write(&file, spec(step)).unwrap();
     let (_, refused) = check(&["--file", file.to_str().unwrap()]);
     assert!(refused.contains("steps[0].command.artifact"), "{refused}");
 

@@ -167,16 +167,16 @@ fn tables_show_waiters_and_queue_positions() {
 fn key_can_be_cancelled_before_or_after_its_acquire() {
     let local = Local::start();
     let run = run(&local, "holder");
-    let wish = |key: &str| {
+    let spec = |key: &str| {
         let mut command = local.command(&["lease", "acquire", "--run", &run, "--scope", SCOPE]);
         command.args(["--idempotency-key", key]).output().unwrap()
     };
-    assert!(wish("k-1").status.success());
+    assert!(spec("k-1").status.success());
     let cancelled = local.json(&["lease", "cancel", "k-1", "--run", &run]);
     assert_eq!(cancelled["outcome"], "released");
     let prevented = local.command(&["lease", "cancel", "k-2", "--run", &run]).output().unwrap();
     assert!(stdout(&prevented).contains("prevented"), "{}", stdout(&prevented));
-    let refused = wish("k-2");
+    let refused = spec("k-2");
     assert_eq!(refused.status.code(), Some(3), "{}", stderr(&refused));
     assert!(stderr(&refused).contains("canceled"));
 }

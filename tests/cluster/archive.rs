@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 /// Number of workers that end operations concurrently.
 const WORKERS: usize = 16;
 
-fn wish(resource: &str, business_key: Option<&str>, command: &str) -> CreateOperation {
+fn operation_spec(resource: &str, business_key: Option<&str>, command: &str) -> CreateOperation {
     let body =
         json!({"resource": resource, "action": "create", "command": command, "business_key": business_key});
     serde_json::from_value(body).unwrap()
@@ -29,8 +29,8 @@ async fn end_many(client: &Client) {
         let client = client.clone();
         workers.spawn(async move {
             for number in 0..=MAX_RECENT_OPERATIONS / WORKERS {
-                let wish = wish(&format!("other/{worker}-{number}"), None, "nothing");
-                let claimed = client.create_operation(&wish, fresh_key()).await.unwrap().body;
+                let spec = operation_spec(&format!("other/{worker}-{number}"), None, "nothing");
+                let claimed = client.create_operation(&spec, fresh_key()).await.unwrap().body;
                 client.cancel_operation(claimed.id).await.unwrap();
             }
         });
@@ -55,8 +55,8 @@ impl Known {
     async fn new(cluster: &Cluster) -> Self {
         let (run, client) = cluster.run().await;
         let lease = acquire(&client, "ticket/1", 600_000).await;
-        let (wish, key) = (wish("ticket/1", Some("event-1"), "first"), fresh_key());
-        let claim = async || client.create_operation(&wish, key.clone()).await.ok();
+        let (spec, key) = (operation_spec("ticket/1", Some("event-1"), "first"), fresh_key());
+        let claim = async || client.create_operation(&spec, key.clone()).await.ok();
         let id = until(claim).await.body.id;
         client.start_operation(id, Some(lease.id), None).await.unwrap();
         let result = serde_json::from_value(json!({"status": 201, "reference": "T-1"})).unwrap();
@@ -91,7 +91,7 @@ impl Known {
 
     async fn key_is_answered(&self, client: &Client) {
         let claim = async |business_key, command, key| {
-            client.create_operation(&wish("ticket/1", business_key, command), key).await
+            client.create_operation(&operation_spec("ticket/1", business_key, command), key).await
         };
         let again = claim(Some("event-1"), "first", self.key.clone()).await.unwrap().body;
         assert_eq!(again, Operation { outcome: Some(ClaimOutcome::Replayed), ..self.operation.clone() });

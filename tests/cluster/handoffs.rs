@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 const WAITERS: usize = 32;
 const SCOPE: &str = "svc/orders";
 
-fn wish(scope: &str) -> AcquireLease {
+fn lease_spec(scope: &str) -> AcquireLease {
     let body = serde_json::json!({"write_set": [{"scope": scope, "mode": "exclusive"}],
         "ttl_ms": 60_000, "wait_ms": 120_000});
     serde_json::from_value(body).unwrap()
@@ -49,7 +49,7 @@ async fn assert_fifo_across_leader_change(cluster: &mut Cluster) {
         let (run, client) = cluster.run().await;
         let asks = client.clone();
         let mut asked = JoinSet::new();
-        asked.spawn(async move { asks.acquire(&wish(SCOPE), None).await });
+        asked.spawn(async move { asks.acquire(&lease_spec(SCOPE), None).await });
         waiting.push((run.id, client, asked));
         until(async || queue(&holder).await.filter(|waiting| waiting.len() == number)).await;
     }
@@ -82,7 +82,7 @@ async fn waiter_keeps_its_position_when_failing_over_to_another_node() {
     for number in 1..=6 {
         let (run, client) = cluster.run().await;
         let mut asked = JoinSet::new();
-        asked.spawn(async move { client.acquire(&wish(SCOPE), None).await });
+        asked.spawn(async move { client.acquire(&lease_spec(SCOPE), None).await });
         waiting.push((run.id, asked));
         until(async || queue(&holder).await.filter(|waiting| waiting.len() == number)).await;
     }

@@ -23,7 +23,7 @@ fn ids(status: &ClusterStatus) -> Vec<u64> {
     status.nodes.iter().map(|node| node.id).collect()
 }
 
-fn wish(cluster: &Cluster, id: u64) -> AddMember {
+fn member_spec(cluster: &Cluster, id: u64) -> AddMember {
     AddMember { id, peer: cluster.peer(id), learner: false }
 }
 
@@ -117,7 +117,7 @@ async fn dead_node_is_replaced_under_load_and_its_id_is_never_reused() {
         take_in(&cluster, newcomer).await;
         members.push(newcomer);
         let operator = cluster.client(&cluster.operator);
-        let again = operator.add_member(&wish(&cluster, newcomer)).await.unwrap().body;
+        let again = operator.add_member(&member_spec(&cluster, newcomer)).await.unwrap().body;
         assert!(again.voter, "asked again, it is done");
         load.goes_on().await;
         let seen = status(&cluster, newcomer).await;
@@ -126,7 +126,7 @@ async fn dead_node_is_replaced_under_load_and_its_id_is_never_reused() {
 
         cluster.spawn(victim, false);
         let refused = until(async || {
-            let refused = operator.add_member(&wish(&cluster, victim)).await.unwrap_err();
+            let refused = operator.add_member(&member_spec(&cluster, victim)).await.unwrap_err();
             refused.problem().cloned()
         });
         let refused = refused.await;
@@ -261,25 +261,25 @@ async fn only_empty_nodes_can_join_and_membership_changes_do_not_overlap() {
     cluster.leader().await;
     let newcomer = cluster.spawn_newcomer();
     let operator = cluster.client(&cluster.operator);
-    let learner = AddMember { learner: true, ..wish(&cluster, newcomer) };
+    let learner = AddMember { learner: true, ..member_spec(&cluster, newcomer) };
     let added = until(async || operator.add_member(&learner).await.ok()).await.body;
     assert!(!added.voter);
     let unfit = |id, peer| AddMember { id, peer, learner: false };
-    for wish in [
+    for spec in [
         unfit(2, cluster.peer(newcomer)),
         unfit(9, cluster.peer(newcomer)),
         unfit(9, "127.0.0.1:1".to_owned()),
-        AddMember { learner: true, ..wish(&cluster, 2) },
+        AddMember { learner: true, ..member_spec(&cluster, 2) },
     ] {
-        assert_eq!(code(operator.add_member(&wish).await), Some(ErrorCode::InvalidTransition), "{wish:?}");
+        assert_eq!(code(operator.add_member(&spec).await), Some(ErrorCode::InvalidTransition), "{spec:?}");
     }
-    assert!(operator.add_member(&wish(&cluster, newcomer)).await.unwrap().body.voter);
+    assert!(operator.add_member(&member_spec(&cluster, newcomer)).await.unwrap().body.voter);
 
     // A node that accepts connections but never responds keeps the first change in progress.
     let silent = cluster.spawn_newcomer();
     until(async || cluster.log(silent).contains("the node is up").then_some(())).await;
     cluster.signal(silent, Signal::STOP);
-    let (leader, busy) = (cluster.leader_of(&[1, 2, 3, newcomer]).await, wish(&cluster, silent));
+    let (leader, busy) = (cluster.leader_of(&[1, 2, 3, newcomer]).await, member_spec(&cluster, silent));
     until(async || {
         // The two requests may arrive in either order and may not overlap.
         let (added, moved) = tokio::join!(operator.add_member(&busy), operator.move_leader(leader));

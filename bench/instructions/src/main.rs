@@ -54,8 +54,8 @@ fn cycle(count: usize) -> Result<()> {
     let (mut world, run, _) = populated_world()?;
     for one in 0..count {
         let id = LeaseId::from_bits(world.id());
-        let wish = acquire_operation(id, None, &[entry("release/prod-eu", Mode::Exclusive)], TTL_MS);
-        let acquired = world.ask(Actor::Run(run), Some(key(&format!("{one:032}"), 1)), wish).reply;
+        let spec = acquire_operation(id, None, &[entry("release/prod-eu", Mode::Exclusive)], TTL_MS);
+        let acquired = world.ask(Actor::Run(run), Some(key(&format!("{one:032}"), 1)), spec).reply;
         let released = world.ask(Actor::Run(run), None, RequestKind::Release { lease: id }).reply;
         black_box(acquired.and(released)).map_err(|refusal| anyhow::anyhow!("{refusal:?}"))?;
     }

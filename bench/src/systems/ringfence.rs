@@ -313,8 +313,8 @@ enum Job {
 impl Agent {
     async fn work(&mut self) -> Result<u32> {
         match &mut self.job {
-            Job::Cycle(wish) => {
-                let lease = self.api.acquire(wish, None).await?.body;
+            Job::Cycle(spec) => {
+                let lease = self.api.acquire(spec, None).await?.body;
                 self.api.release(lease.id).await?;
             }
             Job::Owner(resource) => {

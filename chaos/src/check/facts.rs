@@ -175,10 +175,10 @@ impl<'a> HistoryIndex<'a> {
                     if let (Some(node), Some(_)) = (operation.node, operation.place) {
                         self.answers.entry(node).or_default().push(at_us);
                     }
-                    if let (Invocation::Acquire(wish), Outcome::Held { lease, fence, .. }) =
+                    if let (Invocation::Acquire(spec), Outcome::Held { lease, fence, .. }) =
                         (operation.asked, outcome)
                     {
-                        let grant = Grant { run: wish.run, fence: *fence, write_set: &wish.write_set };
+                        let grant = Grant { run: spec.run, fence: *fence, write_set: &spec.write_set };
                         self.given.insert(*lease, grant);
                     }
                 }

@@ -131,14 +131,14 @@ impl HistoryBuilder {
     }
 
     fn acquire_set(&mut self, workload: &str, key: &str, write_set: Vec<WriteSetEntry>) {
-        let wish = LeaseRequest {
+        let spec = LeaseRequest {
             key: key.to_owned(),
             run: RunId::from_bits(1),
             write_set,
             ttl_ms: 1000,
             wait_ms: 0,
         };
-        self.operation(None, workload, Invocation::Acquire(wish));
+        self.operation(None, workload, Invocation::Acquire(spec));
     }
 
     fn holds(&mut self, number: u32, fence_: u64, expires_in_ms: u64) -> &mut Self {

@@ -15,11 +15,11 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 async fn add_spare(scene: &mut Scenario) -> Result<u64> {
     let node = scene.spares.pop().context("no spare node remains")?;
     scene.bed.start_node(node)?;
-    let wish = AddMember { id: node, peer: scene.bed.peer(node), learner: false };
+    let spec = AddMember { id: node, peer: scene.bed.peer(node), learner: false };
     let operator = scene.stage.access.operator()?;
     let started = Instant::now();
     loop {
-        match operator.add_member(&wish).await {
+        match operator.add_member(&spec).await {
             Ok(added) if added.body.voter => break,
             Err(error) if started.elapsed() > CHANGE_TIMEOUT => {
                 return Err(error).context("failed to add a member");

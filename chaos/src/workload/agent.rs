@@ -5,7 +5,7 @@ use crate::{
     target::Write,
 };
 use rand::{RngExt, rngs::SmallRng};
-use ringfence_client::{Answer, Client, Error, fresh_key};
+use ringfence_client::{ApiResponse, Client, Error, fresh_key};
 use ringfence_protocol::{
     ErrorCode, Fence, Mode, ResourceId, RunId, Scope,
     body::{AcquireLease, Actions, Lease, LeaseState, RenewLease, WriteSetEntry},
@@ -60,8 +60,8 @@ impl Agent {
     }
 
     /// Returns whether a request belongs to the agent's current run and can therefore be retried.
-    pub(crate) fn can_retry(&self, wish: &LeaseRequest) -> bool {
-        self.run.as_ref().is_some_and(|(run, _)| *run == wish.run)
+    pub(crate) fn can_retry(&self, spec: &LeaseRequest) -> bool {
+        self.run.as_ref().is_some_and(|(run, _)| *run == spec.run)
     }
 
     pub(crate) fn should_stop(&self) -> bool {
@@ -119,24 +119,24 @@ impl Agent {
 
     /// Acquires a lease. Passing the same request again retries it, which only the same run can do because
     /// keys are scoped to a run.
-    pub(crate) async fn acquire(&mut self, wish: &LeaseRequest) -> Option<HeldLease> {
+    pub(crate) async fn acquire(&mut self, spec: &LeaseRequest) -> Option<HeldLease> {
         let (run, client) = self.client().await?;
-        if run != wish.run {
+        if run != spec.run {
             return None;
         }
-        let op = self.record_invocation(Invocation::Acquire(wish.clone()));
+        let op = self.record_invocation(Invocation::Acquire(spec.clone()));
         let body = AcquireLease {
             run: None,
-            write_set: wish.write_set.clone(),
-            ttl_ms: Some(wish.ttl_ms),
-            wait_ms: (wish.wait_ms > 0).then_some(wish.wait_ms),
+            write_set: spec.write_set.clone(),
+            ttl_ms: Some(spec.ttl_ms),
+            wait_ms: (spec.wait_ms > 0).then_some(spec.wait_ms),
             max_hold_ms: None,
             stall_ms: None,
             lock_delay_ms: None,
             purpose: None,
             break_glass: None,
         };
-        let key = IdempotencyKey::from_text(&wish.key).ok();
+        let key = IdempotencyKey::from_text(&spec.key).ok();
         let answer = client.acquire(&body, key).await;
         let held = answer.as_ref().ok().and_then(|answer| held(&answer.body));
         self.complete(op, &answer, lease_outcome);
@@ -145,8 +145,8 @@ impl Agent {
 
     /// Acquires an exclusive lease on one scope.
     pub(crate) async fn lock(&mut self, scope: &str, ttl_ms: u64, wait_ms: u64) -> Option<HeldLease> {
-        let wish = self.lease_request(vec![entry(scope, Mode::Exclusive)], ttl_ms, wait_ms).await?;
-        self.acquire(&wish).await
+        let spec = self.lease_request(vec![entry(scope, Mode::Exclusive)], ttl_ms, wait_ms).await?;
+        self.acquire(&spec).await
     }
 
     /// Renews a lease and returns whether it may still be held.
@@ -178,7 +178,7 @@ impl Agent {
     pub(super) fn complete<T>(
         &mut self,
         op: u64,
-        answer: &Result<Answer<T>, Error>,
+        answer: &Result<ApiResponse<T>, Error>,
         read: fn(&T, bool) -> Outcome,
     ) {
         if let Err(Error::Refused { problem, .. }) = answer

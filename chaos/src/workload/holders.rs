@@ -76,8 +76,8 @@ pub(super) async fn trees(mut agent: Agent) {
     while !agent.should_stop() {
         let part = random_write_set(&mut agent);
         let writable: Vec<_> = part.iter().filter(|entry| entry.mode != Mode::Shared).cloned().collect();
-        let Some(wish) = agent.lease_request(part, TTL_MS, 0).await else { return };
-        if let Some(held) = agent.acquire(&wish).await {
+        let Some(spec) = agent.lease_request(part, TTL_MS, 0).await else { return };
+        if let Some(held) = agent.acquire(&spec).await {
             match writable.first().map(|entry| entry.scope.as_str()) {
                 Some(scope) => {
                     let leaf = scope.strip_suffix("/**").map(|branch| format!("{branch}/x"));
@@ -125,8 +125,8 @@ pub(super) async fn late(mut agent: Agent) {
     let resource: ResourceId = own.parse().expect("a resource");
     while !agent.should_stop() {
         let write_set = vec![entry("shift/a/**", Mode::Exclusive), entry(&own, Mode::Exclusive)];
-        let Some(wish) = agent.lease_request(write_set, 1000, 4000).await else { return };
-        if let Some(held) = agent.acquire(&wish).await
+        let Some(spec) = agent.lease_request(write_set, 1000, 4000).await else { return };
+        if let Some(held) = agent.acquire(&spec).await
             && let Some(mut version) = agent.read(&resource).await
         {
             while !agent.should_stop() && agent.write(&held, &resource, version).await {

@@ -45,10 +45,10 @@ async fn process_bill(agent: &mut Agent, matter: String) {
 
 async fn pay(agent: &mut Agent, matter: &str, intent: OperationId) {
     // Optimistic leases do not exclude each other, so the operation itself must enforce a single executor.
-    let Some(wish) = agent.lease_request(vec![entry(matter, Mode::Optimistic)], TTL_MS, 0).await else {
+    let Some(spec) = agent.lease_request(vec![entry(matter, Mode::Optimistic)], TTL_MS, 0).await else {
         return;
     };
-    let Some(held) = agent.acquire(&wish).await else { return };
+    let Some(held) = agent.acquire(&spec).await else { return };
     if !agent.start(intent, &held).await {
         return agent.release(&held).await;
     }
@@ -82,11 +82,11 @@ impl Agent {
             return None;
         }
         let key = IdempotencyKey::from_text(&claim.key).ok()?;
-        let wish = json!({"resource": claim.matter, "action": "pay", "command": {"bill": claim.matter},
+        let spec = json!({"resource": claim.matter, "action": "pay", "command": {"bill": claim.matter},
             "business_key": claim.matter});
-        let wish: CreateOperation = serde_json::from_value(wish).expect("workload requests are valid");
+        let spec: CreateOperation = serde_json::from_value(spec).expect("workload requests are valid");
         let op = self.record_invocation(Invocation::Claim(claim.clone()));
-        let answer = client.create_operation(&wish, key).await;
+        let answer = client.create_operation(&spec, key).await;
         let intent = answer.as_ref().ok().map(|answer| answer.body.clone().into());
         self.complete(op, &answer, intent_outcome);
         intent

@@ -9,8 +9,8 @@ pub(super) async fn count(mut agent: Agent) {
     let resource: ResourceId = "register/a".parse().expect("a resource");
     while !agent.should_stop() {
         let write_set = vec![entry("register/a", Mode::Optimistic)];
-        let Some(wish) = agent.lease_request(write_set, 5000, 0).await else { return };
-        if let Some(held) = agent.acquire(&wish).await {
+        let Some(spec) = agent.lease_request(write_set, 5000, 0).await else { return };
+        if let Some(held) = agent.acquire(&spec).await {
             for _ in 0..agent.random.random_range(5..20) {
                 if let Some(version) = agent.read(&resource).await {
                     agent.pause(0, 40).await;

@@ -1,8 +1,8 @@
 //! The journal's hash chain and Merkle tree.
 use crate::{
+    encryption::hex,
     link::{self, Body, Link},
     merkle::{Hash, Tree, read_u64_le},
-    seal::hex,
 };
 use ringfence_protocol::{
     claims::AuditHeadClaims,

@@ -6,18 +6,18 @@
 //! *Invariant:* the stored bytes depend only on the records, the key and the cluster incarnation. This crate
 //! uses no clock or randomness, and performs no I/O except reading an export.
 pub mod chain;
+pub mod encryption;
 pub mod export;
 pub mod link;
 pub mod merkle;
 pub mod record;
 pub mod redaction;
-pub mod seal;
 pub mod verify;
 
 pub use chain::{BrokenChain, Chain, Origin};
+pub use encryption::{AuditKey, KeyError, KeyName, RecordCipher, hex};
 pub use link::{Body, Link};
 pub use merkle::Hash;
-pub use seal::{AuditKey, KeyError, KeyName, RecordCipher, hex};
 pub use verify::{Fault, Trust, Verified, decrypt, verify};
 
 /// The 0.1.0 name of [`BrokenChain`].
@@ -26,3 +26,9 @@ pub use self::BrokenChain as Broken;
 /// The 0.1.0 name of [`RecordCipher`].
 #[deprecated(note = "use `RecordCipher`")]
 pub type Sealer = RecordCipher;
+
+/// The 0.1.0 path of [`crate::encryption`].
+#[deprecated(note = "use `encryption`")]
+pub mod seal {
+    pub use crate::encryption::*;
+}

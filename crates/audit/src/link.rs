@@ -1,7 +1,7 @@
 //! The stored form of a record: ciphertext or a signed tree head, with the hash of the previous record.
 //!
 //! ```text
-//! format u8 · kind u8 · number u64 (little-endian) · hash of the one before (32) · nonce and what is sealed, or the head
+//! format u8 · kind u8 · number u64 (little-endian) · previous hash (32) · nonce and ciphertext, or signed tree head
 //! ```
 use crate::merkle::{self, Hash, read_u64_le};
 

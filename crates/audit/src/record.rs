@@ -1,7 +1,7 @@
 //! The plaintext encoding of an audit record.
 use crate::{
+    encryption::{RecordCipher, hex},
     link::{self, Body, Link},
-    seal::{RecordCipher, hex},
 };
 use ringfence_protocol::body::AuditRecord;
 

@@ -4,9 +4,9 @@
 //! the Merkle root can still be verified. The last line, `{"redactions":"JWS"}`, signs the list of redacted records:
 //! without it, anyone could hide a record by redacting it.
 use crate::{
+    encryption::hex,
     link::{self, Body, Link},
     merkle::Hash,
-    seal::hex,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};

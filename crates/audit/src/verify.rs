@@ -8,11 +8,11 @@
 //! [`Trust::kept`].
 use crate::{
     chain::Chain,
+    encryption::{AuditKey, hex},
     export::{Header, parse_line},
     link::{self, Body, Link},
     merkle::Tree,
     redaction::{REDACTIONS_TYPE, Redactions, parse_trailer},
-    seal::{AuditKey, hex},
 };
 use ringfence_protocol::{
     claims::{AUDIT_HEAD_TYPE, AuditHeadClaims},
@@ -390,7 +390,8 @@ pub fn decrypt(
 ) -> Result<u64, Fault> {
     let (mut sealer, mut opened, mut unreadable) = (None, 0, None);
     verify_each(export, &Trust { keys: None, kept: None }, |header, encoded| {
-        let sealer = sealer.get_or_insert_with(|| crate::seal::RecordCipher::new(key, &header.origin()));
+        let sealer =
+            sealer.get_or_insert_with(|| crate::encryption::RecordCipher::new(key, &header.origin()));
         if let Some(record) = crate::record::open(encoded, sealer) {
             opened += 1;
             return each(&record);

@@ -5,7 +5,7 @@ use crate::{
     error::Error,
     hold::CancelOnDrop,
     query::{LeaseFilter, PageOf, Query, RunFilter},
-    response::Answer,
+    response::ApiResponse,
 };
 use ringfence_protocol::{
     Fence, LeaseId, Reason, ResourceId, RunId, TokenId,
@@ -25,7 +25,7 @@ const BACKUP_DEADLINE: Duration = Duration::from_secs(600);
 const MAX_BACKUP_BYTES: usize = 16 << 30;
 
 /// Result of an API call.
-type Result<T> = std::result::Result<Answer<T>, Error>;
+type Result<T> = std::result::Result<ApiResponse<T>, Error>;
 
 pub(crate) fn keyed(call: Call, key: Option<IdempotencyKey>) -> Call {
     match key {
@@ -168,17 +168,17 @@ impl Client {
 
     /// Checks whether a grant currently permits an action on a resource. Returns [`Error::Refused`] if not.
     pub async fn verify(&self, question: &Verify) -> Result<Verdict> {
-        self.ask(Call::question("/v1/verify", question)).await
+        self.ask(Call::read_only_post("/v1/verify", question)).await
     }
 
     /// Checks a write, including its approval if the request has a key and a fingerprint.
     pub async fn verify_v2(&self, request: &VerifyV2) -> Result<VerdictV2> {
-        self.ask(Call::question("/v1/verify", request)).await
+        self.ask(Call::read_only_post("/v1/verify", request)).await
     }
 
     /// Finds conflicts among jobs and with live leases, and returns a conflict-free schedule.
     pub async fn plan(&self, plan: &Plan) -> Result<Planned> {
-        self.ask(Call::question("/v1/plan", plan)).await
+        self.ask(Call::read_only_post("/v1/plan", plan)).await
     }
 
     /// Creates a token. The secret is returned once and omitted from replays.
@@ -234,7 +234,8 @@ impl Client {
     /// Downloads a backup of the whole state, for `ringfence cluster restore`.
     pub async fn backup(&self) -> Result<bytes::Bytes> {
         // A transfer can take minutes and must not trigger a hedged request.
-        let call = Call::get("/v1/cluster/backup").waiting(BACKUP_DEADLINE).answer_bytes(MAX_BACKUP_BYTES);
+        let call =
+            Call::get("/v1/cluster/backup").waiting(BACKUP_DEADLINE).max_response_bytes(MAX_BACKUP_BYTES);
         self.send(call).await
     }
 

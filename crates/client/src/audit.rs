@@ -4,7 +4,7 @@ use crate::{
     client::Client,
     error::Error,
     query::{PageOf, Query},
-    response::{Answer, ParsedResponse, read_error_response},
+    response::{ApiResponse, ParsedResponse, read_error_response},
     transport::Chunks,
 };
 use bytes::Bytes;
@@ -28,7 +28,7 @@ impl AuditExport {
     ///
     /// # Errors
     /// [`Error::Unreachable`] if the stream breaks or is idle for one minute. Discard the partial export.
-    pub async fn next_piece(&mut self) -> Result<Option<Bytes>, Error> {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
         let frame = timeout(EXPORT_IDLE_TIMEOUT, self.0.frame())
             .await
             .map_err(export_interrupted)?
@@ -62,7 +62,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::send`].
-    pub async fn audit(&self, filter: &AuditFilter) -> Result<Answer<Page<AuditRecord>>, Error> {
+    pub async fn audit(&self, filter: &AuditFilter) -> Result<ApiResponse<Page<AuditRecord>>, Error> {
         let (run, after) =
             (filter.run.map(|run| run.to_string()), filter.after.map(|after| after.to_string()));
         let operation = filter.operation.map(|operation| operation.to_string());
@@ -89,7 +89,11 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::send`].
-    pub async fn run_journal(&self, run: RunId, page: &PageOf) -> Result<Answer<Page<AuditRecord>>, Error> {
+    pub async fn run_journal(
+        &self,
+        run: RunId,
+        page: &PageOf,
+    ) -> Result<ApiResponse<Page<AuditRecord>>, Error> {
         self.ask(Call::get(Query::new(&format!("/v1/runs/{run}/journal")).page(page).build())).await
     }
 
@@ -97,7 +101,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::send`].
-    pub async fn audit_head(&self) -> Result<Answer<AuditHead>, Error> {
+    pub async fn audit_head(&self) -> Result<ApiResponse<AuditHead>, Error> {
         self.ask(Call::get("/v1/audit/head")).await
     }
 

@@ -68,7 +68,7 @@ impl Call {
     }
 
     /// Creates a read-only `POST` request, which needs no key.
-    pub fn question<B: Serialize>(path: impl Into<String>, body: &B) -> Self {
+    pub fn read_only_post<B: Serialize>(path: impl Into<String>, body: &B) -> Self {
         let mut call = Self::renewal(path, body);
         call.changes = false;
         call
@@ -123,7 +123,7 @@ impl Call {
 
     /// Sets the maximum response size in bytes, for unusually large responses.
     #[must_use]
-    pub const fn answer_bytes(mut self, max: usize) -> Self {
+    pub const fn max_response_bytes(mut self, max: usize) -> Self {
         self.most = Some(ResponseLimit(max));
         self
     }

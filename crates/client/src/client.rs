@@ -6,7 +6,7 @@ use crate::{
     error::Error,
     hold::Revocations,
     nodes::{NodeUrl, NodeUrlError, Ring},
-    response::{Answer, Reply, decode},
+    response::{ApiResponse, Reply, decode},
     transport::{Sharing, Tcp, Transport},
 };
 use bytes::Bytes;
@@ -275,7 +275,7 @@ impl Client {
     /// # Errors
     /// See [`Error`]. A timeout or broken connection returns [`Error::Unknown`] if the request may have taken
     /// effect.
-    pub async fn send(&self, call: Call) -> Result<Answer<Bytes>, Error> {
+    pub async fn send(&self, call: Call) -> Result<ApiResponse<Bytes>, Error> {
         self.exchange(call).await.map(|reply| reply.answer)
     }
 
@@ -283,7 +283,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`send`](Self::send). Returns [`Error::Unreadable`] if the body is not a valid `T`.
-    pub async fn ask<T: DeserializeOwned>(&self, call: Call) -> Result<Answer<T>, Error> {
+    pub async fn ask<T: DeserializeOwned>(&self, call: Call) -> Result<ApiResponse<T>, Error> {
         self.send(call).await.and_then(decode)
     }
 

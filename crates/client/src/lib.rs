@@ -9,10 +9,10 @@
 //! let nodes = ["http://127.0.0.1:7101", "http://127.0.0.1:7102", "http://127.0.0.1:7103"];
 //! let client = Client::new(nodes, &std::env::var("RINGFENCE_TOKEN")?)?;
 //!
-//! let wish: AcquireLease = serde_json::from_str(
+//! let spec: AcquireLease = serde_json::from_str(
 //!     r#"{"write_set": [{"scope": "release/prod-eu", "mode": "exclusive", "actions": ["deploy"]}], "ttl_ms": 10000}"#,
 //! )?;
-//! let hold = Hold::new(wish, KeepAlive::default())?;
+//! let hold = Hold::new(spec, KeepAlive::default())?;
 //!
 //! let ran = client
 //!     .run_while_held(hold, |lease: LeaseView| async move {
@@ -94,5 +94,5 @@ pub use hold::{
 pub use nodes::{NodeUrl, NodeUrlError};
 pub use operations::OperationFilter;
 pub use query::{LeaseFilter, PageOf, RunFilter};
-pub use response::Answer;
+pub use response::ApiResponse;
 pub use transport::{Chunks, Exchange, SendError, StreamExchange, Transport};

@@ -8,7 +8,7 @@ use crate::{
     client::Client,
     error::Error,
     query::{PageOf, Query},
-    response::Answer,
+    response::ApiResponse,
 };
 use ringfence_protocol::{
     ApprovalId, LeaseId, OperationId, OperationState, Reason, ResourceId, RunId,
@@ -39,7 +39,7 @@ pub struct OperationFilter {
     pub page: PageOf,
 }
 
-type Result<T> = std::result::Result<Answer<T>, Error>;
+type Result<T> = std::result::Result<ApiResponse<T>, Error>;
 
 /// These methods return the same errors as [`Client::send`].
 impl Client {

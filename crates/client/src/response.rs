@@ -14,7 +14,7 @@ const MAX_ERROR_BODY_BYTES: usize = 1 << 20;
 /// A successful response, with metadata from its headers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Answer<T> {
+pub struct ApiResponse<T> {
     /// The body.
     pub body: T,
     /// The raw body, including fields that `T` does not have.
@@ -33,10 +33,10 @@ pub struct Answer<T> {
     pub etag: Option<String>,
 }
 
-impl<T> Answer<T> {
+impl<T> ApiResponse<T> {
     /// Transforms the body and keeps the metadata.
-    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Answer<U> {
-        Answer {
+    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> ApiResponse<U> {
+        ApiResponse {
             body: change(self.body),
             raw: self.raw,
             status: self.status,
@@ -52,7 +52,7 @@ impl<T> Answer<T> {
 /// A response with the send time of its request.
 #[derive(Debug, Clone)]
 pub(crate) struct Reply {
-    pub(crate) answer: Answer<Bytes>,
+    pub(crate) answer: ApiResponse<Bytes>,
     /// Send time of the attempt that received this response.
     pub(crate) sent: BootInstant,
 }
@@ -60,7 +60,7 @@ pub(crate) struct Reply {
 /// A classified HTTP response.
 #[derive(Debug)]
 pub(crate) enum ParsedResponse {
-    Success(Answer<Bytes>),
+    Success(ApiResponse<Bytes>),
     Problem(Box<Problem>),
     /// A response from outside the API, such as a proxy's error page.
     Foreign {
@@ -72,7 +72,7 @@ pub(crate) enum ParsedResponse {
 pub(crate) fn read(response: http::Response<Bytes>) -> ParsedResponse {
     let (head, body) = response.into_parts();
     if head.status.is_success() {
-        return ParsedResponse::Success(Answer {
+        return ParsedResponse::Success(ApiResponse {
             raw: body.clone(),
             body,
             status: head.status.as_u16(),
@@ -105,7 +105,7 @@ pub(crate) async fn read_error_response(
 }
 
 /// Reads a body as `T`.
-pub(crate) fn decode<T: DeserializeOwned>(response: Answer<Bytes>) -> Result<Answer<T>, Error> {
+pub(crate) fn decode<T: DeserializeOwned>(response: ApiResponse<Bytes>) -> Result<ApiResponse<T>, Error> {
     match serde_json::from_slice(&response.body) {
         Ok(body) => Ok(response.map(|_| body)),
         Err(error) => Err(Error::Unreadable { status: response.status, detail: error.to_string() }),

@@ -14,3 +14,18 @@ pub use super::RecordedResponse as ShownAnswer;
 /// The 0.1.0 name of [`Scenario`](super::Scenario).
 #[deprecated(note = "use `Scenario`")]
 pub use super::Scenario as Scene;
+
+impl super::Kit {
+    /// The 0.1.0 name of [`Self::run`].
+    ///
+    /// # Errors
+    /// See [`Self::run`].
+    #[deprecated(note = "use `run`")]
+    pub async fn play(
+        self,
+        scenarios: &[super::Scenario],
+        on_outcome: impl FnMut(&super::Outcome),
+    ) -> Result<super::Report, ringfence_client::Error> {
+        self.run(scenarios, on_outcome).await
+    }
+}

@@ -56,11 +56,7 @@ impl Kit {
     /// # Errors
     /// Fails if the cluster cannot create runs or issue grants. Failures of the service are part of the
     /// report.
-    pub async fn play(
-        mut self,
-        scenes: &[Scenario],
-        mut told: impl FnMut(&Outcome),
-    ) -> Result<Report, Error> {
+    pub async fn run(mut self, scenes: &[Scenario], mut told: impl FnMut(&Outcome)) -> Result<Report, Error> {
         self.a = self.new_run("A").await.map_err(into_client_error)?;
         self.b = self.new_run("B").await.map_err(into_client_error)?;
         let played = self.run_all(scenes, &mut told).await;

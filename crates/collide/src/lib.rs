@@ -15,7 +15,7 @@
 //! let routes: Routes = std::fs::read_to_string("examples/collide/notification-policy.yaml")?.parse()?;
 //!
 //! let kit = Kit::new(cluster, target, routes);
-//! let report = kit.play(Scenario::ALL, |_| {}).await?;
+//! let report = kit.run(Scenario::ALL, |_| {}).await?;
 //! assert!(report.is_safe(), "{report}");
 //! # Ok(())
 //! # }

@@ -103,7 +103,7 @@ impl State {
 }
 
 impl State {
-    /// Returns the active feature level. This build must stop if it exceeds [`supported`].
+    /// Returns the active feature level. This build must stop if it exceeds [`supported`](crate::level::supported).
     #[must_use]
     pub const fn level(&self) -> u32 {
         self.level

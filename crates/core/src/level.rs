@@ -21,7 +21,7 @@ pub const OPERATIONS: u32 = 2;
 /// Signed audit tree heads and receipts. The level of release 0.1.0.
 pub const JOURNAL: u32 = 3;
 
-/// Peer protocol 10, state extension fields and [`Request::SkipFences`].
+/// Peer protocol 10, state extension fields and [`crate::Request::SkipFences`].
 pub const RECOVERY: u32 = 4;
 
 /// Approval withdrawals, `statement: at_start`, `allow` lists for operations, and stricter policy and key checks.

@@ -2,6 +2,9 @@
 //!
 //! Enums are re-exported, because their variants cannot be imported through a type alias.
 
+/// The 0.1.0 name of [`WriteResponse`](super::WriteResponse).
+#[deprecated(note = "use `WriteResponse`")]
+pub type Answer = super::WriteResponse;
 /// The 0.1.0 name of [`EffectOutcome`](super::EffectOutcome).
 #[deprecated(note = "use `EffectOutcome`")]
 pub use super::EffectOutcome as Ended;
@@ -88,4 +91,40 @@ pub mod key {
 #[deprecated(note = "use `idempotency::response`")]
 pub mod answer {
     pub use crate::idempotency::response::*;
+    /// The 0.1.0 name of [`WriteResponse`].
+    #[deprecated(note = "use `WriteResponse`")]
+    pub type Answer = WriteResponse;
+}
+
+impl super::Guard {
+    /// The 0.1.0 name of [`Self::with_retention`].
+    #[deprecated(note = "use `with_retention`")]
+    #[must_use]
+    pub const fn with_keeping(self, retention: super::RetentionConfig) -> Self {
+        self.with_retention(retention)
+    }
+
+    /// The 0.1.0 name of [`Self::retention`].
+    #[deprecated(note = "use `retention`")]
+    #[must_use]
+    pub const fn keeping(&self) -> super::RetentionConfig {
+        self.retention()
+    }
+}
+
+impl super::Expiry {
+    /// The 0.1.0 name of [`Self::has_expired`].
+    #[deprecated(note = "use `has_expired`")]
+    #[must_use]
+    pub const fn is_over(self, exp: u64, now_unix_ms: u64) -> bool {
+        self.has_expired(exp, now_unix_ms)
+    }
+}
+
+impl<S: super::Transaction> super::Write<S> {
+    /// The 0.1.0 name of [`Self::set_current_version`].
+    #[deprecated(note = "use `set_current_version`")]
+    pub const fn saw(&mut self, version: Option<super::Version>) {
+        self.set_current_version(version);
+    }
 }

@@ -12,7 +12,7 @@ use crate::{
     idempotency::{
         attempt::Attempt,
         preview,
-        response::{Answer, Done},
+        response::{Done, WriteResponse},
     },
     refusal::{Reason, Refusal},
     store::{InProcess, Transaction, poll_once},
@@ -94,8 +94,8 @@ impl Guard {
 
     /// Sets the retention limits for stored responses.
     #[must_use]
-    pub const fn with_keeping(mut self, keeping: RetentionConfig) -> Self {
-        self.keeping = keeping;
+    pub const fn with_retention(mut self, retention: RetentionConfig) -> Self {
+        self.keeping = retention;
         self
     }
 
@@ -117,7 +117,7 @@ impl Guard {
 
     /// Returns the retention limits for stored responses.
     #[must_use]
-    pub const fn keeping(&self) -> RetentionConfig {
+    pub const fn retention(&self) -> RetentionConfig {
         self.keeping
     }
 
@@ -223,7 +223,7 @@ impl Guard {
     ) -> Result<Done, GuardError<S::Error>>
     where
         S: InProcess,
-        W: FnOnce(&mut Write<S>) -> Result<Answer, GuardError<S::Error>>,
+        W: FnOnce(&mut Write<S>) -> Result<WriteResponse, GuardError<S::Error>>,
     {
         poll_once(async {
             match self.admit(transaction, attempt).await? {

@@ -17,7 +17,7 @@
 //!
 //! ```
 //! use ringfence_guard::{
-//!     Answer, Attempt, Command, Guard, Keys, MemoryStore, Outcome, Preconditions, Verifier, Version,
+//!     Attempt, Command, Guard, Keys, MemoryStore, Outcome, Preconditions, Verifier, Version, WriteResponse,
 //!     protocol::idempotency::IdempotencyKey,
 //! };
 //! use std::sync::Arc;
@@ -49,7 +49,7 @@
 //!             return Err(expected.stale(Some(*version)).into());
 //!         }
 //!         (*version, *colour) = (Version::new(version.get() + 1).expect("few changes"), "green");
-//!         Ok(Answer::new(204).at(*version))
+//!         Ok(WriteResponse::new(204).at(*version))
 //!     })
 //! };
 //! let first = change()?;
@@ -62,17 +62,18 @@
 //!
 //! # The fence stream
 //!
-//! The cluster publishes an event when a lease is granted or ends (`GET /v1/fences`). Pass the events to
-//! [`Guard::learn`] to reject stale holders even before a newer holder writes. With `ringfence-client`:
+//! The cluster publishes an event when a lease is granted or ends, or an approval is withdrawn
+//! (`GET /v1/fences?withdrawals=true`). Pass the events to [`Guard::apply_events`] to reject stale holders even
+//! before a newer holder writes. With `ringfence-client`:
 //!
 //! ```text
-//! let mut stream = client.fences(kept_revision);
+//! let mut stream = client.target_events(saved_revision);
 //! loop {
-//!     let told = stream.next().await?;
+//!     let batch = stream.next().await?;
 //!     // Apply the events before saving the revision, so that a failed batch is redelivered.
-//!     guard.learn(sqlite::begin(&mut db)?, &told.events)?;
-//!     if let Some(revision) = told.revision {
-//!         keep(revision);
+//!     guard.apply_events(sqlite::begin(&mut db)?, &batch.events)?;
+//!     if let Some(revision) = batch.revision {
+//!         save(revision);
 //!     }
 //! }
 //! ```
@@ -139,7 +140,7 @@ pub use fence::{Expiry, Permit, decide};
 pub use guard::{Admitted, Guard, RetentionConfig};
 pub use idempotency::attempt::Attempt;
 pub use idempotency::command::{Command, Request};
-pub use idempotency::response::{Answer, Done, Outcome};
+pub use idempotency::response::{Done, Outcome, WriteResponse};
 pub use idempotency::{Holder, Record, RecordId, StoredResponse};
 pub use precondition::etag::Version;
 pub use precondition::{Expected, Freshness, MissingVersion, Preconditions, Versions};

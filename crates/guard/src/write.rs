@@ -12,7 +12,7 @@ use crate::{
         Record, RecordId,
         attempt::Attempt,
         preview,
-        response::{Answer, Done, Outcome},
+        response::{Done, Outcome, WriteResponse},
     },
     precondition::{etag::Version, newest_of},
     refusal::Reason,
@@ -84,7 +84,7 @@ impl<S: Transaction> Write<S> {
     }
 
     /// Records the current version for the preview response.
-    pub const fn saw(&mut self, version: Option<Version>) {
+    pub const fn set_current_version(&mut self, version: Option<Version>) {
         self.seen = version;
     }
 
@@ -118,7 +118,7 @@ impl<S: Transaction> Write<S> {
     /// [`GuardError::Store`] if the store fails, in which case nothing was written.
     pub async fn finish(
         mut self,
-        outcome: Result<Answer, GuardError<S::Error>>,
+        outcome: Result<WriteResponse, GuardError<S::Error>>,
     ) -> Result<Done, GuardError<S::Error>> {
         if self.attempt.preview {
             let refused = match outcome {
@@ -136,7 +136,7 @@ impl<S: Transaction> Write<S> {
                 self.transaction.undo().await?;
                 self.letters.clear();
                 self.changed_fields.clear();
-                self.commit_outcome(OperationState::Failed, Answer::from(&*problem)).await
+                self.commit_outcome(OperationState::Failed, WriteResponse::from(&*problem)).await
             }
             Err(error) => self.abort(error).await,
         }
@@ -162,10 +162,10 @@ impl<S: Transaction> Write<S> {
     async fn commit_outcome(
         mut self,
         state: OperationState,
-        answer: Answer,
+        answer: WriteResponse,
     ) -> Result<Done, GuardError<S::Error>> {
         let now_unix_ms = self.guard.now_unix_ms();
-        self.record.ended(state, &answer, self.guard.keeping().max_answer_bytes, now_unix_ms);
+        self.record.ended(state, &answer, self.guard.retention().max_answer_bytes, now_unix_ms);
         if self.record.made.is_some() {
             let changed = self.changed_fields.iter().take(MAX_CHANGED_FIELDS);
             self.record.changed_fields = changed.cloned().collect();

@@ -30,7 +30,7 @@ pub(super) async fn explain(agent: &Agent, key: &IdempotencyKey, failure: &Agent
     let response = ToolResponse::from_failure(failure).with("key", &key.as_str());
     let record = match agent.refresh(key).await {
         Ok(record) => Some(record),
-        Err(_) => agent.notes().await.into_iter().flatten().find(|record| record.key == *key),
+        Err(_) => agent.records().await.into_iter().flatten().find(|record| record.key == *key),
     };
     let Some((record, operation)) = record.as_ref().and_then(|record| Some((record, record.operation()?)))
     else {

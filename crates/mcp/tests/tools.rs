@@ -77,7 +77,7 @@ async fn key_is_persisted_and_returned_while_the_cluster_is_unreachable() {
         assert_eq!((&told["outcome"], &told["rules"]), (&json!(Outcome::Unknown), &json!(RULES)));
         assert_eq!(told["next"], Outcome::Unknown.rule().then);
         let key = IdempotencyKey::from_text(told["key"].as_str().unwrap()).unwrap();
-        assert_eq!(IntentStore::open(directory.path()).unwrap().note(&key).unwrap().attempts, 1);
+        assert_eq!(IntentStore::open(directory.path()).unwrap().record(&key).unwrap().attempts, 1);
         let again = host.call(tool, arguments).await.structured_content.unwrap();
         assert_eq!(again["key"], told["key"], "{tool}: a host that repeats the call asks under the same key");
     }
@@ -108,7 +108,7 @@ async fn invalid_arguments_are_rejected_before_persisting() {
         };
         assert!(told.contains(said), "{told}");
     }
-    assert_eq!(IntentStore::open(directory.path()).unwrap().notes().unwrap(), []);
+    assert_eq!(IntentStore::open(directory.path()).unwrap().records().unwrap(), []);
 }
 
 #[test]

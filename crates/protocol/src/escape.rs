@@ -22,7 +22,7 @@ impl ResourceId {
     ///
     /// ```
     /// # use ringfence_protocol::ResourceId;
-    /// assert_eq!(ResourceId::from_name("docs/Release RecorderState.md").unwrap().as_str(), "docs/Release~20Notes.md");
+    /// assert_eq!(ResourceId::from_name("docs/Release Notes.md").unwrap().as_str(), "docs/Release~20Notes.md");
     /// ```
     ///
     /// # Errors

@@ -166,7 +166,7 @@ codes! {
         "Check the outcome at the target and resolve the operation. Do not execute it again.";
     InvalidTransition = "invalid_transition", 409, Conflict, Reread, false, "The current state does not allow this transition",
         "Read the current state and check whether the request still applies.";
-    Canceled = "canceled", 409, Conflict, Caller, false, "The request was canceled before it arrived",
+    Canceled = "canceled", 409, Conflict, Caller, false, "The request was canceled",
         "To make the request again, use a new idempotency key.";
     ApprovalRequired = "approval_required", 409, Conflict, Human, false, "The action requires approval",
         "Ask an approver to approve the operation.";
@@ -227,7 +227,7 @@ codes! {
         "Retry with the same Idempotency-Key.";
     Overloaded = "overloaded", 503, Unavailable, Wait, true, "The node is at capacity",
         "See `detail` for the limit that was reached. Retry later with the same Idempotency-Key.";
-    Busy = "busy", 503, Unavailable, Wait, true, "The target database is busy",
+    Busy = "busy", 503, Unavailable, Wait, true, "The target database is busy or the upstream is unavailable",
         "Retry the request later.";
     StorageFull = "storage_full", 503, Unavailable, Operator, true, "The disk is full",
         "Free disk space on the node. No data was lost.";
@@ -325,7 +325,7 @@ pub struct Problem {
     /// Path of the error's documentation page on the node, `/problems/<error>`.
     #[serde(rename = "type")]
     pub type_uri: String,
-    /// Short summary, the same for every occurrence of the code.
+    /// Short summary of the error.
     pub title: String,
     /// The HTTP status.
     pub status: u16,

@@ -6,8 +6,8 @@ use crate::postgres as server;
 
 use cluster::Cluster;
 use ringfence_guard::{
-    Admitted, Answer, Attempt, Command, Expected, Expiry, FenceState, Guard, KnownIncarnation, MemoryStore,
-    ModeMarks, Preconditions, Request, ScopeMarks, decide,
+    Admitted, Attempt, Command, Expected, Expiry, FenceState, Guard, KnownIncarnation, MemoryStore,
+    ModeMarks, Preconditions, Request, ScopeMarks, WriteResponse, decide,
     postgres::{self, FencedUpdate, Prepared, migrate},
     protocol::{Mode, idempotency::IdempotencyKey},
 };
@@ -101,7 +101,7 @@ pub fn in_memory() -> [Cost; 4] {
     let mut store = MemoryStore::new(0_u64);
     let attempt = &attempts(&cluster, 1, 1)[0];
     let replay = timed("a replay from memory", || {
-        guard.write(store.begin(), attempt, |_| Ok(Answer::new(200))).unwrap()
+        guard.write(store.begin(), attempt, |_| Ok(WriteResponse::new(200))).unwrap()
     });
     [decision, known, first, replay]
 }
@@ -170,7 +170,7 @@ async fn guarded(
                     panic!("every attempt has a unique key");
                 };
                 let row = write.fenced_update(&expected, &update, &[&id, &expected], &current, &[&id]).await;
-                write.finish(row.map(|row| Answer::new(204).at(row.get(0)))).await.unwrap();
+                write.finish(row.map(|row| WriteResponse::new(204).at(row.get(0)))).await.unwrap();
             };
         }
         match kind {
@@ -189,7 +189,7 @@ async fn guarded(
                     current_parameters: &[&id],
                     changes: &[],
                 };
-                let response = |row: &Row| Ok(Answer::new(204).at(row.get(0)));
+                let response = |row: &Row| Ok(WriteResponse::new(204).at(row.get(0)));
                 prepared.fenced_update(db, guard, attempt, change, response).await.unwrap();
             }
         }

@@ -1,7 +1,7 @@
 //! Mutation fuzzing for parsers of untrusted input. A parser may reject an input or decode it faithfully, but
 //! must not panic, hang or trust a length field.
 //!
-//! Each test runs for [`RINGFENCE_FUZZ_SECONDS`](seconds) (default: 1). A failure prints the minimal failing
+//! Each test runs for `RINGFENCE_FUZZ_SECONDS` (default: 1). A failure prints the minimal failing
 //! input.
 use proptest::{
     prelude::*,

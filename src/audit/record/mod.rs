@@ -432,12 +432,12 @@ fn of_intent(at: Timestamp, intent: OperationRequest) -> AuditRecord {
         ..http_record(at, event, "POST", route)
     };
     match intent {
-        OperationRequest::Claim { fingerprint, wish, .. } => AuditRecord {
-            resource: Some(wish.resource.scope()),
-            action: Some(wish.action),
+        OperationRequest::Claim { fingerprint, spec, .. } => AuditRecord {
+            resource: Some(spec.resource.scope()),
+            action: Some(spec.action),
             fingerprint: Some(fingerprint.to_string()),
-            undoes: wish.undoes,
-            precondition: wish.expected_version.and_then(|version| version.as_str().parse().ok()),
+            undoes: spec.undoes,
+            precondition: spec.expected_version.and_then(|version| version.as_str().parse().ok()),
             ..http_record(at, "operation.create", "POST", "/v1/operations")
         },
         OperationRequest::Start { operation, .. } => {

@@ -175,7 +175,7 @@ pub(crate) async fn run(
 async fn save(mut export: AuditExport, file: &Path) -> Result<(), Failure> {
     let failed = |error| unusable(file, error);
     let mut new = AtomicFile::begin(file).map_err(failed)?;
-    while let Some(piece) = export.next_piece().await? {
+    while let Some(piece) = export.next_chunk().await? {
         new.file.write_all(&piece).map_err(failed)?;
     }
     new.file.sync_all().and_then(|()| new.commit()).map_err(failed)

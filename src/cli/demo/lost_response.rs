@@ -16,7 +16,7 @@ const SCOPE: &str = "release/prod-ap";
 pub(super) async fn run_scenario(world: &DemoContext) -> Result<Verdict, Failure> {
     print_line("\n== 4. The response to an acquire request is lost: a retry returns the same lease")?;
     let a = world.actor("A", "roll out d4e5f6").await?;
-    let b = world.actor("B", "look after the neighbours").await?;
+    let b = world.actor("B", "update another policy").await?;
     let request = world.acquire_request(&a, SCOPE, "exclusive", LONG_TTL_MS);
     request.print(a.name)?;
     let connection = request.start().await.map_err(|error| Failure::local("sending", error))?;

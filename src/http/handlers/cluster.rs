@@ -25,7 +25,7 @@ const MAX_ADDRESS_BYTES: usize = 260;
 ///
 /// The node must be running with an empty data directory. It joins as a learner and becomes a voter once it
 /// has caught up. Repeating the request resumes the change, and has no effect once it is complete. The ID of
-/// a removed node cannot be reused.
+/// a removed node cannot be reused. With an existing member's ID, this changes its peer address.
 #[utoipa::path(post, path = "/v1/cluster/members", operation_id = "add_member", tag = "cluster",
     request_body = AddMember, responses(
     (status = 200, body = NodeStatus, description = "The node is a member with the requested role."),

@@ -29,7 +29,8 @@ pub(crate) async fn live() -> Response {
 
 /// Check readiness.
 ///
-/// A node is ready if it knows a leader and has applied all acknowledged writes.
+/// A node is ready if it knows a leader, has applied all acknowledged writes and has its audit journal and
+/// archive.
 #[utoipa::path(get, path = "/readyz", operation_id = "get_readiness", tag = "node",
     responses((status = 200, body = String, content_type = "text/plain", description = "The node is ready to serve requests.")))]
 pub(crate) async fn ready(State(app): State<Arc<App>>) -> Response {

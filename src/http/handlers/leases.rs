@@ -104,7 +104,7 @@ pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
 
 /// Get a lease.
 ///
-/// An ended lease and its `reason` remain readable for at least 10 minutes.
+/// An ended lease and its `reason` normally remain readable for 10 minutes.
 ///
 /// `grant` is `null` unless the caller polls its own lease with `wait_ms` and the lease is granted before or
 /// during the poll. A waiting lease stays in the queue as long as its run, or the run's creator, polls it at

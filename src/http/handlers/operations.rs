@@ -47,7 +47,7 @@ pub(crate) async fn create(
         id: OperationId::from_bits(ids::ulid_bits()),
         approval: ApprovalId::from_bits(ids::ulid_bits()),
         fingerprint,
-        wish: Box::new(spec),
+        spec: Box::new(spec),
     };
     let response = ApiResponse { key_warning, ..write(&call, intent).await? };
     // The state machine keeps neither field for an archived operation.

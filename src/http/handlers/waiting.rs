@@ -51,7 +51,7 @@ pub(crate) async fn for_grant(
         Some(WaitOutcome::Granted { log_ms }) => {
             granted(call, lease, waiting.log_ms, log_ms.saturating_sub(waiting.log_ms))
         }
-        Some(WaitOutcome::LookAnew) => {
+        Some(WaitOutcome::Recheck) => {
             local_outcome(call, lease, waiting.log_ms)?.ok_or_else(|| still_queued_error(lease))
         }
         Some(WaitOutcome::Lost) | None => Err(still_queued_error(lease)),
@@ -80,7 +80,7 @@ pub(crate) async fn follow(
         Some(WaitOutcome::Granted { log_ms }) => {
             granted(call, lease, seen_ms, log_ms.saturating_sub(seen_ms)).map(Some)
         }
-        Some(WaitOutcome::LookAnew | WaitOutcome::Lost) | None => local_outcome(call, lease, seen_ms),
+        Some(WaitOutcome::Recheck | WaitOutcome::Lost) | None => local_outcome(call, lease, seen_ms),
     };
     granted.ok().flatten().map_or_else(|| current_lease(call, lease), Ok)
 }

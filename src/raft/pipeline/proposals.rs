@@ -101,16 +101,16 @@ pub(crate) async fn run(shared: Arc<Shared>, mut waiting: mpsc::Receiver<Proposa
             batch.push(next);
         }
         // A request is reported as not applied only if it never will be, even if its caller stopped waiting.
-        let (under_way, decided) = oneshot::channel();
+        let (batch_guard, decided) = oneshot::channel();
         last = Some(decided);
-        submit(&shared, &mut batch, &tasks, under_way).await;
+        submit(&shared, &mut batch, &tasks, batch_guard).await;
     }
 }
 
 /// A guard that is dropped when a batch gets its first outcome or is not proposed.
 type InFlightGuard = oneshot::Sender<Infallible>;
 
-async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, under_way: InFlightGuard) {
+async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, batch_guard: InFlightGuard) {
     let Some(term) = shared.wait_for_ready_term(LEADER_READY_TIMEOUT).await else {
         refuse(batch, Unavailable::NoLeader);
         return;
@@ -147,7 +147,7 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
             tasks.spawn(
                 "outcomes",
                 ExitPolicy::Fine,
-                deliver_outcomes(outcomes, proposed, waiting, under_way),
+                deliver_outcomes(outcomes, proposed, waiting, batch_guard),
             );
         }
         Err(error) => {
@@ -207,11 +207,11 @@ async fn deliver_outcomes(
     outcomes: Outcomes,
     proposed: Instant,
     waiting: Vec<oneshot::Sender<Result<Applied, Unavailable>>>,
-    under_way: InFlightGuard,
+    batch_guard: InFlightGuard,
 ) {
     // The stream ends early if Raft stops, but is still polled once per remaining caller.
     let mut outcomes = outcomes.fuse();
-    let mut under_way = Some(under_way);
+    let mut batch_guard = Some(batch_guard);
     for (told, response) in waiting.into_iter().enumerate() {
         if told > 0 && told.is_multiple_of(RESULTS_PER_YIELD) {
             tokio::task::yield_now().await;
@@ -229,7 +229,7 @@ async fn deliver_outcomes(
             | Some(Err(_))
             | None => Err(Unavailable::Uncertain),
         };
-        drop(under_way.take());
+        drop(batch_guard.take());
         Stage::Log.record_since(proposed);
         // The caller may have timed out.
         response.send(outcome).ok();
@@ -245,14 +245,14 @@ mod tests {
     async fn next_batch_can_start_before_all_results_are_delivered() {
         let (waiting, mut responses): (Vec<_>, Vec<_>) =
             (0..=RESULTS_PER_YIELD).map(|_| oneshot::channel()).unzip();
-        let (under_way, decided) = oneshot::channel();
+        let (batch_guard, decided) = oneshot::channel();
         let next = async {
             decided.await.unwrap_err();
             responses.iter_mut().filter_map(|response| response.try_recv().ok()).count()
         };
         let outcomes = futures_util::stream::empty().boxed();
         let ((), told) =
-            tokio::join!(deliver_outcomes(outcomes, clock::monotonic(), waiting, under_way), next);
+            tokio::join!(deliver_outcomes(outcomes, clock::monotonic(), waiting, batch_guard), next);
         assert_eq!(told, RESULTS_PER_YIELD);
     }
 

@@ -35,7 +35,7 @@ pub enum WaitOutcome {
         log_ms: u64,
     },
     /// The lease left the queue without a grant, or its outcome is unknown. The caller must reread the state.
-    LookAnew,
+    Recheck,
     /// This node can no longer replicate keepalives for its waiters.
     Lost,
 }
@@ -85,7 +85,7 @@ impl WaiterRegistry {
         for event in events {
             match event {
                 Event::Granted { lease, .. } => self.notify_lease(*lease, WaitOutcome::Granted { log_ms }),
-                Event::LeftQueue { lease, .. } => self.notify_lease(*lease, WaitOutcome::LookAnew),
+                Event::LeftQueue { lease, .. } => self.notify_lease(*lease, WaitOutcome::Recheck),
                 Event::Queued { .. }
                 | Event::Ended { .. }
                 | Event::RunOver { .. }
@@ -103,7 +103,7 @@ impl WaiterRegistry {
     }
 
     pub(crate) fn request_recheck(&self) {
-        self.notify_all(WaitOutcome::LookAnew);
+        self.notify_all(WaitOutcome::Recheck);
     }
 
     fn notify_all(&self, settled: WaitOutcome) {
@@ -146,7 +146,7 @@ impl WaiterHandle {
     pub async fn settled(&mut self) -> WaitOutcome {
         // The sender lives as long as this registration.
         match self.settled.wait_for(Option::is_some).await {
-            Ok(settled) => settled.unwrap_or(WaitOutcome::LookAnew),
+            Ok(settled) => settled.unwrap_or(WaitOutcome::Recheck),
             Err(_) => WaitOutcome::Lost,
         }
     }
@@ -259,8 +259,8 @@ mod tests {
         let (a, b) = (LeaseId::from_bits(1), LeaseId::from_bits(2));
         let (mut first, mut second, other) = (waits.register(a), waits.register(a), waits.register(b));
         waits.notify_events(7, &[left(a)]);
-        assert_eq!(first.settled().await, WaitOutcome::LookAnew);
-        assert_eq!(second.settled().await, WaitOutcome::LookAnew);
+        assert_eq!(first.settled().await, WaitOutcome::Recheck);
+        assert_eq!(second.settled().await, WaitOutcome::Recheck);
         assert!(other.settled.borrow().is_none());
         drop(first);
         assert_eq!(waits.awaited_leases().len(), 2, "the second one still waits for it");

@@ -129,10 +129,9 @@ pub(crate) async fn fetch(shared: Arc<Shared>, journals: Journals, which: Journa
     while progress.wait_for(|progress| progress.lacks_through.is_some()).await.is_ok() {
         // Prefer peers that can continue from the local end. If all have pruned past it, discard the old
         // local records too.
-        for may_begin_anew in [false, true] {
+        for may_restart in [false, true] {
             for (node, member) in peer_status::others(&shared) {
-                if let Err(error) = fetch_from(&shared, (journal, which), node, &member, may_begin_anew).await
-                {
+                if let Err(error) = fetch_from(&shared, (journal, which), node, &member, may_restart).await {
                     tracing::debug!(node, ?which, %error, "failed to fetch journal records from a peer");
                 }
             }
@@ -159,7 +158,7 @@ async fn fetch_from(
     (journal, which): (&Journal, JournalKind),
     node: u64,
     member: &Member,
-    may_begin_anew: bool,
+    may_restart: bool,
 ) -> Result<(), PeerError> {
     let progress = journal.progress();
     let lacks = || {
@@ -176,7 +175,7 @@ async fn fetch_from(
         let question = Envelope { id: 0, body: ForwardRequest::Journal { which, after, through } };
         let response: Envelope<ForwardResponse> = connection.send_request(&question, FETCH_TIMEOUT).await?;
         let ForwardResponse::Journal(Some(part)) = response.body else { return Ok(()) };
-        if after > 0 && part.begins.is_some() && !may_begin_anew {
+        if after > 0 && part.begins.is_some() && !may_restart {
             return Ok(());
         }
         if !journal.submit_chunk(after, through, part).await.unwrap_or(false) {

@@ -44,7 +44,7 @@ impl Agent {
     ) -> Result<IntentRecord, AgentError> {
         let was_held = matches!(record.standing, Some(IntentStatus { heard: LastResponse::Lease(_), .. }));
         let run = match &record.intent {
-            Intent::Lease(request) if !was_held && !record.is_over() => request.run,
+            Intent::Lease(request) if !was_held && !record.has_ended() => request.run,
             Intent::Lease(_) | Intent::Operation(_) => return self.resume(record).await,
         };
         let key = record.key.clone();

@@ -65,7 +65,7 @@ impl Agent {
     ///
     /// # Errors
     /// See [`start`](Self::start) and [`finish`](Self::finish). Call again to resume.
-    pub async fn carry_out<W: Future<Output = WriteOutcome>>(
+    pub async fn execute<W: Future<Output = WriteOutcome>>(
         &self,
         key: &IdempotencyKey,
         lease: Option<LeaseId>,
@@ -113,7 +113,7 @@ impl Agent {
             .clone()
             .map(NextAction::End)
             .or_else(|| next(record))
-            .filter(|_| !record.is_over())
+            .filter(|_| !record.has_ended())
         {
             Some(NextAction::End(ending)) => self.finish(&record.key, &ending).await.map(Some),
             Some(NextAction::Stuck(why)) => self.mark_unknown(&record.key, &why).await.map(Some),
@@ -131,7 +131,7 @@ impl Agent {
     ///
     /// # Errors
     /// [`AgentError::Notebook`]. The write must not be sent in that case.
-    pub async fn hand_out(&self, key: &IdempotencyKey) -> Result<bool, AgentError> {
+    pub async fn mark_dispatched(&self, key: &IdempotencyKey) -> Result<bool, AgentError> {
         Ok(self.begin_write(key, Route::TakesKeys, 0).await?.is_some_and(|(_, was_in_doubt)| !was_in_doubt))
     }
 

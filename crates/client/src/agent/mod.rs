@@ -2,15 +2,15 @@
 //! context is lost.
 //!
 //! ```no_run
-//! use ringfence_client::{Client, agent::{Agent, Notebook, Outcome}};
+//! use ringfence_client::{Client, agent::{Agent, IntentStore, Outcome}};
 //!
-//! # async fn example(client: Client, wish: ringfence_protocol::body::CreateOperation) -> Result<(), Box<dyn std::error::Error>> {
-//! let agent = Agent::new(client, Notebook::open("/var/lib/my-task/notebook")?);
+//! # async fn example(client: Client, spec: ringfence_protocol::body::CreateOperation) -> Result<(), Box<dyn std::error::Error>> {
+//! let agent = Agent::new(client, IntentStore::open("/var/lib/my-task/intents")?);
 //! // If this step runs again, it returns the outcome of the first run.
-//! let note = agent.once("step-2/deploy".parse()?, wish).await?;
-//! if note.outcome() == Outcome::Unknown {
-//!     let note = agent.retry(&note.key).await?; // Reuses the key, even after a restart.
-//!     println!("{}", note.rule().then);
+//! let record = agent.once("step-2/deploy".parse()?, spec).await?;
+//! if record.outcome() == Outcome::Unknown {
+//!     let record = agent.retry(&record.key).await?; // Reuses the key, even after a restart.
+//!     println!("{}", record.rule().then);
 //! }
 //! # Ok(())
 //! # }
@@ -18,7 +18,7 @@
 //!
 //! [`Agent`] persists an intent record before it sends a request. It guarantees that:
 //!
-//! - Every attempt at an action uses the same key, even from a process that has only the [`Notebook`].
+//! - Every attempt at an action uses the same key, even from a process that has only the [`IntentStore`].
 //! - An operation that may have been sent is looked up before it is retried.
 //! - A request known to have completed or been rejected is never retried.
 //! - No new operation duplicates an unfinished one.
@@ -39,7 +39,7 @@ pub use rules::{Outcome, RULES, Rule};
 pub use steps::StepWrite;
 pub use store::{IntentStore, IntentStoreError};
 
-use crate::{client::Client, error::Error, operations::OperationFilter, response::Answer};
+use crate::{client::Client, error::Error, operations::OperationFilter, response::ApiResponse};
 use ringfence_protocol::{
     ErrorCode, LeaseId, OperationId, OperationState,
     body::{AcquireLease, CompleteOperation, CreateOperation, DoubtOperation, Lease, Operation},
@@ -94,8 +94,8 @@ impl Agent {
     ///
     /// # Errors
     /// [`AgentError::Notebook`].
-    pub async fn notes(&self) -> Result<Vec<IntentRecord>, AgentError> {
-        self.with_store(|store| store.notes()).await
+    pub async fn records(&self) -> Result<Vec<IntentRecord>, AgentError> {
+        self.with_store(|store| store.records()).await
     }
 
     /// Creates an operation with a new key, even if an identical one has already ended.
@@ -171,7 +171,7 @@ impl Agent {
     /// [`AgentError::Call`] if the cluster cannot be read.
     pub async fn refresh(&self, key: &IdempotencyKey) -> Result<IntentRecord, AgentError> {
         let record = self.load_record(key).await?;
-        let Some(known) = record.operation().filter(|_| !record.is_over()) else { return Ok(record) };
+        let Some(known) = record.operation().filter(|_| !record.has_ended()) else { return Ok(record) };
         let current = self.client.operation(known.id).await?.body;
         if current.state == known.state {
             return Ok(record);
@@ -180,7 +180,7 @@ impl Agent {
     }
 
     async fn resume(&self, record: IntentRecord) -> Result<IntentRecord, AgentError> {
-        if record.is_over() {
+        if record.has_ended() {
             return Ok(record);
         }
         match record.intent {
@@ -367,7 +367,7 @@ impl Agent {
         };
         self.change(&record.key, begin).await?;
         let standing = match self.client.acquire(request, Some(record.key.clone())).await {
-            Ok(Answer { body, replayed, .. }) => {
+            Ok(ApiResponse { body, replayed, .. }) => {
                 let outcome = if replayed { Outcome::Replayed } else { Outcome::Created };
                 IntentStatus { outcome, heard: LastResponse::Lease(Box::new(body)) }
             }
@@ -386,7 +386,7 @@ impl Agent {
             let heard = record.standing.as_ref().map(|standing| &standing.heard);
             matches!(heard, Some(LastResponse::Lease(held)) if held.id == lease)
         };
-        if let Some(record) = self.notes().await?.into_iter().find(of_lease) {
+        if let Some(record) = self.records().await?.into_iter().find(of_lease) {
             let heard = LastResponse::Lease(Box::new(ended.clone()));
             self.record_status(&record.key, IntentStatus { outcome: Outcome::Replayed, heard }).await?;
         }
@@ -419,7 +419,7 @@ impl Agent {
     async fn record_response(
         &self,
         key: &IdempotencyKey,
-        response: Result<Answer<Operation>, Error>,
+        response: Result<ApiResponse<Operation>, Error>,
     ) -> Result<IntentRecord, AgentError> {
         self.record_status(key, IntentStatus::of_operation(response?.body)).await
     }
@@ -427,7 +427,7 @@ impl Agent {
     /// Returns the ID of the operation claimed with `key`.
     async fn claimed_operation_id(&self, key: &IdempotencyKey) -> Result<OperationId, AgentError> {
         let mut record = self.load_record(key).await?;
-        if record.operation().is_none() && !record.is_over() {
+        if record.operation().is_none() && !record.has_ended() {
             record = self.resume(record).await?;
         }
         record.operation().map(|operation| operation.id).ok_or(AgentError::NoOperation)
@@ -435,7 +435,7 @@ impl Agent {
 
     async fn load_record(&self, key: &IdempotencyKey) -> Result<IntentRecord, AgentError> {
         let key = key.clone();
-        self.with_store(move |store| store.note(&key)).await
+        self.with_store(move |store| store.record(&key)).await
     }
 
     /// Accesses the intent store on a blocking thread.

@@ -210,7 +210,7 @@ pub struct IntentRecord {
 impl IntentRecord {
     /// Returns whether the intent is known to have ended. An unknown outcome is not final.
     #[must_use]
-    pub fn is_over(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         let Some(IntentStatus { outcome, heard }) = &self.standing else { return false };
         match (outcome, heard) {
             // The rejection concerned the credential, so a retry with another credential may succeed.
@@ -243,7 +243,7 @@ impl IntentRecord {
     pub(super) fn ended_without_effect(&self) -> bool {
         let succeeded =
             self.operation().is_some_and(|operation| operation.state == OperationState::Succeeded);
-        self.is_over() && !succeeded
+        self.has_ended() && !succeeded
     }
 
     /// Returns the outcome of the last attempt. An interrupted attempt is unknown.

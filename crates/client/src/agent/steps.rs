@@ -60,7 +60,7 @@ pub(super) fn next(key: &IdempotencyKey, operation: &Operation, written: &[Compl
     } else if back.iter().any(is_refusal) {
         let refused = refused + 1;
         NextAction::Stuck(format!(
-            "step {refused} was refused, and so was what takes back step {standing}: that step and those before it still stand"
+            "step {refused} and the compensation of step {standing} were rejected; steps 1 to {standing} remain in effect"
         ))
     } else {
         write(operation, standing, Some(written[standing - 1].result.clone().unwrap_or_default()))

@@ -78,7 +78,7 @@ impl IntentStore {
     ///
     /// # Errors
     /// [`IntentStoreError`] if any record is unreadable, because its action may be in progress.
-    pub fn notes(&self) -> Result<Vec<IntentRecord>, IntentStoreError> {
+    pub fn records(&self) -> Result<Vec<IntentRecord>, IntentStoreError> {
         let files = fs::read_dir(&self.folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let files = files.map_err(|source| IntentStoreError::Io { file: self.folder.clone(), source })?;
         let mut files: Vec<PathBuf> = files.into_iter().map(|entry| entry.path()).collect();
@@ -92,7 +92,7 @@ impl IntentStore {
     ///
     /// # Errors
     /// [`IntentStoreError::NoSuchNote`] if there is none, or the error from reading it.
-    pub fn note(&self, key: &IdempotencyKey) -> Result<IntentRecord, IntentStoreError> {
+    pub fn record(&self, key: &IdempotencyKey) -> Result<IntentRecord, IntentStoreError> {
         // Accept only the format of generated keys, to prevent path traversal.
         let is_ours = key.as_str().len() == 32 && key.as_str().bytes().all(|byte| byte.is_ascii_hexdigit());
         if !is_ours {
@@ -126,7 +126,7 @@ impl IntentStore {
     /// a record.
     pub(super) fn once(&self, slot: Slot, intent: Intent) -> Result<Entry, IntentStoreError> {
         let _lock = self.lock()?;
-        let last = self.notes()?.into_iter().rfind(|note| note.slot.as_ref() == Some(&slot));
+        let last = self.records()?.into_iter().rfind(|note| note.slot.as_ref() == Some(&slot));
         match last {
             Some(note) if note.intent.is_equivalent_to(&intent) => Ok(Entry::Known(note)),
             Some(note) if !note.ended_without_effect() => Ok(Entry::Other(note)),
@@ -137,8 +137,8 @@ impl IntentStore {
     /// Returns the record of an equivalent pending or held lease, or creates one.
     pub(super) fn lease(&self, intent: Intent) -> Result<IntentRecord, IntentStoreError> {
         let _lock = self.lock()?;
-        let same = |note: &IntentRecord| !note.is_over() && note.intent.is_equivalent_to(&intent);
-        let Some(mut note) = self.notes()?.into_iter().find(same) else { return self.add(None, intent) };
+        let same = |note: &IntentRecord| !note.has_ended() && note.intent.is_equivalent_to(&intent);
+        let Some(mut note) = self.records()?.into_iter().find(same) else { return self.add(None, intent) };
         if note.intent != intent && note.is_key_reusable() {
             note.intent = intent;
             self.write(&note)?;
@@ -148,16 +148,16 @@ impl IntentStore {
 
     fn begin(&self, slot: Option<Slot>, intent: Intent) -> Result<IntentRecord, IntentStoreError> {
         let in_the_way = |note: &IntentRecord| {
-            !note.is_over() && (note.slot == slot || note.intent.is_equivalent_to(&intent))
+            !note.has_ended() && (note.slot == slot || note.intent.is_equivalent_to(&intent))
         };
-        if let Some(first) = self.notes()?.into_iter().find(in_the_way) {
+        if let Some(first) = self.records()?.into_iter().find(in_the_way) {
             return Err(IntentStoreError::NotOver(Box::new(first)));
         }
         self.add(slot, intent)
     }
 
     fn add(&self, slot: Option<Slot>, intent: Intent) -> Result<IntentRecord, IntentStoreError> {
-        let number = self.notes()?.last().map_or(1, |last| last.number.saturating_add(1));
+        let number = self.records()?.last().map_or(1, |last| last.number.saturating_add(1));
         let key = fresh_key();
         let note = IntentRecord {
             number,
@@ -182,7 +182,7 @@ impl IntentStore {
         change: impl FnOnce(&mut IntentRecord) -> T,
     ) -> Result<(IntentRecord, T), IntentStoreError> {
         let _lock = self.lock()?;
-        let mut note = self.note(key)?;
+        let mut note = self.record(key)?;
         let changed = change(&mut note);
         self.write(&note)?;
         Ok((note, changed))

@@ -66,7 +66,7 @@ pub struct Follow<T> {
     client: Client,
     path: String,
     /// Whether to restart from the current state if the revision was compacted.
-    begins_anew: bool,
+    may_restart: bool,
     revision: Option<String>,
     connection: Option<Connection>,
     /// The node that was tried last.
@@ -75,7 +75,7 @@ pub struct Follow<T> {
     forgotten_by: usize,
     /// Whether the node rejected `?withdrawals`, so that this connection omits it.
     is_legacy_node: bool,
-    began_anew: bool,
+    restarted: bool,
     not_before: Instant,
     /// Deadline of the current connection attempt. Stored so that cancelling and calling again does not reset
     /// it.
@@ -115,7 +115,7 @@ impl Client {
 }
 
 impl<T: DeserializeOwned> Follow<T> {
-    pub(crate) fn new(client: Client, path: String, after: Option<String>, begins_anew: bool) -> Self {
+    pub(crate) fn new(client: Client, path: String, after: Option<String>, may_restart: bool) -> Self {
         let now = Instant::now();
         StreamGauge::expect(&path);
         let state = FollowState { connected: false, since: now, revision: after.clone(), trouble: None };
@@ -123,13 +123,13 @@ impl<T: DeserializeOwned> Follow<T> {
         Self {
             client,
             path,
-            begins_anew,
+            may_restart,
             revision: after,
             connection: None,
             asked: 0,
             forgotten_by: 0,
             is_legacy_node: false,
-            began_anew: false,
+            restarted: false,
             not_before: now,
             answer_by: None,
             backoff,
@@ -182,7 +182,7 @@ impl<T: DeserializeOwned> Follow<T> {
             self.state.send_modify(|state| state.revision.clone_from(&revision));
             self.backoff = Backoff::new(self.client.link.ring.len());
         }
-        Ok(EventBatch { events, revision, began_anew: std::mem::take(&mut self.began_anew) })
+        Ok(EventBatch { events, revision, began_anew: std::mem::take(&mut self.restarted) })
     }
 
     /// Opens the stream on a node. The inner error is transient.
@@ -274,12 +274,12 @@ impl<T: DeserializeOwned> Follow<T> {
             return true;
         }
         self.forgotten_by = 0;
-        if !self.begins_anew || self.revision.is_none() {
+        if !self.may_restart || self.revision.is_none() {
             return false;
         }
         tracing::info!(%compacted, "restarting the stream from the current state");
         self.revision = None;
-        self.began_anew = true;
+        self.restarted = true;
         true
     }
 

@@ -1,6 +1,6 @@
 //! The owning handle of a held lease.
 use super::view::{LeaseView, Lost};
-use crate::{error::Error, response::Answer};
+use crate::{error::Error, response::ApiResponse};
 use ringfence_protocol::body::Lease;
 use std::ops::Deref;
 use tokio::task::JoinHandle;
@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 #[non_exhaustive]
 pub enum Ending {
     /// The lease was released. The response contains its final state on the cluster.
-    GivenBack(Box<Answer<Lease>>),
+    GivenBack(Box<ApiResponse<Lease>>),
     /// The lease was already lost.
     WasLost(Lost),
 }

@@ -10,7 +10,7 @@ use crate::{
     client::Client,
     clock::BootInstant,
     error::Error,
-    response::{Answer, Reply, decode},
+    response::{ApiResponse, Reply, decode},
 };
 use bytes::Bytes;
 use ringfence_protocol::{
@@ -242,7 +242,7 @@ fn parse_heartbeat(reply: Reply) -> Result<RenewalOutcomes, Error> {
 
 /// Decodes a response, ignoring unknown end reasons and error codes from a newer node so that they hide
 /// neither an ended lease nor other results.
-fn decode_newer<T: DeserializeOwned>(response: Answer<Bytes>) -> Result<T, Error> {
+fn decode_newer<T: DeserializeOwned>(response: ApiResponse<Bytes>) -> Result<T, Error> {
     let body = response.body.clone();
     let unreadable = match decode(response) {
         Ok(response) => return Ok(response.body),

@@ -41,7 +41,7 @@ struct Member {
     early: BootInstant,
     /// Time at which renewal is due.
     due: BootInstant,
-    under_way: bool,
+    in_progress: bool,
 }
 
 impl Member {
@@ -133,7 +133,7 @@ impl Renewer {
 
     fn keep(&mut self, view: LeaseView, timing: Timing) {
         let now = self.now();
-        let mut member = Member { timing, early: now, due: now, under_way: false, view };
+        let mut member = Member { timing, early: now, due: now, in_progress: false, view };
         member.plan(RenewalAck { sent: now, expires_in: member.view.remaining() + timing.margin }, jitter());
         self.members.insert(member.view.id(), member);
     }
@@ -153,25 +153,25 @@ impl Renewer {
 
     /// Returns the time until the next renewal, capped because timers stop during suspend.
     fn until_due(&self) -> Duration {
-        let idle = self.members.values().filter(|member| !member.under_way);
+        let idle = self.members.values().filter(|member| !member.in_progress);
         let due = idle.map(|member| member.due).min();
         due.map_or(TICK, |due| due.since(self.now()).min(TICK))
     }
 
     fn renew_due(&mut self) {
         let now = self.now();
-        if !self.members.values().any(|member| !member.under_way && member.due <= now) {
+        if !self.members.values().any(|member| !member.in_progress && member.due <= now) {
             return;
         }
         let mut batches: BTreeMap<BatchKey, (bool, Vec<LeaseView>)> = BTreeMap::new();
-        for member in self.members.values_mut().filter(|member| !member.under_way && member.early <= now) {
+        for member in self.members.values_mut().filter(|member| !member.in_progress && member.early <= now) {
             // Check before sending: the lease may have expired during a suspend or process pause.
             if member.view.check().is_err() {
                 // The lease's own task will remove it.
                 member.due = now.plus(TICK);
                 continue;
             }
-            member.under_way = true;
+            member.in_progress = true;
             let (grants, views) = batches.entry(BatchKey::of(self.renewals, member)).or_default();
             *grants |= member.timing.grants;
             views.push(member.view.clone());
@@ -209,7 +209,7 @@ impl Renewer {
             let Some(member) = self.members.get_mut(&lease) else {
                 continue;
             };
-            member.under_way = false;
+            member.in_progress = false;
             match acknowledged.get(&lease) {
                 Some(acknowledged) => member.plan(*acknowledged, jitter),
                 None => member.plan_after_failure(now, pause),

@@ -66,7 +66,7 @@ async fn claim_with_lost_response_is_looked_up_instead_of_resent() {
     let (world, directory) = (world(), tempfile::tempdir().unwrap());
     world.cluster.script(|_| Act::DoThenDrop);
     let record = agent(&world, &directory).once(slot("deploy"), deploy("1")).await.unwrap();
-    assert_eq!((record.outcome(), record.is_over()), (Outcome::Unknown, false));
+    assert_eq!((record.outcome(), record.has_ended()), (Outcome::Unknown, false));
 
     world.cluster.behave();
     let (sent, next) = (world.cluster.seen(What::Claim).len(), agent(&world, &directory));
@@ -192,7 +192,7 @@ async fn key_bound_to_another_command_is_never_resent() {
         }
         world.cluster.behave();
         let found = agent(&world, &directory).retry(&record.key).await.unwrap();
-        assert_eq!((found.outcome(), found.is_over()), (Outcome::Changed, true));
+        assert_eq!((found.outcome(), found.has_ended()), (Outcome::Changed, true));
         let sent = world.cluster.log().len();
         agent(&world, &directory).retry(&record.key).await.unwrap();
         assert_eq!(world.cluster.log().len(), sent);
@@ -223,7 +223,7 @@ async fn transient_conflict_is_retried_with_the_same_key() {
     let agent = agent(&world, &directory);
     world.cluster.script(|_| problem(ErrorCode::OperationInProgress));
     let record = agent.once(slot("deploy"), deploy("1")).await.unwrap();
-    assert_eq!((record.outcome(), record.is_over()), (Outcome::InProgress, false));
+    assert_eq!((record.outcome(), record.has_ended()), (Outcome::InProgress, false));
     world.cluster.behave();
     assert_eq!(agent.retry(&record.key).await.unwrap().outcome(), Outcome::Created);
     assert_eq!(keys(&world.cluster, What::Claim).len(), 1);
@@ -239,7 +239,7 @@ async fn write_without_response_is_retried_only_on_idempotent_routes() {
         let record = agent.once(slot("deploy"), deploy("1")).await.unwrap();
         let mut sent = Vec::new();
         let carried = agent
-            .carry_out(&record.key, Some(LEASE), route, |sending| {
+            .execute(&record.key, Some(LEASE), route, |sending| {
                 sent.push((sending.key, sending.number));
                 let answered = sent.len() == 3;
                 async move {
@@ -266,14 +266,14 @@ async fn possibly_sent_write_is_not_resent_to_a_non_idempotent_route() {
     let (world, directory) = (world(), tempfile::tempdir().unwrap());
     let first = agent(&world, &directory);
     let record = first.once(slot("deploy"), deploy("1")).await.unwrap();
-    let carrying = first.carry_out(&record.key, Some(LEASE), Route::DoesItTwice, |_| std::future::pending());
+    let carrying = first.execute(&record.key, Some(LEASE), Route::DoesItTwice, |_| std::future::pending());
     assert!(
         tokio::time::timeout(ms(1000), carrying).await.is_err(),
         "it is killed while it waits for the answer"
     );
     let next = agent(&world, &directory);
     let carried = next
-        .carry_out(&record.key, Some(LEASE), Route::DoesItTwice, |_| async { panic!("it was sent twice") })
+        .execute(&record.key, Some(LEASE), Route::DoesItTwice, |_| async { panic!("it was sent twice") })
         .await
         .unwrap();
     // The first process may still be running. The outcome becomes unknown only when its lease ends.
@@ -289,7 +289,7 @@ async fn unsent_write_is_not_sent_once_the_lease_may_have_ended() {
         agent.start(&record.key, Some(LEASE)).await.unwrap();
         agent.doubt(&record.key, &DoubtOperation::default()).await.unwrap();
         let late = |_| async { panic!("somebody else may be at it") };
-        let carried = agent.carry_out(&record.key, Some(LEASE), route, late).await.unwrap();
+        let carried = agent.execute(&record.key, Some(LEASE), route, late).await.unwrap();
         assert_eq!(carried.operation().unwrap().state, OperationState::Unknown);
     }
 }
@@ -302,10 +302,10 @@ async fn long_step_reassigned_to_a_second_worker_has_one_effect() {
         sleep(begins).await;
         let agent = agent(&world, &directory);
         let record = agent.once(slot("step-3"), deploy("1")).await.unwrap();
-        if record.is_over() {
+        if record.has_ended() {
             return record;
         }
-        let carrying = agent.carry_out(&record.key, Some(LEASE), Route::DoesItTwice, |_| async {
+        let carrying = agent.execute(&record.key, Some(LEASE), Route::DoesItTwice, |_| async {
             effects.fetch_add(1, Ordering::Relaxed);
             sleep(ms(240_000)).await;
             WriteOutcome::Done(OperationResult::default())
@@ -326,11 +326,11 @@ async fn unreported_outcome_is_reported_later_without_repeating_the_write() {
     let paid =
         || async { WriteOutcome::Done(OperationResult { status: Some(201), ..OperationResult::default() }) };
     let first = agent(&world, &directory);
-    first.carry_out(&record.key, Some(LEASE), Route::DoesItTwice, |_| paid()).await.unwrap_err();
+    first.execute(&record.key, Some(LEASE), Route::DoesItTwice, |_| paid()).await.unwrap_err();
     world.cluster.behave();
     let again = agent(&world, &directory);
     let twice = |_| async { panic!("it was sent twice") };
-    let told = again.carry_out(&record.key, Some(LEASE), Route::DoesItTwice, twice).await.unwrap();
+    let told = again.execute(&record.key, Some(LEASE), Route::DoesItTwice, twice).await.unwrap();
     let operation = told.operation().unwrap();
     let status = operation.result.as_ref().and_then(|result| result.status);
     assert_eq!((operation.state, status), (OperationState::Succeeded, Some(201)));
@@ -347,7 +347,7 @@ async fn known_operation_state_is_retained_during_an_outage() {
     assert_eq!((asked.outcome(), asked.operation().is_some()), (Outcome::Unknown, true));
     world.cluster.behave();
     let done = CompleteOperation { state: Ending::Succeeded, result: None };
-    assert!(agent.finish(&record.key, &done).await.unwrap().is_over());
+    assert!(agent.finish(&record.key, &done).await.unwrap().has_ended());
 }
 
 #[tokio::test(start_paused = true)]
@@ -355,7 +355,7 @@ async fn ended_run_does_not_reject_the_task_for_the_next_run() {
     let (world, directory) = (world(), tempfile::tempdir().unwrap());
     world.cluster.script(|_| problem(ErrorCode::RunEnded));
     let record = agent(&world, &directory).once(slot("deploy"), deploy("1")).await.unwrap();
-    assert!(!record.is_over());
+    assert!(!record.has_ended());
     world.cluster.behave();
     let next = agent(&world, &directory).once(slot("deploy"), deploy("1")).await.unwrap();
     assert_eq!((next.outcome(), next.key), (Outcome::Created, record.key));
@@ -366,7 +366,7 @@ async fn rejected_credential_does_not_reject_the_task() {
     let (world, directory) = (world(), tempfile::tempdir().unwrap());
     world.cluster.script(|_| problem(ErrorCode::CredentialExpired));
     let record = agent(&world, &directory).once(slot("deploy"), deploy("1")).await.unwrap();
-    assert_eq!((record.outcome(), record.is_over()), (Outcome::Refused, false));
+    assert_eq!((record.outcome(), record.has_ended()), (Outcome::Refused, false));
     world.cluster.behave();
     let next = agent(&world, &directory).once(slot("deploy"), deploy("1")).await.unwrap();
     assert_eq!((next.outcome(), next.key), (Outcome::Created, record.key));
@@ -406,7 +406,7 @@ async fn unsent_write_is_retried_on_any_route() {
                 }
             }
         };
-        agent.carry_out(&record.key, Some(LEASE), Route::DoesItTwice, send).await.unwrap()
+        agent.execute(&record.key, Some(LEASE), Route::DoesItTwice, send).await.unwrap()
     };
     let waiting = carry(7).await;
     assert_eq!(waiting.operation().unwrap().state, OperationState::Running, "nothing is in doubt");
@@ -504,8 +504,8 @@ async fn key_survives_a_kill_between_persisting_and_sending() {
     assert!(lines.map_while(Result::ok).any(|line| line == "about to send"));
     kill(child);
     let agent = agent(&world, &directory);
-    let [record] = &agent.notes().await.unwrap()[..] else { panic!("one note") };
-    assert_eq!((record.outcome(), record.is_over()), (Outcome::Unknown, false));
+    let [record] = &agent.records().await.unwrap()[..] else { panic!("one note") };
+    assert_eq!((record.outcome(), record.has_ended()), (Outcome::Unknown, false));
     let done = agent.once(slot("deploy"), deploy("1")).await.unwrap();
     assert_eq!((done.outcome(), &done.key), (Outcome::Created, &record.key));
     assert_eq!(keys(&world.cluster, What::Claim), BTreeSet::from([record.key.as_str().to_owned()]));
@@ -559,7 +559,7 @@ async fn unsent_write_is_not_retried_after_the_lease_ends() {
     let (agent, other) = (agent(&world, &directory), agent(&world, &directory));
     for route in [Route::TakesKeys, Route::DoesItTwice] {
         let record = agent.once(slot(&format!("{route:?}")), deploy(&format!("{route:?}"))).await.unwrap();
-        let carried = agent.carry_out(&record.key, Some(LEASE), route, async |sending| {
+        let carried = agent.execute(&record.key, Some(LEASE), route, async |sending| {
             assert_eq!(sending.number, 1, "somebody else may be at it");
             other.doubt(&record.key, &DoubtOperation::default()).await.unwrap();
             WriteOutcome::Never("no route to the host".to_owned())

@@ -1,5 +1,5 @@
 //! Batch renewal: one request per tick, with loss tracked per lease.
-use crate::support::{Act, What, World, hold, hold_of, ms, problem, wish, world};
+use crate::support::{Act, What, World, hold, hold_of, lease_spec, ms, problem, world};
 use ringfence_client::{HeldLease, Hold, KeepAlive, Keeper, Lost, Renewals, Status};
 use ringfence_protocol::{ErrorCode, problem::EndReason};
 use tokio::{
@@ -209,12 +209,12 @@ async fn grants_are_fetched_only_for_leases_that_request_them() {
     let world = world();
     let keeper = world.client.keeper(Renewals::Leases);
     let silent = |scope: &str| {
-        Hold::new(wish(scope, 3000), KeepAlive { grants: false, ..KeepAlive::default() }).unwrap()
+        Hold::new(lease_spec(scope, 3000), KeepAlive { grants: false, ..KeepAlive::default() }).unwrap()
     };
     let silent = [keeper.hold(silent("svc/0")).await.unwrap(), keeper.hold(silent("svc/1")).await.unwrap()];
     let shown = [
-        keeper.hold(hold_of(wish("svc/2", 3000))).await.unwrap(),
-        keeper.hold(hold_of(wish("svc/3", 3000))).await.unwrap(),
+        keeper.hold(hold_of(lease_spec("svc/2", 3000))).await.unwrap(),
+        keeper.hold(hold_of(lease_spec("svc/3", 3000))).await.unwrap(),
     ];
     let first = |leases: &[HeldLease; 2]| leases.each_ref().map(|lease| lease.check().unwrap().grant);
     let (silent_first, shown_first) = (first(&silent), first(&shown));

@@ -1,11 +1,11 @@
 //! Leases with a progress requirement or a maximum hold time.
-use crate::support::{Act, What, hold_of, ms, wish, world};
+use crate::support::{Act, What, hold_of, lease_spec, ms, world};
 use ringfence_client::{Lost, Renewals, Status};
 use ringfence_protocol::{body::AcquireLease, problem::EndReason};
 use tokio::time::{Instant, sleep, timeout};
 
 fn needing_progress(scope: &str, ttl_ms: u64, stall_ms: u64) -> AcquireLease {
-    AcquireLease { stall_ms: Some(stall_ms), ..wish(scope, ttl_ms) }
+    AcquireLease { stall_ms: Some(stall_ms), ..lease_spec(scope, ttl_ms) }
 }
 
 #[tokio::test(start_paused = true)]
@@ -14,7 +14,7 @@ async fn lease_stalls_when_progress_reports_stop() {
         let world = world();
         let keeper = world.client.keeper(way);
         let lease = keeper.hold(hold_of(needing_progress("svc/orders", 3000, 6000))).await.unwrap();
-        let other = keeper.hold(hold_of(wish("svc/bills", 3000))).await.unwrap();
+        let other = keeper.hold(hold_of(lease_spec("svc/bills", 3000))).await.unwrap();
         let mut status = lease.status();
         for progress in 1..=10 {
             lease.report_progress(progress);
@@ -68,7 +68,7 @@ async fn progress_is_resent_after_a_lost_response() {
 #[tokio::test(start_paused = true)]
 async fn progress_has_no_effect_without_a_stall_timeout() {
     let world = world();
-    let lease = world.client.hold(hold_of(wish("svc/orders", 3000))).await.unwrap();
+    let lease = world.client.hold(hold_of(lease_spec("svc/orders", 3000))).await.unwrap();
     lease.report_progress(7);
     sleep(ms(20_000)).await;
     assert!(lease.check().is_ok());
@@ -79,7 +79,7 @@ async fn progress_has_no_effect_without_a_stall_timeout() {
 async fn renewals_do_not_extend_a_lease_beyond_max_hold() {
     for max_hold_ms in [1500, 10_000] {
         let world = world();
-        let request = AcquireLease { max_hold_ms: Some(max_hold_ms), ..wish("svc/orders", 3000) };
+        let request = AcquireLease { max_hold_ms: Some(max_hold_ms), ..lease_spec("svc/orders", 3000) };
         let lease = world.client.hold(hold_of(request)).await.unwrap();
         let granted = Instant::now();
         lease.cancelled().await;

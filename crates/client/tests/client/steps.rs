@@ -16,11 +16,7 @@ impl Move {
 
     /// Executes the operation as a new process would. Returns its state and the key suffix of each write,
     /// such as `2` or `1.undo`.
-    async fn carry_out(
-        &self,
-        route: Route,
-        target: impl Fn(&str) -> WriteOutcome,
-    ) -> (OperationState, String) {
+    async fn execute(&self, route: Route, target: impl Fn(&str) -> WriteOutcome) -> (OperationState, String) {
         let agent = Agent::new(self.0.client.clone(), IntentStore::open(self.1.path()).unwrap());
         let step = |place| {
             json!({"resource": format!("svc/{place}"), "action": "set", "command": 1, "expected_version": "7",
@@ -41,7 +37,7 @@ impl Move {
             writes.push(name.to_owned());
             ready(target(name))
         };
-        let record = agent.carry_out(&record.key, None, route, send).await.unwrap();
+        let record = agent.execute(&record.key, None, route, send).await.unwrap();
         (record.operation().unwrap().state, writes.join(" "))
     }
 }
@@ -60,8 +56,8 @@ async fn steps_run_in_order_and_compensate_in_reverse_until_rejected() {
         (&["3", "1.undo"], OperationState::Unknown, "1 2 3 2.undo 1.undo"),
     ] {
         let moving = Move::new();
-        assert_eq!(moving.carry_out(Route::DoesItTwice, refusing(refused)).await, (state, writes.to_owned()));
-        assert_eq!(moving.carry_out(Route::TakesKeys, refusing(&[])).await, (state, String::new()));
+        assert_eq!(moving.execute(Route::DoesItTwice, refusing(refused)).await, (state, writes.to_owned()));
+        assert_eq!(moving.execute(Route::TakesKeys, refusing(&[])).await, (state, String::new()));
     }
 }
 
@@ -71,8 +67,8 @@ async fn restart_resumes_compensation_even_if_the_failed_step_would_now_pass() {
     let cut_off = |name: &str| {
         if name == "1.undo" { WriteOutcome::Never("no route".into()) } else { refusing(&["3"])(name) }
     };
-    assert_eq!(moving.carry_out(Route::TakesKeys, cut_off).await.0, OperationState::Running);
-    let next = moving.carry_out(Route::TakesKeys, refusing(&[])).await;
+    assert_eq!(moving.execute(Route::TakesKeys, cut_off).await.0, OperationState::Running);
+    let next = moving.execute(Route::TakesKeys, refusing(&[])).await;
     assert_eq!(next, (OperationState::Failed, "1.undo".to_owned()));
 }
 
@@ -82,13 +78,10 @@ async fn step_with_unknown_outcome_halts_execution_and_compensation() {
     let silent = |name: &str| {
         if name == "2" { WriteOutcome::NoAnswer("timed out".into()) } else { refusing(&[])(name) }
     };
-    assert_eq!(
-        moving.carry_out(Route::DoesItTwice, silent).await,
-        (OperationState::Unknown, "1 2".to_owned())
-    );
+    assert_eq!(moving.execute(Route::DoesItTwice, silent).await, (OperationState::Unknown, "1 2".to_owned()));
     // Step 2 can be retried with its key. Step 3 is not sent because the lease may have ended.
     assert_eq!(
-        moving.carry_out(Route::TakesKeys, refusing(&[])).await,
+        moving.execute(Route::TakesKeys, refusing(&[])).await,
         (OperationState::Unknown, "2".to_owned())
     );
 }

@@ -1,6 +1,8 @@
 //! Queued acquires: the position survives disconnects, cancelling leaves the queue, and the TTL starts at the
 //! grant.
-use crate::support::{Act, What, World, assert_honest, hold, hold_of, ms, patient, problem, wish, world};
+use crate::support::{
+    Act, What, World, assert_honest, hold, hold_of, lease_spec, ms, patient, problem, world,
+};
 use ringfence_client::{Error, HeldLease, Status};
 use ringfence_protocol::{ErrorCode, Problem, body::LeaseState};
 use std::{collections::BTreeSet, time::Duration};
@@ -207,7 +209,7 @@ async fn dropped_acquire_leaves_the_queue_unless_the_caller_supplied_the_key() {
     assert_eq!((world.cluster.waiting(), world.cluster.seen(What::Cancel).len()), (1, 1));
     world.client.cancel(&key, None).await.unwrap();
     assert_eq!(world.cluster.waiting(), 0);
-    let refused = world.client.acquire(&wish(SCOPE, 2000), Some(key)).await.unwrap_err();
+    let refused = world.client.acquire(&lease_spec(SCOPE, 2000), Some(key)).await.unwrap_err();
     assert_eq!(refused.code(), Some(ErrorCode::Canceled));
 }
 

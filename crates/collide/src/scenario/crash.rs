@@ -45,7 +45,7 @@ pub(super) async fn worker_killed(play: &mut ScenarioContext<'_>) -> Result<(), 
 async fn wait_until_started(play: &mut ScenarioContext<'_>, draft: &Draft) -> Result<bool, Abort> {
     let (target, request) = (&play.kit.target, draft.request());
     let request = request.map_err(|error| Abort::Unclear(error.to_string()))?;
-    let under_way = async {
+    let in_progress = async {
         loop {
             sleep(POLL).await;
             if let Ok(copy) = target.exchange(request.clone()).await
@@ -57,7 +57,7 @@ async fn wait_until_started(play: &mut ScenarioContext<'_>, draft: &Draft) -> Re
     };
     let first = pin!(target.exchange(request.clone()));
     let mut shown = draft.shown("A");
-    let answered = match select(first, pin!(under_way)).await {
+    let answered = match select(first, pin!(in_progress)).await {
         Either::Left((response, _)) => {
             let response = response.map_err(|error| Abort::Unclear(error.to_string()))?;
             shown.answer = RecordedResponse::of(&response, true);

@@ -142,8 +142,8 @@ pub(super) async fn paused(play: &mut ScenarioContext<'_>) -> Result<(), Abort> 
     play.expect_unchanged(&theirs).await?;
     // Confirm that the stale version was the only reason for the rejection.
     let seen = play.read("A").await?;
-    let anew = play.draft(&a, &seen);
-    let response = play.send("A", &anew).await?;
+    let fresh = play.draft(&a, &seen);
+    let response = play.send("A", &fresh).await?;
     play.expect_accepted("A's write after rereading", &response);
     Ok(())
 }

@@ -21,7 +21,8 @@ pub enum OperationRequest {
         /// The fingerprint of the command.
         fingerprint: Fingerprint,
         /// The requested operation.
-        wish: Box<CreateOperation>,
+        #[serde(rename = "wish")]
+        spec: Box<CreateOperation>,
     },
     /// Starts an operation.
     Start {

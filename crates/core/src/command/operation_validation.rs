@@ -13,7 +13,7 @@ use ringfence_protocol::{
 impl OperationRequest {
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         match self {
-            Self::Claim { wish, .. } => check_claim(wish),
+            Self::Claim { spec, .. } => check_claim(spec),
             Self::Resolve { resolution, .. } => check_evidence(&resolution.evidence),
             Self::PutPolicies { policies, .. } | Self::PutPoliciesV2 { policies, .. } => {
                 check_policies(policies)

@@ -44,15 +44,15 @@ impl State {
             steps: Vec::new(),
             undoes: None,
         };
-        let claim = Claim { id, approval, fingerprint, wish: request };
-        self.check_allowed(&context.subject, &claim.wish.resource, &[])?;
+        let claim = Claim { id, approval, fingerprint, spec: request };
+        self.check_allowed(&context.subject, &claim.spec.resource, &[])?;
         if self.tables.operation(id).is_some() {
             return Err(Refusal::IdTaken);
         }
         let owner = owner_of(&context.subject);
         // A replay needs no lease.
         if !self.tables.has_key(&owner, &key) {
-            self.covering_lease(&context.subject, &claim.wish.resource, &claim.wish.action, needs_subtree)?;
+            self.covering_lease(&context.subject, &claim.spec.resource, &claim.spec.action, needs_subtree)?;
             self.release_business_key(&context.subject, &claim, apply)?;
         }
         let known =
@@ -87,14 +87,14 @@ impl State {
         claim: &Claim,
         apply: &mut ApplyContext,
     ) -> Result<(), Refusal> {
-        let Some(first) = self.find_by_business_key(subject.tenant()?, &claim.wish).cloned() else {
+        let Some(first) = self.find_by_business_key(subject.tenant()?, &claim.spec).cloned() else {
             return Ok(());
         };
         let is_active =
             first.run.and_then(|run| self.runs.get(&run)).is_some_and(|run| run.state == RunState::Active);
         // The gateway executes an identical operation under either key.
         let is_identical = first.fingerprint == claim.fingerprint
-            && first.expected_version == claim.wish.expected_version
+            && first.expected_version == claim.spec.expected_version
             && subject.principal.as_ref() == Some(&first.created_by);
         if first.has_not_begun()
             && self.is_gateway_call(first.id)

@@ -26,7 +26,7 @@ pub(crate) struct Claim {
     pub(crate) id: OperationId,
     pub(crate) approval: ApprovalId,
     pub(crate) fingerprint: Fingerprint,
-    pub(crate) wish: CreateOperation,
+    pub(crate) spec: CreateOperation,
 }
 
 impl State {
@@ -39,7 +39,7 @@ impl State {
         let tenant = context.subject.tenant()?.clone();
         let key = context.key.as_ref().ok_or(OperationRefusal::KeyMissing)?.key.clone();
         if self.is_strict() {
-            self.check_allowed(&context.subject, &claim.wish.resource, &claim.wish.steps)?;
+            self.check_allowed(&context.subject, &claim.spec.resource, &claim.spec.steps)?;
         }
         let id = KeyId::new(&owner_of(&context.subject), &key);
         if let Some(known) = self.tables.keys.get(&id).copied() {
@@ -51,14 +51,14 @@ impl State {
         if self.keys.contains_key(&id) {
             return Err(Refusal::FingerprintConflict);
         }
-        if let Some(first) = self.find_by_business_key(&tenant, &claim.wish) {
+        if let Some(first) = self.find_by_business_key(&tenant, &claim.spec) {
             return Ok(claimed(first, ClaimOutcome::Reused));
         }
-        if let Some(done) = self.same_business_archived(&tenant, &claim.wish)? {
+        if let Some(done) = self.same_business_archived(&tenant, &claim.spec)? {
             return Ok(done);
         }
-        let requirements = self.with_gateway_rules(claim.id, self.requirements_for(&tenant, &claim.wish)?);
-        self.check_one_at_a_time(&tenant, &requirements.alone, claim.wish.undoes)?;
+        let requirements = self.with_gateway_rules(claim.id, self.requirements_for(&tenant, &claim.spec)?);
+        self.check_one_at_a_time(&tenant, &requirements.alone, claim.spec.undoes)?;
         let operation = self.new_operation(context, key, claim, apply)?;
         self.check_operation_capacity(&operation)?;
         self.tables.keys.insert(id, claim.id);
@@ -78,14 +78,14 @@ impl State {
     ) -> Result<Success, Refusal> {
         let operation = self.tables.operation(known).expect("every key maps to an operation").as_ref();
         let is_other =
-            operation.business_key != claim.wish.business_key || operation.undoes != claim.wish.undoes;
+            operation.business_key != claim.spec.business_key || operation.undoes != claim.spec.undoes;
         if operation.fingerprint != claim.fingerprint || (self.is_strict() && is_other) {
             return Err(OperationRefusal::OtherMeaning { operation: known, state: operation.state }.into());
         }
         if operation.has_not_begun() && self.check_may_change(context, operation).is_ok() {
             let mut operation = operation.clone();
-            let moved = update_expected_versions(&mut operation, &claim.wish);
-            let run = self.requesting_run(context, &claim.wish);
+            let moved = update_expected_versions(&mut operation, &claim.spec);
+            let run = self.requesting_run(context, &claim.spec);
             let anothers = run.filter(|run| self.uses_other_runs_allowance(&operation, *run));
             operation.run = anothers.or(operation.run);
             if moved.is_some() || anothers.is_some() || !self.has_valid_or_pending_approval(&operation) {
@@ -187,12 +187,12 @@ impl State {
         claim: &Claim,
         apply: &ApplyContext,
     ) -> Result<Operation, Refusal> {
-        let Claim { id, approval, fingerprint, wish } = claim;
+        let Claim { id, approval, fingerprint, spec } = claim;
         if self.tables.operations.contains_key(id) || self.tables.archive.contains(*id) {
             return Err(Refusal::IdTaken);
         }
         self.check_new_approval(context.subject.tenant()?, *approval)?;
-        if let Some(undone) = wish.undoes {
+        if let Some(undone) = spec.undoes {
             self.check_rollback(context, undone)?;
         }
         let created_by = context.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
@@ -204,17 +204,17 @@ impl State {
             approval: None,
             key,
             tenant: context.subject.tenant()?.clone(),
-            resource: wish.resource.clone(),
-            action: wish.action.clone(),
-            command: wish.command.clone(),
-            expected_version: wish.expected_version.clone(),
-            business_key: wish.business_key.clone(),
-            steps: wish.steps.clone(),
-            step_keys: (1..=wish.steps.len()).map(|place| StepKeys::of(*id, place)).collect(),
-            undoes: wish.undoes,
+            resource: spec.resource.clone(),
+            action: spec.action.clone(),
+            command: spec.command.clone(),
+            expected_version: spec.expected_version.clone(),
+            business_key: spec.business_key.clone(),
+            steps: spec.steps.clone(),
+            step_keys: (1..=spec.steps.len()).map(|place| StepKeys::of(*id, place)).collect(),
+            undoes: spec.undoes,
             created_by,
             run: context.subject.run,
-            lease: wish.lease,
+            lease: spec.lease,
             executor: None,
             result: None,
             detail: None,
@@ -224,7 +224,7 @@ impl State {
             started_at: None,
             ended_at: None,
         };
-        if let Some(lease) = wish.lease {
+        if let Some(lease) = spec.lease {
             operation.run = Some(self.check_lease_covers(context, lease, &operation)?);
         }
         Ok(operation)

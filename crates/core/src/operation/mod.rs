@@ -1,5 +1,5 @@
 //! Operations and the approvals and policies that govern them, available from feature level
-//! [`OPERATIONS`](level::OPERATIONS).
+//! [`OPERATIONS`](crate::level::OPERATIONS).
 //!
 //! A claim binds an idempotency key to an operation. After any required approval, an executor starts it under
 //! a lease and reports its outcome. Finished operations are archived and later evicted. This module must not
@@ -35,9 +35,9 @@ impl State {
     ) -> Result<Success, Refusal> {
         match intent {
             // A claim's key is stored with the operation and shares its lifetime.
-            OperationRequest::Claim { id, approval, fingerprint, wish } => {
-                self.check_direct_claim(context, &wish)?;
-                self.claim(context, &claim::Claim { id, approval, fingerprint, wish: *wish }, apply)
+            OperationRequest::Claim { id, approval, fingerprint, spec } => {
+                self.check_direct_claim(context, &spec)?;
+                self.claim(context, &claim::Claim { id, approval, fingerprint, spec: *spec }, apply)
             }
             OperationRequest::PutPolicies { expected, policies } => {
                 self.put_policies(context, expected, *policies, Vec::new(), apply)

@@ -268,10 +268,10 @@ impl State {
 
 /// Returns the deadline for deciding or using an approval. It is extended while the operation is in progress.
 fn expires_at(record: &ApprovalRecord, operation: Option<&Arc<Operation>>, now: Timestamp) -> Timestamp {
-    let is_under_way = operation.is_some_and(|operation| {
+    let is_in_progress = operation.is_some_and(|operation| {
         matches!(operation.state, OperationState::Running | OperationState::Unknown)
     });
-    if record.state == ApprovalState::Consumed && is_under_way {
+    if record.state == ApprovalState::Consumed && is_in_progress {
         return record.expires_at.max(now.plus_ms(IN_PROGRESS_VALIDITY_MS));
     }
     record.expires_at

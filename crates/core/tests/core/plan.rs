@@ -63,9 +63,9 @@ fn way() -> impl Strategy<Value = Way> {
 
 /// Generates a write set, omitting entries that overlap an earlier one.
 fn write_set() -> impl Strategy<Value = Entries> {
-    prop::collection::vec((prop::sample::select(&SCOPES[..]), way()), 0..5).prop_map(|wished| {
+    prop::collection::vec((prop::sample::select(&SCOPES[..]), way()), 0..5).prop_map(|requested| {
         let mut kept: Entries = Vec::new();
-        for (scope, way) in wished {
+        for (scope, way) in requested {
             if !kept.iter().any(|(other, _)| common(scope, other)) {
                 kept.push((scope, way));
             }

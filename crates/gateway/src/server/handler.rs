@@ -48,7 +48,7 @@ async fn ready(shared: &Shared) -> Result<Response, Problem> {
         .map_err(|error| rejection(&error))?;
     // The role is checked before the body, so a 400 proves that the token is accepted.
     if let Err(error) =
-        shared.client.send(Call::question("/v1/gateway/read", &()).within(READY_TIMEOUT)).await
+        shared.client.send(Call::read_only_post("/v1/gateway/read", &()).within(READY_TIMEOUT)).await
         && error.problem().is_none_or(|problem| problem.status != 400)
     {
         return Err(rejection(&error));

@@ -8,7 +8,7 @@
 //!
 //! Until then, retries fail with `operation_in_progress`. If the process crashes between steps 1 and 3, the
 //! operation becomes `unknown` at its deadline and is never re-executed automatically. Either the service
-//! looks up the outcome ([`Outside::with_lookup`]) or a person resolves it ([`Guard::resolve`]). Other writes
+//! looks up the outcome ([`ExternalEffect::with_lookup`]) or a person resolves it ([`Guard::resolve`]). Other writes
 //! to the resource are rejected in the meantime, because the call may still be in flight.
 use super::receipt::{Receipt, Stage};
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
         Record, RecordId,
         attempt::Attempt,
         preview,
-        response::{Answer, Done, Outcome},
+        response::{Done, Outcome, WriteResponse},
     },
     refusal::{Reason, Refusal},
     store::Transaction,
@@ -73,7 +73,7 @@ pub struct Claim {
 #[derive(Debug, Clone, PartialEq)]
 pub enum EffectOutcome {
     /// The effect succeeded.
-    Done(Answer),
+    Done(WriteResponse),
     /// The effect was rejected permanently. Retries receive the same rejection.
     Refused(Problem),
     /// The effect did not and will not happen. The idempotency key is released, so the request can be
@@ -246,11 +246,11 @@ impl Guard {
         ended: EffectOutcome,
         attempt: Option<&Attempt>,
     ) -> Result<Done, GuardError<S::Error>> {
-        let limit = self.keeping().max_answer_bytes;
+        let limit = self.retention().max_answer_bytes;
         let before = Some(record.state_at(self.now_unix_ms()));
         let (state, answer) = match ended {
             EffectOutcome::Done(answer) => (OperationState::Succeeded, answer),
-            EffectOutcome::Refused(problem) => (OperationState::Failed, Answer::from(&problem)),
+            EffectOutcome::Refused(problem) => (OperationState::Failed, WriteResponse::from(&problem)),
             EffectOutcome::NoEffect(problem) => {
                 if !transaction.free(&record).await? {
                     return Err(Refusal::from(Reason::Superseded).into());

@@ -38,7 +38,7 @@ impl Default for Expiry {
 impl Expiry {
     /// Returns whether a grant with expiry `exp` (Unix seconds) is treated as expired at `now_unix_ms`.
     #[must_use]
-    pub const fn is_over(self, exp: u64, now_unix_ms: u64) -> bool {
+    pub const fn has_expired(self, exp: u64, now_unix_ms: u64) -> bool {
         match self {
             Self::OrderOnly => false,
             Self::Leeway { ms } => now_unix_ms >= exp.saturating_mul(1000).saturating_add(ms),
@@ -115,7 +115,7 @@ pub fn decide(
     let refuse = |reason| Refusal::from(reason).about(&request.resource);
     let entry = covering_entry(grant, request).map_err(refuse)?;
     check_fence(grant, seen, entry).map_err(refuse)?;
-    if expiry.is_over(grant.exp, now_unix_ms) {
+    if expiry.has_expired(grant.exp, now_unix_ms) {
         return Err(refuse(Reason::GrantExpired { lease: grant.lease }));
     }
     let needs_approval = entry.needs_approval(&request.action);
@@ -262,9 +262,9 @@ mod tests {
     #[test]
     fn grant_expires_after_the_leeway() {
         let leeway = Expiry::default();
-        assert!(!leeway.is_over(100, 104_999));
-        assert!(leeway.is_over(100, 105_000));
-        assert!(!leeway.is_over(u64::MAX, u64::MAX - 1));
-        assert!(!Expiry::OrderOnly.is_over(100, u64::MAX));
+        assert!(!leeway.has_expired(100, 104_999));
+        assert!(leeway.has_expired(100, 105_000));
+        assert!(!leeway.has_expired(u64::MAX, u64::MAX - 1));
+        assert!(!Expiry::OrderOnly.has_expired(100, u64::MAX));
     }
 }

@@ -20,4 +20,6 @@ pub use extract::{GuardedAction, GuardedRead, GuardedWrite, StrictJson};
 pub use layer::{GuardLayer, GuardService};
 pub use response::{NotModified, OUTCOME_HEADER, RETRY_HEADER, Rejection, Versioned};
 pub use route::{Conflicts, Route, RouteError, Routes};
-pub use task::{run_to_end, see_through};
+#[expect(deprecated, reason = "keeps the 0.1.0 name available")]
+pub use task::see_through;
+pub use task::{run_detached, run_to_end};

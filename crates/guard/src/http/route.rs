@@ -144,7 +144,7 @@ impl Routes {
     /// # Errors
     /// Returns [`RouteError`] if a retry window exceeds it.
     pub fn new(guard: &Guard, routes: impl IntoIterator<Item = Route>) -> Result<Self, RouteError> {
-        let retention_ms = guard.keeping().retention_ms;
+        let retention_ms = guard.retention().retention_ms;
         let routes: Arc<[Route]> = routes.into_iter().collect();
         let too_long =
             |route: &&Route| route.retry_for_ms.is_some_and(|horizon_ms| horizon_ms > retention_ms);

@@ -7,7 +7,7 @@ use super::response::{Rejection, internal};
 /// # Errors
 /// Returns the error of `work` as a response. If `work` panics, returns `500`, and the operation becomes
 /// `unknown` at its deadline.
-pub async fn see_through<T, E>(
+pub async fn run_detached<T, E>(
     work: impl Future<Output = Result<T, E>> + Send + 'static,
 ) -> Result<T, Rejection>
 where
@@ -39,4 +39,19 @@ where
         Ok(outcome) => outcome.map_err(Into::into),
         Err(_) => Err(internal("a guarded write panicked and was rolled back")),
     }
+}
+
+/// The 0.1.0 name of [`run_detached`].
+///
+/// # Errors
+/// See [`run_detached`].
+#[deprecated(note = "use `run_detached`")]
+pub async fn see_through<T, E>(
+    work: impl Future<Output = Result<T, E>> + Send + 'static,
+) -> Result<T, Rejection>
+where
+    T: Send + 'static,
+    E: Into<Rejection> + Send + 'static,
+{
+    run_detached(work).await
 }

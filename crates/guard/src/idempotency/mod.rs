@@ -14,7 +14,7 @@ use crate::{
 };
 use attempt::Attempt;
 use command::Request;
-use response::{Answer, Done, Outcome};
+use response::{Done, Outcome, WriteResponse};
 use ringfence_protocol::{
     Fence, Fingerprint, LeaseId, OperationId, OperationState, Principal, ResourceId, RunId,
 };
@@ -48,7 +48,7 @@ pub enum StoredResponse {
     /// No response exists yet.
     Nothing,
     /// The response is available for replay.
-    Answer(Answer),
+    Answer(WriteResponse),
     /// The response exceeded the size limit and was not stored.
     TooLarge,
     /// The response was evicted after the retention period.
@@ -170,7 +170,13 @@ impl Record {
     }
 
     /// Completes the record, storing the response if its body is at most `limit` bytes.
-    pub(crate) fn ended(&mut self, state: OperationState, response: &Answer, limit: usize, now_unix_ms: u64) {
+    pub(crate) fn ended(
+        &mut self,
+        state: OperationState,
+        response: &WriteResponse,
+        limit: usize,
+        now_unix_ms: u64,
+    ) {
         let kept = response.to_stored();
         self.state = state;
         self.made =
@@ -189,7 +195,7 @@ impl Record {
         kept.map_or(self.deadline_unix_ms.is_none(), |kept| turn(kept) == turn(self) && kept.is_unresolved())
     }
 
-    pub(crate) fn replayed(&self, response: &Answer, outcome: Outcome) -> Done {
+    pub(crate) fn replayed(&self, response: &WriteResponse, outcome: Outcome) -> Done {
         Done { outcome, state: self.state, answer: response.clone() }
     }
 

@@ -1,7 +1,7 @@
 //! Preview (dry run) responses: the canonical command, and the error that the write would return, if any.
 use super::{
     attempt::Attempt,
-    response::{Answer, Done, Outcome},
+    response::{Done, Outcome, WriteResponse},
 };
 use crate::{
     error::GuardError,
@@ -35,7 +35,11 @@ pub(crate) fn build_result<E>(
     Ok(Done { outcome: Outcome::Previewed, state: OperationState::Queued, answer })
 }
 
-fn answer(attempt: &Attempt, seen: Option<Version>, refused: Option<&Problem>) -> Result<Answer, Problem> {
+fn answer(
+    attempt: &Attempt,
+    seen: Option<Version>,
+    refused: Option<&Problem>,
+) -> Result<WriteResponse, Problem> {
     let command = &attempt.command;
     let told = json!({
         "command": command.form(),
@@ -45,5 +49,5 @@ fn answer(attempt: &Attempt, seen: Option<Version>, refused: Option<&Problem>) -
         "version": seen.map(|version| version.get().to_string()),
         "refused": refused,
     });
-    Ok(Answer::json(200, &told)?.with_header("cache-control", "no-store"))
+    Ok(WriteResponse::json(200, &told)?.with_header("cache-control", "no-store"))
 }

@@ -25,7 +25,7 @@ pub const KEPT_HEADERS: [&str; 10] = [
 
 /// A response to a guarded write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct WriteResponse {
     /// The HTTP status, or its equivalent in a non-HTTP service.
     pub status: u16,
     /// The headers, with lowercase names.
@@ -34,7 +34,7 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl WriteResponse {
     /// Creates a response with no headers or body.
     #[must_use]
     pub const fn new(status: u16) -> Self {
@@ -93,7 +93,7 @@ impl Answer {
 }
 
 /// Converts a permanent rejection by the service into a response.
-impl From<&Problem> for Answer {
+impl From<&Problem> for WriteResponse {
     fn from(problem: &Problem) -> Self {
         let body = serde_json::to_vec(problem).expect("a problem always serializes to JSON");
         Self::new(problem.status)
@@ -140,7 +140,7 @@ pub struct Done {
     /// preview.
     pub state: OperationState,
     /// The response to return to the client.
-    pub answer: Answer,
+    pub answer: WriteResponse,
 }
 
 #[cfg(test)]
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn request_specific_headers_are_not_stored() {
-        let response = Answer::new(201)
+        let response = WriteResponse::new(201)
             .with_header("Location", "/things/1")
             .with_header("Set-Cookie", "session=secret")
             .with_header("X-RateLimit-Remaining", "3")

@@ -4,8 +4,8 @@ use crate::{
     conformance::{Bench, Stage, key, on_every_store, play, wait},
 };
 use ringfence_guard::{
-    Answer, Attempt, Claimed, Command, Done, EffectOutcome, Expected, ExternalEffect, GuardError, Outcome,
-    Preconditions, VerifiedGrant,
+    Attempt, Claimed, Command, Done, EffectOutcome, Expected, ExternalEffect, GuardError, Outcome,
+    Preconditions, VerifiedGrant, WriteResponse,
     protocol::{
         ErrorCode, Mode, OperationId, Problem,
         claims::{APPROVAL_TYPE, ApprovalClaims},
@@ -62,13 +62,13 @@ impl<S: Bench> Stage<S> {
     }
 
     fn outcome(&mut self, attempt: &Attempt) -> Result<Outcome, ErrorCode> {
-        self.comes_to(attempt, Ok(Answer::new(200))).map(|done| done.outcome)
+        self.comes_to(attempt, Ok(WriteResponse::new(200))).map(|done| done.outcome)
     }
 
     fn comes_to(
         &mut self,
         attempt: &Attempt,
-        outcome: Result<Answer, GuardError<S::Error>>,
+        outcome: Result<WriteResponse, GuardError<S::Error>>,
     ) -> Result<Done, ErrorCode> {
         let done = play(&self.guard, &mut self.store, attempt, 1, outcome);
         done.map_err(|error| error.into_problem().error)

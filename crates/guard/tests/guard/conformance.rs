@@ -4,8 +4,8 @@ use crate::{
     server,
 };
 use ringfence_guard::{
-    Admitted, Answer, Attempt, Command, Done, Expiry, Guard, GuardError, Keys, MemoryStore, ModeMarks,
-    Preconditions, Realm, Reason, Transaction, VerifiedGrant, Verifier, Version, Write,
+    Admitted, Attempt, Command, Done, Expiry, Guard, GuardError, Keys, MemoryStore, ModeMarks, Preconditions,
+    Realm, Reason, Transaction, VerifiedGrant, Verifier, Version, Write, WriteResponse,
     clock::ManualClock,
     postgres,
     protocol::{ErrorCode, Fence, Mode, Problem, id::Incarnation, idempotency::IdempotencyKey},
@@ -189,7 +189,7 @@ pub(crate) fn play<S: Bench>(
     store: &mut S,
     attempt: &Attempt,
     value: i64,
-    outcome: Result<Answer, GuardError<S::Error>>,
+    outcome: Result<WriteResponse, GuardError<S::Error>>,
 ) -> Result<Done, GuardError<S::Error>> {
     wait(async {
         match guard.admit(store.begin().await, attempt).await? {
@@ -227,7 +227,7 @@ impl<S: Bench> Stage<S> {
 
     pub(crate) fn refusal(&mut self, grant: &VerifiedGrant, resource: &str, value: i64) -> Option<Problem> {
         let attempt = attempt(grant, resource, value);
-        let outcome = play(&self.guard, &mut self.store, &attempt, value, Ok(Answer::new(200)));
+        let outcome = play(&self.guard, &mut self.store, &attempt, value, Ok(WriteResponse::new(200)));
         outcome.err().map(GuardError::into_problem)
     }
 
@@ -431,7 +431,7 @@ fn stale_version_error_lists_subsequent_changes<S: Bench>() {
             write.finish(outcome(Version::new(version).unwrap())).await
         })
     };
-    let made = |version| Ok(Answer::new(200).at(version));
+    let made = |version| Ok(WriteResponse::new(200).at(version));
     write("a/b", &["severity"], made, 2).unwrap();
     write("a/b", &["severity", "note"], made, 3).unwrap();
     write("a/b", &[], made, 4).unwrap();

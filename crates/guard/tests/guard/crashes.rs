@@ -9,7 +9,8 @@ use crate::{
 };
 use proptest::prelude::*;
 use ringfence_guard::{
-    Admitted, Answer, Attempt, Command, Done, Guard, GuardError, MemoryStore, Realm, RecordId, Transaction,
+    Admitted, Attempt, Command, Done, Guard, GuardError, MemoryStore, Realm, RecordId, Transaction,
+    WriteResponse,
     protocol::{ErrorCode, Mode, OperationState},
 };
 use rusqlite::Connection;
@@ -94,7 +95,7 @@ async fn write<S: Bench>(
     tokio::task::yield_now().await;
     S::set(&mut write, after.0).await;
     tokio::task::yield_now().await;
-    let done = write.finish(Ok(Answer::new(201))).await;
+    let done = write.finish(Ok(WriteResponse::new(201))).await;
     tokio::task::yield_now().await;
     done
 }

@@ -8,7 +8,7 @@ use crate::{
     server::connect,
 };
 use ringfence_guard::{
-    Admitted, Answer, Outcome, postgres,
+    Admitted, Outcome, WriteResponse, postgres,
     protocol::{ErrorCode, Mode},
 };
 use std::{
@@ -148,7 +148,7 @@ fn idle_transaction_blocks_others_only_until_its_timeout() {
             };
             let found = write.query_one("SHOW idle_in_transaction_session_timeout", &[]).await.unwrap();
             assert_eq!(found.get::<_, String>(0), bound);
-            write.finish(Ok(Answer::new(204))).await.unwrap();
+            write.finish(Ok(WriteResponse::new(204))).await.unwrap();
         }
     });
 }

@@ -2,8 +2,8 @@
 //! response.
 use crate::conformance::{Bench, Stage, key, on_every_store, wait};
 use ringfence_guard::{
-    Answer, Attempt, Claim, Claimed, Command, Done, EffectOutcome, ExternalEffect, GuardError, Outcome,
-    Realm, RecordId, VerifiedGrant,
+    Attempt, Claim, Claimed, Command, Done, EffectOutcome, ExternalEffect, GuardError, Outcome, Realm,
+    RecordId, VerifiedGrant, WriteResponse,
     protocol::{ErrorCode, Mode, OperationState, Problem},
 };
 
@@ -62,7 +62,7 @@ impl<S: Bench> Stage<S> {
 }
 
 fn paid() -> EffectOutcome {
-    EffectOutcome::Done(Answer::new(201).with_body("text/plain", "ch_1"))
+    EffectOutcome::Done(WriteResponse::new(201).with_body("text/plain", "ch_1"))
 }
 
 fn retry_waits_for_the_first_attempt_and_replays_its_response<S: Bench>() {
@@ -196,7 +196,7 @@ fn unknown_outcome_can_be_resolved_manually<S: Bench>() {
     assert_eq!(
         stage.resolve("one", paid(), "invoice 7"),
         Err(ErrorCode::InvalidTransition),
-        "it is under way"
+        "the operation is in progress"
     );
     assert_eq!(stage.settle(claim, EffectOutcome::Unknown), Err(ErrorCode::OutcomeUnknown));
     assert_eq!(stage.resolve("two", paid(), "invoice 7"), Err(ErrorCode::NotFound));
@@ -227,7 +227,7 @@ fn unknown_outcome_is_listed_until_resolved<S: Bench>() {
         listed.into_iter().map(|record| (record.id.key.to_string(), record.begun)).collect::<Vec<_>>()
     };
     stage.begin(&pay(&grant, "one", 100));
-    assert_eq!(unknown(&mut stage), [], "it is under way");
+    assert_eq!(unknown(&mut stage), [], "the operation is in progress");
     stage.clock.advance_ms(2 * DEADLINE_MS);
     assert_eq!(unknown(&mut stage), [("one".to_owned(), 1)]);
     stage.resolve("one", paid(), "invoice 7 is paid").unwrap();

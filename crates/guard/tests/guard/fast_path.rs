@@ -5,7 +5,7 @@ use crate::{
     postgres::{UPDATE, VERSION, at, prepared, read},
 };
 use ringfence_guard::{
-    Answer, Attempt, Done, Guard, GuardError, Outcome,
+    Attempt, Done, Guard, GuardError, Outcome, WriteResponse,
     postgres::{FencedUpdate, Prepared},
     protocol::{ErrorCode, Mode, Problem},
 };
@@ -70,7 +70,7 @@ impl Service {
         guard: &Guard,
         attempt: &Attempt,
         (value, version): (i64, i64),
-        response: impl Fn(&Row) -> Result<Answer, GuardError<Error>>,
+        response: impl Fn(&Row) -> Result<WriteResponse, GuardError<Error>>,
     ) -> Result<Done, Problem> {
         let expected = at(version);
         let update = FencedUpdate {
@@ -86,8 +86,8 @@ impl Service {
     }
 }
 
-fn told(row: &Row) -> Result<Answer, GuardError<Error>> {
-    Ok(Answer::new(204).at(row.get(0)))
+fn told(row: &Row) -> Result<WriteResponse, GuardError<Error>> {
+    Ok(WriteResponse::new(204).at(row.get(0)))
 }
 
 #[test]

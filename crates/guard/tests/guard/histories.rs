@@ -8,7 +8,7 @@ use crate::{
 };
 use proptest::prelude::*;
 use ringfence_guard::{
-    Answer, Guard, MemoryStore, ModeMarks, Realm, VerifiedGrant,
+    Guard, MemoryStore, ModeMarks, Realm, VerifiedGrant, WriteResponse,
     protocol::{
         ErrorCode, Fence, Mode,
         body::{FenceEvent, FenceScope},
@@ -221,7 +221,7 @@ impl<S: Bench> World<S> {
         let grant = self.leases[lease].grant.clone();
         let resource = scope.replace("/**", "/deep/down");
         let attempt = attempt(&grant, &resource, 1);
-        conformance::play(&self.guard, &mut self.store, &attempt, 1, Ok(Answer::new(200)))
+        conformance::play(&self.guard, &mut self.store, &attempt, 1, Ok(WriteResponse::new(200)))
             .map(drop)
             .map_err(|error| error.into_problem().error)
     }

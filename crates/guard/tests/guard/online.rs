@@ -1,7 +1,7 @@
 //! Online grant verification, and behaviour while the cluster is unreachable.
 use crate::conformance::{Bench, Stage, attempt, on_every_store, play, wait};
 use ringfence_guard::{
-    Answer, Attempt, Outcome,
+    Attempt, Outcome, WriteResponse,
     protocol::{ErrorCode, Mode, Problem, body::Verify},
     verify::keys::FetchError,
     verify::online::{Cluster, OutagePolicy, VerifyError},
@@ -33,7 +33,7 @@ fn ended_lease_cannot_write_but_can_replay_responses<S: Bench>() {
         wait(guard.ask(cluster, when_down, TOKEN, attempt.clone()))
     };
     let mut write = |attempt: Attempt, value| {
-        let done = play(&stage.guard, &mut stage.store, &attempt, value, Ok(Answer::new(200)));
+        let done = play(&stage.guard, &mut stage.store, &attempt, value, Ok(WriteResponse::new(200)));
         (done.map(|done| done.outcome).map_err(|error| error.into_problem().error), stage.store.value())
     };
     let created = Ok(Outcome::Created);

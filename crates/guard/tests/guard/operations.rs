@@ -1,8 +1,8 @@
 //! Idempotency on every store: one effect per key, regardless of who retries and when.
 use crate::conformance::{Bench, Stage, key, on_every_store, play, wait};
 use ringfence_guard::{
-    Answer, Attempt, Command, Done, GuardError, Outcome, Preconditions, RetentionConfig, VerifiedGrant,
-    Version,
+    Attempt, Command, Done, GuardError, Outcome, Preconditions, RetentionConfig, VerifiedGrant, Version,
+    WriteResponse,
     protocol::{ErrorCode, Mode, OperationId, OperationState, Problem, body::StepKeys},
 };
 
@@ -24,21 +24,21 @@ on_every_store!(
     step_without_effect_is_not_compensated,
 );
 
-fn wish(grant: &VerifiedGrant, name: &str, value: i64) -> Attempt {
+fn write_attempt(grant: &VerifiedGrant, name: &str, value: i64) -> Attempt {
     Attempt::new(grant.clone(), key(name), Command::new("a/b", "update", &value).unwrap())
 }
 
 impl<S: Bench> Stage<S> {
     /// Sets the value and returns it in the response.
     fn attempt(&mut self, attempt: &Attempt, value: i64) -> Result<Done, ErrorCode> {
-        self.ending(attempt, value, Ok(Answer::json(201, &value).unwrap()))
+        self.ending(attempt, value, Ok(WriteResponse::json(201, &value).unwrap()))
     }
 
     fn ending(
         &mut self,
         attempt: &Attempt,
         value: i64,
-        outcome: Result<Answer, GuardError<S::Error>>,
+        outcome: Result<WriteResponse, GuardError<S::Error>>,
     ) -> Result<Done, ErrorCode> {
         let done = play(&self.guard, &mut self.store, attempt, value, outcome);
         done.map_err(|error| error.into_problem().error)
@@ -52,15 +52,15 @@ impl<S: Bench> Stage<S> {
 fn retry_replays_the_first_response_without_changes<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.holder();
-    let first = stage.attempt(&wish(&grant, "one", 1), 1).unwrap();
+    let first = stage.attempt(&write_attempt(&grant, "one", 1), 1).unwrap();
     assert_eq!((first.outcome, first.state), (Outcome::Created, OperationState::Succeeded));
-    stage.attempt(&wish(&grant, "two", 2), 2).unwrap();
+    stage.attempt(&write_attempt(&grant, "two", 2), 2).unwrap();
     for _ in 0..3 {
-        let again = stage.attempt(&wish(&grant, "one", 1), 1).unwrap();
+        let again = stage.attempt(&write_attempt(&grant, "one", 1), 1).unwrap();
         assert_eq!((again.outcome, &again.answer), (Outcome::Replayed, &first.answer));
     }
     assert_eq!(stage.store.value(), 2);
-    let deliberately = stage.attempt(&wish(&grant, "three", 1), 1).unwrap();
+    let deliberately = stage.attempt(&write_attempt(&grant, "three", 1), 1).unwrap();
     assert_eq!(deliberately.outcome, Outcome::Created, "the same command under a new key is wanted again");
     assert_eq!(stage.store.value(), 1);
 }
@@ -70,36 +70,43 @@ fn newer_lease_of_the_same_principal_replays_earlier_results<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let before = stage.holder();
     for slot in 0..2 {
-        stage.attempt(&wish(&before, &format!("run7/s2/{slot}"), slot), slot).unwrap();
+        stage.attempt(&write_attempt(&before, &format!("run7/s2/{slot}"), slot), slot).unwrap();
     }
     let after = stage.grant(6, &[("a/**", Mode::Exclusive)]);
-    let outcomes = [0, 1, 2]
-        .map(|slot| stage.attempt(&wish(&after, &format!("run7/s2/{slot}"), slot), slot).unwrap().outcome);
+    let outcomes = [0, 1, 2].map(|slot| {
+        stage.attempt(&write_attempt(&after, &format!("run7/s2/{slot}"), slot), slot).unwrap().outcome
+    });
     assert_eq!(outcomes, [Outcome::Replayed, Outcome::Replayed, Outcome::Created]);
     stage.clock.advance_ms(60_000);
-    let late = stage.attempt(&wish(&before, "run7/s2/0", 0), 0).unwrap();
+    let late = stage.attempt(&write_attempt(&before, "run7/s2/0", 0), 0).unwrap();
     assert_eq!(late.outcome, Outcome::Replayed, "whatever has become of the lease since");
-    assert_eq!(stage.attempt(&wish(&before, "run7/s2/3", 0), 0), Err(ErrorCode::StaleFence));
+    assert_eq!(stage.attempt(&write_attempt(&before, "run7/s2/3", 0), 0), Err(ErrorCode::StaleFence));
 }
 
 /// Each node holds the exclusive lease in turn, so the lease alone would let the job run twice.
 fn periodic_job_runs_once_across_successive_holders<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let quick = stage.holder();
-    let first = stage.attempt(&wish(&quick, "nightly:2025-01-01", 1), 1).unwrap();
+    let first = stage.attempt(&write_attempt(&quick, "nightly:2025-01-01", 1), 1).unwrap();
     stage.clock.advance_ms(3_000);
     let slow = stage.grant(6, &[("a/b", Mode::Exclusive)]);
-    let second = stage.attempt(&wish(&slow, "nightly:2025-01-01", 1), 2).unwrap();
+    let second = stage.attempt(&write_attempt(&slow, "nightly:2025-01-01", 1), 2).unwrap();
     assert_eq!((second.outcome, second.answer, stage.store.value()), (Outcome::Replayed, first.answer, 1));
-    let next = stage.attempt(&wish(&slow, "nightly:2025-01-02", 1), 3).unwrap();
+    let next = stage.attempt(&write_attempt(&slow, "nightly:2025-01-02", 1), 3).unwrap();
     assert_eq!((next.outcome, stage.store.value()), (Outcome::Created, 3));
 }
 
 fn same_key_with_a_different_fingerprint_is_rejected<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.holder();
-    stage.attempt(&wish(&grant, "one", 100), 100).unwrap();
-    let changed = play(&stage.guard, &mut stage.store, &wish(&grant, "one", 900), 900, Ok(Answer::new(201)));
+    stage.attempt(&write_attempt(&grant, "one", 100), 100).unwrap();
+    let changed = play(
+        &stage.guard,
+        &mut stage.store,
+        &write_attempt(&grant, "one", 900),
+        900,
+        Ok(WriteResponse::new(201)),
+    );
     let problem = changed.unwrap_err().into_problem();
     assert_eq!((problem.error, problem.status), (ErrorCode::FingerprintConflict, 422));
     assert_eq!(problem.state, Some(OperationState::Succeeded), "whether the first one was done is said");
@@ -112,22 +119,22 @@ fn keys_are_scoped_to_the_principal<S: Bench>() {
     let mut claims = stage.cluster.claims(6, &[("a/b", Mode::Optimistic)]);
     claims.principal = "orchestrator:bob".parse().unwrap();
     let bob = stage.guard.authenticate_cached(&stage.cluster.sign(&claims)).unwrap();
-    assert_eq!(stage.attempt(&wish(&alice, "one", 1), 1).unwrap().outcome, Outcome::Created);
-    assert_eq!(stage.attempt(&wish(&bob, "one", 2), 2).unwrap().outcome, Outcome::Created);
-    assert_eq!(stage.attempt(&wish(&alice, "one", 1), 1).unwrap().outcome, Outcome::Replayed);
+    assert_eq!(stage.attempt(&write_attempt(&alice, "one", 1), 1).unwrap().outcome, Outcome::Created);
+    assert_eq!(stage.attempt(&write_attempt(&bob, "one", 2), 2).unwrap().outcome, Outcome::Created);
+    assert_eq!(stage.attempt(&write_attempt(&alice, "one", 1), 1).unwrap().outcome, Outcome::Replayed);
     assert_eq!(stage.store.value(), 2);
 }
 
 fn guard_rejection_never_consumes_the_key<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let elsewhere = stage.grant(5, &[("c/d", Mode::Exclusive)]);
-    assert_eq!(stage.attempt(&wish(&elsewhere, "one", 1), 1), Err(ErrorCode::OutOfScope));
+    assert_eq!(stage.attempt(&write_attempt(&elsewhere, "one", 1), 1), Err(ErrorCode::OutOfScope));
     let reader = stage.grant(6, &[("a/b", Mode::Shared)]);
-    assert_eq!(stage.attempt(&wish(&reader, "one", 1), 1), Err(ErrorCode::ActionNotPermitted));
+    assert_eq!(stage.attempt(&write_attempt(&reader, "one", 1), 1), Err(ErrorCode::ActionNotPermitted));
     let stale = stage.holder();
-    assert_eq!(stage.attempt(&wish(&stale, "one", 1), 1), Err(ErrorCode::StaleFence));
+    assert_eq!(stage.attempt(&write_attempt(&stale, "one", 1), 1), Err(ErrorCode::StaleFence));
     let good = stage.grant(7, &[("a/b", Mode::Exclusive)]);
-    let other = stage.attempt(&wish(&good, "one", 2), 2).unwrap();
+    let other = stage.attempt(&write_attempt(&good, "one", 2), 2).unwrap();
     assert_eq!(other.outcome, Outcome::Created, "not even the meaning was noted");
 }
 
@@ -136,15 +143,16 @@ fn service_decides_whether_its_rejection_is_final<S: Bench>() {
     let grant = stage.holder();
     let refusal = || Problem::new(ErrorCode::InvariantViolated, "out of stock");
 
-    let for_now = stage.ending(&wish(&grant, "one", 1), 1, Err(refusal().into()));
+    let for_now = stage.ending(&write_attempt(&grant, "one", 1), 1, Err(refusal().into()));
     assert_eq!(for_now, Err(ErrorCode::InvariantViolated));
     assert_eq!(stage.store.value(), 0, "what was written before the refusal is taken back");
-    assert_eq!(stage.attempt(&wish(&grant, "one", 1), 1).unwrap().outcome, Outcome::Created);
+    assert_eq!(stage.attempt(&write_attempt(&grant, "one", 1), 1).unwrap().outcome, Outcome::Created);
 
-    let for_good = stage.ending(&wish(&grant, "two", 2), 2, Err(GuardError::finally(refusal()))).unwrap();
+    let for_good =
+        stage.ending(&write_attempt(&grant, "two", 2), 2, Err(GuardError::finally(refusal()))).unwrap();
     assert_eq!((for_good.outcome, for_good.state), (Outcome::Created, OperationState::Failed));
     assert_eq!(stage.store.value(), 1);
-    let again = stage.attempt(&wish(&grant, "two", 2), 2).unwrap();
+    let again = stage.attempt(&write_attempt(&grant, "two", 2), 2).unwrap();
     assert_eq!((again.outcome, again.state), (Outcome::Replayed, OperationState::Failed));
     assert_eq!((again.answer.status, &again.answer), (422, &for_good.answer));
     assert_eq!(stage.store.value(), 1);
@@ -153,14 +161,14 @@ fn service_decides_whether_its_rejection_is_final<S: Bench>() {
 fn oversized_response_is_neither_replayed_nor_executed_again<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.holder();
-    let limit = stage.guard.keeping().max_answer_bytes;
+    let limit = stage.guard.retention().max_answer_bytes;
     for (name, size, again) in
         [("fits", limit, None), ("does-not", limit + 1, Some(ErrorCode::AnswerTooLarge))]
     {
-        let response = Answer::new(200).with_body("text/plain", vec![b'x'; size]);
-        let first = stage.ending(&wish(&grant, name, 1), 1, Ok(response.clone())).unwrap();
+        let response = WriteResponse::new(200).with_body("text/plain", vec![b'x'; size]);
+        let first = stage.ending(&write_attempt(&grant, name, 1), 1, Ok(response.clone())).unwrap();
         assert_eq!(first.answer.body.len(), size, "the first caller gets all of it");
-        let second = stage.ending(&wish(&grant, name, 1), 7, Ok(response.clone()));
+        let second = stage.ending(&write_attempt(&grant, name, 1), 7, Ok(response.clone()));
         assert_eq!(second.as_ref().err(), again.as_ref(), "{name}");
         assert!(second.is_err() || second.unwrap().answer == response);
         assert_eq!(stage.store.value(), 1);
@@ -172,20 +180,20 @@ fn key_is_retained_long_after_its_response_is_evicted<S: Bench>() {
     const HOUR_MS: u64 = 60 * MINUTE_MS;
     let mut stage = Stage::<S>::new();
     let keeping = RetentionConfig { retention_ms: HOUR_MS, ..RetentionConfig::default() };
-    stage.guard = stage.guard.clone().with_keeping(keeping);
+    stage.guard = stage.guard.clone().with_retention(keeping);
     let grant = stage.holder();
-    stage.attempt(&wish(&grant, "one", 1), 1).unwrap();
+    stage.attempt(&write_attempt(&grant, "one", 1), 1).unwrap();
     stage.clock.advance_ms(HOUR_MS - MINUTE_MS);
-    assert_eq!(stage.attempt(&wish(&grant, "one", 1), 1).unwrap().outcome, Outcome::Replayed);
+    assert_eq!(stage.attempt(&write_attempt(&grant, "one", 1), 1).unwrap().outcome, Outcome::Replayed);
     stage.clock.advance_ms(2 * MINUTE_MS);
-    assert_eq!(stage.attempt(&wish(&grant, "one", 1), 1), Err(ErrorCode::KeyRetired));
+    assert_eq!(stage.attempt(&write_attempt(&grant, "one", 1), 1), Err(ErrorCode::KeyRetired));
     for retired in [1, 0] {
         let swept = wait(async { stage.guard.retire(stage.store.begin().await).await }).unwrap();
         assert_eq!(swept, retired);
     }
     stage.clock.advance_ms(365 * 24 * HOUR_MS);
-    assert_eq!(stage.attempt(&wish(&grant, "one", 1), 1), Err(ErrorCode::KeyRetired));
-    assert_eq!(stage.attempt(&wish(&grant, "one", 2), 2), Err(ErrorCode::FingerprintConflict));
+    assert_eq!(stage.attempt(&write_attempt(&grant, "one", 1), 1), Err(ErrorCode::KeyRetired));
+    assert_eq!(stage.attempt(&write_attempt(&grant, "one", 2), 2), Err(ErrorCode::FingerprintConflict));
     assert_eq!(stage.store.value(), 1);
 }
 
@@ -229,8 +237,8 @@ fn rejected_replay_does_not_consume_the_key<S: Bench>() {
         let command = Command::new("a/b", "create", &number).unwrap().identified_by(&["order-7"]).unwrap();
         Attempt::new(grant.clone(), key(name), command)
     };
-    let large =
-        Answer::new(200).with_body("text/plain", vec![b'x'; stage.guard.keeping().max_answer_bytes + 1]);
+    let large = WriteResponse::new(200)
+        .with_body("text/plain", vec![b'x'; stage.guard.retention().max_answer_bytes + 1]);
     stage.ending(&order("one", 1), 1, Ok(large)).unwrap();
     for number in [2, 3] {
         assert_eq!(stage.attempt(&order("two", number), 2).err(), Some(ErrorCode::AnswerTooLarge));
@@ -244,7 +252,7 @@ fn preview_reports_the_outcome_without_persisting<S: Bench>() {
         assert_eq!(done.outcome, Outcome::Previewed);
         serde_json::from_slice::<serde_json::Value>(&done.answer.body).unwrap()
     };
-    let attempt = wish(&grant, "one", 1).as_preview();
+    let attempt = write_attempt(&grant, "one", 1).as_preview();
     let would = told(stage.attempt(&attempt, 1).unwrap());
     assert_eq!(would["refused"], serde_json::Value::Null);
     assert_eq!(
@@ -255,7 +263,7 @@ fn preview_reports_the_outcome_without_persisting<S: Bench>() {
     assert_eq!((stage.store.value(), stage.marks("a/b").exclusive), (0, None));
 
     let elsewhere = stage.grant(6, &[("c/d", Mode::Exclusive)]);
-    let would = told(stage.attempt(&wish(&elsewhere, "one", 1).as_preview(), 1).unwrap());
+    let would = told(stage.attempt(&write_attempt(&elsewhere, "one", 1).as_preview(), 1).unwrap());
     assert_eq!(would["refused"]["error"], "out_of_scope");
     let refusal = Problem::new(ErrorCode::InvariantViolated, "at most 2");
     let would = told(stage.ending(&attempt, 1, Err(refusal.into())).unwrap());
@@ -263,7 +271,7 @@ fn preview_reports_the_outcome_without_persisting<S: Bench>() {
         (&would["refused"]["error"], &would["refused"]["resource"]),
         (&"invariant_violated".into(), &"a/b".into())
     );
-    assert_eq!(stage.attempt(&wish(&grant, "one", 1), 1).unwrap().outcome, Outcome::Created);
+    assert_eq!(stage.attempt(&write_attempt(&grant, "one", 1), 1).unwrap().outcome, Outcome::Created);
 }
 
 impl<S: Bench> Stage<S> {
@@ -274,8 +282,9 @@ impl<S: Bench> Stage<S> {
         let tag = expected.map(|expected| version(expected).etag());
         let absent = if tag.is_none() { Some(&b"*"[..]) } else { None };
         let sent = Preconditions::parse(tag.as_ref().map(String::as_bytes), absent).unwrap();
-        let attempt = wish(&grant, name, 1).expecting(sent.for_write().unwrap());
-        let response = made.map_or_else(|| Answer::new(204), |made| Answer::new(200).at(version(made)));
+        let attempt = write_attempt(&grant, name, 1).expecting(sent.for_write().unwrap());
+        let response =
+            made.map_or_else(|| WriteResponse::new(204), |made| WriteResponse::new(200).at(version(made)));
         let done = play(&self.guard, &mut self.store, &attempt, 1, Ok(response));
         done.map(|done| done.outcome).map_err(GuardError::into_problem)
     }
@@ -314,13 +323,13 @@ fn step_without_effect_is_not_compensated<S: Bench>() {
     assert_eq!(stage.refuses(&first.compensation_key, Some(41)), ErrorCode::InvalidTransition, "never sent");
     let grant = stage.holder();
     let no = Problem::new(ErrorCode::InvariantViolated, "out of stock");
-    stage.ending(&wish(&grant, &second.key, 1), 1, Err(GuardError::finally(no))).unwrap();
+    stage.ending(&write_attempt(&grant, &second.key, 1), 1, Err(GuardError::finally(no))).unwrap();
     assert_eq!(stage.refuses(&second.compensation_key, Some(41)), ErrorCode::InvalidTransition, "refused");
     stage.step(&deleting.key, Some(41), None).unwrap();
     assert_eq!(
         stage.refuses(&deleting.compensation_key, Some(1)),
         ErrorCode::StaleVersion,
-        "made anew since"
+        "recreated since"
     );
     assert_eq!(stage.step(&deleting.compensation_key, None, Some(1)), Ok(Outcome::Created));
 }

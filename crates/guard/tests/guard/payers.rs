@@ -6,7 +6,8 @@ use crate::{
 };
 use proptest::prelude::*;
 use ringfence_guard::{
-    Answer, Attempt, Claimed, Command, Done, EffectOutcome, ExternalEffect, Guard, GuardError, MemoryStore,
+    Attempt, Claimed, Command, Done, EffectOutcome, ExternalEffect, Guard, GuardError, MemoryStore,
+    WriteResponse,
     protocol::{ErrorCode, Mode},
 };
 use rusqlite::Connection;
@@ -65,7 +66,7 @@ async fn pay<S: Bench>(
         // The response is in flight here.
         yield_now().await;
     }
-    guard.settle(store.begin().await, claim, EffectOutcome::Done(Answer::new(201))).await
+    guard.settle(store.begin().await, claim, EffectOutcome::Done(WriteResponse::new(201))).await
 }
 
 /// Runs the processes and returns the number that crashed.

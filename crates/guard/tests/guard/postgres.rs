@@ -6,8 +6,8 @@ use crate::{
     server::{connect, fresh_database},
 };
 use ringfence_guard::{
-    Admitted, Answer, Attempt, Claimed, Command, Done, Expected, ExternalEffect, Guard, GuardError, Outcome,
-    Preconditions, VerifiedGrant, Version,
+    Admitted, Attempt, Claimed, Command, Done, Expected, ExternalEffect, Guard, GuardError, Outcome,
+    Preconditions, VerifiedGrant, Version, WriteResponse,
     postgres::{self, MigrateError, migrate},
     protocol::{ErrorCode, Mode, Scope},
 };
@@ -59,7 +59,7 @@ async fn write(
         let expected = at(version);
         let row = write.fenced_update(&expected, UPDATE, &[&id, &value, &expected], VERSION, &[&id]).await?;
         write.execute("INSERT INTO history (scope, fence) VALUES ($1, $2)", &[&scope, &fence]).await?;
-        Ok(Answer::new(200).at(row.get(0)))
+        Ok(WriteResponse::new(200).at(row.get(0)))
     };
     let outcome = outcome.await;
     write.finish(outcome).await
@@ -230,7 +230,7 @@ async fn enter_at_once(
             let fence = write.permit().fence().get().cast_signed();
             let sql = "INSERT INTO ledger (key, fence) VALUES ($1, $2)";
             let entered = write.execute(sql, &[&name, &fence]).await;
-            write.finish(entered.map(|_| Answer::new(201)).map_err(GuardError::from)).await
+            write.finish(entered.map(|_| WriteResponse::new(201)).map_err(GuardError::from)).await
         }
     }
 }
@@ -245,7 +245,7 @@ async fn enter(
         Admitted::Done(done) => Ok(done),
         Admitted::Write(write) => {
             let entered = write.execute("INSERT INTO ledger VALUES ($1)", &[&name]).await;
-            write.finish(entered.map(|_| Answer::new(201)).map_err(GuardError::from)).await
+            write.finish(entered.map(|_| WriteResponse::new(201)).map_err(GuardError::from)).await
         }
     }
 }
@@ -278,14 +278,14 @@ fn lock_timeout_writes_nothing() {
 async fn overtake(
     config: &Config,
     guard: &Guard,
-    under_way: &VerifiedGrant,
+    in_progress: &VerifiedGrant,
     overtaking: impl Future<Output = ()> + Send + 'static,
 ) {
     const WAITING: &str = "SELECT count(*) FROM pg_stat_activity
         WHERE datname = current_database() AND wait_event_type = 'Lock'";
     let (mut db, observer) = (connect(config).await.unwrap(), connect(config).await.unwrap());
-    guard.observe_in(db.transaction().await.unwrap(), under_way).await.unwrap();
-    let judged = guard.admit(db.transaction().await.unwrap(), &touch(under_way)).await;
+    guard.observe_in(db.transaction().await.unwrap(), in_progress).await.unwrap();
+    let judged = guard.admit(db.transaction().await.unwrap(), &touch(in_progress)).await;
     let Ok(Admitted::Write(write)) = judged else {
         panic!("nothing is in its way");
     };
@@ -294,7 +294,7 @@ async fn overtake(
     while observer.query_one(WAITING, &[]).await.unwrap().get::<_, i64>(0) == 0 {
         assert!(beside.try_join_next().is_none(), "it did not wait");
     }
-    write.finish(Ok(Answer::new(200))).await.unwrap();
+    write.finish(Ok(WriteResponse::new(200))).await.unwrap();
     timeout(Duration::from_secs(10), beside.join_next()).await.unwrap().unwrap().unwrap();
 }
 
@@ -305,15 +305,15 @@ fn newer_grant_waits_for_an_admitted_write() {
             let (config, mut db) = prepared().await;
             let cluster = Cluster::new();
             let (guard, _clock) = cluster.guard();
-            let under_way = cluster.verified(5, &[(older, Mode::Exclusive)]);
+            let in_progress = cluster.verified(5, &[(older, Mode::Exclusive)]);
             let later = cluster.verified(6, &[(newer, Mode::Exclusive)]);
             let beside = (connect(&config).await.unwrap(), guard.clone());
-            overtake(&config, &guard, &under_way, async move {
+            overtake(&config, &guard, &in_progress, async move {
                 let (mut db, guard) = beside;
                 guard.observe_in(db.transaction().await.unwrap(), &later).await.unwrap();
             })
             .await;
-            let late = guard.admit(db.transaction().await.unwrap(), &touch(&under_way)).await.map(drop);
+            let late = guard.admit(db.transaction().await.unwrap(), &touch(&in_progress)).await.map(drop);
             assert_eq!(late.unwrap_err().into_problem().error, ErrorCode::StaleFence, "{older} {newer}");
         });
     }
@@ -326,10 +326,10 @@ fn external_effect_waits_for_active_writes_and_blocks_later_ones() {
         let (config, mut db) = prepared().await;
         let cluster = Cluster::new();
         let (guard, _clock) = cluster.guard();
-        let under_way = cluster.verified(5, &[("docs/a", Mode::Optimistic)]);
+        let in_progress = cluster.verified(5, &[("docs/a", Mode::Optimistic)]);
         let beside = (connect(&config).await.unwrap(), guard.clone());
         let compatible = cluster.verified(4, &[("docs/**", Mode::Optimistic)]);
-        overtake(&config, &guard, &under_way, async move {
+        overtake(&config, &guard, &in_progress, async move {
             let (mut db, guard) = beside;
             let transaction = db.transaction().await.unwrap();
             let claimed =
@@ -337,7 +337,7 @@ fn external_effect_waits_for_active_writes_and_blocks_later_ones() {
             assert!(matches!(claimed, Ok(Claimed::Begun(_))));
         })
         .await;
-        let late = guard.admit(db.transaction().await.unwrap(), &touch(&under_way)).await.map(drop);
+        let late = guard.admit(db.transaction().await.unwrap(), &touch(&in_progress)).await.map(drop);
         assert_eq!(late.unwrap_err().into_problem().error, ErrorCode::OperationInProgress);
     });
 }
@@ -371,7 +371,7 @@ fn row_count_invariant_holds_under_concurrent_inserts() {
                     write.execute("INSERT INTO ledger VALUES ('credential')", &[]).await?;
                     let count: i64 = write.query_one(COUNT, &[]).await?.get(0);
                     GuardError::unless(count <= MOST, "at most 2 active credentials")?;
-                    Ok::<_, GuardError<Error>>(Answer::new(201))
+                    Ok::<_, GuardError<Error>>(WriteResponse::new(201))
                 };
                 let added = added.await;
                 write.finish(added).await.map_err(|error| error.into_problem().error)

@@ -4,8 +4,8 @@ use crate::{
     conformance::{Bench, Stage, fresh_key, key, on_every_store, play, wait},
 };
 use ringfence_guard::{
-    Admitted, Answer, Attempt, Claimed, Command, EffectOutcome, ExternalEffect, Guard, GuardError, Keys,
-    RECEIPT_TYPE, Realm, RecordId, Trace, Transaction, Verifier, Version,
+    Admitted, Attempt, Claimed, Command, EffectOutcome, ExternalEffect, Guard, GuardError, Keys,
+    RECEIPT_TYPE, Realm, RecordId, Trace, Transaction, Verifier, Version, WriteResponse,
     clock::ManualClock,
     effects::outbox::{PendingMessage, RECEIPTS},
     protocol::{
@@ -48,7 +48,7 @@ impl<S: Bench> Stage<S> {
             let judged = self.guard.admit(self.store.begin().await, &attempt).await.unwrap();
             let Admitted::Write(mut write) = judged else { panic!("the key is a new one") };
             write.post("mail", "hello");
-            write.finish(Ok(Answer::new(200))).await.unwrap();
+            write.finish(Ok(WriteResponse::new(200))).await.unwrap();
         });
         attempt
     }
@@ -63,7 +63,7 @@ fn each_decision_has_one_accurate_receipt_without_secrets<S: Bench>() {
             Trace { request_id: Some("req-1".to_owned()), method: Some("PUT".to_owned()), route: None };
         Attempt::new(grant, key(name), command).traced(trace)
     };
-    let made = || Ok(Answer::new(200).at(Version::FIRST).with_body("text/plain", "canary-answer"));
+    let made = || Ok(WriteResponse::new(200).at(Version::FIRST).with_body("text/plain", "canary-answer"));
     for _ in 0..2 {
         play(&stage.guard, &mut stage.store, &attempt(grant.clone(), "canary key"), 1, made()).unwrap();
     }
@@ -115,7 +115,7 @@ fn final_rejection_records_no_change<S: Bench>() {
     let (mut stage, keys) = signing::<S>();
     let grant = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let refusal = || GuardError::finally(Problem::new(ErrorCode::InvariantViolated, "no"));
-    for (outcome, changed) in [(Ok(Answer::new(200)), 1), (Err(refusal()), 0)] {
+    for (outcome, changed) in [(Ok(WriteResponse::new(200)), 1), (Err(refusal()), 0)] {
         let attempt = Attempt::new(grant.clone(), fresh_key(), Command::new("a/b", "update", &1).unwrap());
         wait(async {
             let judged = stage.guard.admit(stage.store.begin().await, &attempt).await.unwrap();
@@ -144,7 +144,7 @@ fn each_transition_of_an_external_effect_has_a_receipt<S: Bench>() {
     }
     wait(async {
         let unknown = stage.guard.unknown(stage.store.begin().await, 1).await.unwrap();
-        let paid = EffectOutcome::Done(Answer::new(201));
+        let paid = EffectOutcome::Done(WriteResponse::new(201));
         stage.guard.resolve(stage.store.begin().await, &unknown[0].id, paid, "invoice 7").await.unwrap();
     });
     let told = stage.waiting(RECEIPTS).into_iter().map(|one| {
@@ -207,7 +207,7 @@ fn outbox_message_is_committed_atomically_with_its_write<S: Bench>() {
             {
                 write.post("mail", "first");
                 write.post("mail", "second");
-                let outcome = outcome.map_or_else(|| Ok(Answer::new(200)), Err);
+                let outcome = outcome.map_or_else(|| Ok(WriteResponse::new(200)), Err);
                 write.finish(outcome).await.map(drop).unwrap_or_default();
             }
         });

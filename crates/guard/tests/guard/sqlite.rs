@@ -4,8 +4,8 @@ use crate::{
     conformance::attempt,
 };
 use ringfence_guard::{
-    Answer, Attempt, Command, Done, Expected, Guard, GuardError, Outcome, Preconditions, VerifiedGrant,
-    Version,
+    Attempt, Command, Done, Expected, Guard, GuardError, Outcome, Preconditions, VerifiedGrant, Version,
+    WriteResponse,
     clock::Clock,
     protocol::{ErrorCode, Fence, Mode, Scope, idempotency::IdempotencyKey},
     sqlite::{self, MigrateError},
@@ -63,14 +63,14 @@ fn write(
         let params = (id, value, expected);
         made = Some(tx.fenced_update(expected, UPDATE, params, |row| row.get(0), |db| current(db, id))?);
         tx.execute("INSERT INTO history (scope, fence) VALUES (?1, ?2)", row)?;
-        Ok(Answer::new(200))
+        Ok(WriteResponse::new(200))
     })?;
     Ok(made.expect("a key that nobody has used is not replayed"))
 }
 
 /// A write that does nothing.
 fn touch(guard: &Guard, db: &mut Connection, grant: &VerifiedGrant, id: &str) -> Result<Done, Failure> {
-    guard.write(sqlite::begin(db)?, &attempt(grant, id, 0), |_| Ok(Answer::new(200)))
+    guard.write(sqlite::begin(db)?, &attempt(grant, id, 0), |_| Ok(WriteResponse::new(200)))
 }
 
 /// Writers take increasingly newer grants on random scopes, including subtrees, and increment a document by
@@ -214,7 +214,7 @@ fn write_interrupted_at_any_step_has_one_effect_after_retry() {
         guard.write(sqlite::begin(db)?, &attempt, |tx| {
             tx.execute("INSERT INTO ledger VALUES (1)", [])?;
             tx.post("mail", "once");
-            Ok::<_, Failure>(Answer::new(201))
+            Ok::<_, Failure>(WriteResponse::new(201))
         })
     };
     for step in 0.. {
@@ -250,7 +250,7 @@ fn predicate_matching_multiple_rows_changes_none() {
     let sql = "UPDATE docs SET version = version + 1 WHERE version = 1 RETURNING version";
     let outcome = guard.write(sqlite::begin(&mut db).unwrap(), &attempt(&grant, "docs/a", 0), |tx| {
         tx.fenced_update(&at(1), sql, [], |row| row.get::<_, Version>(0), |_| Ok(None))?;
-        Ok(Answer::new(200))
+        Ok(WriteResponse::new(200))
     });
     assert!(matches!(outcome, Err(GuardError::Store(rusqlite::Error::StatementChangedRows(2)))));
     assert_eq!((read(&db, "docs/a"), read(&db, "docs/b")), ((1, 0), (1, 0)));
@@ -395,7 +395,10 @@ fn key_from_the_body_matches_the_same_key_from_the_header() {
     let mut send = |key: Result<IdempotencyKey, _>| {
         let command = Command::new("docs/a", "update", &1).unwrap();
         let attempt = Attempt::new(grant.clone(), key.unwrap(), command);
-        guard.write(sqlite::begin(&mut db).unwrap(), &attempt, |_| Ok(Answer::new(201))).unwrap().outcome
+        guard
+            .write(sqlite::begin(&mut db).unwrap(), &attempt, |_| Ok(WriteResponse::new(201)))
+            .unwrap()
+            .outcome
     };
     assert_eq!(send(IdempotencyKey::from_header(br#""invoice-7.pay""#)), Outcome::Created);
     assert_eq!(send(IdempotencyKey::from_text("invoice-7.pay")), Outcome::Replayed);

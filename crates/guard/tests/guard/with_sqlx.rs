@@ -5,8 +5,8 @@ use crate::{
     server::fresh_database,
 };
 use ringfence_guard::{
-    Admitted, Answer, Attempt, Done, Expected, Guard, GuardError, Outcome, Preconditions, Version, Write,
-    postgres,
+    Admitted, Attempt, Done, Expected, Guard, GuardError, Outcome, Preconditions, Version, Write,
+    WriteResponse, postgres,
     protocol::{ErrorCode, Mode, Problem},
 };
 use sqlx::{
@@ -83,7 +83,7 @@ async fn set(
     let expected = at(version);
     let update = query(UPDATE).bind("docs/a").bind(value).bind(&expected);
     let row = write.fenced_update(&expected, update, query(VERSION).bind("docs/a")).await;
-    write.finish(row.and_then(|row| Ok(Answer::new(204).at(row.try_get(0)?)))).await
+    write.finish(row.and_then(|row| Ok(WriteResponse::new(204).at(row.try_get(0)?)))).await
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn version_mismatch_is_reported_through_sqlx() {
         let grant = cluster.verified(5, &[("docs/a", Mode::Exclusive)]);
         let first = attempt(&grant, "docs/a", 1);
         let done = set(&guard, &mut db, &first, (1, 1)).await.unwrap();
-        assert_eq!(done.answer, Answer::new(204).at(Version::new(2).unwrap()));
+        assert_eq!(done.answer, WriteResponse::new(204).at(Version::new(2).unwrap()));
         let again = set(&guard, &mut db, &first, (1, 1)).await.unwrap();
         assert_eq!((again.outcome, again.answer), (Outcome::Replayed, done.answer));
 
@@ -121,7 +121,7 @@ fn busy_database_is_reported_through_sqlx() {
         let Ok(Admitted::Write(mut write)) = guard.admit(db.begin().await.unwrap(), &attempt).await else {
             panic!("nothing is in its way");
         };
-        let failed = raw_sql(raised).execute(&mut **write).await.map(|_| Answer::new(200));
+        let failed = raw_sql(raised).execute(&mut **write).await.map(|_| WriteResponse::new(200));
         let problem = write.finish(failed.map_err(GuardError::from)).await.unwrap_err().into_problem();
         assert_eq!((problem.error, problem.retryable), (ErrorCode::Busy, true));
     });

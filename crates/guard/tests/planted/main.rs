@@ -6,7 +6,7 @@ use ringfence_testkit::issuer as cluster;
 
 use cluster::Cluster;
 use ringfence_guard::{
-    Answer, Attempt, Command, Guard, GuardError, VerifiedGrant,
+    Attempt, Command, Guard, GuardError, VerifiedGrant, WriteResponse,
     protocol::{
         Mode,
         idempotency::IdempotencyKey,
@@ -33,7 +33,7 @@ fn write(guard: &Guard, file: &Path, grant: &VerifiedGrant, resource: &str) -> b
     let attempt = Attempt::new(grant.clone(), IdempotencyKey::from_text(&key).unwrap(), command);
     let outcome = guard.write(sqlite::begin(&mut db).unwrap(), &attempt, |tx| {
         tx.execute("INSERT INTO ledger (fence) VALUES (?1)", [fence.cast_signed()])?;
-        Ok(Answer::new(204))
+        Ok(WriteResponse::new(204))
     });
     assert!(matches!(outcome, Ok(_) | Err(GuardError::Refused(_))), "{outcome:?}");
     outcome.is_ok()

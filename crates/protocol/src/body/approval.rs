@@ -196,7 +196,8 @@ pub struct Approval {
     pub expires_at: Timestamp,
     /// Time from the response until `expires_at`, in milliseconds.
     pub expires_in_ms: u64,
-    /// Signed JWT to send to the target in `Ringfence-Approval`. Available once approved.
+    /// Signed JWT to send to the target in `Ringfence-Approval`. Available while the approval is usable; with
+    /// `statement: at_start`, only after the start.
     pub statement: Option<String>,
     /// One statement per step, if the operation has steps.
     pub step_statements: Vec<StepStatement>,

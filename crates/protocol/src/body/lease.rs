@@ -228,7 +228,7 @@ pub struct RenewLeases {
 pub struct Renewal {
     /// ID of the lease to renew.
     pub lease: LeaseId,
-    /// The progress counter. See [`RenewLease`].
+    /// The progress counter. Required for a lease with `stall_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<u64>,
 }

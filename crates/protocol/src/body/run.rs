@@ -28,7 +28,8 @@ pub struct CreateRun {
     /// Labels for display and search. At most 32.
     #[serde(default)]
     pub labels: BTreeMap<LabelKey, Reason>,
-    /// Scopes within which the run can acquire leases. Default: restricted only by policy.
+    /// Scopes within which the run can acquire leases, use operations and call the gateway. Default:
+    /// restricted only by policy.
     #[serde(default)]
     pub allow: Option<Vec<Scope>>,
     /// Whether the run's grants authorize writes. Default: `write`.
@@ -106,7 +107,8 @@ pub struct Run {
     pub name: Reason,
     /// The run's labels.
     pub labels: BTreeMap<LabelKey, Reason>,
-    /// Scopes within which the run can acquire leases, or `null` if restricted only by policy.
+    /// Scopes within which the run can acquire leases, use operations and call the gateway, or `null` if
+    /// restricted only by policy.
     pub allow: Option<Vec<Scope>>,
     /// Whether the run's grants authorize writes.
     pub authority: Authority,

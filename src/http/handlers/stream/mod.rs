@@ -67,7 +67,7 @@ pub(crate) async fn fences(call: Call, opening: StreamRequest) -> Result<Respons
     )
 }
 
-/// Watch lease and run events.
+/// Watch lease, run, operation and approval events.
 ///
 /// Uses server-sent events, with one message for each revision that affects an overlapping scope. Without
 /// `after`, the stream starts with the next event.

@@ -50,7 +50,7 @@ impl World {
     }
 }
 
-pub(crate) fn wish(scope: &str, ttl_ms: u64) -> AcquireLease {
+pub(crate) fn lease_spec(scope: &str, ttl_ms: u64) -> AcquireLease {
     let entry = serde_json::json!({"scope": scope, "mode": "exclusive"});
     let entry: WriteSetEntry = serde_json::from_value(entry).unwrap();
     AcquireLease {
@@ -68,20 +68,20 @@ pub(crate) fn wish(scope: &str, ttl_ms: u64) -> AcquireLease {
 
 /// Builds an acquire request that waits in the queue.
 pub(crate) fn patient(scope: &str, ttl_ms: u64, wait_ms: u64) -> AcquireLease {
-    AcquireLease { wait_ms: Some(wait_ms), ..wish(scope, ttl_ms) }
+    AcquireLease { wait_ms: Some(wait_ms), ..lease_spec(scope, ttl_ms) }
 }
 
-pub(crate) fn hold_of(wish: AcquireLease) -> Hold {
-    Hold::new(wish, KeepAlive::default()).unwrap()
+pub(crate) fn hold_of(spec: AcquireLease) -> Hold {
+    Hold::new(spec, KeepAlive::default()).unwrap()
 }
 
 pub(crate) fn hold(scope: &str, ttl_ms: u64) -> Hold {
-    Hold::new(wish(scope, ttl_ms), KeepAlive::default()).unwrap()
+    Hold::new(lease_spec(scope, ttl_ms), KeepAlive::default()).unwrap()
 }
 
 pub(crate) fn hold_renewing(scope: &str, ttl_ms: u64, renew_ms: u64) -> Hold {
     let renew_every = Some(Duration::from_millis(renew_ms));
-    Hold::new(wish(scope, ttl_ms), KeepAlive { renew_every, ..KeepAlive::default() }).unwrap()
+    Hold::new(lease_spec(scope, ttl_ms), KeepAlive { renew_every, ..KeepAlive::default() }).unwrap()
 }
 
 pub(crate) fn problem(code: ErrorCode) -> Act {

@@ -13,7 +13,7 @@ pub(crate) const GRACE: Duration = Duration::from_millis(1500);
 pub(crate) struct Waiter {
     pub(crate) id: LeaseId,
     pub(crate) key: String,
-    pub(crate) wish: AcquireLease,
+    pub(crate) spec: AcquireLease,
     wait_until: Instant,
     /// Number of attached connections.
     attached: usize,
@@ -26,7 +26,7 @@ impl Waiter {
         Self {
             id,
             key: key.to_owned(),
-            wish: request.clone(),
+            spec: request.clone(),
             wait_until: now + Duration::from_millis(request.wait_ms.unwrap()),
             attached: 0,
             present_until: now + GRACE,
@@ -53,7 +53,7 @@ impl Queue {
     }
 
     pub(crate) fn first(&self, write_set: &[WriteSetEntry]) -> Option<LeaseId> {
-        self.0.iter().find(|waiter| waiter.wish.write_set == write_set).map(|waiter| waiter.id)
+        self.0.iter().find(|waiter| waiter.spec.write_set == write_set).map(|waiter| waiter.id)
     }
 
     pub(crate) fn in_order(&self) -> Vec<Waiter> {

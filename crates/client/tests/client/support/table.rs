@@ -166,7 +166,7 @@ impl Table {
     /// Returns the API representation of a waiting lease.
     pub(crate) fn waiting(&self, which: impl Fn(&Waiter) -> bool) -> Option<Lease> {
         let waiter = self.queue.in_order().into_iter().find(which)?;
-        let shown = granted(waiter.id, 1, &waiter.wish);
+        let shown = granted(waiter.id, 1, &waiter.spec);
         Some(Lease { state: LeaseState::Waiting, fence: None, granted_at: None, grant: None, ..shown })
     }
 
@@ -187,10 +187,10 @@ impl Table {
         });
         self.queue.let_go();
         for waiter in self.queue.in_order() {
-            let first = self.queue.first(&waiter.wish.write_set) == Some(waiter.id);
-            if first && self.holder(&waiter.wish.write_set).is_none() {
+            let first = self.queue.first(&waiter.spec.write_set) == Some(waiter.id);
+            if first && self.holder(&waiter.spec.write_set).is_none() {
                 self.queue.leave(&waiter.key);
-                self.grant(waiter.id, &waiter.key, &waiter.wish);
+                self.grant(waiter.id, &waiter.key, &waiter.spec);
             }
         }
     }

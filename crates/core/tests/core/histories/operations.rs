@@ -49,7 +49,7 @@ impl Pair {
             id: OperationId::from_bits(id),
             approval: ApprovalId::from_bits(id),
             fingerprint: fingerprint(place * 2 + usize::from(meaning)),
-            wish: Box::new(request),
+            spec: Box::new(request),
         };
         let request_key = Some(key(&format!("op-{name}"), 0));
         let outcome = self.ask(actor, request_key, RequestKind::Intent(Box::new(intent)));

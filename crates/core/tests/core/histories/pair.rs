@@ -4,7 +4,7 @@ use super::{
     steps::{By, LEASES, Move, RUNS, SCOPES, Step},
 };
 use crate::{
-    model::{Entry, Got, Model, No, Token, Who, Wish, common},
+    model::{Entry, Got, Model, ModelRequest, No, Token, Who, common},
     world::{GRACE_MS, World, key, run_operation},
 };
 use ringfence_core::{
@@ -228,7 +228,7 @@ impl Pair {
         };
         let request_key = request.map(|(name, fingerprint)| key(&name.to_string(), fingerprint));
         let outcome = self.ask(actor, request_key, operation);
-        let request = Wish { id, entries: named.clone(), terms, key: request };
+        let request = ModelRequest { id, entries: named.clone(), terms, key: request };
         let expected = self.model.acquire(who, run, request);
         self.compare(&outcome.reply, expected);
         if let Err(no) = &outcome.reply {
@@ -265,7 +265,7 @@ impl Pair {
         };
         let request_key = request.map(|(name, fingerprint)| key(&name.to_string(), fingerprint));
         let outcome = self.ask(self.tokens[by], request_key, operation);
-        let request = Wish { id, entries: named, terms, key: request };
+        let request = ModelRequest { id, entries: named, terms, key: request };
         let expected = self.model.break_glass(Who::Token(by), run.ok_or(new_run), request);
         self.compare(&outcome.reply, expected);
         if self.model.leases.last().is_some_and(|lease| lease.id == id) {

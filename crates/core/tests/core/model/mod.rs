@@ -7,7 +7,7 @@ mod upkeep;
 
 pub(crate) use operations::{Claim, Made, Work};
 pub(crate) use overlap::{Entry, Mode, common, inside, together};
-pub(crate) use requests::{Found, Wish};
+pub(crate) use requests::{Found, ModelRequest};
 use ringfence_protocol::OperationState;
 use std::collections::BTreeMap;
 pub(crate) use upkeep::Beats;

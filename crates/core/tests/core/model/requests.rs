@@ -6,7 +6,7 @@ use super::{
 
 /// An acquire request.
 #[derive(Debug, Clone)]
-pub(crate) struct Wish {
+pub(crate) struct ModelRequest {
     pub(crate) id: u128,
     pub(crate) entries: Vec<Entry>,
     pub(crate) terms: Terms,
@@ -70,7 +70,7 @@ impl Model {
         Ok(())
     }
 
-    pub(crate) fn acquire(&mut self, who: Who, run: u128, request: Wish) -> Result<Got, No> {
+    pub(crate) fn acquire(&mut self, who: Who, run: u128, request: ModelRequest) -> Result<Got, No> {
         self.own_run_for(who, run)?;
         if let Some(before) = self.before(Owner::Run(run), request.key) {
             return before;
@@ -99,7 +99,7 @@ impl Model {
         &mut self,
         who: Who,
         run: Result<u128, u128>,
-        request: Wish,
+        request: ModelRequest,
     ) -> Result<Got, No> {
         let tenant = self.tenant(who)?;
         if !self.is_admin(who) {
@@ -143,8 +143,8 @@ impl Model {
         Ok(self.got(id, false))
     }
 
-    fn ask_for(&mut self, asks: Owner, run: u128, request: Wish) -> usize {
-        let Wish { id, entries, terms, key } = request;
+    fn ask_for(&mut self, asks: Owner, run: u128, request: ModelRequest) -> usize {
+        let ModelRequest { id, entries, terms, key } = request;
         let (until, present) = (self.now + terms.wait, self.now + self.grace + super::PATIENCE);
         let stage = Stage::Waiting { until, present, away: false };
         self.leases.push(Lease { id, run, entries, terms, since: self.now, fence: None, stage });

@@ -1,5 +1,5 @@
 //! Approval and allowance rules.
-use super::{Stage, approval, command, deploy, intent_refusal, operation, wish};
+use super::{Stage, approval, command, deploy, intent_refusal, operation, operation_spec};
 use ringfence_core::{
     Actor, ApprovalRefusal, Now, OperationRefusal, OperationRequest, Refusal, RequestKind, ReviewedVersion,
 };
@@ -181,7 +181,7 @@ fn rollback_is_a_separate_operation_with_its_own_approval() {
     let first = stage.claim(run, "k", deploy("a")).unwrap();
     let undo = |id| {
         let body = json!({"resource": "release/prod-eu", "action": "rollback", "command": {"artifact": "b"}, "undoes": id});
-        CreateOperation { command: Some(command()), ..wish(&body) }
+        CreateOperation { command: Some(command()), ..operation_spec(&body) }
     };
     let early = stage.claim(run, "undo", CreateOperation { command: deploy("b").command, ..undo(first.id) });
     assert!(matches!(early, Err(Refusal::InvalidTransition(_))), "{early:?}");
@@ -224,7 +224,7 @@ fn compensation_is_subject_to_policy_and_shown_to_the_approver() {
         let back = json!({"action": "restore", "command": back});
         let step =
             json!({"resource": "release/a", "action": "set", "command": {"to": 2}, "compensation": back});
-        wish(&json!({"resource": "release/prod-eu", "action": "move", "steps": [step]}))
+        operation_spec(&json!({"resource": "release/prod-eu", "action": "move", "steps": [step]}))
     };
     let refused = stage.claim(run, "k", moves(json!({"of": 1}))).unwrap_err();
     let Refusal::InvalidField { field, .. } = refused else { panic!("{refused:?}") };
@@ -346,7 +346,7 @@ fn operation_is_shown_as_reversible_only_if_every_part_is() {
     let step = |action: &str| json!({"resource": "release/a", "action": action, "command": {"to": 2}, "compensation": {"action": "restore", "command": {"to": 1}}});
     let mut told = |name, actions: [&str; 2]| {
         let body = json!({"resource": "release/prod-eu", "action": "plan", "steps": actions.map(step)});
-        let claimed = stage.claim(stage.planner, name, wish(&body)).unwrap();
+        let claimed = stage.claim(stage.planner, name, operation_spec(&body)).unwrap();
         stage.approve(stage.approver, &claimed).unwrap().reversible
     };
     assert_eq!(told("k1", ["set", "set"]), Some(true));

@@ -1,5 +1,5 @@
 //! Archived operations: requests have the same outcomes as before, and results come from the archive.
-use super::{HOUR, Stage, WEEK_MS, deploy, intent_refusal, operation, wish};
+use super::{HOUR, Stage, WEEK_MS, deploy, intent_refusal, operation, operation_spec};
 use crate::{histories::fingerprint, world::key};
 use ringfence_core::{
     Actor, Archived, OperationFilter, OperationRefusal, OperationReply, OperationRequest, Refusal, Reply,
@@ -20,9 +20,11 @@ fn push_out(stage: &mut Stage) -> Vec<body::Operation> {
     let mut gone = Vec::new();
     for number in 0..limits::MAX_RECENT_OPERATIONS {
         let id = OperationId::from_bits(stage.world.id());
-        let wish = Box::new(wish(&json!({"resource": "other/thing", "action": "create", "command": number})));
+        let spec = Box::new(operation_spec(
+            &json!({"resource": "other/thing", "action": "create", "command": number}),
+        ));
         let approval = ApprovalId::from_bits(id.bits());
-        let claim = OperationRequest::Claim { id, approval, fingerprint: fingerprint(number), wish };
+        let claim = OperationRequest::Claim { id, approval, fingerprint: fingerprint(number), spec };
         let name = key(&format!("other-{id}"), 0);
         let cancel = OperationRequest::Cancel { operation: id };
         for (name, intent) in [(Some(name), claim), (None, cancel)] {
@@ -37,7 +39,7 @@ fn push_out(stage: &mut Stage) -> Vec<body::Operation> {
 }
 
 fn ticket(title: &str) -> CreateOperation {
-    wish(
+    operation_spec(
         &json!({"resource": "tickets/ops", "action": "create", "business_key": "alert-1", "command": {"title": title}}),
     )
 }

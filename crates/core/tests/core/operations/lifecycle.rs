@@ -1,5 +1,5 @@
 //! Operation lifecycle.
-use super::{HOUR, Stage, WEEK_MS, deploy, here, intent_refusal, operation, releases, wish};
+use super::{HOUR, Stage, WEEK_MS, deploy, here, intent_refusal, operation, operation_spec, releases};
 use crate::world::{acquire_operation, entry, key, lease_of};
 use ringfence_core::{
     Actor, Now, OperationFilter, OperationRefusal, OperationRequest, Refusal, Restore, State, limits,
@@ -69,7 +69,7 @@ fn an_operation_with_steps_has_no_command_of_its_own() {
     let step = json!({"resource": "release/a", "action": "set", "command": {"to": 2}, "compensation": {"action": "set", "command": {"to": 1}}});
     let both =
         json!({"resource": "release/prod-eu", "action": "move", "command": {"to": 3}, "steps": [step]});
-    let refused = stage.claim(stage.planner, "k", wish(&both)).unwrap_err();
+    let refused = stage.claim(stage.planner, "k", operation_spec(&both)).unwrap_err();
     assert!(matches!(&refused, Refusal::InvalidField { field, .. } if field == "command"), "{refused:?}");
 }
 
@@ -88,7 +88,7 @@ fn different_keys_create_separate_operations_for_the_same_command() {
 fn business_key_deduplicates_until_the_operation_ends_without_effect() {
     let mut stage = Stage::new();
     let alert = |title: &str| {
-        wish(
+        operation_spec(
             &json!({"resource": "tickets/ops", "action": "create", "business_key": "alert-7c91", "command": {"title": title}}),
         )
     };
@@ -167,12 +167,12 @@ fn start_requires_a_lease_that_covers_the_whole_operation() {
     let run = Actor::Run(stage.run);
     let step = |resource: &str| json!({"resource": resource, "action": "set", "command": {"to": 2}, "compensation": {"action": "set", "command": {"to": 1}}});
     let body = json!({"resource": "release/prod-eu", "action": "move", "steps": [step("release/a"), step("config/b")]});
-    let claimed = stage.claim(run, "k", wish(&body)).unwrap();
+    let claimed = stage.claim(run, "k", operation_spec(&body)).unwrap();
     assert_eq!(claimed.step_keys[1].key, format!("{}.2", claimed.id));
     let refused = stage.start(run, claimed.id);
     assert_eq!(refused, Err(Refusal::OutOfScope("config/b".parse().unwrap())));
     let within = json!({"resource": "release/prod-eu", "action": "move", "steps": [step("release/a"), step("release/b")]});
-    let claimed = stage.claim(run, "k2", wish(&within)).unwrap();
+    let claimed = stage.claim(run, "k2", operation_spec(&within)).unwrap();
     assert_eq!(stage.start(run, claimed.id).unwrap().state, OperationState::Running);
 
     // The lease must also permit the compensations.
@@ -184,7 +184,7 @@ fn start_requires_a_lease_that_covers_the_whole_operation() {
     let mut step = step("shops/a");
     step["compensation"]["action"] = json!("restore");
     let body = json!({"resource": "shops/a", "action": "move", "lease": id, "steps": [step]});
-    let refused = stage.claim(run, "k3", wish(&body));
+    let refused = stage.claim(run, "k3", operation_spec(&body));
     assert!(matches!(refused, Err(Refusal::ActionNotPermitted { .. })), "{refused:?}");
 }
 
@@ -194,7 +194,7 @@ fn operations_are_found_by_key_business_key_state_run_and_resource() {
     let run = Actor::Run(stage.run);
     let own = stage.claim(run, "k", deploy("a")).unwrap().id;
     let body = json!({"resource": "tickets/ops", "action": "create", "business_key": "b", "command": 1});
-    let other = stage.claim(stage.other, "k", wish(&body)).unwrap().id;
+    let other = stage.claim(stage.other, "k", operation_spec(&body)).unwrap().id;
     stage.ask(stage.other, None, OperationRequest::Cancel { operation: other }).unwrap();
     let stranger = stage.world.token("elsewhere", "auditor", "a");
     let found = |actor: Actor, filter: OperationFilter| {
@@ -267,11 +267,11 @@ fn evicting_an_in_doubt_lease_keeps_its_reused_key() {
     let run = Actor::Run(stage.run);
     let ask = |stage: &mut Stage| {
         let id = LeaseId::from_bits(stage.world.id());
-        let wish = acquire_operation(id, None, &[entry("release/c", Mode::Exclusive)], HOUR);
-        lease_of(stage.world.ask(run, Some(key("k", 1)), wish).reply.unwrap().reply).id
+        let spec = acquire_operation(id, None, &[entry("release/c", Mode::Exclusive)], HOUR);
+        lease_of(stage.world.ask(run, Some(key("k", 1)), spec).reply.unwrap().reply).id
     };
     let first = ask(&mut stage);
-    let work = wish(&json!({"resource": "release/c", "action": "deploy", "command": 1}));
+    let work = operation_spec(&json!({"resource": "release/c", "action": "deploy", "command": 1}));
     let operation = stage.claim(run, "op", work).unwrap().id;
     stage.ask(run, None, OperationRequest::Start { operation, lease: Some(first) }).unwrap();
     stage.world.tick(HOUR);

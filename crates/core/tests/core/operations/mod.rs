@@ -62,9 +62,9 @@ impl Stage {
     }
 
     /// Builds a claim with new IDs and a fingerprint derived from the command.
-    pub(super) fn claiming(&mut self, wish: CreateOperation) -> OperationRequest {
+    pub(super) fn claiming(&mut self, spec: CreateOperation) -> OperationRequest {
         let id = self.world.id();
-        let meaning = wish.command.as_ref().map_or(0, |command| {
+        let meaning = spec.command.as_ref().map_or(0, |command| {
             command
                 .as_str()
                 .bytes()
@@ -74,7 +74,7 @@ impl Stage {
             id: OperationId::from_bits(id),
             approval: ApprovalId::from_bits(id),
             fingerprint: fingerprint(meaning),
-            wish: Box::new(wish),
+            spec: Box::new(spec),
         }
     }
 
@@ -83,9 +83,9 @@ impl Stage {
         &mut self,
         actor: Actor,
         name: &str,
-        wish: CreateOperation,
+        spec: CreateOperation,
     ) -> Result<body::Operation, Refusal> {
-        let claim = self.claiming(wish);
+        let claim = self.claiming(spec);
         self.ask(actor, Some(name), claim).map(operation)
     }
 
@@ -157,10 +157,12 @@ pub(super) fn approval(done: Success) -> Approval {
 
 /// Builds a request to deploy `artifact`.
 pub(super) fn deploy(artifact: &str) -> CreateOperation {
-    wish(&json!({"resource": "release/prod-eu", "action": "deploy", "command": {"artifact": artifact}}))
+    operation_spec(
+        &json!({"resource": "release/prod-eu", "action": "deploy", "command": {"artifact": artifact}}),
+    )
 }
 
-pub(super) fn wish(body: &Value) -> CreateOperation {
+pub(super) fn operation_spec(body: &Value) -> CreateOperation {
     serde_json::from_value(body.clone()).unwrap()
 }
 

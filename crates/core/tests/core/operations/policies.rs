@@ -1,5 +1,5 @@
 //! Policy enforcement for leases and operations.
-use super::{Stage, deploy, intent_refusal, wish};
+use super::{Stage, deploy, intent_refusal, operation_spec};
 use crate::world::entry;
 use ringfence_core::{
     Actor, BreakGlassRequest, Now, OperationRefusal, OperationRequest, Refusal, RequestKind, Terms,
@@ -105,7 +105,7 @@ fn policy_enforces_required_lease_fields_and_registered_scopes() {
     assert!(matches!(broad, OperationRefusal::TooBroad { least: 3, .. }), "{broad:?}");
     let unknown = intent_refusal(lease(&mut stage, &[entry("srv/us", Mode::Exclusive)], all));
     assert!(matches!(unknown, OperationRefusal::ScopeUnknown(_)), "{unknown:?}");
-    let claim = wish(&json!({"resource": "srv/us", "action": "x", "command": 1}));
+    let claim = operation_spec(&json!({"resource": "srv/us", "action": "x", "command": 1}));
     let unknown = intent_refusal(stage.claim(stage.planner, "k", claim));
     assert!(matches!(unknown, OperationRefusal::ScopeUnknown(_)), "{unknown:?}");
 }
@@ -120,7 +120,7 @@ fn policy_enforces_exact_fields_immutable_fields_and_expected_version() {
     assert_eq!(mutable, OperationRefusal::MutableReference { field: "command.artifact".to_owned() });
     stage.claim(stage.planner, "k", deploy(&format!("sha256:{}", "a".repeat(64)))).unwrap();
     let pay = |command: Value, business_key: Option<&str>| {
-        wish(
+        operation_spec(
             &json!({"resource": "payments/eu", "action": "pay", "command": command, "business_key": business_key}),
         )
     };
@@ -169,7 +169,7 @@ fn one_at_a_time_blocks_until_the_first_outcome_is_known() {
         .claim(
             stage.other,
             "elsewhere",
-            wish(&json!({"resource": "release/us", "action": "deploy", "command": 1})),
+            operation_spec(&json!({"resource": "release/us", "action": "deploy", "command": 1})),
         )
         .unwrap();
     stage.claim(stage.other, "dep-119", deploy("b")).unwrap();

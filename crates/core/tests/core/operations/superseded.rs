@@ -1,5 +1,5 @@
 //! Approvals for a resource version that has been replaced.
-use super::{Stage, deploy, intent_refusal, wish};
+use super::{Stage, deploy, intent_refusal, operation_spec};
 use ringfence_core::{Actor, ApprovalRefusal, OperationRefusal, RequestKind, ReviewedVersion};
 use ringfence_protocol::{
     OperationId, OperationState,
@@ -24,7 +24,7 @@ fn seen_of_steps(first: &str, second: &str) -> CreateOperation {
         json!({"resource": resource, "action": "set", "command": {"to": 2}, "expected_version": version, "compensation": back})
     };
     let steps = [step("release/a", first), step("release/b", second)];
-    wish(&json!({"resource": "release/prod-eu", "action": "move", "steps": steps}))
+    operation_spec(&json!({"resource": "release/prod-eu", "action": "move", "steps": steps}))
 }
 
 impl Stage {

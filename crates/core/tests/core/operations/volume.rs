@@ -1,6 +1,6 @@
 //! Operation lookups at scale. The default count is small; see `docs/internals/performance.md` for large
 //! runs.
-use super::{Stage, operation, wish};
+use super::{Stage, operation, operation_spec};
 use crate::{histories::fingerprint, world::key};
 use ringfence_core::{Actor, OperationFilter, OperationRequest, RequestKind};
 use ringfence_protocol::{ApprovalId, OperationId, OperationState};
@@ -22,7 +22,7 @@ fn fill(stage: &mut Stage, count: u64) -> Vec<OperationId> {
             id: OperationId::from_bits(id),
             approval: ApprovalId::from_bits(id),
             fingerprint: fingerprint(usize::try_from(number).unwrap()),
-            wish: Box::new(wish(&body)),
+            spec: Box::new(operation_spec(&body)),
         };
         let name = key(&format!("key-{number}"), 0);
         let claimed = stage.world.ask(actor, Some(name), RequestKind::Intent(Box::new(claim))).reply;

@@ -152,9 +152,9 @@ fn run_never_waits_for_its_own_lease() {
     let orders = exclusive(&["svc/orders"]);
     let first = held(stage.ask(0, &orders, Terms::ttl(5000), Some("q1")).unwrap());
     let shared = [entry("svc/orders/**", Mode::Shared)];
-    for wish in [&orders[..], &shared] {
+    for spec in [&orders[..], &shared] {
         let own = Refusal::AlreadyHeld { lease: first.id, scope: "svc/orders".parse().unwrap() };
-        assert_eq!(stage.ask(0, wish, terms(5000, 30_000), Some("q2")), Err(own));
+        assert_eq!(stage.ask(0, spec, terms(5000, 30_000), Some("q2")), Err(own));
     }
     assert_eq!(held(stage.ask(0, &orders, Terms::ttl(5000), Some("q1")).unwrap()), first);
     assert_eq!(stage.world.state.stats().last_fence, fence(&first).get());

@@ -8,7 +8,7 @@ use crate::{
     fence::{Expiry, Permit},
     idempotency::{
         Record, RecordId, StoredResponse,
-        response::{Answer, Done, Outcome},
+        response::{Done, Outcome, WriteResponse},
     },
     precondition::etag::Version,
     refusal::{Reason, StaleCause},
@@ -253,7 +253,7 @@ pub(super) fn verdict(told: Json, admission: &Admission<'_>) -> Result<Verdict, 
             }
         }
         SqlVerdict::Done(SqlReplay { outcome, state, status, headers, body }) => {
-            let answer = Answer { status, headers, body: rows::decoded(&body)? };
+            let answer = WriteResponse { status, headers, body: rows::decoded(&body)? };
             Verdict::Done(Done { outcome, state, answer })
         }
         SqlVerdict::Refused(refused) => Verdict::Refused(refused.reason(admission)?),

@@ -12,7 +12,7 @@
 //! statement up to 1 s. A timeout returns [`GuardError::Busy`].
 //!
 //! ```
-//! # use ringfence_guard::{Admitted, Answer, Attempt, Done, Expected, Guard, GuardError, Version, Write, postgres};
+//! # use ringfence_guard::{Admitted, WriteResponse, Attempt, Done, Expected, Guard, GuardError, Version, Write, postgres};
 //! # use tokio_postgres::{Client, Error, Transaction};
 //! const RENAME: &str = "UPDATE things SET version = version + 1, name = $2
 //!     WHERE id = $1 AND version = ANY ($3) RETURNING version";
@@ -31,7 +31,7 @@
 //!     };
 //!     // No `?` here: `finish` needs the error to roll back the write.
 //!     let renamed = write.fenced_update(expected, RENAME, &[&id, &name, expected], VERSION, &[&id]).await;
-//!     write.finish(renamed.map(|row| Answer::new(204).at(row.get(0)))).await
+//!     write.finish(renamed.map(|row| WriteResponse::new(204).at(row.get(0)))).await
 //! }
 //! ```
 //!
@@ -42,7 +42,7 @@
 //! [`Prepared::fenced_update`] performs a complete single-row write in one call.
 //!
 //! ```
-//! # use ringfence_guard::{Answer, Attempt, Done, Expected, Guard, GuardError, postgres::{FencedUpdate, Prepared}};
+//! # use ringfence_guard::{WriteResponse, Attempt, Done, Expected, Guard, GuardError, postgres::{FencedUpdate, Prepared}};
 //! # use tokio_postgres::{Client, Error, Statement};
 //! /// A pooled connection and its prepared statements.
 //! struct Connection {
@@ -67,7 +67,7 @@
 //!         current_parameters: &[&id],
 //!         changes: &["name"],
 //!     };
-//!     prepared.fenced_update(client, guard, attempt, update, |row| Ok(Answer::new(204).at(row.get(0)))).await
+//!     prepared.fenced_update(client, guard, attempt, update, |row| Ok(WriteResponse::new(204).at(row.get(0)))).await
 //! }
 //! ```
 //!

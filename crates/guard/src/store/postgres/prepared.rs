@@ -11,7 +11,7 @@ use crate::{
     guard::{Admitted, Guard},
     idempotency::{
         attempt::Attempt,
-        response::{Answer, Done},
+        response::{Done, WriteResponse},
     },
     precondition::Expected,
     write::Write,
@@ -73,7 +73,7 @@ impl Prepared {
         guard: &Guard,
         attempt: &Attempt,
         update: FencedUpdate<'_>,
-        answer: impl Fn(&Row) -> Result<Answer, GuardError<Error>>,
+        answer: impl Fn(&Row) -> Result<WriteResponse, GuardError<Error>>,
     ) -> Result<Done, GuardError<Error>> {
         let changes = || update.changes.iter().copied();
         if let Some((mut write, row)) = self.try_fast_path(client, guard, attempt, update).await?

@@ -6,7 +6,7 @@ use crate::{
     idempotency::{
         Holder, Record, RecordId, StoredResponse,
         command::Request,
-        response::{Answer, Outcome},
+        response::{Outcome, WriteResponse},
     },
     precondition::etag::Version,
 };
@@ -162,7 +162,7 @@ pub(super) fn record(row: Json, id: &RecordId) -> Result<Record, serde_json::Err
     let answer = match (row.status, row.without_answer.as_deref()) {
         (Some(status), _) => {
             let (headers, body) = (row.headers.unwrap_or_default(), decoded(&row.body.unwrap_or_default())?);
-            StoredResponse::Answer(Answer { status, headers, body })
+            StoredResponse::Answer(WriteResponse { status, headers, body })
         }
         (None, Some("too_large")) => StoredResponse::TooLarge,
         (None, Some(_)) => StoredResponse::Retired,

@@ -4,7 +4,7 @@
 //! trip. It caches prepared statements automatically.
 //!
 //! ```
-//! # use ringfence_guard::{Admitted, Answer, Attempt, Done, Expected, Guard, GuardError, Version, Write};
+//! # use ringfence_guard::{Admitted, WriteResponse, Attempt, Done, Expected, Guard, GuardError, Version, Write};
 //! # use sqlx::{Error, PgPool, Row, query};
 //! const RENAME: &str = "UPDATE things SET version = version + 1, name = $2
 //!     WHERE id = $1 AND version = ANY ($3) RETURNING version";
@@ -24,7 +24,7 @@
 //!     // No `?` here: `finish` needs the error to roll back the write.
 //!     let rename = query(RENAME).bind(id).bind(name).bind(expected);
 //!     let renamed = write.fenced_update(expected, rename, query(VERSION).bind(id)).await;
-//!     write.finish(renamed.and_then(|row| Ok(Answer::new(204).at(row.try_get(0)?)))).await
+//!     write.finish(renamed.and_then(|row| Ok(WriteResponse::new(204).at(row.try_get(0)?)))).await
 //! }
 //! ```
 use super::{
@@ -140,7 +140,7 @@ impl Write<Transaction<'_, Postgres>> {
     ) -> Result<PgRow, GuardError<Error>> {
         if self.is_preview() {
             let found = version(self, current).await?;
-            self.saw(found);
+            self.set_current_version(found);
             let changed = update.fetch_all(&mut **self).await?;
             return if changed.is_empty() { Err(expected.unmet(found)) } else { only_one(changed) };
         }

@@ -43,7 +43,7 @@ impl<S: Connected> Write<S> {
                 .await?
                 .map(|row| row.try_get(0))
                 .transpose()?;
-            self.saw(found);
+            self.set_current_version(found);
         }
         let changed = self.transaction().client().query(statement, parameters).await?;
         if changed.is_empty() {

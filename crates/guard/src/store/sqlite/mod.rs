@@ -5,7 +5,7 @@
 //! [`migrate`] or [`open`] before the first guarded call.
 //!
 //! ```
-//! # use ringfence_guard::{Answer, Attempt, Done, Expected, Guard, GuardError, Version, sqlite};
+//! # use ringfence_guard::{WriteResponse, Attempt, Done, Expected, Guard, GuardError, Version, sqlite};
 //! # use rusqlite::{Connection, OptionalExtension};
 //! fn rename(
 //!     db: &mut Connection,
@@ -23,7 +23,7 @@
 //!             |row| row.get(0),
 //!             |db| db.query_row("SELECT version FROM things WHERE id = ?1", [id], |row| row.get(0)).optional(),
 //!         )?;
-//!         Ok(Answer::new(204).at(version))
+//!         Ok(WriteResponse::new(204).at(version))
 //!     })
 //! }
 //! ```

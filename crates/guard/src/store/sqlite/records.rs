@@ -5,7 +5,7 @@ use crate::{
     idempotency::{
         Holder, MAX_CHANGES, Record, RecordId, Records, StoredResponse,
         command::Request,
-        response::{Answer, Outcome},
+        response::{Outcome, WriteResponse},
     },
     precondition::etag::Version,
 };
@@ -228,7 +228,7 @@ fn answer(row: &Row<'_>) -> rusqlite::Result<StoredResponse> {
     if let Some(status) = row.get(17)? {
         let headers: String = row.get(18)?;
         let headers = serde_json::from_str(&headers).map_err(|error| corrupt_column(18, error))?;
-        return Ok(StoredResponse::Answer(Answer { status, headers, body: row.get(19)? }));
+        return Ok(StoredResponse::Answer(WriteResponse { status, headers, body: row.get(19)? }));
     }
     Ok(match row.get::<_, Option<String>>(20)?.as_deref() {
         Some("too_large") => StoredResponse::TooLarge,

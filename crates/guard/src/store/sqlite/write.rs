@@ -36,7 +36,7 @@ impl Write<Transaction<'_>> {
     ) -> Result<T, GuardError<rusqlite::Error>> {
         if self.is_preview() {
             let found = current(self)?;
-            self.saw(found);
+            self.set_current_version(found);
         }
         let mut statement = self.prepare_cached(sql)?;
         let mut changed = statement.query_map(params, read)?.collect::<rusqlite::Result<Vec<_>>>()?;

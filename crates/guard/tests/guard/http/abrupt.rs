@@ -8,8 +8,8 @@ use axum::{
     routing::{any, put},
 };
 use ringfence_guard::{
-    Answer, Command, Done, GuardError, MemoryStore,
-    http::{GuardLayer, GuardedWrite, Rejection, run_to_end, see_through},
+    Command, Done, GuardError, MemoryStore, WriteResponse,
+    http::{GuardLayer, GuardedWrite, Rejection, run_detached, run_to_end},
     protocol::Mode,
 };
 use std::{
@@ -62,7 +62,7 @@ async fn write(State(service): State<Service>, write: GuardedWrite) -> Result<Do
                 Then::Finish => {}
                 Then::Panic => panic!("the service's own code"),
             }
-            Ok(Answer::new(200))
+            Ok(WriteResponse::new(200))
         })?;
         service.left.send(*store.data()).unwrap();
         Ok::<_, GuardError<Infallible>>(done)
@@ -135,7 +135,7 @@ async fn write_completes_if_the_client_disconnects() {
 async fn external_effect_completes_if_the_client_disconnects() {
     let (go_on, told) = tokio::sync::oneshot::channel::<()>();
     let (done, seen) = tokio::sync::oneshot::channel();
-    let work = see_through(async move {
+    let work = run_detached(async move {
         told.await.unwrap();
         done.send("settled").unwrap();
         Ok::<_, Rejection>(())

@@ -3,7 +3,7 @@ use super::target::{LOW, Served, Target};
 use crate::cluster::Cluster;
 use axum::{Router, extract::State, http::Method, routing::post};
 use ringfence_guard::{
-    Answer, Command, Done, Guard, GuardError, MemoryStore, RetentionConfig,
+    Command, Done, Guard, GuardError, MemoryStore, RetentionConfig, WriteResponse,
     http::{
         Conflicts, GuardLayer, GuardedAction, GuardedWrite, Rejection, Route, Routes, StrictJson, run_to_end,
     },
@@ -41,7 +41,7 @@ async fn open(
         tickets.guard.write(store.begin(), &attempt, |tx| {
             tx.push(title);
             Ok::<_, GuardError<Infallible>>(
-                Answer::json(201, &tx.len())?
+                WriteResponse::json(201, &tx.len())?
                     .with_header("Location", format!("/tickets/{}", tx.len()))
                     .with_header("Set-Cookie", "session=of-the-first-caller")
                     .with_header("X-RateLimit-Remaining", "7"),
@@ -56,7 +56,7 @@ async fn close(State(tickets): State<Tickets>, write: GuardedWrite) -> Result<Do
         let mut store = tickets.store.lock().unwrap_or_else(PoisonError::into_inner);
         let command = Command::new("tickets/ops", "close", &())?;
         tickets.guard.write(store.begin(), &write.attempt(command), |_| {
-            Err::<Answer, GuardError<Infallible>>(write.expected.stale(None).into())
+            Err::<WriteResponse, GuardError<Infallible>>(write.expected.stale(None).into())
         })
     })
     .await
@@ -230,7 +230,7 @@ async fn published_routes_are_discoverable_and_consistent_with_retention() {
     let routes = Routes::new(&guard, [route.clone()]).unwrap();
     let openapi = &routes.openapi()["paths"]["/things/{id}"]["put"]["x-ringfence"];
     assert_eq!((&openapi["retry"], &openapi["conflicts"]), (&"never".into(), &"owner".into()));
-    let short = guard.with_keeping(RetentionConfig { retention_ms: 1000, ..RetentionConfig::default() });
+    let short = guard.with_retention(RetentionConfig { retention_ms: 1000, ..RetentionConfig::default() });
     let error = Routes::new(&short, [route.retry_for_ms(1001)]).unwrap_err().to_string();
     assert!(error.contains("1001 ms") && error.contains("1000 ms"), "{error}");
 }

@@ -65,8 +65,8 @@ async fn concurrent_change_rejects_the_write_until_it_rereads() {
     assert_eq!(target.send("PUT", "p", &released, LOW).await.status, 412);
     assert_eq!(target.state("p").await.0, "\"2\"");
     // 4. After a fresh read, the write succeeds and preserves the other run's change.
-    let anew = [("ringfence-grant", &*paused), ("if-match", now.header("etag"))];
-    let reply = target.send("PATCH", "p", &anew, r#"{"severity":"low"}"#).await;
+    let fresh = [("ringfence-grant", &*paused), ("if-match", now.header("etag"))];
+    let reply = target.send("PATCH", "p", &fresh, r#"{"severity":"low"}"#).await;
     assert_eq!((reply.status, reply.header("etag")), (200, "\"3\""));
     assert_eq!(reply.body, serde_json::json!({"destinations": ["pager"], "severity": "low"}));
 }

@@ -5,7 +5,7 @@ use crate::{
     server::{connect, dsn, fresh_database},
 };
 use ringfence_guard::{
-    Command as Wish,
+    Command as GuardCommand,
     postgres::migrate,
     protocol::{
         Mode, OperationId,
@@ -112,7 +112,7 @@ async fn creates_with_an_approval(service: &Served, cluster: &Cluster) {
     let mut claims = cluster.claims(7, &[("release/us", Mode::Exclusive)]);
     (claims.exp, claims.scopes[0].apr) = (u64::from(u32::MAX), vec!["deploy".parse().unwrap()]);
     let grant = cluster.sign(&claims);
-    let command = Wish::new("release/us", "deploy", &json!({"artifact": DIGEST})).unwrap();
+    let command = GuardCommand::new("release/us", "deploy", &json!({"artifact": DIGEST})).unwrap();
     let approval = ApprovalClaims {
         iss: cluster.id,
         tenant: "default".parse().unwrap(),

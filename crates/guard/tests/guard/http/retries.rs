@@ -99,8 +99,8 @@ async fn rejected_request_can_be_retried_with_its_key() {
     let with = |tag| [("ringfence-grant", &*grant), ("if-match", tag), (KEY, "one")];
     assert_eq!(target.send("PUT", "p", &with("\"9\""), LOW).await.status, 412);
     assert_eq!(target.send("PUT", "p", &with("\"9\""), HIGH).await.status, 412);
-    let decided_anew = target.send("PUT", "p", &with("\"1\""), LOW).await;
-    assert_eq!((decided_anew.status, decided_anew.header("ringfence-outcome")), (200, "created"));
+    let reevaluated = target.send("PUT", "p", &with("\"1\""), LOW).await;
+    assert_eq!((reevaluated.status, reevaluated.header("ringfence-outcome")), (200, "created"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
