@@ -10,6 +10,7 @@ mod progress;
 mod recovery;
 mod responses;
 mod tools;
+mod unparsable;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use ringfence_client::agent::Agent;
@@ -67,12 +68,13 @@ fn session(
 ) -> Pin<Box<dyn Future<Output = Result<(), SessionError>> + Send>> {
     Box::pin(async move {
         let closed = tools.closed.clone();
-        let from_host = tokio_util::io::InspectReader::new(from_host, move |bytes| {
-            if bytes.is_empty() {
-                closed.cancel();
-            }
+        let (checked, messages) = tokio::io::duplex(64 * 1024);
+        let mut reader = tokio::task::JoinSet::new();
+        reader.spawn(async move {
+            let _closed = closed.drop_guard();
+            unparsable::forward(from_host, checked).await
         });
-        let session = tools.serve((from_host, to_host)).await;
+        let session = tools.serve((messages, to_host)).await;
         let session = session.map_err(|error| SessionError(error.to_string()))?;
         session.waiting().await.map_err(|error| SessionError(error.to_string()))?;
         Ok(())

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::responses::ToolResponse;
 use ringfence_client::{
-    Answer, Error, OperationFilter,
+    ApiResponse, Error, OperationFilter,
     agent::{Agent, AgentError, Intent, IntentRecord, Outcome},
 };
 use ringfence_protocol::{
@@ -23,7 +23,10 @@ use ringfence_protocol::{
 use rmcp::{
     RoleServer, ServerHandler,
     handler::server::wrapper::Parameters,
-    model::{CallToolResult, Implementation, ServerCapabilities, ServerConfig},
+    model::{
+        CallToolResult, CustomRequest, CustomResult, ErrorData, Implementation, ServerCapabilities,
+        ServerConfig,
+    },
     service::RequestContext,
     tool, tool_handler, tool_router,
 };
@@ -94,7 +97,7 @@ fn record_response(record: Result<IntentRecord, AgentError>) -> CallToolResult {
         .into()
 }
 
-fn read<T: Serialize>(name: &str, response: Result<Answer<T>, Error>) -> CallToolResult {
+fn read<T: Serialize>(name: &str, response: Result<ApiResponse<T>, Error>) -> CallToolResult {
     response
         .map_or_else(
             |error| ToolResponse::from_error(&error),
@@ -107,7 +110,7 @@ fn read<T: Serialize>(name: &str, response: Result<Answer<T>, Error>) -> CallToo
 /// cluster lists held leases, and a conflicting request acquired nothing.
 fn is_unfinished(record: &IntentRecord) -> bool {
     let is_operation = matches!(record.intent, Intent::Operation(_));
-    !record.is_over() && (is_operation || record.outcome() == Outcome::Unknown)
+    !record.has_ended() && (is_operation || record.outcome() == Outcome::Unknown)
 }
 
 #[tool_router]
@@ -330,7 +333,7 @@ impl Tools {
             return told.into();
         }
         // The caller is the executor, so it must not be told to wait for another one.
-        match self.agent.hand_out(&key.0).await {
+        match self.agent.mark_dispatched(&key.0).await {
             Ok(is_first) => told.with("next", if is_first { &WRITE_NOW } else { &MAY_BE_WRITTEN }).into(),
             Err(failure) => ToolResponse::from_failure(&failure).into(),
         }
@@ -414,7 +417,7 @@ impl Tools {
         open_world_hint = false
     ))]
     async fn list_mine(&self) -> CallToolResult {
-        let mut open = match self.agent.notes().await {
+        let mut open = match self.agent.records().await {
             Ok(notes) => notes.into_iter().filter(is_unfinished).collect::<Vec<_>>(),
             Err(failure) => return ToolResponse::from_failure(&failure).into(),
         };
@@ -443,6 +446,14 @@ impl Tools {
 
 #[tool_handler(router = self.router())]
 impl ServerHandler for Tools {
+    async fn on_custom_request(
+        &self,
+        request: CustomRequest,
+        _: RequestContext<RoleServer>,
+    ) -> Result<CustomResult, ErrorData> {
+        Err(crate::unparsable::rejection(request))
+    }
+
     fn get_info(&self) -> ServerConfig {
         ServerConfig::new(ServerCapabilities::builder().enable_tools().build())
             .with_server_info(Implementation::new("ringfence", env!("CARGO_PKG_VERSION")))
