@@ -11,6 +11,9 @@ use ringfence_protocol::{
 };
 use std::process::ExitCode;
 
+/// The longest retry delay of a transient error.
+const BRIEF_WAIT_MS: u64 = 5000;
+
 /// An error from a CLI command.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
@@ -84,6 +87,16 @@ impl Failure {
 
     /// Prints the error and the next step, and returns the exit code. `repeat` selects the retry advice.
     pub(crate) fn report(&self, repeat: RetryMode) -> ExitCode {
+        // A full table shares the code `overloaded`, whose name and advice would mislead.
+        if let Self::Call(error) = self
+            && let Some(problem) = error.problem()
+            && problem.error == ErrorCode::Overloaded
+            && problem.retry_after_ms > Some(BRIEF_WAIT_MS)
+            && !error.may_have_happened()
+        {
+            output::note(&format!("error: {}", problem.detail));
+            return ExitCode::from(self.code());
+        }
         output::note(&format!("error: {self}"));
         if let Self::Call(error) = self
             && let Some(problem) = error.problem()
@@ -175,7 +188,7 @@ fn next_step(error: &Error, repeat: RetryMode) -> Option<String> {
             // The API's advice mentions idempotency keys, which not every command accepts. Nothing was
             // applied, so a plain retry is safe.
             let is_to_come_again = matches!(problem.error, ErrorCode::NoLeader | ErrorCode::Overloaded)
-                && problem.retry_after_ms <= Some(5000);
+                && problem.retry_after_ms <= Some(BRIEF_WAIT_MS);
             let next =
                 if is_to_come_again { "retry the command in a moment" } else { problem.error.advice() };
             next.to_owned()

@@ -27,3 +27,4 @@ def test_a_full_table_is_named_with_the_way_to_free_it(tenant, tmp_path):
     error = tenant.cli("op", "create", "--key", "5f0c1d9e-write-file", "--file", file).stderr
     assert "finish or cancel open operations" in error
     assert "in a moment" not in error
+    assert "overloaded" not in error
