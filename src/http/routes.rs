@@ -352,6 +352,7 @@ const GATEWAY_ERRORS: &[ErrorCode] = &[
     OutOfScope,
     ErrorCode::OutcomeUnknown,
     OutsideAllowance,
+    ErrorCode::PreconditionRequired,
     ScopeTooBroad,
     ErrorCode::ScopeUnknown,
     ErrorCode::StaleVersion,

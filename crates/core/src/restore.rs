@@ -89,6 +89,9 @@ impl fmt::Display for RestoreError {
 
 impl core::error::Error for RestoreError {}
 
+/// Exceeds the number of fences or gateway versions that one log segment can issue.
+const MIN_SKIP: u64 = 4 * FENCES_PER_SECOND;
+
 impl State {
     /// Returns the initial state of the new incarnation.
     ///
@@ -107,6 +110,7 @@ impl State {
             return Err(RestoreError::NoFencesLeft { first, most });
         }
         self.last_fence = first;
+        self.invalidate_gateway_versions();
         self.retired = OrdSet::default();
         self.end_everything(restore.wall);
         if !restore.keep_tokens {
@@ -117,14 +121,20 @@ impl State {
 
     /// Applies [`Request::SkipFences`](crate::Request::SkipFences).
     pub(crate) fn skip_fences(&mut self, wall: Timestamp) {
-        /// Exceeds the number of fences that one log segment can issue.
-        const MIN_SKIP: u64 = 4 * FENCES_PER_SECOND;
         self.raise_level(crate::level::RECOVERY);
         // The clock covers the case in which the lost tail itself held a skip.
         let by_clock = wall.unix_ms().saturating_mul(FENCES_PER_SECOND) / 1000;
         let next = self.last_fence.saturating_add(MIN_SKIP).max(by_clock);
         self.last_fence = self.last_fence.max(next.min(Fence::MAX - limits::RESERVED_FENCES));
         self.extensions.fence_skips += 1;
+        self.invalidate_gateway_versions();
+    }
+
+    /// A lost entry may have started a write to any resource.
+    fn invalidate_gateway_versions(&mut self) {
+        if self.level >= crate::level::GATEWAY {
+            self.extensions.versions.invalidate(MIN_SKIP, self.last_fence);
+        }
     }
 
     /// Returns the latest wall time recorded in the state.

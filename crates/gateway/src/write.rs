@@ -269,6 +269,7 @@ impl Write<'_> {
             resend_within_ms: call.resend_within_ms(),
             expected_version: call.version.clone(),
             checks_version: call.route.version_source() == VersionSource::Gateway,
+            needs_exclusive: call.needs_exclusive,
             needs_grant: call.upstream.guarded,
         };
         let deadline = Instant::now() + Duration::from_millis(timeout_ms);

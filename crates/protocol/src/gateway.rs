@@ -67,12 +67,15 @@ pub struct GatewayStart {
     pub starts: u32,
     /// Time after which the outcome becomes unknown, 100 to 3,700,000 ms.
     pub timeout_ms: u64,
-    /// How long the upstream makes a resend safe, or 0.
+    /// Time for which a resend is safe, in milliseconds. 0 disables resends.
     pub resend_within_ms: u64,
     /// The version that this attempt sends or checks.
     pub expected_version: Option<Version>,
     /// Whether the cluster issued that version and must compare it.
     pub checks_version: bool,
+    /// Whether the write overwrites without a version check, and so needs an exclusive lease.
+    #[serde(default)]
+    pub needs_exclusive: bool,
     /// Whether to return the lease's grant, for a guarded upstream.
     pub needs_grant: bool,
 }

@@ -25,6 +25,8 @@ IN_PROGRESS = (409, "operation_in_progress")
 
 def tracker_config(url: str, options: str = "", create: str = "", top: str = "", auth: str = BEARER) -> str:
     """`top`, `options` and `create` are TOML for the gateway, the upstream and the POST route."""
+    if "version" not in options:
+        options = f"version.required = false\n{options}"
     ticket = """
         path = "/projects/{project}/tickets/{id}"
         resource = "tickets/{project}/{id}"

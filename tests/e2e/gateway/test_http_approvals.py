@@ -3,9 +3,9 @@
 import pytest
 
 from approvals.tenant import Tenant, outcome
-from harness.gateway import Reply
+from harness.gateway import DROP, Reply
 
-from .http_support import APPROVAL, BODY, PENDING, TICKETS, result
+from .http_support import APPROVAL, BODY, KEYS, PENDING, TICKETS, UNKNOWN, result
 
 ADMISSION = {"scope": "ringfence/runs/**", "actions": ["admit"], "approval": "per_operation"}
 
@@ -149,3 +149,25 @@ def test_a_freeze_voids_pending_and_unused_approvals(make_agent, upstream, tenan
     for key in ("pending", "approved"):
         assert result(agent.create(key)) in (PENDING, (409, "approval_expired"))
     assert upstream.requests == []
+
+
+def test_a_write_is_not_resent_once_policy_requires_an_approval(make_agent, upstream, tenant):
+    agent = make_agent(KEYS)
+    upstream.script(DROP, DROP, DROP)
+    assert result(agent.create("k")) == UNKNOWN
+    tenant.set_rules({"scope": "tickets/**", "approval": "per_operation"})
+    assert (result(agent.create("k")), len(upstream.writes)) == (UNKNOWN, 3)
+    tenant.set_rules()
+    assert result(agent.create("k")) == 201
+
+
+def test_a_write_is_not_resent_under_the_allowance_of_another_run(make_agent, upstream, tenant):
+    tenant.set_rules({"scope": "tickets/**", "approval": "per_run"})
+    agent = make_agent(KEYS)
+    allowance = {"run": agent.run.id, "scopes": ["tickets/ops"], "actions": ["create"], "count": 1}
+    tenant.approver.call("POST", "/v1/approvals", allowance)
+    headers = {"If-Match": agent.read(TICKETS).headers["etag"]}
+    upstream.script(DROP, DROP, DROP)
+    assert result(agent.create("k", headers=headers)) == UNKNOWN
+    assert (result(agent.other().create("k", headers=headers)), len(upstream.writes)) == (UNKNOWN, 3)
+    assert result(agent.create("k", headers=headers)) == 201

@@ -6,7 +6,7 @@ from harness.gateway import DROP, Reply
 
 from .http_support import BODY, JSON, KEYS, TICKETS, UNKNOWN, is_replay, operation_id, result
 
-UNIQUE = 'version = { source = "header", unique = true }'
+UNIQUE = 'version = { source = "header", unique = true, required = false }'
 LOOKUP = """
     lookup.path = "/projects/{project}/tickets?marker={operation}"
     lookup.expect = { "/marker" = "{operation}", "/state" = "done" }

@@ -93,3 +93,14 @@ def test_a_body_version_cannot_be_replaced_by_if_match(make_agent, upstream):
     body = {"meta": {"version": "7"}}
     assert agent.operation(agent.update(body=body))["expected_version"] == "7"
     assert [request.json() for request in upstream.requests] == [body]
+
+
+@pytest.mark.parametrize("source", ["gateway", "header"])
+def test_an_update_without_a_version_needs_an_exclusive_lease(make_agent, upstream, source):
+    agent = make_agent(f'version.source = "{source}"')
+    assert result(agent.update("k")) == (428, "precondition_required")
+    assert upstream.requests == []
+    assert result(agent.create()) == 201
+    agent.release()
+    agent.run.api.acquire("tickets/ops/**", "exclusive")
+    assert result(agent.update("k")) == 200

@@ -9,10 +9,10 @@ use crate::{
 };
 use alloc::format;
 use ringfence_protocol::{
-    OperationId,
+    Mode, OperationId,
     OperationState::{self, Failed, Queued, Running, Succeeded, Unknown},
     Timestamp,
-    body::{ApprovalRule, ApprovalState, Executor, Operation},
+    body::{ApprovalState, Executor, Operation},
     gateway::{AttemptOutcome, GatewayReport, GatewayStart, GatewayStatus},
 };
 
@@ -31,6 +31,7 @@ impl State {
         self.tables.operation(id).map(|operation| self.call_status(operation, wall)).unwrap_or_default()
     }
 
+    /// The first copy may never have arrived, so a resend must satisfy the current policy.
     fn may_resend(&self, operation: &Operation, wall: Timestamp) -> bool {
         let Some(call) = self.extensions.calls.get(operation.id) else { return false };
         let approval = operation.approval.and_then(|id| self.tables.approvals.get(&id));
@@ -38,7 +39,10 @@ impl State {
             && call.attempts.len() < limits::MAX_GATEWAY_SENDS
             && self.log_ms < call.resend_until_ms.0
             && wall.unix_ms() < call.resend_until_ms.1
-            && approval.is_none_or(|record| self.still_approves(record, ApprovalRule::None))
+            && self.requirements_of(operation).is_ok_and(|requirements| match approval {
+                Some(record) => self.still_approves(record, requirements.approval),
+                None => requirements.needs_no_approval(),
+            })
     }
 
     /// The status has a fence only if this attempt may send.
@@ -81,10 +85,16 @@ impl State {
         if !is_same_version {
             return Err(OperationRefusal::StaleVersion(operation.resource).into());
         }
-        let lease =
+        let (lease, mode) =
             self.covering_lease(&context.subject, &operation.resource, &operation.action, needs_subtree)?;
+        if start.needs_exclusive && mode != Mode::Exclusive {
+            return Err(OperationRefusal::VersionRequired(operation.resource).into());
+        }
         self.check_order(&operation)?;
         if is_resend {
+            if context.subject.run.is_some_and(|run| self.uses_other_runs_allowance(&operation, run)) {
+                return Err(OperationRefusal::OutcomeUnknown(id).into());
+            }
             operation.state = Running;
             operation.executor = context.subject.run.map(|run| Executor { run, lease, by_creator: false });
             self.store_operation(operation, apply);

@@ -112,7 +112,7 @@ impl State {
         resource: &ResourceId,
         action: &Action,
         needs_subtree: bool,
-    ) -> Result<LeaseId, Refusal> {
+    ) -> Result<(LeaseId, Mode), Refusal> {
         let scope = resource.scope();
         let may_write = subject
             .run
@@ -133,7 +133,7 @@ impl State {
                 continue;
             }
             if may_write && entry.mode.may_write() && entry.actions.allows(action) {
-                return Ok(id);
+                return Ok((id, entry.mode));
             }
             refusal = Refusal::ActionNotPermitted { resource: resource.clone(), action: action.clone() };
         }

@@ -71,6 +71,8 @@ pub enum OperationRefusal {
     StaleVersion(ResourceId),
     /// The run waits for admission under this approval.
     NotAdmitted(ringfence_protocol::ApprovalId),
+    /// A gateway write has neither a version nor an exclusive lease.
+    VersionRequired(ResourceId),
 }
 
 /// The reason an approval cannot be used or given.
@@ -157,7 +159,9 @@ impl From<OperationRefusal> for Problem {
                 problem = (*cause).into();
                 problem.detail = detail;
             }
-            OperationRefusal::StaleVersion(resource) => problem.resource = Some(resource.as_str().into()),
+            OperationRefusal::StaleVersion(resource) | OperationRefusal::VersionRequired(resource) => {
+                problem.resource = Some(resource.as_str().into());
+            }
             OperationRefusal::NotAdmitted(_)
             | OperationRefusal::KeyMissing
             | OperationRefusal::KeyRetired
@@ -250,6 +254,13 @@ impl OperationRefusal {
                 ErrorCode::StaleVersion,
                 format!("{resource} does not have the expected version; read it again"),
             ),
+            Self::VersionRequired(resource) => (
+                ErrorCode::PreconditionRequired,
+                format!(
+                    "the lease on {resource} is not exclusive; read the resource and send its version, \
+                     or acquire an exclusive lease"
+                ),
+            ),
             Self::NotAdmitted(approval) => (
                 ErrorCode::ApprovalPending,
                 format!("the run is waiting for admission; ask an approver to decide {approval}"),
@@ -314,7 +325,7 @@ pub enum OperationReply {
     Operation(Operation),
     /// A reference to a finished operation in the archive.
     Archived(Archived),
-    /// The current state of the approval, without its signed statement. See [`State::read_approval`].
+    /// The current state of the approval, without its signed statement. See [`crate::State::read_approval`].
     Approval(Approval),
     /// The policies and their version.
     Policies(u64, Arc<Policies>),

@@ -45,6 +45,12 @@ impl Versions {
         self.evict_to(limits::MAX_GATEWAY_VERSIONS);
     }
 
+    /// Invalidates every version after log entries were lost. The counter advances by `lost`, and to at least `floor`.
+    pub(crate) fn invalidate(&mut self, lost: u64, floor: u64) {
+        let counter = self.counter.saturating_add(lost).max(floor);
+        *self = Self { counter, evicted: counter, ..Self::default() };
+    }
+
     fn evict_to(&mut self, limit: usize) {
         while self.entries.len() > limit
             && let Some((age, key)) = self.by_age.pop_first()
@@ -64,7 +70,8 @@ impl Versions {
     pub(crate) fn sample(&self, tenant: &Tenant, resource: &ResourceId) -> u64 {
         let version = self.last_change(tenant, resource);
         // An old version would be invalidated by the next evictions.
-        if self.evicted > 0 && version < self.evicted.midpoint(self.counter) { self.counter } else { version }
+        let is_full = self.entries.len() >= limits::MAX_GATEWAY_VERSIONS;
+        if is_full && version < self.evicted.midpoint(self.counter) { self.counter } else { version }
     }
 
     pub(crate) fn is_current(&self, tenant: &Tenant, resource: &ResourceId, version: u64) -> bool {

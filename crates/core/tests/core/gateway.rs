@@ -1,10 +1,12 @@
 //! Random interleavings of gateway attempts, reports, duplicate messages and expiring leases.
 use proptest::{collection::vec, prelude::*, sample::select, test_runner::TestRunner};
-use ringfence_core::{Actor, GatewayRequest, Reply, RequestKind, State};
+use ringfence_core::{Actor, GatewayRequest, Reply, Request, RequestKind, Restore, State};
 use ringfence_protocol::{
-    ApprovalId, OperationId, RunId, TokenId,
+    ApprovalId, OperationId, RunId, Timestamp, TokenId,
     body::OperationResult,
     gateway::{AttemptOutcome, GatewayReport, GatewayStart, GatewayStatus},
+    id::Incarnation,
+    name::Version,
 };
 use ringfence_testkit::world::World;
 use serde_json::json;
@@ -24,8 +26,11 @@ struct Sent {
 struct Model {
     world: World,
     gateway: Actor,
+    planner: Actor,
     run: RunId,
     sent: Vec<Sent>,
+    /// The version that writes expect.
+    version: Option<Version>,
 }
 
 fn resource(key: usize) -> &'static str {
@@ -41,8 +46,10 @@ impl Model {
         Self {
             run: world.create_run(planner, 3_600_000),
             world,
+            planner,
             gateway: Actor::Token(token),
             sent: Vec::new(),
+            version: None,
         }
     }
 
@@ -53,11 +60,17 @@ impl Model {
         Some(status)
     }
 
+    fn read(&mut self, key: usize) {
+        let read = json!({"resource": resource(key), "route": "GET /", "despite_unknown": false});
+        let status = self.call(GatewayRequest::Read(self.run, serde_json::from_value(read).unwrap()));
+        self.version = Some(status.unwrap().version.unwrap().parse().unwrap());
+    }
+
     fn write(&mut self, key: usize) -> Option<()> {
         self.world.exclusive(self.run, "a/b/**", 1000).ok();
         let claim = json!({
             "key": key.to_string(), "resource": resource(key), "action": "update", "command": {"$gateway": key},
-            "needs_approval": false, "needs_subtree": false,
+            "needs_approval": false, "needs_subtree": false, "expected_version": self.version,
         });
         let (id, fingerprint) = (self.world.id(), format!("sha256:{key:064}").parse().unwrap());
         let status = self.call(GatewayRequest::Claim(
@@ -73,8 +86,9 @@ impl Model {
             starts: status.starts,
             timeout_ms: 500,
             resend_within_ms: if deduplicates { 60_000 } else { 0 },
-            expected_version: None,
-            checks_version: false,
+            expected_version: self.version.clone(),
+            checks_version: true,
+            needs_exclusive: false,
             needs_grant: false,
         };
         self.call(GatewayRequest::Start(self.run, start.clone()))?.fence?;
@@ -135,4 +149,40 @@ fn no_write_starts_while_an_overlapping_one_may_land() {
     };
     TestRunner::default().run(&vec((0..8_u8, 0..12_usize, select(&OUTCOMES[..])), 80), run).unwrap();
     assert!(sends.get() > 500, "only {} sends", sends.get());
+}
+
+#[test]
+fn a_version_is_stale_after_the_log_loses_a_write() {
+    let mut model = Model::new();
+    model.read(0);
+    let before = model.world.state.clone();
+    model.write(0).unwrap();
+    model.world.state = before;
+    model.sent.clear();
+    model.world.apply(Request::SkipFences);
+    assert_eq!(model.write(4), None);
+    model.read(0);
+    model.write(8).unwrap();
+}
+
+#[test]
+fn a_version_that_passed_before_a_restore_is_stale_after_it() {
+    let mut model = Model::new();
+    model.read(0);
+    model.write(0).unwrap();
+    model.report(0, AttemptOutcome::NoEffect);
+    let wall = Timestamp::from_unix_ms(model.world.wall_ms);
+    let restore = Restore {
+        incarnation: Incarnation::from_bits(2),
+        wall,
+        taken: wall,
+        fence_above: 0,
+        keep_tokens: true,
+    };
+    model.world.state = model.world.state.restored(&restore).unwrap();
+    model.world.tick(120_000);
+    model.run = model.world.create_run(model.planner, 3_600_000);
+    assert_eq!(model.write(0), None);
+    model.read(0);
+    model.write(4).unwrap();
 }

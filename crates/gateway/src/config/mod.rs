@@ -258,8 +258,8 @@ pub(crate) struct Versioning {
     pub(crate) pointer: Option<String>,
     /// Whether the upstream's versions never recur, which makes a resend safe.
     pub(crate) unique: bool,
-    /// Rejects writes without a version.
-    pub(crate) required: bool,
+    /// Rejects writes without a version. If unset, PUT, PATCH and DELETE need a version or an exclusive lease.
+    pub(crate) required: Option<bool>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]

@@ -31,6 +31,8 @@ pub(crate) struct Call<'a> {
     pub(crate) headers: HeaderMap,
     pub(crate) body: Body,
     pub(crate) version: Option<Version>,
+    /// Whether the write could overwrite a change by another lease holder.
+    pub(crate) needs_exclusive: bool,
     params: BTreeMap<String, String>,
     canonical: String,
 }
@@ -105,6 +107,7 @@ impl<'a> Call<'a> {
             headers,
             body: Body::parse(content_type, bytes)?,
             version: None,
+            needs_exclusive: false,
             params: matched.params,
         };
         if route.exec.is_some() {
@@ -185,7 +188,11 @@ impl<'a> Call<'a> {
         }
         let is_creation =
             rule.source == VersionSource::Header && header(headers, "if-none-match")? == Some("*");
-        if rule.required && version.is_none() && !is_creation {
+        let is_unchecked = version.is_none() && !is_creation;
+        self.needs_exclusive = is_unchecked
+            && rule.required.is_none()
+            && matches!(self.method, Method::PUT | Method::PATCH | Method::DELETE);
+        if is_unchecked && rule.required == Some(true) {
             return Err(Problem::new(
                 ErrorCode::PreconditionRequired,
                 format!(

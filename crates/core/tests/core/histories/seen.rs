@@ -47,6 +47,7 @@ fn intent_refusal(refusal: &OperationRefusal) -> No {
         | OperationRefusal::KeyRetired
         | OperationRefusal::Full
         | OperationRefusal::StaleVersion(_)
+        | OperationRefusal::VersionRequired(_)
         | OperationRefusal::NotAdmitted(_)
         | OperationRefusal::Rule(..)
         | OperationRefusal::MutableReference { .. }
