@@ -326,7 +326,7 @@ fn read_key(file: &Path) -> Result<Signer25519, ConfigError> {
     Signer25519::from_pem(&pem).map_err(|_| file_error(key, file, &hint))
 }
 
-fn read_audit_key(file: Option<&Path>) -> Result<AuditKey, ConfigError> {
+pub(crate) fn read_audit_key(file: Option<&Path>) -> Result<AuditKey, ConfigError> {
     let Some(file) = file else {
         tracing::warn!(
             "audit.key_file is not set, so anyone with access to the audit journal files can read them"

@@ -22,7 +22,9 @@ mod tests;
 mod view;
 mod writer;
 
-pub(crate) use archive::{Archive, ArchiveBatch, ArchiveQuery};
+pub(crate) use archive::{
+    Archive, ArchiveBatch, ArchiveQuery, ArchiveReader, encode as encode_operation, write_archive,
+};
 pub(crate) use checkpoint::JournalCheckpoint;
 pub(crate) use error::FindError;
 pub use error::OpenError;

@@ -94,8 +94,8 @@ impl View {
         self.milestones.iter().map(|head| AuditHeadClaims { at: at.unix_ms(), ..head.clone() }).collect()
     }
 
-    /// Lists the segments by reading their preambles.
-    pub(super) fn find_segments(reader: &Reader) -> Result<Vec<SegmentStart>, JournalError> {
+    /// Lists the segments up to `last` by reading their preambles.
+    pub(super) fn find_segments(reader: &Reader, last: u64) -> Result<Vec<SegmentStart>, JournalError> {
         let start = |number| {
             let beginning = reader.preamble(number)?;
             let chain = Chain::from_bytes(&beginning).ok_or_else(|| {
@@ -111,7 +111,7 @@ impl View {
                 "the previous segment is missing",
             ));
         }
-        numbers.into_iter().map(start).collect()
+        numbers.into_iter().filter(|number| *number <= last).map(start).collect()
     }
 
     /// Reads the visible records of the segment at zero-based position `at`.

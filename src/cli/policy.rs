@@ -266,7 +266,11 @@ impl Rows for PoliciesV2 {
             format!("registered: {}", scopes.join(" "))
         });
         let class = |(class, days)| format!("records of class {class} are retained for at least {days} days");
-        let lines: Vec<_> = registered.into_iter().chain(self.retention_days.iter().map(class)).collect();
+        let operations = self
+            .operation_retention_days
+            .map(|days| format!("finished operations are retained for {days} days"));
+        let lines: Vec<_> =
+            registered.into_iter().chain(operations).chain(self.retention_days.iter().map(class)).collect();
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
 }

@@ -39,7 +39,7 @@ use crate::{
     tasks::{ExitPolicy, Tasks},
 };
 use openraft::{Instant as _, Raft, async_runtime::watch::WatchReceiver};
-use ringfence_core::{ClientRequest, Denial, Refusal, Request, State, Success};
+use ringfence_core::{Denial, Refusal, Request, State, Success};
 use ringfence_protocol::{
     LeaseId,
     planted::{self, Bug},
@@ -224,6 +224,9 @@ impl Consensus {
             let fetch = journal_transfer::fetch(shared(), self.inner.journals.clone(), which);
             tasks.spawn(name, ExitPolicy::StopsNode, fetch);
         }
+        let index = self.data_dir().join(journal_transfer::ARCHIVE_INDEX);
+        tasks.spawn("archive index", ExitPolicy::StopsNode, self.archive().clone().maintain_index(index));
+        tasks.spawn("archive expiry", ExitPolicy::StopsNode, super::pipeline::archive::expire(self.clone()));
         let waits = Arc::clone(&self.inner.shared.replica.feed().waits);
         tasks.spawn("waits", ExitPolicy::StopsNode, waiters::report_waiters(self.clone(), waits));
         tasks.spawn("leadership", ExitPolicy::StopsNode, follow_leadership(shared()));
@@ -270,25 +273,13 @@ impl Consensus {
         &self.inner.data_dir
     }
 
-    /// Proposes a request through the leader and returns its result and log index. This node may not have
-    /// applied that index yet.
-    ///
-    /// # Errors
-    /// Returns [`Unavailable`], whose variant indicates whether the request may have been applied.
-    pub async fn propose(
-        &self,
-        request: ClientRequest,
-    ) -> Result<(Result<Success, Refusal>, u64), Unavailable> {
-        self.propose_with_retry(Request::Client(request)).await
-    }
-
     /// Replicates a keepalive for the queued leases that have waiters on this node.
     ///
     /// # Errors
     /// Returns [`Unavailable`] if the proposal fails. A waiter without a timely keepalive is removed from the
     /// queue.
     pub async fn keep_waiters_alive(&self, leases: Vec<LeaseId>) -> Result<(), Unavailable> {
-        self.propose_with_retry(Request::Attend(leases)).await.map(|_| ())
+        self.propose_with_retry(&Request::Attend(leases)).await.map(|_| ())
     }
 
     /// Records in the log that this node's waiters for these leases have disconnected. The leases are not
@@ -297,7 +288,7 @@ impl Consensus {
     /// # Errors
     /// Returns [`Unavailable`] if the proposal fails.
     pub async fn report_disconnected(&self, leases: Vec<LeaseId>) -> Result<(), Unavailable> {
-        self.propose_with_retry(Request::Absent(leases)).await.map(|_| ())
+        self.propose_with_retry(&Request::Absent(leases)).await.map(|_| ())
     }
 
     /// Records a denied request in the audit journal. Best effort: without a leader, the request is denied
@@ -324,9 +315,9 @@ impl Consensus {
         self.inner.shared.replica.feed().waits.register(lease)
     }
 
-    async fn propose_with_retry(
+    pub(super) async fn propose_with_retry(
         &self,
-        request: Request,
+        request: &Request,
     ) -> Result<(Result<Success, Refusal>, u64), Unavailable> {
         let started = clock::monotonic();
         loop {

@@ -2,10 +2,17 @@
 //!
 //! A backup is a [snapshot](super::snapshot) with JSON metadata that identifies its source. This module
 //! produces the bytes and verifies all of them when reading. It owns no files and treats the state as opaque.
-use super::snapshot::{SnapshotCorruption, SnapshotError, SnapshotParts, SnapshotReader};
+//!
+//! If the metadata has `state_bytes`, archived operations follow the state, each preceded by its length (u32,
+//! little-endian). The format number is the same, so that the 0.1.0 CLI can still download and verify the file.
+use super::snapshot::{BLOCK_BYTES, SnapshotCorruption, SnapshotError, SnapshotParts, SnapshotReader};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use std::path::{Path, PathBuf};
+use std::{
+    io::{self, BufRead, BufReader, Read},
+    iter,
+    path::{Path, PathBuf},
+};
 
 const KIND: &str = "ringfence backup";
 const FORMAT: u32 = 1;
@@ -29,6 +36,8 @@ pub struct BackupMetadata {
 struct Description {
     kind: String,
     format: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    state_bytes: Option<usize>,
     #[serde(flatten)]
     head: BackupMetadata,
 }
@@ -74,7 +83,36 @@ impl BackupMetadata {
     /// # Errors
     /// Fails if the metadata exceeds the size limit, which does not happen in practice.
     pub fn file(&self, state: Bytes) -> Result<SnapshotParts, BackupError> {
-        let description = Description { kind: KIND.to_owned(), format: FORMAT, head: self.clone() };
+        self.parts(None, state)
+    }
+
+    /// Like [`Self::file`], with archived operations that are read as the chunks are consumed. Stop at the first error.
+    pub(crate) fn file_with_archive<R: Iterator<Item = io::Result<Vec<u8>>>>(
+        &self,
+        state: Bytes,
+        records: Option<R>,
+    ) -> Result<impl Iterator<Item = io::Result<Bytes>> + use<R>, BackupError> {
+        let mut parts = self.parts(records.is_some().then_some(state.len()), state)?;
+        let mut records = records.into_iter().flatten();
+        let mut next = move || {
+            if parts.is_drained() {
+                let mut data = Vec::new();
+                while data.len() < 16 * BLOCK_BYTES
+                    && let Some(record) = records.next().transpose()?
+                {
+                    data.extend(u32::try_from(record.len()).map_err(io::Error::other)?.to_le_bytes());
+                    data.extend(record);
+                }
+                parts.refill(data.into());
+            }
+            Ok(parts.next())
+        };
+        Ok(iter::from_fn(move || next().transpose()))
+    }
+
+    fn parts(&self, state_bytes: Option<usize>, state: Bytes) -> Result<SnapshotParts, BackupError> {
+        let description =
+            Description { kind: KIND.to_owned(), format: FORMAT, state_bytes, head: self.clone() };
         let meta = serde_json::to_vec(&description).expect("strings and numbers are always valid JSON");
         SnapshotParts::new(self.index, &meta, state).map_err(BackupError::Io)
     }
@@ -86,15 +124,36 @@ impl BackupMetadata {
 /// [`BackupError`]
 pub fn read(file: &Path) -> Result<(BackupMetadata, Vec<u8>), BackupError> {
     let mut reader = SnapshotReader::open_unnamed(file).map_err(failed)?;
-    let head = parse_metadata(file, reader.meta())?;
+    let Description { head, state_bytes, .. } = parse_metadata(file, reader.meta())?;
     let mut data = Vec::new();
     while let Some(block) = reader.next_block().map_err(failed)? {
-        data.extend_from_slice(block);
+        let wanted = state_bytes.map_or(block.len(), |total| block.len().min(total - data.len()));
+        data.extend_from_slice(&block[..wanted]);
     }
     Ok((head, data))
 }
 
-fn parse_metadata(file: &Path, meta: &[u8]) -> Result<BackupMetadata, BackupError> {
+/// Returns the archived operations of a backup that [`read`] has verified.
+pub(crate) fn archived_operations(
+    file: &Path,
+) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>> + use<>> {
+    let reader = SnapshotReader::open_unnamed(file).map_err(io::Error::other)?;
+    let state_bytes = parse_metadata(file, reader.meta()).map_err(io::Error::other)?.state_bytes;
+    let mut reader = BufReader::new(reader);
+    io::copy(&mut reader.by_ref().take(state_bytes.map_or(u64::MAX, |bytes| bytes as u64)), &mut io::sink())?;
+    let mut next = move || {
+        if reader.fill_buf()?.is_empty() {
+            return Ok(None);
+        }
+        let mut length = [0; 4];
+        reader.read_exact(&mut length)?;
+        let mut record = vec![0; u32::from_le_bytes(length) as usize];
+        reader.read_exact(&mut record).map(|()| Some(record))
+    };
+    Ok(iter::from_fn(move || next().transpose()))
+}
+
+fn parse_metadata(file: &Path, meta: &[u8]) -> Result<Description, BackupError> {
     let no_backup = |reason: String| BackupError::NoBackup { file: file.to_owned(), reason };
     let value: serde_json::Value = serde_json::from_slice(meta)
         .map_err(|_| no_backup("the file is a node's internal snapshot".to_owned()))?;
@@ -105,9 +164,7 @@ fn parse_metadata(file: &Path, meta: &[u8]) -> Result<BackupMetadata, BackupErro
     if found != FORMAT {
         return Err(BackupError::UnknownFormat { file: file.to_owned(), found });
     }
-    let description: Description =
-        serde_json::from_value(value).map_err(|error| no_backup(error.to_string()))?;
-    Ok(description.head)
+    serde_json::from_value(value).map_err(|error| no_backup(error.to_string()))
 }
 
 fn failed(error: SnapshotError) -> BackupError {

@@ -23,11 +23,12 @@ pub const IDENTITY_FILE: &str = "node.json";
 
 const FORMAT: u32 = 2;
 /// The entries that a node creates after its identity file.
-const NODE_ENTRIES: [&str; 8] = [
+const NODE_ENTRIES: [&str; 9] = [
     "log",
     "snapshots",
     "audit",
     "archive",
+    "archive-index",
     "diverged.json",
     "rolled-back.json",
     "log-watermark",

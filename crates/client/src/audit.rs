@@ -23,6 +23,9 @@ const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct AuditExport(Chunks);
 
+/// A streaming download of a backup.
+pub type BackupStream = AuditExport;
+
 impl AuditExport {
     /// Returns the next chunk, or `None` at the end. Chunks are not aligned to lines.
     ///
@@ -39,7 +42,7 @@ impl AuditExport {
 }
 
 fn export_interrupted(why: impl Display) -> Error {
-    Error::Unreachable { tries: 1, last: format!("the audit export was interrupted: {why}") }
+    Error::Unreachable { tries: 1, last: format!("the download was interrupted: {why}") }
 }
 
 /// Filter for listing audit records.
@@ -126,6 +129,15 @@ impl Client {
     pub async fn export_cluster_audit(&self) -> Result<AuditExport, Error> {
         self.cluster().await?;
         self.export_from("/v1/cluster/audit/export").await
+    }
+
+    /// Downloads a backup of any size. Unlike [`Client::backup`], it is not retried once it has started.
+    ///
+    /// # Errors
+    /// As [`Client::send`].
+    pub async fn stream_backup(&self) -> Result<BackupStream, Error> {
+        self.readyz().await?;
+        self.export_from("/v1/cluster/backup").await
     }
 
     async fn export_from(&self, path: &str) -> Result<AuditExport, Error> {

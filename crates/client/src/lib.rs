@@ -80,7 +80,7 @@ mod response;
 mod tls;
 mod transport;
 
-pub use audit::{AuditExport, AuditFilter};
+pub use audit::{AuditExport, AuditFilter, BackupStream};
 pub use call::{Call, fresh_key};
 pub use client::{BuildError, Client, ClientBuilder, DEFAULT_DEADLINE, MIN_DEADLINE};
 pub use clock::{BootInstant, Clock, SystemClock};

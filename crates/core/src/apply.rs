@@ -3,6 +3,7 @@ use crate::{
     command::{ClientRequest, Command, Genesis, Request, RequestKind},
     outcome::{Outcome, Refusal, Success},
     state::{ApplyContext, State, empty_reply},
+    stored::archive_entry::ArchiveLookup,
 };
 use alloc::format;
 
@@ -39,7 +40,9 @@ impl State {
                 Ok(empty_reply())
             }
             Request::Genesis(genesis) => self.begin(genesis),
-            Request::Client(request) => self.serve(request, &mut turn),
+            Request::Client(request) => self.serve_with(request, ArchiveLookup::default(), &mut turn),
+            Request::ClientWithLookup(request, lookup) => self.serve_with(request, *lookup, &mut turn),
+            Request::ExpireArchived(expired) => Ok(self.expire_uncached(expired)),
             Request::RetireNode(node) => self.retire_node(node),
             Request::RaiseLevel(level) => Ok(self.raise_level(level)),
             Request::Retain(retention) => Ok(self.set_retention(retention)),
@@ -54,6 +57,15 @@ impl State {
         }
         self.genesis = Some(genesis);
         Ok(empty_reply())
+    }
+
+    fn serve_with(
+        &mut self,
+        request: ClientRequest,
+        lookup: ArchiveLookup,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        self.with_lookup(&self.lookups_for(&request), lookup, |state| state.serve(request, apply))
     }
 
     fn serve(&mut self, request: ClientRequest, apply: &mut ApplyContext) -> Result<Success, Refusal> {

@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = GATEWAY;
+const MAX_SUPPORTED: u32 = ARCHIVE;
 
 /// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
@@ -29,3 +29,7 @@ pub const AUTHORITY: u32 = 5;
 
 /// Gateway tokens and operations, the emergency freeze, and admission of runs.
 pub const GATEWAY: u32 = 6;
+
+/// Archived operations that are only on disk, retention as a policy setting, and direct operations that wait for
+/// gateway writes.
+pub const ARCHIVE: u32 = 7;

@@ -42,6 +42,7 @@ mod quota;
 pub mod read;
 pub mod restore;
 mod state;
+mod stored;
 pub mod stream;
 mod timers;
 
@@ -57,13 +58,15 @@ pub use command::{
     Terms,
 };
 pub use command::{operation::OperationRequest, retention::Retention};
+pub use operation::lookup::OperationRef;
 pub use operation::read::{OperationFilter, OperationListing, StoredOperation, fill_operation_details};
 pub use outcome::operation::ApprovalRefusal;
 pub use outcome::operation::ReviewedVersion;
 pub use outcome::operation::etag;
 pub use outcome::operation::{Archived, OperationRefusal, OperationReply};
 pub use outcome::{
-    Event, GrantedLease, HeartbeatResult, Outcome, Refusal, Renewed, Reply, Success, WaitEnd, WaitingLease,
+    ArchivedOperation, Event, GrantedLease, HeartbeatResult, Outcome, Refusal, Renewed, Reply, Success,
+    WaitEnd, WaitingLease,
 };
 pub use permission::{Caller, Permission};
 pub use plan::{BlockerQuery, Draft, LiveBlockers};
@@ -78,4 +81,5 @@ pub use restore::{Restore, RestoreError};
 pub use state::Now;
 pub use state::codec::DecodeError;
 pub use state::{State, Stats};
+pub use stored::archive_entry::{ArchiveEntry, ArchiveLookup, ExpiredEntries, LookupKey};
 pub use stream::FencePage;

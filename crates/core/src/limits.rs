@@ -78,7 +78,11 @@ pub const MAX_OPERATION_BYTES: u64 = 512 << 20;
 /// Maximum number of recently finished operations kept in memory. Fewer are kept once half of the memory for
 /// operations is in use.
 pub const MAX_RECENT_OPERATIONS: usize = 1000;
-/// Maximum number of archived operations. At the limit, new operations are rejected until old ones expire.
+/// Number of archived operations without an approval whose entries stay in memory.
+pub const MAX_CACHED_OPERATIONS: usize = 20_000;
+/// Number of archived operations with an approval whose entries stay in memory.
+pub const MAX_CACHED_APPROVALS: usize = 50_000;
+/// Maximum number of archived operations below feature level [`ARCHIVE`](crate::level::ARCHIVE).
 pub const MAX_ARCHIVED_OPERATIONS: usize = 2_000_000;
 /// Range of the retention period for finished operations, in days. Unfinished operations are never evicted.
 /// The minimum equals the retention of superseded approvals, which must not outlive their operations.

@@ -48,7 +48,7 @@ impl SharedCapacity {
 impl State {
     /// Returns the name, size and limit of each table that rejects requests when it is full.
     #[must_use]
-    pub fn table_usage(&self) -> [(&'static str, u64, u64); 8] {
+    pub fn table_usage(&self) -> [(&'static str, u64, u64); 7] {
         let counted = |name, used: usize, limit: usize| (name, used as u64, limit as u64);
         [
             ("leases", self.live_leases, limits::MAX_LIVE_LEASES),
@@ -57,7 +57,6 @@ impl State {
             counted("waiters", self.waiters.len(), limits::MAX_WAITERS),
             counted("idempotency_keys", self.keys.len(), limits::MAX_REQUEST_RECORDS),
             counted("operations", self.tables.operations.len(), limits::MAX_OPERATIONS),
-            counted("archived_operations", self.tables.archive.len(), limits::MAX_ARCHIVED_OPERATIONS),
             counted("approvals", self.tables.approvals.len(), limits::MAX_APPROVALS),
         ]
     }

@@ -33,7 +33,7 @@ impl World {
     /// Creates a bootstrapped cluster with all features enabled.
     pub fn new() -> Self {
         let mut world = Self::young();
-        world.apply(Request::RaiseLevel(level::GATEWAY)).reply.unwrap();
+        world.apply(Request::RaiseLevel(level::ARCHIVE)).reply.unwrap();
         world
     }
 

@@ -82,7 +82,7 @@ impl Index {
         }
         while recent.through < view.chain.size() {
             let next = recent.through + 1;
-            let operation = stored::read(search, next)?;
+            let operation = stored::read(search, next)?.map(|record| record.operation);
             recent.postings.extend(operation.iter().flat_map(|operation| {
                 let lists = stored::list_keys(&view.sealer, operation).into_iter();
                 lists.map(|list| Posting { list, id: operation.id, number: next })
@@ -119,9 +119,9 @@ fn segment_id(view: &View, segment: &SegmentStart) -> SegmentId {
 /// Builds and saves the postings of a segment.
 fn build_postings(view: &View, at: usize, owner: &SegmentId) -> Result<(), JournalError> {
     let records = view.read_segment(at)?.records;
-    let operations = records
-        .iter()
-        .filter_map(|written| Some((written.seq, stored::decrypt(&written.payload, &view.sealer)?)));
+    let operations = records.iter().filter_map(|written| {
+        Some((written.seq, stored::decrypt(&written.payload, &view.sealer)?.operation))
+    });
     let postings = operations.flat_map(|(number, operation)| {
         let lists = stored::list_keys(&view.sealer, &operation).into_iter();
         lists.map(move |list| Posting { list, id: operation.id, number })

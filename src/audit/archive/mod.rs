@@ -2,20 +2,23 @@
 //!
 //! The archive works like the audit journal: it is derived from the Raft log, encrypted with the same key,
 //! identical on all nodes, durable before the log is compacted, and fetched from a peer if records are
-//! missing. The replicated state tracks which operations exist and their sequence numbers. Archived data is
-//! only returned to clients and never affects a decision.
+//! missing. The replicated state tracks which sequence numbers are retained.
 mod index;
+mod key_tree;
+mod lookup;
 mod postings;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 pub(super) use postings::postings_file_name;
-pub(super) use stored::encode;
+pub(crate) use stored::encode;
+pub(crate) use transfer::{ArchiveReader, write_archive};
 
 use super::{FindError, Journal, View, search::Search};
 use index::Index;
-use ringfence_core::{Archived, OperationFilter};
+use ringfence_core::{Archived, ArchivedOperation, OperationFilter};
 use ringfence_protocol::{OperationId, Tenant, body::Operation};
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -28,7 +31,7 @@ pub(crate) struct ArchiveBatch {
     /// The entry's index.
     pub(crate) log_index: u64,
     /// The operations to archive. Usually empty.
-    pub(crate) operations: Vec<Arc<Operation>>,
+    pub(crate) operations: Vec<ArchivedOperation>,
     /// Length of the archive's prefix whose retention has expired.
     pub(crate) forgotten: u64,
 }
@@ -37,9 +40,11 @@ impl ArchiveBatch {
     /// Estimates the memory used while queued, in bytes.
     pub(super) fn estimated_bytes(&self) -> usize {
         const FIXED: usize = 64;
-        let text =
-            |operation: &Arc<Operation>| operation.command.as_ref().map_or(0, |json| json.as_str().len());
-        let operations = self.operations.iter().map(|operation| size_of::<Operation>() + text(operation));
+        let operations = self.operations.iter().map(|ArchivedOperation { operation, .. }| {
+            let result = operation.result.iter().flat_map(|result| &result.body);
+            size_of::<Operation>()
+                + result.chain(&operation.command).map(|json| json.as_str().len()).sum::<usize>()
+        });
         FIXED + operations.sum::<usize>()
     }
 }
@@ -53,6 +58,8 @@ pub(crate) struct ArchiveQuery {
     pub(crate) filter: OperationFilter,
     /// The sequence numbers that the replicated state still retains.
     pub(crate) numbers: Range<u64>,
+    /// Operations that ended before this log time have expired.
+    pub(crate) cutoff_ms: u64,
     /// Exclusive lower bound on the operation ID.
     pub(crate) after: Option<OperationId>,
     /// Maximum number of results.
@@ -60,10 +67,32 @@ pub(crate) struct ArchiveQuery {
 }
 
 impl ArchiveQuery {
-    fn matches(&self, operation: &Operation) -> bool {
-        operation.tenant == self.tenant
-            && self.after.is_none_or(|after| operation.id > after)
-            && self.filter.matches(operation)
+    fn has_expired(&self, record: &stored::Record) -> bool {
+        record.entry.as_ref().is_some_and(|entry| entry.ended_ms < self.cutoff_ms)
+    }
+
+    /// Reads an operation if it matches.
+    fn read(&self, search: &Search, number: u64) -> Result<Option<Operation>, FindError> {
+        let record = stored::read(search, number)?.filter(|record| !self.has_expired(record));
+        Ok(record.map(|record| record.operation).filter(|operation| {
+            operation.tenant == self.tenant
+                && self.after.is_none_or(|after| operation.id > after)
+                && self.filter.matches(operation)
+        }))
+    }
+
+    /// Skips the records that are only retained because another tenant has a longer retention.
+    fn skip_expired(&mut self, search: &Search) -> Result<(), FindError> {
+        let (mut probe, mut end) = (self.numbers.start, self.numbers.end);
+        while probe < end {
+            if stored::read(search, probe)?.is_some_and(|record| self.has_expired(&record)) {
+                self.numbers.start = probe + 1;
+            } else {
+                end = probe;
+            }
+            probe = self.numbers.start.midpoint(end);
+        }
+        Ok(())
     }
 }
 
@@ -72,11 +101,12 @@ impl ArchiveQuery {
 pub(crate) struct Archive {
     journal: Journal,
     index: Arc<Index>,
+    keys: lookup::KeyIndex,
 }
 
 impl Archive {
     pub(crate) fn new(journal: Journal) -> Self {
-        Self { journal, index: Arc::default() }
+        Self { journal, index: Arc::default(), keys: lookup::KeyIndex::default() }
     }
 
     /// Returns the underlying journal.
@@ -101,7 +131,7 @@ impl Archive {
     pub(crate) async fn read(&self, place: Archived) -> Result<Option<Operation>, FindError> {
         let view = self.view(place.number).await?;
         let found = view.search(move |search| stored::read(search, place.number)).await?;
-        Ok(found.filter(|operation| operation.id == place.operation))
+        Ok(found.map(|record| record.operation).filter(|operation| operation.id == place.operation))
     }
 
     /// Returns the matching operations, ordered by ID.
@@ -121,9 +151,9 @@ impl Archive {
 fn find(search: &Search, index: &Index, mut wanted: ArchiveQuery) -> Result<Vec<Operation>, FindError> {
     // A lookup by key selects a single operation and needs no index.
     if wanted.numbers.end - wanted.numbers.start == 1 {
-        let found = stored::read(search, wanted.numbers.start)?;
-        return Ok(found.into_iter().filter(|operation| wanted.matches(operation)).collect());
+        return Ok(wanted.read(search, wanted.numbers.start)?.into_iter().collect());
     }
+    wanted.skip_expired(search)?;
     let list = stored::best_list_key(&search.view.sealer, &wanted.tenant, &wanted.filter);
     let mut found = Vec::new();
     while found.len() < wanted.limit {
@@ -131,7 +161,7 @@ fn find(search: &Search, index: &Index, mut wanted: ArchiveQuery) -> Result<Vec<
         let postings = index.find(search, list, wanted.after, &wanted.numbers, many)?;
         let Some(last) = postings.last() else { break };
         for posting in &postings {
-            found.extend(stored::read(search, posting.number)?.filter(|operation| wanted.matches(operation)));
+            found.extend(wanted.read(search, posting.number)?);
         }
         wanted.after = Some(last.id);
     }

@@ -1,37 +1,69 @@
 //! The encoding and index keys of an archived operation.
 //!
 //! ```text
-//! format u8 · the operation (postcard)
+//! 1u8 · the operation (postcard)
+//! 2u8 · its archive entry (postcard) · the operation (postcard)
 //! ```
 use crate::{
     audit::{FindError, search::Search},
     storage::journal::JournalError,
 };
 use ringfence_audit::{Body, Link, RecordCipher};
-use ringfence_core::OperationFilter;
+use ringfence_core::{ArchiveEntry, ArchivedOperation, OperationFilter};
 use ringfence_protocol::{OperationState, ResourceId, RunId, Tenant, body::Operation, name::BusinessKey};
 
-/// The format version. Adding a field to [`Operation`] requires a new one.
-const FORMAT: u8 = 1;
+/// Format versions. Adding a field to [`Operation`] or [`ArchiveEntry`] requires a new one.
+const WITHOUT_ENTRY: u8 = 1;
+const WITH_ENTRY: u8 = 2;
 
-/// Encodes an operation for encryption.
-pub(in crate::audit) fn encode(operation: &Operation) -> Vec<u8> {
-    postcard::to_extend(operation, vec![FORMAT]).expect("an operation is always serializable")
+pub(super) struct Record {
+    pub(super) entry: Option<ArchiveEntry>,
+    pub(super) operation: Operation,
 }
 
-/// Decrypts a stored operation. Returns `None` if the key, format or record kind is wrong.
-pub(super) fn decrypt(stored: &[u8], sealer: &RecordCipher) -> Option<Operation> {
-    let Link { seq, prev, body: Body::Operation(sealed) } = Link::decode(stored)? else { return None };
-    let plain = sealer.open(seq, &prev, &sealed)?;
-    let (_, operation) = plain.split_first().filter(|(format, _)| **format == FORMAT)?;
-    postcard::from_bytes(operation).ok()
+/// Encodes an operation for encryption.
+pub(crate) fn encode(archived: &ArchivedOperation) -> Vec<u8> {
+    let encoded = match &archived.entry {
+        None => postcard::to_extend(&*archived.operation, vec![WITHOUT_ENTRY]),
+        Some(entry) => postcard::to_extend(&(&**entry, &*archived.operation), vec![WITH_ENTRY]),
+    };
+    encoded.expect("an operation is always serializable")
+}
+
+/// Decrypts a record. Returns `None` if the key or record kind is wrong.
+pub(super) fn plaintext(stored: &[u8], cipher: &RecordCipher) -> Option<Vec<u8>> {
+    let Link { seq, prev, body: Body::Operation(encrypted) } = Link::decode(stored)? else { return None };
+    cipher.open(seq, &prev, &encrypted)
+}
+
+/// Splits a plaintext into the entry and the encoded operation. Returns `None` if the format is unknown.
+pub(super) fn split(plain: &[u8]) -> Option<(Option<ArchiveEntry>, &[u8])> {
+    match plain.split_first()? {
+        (&WITHOUT_ENTRY, operation) => Some((None, operation)),
+        (&WITH_ENTRY, rest) => postcard::take_from_bytes(rest).ok().map(|(entry, rest)| (Some(entry), rest)),
+        _ => None,
+    }
+}
+
+pub(super) fn decrypt(stored: &[u8], cipher: &RecordCipher) -> Option<Record> {
+    let plain = plaintext(stored, cipher)?;
+    let (entry, operation) = split(&plain)?;
+    Some(Record { entry, operation: postcard::from_bytes(operation).ok()? })
+}
+
+pub(super) fn unreadable(number: u64) -> std::io::Error {
+    std::io::Error::other(format!(
+        "archive record {number} is missing or was encrypted with another audit key"
+    ))
 }
 
 /// Reads an operation by sequence number. Returns `None` if it was removed.
-pub(super) fn read(search: &Search, number: u64) -> Result<Option<Operation>, FindError> {
-    let Some(stored) = search.read_encoded(number)? else { return Ok(None) };
-    let operation = decrypt(&stored, &search.view.sealer);
-    operation.map(Some).ok_or_else(|| JournalError::unreadable(search.view.reader.directory()).into())
+pub(super) fn read(search: &Search, number: u64) -> Result<Option<Record>, FindError> {
+    if search.view.segments.first().is_none_or(|first| number <= first.before) {
+        return Ok(None);
+    }
+    let record = search.read_encoded(number)?.and_then(|stored| decrypt(&stored, &search.view.sealer));
+    record.map(Some).ok_or_else(|| JournalError::unreadable(search.view.reader.directory()).into())
 }
 
 /// An attribute by which operations are indexed.

@@ -70,7 +70,10 @@ async fn add(archive: &Archive, numbers: Range<u64>, bytes: usize) {
     for first in numbers.clone().step_by(1000) {
         let last = numbers.end.min(first + 1000) - 1;
         for number in first..=last {
-            let operations = vec![Arc::new(operation(number, bytes))];
+            let operations = vec![ringfence_core::ArchivedOperation {
+                operation: Arc::new(operation(number, bytes)),
+                entry: None,
+            }];
             archive.journal().archive(ArchiveBatch { log_index: number, operations, forgotten: 0 });
         }
         let mut progress = archive.journal().progress();
@@ -80,7 +83,7 @@ async fn add(archive: &Archive, numbers: Range<u64>, bytes: usize) {
 }
 
 fn wanted(filter: OperationFilter, numbers: Range<u64>) -> ArchiveQuery {
-    ArchiveQuery { tenant: tenant(1), filter, numbers, after: None, limit: 100 }
+    ArchiveQuery { tenant: tenant(1), filter, numbers, cutoff_ms: 0, after: None, limit: 100 }
 }
 
 /// Collects all pages of a query.

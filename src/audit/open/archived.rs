@@ -17,13 +17,21 @@ impl OpenJournal {
         ended: &ArchiveBatch,
     ) -> Result<(), JournalError> {
         for operation in &ended.operations {
-            let plain = encode(operation);
-            let link = self.chain.next(|seq, prev| Body::Operation(self.sealer.seal(seq, prev, &plain)));
-            self.add(shared, ended.log_index, &link, &link.encode(), Vec::new())?;
+            self.append_operation(shared, ended.log_index, &encode(operation))?;
         }
         self.mark_entry_complete();
         self.forgotten = self.forgotten.max(ended.forgotten);
         Ok(())
+    }
+
+    pub(in crate::audit) fn append_operation(
+        &mut self,
+        shared: &Shared,
+        log_index: u64,
+        plain: &[u8],
+    ) -> Result<(), JournalError> {
+        let link = self.chain.next(|seq, prev| Body::Operation(self.sealer.seal(seq, prev, plain)));
+        self.add(shared, log_index, &link, &link.encode(), Vec::new())
     }
 
     /// Retires segments whose operations have all expired.

@@ -88,7 +88,7 @@ impl OpenJournal {
             whole: place,
             sealer: Arc::new(RecordCipher::new(&config.key, &origin)),
             chain: Chain::new(&origin),
-            segments: Arc::new(View::find_segments(&files.reader())?),
+            segments: Arc::new(View::find_segments(&files.reader(), u64::MAX)?),
             leaving: VecDeque::new(),
             files,
             lookup: Arc::default(),

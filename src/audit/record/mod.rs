@@ -164,7 +164,7 @@ pub(super) fn records(command: Command, applied: AppliedEntry, sealer: &RecordCi
     let at = command.wall;
     let mut records = Vec::new();
     match command.request {
-        Request::Client(client) => {
+        Request::Client(client) | Request::ClientWithLookup(client, _) => {
             let receipt =
                 gateway::receipt(at, &client.operation).filter(|_| matches!(came, AuditOutcome::Done { .. }));
             let mut record = request_record(at, client.operation, sealer, who.as_ref());
@@ -207,6 +207,7 @@ pub(super) fn records(command: Command, applied: AppliedEntry, sealer: &RecordCi
             records.push(cluster_record(at, "cluster.retain_operations", &came, Some(text)));
         }
         Request::Tick
+        | Request::ExpireArchived(_)
         | Request::Attend(_)
         | Request::Absent(_)
         | Request::Compare
@@ -459,12 +460,12 @@ fn of_intent(at: Timestamp, intent: OperationRequest) -> AuditRecord {
             let record = with_result(about("operation.resolve", route, operation), resolution.result);
             AuditRecord { reason: Some(truncate_evidence(resolution.evidence.as_str())), ..record }
         }
-        OperationRequest::PutPolicies { expected, .. } | OperationRequest::PutPoliciesV2 { expected, .. } => {
-            AuditRecord {
-                precondition: version_etag(expected),
-                ..http_record(at, "policies.put", "PUT", "/v1/policies")
-            }
-        }
+        OperationRequest::PutPolicies { expected, .. }
+        | OperationRequest::PutPoliciesV2 { expected, .. }
+        | OperationRequest::PutPoliciesV3 { expected, .. } => AuditRecord {
+            precondition: version_etag(expected),
+            ..http_record(at, "policies.put", "PUT", "/v1/policies")
+        },
         OperationRequest::Approve { approval, fingerprint, .. } => AuditRecord {
             fingerprint: Some(fingerprint.to_string()),
             ..judged("approval.approve", "/v1/approvals/{approval}/approve", approval)

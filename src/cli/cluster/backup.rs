@@ -19,10 +19,13 @@ use std::{
 /// Downloads a backup, verifies it, and then renames it into place.
 pub(super) async fn run(file: &Path, client: &Client) -> Result<ExitCode, Failure> {
     expect_file(file)?;
-    let content = client.backup().await?.body;
+    let mut download = client.stream_backup().await?;
     let unwritable = |error| Failure::local(&format!("failed to write {}", file.display()), error);
     let mut unfinished = AtomicFile::begin(file).map_err(unwritable)?;
-    unfinished.file.write_all(&content).and_then(|()| unfinished.file.sync_all()).map_err(unwritable)?;
+    while let Some(chunk) = download.next_chunk().await? {
+        unfinished.file.write_all(&chunk).map_err(unwritable)?;
+    }
+    unfinished.file.sync_all().map_err(unwritable)?;
     let (head, state) = backup::read(&temporary_path(file))
         .map_err(|error| Failure::local("the downloaded backup is incomplete; retry", error))?;
     unfinished.commit().and_then(|()| sync_parent_dir(file)).map_err(unwritable)?;

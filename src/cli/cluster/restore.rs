@@ -2,10 +2,11 @@
 use crate::{
     cli::{failure::Failure, output, up},
     config::Config,
-    node::api_url,
+    node::{api_url, read_audit_key},
     raft::{self, RestoreOptions, RestoredNode, Source},
 };
 use clap::Args;
+use ringfence_audit::AuditKey;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -48,6 +49,9 @@ pub(in crate::cli) struct RestoreArgs {
     /// Keep role tokens valid. By default they are invalidated, because a restore often follows an incident.
     #[arg(long)]
     keep_tokens: bool,
+    /// Continue if the archived operations cannot be restored. Retries of old operations can then run again.
+    #[arg(long)]
+    without_archive: bool,
 }
 
 /// Destination of the restored cluster.
@@ -78,6 +82,12 @@ struct NodeArgs {
     /// Data directory of the node, which must be empty.
     #[arg(long, value_name = "DIR", requires = "node_id")]
     data_dir: Option<PathBuf>,
+    /// File that the node will use as `audit.key_file`. Needed to restore archived operations.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["dir", "config"])]
+    audit_key_file: Option<PathBuf>,
+    /// Restore archived operations for a node that will have no `audit.key_file`.
+    #[arg(long, conflicts_with_all = ["dir", "config", "audit_key_file"])]
+    no_audit_key: bool,
 }
 
 /// Threshold for warning that fences are ahead of the clock. A second restore within this time is unlikely.
@@ -87,19 +97,39 @@ pub(super) fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
     let life = RestoreOptions { fence_above: args.fence_above, keep_tokens: args.keep_tokens };
     if let Some(dir) = &args.to.dir {
         let directory = up::ClusterDirectory::open(dir, args.nodes, args.port)?;
-        let source = args.source(&directory.scratch())?;
-        let restored = directory.restore(source, life)?;
+        let (source, key) = args.source_and_key(&directory.scratch(), Some(directory.config()))?;
+        let restored = directory.restore(source, life, &key)?;
         print_summary(restored, &format!("ringfence up --dir {}", dir.display()));
         return Ok(ExitCode::SUCCESS);
     }
     let (node, next) = args.one_node()?;
-    let source = args.source(&node.folder.with_extension("source"))?;
-    let restored = raft::restore(source, &[node], life).map_err(failed)?;
+    let (source, key) =
+        args.source_and_key(&node.folder.with_extension("source"), args.to.config.as_deref())?;
+    let restored = raft::restore(source, &[node], life, &key).map_err(failed)?;
     print_summary(restored, &next);
     Ok(ExitCode::SUCCESS)
 }
 
 impl RestoreArgs {
+    /// Loads the source, and the destination's audit key if there are archived operations to encrypt.
+    fn source_and_key(&self, scratch: &Path, config: Option<&Path>) -> Result<(Source, AuditKey), Failure> {
+        let mut source = self.source(scratch)?;
+        if !source.has_archive() {
+            return Ok((source, AuditKey::OPEN));
+        }
+        let key = match (config, self.node.audit_key_file.as_deref()) {
+            (Some(file), _) => {
+                Some(Config::load(file).and_then(|config| read_audit_key(config.audit.key_file.as_deref())))
+            }
+            (None, file) => (file.is_some() || self.node.no_audit_key).then(|| read_audit_key(file)),
+        };
+        let key = key.transpose().map_err(|error| Failure::Usage(error.to_string()))?;
+        if let Some(warning) = source.check_archive(key.as_ref(), self.without_archive).map_err(failed)? {
+            output::note(&format!("warning: {warning}"));
+        }
+        Ok((source, key.unwrap_or(AuditKey::OPEN)))
+    }
+
     fn source(&self, scratch: &Path) -> Result<Source, Failure> {
         match (&self.file, &self.from_data_dir) {
             (Some(file), _) => Source::backup(file).map_err(failed),
@@ -126,7 +156,7 @@ impl RestoreArgs {
             let node = RestoredNode { id: config.node.id, api, peer, folder: config.node.data_dir };
             return Ok((node, format!("ringfence serve --config {}", file.display())));
         }
-        let NodeArgs { api: Some(api), peer: Some(peer), data_dir: Some(directory) } = &self.node else {
+        let NodeArgs { api: Some(api), peer: Some(peer), data_dir: Some(directory), .. } = &self.node else {
             return Err(Failure::Usage("--node-id requires --api, --peer and --data-dir".to_owned()));
         };
         let id = self.to.node_id.filter(|id| *id > 0);

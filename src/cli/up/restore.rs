@@ -41,6 +41,11 @@ impl ClusterDirectory {
         self.dir.join("restore.source")
     }
 
+    /// Returns the configuration file of the first node.
+    pub(in crate::cli) fn config(&self) -> &Path {
+        &self.nodes[0].config
+    }
+
     /// Writes a new data directory for each node, renames the old ones, and moves the new ones into place.
     ///
     /// # Errors
@@ -49,6 +54,7 @@ impl ClusterDirectory {
         &self,
         source: Source,
         life: RestoreOptions,
+        key: &ringfence_audit::AuditKey,
     ) -> Result<RestoreOutcome, Failure> {
         let added = super::members::added(&self.dir, &self.nodes)?;
         added.iter().try_for_each(expect_stopped)?;
@@ -56,7 +62,7 @@ impl ClusterDirectory {
         for node in &prepared {
             remove(&node.folder).map_err(unwritable)?;
         }
-        let restored = raft::restore(source, &prepared, life).map_err(failed)?;
+        let restored = raft::restore(source, &prepared, life, key).map_err(failed)?;
         for (node, prepared) in self.nodes.iter().zip(&prepared) {
             set_aside(&node.data_dir).map_err(unwritable)?;
             fs::rename(&prepared.folder, &node.data_dir).map_err(unwritable)?;

@@ -15,7 +15,7 @@ use crate::{
     },
     ids,
 };
-use ringfence_core::{Actor, Now, OperationReply, OperationRequest, Reply, RequestKind};
+use ringfence_core::{Actor, Now, OperationRef, OperationReply, OperationRequest, Reply, RequestKind};
 use ringfence_protocol::{
     ApprovalId, ResourceId,
     body::{Approval, ApprovalState, ApproveOperation, ApproveRun, DenyApproval, Page},
@@ -48,6 +48,8 @@ pub(crate) async fn create(
 }
 
 /// List the tenant's approvals, oldest first.
+///
+/// Of the approvals of archived operations, only the cluster's latest 50,000 are listed. Older ones can be read by ID.
 #[utoipa::path(get, path = "/v1/approvals", operation_id = "list_approvals", tag = "approvals", params(
     ("state" = Option<ApprovalState>, Query, description = "Filter by state."),
     ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
@@ -83,7 +85,12 @@ pub(crate) async fn show(
     path::Id(approval): path::Id<ApprovalId>,
 ) -> Result<ApiResponse<Approval>, ApiError> {
     let consistency = call.parameters()?.consistency()?;
-    let read = call.read(consistency, |state, subject, now| state.read_approval(subject, approval, now));
+    let read = archive::read_state(
+        &call,
+        consistency,
+        Some(OperationRef::Approval(approval)),
+        |state, subject, now| state.read_approval(subject, approval, now),
+    );
     let (mut approval, index) = read.await?;
     archive::complete_approval(&call, &mut approval).await?;
     add_last_writes_to_pending(&call, slice::from_mut(&mut approval), index).await?;

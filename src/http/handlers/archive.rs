@@ -10,20 +10,44 @@ use crate::{
     },
 };
 use ringfence_core::{
-    Archived, OperationFilter, OperationListing, Refusal, StoredOperation, Subject, fill_operation_details,
-    outcome::ObjectKind,
+    Archived, Now, OperationFilter, OperationListing, OperationRef, Refusal, State, StoredOperation, Subject,
+    fill_operation_details, outcome::ObjectKind,
 };
 use ringfence_protocol::{
     ErrorCode, OperationId,
     body::{Approval, Operation},
     gateway::{MARKER, is_gateway_command},
 };
+use std::ops::ControlFlow;
 
 /// Reads the archived operation at the position returned by the state machine.
 pub(crate) async fn read(call: &Call, place: Archived) -> Result<Operation, ApiError> {
     let found = call.app.consensus.archive().read(place).await?;
     let operation = found.ok_or_else(|| ApiError::refused(Refusal::NotFound(ObjectKind::Operation)))?;
     Ok(Operation { outcome: place.outcome, ..operation })
+}
+
+/// Reads the state as the caller, with the archive entry for `reference` loaded if it is only on disk.
+pub(crate) async fn read_state<T>(
+    call: &Call,
+    consistency: Consistency,
+    reference: Option<OperationRef<'_>>,
+    mut read: impl FnMut(&State, &Subject, Now) -> Result<T, Refusal>,
+) -> Result<(T, u64), ApiError> {
+    let attempt = call.read(consistency, |state, subject, now| {
+        Ok(match reference.and_then(|reference| state.lookup_for(subject, reference)) {
+            None => ControlFlow::Break(read(state, subject, now)?),
+            Some(key) => ControlFlow::Continue((key, Box::new(state.clone()), subject.clone(), now)),
+        })
+    });
+    match attempt.await? {
+        (ControlFlow::Break(value), index) => Ok((value, index)),
+        (ControlFlow::Continue((key, mut state, subject, now)), index) => {
+            let lookup = call.app.consensus.archive().lookup(vec![key], state.uncached_numbers().end).await?;
+            let value = state.with_lookup(&[key], lookup, |state| read(state, &subject, now));
+            Ok((value.map_err(|refusal| ApiError::refused(refusal).at(index))?, index))
+        }
+    }
 }
 
 /// Loads an operation from memory or the archive.
@@ -50,7 +74,9 @@ pub(crate) async fn check_allowed(call: &Call, operation: &Operation) -> Result<
 pub(crate) async fn complete_approval(call: &Call, approval: &mut Approval) -> Result<(), ApiError> {
     if let Some(operation) = approval.operation_id.filter(|_| approval.fingerprint.is_none()) {
         let found =
-            call.read(Consistency::Stale, |state, subject, _| state.read_operation(subject, operation));
+            read_state(call, Consistency::Stale, Some(OperationRef::Id(operation)), |state, subject, _| {
+                state.read_operation(subject, operation)
+            });
         let operation = load_operation(call, found.await?.0).await?;
         fill_operation_details(approval, &operation);
     }
@@ -69,8 +95,9 @@ pub(crate) async fn merge_archived(
     filter: OperationFilter,
     page: &PageRequest<OperationId>,
 ) -> Result<Vec<Operation>, ApiError> {
-    let OperationListing { tenant, mut operations, archived: numbers } = listed;
-    let wanted = ArchiveQuery { tenant, filter, numbers, after: page.after, limit: page.fetch_limit() };
+    let OperationListing { tenant, mut operations, archived: numbers, cutoff_ms } = listed;
+    let wanted =
+        ArchiveQuery { tenant, filter, numbers, cutoff_ms, after: page.after, limit: page.fetch_limit() };
     operations.extend(call.app.consensus.archive().find(wanted).await?);
     operations.sort_unstable_by_key(|operation| operation.id);
     operations.truncate(page.fetch_limit());

@@ -16,7 +16,7 @@ use ringfence_protocol::{
     Problem,
     body::{AddMember, ClusterStatus, MoveLeader, NodeState, NodeStatus},
 };
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 /// Maximum length of a peer address: a DNS name and a port.
 const MAX_ADDRESS_BYTES: usize = 260;
@@ -83,17 +83,27 @@ pub(crate) async fn lead(
 /// Download a backup of the cluster state.
 ///
 /// The backup includes all previously acknowledged writes. Store it as a secret: it contains token hashes and
-/// the leases of all tenants.
+/// the leases, commands and results of all tenants.
 #[utoipa::path(get, path = "/v1/cluster/backup", operation_id = "backup_cluster", tag = "cluster",
     responses((status = 200, body = Vec<u8>, content_type = "application/octet-stream",
     description = "A file for `ringfence cluster restore`, which verifies it.")))]
 pub(crate) async fn backup(call: Call) -> Result<Response, ApiError> {
+    let archive = call.app.consensus.archive();
+    // Keeps segments that expire in the meantime on disk.
+    let earlier = archive.journal().view();
     let backup = call.app.consensus.backup().await?;
     let index = backup.head.index;
-    let parts = backup.head.file(backup.state);
+    let records =
+        if backup.archived.is_empty() { None } else { Some(archive.reader(backup.archived, earlier).await?) };
+    let parts = backup.head.file_with_archive(backup.state, records);
     let parts = parts.map_err(|error| ApiError::internal("failed to encode the backup", error))?;
-    // Produce chunks on demand to avoid a second copy of the state in memory.
-    let body = Body::from_stream(futures_util::stream::iter(parts.map(Ok::<_, Infallible>)));
+    // Read each chunk only when the connection is ready for it.
+    let body = Body::from_stream(futures_util::stream::try_unfold(parts, |mut parts| async move {
+        let read = move || parts.next().transpose().map(|part| part.map(|part| (part, parts)));
+        tokio::task::spawn_blocking(read)
+            .await?
+            .inspect_err(|error| tracing::error!(%error, "failed to read the archive for a backup"))
+    }));
     let mut response = with_body(StatusCode::OK, "application/octet-stream", body);
     response.extensions_mut().insert(ResponseIndex(index));
     Ok(response)

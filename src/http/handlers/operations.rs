@@ -11,7 +11,7 @@ use crate::{
     },
     ids,
 };
-use ringfence_core::{OperationFilter, OperationReply, OperationRequest, Reply, RequestKind};
+use ringfence_core::{OperationFilter, OperationRef, OperationReply, OperationRequest, Reply, RequestKind};
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Problem, RunId, Tenant,
     body::{
@@ -121,10 +121,16 @@ pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
         resource: parameters.resource("resource")?,
     };
     let page = parameters.page::<OperationId>()?;
-    let read = call.read(parameters.consistency()?, |state, subject, _| {
-        filter.within = state.allow_list(subject).map(<[_]>::to_vec);
-        state.read_operations(subject, &filter, page.after, page.fetch_limit())
-    });
+    let key = filter.key.clone();
+    let read = archive::read_state(
+        &call,
+        parameters.consistency()?,
+        key.as_deref().map(OperationRef::Key),
+        |state, subject, _| {
+            filter.within = state.allow_list(subject).map(<[_]>::to_vec);
+            state.read_operations(subject, &filter, page.after, page.fetch_limit())
+        },
+    );
     let (found, index) = read.await?;
     let found = archive::merge_archived(&call, found, filter, &page).await?;
     EncodedResponse::page(page, found, |operation| operation.id, index).await
@@ -141,7 +147,10 @@ pub(crate) async fn show(
     path::Id(operation): path::Id<OperationId>,
 ) -> Result<ApiResponse<body::Operation>, ApiError> {
     let consistency = call.parameters()?.consistency()?;
-    let read = call.read(consistency, |state, subject, _| state.read_operation(subject, operation));
+    let read =
+        archive::read_state(&call, consistency, Some(OperationRef::Id(operation)), |state, subject, _| {
+            state.read_operation(subject, operation)
+        });
     let (found, index) = read.await?;
     Ok(ApiResponse::ok(archive::load_operation(&call, found).await?, index))
 }

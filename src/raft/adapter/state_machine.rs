@@ -170,7 +170,7 @@ fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<CommandResult> {
     let compares = command.request == Request::Compare;
     let at = command.wall;
     let who = match &command.request {
-        Request::Client(client) => state.identify(&client.actor),
+        Request::Client(client) | Request::ClientWithLookup(client, _) => state.identify(&client.actor),
         Request::Denied(denial) | Request::DeniedApproval(denial, _) => state.identify(&denial.actor),
         Request::Tick
         | Request::Genesis(_)
@@ -182,6 +182,7 @@ fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<CommandResult> {
         | Request::JournalHead(_)
         | Request::AdmitNode(_)
         | Request::SkipFences
+        | Request::ExpireArchived(_)
         | Request::Retain(_) => None,
     };
     let begins = matches!(command.request, Request::Genesis(_));
@@ -203,7 +204,7 @@ fn decided_approval(request: &Request) -> Option<(&Actor, ringfence_protocol::Ap
     if let Request::DeniedApproval(denial, approval) = request {
         return Some((&denial.actor, *approval));
     }
-    let Request::Client(ClientRequest { actor, operation: RequestKind::Intent(intent), .. }) = request else {
+    let ClientRequest { actor, operation: RequestKind::Intent(intent), .. } = request.client()? else {
         return None;
     };
     let (OperationRequest::Approve { approval, .. } | OperationRequest::Deny { approval, .. }) = **intent
@@ -214,7 +215,7 @@ fn decided_approval(request: &Request) -> Option<(&Actor, ringfence_protocol::Ap
 }
 
 /// Checks that this build supports the state's feature level. If not, the node stops to avoid diverging.
-fn expect_known_level(state: &State) -> io::Result<()> {
+pub(crate) fn expect_known_level(state: &State) -> io::Result<()> {
     let (found, known, build) = (state.level(), level::supported(), env!("CARGO_PKG_VERSION"));
     if found <= known {
         return Ok(());

@@ -7,7 +7,7 @@ use crate::{
 use bytes::Bytes;
 use ringfence_audit::Origin;
 use ringfence_core::{Event, Identity, RetentionClasses};
-use ringfence_protocol::{Timestamp, body::Operation};
+use ringfence_protocol::Timestamp;
 use std::sync::{Arc, OnceLock};
 
 /// The consumers of applied entries.
@@ -38,7 +38,7 @@ pub(crate) struct EntryEffects {
     /// The retention classes that policy assigns to the entry's records.
     pub(crate) classes: RetentionClasses,
     /// Operations moved from memory to the archive.
-    pub(crate) archived: Vec<Arc<Operation>>,
+    pub(crate) archived: Vec<ringfence_core::ArchivedOperation>,
     /// The number of archived operations evicted so far.
     pub(crate) forgotten: u64,
     /// The cluster's origin, if this is the genesis entry.

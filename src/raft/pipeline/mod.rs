@@ -1,4 +1,5 @@
 //! The request path: proposals, linearizable reads, log time, and delivery of applied events.
+pub(crate) mod archive;
 pub(crate) mod feed;
 pub(crate) mod history;
 pub(crate) mod log_clock;

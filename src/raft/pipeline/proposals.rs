@@ -187,7 +187,7 @@ fn refuse(batch: &mut Vec<Proposal>, why: Unavailable) {
 fn refuse_clients(batch: &mut Vec<Proposal>, refused: impl Fn(&RequestKind) -> bool) {
     // Audit records of denied requests are best effort and can be dropped.
     let refused = |request: &Request| {
-        matches!(request, Request::Client(client) if refused(&client.operation))
+        request.client().is_some_and(|client| refused(&client.operation))
             || matches!(request, Request::Denied(_) | Request::DeniedApproval(..))
     };
     for proposal in batch.extract_if(.., |proposal| refused(&proposal.request)) {

@@ -17,6 +17,8 @@ pub struct Backup {
     pub head: BackupMetadata,
     /// The serialized state.
     pub state: Bytes,
+    /// Sequence numbers of the archived operations to include.
+    pub archived: std::ops::Range<u64>,
 }
 
 impl Consensus {
@@ -46,5 +48,9 @@ fn serialize_backup(content: &AppliedState, taken_unix_ms: u64) -> Result<Backup
         term,
         taken_unix_ms,
     };
-    Ok(Backup { head, state: Bytes::from(content.state().to_bytes()) })
+    let state = content.state();
+    // Below this level, release 0.1.0 may have to restore the backup.
+    let archived =
+        if state.level() >= ringfence_core::level::ARCHIVE { state.archived_numbers() } else { 0..0 };
+    Ok(Backup { head, state: Bytes::from(state.to_bytes()), archived })
 }

@@ -36,6 +36,8 @@ const ATTEMPTS_PER_WARNING: u64 = 120;
 pub(crate) const AUDIT: &str = "audit";
 /// The subdirectory that holds archived operations.
 pub(crate) const ARCHIVE: &str = "archive";
+/// The subdirectory that holds the index of their keys.
+pub(crate) const ARCHIVE_INDEX: &str = "archive-index";
 
 /// A selector for one of a node's journals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,7 +205,7 @@ impl Consensus {
         &self.journals().audit
     }
 
-    /// Returns the archive of operations for which only a stub remains in memory.
+    /// Returns the archive of finished operations.
     pub(crate) fn archive(&self) -> &Archive {
         &self.journals().archive
     }

@@ -151,6 +151,7 @@ impl PeerService for Service {
                 if !matches!(
                     *request,
                     Request::Client(_)
+                        | Request::ClientWithLookup(..)
                         | Request::Attend(_)
                         | Request::Absent(_)
                         | Request::Denied(_)

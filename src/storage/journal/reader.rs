@@ -42,7 +42,7 @@ pub struct JournalRecord {
 }
 
 impl Reader {
-    pub(super) fn new(directory: &Path, id: u64) -> Self {
+    pub(crate) fn new(directory: &Path, id: u64) -> Self {
         Self { folder: directory.to_owned(), id }
     }
 

@@ -24,6 +24,16 @@ impl SnapshotParts {
         let beginning = Some(Bytes::from([&header.encode()[..], meta].concat()));
         Ok(Self { beginning, data, totals: Totals::default(), ended: false })
     }
+
+    /// Returns whether only the footer remains.
+    pub(crate) const fn is_drained(&self) -> bool {
+        self.beginning.is_none() && self.data.is_empty()
+    }
+
+    /// Supplies more data once the iterator [is drained](Self::is_drained).
+    pub(crate) fn refill(&mut self, data: Bytes) {
+        self.data = data;
+    }
 }
 
 impl Iterator for SnapshotParts {

@@ -187,15 +187,14 @@ impl State {
         owner: &Owner,
     ) -> Result<Option<Success>, Refusal> {
         let Some((id, key)) = context.key_of(owner) else { return Ok(None) };
-        let Some(record) = self.keys.get(&id) else {
-            if self.tables.has_key(owner, &key.key) {
+        let Some((fingerprint, made)) = self.recorded_request(id) else {
+            if self.is_operation_key(owner, id) {
                 return Err(Refusal::FingerprintConflict);
             }
             return self.check_key_capacity(context).map(|()| None);
         };
-        let made = record.made;
         // A key that was canceled before its request arrived has no fingerprint.
-        if made != RecordedResult::Canceled && record.meaning != Digest::from_hash(&key.fingerprint) {
+        if made != RecordedResult::Canceled && fingerprint != Digest::from_hash(&key.fingerprint) {
             return Err(Refusal::FingerprintConflict);
         }
         let reply = match made {
@@ -237,6 +236,9 @@ impl State {
         if !matches!(made, RecordedResult::Lease(_)) {
             let at = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
             self.deadlines.insert((at, Timer::ForgetKey(id)));
+            if let RecordedResult::Operation(operation) = made {
+                self.track_request(operation, id, at);
+            }
         }
         Some(id)
     }

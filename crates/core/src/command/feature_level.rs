@@ -1,6 +1,6 @@
 //! The feature level that each request requires.
 use super::{Request, RequestKind};
-use crate::level::{AUTHORITY, COMPARE, JOURNAL, OPERATIONS, RECOVERY};
+use crate::level::{ARCHIVE, AUTHORITY, COMPARE, JOURNAL, OPERATIONS, RECOVERY};
 
 impl Request {
     /// Returns the minimum feature level for this request.
@@ -13,6 +13,8 @@ impl Request {
             Self::Retain(_) => OPERATIONS,
             Self::JournalHead(_) => JOURNAL,
             Self::Client(client) => client.operation.level(),
+            Self::ClientWithLookup(client, _) => client.operation.level().max(ARCHIVE),
+            Self::ExpireArchived(_) => ARCHIVE,
             Self::Tick
             | Self::Genesis(_)
             | Self::Attend(_)

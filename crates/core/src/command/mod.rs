@@ -7,6 +7,7 @@ pub(crate) mod operation_validation;
 pub(crate) mod retention;
 pub(crate) mod validation;
 
+use crate::{ArchiveLookup, ExpiredEntries};
 use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 use operation::OperationRequest;
 use retention::Retention;
@@ -31,7 +32,6 @@ pub struct Command {
 
 /// The payload of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "nearly every request uses the large variant")]
 pub enum Request {
     /// Advances log time and processes due deadlines.
     Tick,
@@ -64,6 +64,18 @@ pub enum Request {
     SkipFences,
     /// [`Self::Denied`] for a request that names an approval.
     DeniedApproval(Box<Denial>, ApprovalId),
+    /// [`Self::Client`] with the result of searching the archive for the operations that it refers to.
+    ClientWithLookup(ClientRequest, Box<ArchiveLookup>),
+    /// Expires the oldest operations that are only on disk.
+    ExpireArchived(ExpiredEntries),
+}
+
+impl Request {
+    /// Returns the client request, if this is one.
+    #[must_use]
+    pub const fn client(&self) -> Option<&ClientRequest> {
+        if let Self::Client(client) | Self::ClientWithLookup(client, _) = self { Some(client) } else { None }
+    }
 }
 
 /// A write request that was denied before its body was read.

@@ -104,15 +104,29 @@ pub enum OperationRequest {
         /// The indexes of those rules.
         statement_at_start: Vec<usize>,
     },
+    /// [`Self::PutPoliciesV2`] with `operation_retention_days`.
+    PutPoliciesV3 {
+        /// The version that the caller expects to replace.
+        expected: u64,
+        /// The new policies.
+        policies: Box<Policies>,
+        /// Indexes of the rules that set `statement: at_start`.
+        statement_at_start: Vec<usize>,
+        /// Retention of the tenant's finished operations, in days.
+        retention_days: u16,
+    },
 }
 
 impl OperationRequest {
     /// Builds the request that replaces a tenant's policies, in the oldest variant that can express it.
     #[must_use]
     pub fn put_policies(expected: u64, policies: PoliciesV2) -> Self {
+        let retention_days = policies.operation_retention_days;
         let (policies, statement_at_start) = policies.into_parts();
         let policies = Box::new(policies);
-        if statement_at_start.is_empty() {
+        if let Some(retention_days) = retention_days {
+            Self::PutPoliciesV3 { expected, policies, statement_at_start, retention_days }
+        } else if statement_at_start.is_empty() {
             Self::PutPolicies { expected, policies }
         } else {
             Self::PutPoliciesV2 { expected, policies, statement_at_start }
@@ -120,6 +134,9 @@ impl OperationRequest {
     }
 
     pub(crate) fn level(&self) -> u32 {
+        if matches!(self, Self::PutPoliciesV3 { .. }) {
+            return level::ARCHIVE;
+        }
         let waits_over_a_day = |policies: &Policies| {
             policies.rules.iter().any(|rule| rule.approve_within_ms > Some(*limits::APPROVAL_MS.end()))
         };
@@ -135,7 +152,9 @@ impl OperationRequest {
             }
             Self::Cancel { .. } => Permission::CancelOperation,
             Self::Resolve { .. } => Permission::Resolve,
-            Self::PutPolicies { .. } | Self::PutPoliciesV2 { .. } => Permission::ManagePolicies,
+            Self::PutPolicies { .. } | Self::PutPoliciesV2 { .. } | Self::PutPoliciesV3 { .. } => {
+                Permission::ManagePolicies
+            }
             Self::Approve { .. } | Self::Deny { .. } | Self::Allow { .. } => Permission::Approve,
         }
     }
@@ -154,7 +173,11 @@ impl OperationRequest {
     pub(crate) const fn grows(&self) -> bool {
         matches!(
             self,
-            Self::Claim { .. } | Self::PutPolicies { .. } | Self::PutPoliciesV2 { .. } | Self::Allow { .. }
+            Self::Claim { .. }
+                | Self::PutPolicies { .. }
+                | Self::PutPoliciesV2 { .. }
+                | Self::PutPoliciesV3 { .. }
+                | Self::Allow { .. }
         )
     }
 }

@@ -18,6 +18,15 @@ impl OperationRequest {
             Self::PutPolicies { policies, .. } | Self::PutPoliciesV2 { policies, .. } => {
                 check_policies(policies)
             }
+            Self::PutPoliciesV3 { policies, retention_days, .. } => {
+                let (min, max) = limits::RETENTION_DAYS.into_inner();
+                check_range(
+                    "operation_retention_days",
+                    (*retention_days).into(),
+                    &(min.into()..=max.into()),
+                )?;
+                check_policies(policies)
+            }
             Self::Approve { valid_for_ms, .. } => {
                 check_range("valid_for_ms", *valid_for_ms, &limits::APPROVAL_MS)
             }

@@ -31,6 +31,11 @@ impl Retention {
         self.0
     }
 
+    /// Returns the log time before which an operation must have ended to be expired at `now_ms`.
+    pub(crate) fn cutoff_ms(self, now_ms: u64) -> u64 {
+        now_ms.saturating_add(1).saturating_sub(self.until_ms(0))
+    }
+
     /// Returns the eviction time of an operation that ended at log time `ended_ms`.
     pub(crate) fn until_ms(self, ended_ms: u64) -> u64 {
         ended_ms.saturating_add(u64::from(self.0) * DAY_MS)

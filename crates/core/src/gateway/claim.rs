@@ -50,13 +50,13 @@ impl State {
             return Err(Refusal::IdTaken);
         }
         let owner = owner_of(&context.subject);
+        let key_id = KeyId::new(&owner, &key);
         // A replay needs no lease.
-        if !self.tables.has_key(&owner, &key) {
+        if !self.is_operation_key(&owner, key_id) {
             self.covering_lease(&context.subject, &claim.spec.resource, &claim.spec.action, needs_subtree)?;
             self.release_business_key(&context.subject, &claim, apply)?;
         }
-        let known =
-            self.tables.keys.get(&KeyId::new(&owner, &key)).and_then(|known| self.tables.operation(*known));
+        let known = self.tables.keys.get(&key_id).and_then(|known| self.tables.operation(*known));
         let known = known.filter(|known| known.fingerprint == fingerprint && self.is_gateway_call(known.id));
         // `claim` reads this record to find the requirements.
         self.extensions.calls.update(known.map_or(id, |known| known.id), |call| {
@@ -96,9 +96,13 @@ impl State {
         let is_identical = first.fingerprint == claim.fingerprint
             && first.expected_version == claim.spec.expected_version
             && subject.principal.as_ref() == Some(&first.created_by);
+        // After a 412, the run sends its request again with the current version.
+        let is_revised = self.level >= crate::level::ARCHIVE
+            && first.run == subject.run
+            && first.expected_version != claim.spec.expected_version;
         if first.has_not_begun()
             && self.is_gateway_call(first.id)
-            && !(is_active && (is_identical || first.approval.is_some()))
+            && !(is_active && (is_identical || (first.approval.is_some() && !is_revised)))
         {
             self.supersede_approval_of(&first, None, apply);
             self.mark_canceled(first.as_ref().clone(), "a newer request took its business key", apply);

@@ -40,12 +40,19 @@ impl State {
         )
     }
 
-    /// Rejects a start while another overlapping write may still land.
-    pub(super) fn check_order(&self, operation: &Operation) -> Result<(), Refusal> {
-        match self
-            .overlapping(&operation.tenant, &operation.resource)
-            .find(|other| other.id != operation.id && !other.has_not_begun())
-        {
+    /// Rejects a start while another overlapping write may still land, if either of them is a gateway write.
+    pub(crate) fn check_order(&self, operation: &Operation) -> Result<(), Refusal> {
+        let is_direct = !self.is_gateway_call(operation.id);
+        if is_direct && (self.level < crate::level::ARCHIVE || self.extensions.calls.is_empty()) {
+            return Ok(());
+        }
+        let mut others =
+            operation.resources().flat_map(|resource| self.overlapping(&operation.tenant, resource));
+        match others.find(|other| {
+            other.id != operation.id
+                && !other.has_not_begun()
+                && (!is_direct || self.is_gateway_call(other.id))
+        }) {
             None => Ok(()),
             Some(other) if other.state == OperationState::Unknown => {
                 Err(OperationRefusal::OutcomeUnknown(other.id).into())

@@ -1,12 +1,10 @@
-//! In-memory summaries of archived operations.
+//! Requests that refer to archived operations.
 //!
-//! The most recently finished operations stay in memory. Older ones are evicted in the order in which they
-//! ended, and [`State::apply`] returns them for each node to archive on disk. A fixed-size summary remains,
-//! with the idempotency key, fingerprint, business key and outcome. Later requests are checked against the
-//! summary, so no decision depends on the on-disk archive.
+//! They are checked against a fixed-size summary with the idempotency key, fingerprint, business key and outcome. The
+//! summary is in memory, or comes with the request: see [`super::lookup`].
 use crate::{
     auth::RequestContext,
-    command::{operation::OperationRequest, retention::Retention},
+    command::operation::OperationRequest,
     outcome::{
         ObjectKind, Refusal, Reply, Success,
         operation::{Archived, OperationRefusal, OperationReply},
@@ -15,8 +13,9 @@ use crate::{
         State,
         archive::{business_digest, outcome_digest},
         digest::{Digest, KeyId},
-        empty_reply,
+        records::{Owner, RecordedResult},
     },
+    stored::archive_entry::OperationSummary,
 };
 use alloc::{boxed::Box, format};
 use core::ops::Range;
@@ -26,14 +25,56 @@ use ringfence_protocol::{
 };
 
 impl State {
+    pub(crate) fn summary(&self, id: OperationId) -> Option<&OperationSummary> {
+        let entry =
+            self.archive_entry(id).filter(|entry| entry.id == id && self.expiry_ms(entry) > self.log_ms);
+        entry.map(|entry| &entry.summary).or_else(|| self.tables.archive.remains.get(&id))
+    }
+
+    fn summary_of(&self, tenant: &Tenant, id: OperationId) -> Option<&OperationSummary> {
+        self.summary(id).filter(|summary| summary.tenant == Digest::of(tenant))
+    }
+
+    /// Locates an operation in the archive. Returns `None` if its details were lost in a restore.
+    fn locate(&self, id: OperationId, outcome: Option<ClaimOutcome>) -> Option<Archived> {
+        let summary = self.summary(id)?;
+        let number = self.tables.archive.on_disk(summary.number);
+        (number > 0).then_some(Archived { operation: id, number, state: summary.state, outcome })
+    }
+
+    /// Finds an archived operation by idempotency key or business key. Fails if it has expired.
+    fn archived_id(&self, key: KeyId) -> Result<Option<OperationId>, Refusal> {
+        match self.archive_entry(key).filter(|entry| entry.own_keys().any(|own| own == key)) {
+            Some(entry) if self.expiry_ms(entry) > self.log_ms => Ok(Some(entry.id)),
+            Some(_) => Err(OperationRefusal::KeyRetired.into()),
+            None => self.tables.archive.by_key(key),
+        }
+    }
+
+    /// Returns whether a key was used for an operation, including an archived or evicted one.
+    pub(crate) fn is_operation_key(&self, owner: &Owner, key: KeyId) -> bool {
+        // Keys owned by runs are never used for operations.
+        !matches!(owner, Owner::Run(_))
+            && (self.tables.keys.contains_key(&key) || self.archived_id(key) != Ok(None))
+    }
+
+    /// Returns the fingerprint and result of a keyed request, which may have been archived with its operation.
+    pub(crate) fn recorded_request(&self, key: KeyId) -> Option<(Digest, RecordedResult)> {
+        self.keys.get(&key).map(|record| (record.meaning, record.made)).or_else(|| {
+            let entry = self.archive_entry(key)?;
+            let (_, fingerprint, _) =
+                entry.requests.iter().find(|(own, _, until_ms)| *own == key && *until_ms > self.log_ms)?;
+            Some((*fingerprint, RecordedResult::Operation(entry.id)))
+        })
+    }
+
     /// Builds the response for an archived operation.
     pub(crate) fn archived_reply(
         &self,
         id: OperationId,
         outcome: Option<ClaimOutcome>,
     ) -> Result<Reply, Refusal> {
-        let place =
-            self.tables.archive.locate(id, outcome).ok_or(Refusal::NotFound(ObjectKind::Operation))?;
+        let place = self.locate(id, outcome).ok_or(Refusal::NotFound(ObjectKind::Operation))?;
         Ok(Reply::Intent(Box::new(OperationReply::Archived(place))))
     }
 
@@ -43,9 +84,8 @@ impl State {
         key: KeyId,
         meaning: Fingerprint,
     ) -> Result<Option<Success>, Refusal> {
-        let archive = &self.tables.archive;
-        let Some(operation) = archive.by_key(key)? else { return Ok(None) };
-        let summary = archive.remains.get(&operation).expect("every archived key has a summary");
+        let Some(operation) = self.archived_id(key)? else { return Ok(None) };
+        let summary = self.summary(operation).ok_or(OperationRefusal::KeyRetired)?;
         if summary.meaning != Digest::of(&meaning) {
             return Err(OperationRefusal::OtherMeaning { operation, state: summary.state }.into());
         }
@@ -58,18 +98,13 @@ impl State {
         tenant: &Tenant,
         request: &CreateOperation,
     ) -> Result<Option<Success>, Refusal> {
-        let archive = &self.tables.archive;
-        let Some(key) = request.business_key.as_ref().filter(|_| !archive.has_no_keys()) else {
-            return Ok(None);
-        };
+        let Some(key) = &request.business_key else { return Ok(None) };
         let business = business_digest(tenant, key, &request.resource, &request.action);
-        if let Some(operation) = archive.business.get(&business) {
-            return self.claimed_archived(*operation, ClaimOutcome::Reused).map(Some);
-        }
-        if archive.keys.contains_key(&KeyId::of_digest(business)) {
-            return Err(OperationRefusal::KeyRetired.into());
-        }
-        Ok(None)
+        let found = match self.tables.archive.business.get(&business) {
+            Some(operation) => Some(*operation),
+            None => self.archived_id(KeyId::of_digest(business))?,
+        };
+        found.map(|operation| self.claimed_archived(operation, ClaimOutcome::Reused)).transpose()
     }
 
     /// Builds the response to a duplicate claim. If the details are lost, rejects the claim so that it is not
@@ -82,14 +117,14 @@ impl State {
 
     /// Returns whether an operation, in memory or archived, has this fingerprint.
     pub(crate) fn has_fingerprint(&self, id: OperationId, meaning: Fingerprint) -> bool {
-        let summary = self.tables.archive.remains.get(&id);
+        let summary = self.summary(id);
         let here = self.tables.operation(id).is_some_and(|operation| operation.fingerprint == meaning);
         here || summary.is_some_and(|summary| summary.meaning == Digest::of(&meaning))
     }
 
     /// Returns the final state of a tenant's archived operation.
     pub(crate) fn archived_state(&self, tenant: &Tenant, id: OperationId) -> Option<OperationState> {
-        self.tables.archive.of_tenant(tenant, id).map(|summary| summary.state)
+        self.summary_of(tenant, id).map(|summary| summary.state)
     }
 
     /// Accepts a request that repeats an archived operation's outcome, and rejects any other change to it.
@@ -118,11 +153,12 @@ impl State {
             OperationRequest::Claim { .. }
             | OperationRequest::PutPolicies { .. }
             | OperationRequest::PutPoliciesV2 { .. }
+            | OperationRequest::PutPoliciesV3 { .. }
             | OperationRequest::Approve { .. }
             | OperationRequest::Deny { .. }
             | OperationRequest::Allow { .. } => return Ok(None),
         };
-        let Some(summary) = self.tables.archive.of_tenant(context.subject.tenant()?, id) else {
+        let Some(summary) = self.summary_of(context.subject.tenant()?, id) else {
             return Ok(None);
         };
         if said == Some((summary.state, summary.end)) {
@@ -135,44 +171,31 @@ impl State {
     }
 
     /// Returns the retained range of archive sequence numbers.
-    pub(crate) fn archived_numbers(&self) -> Range<u64> {
-        self.tables.archive.numbers()
+    #[must_use]
+    pub fn archived_numbers(&self) -> Range<u64> {
+        self.tables.archive.numbers(self.extensions.archive.first_number())
     }
 
     /// Locates a tenant's operation in the archive.
     pub(crate) fn archive_location(&self, tenant: &Tenant, id: OperationId) -> Option<Archived> {
-        self.tables.archive.of_tenant(tenant, id)?;
-        self.tables.archive.locate(id, None)
+        self.summary_of(tenant, id)?;
+        self.locate(id, None)
     }
 
     /// Returns whether the archive contains an operation.
     pub(crate) fn is_archived(&self, id: OperationId) -> bool {
-        self.tables.archive.locate(id, None).is_some()
+        self.locate(id, None).is_some()
     }
 
     /// Locates an operation in the archive by idempotency key.
     pub(crate) fn archived_by_key(&self, key: KeyId) -> Option<Archived> {
-        let id = self.tables.archive.by_key(key).ok().flatten()?;
-        self.tables.archive.locate(id, None)
+        let id = self.archived_id(key).ok().flatten()?;
+        self.locate(id, None)
     }
 
     /// Returns the number of operations evicted from the start of the archive.
     #[must_use]
     pub fn evicted_operations(&self) -> u64 {
         self.archived_numbers().start - 1
-    }
-}
-
-impl State {
-    /// Returns the retention period for finished operations.
-    #[must_use]
-    pub const fn retention(&self) -> Retention {
-        self.tables.retention
-    }
-
-    /// Sets the retention period. Subsequent log entries evict operations that are now past it.
-    pub(crate) const fn set_retention(&mut self, retention: Retention) -> Success {
-        self.tables.retention = retention;
-        empty_reply()
     }
 }

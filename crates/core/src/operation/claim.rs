@@ -48,7 +48,7 @@ impl State {
         if let Some(done) = self.claim_archived(id, claim.fingerprint)? {
             return Ok(done);
         }
-        if self.keys.contains_key(&id) {
+        if self.recorded_request(id).is_some() {
             return Err(Refusal::FingerprintConflict);
         }
         if let Some(first) = self.find_by_business_key(&tenant, &claim.spec) {
@@ -155,7 +155,7 @@ impl State {
             used: intents.archive.len() as u64,
         };
         if intents.operations.len() >= limits::MAX_OPERATIONS
-            || !archived.allows(intents.archive.len_of(tenant), 1)
+            || (self.level < crate::level::ARCHIVE && !archived.allows(intents.archive.len_of(tenant), 1))
         {
             return Err(OperationRefusal::Full.into());
         }
@@ -188,7 +188,7 @@ impl State {
         apply: &ApplyContext,
     ) -> Result<Operation, Refusal> {
         let Claim { id, approval, fingerprint, spec } = claim;
-        if self.tables.operations.contains_key(id) || self.tables.archive.contains(*id) {
+        if self.tables.operations.contains_key(id) || self.summary(*id).is_some() {
             return Err(Refusal::IdTaken);
         }
         self.check_new_approval(context.subject.tenant()?, *approval)?;

@@ -51,7 +51,9 @@ impl State {
             }
             if let ApprovalSubject::Operation(operation, _) = record.about
                 && intents.operation(operation).is_none()
-                && !intents.archive.contains(operation)
+                && self.summary(operation).is_none() && self.archive_entry(operation).is_none()
+// A superseded approval stays in memory after its operation has left the cache.
+&& self.uncached_numbers().is_empty()
             {
                 return Err(format!("{id} refers to evicted operation {operation}"));
             }

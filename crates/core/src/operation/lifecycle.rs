@@ -202,6 +202,9 @@ impl State {
         if !requirements.needs_no_approval() && self.uses_other_runs_allowance(&operation, run) {
             return Err(ApprovalRefusal::Required.into());
         }
+        if !self.is_gateway_call(id) {
+            self.check_order(&operation)?;
+        }
         self.end_approval_of(&operation, ApprovalState::Consumed, None, apply);
         operation.state = OperationState::Running;
         operation.executor = Some(Executor { run, lease, by_creator: context.subject.run.is_none() });
@@ -394,8 +397,7 @@ impl State {
                 ApprovalTimer::ForgetApproval(approval) => self.tables.evict_approval(approval),
             }
         }
-        apply.archived.extend(self.tables.archive_finished(self.log_ms));
-        self.tables.evict_archived(self.log_ms);
+        self.apply_retention(apply);
         self.evict_withdrawals();
         self.expire_gateway_calls(apply);
     }

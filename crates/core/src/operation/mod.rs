@@ -14,13 +14,15 @@ mod archive;
 pub(crate) mod claim;
 mod invariants;
 mod lifecycle;
+pub(crate) mod lookup;
 pub(crate) mod read;
 mod restore;
+mod retention;
 
 use crate::{
     approval::allowances,
     auth::{RequestContext, owner_of},
-    command::operation::OperationRequest,
+    command::{operation::OperationRequest, retention::Retention},
     outcome::{ObjectKind, Refusal, Reply, Success, operation::OperationReply},
     state::{ApplyContext, State, records::RecordedResult},
 };
@@ -40,10 +42,20 @@ impl State {
                 self.claim(context, &claim::Claim { id, approval, fingerprint, spec: *spec }, apply)
             }
             OperationRequest::PutPolicies { expected, policies } => {
-                self.put_policies(context, expected, *policies, Vec::new(), apply)
+                self.put_policies(context, expected, *policies, Vec::new(), None, apply)
             }
             OperationRequest::PutPoliciesV2 { expected, policies, statement_at_start } => {
-                self.put_policies(context, expected, *policies, statement_at_start, apply)
+                self.put_policies(context, expected, *policies, statement_at_start, None, apply)
+            }
+            OperationRequest::PutPoliciesV3 { expected, policies, statement_at_start, retention_days } => {
+                self.put_policies(
+                    context,
+                    expected,
+                    *policies,
+                    statement_at_start,
+                    Retention::from_days(retention_days),
+                    apply,
+                )
             }
             other @ (OperationRequest::Start { .. }
             | OperationRequest::Complete { .. }
@@ -107,7 +119,8 @@ impl State {
             }
             OperationRequest::Claim { .. }
             | OperationRequest::PutPolicies { .. }
-            | OperationRequest::PutPoliciesV2 { .. } => {
+            | OperationRequest::PutPoliciesV2 { .. }
+            | OperationRequest::PutPoliciesV3 { .. } => {
                 unreachable!("claims and policy updates are handled by the caller")
             }
         };

@@ -54,6 +54,8 @@ pub struct OperationListing {
     pub operations: Vec<Operation>,
     /// The archive sequence numbers that may contain further matches.
     pub archived: Range<u64>,
+    /// Archived operations that ended before this log time have expired.
+    pub cutoff_ms: u64,
 }
 
 impl OperationFilter {
@@ -133,7 +135,12 @@ impl State {
             (None, _) => Box::new(self.tables.listed(filter.list(tenant), after)),
         };
         let operations = found.filter(ours).take(limit).map(|operation| operation.as_ref().clone()).collect();
-        Ok(OperationListing { tenant: tenant.clone(), operations, archived })
+        Ok(OperationListing {
+            tenant: tenant.clone(),
+            operations,
+            archived,
+            cutoff_ms: self.retention_of(tenant).cutoff_ms(self.log_ms),
+        })
     }
 
     /// Returns an approval. If its operation is archived, only the operation's ID is included; see
@@ -189,9 +196,12 @@ impl State {
     pub fn read_policies(&self, subject: &Subject) -> Result<(u64, PoliciesV2), Refusal> {
         subject.require_permission(Permission::ReadTenant)?;
         let record = self.tables.policies.get(subject.tenant()?);
+        let retention = self.extensions.retentions.get(subject.tenant()?);
         let at_start = self.statement_at_start(subject.tenant()?);
         Ok(record.map_or_else(Default::default, |record| {
-            (record.version, PoliciesV2::from_parts(record.policies.as_ref().clone(), at_start))
+            let mut policies = PoliciesV2::from_parts(record.policies.as_ref().clone(), at_start);
+            policies.operation_retention_days = retention.map(|retention| retention.days());
+            (record.version, policies)
         }))
     }
 

@@ -15,13 +15,20 @@ impl OperationTables {
 }
 
 impl State {
+    /// Prepares to restore without the on-disk archive. Cached keys are still rejected as duplicates; the keys in
+    /// [`Self::uncached_numbers`] become reusable.
+    pub fn discard_archive(&mut self) {
+        self.tables.archive.restart_at(self.archived_numbers().end);
+        self.extensions.archive.uncached = 0..0;
+    }
+
     /// Prepares operations, approvals and policies for a new incarnation.
     ///
     /// Running operations are already `unknown`, because their leases ended. Open approvals expire, because
-    /// they may have been used since the backup. Archived operations keep only their summaries. Policy
+    /// they may have been used since the backup. The retained archived operations are renumbered from 1. Policy
     /// versions jump, so that a version from the old incarnation cannot match.
     pub(crate) fn restore_operations(&mut self, apply: &mut ApplyContext) {
-        self.tables.archive.lose_details();
+        self.tables.archive.restart_at(self.archived_numbers().start);
         let open: Vec<_> =
             self.tables.approvals.iter().filter(|(_, record)| record.is_open()).map(|(id, _)| *id).collect();
         for approval in open {

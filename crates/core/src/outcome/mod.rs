@@ -23,7 +23,16 @@ pub struct Outcome {
     /// The emitted events in order, starting with expirations.
     pub events: Vec<Event>,
     /// Operations removed from memory, in archive order. The caller must persist them.
-    pub archived: Vec<Arc<Operation>>,
+    pub archived: Vec<ArchivedOperation>,
+}
+
+/// A finished operation that each node appends to its archive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivedOperation {
+    /// The operation.
+    pub operation: Arc<Operation>,
+    /// Its entry, from feature level [`ARCHIVE`](crate::level::ARCHIVE).
+    pub entry: Option<Arc<crate::ArchiveEntry>>,
 }
 
 /// An accepted request.

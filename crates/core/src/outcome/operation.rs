@@ -73,6 +73,8 @@ pub enum OperationRefusal {
     NotAdmitted(ringfence_protocol::ApprovalId),
     /// A gateway write has neither a version nor an exclusive lease.
     VersionRequired(ResourceId),
+    /// The archive lookup that came with the request is incomplete.
+    LookupOutdated,
 }
 
 /// The reason an approval cannot be used or given.
@@ -164,6 +166,7 @@ impl From<OperationRefusal> for Problem {
             }
             OperationRefusal::NotAdmitted(_)
             | OperationRefusal::KeyMissing
+            | OperationRefusal::LookupOutdated
             | OperationRefusal::KeyRetired
             | OperationRefusal::Approval(_) => {}
         }
@@ -209,10 +212,14 @@ impl OperationRefusal {
                     "the outcome of {operation} is unknown; check the target, then resolve the operation"
                 ),
             ),
+            Self::LookupOutdated => text(
+                ErrorCode::IndexRebuilding,
+                "this node's archive index is behind; retry or use another node",
+            ),
             Self::Full => text(
                 ErrorCode::Overloaded,
                 "the table of operations, or this tenant's share of it, is full; finish or cancel open \
-                 operations, or lower `operations.retention_days`",
+                 operations",
             ),
             Self::MutableReference { field } => (
                 ErrorCode::MutableReference,

@@ -254,6 +254,7 @@ impl State {
         expected: u64,
         policies: Policies,
         statement_at_start: Vec<usize>,
+        retention: Option<crate::command::retention::Retention>,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let tenant = context.subject.tenant()?.clone();
@@ -266,6 +267,7 @@ impl State {
                 && record.put_by == put_by
                 && *record.policies == policies
                 && self.statement_at_start(&tenant) == statement_at_start
+                && self.extensions.retentions.get(&tenant) == retention.as_ref()
         });
         if version != expected && !is_again {
             return Err(OperationRefusal::StalePolicies { expected, current: version }.into());
@@ -279,6 +281,7 @@ impl State {
         } else {
             self.extensions.statement_at_start.insert(tenant.clone(), statement_at_start);
         }
+        self.set_tenant_retention(&tenant, retention);
         self.supersede_unbacked_approvals(&tenant, apply);
         Ok(Success { reply: Reply::Intent(Box::new(reply)), replayed: is_again })
     }

@@ -1,21 +1,21 @@
-//! In-memory summaries of archived operations.
+//! Archive sequence numbers, retired keys, and the summaries of operations archived below feature level
+//! [`ARCHIVE`](crate::level::ARCHIVE).
 use super::{
     digest::{Digest, KeyId},
     operation_tables::OperationTables,
 };
 use crate::{
     collections::{OrdMap, OrdSet, tally::Tally},
+    command::retention::Retention,
     limits,
-    outcome::{
-        Refusal,
-        operation::{Archived, OperationRefusal},
-    },
+    outcome::{Refusal, operation::OperationRefusal},
+    stored::archive_entry::OperationSummary,
 };
-use alloc::{format, string::String, sync::Arc, vec::Vec};
+use alloc::{format, string::String};
 use core::ops::Range;
 use ringfence_protocol::{
     Action, ApprovalId, OperationId, OperationState, Principal, ResourceId, Tenant, Timestamp,
-    body::{ClaimOutcome, Json, Operation, OperationResult},
+    body::{Json, Operation, OperationResult},
     name::BusinessKey,
 };
 use serde::{Deserialize, Serialize};
@@ -40,19 +40,6 @@ pub(crate) fn business_digest(
     action: &Action,
 ) -> Digest {
     Digest::of(&(tenant, key, resource, action))
-}
-
-/// The in-memory summary of an archived operation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct OperationSummary {
-    pub(crate) number: u64,
-    pub(crate) tenant: Digest,
-    pub(crate) key: KeyId,
-    pub(crate) meaning: Digest,
-    pub(crate) end: Digest,
-    /// Set only if the operation succeeded. Otherwise its business key can be reused.
-    pub(crate) business: Option<Digest>,
-    pub(crate) state: OperationState,
 }
 
 /// Summaries of archived operations, and retired keys that must not be reused.
@@ -92,22 +79,9 @@ impl Archive {
         self.of_tenants.of(&Digest::of(tenant))
     }
 
-    pub(crate) fn contains(&self, id: OperationId) -> bool {
-        self.remains.contains_key(&id)
-    }
-
     /// Returns the end time of the oldest operation, which is evicted next.
     pub(crate) fn first_ended_ms(&self) -> Option<u64> {
         self.order.first().map(|(ended, ..)| *ended)
-    }
-
-    pub(crate) fn has_no_keys(&self) -> bool {
-        self.keys.is_empty()
-    }
-
-    /// Returns whether a key belongs to an archived or evicted operation.
-    pub(crate) fn has_key(&self, key: KeyId) -> bool {
-        !self.has_no_keys() && self.keys.contains_key(&key)
     }
 
     /// Looks up an operation by key.
@@ -115,28 +89,23 @@ impl Archive {
     /// # Errors
     /// [`OperationRefusal::KeyRetired`] if the operation was evicted.
     pub(crate) fn by_key(&self, key: KeyId) -> Result<Option<OperationId>, Refusal> {
-        let known = if self.has_no_keys() { None } else { self.keys.get(&key) };
+        let known = self.keys.get(&key);
         known.map_or(Ok(None), |known| known.map(Some).ok_or_else(|| OperationRefusal::KeyRetired.into()))
     }
 
-    pub(crate) fn of_tenant(&self, tenant: &Tenant, id: OperationId) -> Option<&OperationSummary> {
-        self.remains.get(&id).filter(|summary| summary.tenant == Digest::of(tenant))
+    /// Converts a sequence number to the one in this incarnation's archive, or to 0 if the operation is not there.
+    pub(crate) const fn on_disk(&self, number: u64) -> u64 {
+        number.saturating_sub(self.lost)
     }
 
-    /// Locates an operation in the archive. Returns `None` if its details were lost in a restore.
-    pub(crate) fn locate(&self, id: OperationId, outcome: Option<ClaimOutcome>) -> Option<Archived> {
-        let summary = self.remains.get(&id)?;
-        let number = summary.number.checked_sub(self.lost).filter(|number| *number > 0)?;
-        Some(Archived { operation: id, number, state: summary.state, outcome })
+    /// Returns the on-disk numbers of the retained operations. `newer` is the first that has an archive entry.
+    pub(crate) fn numbers(&self, newer: Option<u64>) -> Range<u64> {
+        let first = self.order.first().map(|(_, number, _)| *number).or(newer).unwrap_or(self.last + 1);
+        self.on_disk(first).max(1)..self.on_disk(self.last + 1)
     }
 
-    /// Returns the sequence numbers of retained operations whose details are available.
-    pub(crate) fn numbers(&self) -> Range<u64> {
-        let first = self.order.first().map_or(self.last + 1, |(_, number, _)| *number);
-        first.saturating_sub(self.lost).max(1)..self.last + 1 - self.lost
-    }
-
-    fn add(&mut self, operation: &Operation, key: KeyId, ended_ms: u64) {
+    /// Assigns the next sequence number to an operation.
+    pub(crate) fn next_summary(&mut self, operation: &Operation, key: KeyId) -> OperationSummary {
         self.last += 1;
         let business =
             operation.business_key.as_ref().filter(|_| operation.state == OperationState::Succeeded);
@@ -154,8 +123,13 @@ impl Archive {
         };
         let times = [Some(operation.created_at), operation.started_at, operation.ended_at];
         self.latest = times.into_iter().flatten().fold(self.latest, Timestamp::max);
+        summary
+    }
+
+    pub(crate) fn add(&mut self, operation: &Operation, key: KeyId, ended_ms: u64) {
+        let summary = self.next_summary(operation, key);
         self.keys.insert(summary.key, Some(operation.id));
-        if let Some(business) = business {
+        if let Some(business) = summary.business {
             self.business.insert(business, operation.id);
         }
         if let Some(approval) = operation.approval {
@@ -190,8 +164,9 @@ impl Archive {
 
     /// Retires the key of an evicted operation, to prevent its reuse.
     pub(crate) fn retire(&mut self, key: KeyId, now_ms: u64) {
-        self.keys.insert(key, None);
-        self.retired.insert((now_ms, key));
+        if self.keys.insert(key, None) != Some(None) {
+            self.retired.insert((now_ms, key));
+        }
     }
 
     /// Evicts the oldest retired keys when they expire or exceed the limit.
@@ -205,9 +180,9 @@ impl Archive {
         }
     }
 
-    /// Marks all details as lost, because a new incarnation starts with an empty on-disk archive.
-    pub(crate) const fn lose_details(&mut self) {
-        self.lost = self.last;
+    /// Renumbers for a new incarnation, whose on-disk archive starts with the operation now numbered `first`.
+    pub(crate) const fn restart_at(&mut self, first: u64) {
+        self.lost += first - 1;
     }
 
     /// Checks the archive's invariants.
@@ -219,7 +194,7 @@ impl Archive {
                 "inconsistent counts of archive summaries, keys and business keys: {counts:?}"
             ));
         }
-        if let Some(id) = self.approvals.iter().map(|(id, _)| *id).find(|id| !self.contains(*id)) {
+        if let Some(id) = self.approvals.iter().map(|(id, _)| *id).find(|id| !self.remains.contains_key(id)) {
             return Err(format!("{id} has an archived approval but is not archived"));
         }
         let mut of_tenants = Tally::default();
@@ -237,34 +212,12 @@ impl Archive {
 }
 
 impl OperationTables {
-    /// Removes finished operations that exceed the memory limits or their retention. Returns those to
-    /// archive.
-    pub(crate) fn archive_finished(&mut self, now_ms: u64) -> Vec<Arc<Operation>> {
-        let mut gone = Vec::new();
-        while let Some((ended_ms, id)) = self.ended.first().copied() {
-            let is_crowded = self.ended.len() > limits::MAX_RECENT_OPERATIONS
-                || self.bytes > limits::MAX_OPERATION_BYTES / 2;
-            let is_past = self.retention.until_ms(ended_ms) <= now_ms;
-            if !is_past && !is_crowded {
-                break;
-            }
-            self.ended.pop_first();
-            if is_past {
-                self.evict(id, now_ms);
-            } else if let Some((operation, key)) = self.take(id) {
-                self.archive.add(&operation, key, ended_ms);
-                gone.push(operation);
-            }
-        }
-        gone
-    }
-
     /// Evicts archived operations past their retention, up to the [per-entry limit](limits::MAX_EXPIRATIONS_PER_ENTRY).
     /// Shortening the retention can make all of them due at once.
-    pub(crate) fn evict_archived(&mut self, now_ms: u64) {
+    pub(crate) fn evict_archived(&mut self, retention: Retention, now_ms: u64) {
         for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
             let ended_ms = self.archive.first_ended_ms();
-            if ended_ms.is_none_or(|ended_ms| self.retention.until_ms(ended_ms) > now_ms) {
+            if ended_ms.is_none_or(|ended_ms| retention.until_ms(ended_ms) > now_ms) {
                 break;
             }
             if let Some(approval) = self.archive.evict_oldest(now_ms) {

@@ -2,10 +2,15 @@
 //!
 //! Each is stored under a permanent tag, and omitted while it has its default value. A state that uses no new
 //! feature therefore encodes exactly as the previous release encodes it.
-use super::{codec::DecodeError, gateway_calls::Calls, versions::Versions};
-use crate::collections::{OrdMap, OrdSet};
+use super::{
+    archive_cache::ArchiveCache, codec::DecodeError, digest::KeyId, gateway_calls::Calls, versions::Versions,
+};
+use crate::{
+    collections::{OrdMap, OrdSet},
+    command::retention::Retention,
+};
 use alloc::vec::Vec;
-use ringfence_protocol::{ApprovalId, Reason, RunId, Tenant, TokenId};
+use ringfence_protocol::{ApprovalId, OperationId, Reason, RunId, Tenant, TokenId};
 
 macro_rules! extensions {
     ($($(#[$doc:meta])* $tag:literal => $name:ident: $type:ty,)*) => {
@@ -56,6 +61,14 @@ extensions! {
     8 => frozen: OrdMap<Tenant, Reason>,
     /// Runs that wait for admission.
     9 => held_runs: OrdSet<RunId>,
+    /// Entries of the most recently archived operations.
+    10 => archive: ArchiveCache,
+    /// Key and expiry of the keyed requests for each operation in memory.
+    11 => operation_requests: OrdMap<OperationId, Vec<(KeyId, u64)>>,
+    /// Retention of finished operations, for tenants whose policy sets it.
+    12 => retentions: OrdMap<Tenant, Retention>,
+    /// The minimum and maximum of `retentions`.
+    13 => retention_bounds: Option<(Retention, Retention)>,
 }
 
 #[cfg(test)]

@@ -27,6 +27,10 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+
     pub(crate) fn get(&self, id: OperationId) -> Option<&CallRecord> {
         self.records.get(&id)
     }

@@ -1,7 +1,7 @@
 //! The replicated state and command dispatch.
 pub(crate) mod archive;
+pub(crate) mod archive_cache;
 pub(crate) mod codec;
-pub(crate) mod digest;
 pub(crate) mod ended_leases;
 pub(crate) mod extensions;
 pub(crate) mod gateway_calls;
@@ -12,10 +12,11 @@ pub(crate) mod scope_index;
 pub(crate) mod versions;
 pub(crate) mod wait_queue;
 
+pub(crate) use crate::stored::digest;
 use crate::{
     collections::{OrdMap, OrdSet},
     command::Genesis,
-    outcome::{Event, Reply, Success},
+    outcome::{ArchivedOperation, Event, Reply, Success},
 };
 use alloc::{sync::Arc, vec::Vec};
 use digest::KeyId;
@@ -28,7 +29,7 @@ use records::{
 };
 use ringfence_protocol::{
     Fence, LeaseId, RunId, Tenant, Timestamp, TokenId,
-    body::{self, WriteSetEntry},
+    body::WriteSetEntry,
     planted::{self, Bug},
 };
 use scope_index::ScopeIndex;
@@ -74,6 +75,9 @@ pub struct State {
     /// Fields added after 0.1.0, encoded separately.
     #[serde(skip)]
     pub(crate) extensions: Extensions,
+    /// The archive entries read from disk for the current request. Empty between requests.
+    #[serde(skip)]
+    pub(crate) looked_up: Vec<crate::ArchiveEntry>,
 }
 
 /// Counters that summarize the state.
@@ -105,7 +109,7 @@ pub(crate) struct ApplyContext {
     /// Freed scopes whose wait queues have not been checked yet.
     pub(crate) freed: Vec<(Tenant, Arc<[WriteSetEntry]>)>,
     /// Operations to archive.
-    pub(crate) archived: Vec<Arc<body::Operation>>,
+    pub(crate) archived: Vec<ArchivedOperation>,
 }
 
 impl ApplyContext {
@@ -168,7 +172,8 @@ impl State {
             .chain(runs)
             .chain(waits)
             .chain(self.extensions.calls.next_deadline().map(|(at, _)| at))
-            .chain(self.tables.next_due_ms())
+            .chain(self.tables.due.first().map(|(at, _)| *at))
+            .chain(self.next_retention_ms())
             .min()
     }
 

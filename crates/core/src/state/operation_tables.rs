@@ -1,5 +1,6 @@
 //! Operation and approval tables and their secondary indexes.
 use super::{archive::Archive, digest::KeyId, records::Owner};
+pub(crate) use crate::stored::approval::{ApprovalRecord, ApprovalSubject, Decision, StaleResource};
 use crate::{
     collections::{OrdMap, OrdSet, tally::Tally},
     command::retention::Retention,
@@ -7,10 +8,9 @@ use crate::{
 use alloc::{string::String, sync::Arc, vec::Vec};
 use core::ops::Bound;
 use ringfence_protocol::{
-    ApprovalId, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId, RunId, Tenant,
-    Timestamp,
-    body::{ApprovalState, Operation, Policies, RunAllowance},
-    name::{BusinessKey, Version},
+    ApprovalId, LeaseId, OperationId, OperationState, Principal, ResourceId, RunId, Tenant,
+    body::{ApprovalState, Operation, Policies},
+    name::BusinessKey,
 };
 use serde::{Deserialize, Serialize};
 
@@ -67,38 +67,6 @@ pub(crate) enum ApprovalIndex {
     Run(RunId),
     /// A run's open allowances.
     Allowances(RunId),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ApprovalRecord {
-    pub(crate) tenant: Tenant,
-    pub(crate) about: ApprovalSubject,
-    pub(crate) state: ApprovalState,
-    pub(crate) requested_at: Timestamp,
-    pub(crate) expires_at: Timestamp,
-    pub(crate) until_ms: u64,
-    pub(crate) effect: Option<String>,
-    pub(crate) reversible: Option<bool>,
-    pub(crate) expected_version: Option<Version>,
-    pub(crate) decision: Option<Decision>,
-    /// The resource change that superseded the approval, if any.
-    pub(crate) moved: Option<StaleResource>,
-}
-
-/// An approver's decision.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Decision {
-    pub(crate) by: Principal,
-    pub(crate) reason: Option<Reason>,
-    /// Whether the decision came from an allowance.
-    pub(crate) beforehand: bool,
-}
-
-/// The subject of an approval: an operation or a run's allowance.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ApprovalSubject {
-    Operation(OperationId, Option<RunId>),
-    Run(RunAllowance),
 }
 
 /// An approval task scheduled for a log time.
@@ -184,16 +152,6 @@ pub(crate) fn weight(operation: &Operation) -> u64 {
 impl OperationTables {
     pub(crate) fn operation(&self, id: OperationId) -> Option<&Arc<Operation>> {
         self.operations.get(&id)
-    }
-
-    /// Returns whether a key was used for an operation, including an archived or evicted one.
-    pub(crate) fn has_key(&self, owner: &Owner, key: &str) -> bool {
-        // Keys owned by runs are never used for operations.
-        if matches!(owner, Owner::Run(_)) || (self.keys.is_empty() && self.archive.has_no_keys()) {
-            return false;
-        }
-        let id = KeyId::new(owner, key);
-        self.keys.contains_key(&id) || self.archive.has_key(id)
     }
 
     /// Updates the byte counts for a record whose size changed from `before` to `now`.
@@ -302,15 +260,4 @@ impl OperationTables {
             .take_while(move |(of, _)| *of == list)
             .filter_map(|(_, id)| self.approvals.get(id).map(|record| (*id, record)))
     }
-
-    /// Returns the next deadline, in log time.
-    pub(crate) fn next_due_ms(&self) -> Option<u64> {
-        let due = self.due.first().map(|(at, _)| *at);
-        let ended = self.ended.first().map(|(at, _)| *at);
-        let ended = ended.into_iter().chain(self.archive.first_ended_ms()).min();
-        due.into_iter().chain(ended.map(|at| self.retention.until_ms(at))).min()
-    }
 }
-
-/// A changed resource and its previously expected version, if any.
-pub(crate) type StaleResource = (ResourceId, Option<Version>);

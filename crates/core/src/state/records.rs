@@ -4,6 +4,7 @@ use super::{
     scope_index::ScopeIndex,
     wait_queue::{Seq, WaitQueue},
 };
+pub(crate) use crate::stored::digest::Owner;
 use crate::{
     collections::{OrdSet, scope_map::ScopeMap},
     command::Terms,
@@ -190,14 +191,6 @@ pub(crate) struct TokenRecord {
     pub(crate) created_at: Timestamp,
     pub(crate) secret_hash: [u8; 32],
     pub(crate) revoked: bool,
-}
-
-/// The owner of an `Idempotency-Key`.
-#[derive(Debug, Clone, Serialize)]
-pub(crate) enum Owner {
-    Run(RunId),
-    Principal(Tenant, Principal),
-    Operator,
 }
 
 /// The fingerprint and result recorded for an idempotency key.

@@ -21,6 +21,10 @@ pub struct PoliciesV2 {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, u16>))]
     pub retention_days: BTreeMap<Name, u16>,
+    /// Retention of finished operations, in days (1 to 365). Default: the nodes' `operations.retention_days`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 365))]
+    pub operation_retention_days: Option<u16>,
 }
 
 /// Requirements for the leases and operations within a scope.
@@ -127,13 +131,18 @@ impl PoliciesV2 {
             },
         };
         let Policies { rules, registered, retention_days } = policies;
-        Self { rules: rules.into_iter().enumerate().map(upgrade).collect(), registered, retention_days }
+        Self {
+            rules: rules.into_iter().enumerate().map(upgrade).collect(),
+            registered,
+            retention_days,
+            operation_retention_days: None,
+        }
     }
 
-    /// The inverse of [`Self::from_parts`].
+    /// The inverse of [`Self::from_parts`]. Drops `operation_retention_days`.
     #[must_use]
     pub fn into_parts(self) -> (Policies, Vec<usize>) {
-        let Self { rules, registered, retention_days } = self;
+        let Self { rules, registered, retention_days, .. } = self;
         let at_start =
             (0..rules.len()).filter(|index| rules[*index].statement == StatementRule::AtStart).collect();
         let downgrade = |rule: PolicyRuleV2| PolicyRule {

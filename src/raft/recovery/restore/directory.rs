@@ -1,7 +1,7 @@
 //! Writes the data directories of restored nodes.
-use super::{RestoreError, RestoreOutcome, RestoredNode};
+use super::{RestoreError, RestoreOutcome, RestoredNode, archive::ArchiveSource};
 use crate::{
-    audit::JournalCheckpoint,
+    audit::{JournalCheckpoint, write_archive},
     raft::{
         adapter::{
             format::encode,
@@ -19,6 +19,7 @@ use crate::{
     },
 };
 use openraft::Membership;
+use ringfence_audit::AuditKey;
 use ringfence_core::State;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +28,10 @@ use std::{
 };
 
 /// The initial data shared by all restored nodes.
-struct InitialData {
+struct InitialData<'a> {
+    archive: (&'a ArchiveSource, &'a AuditKey),
+    /// The number of archived operations that the state refers to.
+    archived: u64,
     journal: JournalCheckpoint,
     log_id: LogId,
     head: Vec<u8>,
@@ -40,6 +44,7 @@ pub(super) fn write_all(
     restored: RestoreOutcome,
     term: u64,
     index: u64,
+    archive: (&ArchiveSource, &AuditKey),
 ) -> Result<(), RestoreError> {
     let identities: Vec<Identity> = nodes.iter().map(|node| identity(node.id, restored)).collect();
     let member = |(node, identity): (&RestoredNode, &Identity)| {
@@ -54,7 +59,14 @@ pub(super) fn write_all(
     let origin = state_machine::origin_of(state)
         .ok_or_else(|| io::Error::other("the restored state has no cluster identity"))?;
     let journal = JournalCheckpoint::empty(origin, index);
-    let beginning = InitialData { journal, log_id, head, state: state.to_bytes() };
+    let beginning = InitialData {
+        archive,
+        archived: state.archived_numbers().end - 1,
+        journal,
+        log_id,
+        head,
+        state: state.to_bytes(),
+    };
     nodes.iter().zip(identities).try_for_each(|(node, identity)| beginning.write(node, identity))
 }
 
@@ -68,7 +80,7 @@ fn identity(node_id: u64, restored: RestoreOutcome) -> Identity {
     }
 }
 
-impl InitialData {
+impl InitialData<'_> {
     /// Writes one data directory, in an order that prevents a node from starting with partial data after a
     /// crash.
     fn write(&self, node: &RestoredNode, mut identity: Identity) -> Result<(), RestoreError> {
@@ -85,10 +97,22 @@ impl InitialData {
             &self.head,
             &self.state,
         )?;
-        for journal in [journal_transfer::AUDIT, journal_transfer::ARCHIVE] {
-            let journal = directory.join(journal);
-            durable::create_directory(&journal)?;
-            self.journal.save(&journal).map_err(io::Error::other)?;
+        let audit = directory.join(journal_transfer::AUDIT);
+        durable::create_directory(&audit)?;
+        self.journal.save(&audit).map_err(io::Error::other)?;
+        let ((source, key), archive) = (self.archive, directory.join(journal_transfer::ARCHIVE));
+        let written = write_archive(
+            &archive,
+            key.clone(),
+            self.journal.origin,
+            self.log_id.index,
+            source.records(key)?,
+        )?;
+        if written != self.archived {
+            return Err(RestoreError::Unreadable(format!(
+                "found {written} of {} archived operations",
+                self.archived
+            )));
         }
         let wal = Wal::create(&directory.join("log"), WalOptions::new(identity.log_id()))?;
         self.init_log(&wal, node.id)?;

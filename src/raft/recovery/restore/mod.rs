@@ -3,6 +3,7 @@
 //! Each directory gets a new random storage ID, a snapshot of the restored state with the restored nodes as
 //! members, and a vote in the last term. The first election therefore uses a higher term, and terms keep
 //! increasing across incarnations.
+mod archive;
 mod directory;
 mod source;
 
@@ -28,6 +29,17 @@ pub enum RestoreError {
     /// The source state is undecodable or incomplete.
     #[error("failed to read the state to restore: {0}")]
     Unreadable(String),
+    /// The archive cannot be restored, and it holds the only copy of some idempotency keys.
+    #[error(
+        "cannot restore the archived operations: {cause}. Correct this or use another source; with --without-archive, \
+         retries of up to {count} finished operations would run again"
+    )]
+    ArchiveUnavailable {
+        /// The number of operations that are only in the archive.
+        count: usize,
+        /// The underlying error.
+        cause: io::Error,
+    },
     /// The state machine rejected the restore.
     #[error(transparent)]
     Refused(#[from] Refusal),
@@ -110,8 +122,9 @@ pub fn restore(
     source: Source,
     nodes: &[RestoredNode],
     life: RestoreOptions,
+    key: &ringfence_audit::AuditKey,
 ) -> Result<RestoreOutcome, RestoreError> {
-    let Source { state, term, index, taken } = source;
+    let Source { state, term, index, taken, archive } = source;
     let incarnation = Incarnation::from_bits(ids::ulid_bits());
     let RestoreOptions { fence_above, keep_tokens } = life;
     let state =
@@ -119,6 +132,6 @@ pub fn restore(
     let genesis = state.identity().ok_or(Refusal::NothingThere)?;
     let restored =
         RestoreOutcome { cluster: genesis.cluster, incarnation, last_fence: state.stats().last_fence };
-    directory::write_all(nodes, &state, restored, term, index)?;
+    directory::write_all(nodes, &state, restored, term, index, (&archive, key))?;
     Ok(restored)
 }

@@ -1,11 +1,12 @@
 //! Restore sources: a backup file, or the data directory of a surviving node.
-use super::RestoreError;
+use super::{RestoreError, archive::ArchiveSource};
 use crate::{
     raft::adapter::{
         format,
-        state_machine::{Position, StateMachine},
+        state_machine::{Position, StateMachine, expect_known_level},
         types::Entry,
     },
+    raft::recovery::journal_transfer::ARCHIVE,
     storage::{
         backup,
         diverged::DivergenceMarker,
@@ -28,6 +29,7 @@ pub struct Source {
     pub(super) index: u64,
     /// An upper bound on the timestamps of the included entries.
     pub(super) taken: Timestamp,
+    pub(super) archive: ArchiveSource,
 }
 
 impl Source {
@@ -39,7 +41,12 @@ impl Source {
         let (head, data) = backup::read(file)?;
         let state = State::from_bytes(&data).map_err(|error| RestoreError::Unreadable(error.to_string()))?;
         let taken = Timestamp::from_unix_ms(head.taken_unix_ms);
-        Ok(Self { state, term: head.term, index: head.index, taken })
+        let archive = if state.level() >= ringfence_core::level::ARCHIVE {
+            ArchiveSource::Backup(file.to_owned())
+        } else {
+            ArchiveSource::None
+        };
+        Ok(Self { state, term: head.term, index: head.index, taken, archive })
     }
 
     /// Loads the latest snapshot in a data directory and replays the entire log.
@@ -74,9 +81,35 @@ impl Source {
             if is_there { RestoreError::InTheWay(scratch.to_owned()) } else { error.into() }
         })?;
         let copied = copy(directory, scratch).map_err(RestoreError::Io);
-        let source = copied.and_then(|()| replay(scratch, &identity));
+        let source = copied.and_then(|()| replay(scratch, &identity, &directory.join(ARCHIVE)));
         fs::remove_dir_all(scratch)?;
         source
+    }
+
+    /// Returns whether the state retains archived operations.
+    #[must_use]
+    pub fn has_archive(&self) -> bool {
+        !self.state.archived_numbers().is_empty()
+    }
+
+    /// Discards the archived operations if they cannot be restored with `key`, and returns a warning in that case.
+    ///
+    /// # Errors
+    /// [`RestoreError::ArchiveUnavailable`] if idempotency keys would be lost with them, unless `may_lose_keys`.
+    pub fn check_archive(
+        &mut self,
+        key: Option<&ringfence_audit::AuditKey>,
+        may_lose_keys: bool,
+    ) -> Result<Option<String>, RestoreError> {
+        let Err(cause) = self.archive.check(key) else { return Ok(None) };
+        let consequence = match self.state.uncached_numbers().count() {
+            0 => "their keys are still rejected as duplicates".to_owned(),
+            count if may_lose_keys => format!("retries of up to {count} of them would run again"),
+            count => return Err(RestoreError::ArchiveUnavailable { count, cause }),
+        };
+        self.state.discard_archive();
+        self.archive = ArchiveSource::None;
+        Ok(Some(format!("the results of archived operations are not restored ({cause}); {consequence}")))
     }
 }
 
@@ -99,24 +132,33 @@ fn copy(directory: &Path, scratch: &Path) -> io::Result<()> {
 }
 
 /// Applies the whole log to the newest snapshot.
-fn replay(directory: &Path, identity: &Identity) -> Result<Source, RestoreError> {
+fn replay(directory: &Path, identity: &Identity, archive: &Path) -> Result<Source, RestoreError> {
     let (wal, recovered) = Wal::open(&directory.join(LOG), WalOptions::new(identity.log_id()))?;
     wal.close()?;
     let snapshots = Arc::new(SnapshotStore::open(&directory.join(SNAPSHOTS))?);
-    let replica = StateMachine::open(snapshots)?.replica();
-    let snapshot = replica.read(|_, index| index);
-    check_contiguous(&recovered, snapshot)?;
-    let mut taken = Timestamp::from_unix_ms(0);
-    for (index, bytes) in recovered.entries {
+    let snapshot = StateMachine::open(snapshots)?.replica().snapshot();
+    let (mut state, Position { mut index, .. }) = (snapshot.state().clone(), snapshot.position());
+    check_contiguous(&recovered, index)?;
+    let (mut taken, mut replayed) = (Timestamp::from_unix_ms(0), Vec::new());
+    for (next, bytes) in recovered.entries {
         let entry: Entry = format::decode("a log entry", &bytes)?;
-        taken = taken.max(wall_of(&entry)?);
-        if index > snapshot {
-            replica.apply(entry)?;
+        let command = command_of(&entry)?;
+        taken = command.as_ref().map_or(taken, |command| taken.max(command.wall));
+        if next > index {
+            index = next;
+            state.begin_term(entry.log_id.committed_leader_id().term);
+            replayed.extend(command.into_iter().flat_map(|command| state.apply(command).archived));
+            expect_known_level(&state)?;
         }
     }
-    let content = replica.snapshot();
-    let Position { index, term } = content.position();
-    Ok(Source { state: content.state().clone(), term, index, taken })
+    let numbers = state.archived_numbers().start..snapshot.state().archived_numbers().end;
+    let replayed = (numbers.end..)
+        .zip(replayed)
+        .filter(|(number, _)| *number >= numbers.start)
+        .map(|(_, operation)| operation)
+        .collect();
+    let archive = ArchiveSource::Node { directory: archive.to_owned(), numbers, replayed };
+    Ok(Source { term: state.term(), state, index, taken, archive })
 }
 
 fn check_contiguous(recovered: &RecoveredLog, snapshot: u64) -> Result<(), RestoreError> {
@@ -129,13 +171,13 @@ fn check_contiguous(recovered: &RecoveredLog, snapshot: u64) -> Result<(), Resto
     Ok(())
 }
 
-fn wall_of(entry: &Entry) -> Result<Timestamp, RestoreError> {
+fn command_of(entry: &Entry) -> Result<Option<Command>, RestoreError> {
     match &entry.payload {
         EntryPayload::Normal(payload) => {
             let command = Command::from_bytes(&payload.0)
                 .map_err(|error| RestoreError::Unreadable(error.to_string()))?;
-            Ok(command.wall)
+            Ok(Some(command))
         }
-        EntryPayload::Blank | EntryPayload::Membership(_) => Ok(Timestamp::from_unix_ms(0)),
+        EntryPayload::Blank | EntryPayload::Membership(_) => Ok(None),
     }
 }

@@ -46,6 +46,7 @@ fn intent_refusal(refusal: &OperationRefusal) -> No {
         OperationRefusal::KeyMissing
         | OperationRefusal::KeyRetired
         | OperationRefusal::Full
+        | OperationRefusal::LookupOutdated
         | OperationRefusal::StaleVersion(_)
         | OperationRefusal::VersionRequired(_)
         | OperationRefusal::NotAdmitted(_)

@@ -16,7 +16,7 @@ use serde_json::json;
 
 /// Ends as many operations as fit in memory and applies one more log entry. Returns the operations archived
 /// as a result.
-fn push_out(stage: &mut Stage) -> Vec<body::Operation> {
+pub(super) fn push_out(stage: &mut Stage) -> Vec<body::Operation> {
     let mut gone = Vec::new();
     for number in 0..limits::MAX_RECENT_OPERATIONS {
         let id = OperationId::from_bits(stage.world.id());
@@ -35,7 +35,7 @@ fn push_out(stage: &mut Stage) -> Vec<body::Operation> {
     }
     gone.extend(stage.world.tick(1).archived);
     stage.world.state.check_invariants().unwrap();
-    gone.iter().map(|operation| operation.as_ref().clone()).collect()
+    gone.iter().map(|archived| archived.operation.as_ref().clone()).collect()
 }
 
 fn ticket(title: &str) -> CreateOperation {
@@ -50,7 +50,7 @@ fn complete(operation: OperationId, state: Ending, reference: &str) -> Operation
 }
 
 /// A deployment that has succeeded.
-fn deployed(stage: &mut Stage, name: &str) -> body::Operation {
+pub(super) fn deployed(stage: &mut Stage, name: &str) -> body::Operation {
     let run = Actor::Run(stage.run);
     let id = stage.claim(run, name, deploy("a")).unwrap().id;
     stage.start(run, id).unwrap();
@@ -258,13 +258,14 @@ fn eviction_after_shortening_retention_is_spread_over_log_entries() {
 }
 
 #[test]
-fn restore_drops_archived_results_but_never_reruns_them() {
+fn restore_without_the_archive_drops_results_but_never_reruns_them() {
     let mut stage = Stage::new();
     let id = deployed(&mut stage, "k").id;
     push_out(&mut stage);
     let wall = Timestamp::from_unix_ms(stage.world.wall_ms + 1000);
     let incarnation = Incarnation::from_bits(2);
     let restore = Restore { incarnation, wall, taken: wall, fence_above: 0, keep_tokens: true };
+    stage.world.state.discard_archive();
     stage.world.state = stage.world.state.clone().restored(&restore).unwrap();
     stage.world.state.check_invariants().unwrap();
     let subject = stage.world.state.subject(&stage.planner).unwrap();

@@ -6,6 +6,7 @@ mod lifecycle;
 mod policies;
 mod sequences;
 mod superseded;
+mod uncached;
 mod volume;
 
 use crate::{
@@ -39,7 +40,10 @@ pub(super) struct Stage {
 
 impl Stage {
     pub(super) fn new() -> Self {
-        let mut world = World::new();
+        Self::in_world(World::new())
+    }
+
+    fn in_world(mut world: World) -> Self {
         let planner = world.token("default", "orchestrator", "planner");
         let other = world.token("default", "orchestrator", "other");
         let admin = world.token("default", "admin", "root");

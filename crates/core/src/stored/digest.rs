@@ -2,8 +2,8 @@
 //!
 //! Digest form 1 is the first 16 bytes of SHA-256 over the postcard encoding. State formats 15 and 16 imply
 //! it. It is frozen, because a stored digest cannot be migrated without its input.
-use super::records::Owner;
 use alloc::vec::Vec;
+use ringfence_protocol::{Principal, RunId, Tenant};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -48,6 +48,10 @@ impl KeyId {
         Self(digest)
     }
 
+    pub(crate) const fn to_bytes(self) -> [u8; 16] {
+        self.0.0
+    }
+
     pub(crate) fn new(owner: &Owner, key: &str) -> Self {
         // The owner's encoding is self-delimiting. A length prefix for the key would overflow the first hash
         // block and cost a second one.
@@ -55,4 +59,12 @@ impl KeyId {
         bytes.extend_from_slice(key.as_bytes());
         Self(Digest::of_bytes(&bytes))
     }
+}
+
+/// The owner of an `Idempotency-Key`.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) enum Owner {
+    Run(RunId),
+    Principal(Tenant, Principal),
+    Operator,
 }

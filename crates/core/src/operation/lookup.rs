@@ -1,0 +1,154 @@
+//! Decisions about operations that are only on disk, without I/O in `apply`.
+//!
+//! The node that receives a request asks [`State::lookups_for`] which keys to search for in its archive, and proposes
+//! the result with the request. `apply` computes the keys again. It rejects the request unless the search covered all
+//! of them, and every entry that has left the cache since. A missing entry therefore never looks like an unused key.
+use crate::{
+    auth::{Subject, owner_of},
+    command::{Actor, ClientRequest, RequestKind, gateway::GatewayRequest, operation::OperationRequest},
+    outcome::{Refusal, operation::OperationRefusal},
+    state::{State, archive::business_digest, digest::KeyId, operation_tables::ApprovalSubject},
+    stored::archive_entry::{ArchiveEntry, ArchiveLookup, LookupKey},
+};
+use alloc::vec::Vec;
+use core::ops::Range;
+use ringfence_protocol::{Action, ApprovalId, OperationId, ResourceId, name::BusinessKey};
+
+/// A way in which a request can refer to an archived operation.
+#[derive(Debug, Clone, Copy)]
+pub enum OperationRef<'a> {
+    /// The operation's ID.
+    Id(OperationId),
+    /// The ID of one of its approvals.
+    Approval(ApprovalId),
+    /// An idempotency key of the caller's principal.
+    Key(&'a str),
+    /// A business key, with the resource and action that it applies to.
+    BusinessKey(&'a BusinessKey, &'a ResourceId, &'a Action),
+}
+
+/// Returns the references in a request, and the actor whose keys they are.
+fn references(request: &ClientRequest) -> Option<(Actor, [Option<OperationRef<'_>>; 3])> {
+    use OperationRef::{Approval, BusinessKey, Id, Key};
+    if let RequestKind::Gateway(call) = &request.operation {
+        return match &**call {
+            GatewayRequest::Claim(run, claim, ..) => {
+                let business =
+                    claim.business_key.as_ref().map(|key| BusinessKey(key, &claim.resource, &claim.action));
+                Some((Actor::Run(*run), [Some(Key(&claim.key)), business, None]))
+            }
+            GatewayRequest::Report(report) => Some((request.actor, [Some(Id(report.operation)), None, None])),
+            GatewayRequest::Start(..)
+            | GatewayRequest::Read(..)
+            | GatewayRequest::Freeze(_)
+            | GatewayRequest::CreateToken(..) => None,
+        };
+    }
+    let RequestKind::Intent(intent) = &request.operation else { return None };
+    let (named, business) = match &**intent {
+        OperationRequest::Claim { spec, .. } => (
+            spec.undoes.map(Id),
+            spec.business_key.as_ref().map(|key| BusinessKey(key, &spec.resource, &spec.action)),
+        ),
+        OperationRequest::Start { operation, .. }
+        | OperationRequest::Complete { operation, .. }
+        | OperationRequest::Cancel { operation }
+        | OperationRequest::Doubt { operation, .. }
+        | OperationRequest::Resolve { operation, .. } => (Some(Id(*operation)), None),
+        OperationRequest::Approve { approval, .. } | OperationRequest::Deny { approval, .. } => {
+            (Some(Approval(*approval)), None)
+        }
+        OperationRequest::Allow { .. }
+        | OperationRequest::PutPolicies { .. }
+        | OperationRequest::PutPoliciesV2 { .. }
+        | OperationRequest::PutPoliciesV3 { .. } => return None,
+    };
+    Some((request.actor, [request.key.as_ref().map(|key| Key(&key.key)), named, business]))
+}
+
+impl State {
+    /// Returns the archive sequence numbers that a lookup must cover. Empty if every retained entry is cached.
+    #[must_use]
+    pub fn uncached_numbers(&self) -> Range<u64> {
+        let Range { start, end } = self.extensions.archive.uncached;
+        self.tables.archive.on_disk(start)..self.tables.archive.on_disk(end)
+    }
+
+    /// Returns the keys to search for on disk before `request` can be applied.
+    #[must_use]
+    pub fn lookups_for(&self, request: &ClientRequest) -> Vec<LookupKey> {
+        if !self.extensions.archive.uncached.is_empty()
+            && let Some((actor, references)) = references(request)
+            && let Ok(subject) = self.subject(&actor)
+        {
+            return references
+                .into_iter()
+                .filter_map(|reference| self.lookup_for(&subject, reference?))
+                .collect();
+        }
+        Vec::new()
+    }
+
+    /// Returns the key to search for on disk, or `None` if the state alone resolves the reference.
+    #[must_use]
+    pub fn lookup_for(&self, subject: &Subject, reference: OperationRef<'_>) -> Option<LookupKey> {
+        let key = match reference {
+            OperationRef::Id(id) => (!self.tables.operations.contains_key(&id)).then_some(id)?.into(),
+            OperationRef::Approval(id) => match self.tables.approvals.get(&id).map(|record| &record.about) {
+                Some(ApprovalSubject::Operation(id, _)) => self.lookup_for(subject, OperationRef::Id(*id))?,
+                Some(ApprovalSubject::Run(_)) => return None,
+                None => id.into(),
+            },
+            OperationRef::Key(key) => {
+                let key = KeyId::new(&owner_of(subject), key);
+                (!self.tables.keys.contains_key(&key)).then_some(key)?.into()
+            }
+            OperationRef::BusinessKey(key, resource, action) => {
+                KeyId::of_digest(business_digest(subject.tenant.as_ref()?, key, resource, action)).into()
+            }
+        };
+        let cache = &self.extensions.archive;
+        (!cache.uncached.is_empty() && cache.get(key).is_none()).then_some(key)
+    }
+
+    /// Runs `work` with the entries of `lookup` visible.
+    ///
+    /// # Errors
+    /// [`OperationRefusal::LookupOutdated`] if the lookup does not cover `needed`; otherwise the error of `work`.
+    pub fn with_lookup<T>(
+        &mut self,
+        needed: &[LookupKey],
+        lookup: ArchiveLookup,
+        work: impl FnOnce(&mut Self) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        if needed.is_empty() {
+            return work(self);
+        }
+        let ArchiveLookup { keys, through, mut found } = lookup;
+        if through.saturating_add(1) < self.uncached_numbers().end
+            || needed.iter().any(|key| !keys.contains(key))
+        {
+            return Err(OperationRefusal::LookupOutdated.into());
+        }
+        found.retain(|entry| self.extensions.archive.uncached.contains(&entry.summary.number));
+        let mut loaded = Vec::new();
+        for (id, record) in found.iter().filter_map(|entry| entry.approval.as_ref()) {
+            if !self.tables.approvals.contains_key(id) {
+                self.tables.put_approval(*id, record.as_ref().clone());
+                loaded.push(*id);
+            }
+        }
+        self.looked_up = found;
+        let result = work(self);
+        self.looked_up = Vec::new();
+        loaded.into_iter().for_each(|id| self.tables.evict_approval(id));
+        result
+    }
+
+    /// Returns the newest entry for a key. Its retention may have expired.
+    pub(super) fn archive_entry(&self, key: impl Into<LookupKey>) -> Option<&ArchiveEntry> {
+        let key = key.into();
+        let found = self.looked_up.iter().filter(|entry| entry.lookup_keys().any(|own| own == key));
+        self.extensions.archive.get(key).or_else(|| found.max_by_key(|entry| entry.summary.number))
+    }
+}

@@ -1,0 +1,181 @@
+//! The life of a finished operation: in memory, archived with a cached entry, only on disk, and expired.
+use crate::{
+    command::retention::{DAY_MS, Retention},
+    level, limits,
+    outcome::{ArchivedOperation, Success},
+    state::{
+        ApplyContext, State,
+        digest::KeyId,
+        empty_reply,
+        records::{RecordedResult, Timer},
+    },
+    stored::archive_entry::{ArchiveEntry, ExpiredEntries},
+};
+use alloc::{sync::Arc, vec::Vec};
+use ringfence_protocol::{OperationId, Tenant, body::Operation};
+
+/// Maximum number of request keys archived with an operation. Further ones stay in memory until they expire.
+const MAX_ARCHIVED_REQUESTS: usize = 8;
+
+impl State {
+    /// Returns the retention period for tenants whose policy sets none.
+    #[must_use]
+    pub const fn retention(&self) -> Retention {
+        self.tables.retention
+    }
+
+    pub(crate) fn retention_of(&self, tenant: &Tenant) -> Retention {
+        self.extensions.retentions.get(tenant).copied().unwrap_or(self.tables.retention)
+    }
+
+    /// Returns the shortest and the longest retention of any tenant.
+    fn retention_bounds(&self) -> (Retention, Retention) {
+        let default = self.tables.retention;
+        let (shortest, longest) = self.extensions.retention_bounds.unwrap_or((default, default));
+        (shortest.min(default), longest.max(default))
+    }
+
+    /// Returns the log time before which an operation must have ended to be expired for every tenant.
+    #[must_use]
+    pub fn archive_cutoff_ms(&self) -> u64 {
+        self.retention_bounds().1.cutoff_ms(self.log_ms)
+    }
+
+    /// Sets the default retention. Subsequent log entries evict operations that are now past it.
+    pub(crate) fn set_retention(&mut self, retention: Retention) -> Success {
+        self.tables.retention = retention;
+        self.reschedule_expiry();
+        empty_reply()
+    }
+
+    pub(crate) fn set_tenant_retention(&mut self, tenant: &Tenant, retention: Option<Retention>) {
+        let all = &mut self.extensions.retentions;
+        let before = match retention {
+            Some(retention) => all.insert(tenant.clone(), retention),
+            None => all.remove(tenant),
+        };
+        if before != retention {
+            self.extensions.retention_bounds = all.values().copied().min().zip(all.values().copied().max());
+            self.reschedule_expiry();
+        }
+    }
+
+    fn reschedule_expiry(&mut self) {
+        self.extensions.archive = self.extensions.archive.rescheduled(|entry| self.expiry_ms(entry));
+    }
+
+    pub(super) fn expiry_ms(&self, entry: &ArchiveEntry) -> u64 {
+        self.retention_of(&entry.tenant).until_ms(entry.ended_ms)
+    }
+
+    /// Returns the log time at which [`Self::apply_retention`] next has work.
+    pub(crate) fn next_retention_ms(&self) -> Option<u64> {
+        let (shortest, longest) = self.retention_bounds();
+        let cache = &self.extensions.archive;
+        let deadlines = [
+            self.tables.ended.first().map(|(at, _)| shortest.until_ms(*at)),
+            self.tables.archive.first_ended_ms().map(|at| longest.until_ms(at)),
+            cache.next_deadline_ms(),
+            // The deadlines of these entries are on disk, and log time advances only while one is pending.
+            (!cache.uncached.is_empty()).then(|| self.log_ms.saturating_add(DAY_MS)),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    pub(crate) fn apply_retention(&mut self, apply: &mut ApplyContext) {
+        let (shortest, longest) = self.retention_bounds();
+        while let Some((ended_ms, id)) = self.tables.ended.first().copied()
+            && (shortest.until_ms(ended_ms) <= self.log_ms
+                || self.tables.ended.len() > limits::MAX_RECENT_OPERATIONS
+                || self.tables.bytes > limits::MAX_OPERATION_BYTES / 2)
+        {
+            self.tables.ended.pop_first();
+            apply.archived.extend(self.archive_or_evict(id, ended_ms));
+        }
+        self.trim_cache();
+        self.tables.evict_archived(longest, self.log_ms);
+    }
+
+    fn archive_or_evict(&mut self, id: OperationId, ended_ms: u64) -> Option<ArchivedOperation> {
+        let requests = self.extensions.operation_requests.remove(&id).unwrap_or_default();
+        let until_ms = self.retention_of(&self.tables.operation(id)?.tenant).until_ms(ended_ms);
+        if until_ms <= self.log_ms {
+            self.tables.evict(id, self.log_ms);
+            return None;
+        }
+        let (operation, key) = self.tables.take(id)?;
+        if self.level < level::ARCHIVE {
+            self.tables.archive.add(&operation, key, ended_ms);
+            return Some(ArchivedOperation { operation, entry: None });
+        }
+        let entry = Arc::new(self.new_entry(&operation, key, ended_ms, requests));
+        self.extensions.archive.insert(Arc::clone(&entry), until_ms);
+        Some(ArchivedOperation { operation, entry: Some(entry) })
+    }
+
+    /// Builds an operation's entry, and moves the records of its keyed requests there.
+    fn new_entry(
+        &mut self,
+        operation: &Operation,
+        key: KeyId,
+        ended_ms: u64,
+        requests: Vec<(KeyId, u64)>,
+    ) -> ArchiveEntry {
+        let made = RecordedResult::Operation(operation.id);
+        let requests = requests.into_iter().filter_map(|(key, until_ms)| {
+            let record =
+                self.keys.get(&key).filter(|record| record.made == made && until_ms > self.log_ms)?;
+            let fingerprint = record.meaning;
+            self.drop_key(key);
+            self.deadlines.remove(&(until_ms, Timer::ForgetKey(key)));
+            Some((key, fingerprint, until_ms))
+        });
+        ArchiveEntry {
+            id: operation.id,
+            tenant: operation.tenant.clone(),
+            ended_ms,
+            requests: requests.collect(),
+            summary: self.tables.archive.next_summary(operation, key),
+            approval: operation
+                .approval
+                .and_then(|id| Some((id, Arc::clone(self.tables.approvals.get(&id)?)))),
+        }
+    }
+
+    /// Notes a keyed request, so that its record is archived with the operation.
+    pub(crate) fn track_request(&mut self, operation: OperationId, key: KeyId, until_ms: u64) {
+        if self.level >= level::ARCHIVE && self.tables.operations.contains_key(&operation) {
+            let requests = self.extensions.operation_requests.get_or_default(&operation);
+            if requests.len() < MAX_ARCHIVED_REQUESTS {
+                requests.push((key, until_ms));
+            }
+        }
+    }
+
+    fn trim_cache(&mut self) {
+        for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
+            let cache = &mut self.extensions.archive;
+            let Some(entry) = cache.pop_expired(self.log_ms).or_else(|| cache.pop_excess()) else { return };
+            let number = entry.summary.number;
+            if self.expiry_ms(&entry) > self.log_ms && self.tables.archive.on_disk(number) > 0 {
+                self.extensions.archive.mark_uncached(number);
+            } else {
+                entry.own_keys().for_each(|key| self.tables.archive.retire(key, self.log_ms));
+            }
+            if let Some((approval, _)) = entry.approval {
+                self.tables.evict_approval(approval);
+            }
+        }
+    }
+
+    /// Retires the keys of the oldest uncached entries. Does nothing if the proposal is outdated.
+    pub(crate) fn expire_uncached(&mut self, expired: ExpiredEntries) -> Success {
+        let is_due = expired.last_ended_ms < self.archive_cutoff_ms();
+        let uncached = &mut self.extensions.archive.uncached;
+        if is_due && expired.numbers.start == uncached.start {
+            uncached.start = expired.numbers.end.min(uncached.end);
+            expired.keys.into_iter().for_each(|key| self.tables.archive.retire(key, self.log_ms));
+        }
+        empty_reply()
+    }
+}

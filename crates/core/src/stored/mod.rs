@@ -1,0 +1,4 @@
+//! Records that the state, commands and the on-disk archive share.
+pub(crate) mod approval;
+pub(crate) mod archive_entry;
+pub(crate) mod digest;

@@ -1,0 +1,151 @@
+//! Lookups of archive entries by key, and the task that keeps their index current.
+use super::{Archive, WRITE_TIMEOUT, key_tree::KeyTree, stored};
+use crate::audit::{FindError, View};
+use ringfence_core::{ArchiveEntry, ArchiveLookup, LookupKey, limits};
+use std::{
+    convert::Infallible,
+    io,
+    ops::Range,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    sync::watch,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+
+/// Number of new records that triggers indexing. Their entries are still cached, so no lookup waits for them.
+const BATCH_RECORDS: u64 = limits::MAX_CACHED_OPERATIONS as u64 / 4;
+/// Interval between compactions, and between attempts to open the index.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The open index and the sequence number up to which it is complete. A lookup that finds it corrupt clears it.
+pub(super) type KeyIndex = watch::Sender<Option<(Arc<KeyTree>, u64)>>;
+
+impl Archive {
+    /// Finds the entries for `keys` among all records below sequence number `end`, and possibly later ones.
+    pub(crate) async fn lookup(&self, keys: Vec<LookupKey>, end: u64) -> Result<ArchiveLookup, FindError> {
+        let mut index = self.keys.subscribe();
+        let ready = index.wait_for(|index| index.as_ref().is_some_and(|(_, through)| through + 1 >= end));
+        let ready = timeout(WRITE_TIMEOUT, ready).await.ok().and_then(|index| index.ok()?.clone());
+        let (tree, through) = ready.ok_or(FindError::Rebuilding)?;
+        let (keys, numbers) = spawn_blocking(move || {
+            let numbers: io::Result<Vec<_>> =
+                keys.iter().filter_map(|key| tree.get(&key.0).transpose()).collect();
+            (keys, numbers)
+        })
+        .await?;
+        let numbers = numbers.map_err(|error| {
+            tracing::error!(%error, "failed to read the archive index");
+            if error.kind() == io::ErrorKind::InvalidData {
+                self.keys.send_replace(None);
+            }
+            FindError::Rebuilding
+        })?;
+        let mut found = Vec::new();
+        for number in numbers {
+            found.extend(self.entries(number..number + 1, u64::MAX).await?);
+        }
+        found.dedup();
+        Ok(ArchiveLookup { keys, through, found })
+    }
+
+    /// Reads consecutive entries, stopping at the first that is missing or ended at or after `cutoff_ms`.
+    pub(crate) async fn entries(
+        &self,
+        numbers: Range<u64>,
+        cutoff_ms: u64,
+    ) -> Result<Vec<ArchiveEntry>, FindError> {
+        let view = self.view(numbers.end.saturating_sub(1)).await?;
+        view.search(move |search| {
+            let read = |number| {
+                stored::read(search, number)
+                    .map(|record| record?.entry.filter(|entry| entry.ended_ms < cutoff_ms))
+            };
+            numbers.map_while(|number| read(number).transpose()).collect()
+        })
+        .await
+    }
+
+    /// Maintains the index in `directory` until the future is dropped.
+    pub(crate) async fn maintain_index(self, directory: PathBuf) {
+        let (mut is_corrupt, mut reported) = (false, None);
+        loop {
+            let Err(error) = self.follow(&directory, &mut is_corrupt).await;
+            if reported.replace(error.kind()) != Some(error.kind()) {
+                tracing::error!(%error, directory = %directory.display(), "failed to update the archive index; retrying");
+            }
+            is_corrupt |= error.kind() == io::ErrorKind::InvalidData;
+            self.keys.send_replace(None);
+            sleep(MAINTENANCE_INTERVAL).await;
+        }
+    }
+
+    async fn follow(&self, directory: &Path, is_corrupt: &mut bool) -> io::Result<Infallible> {
+        let archive = self.next_batch(0).await?.origin.file_id();
+        let (directory, discard) = (directory.to_owned(), *is_corrupt);
+        let open = move || {
+            KeyTree::open(&directory, archive, discard)
+                .and_then(|tree| Ok((tree.position()?, Arc::new(tree))))
+        };
+        let (through, tree) = spawn_blocking(open).await??;
+        *is_corrupt = false;
+        self.keys.send_replace(Some((Arc::clone(&tree), through)));
+        let mut index = self.keys.subscribe();
+        tokio::select! {
+            failed = self.add_records(&tree, through) => failed,
+            failed = self.compact(&tree) => failed,
+            _ = index.wait_for(Option::is_none) => Err(io::ErrorKind::InvalidData.into()),
+        }
+    }
+
+    async fn next_batch(&self, through: u64) -> io::Result<View> {
+        let mut progress = self.journal.progress();
+        progress
+            .wait_for(|progress| progress.size >= through + BATCH_RECORDS)
+            .await
+            .map_err(io::Error::other)?;
+        self.journal.view().ok_or_else(|| io::Error::other("the archive is not open"))
+    }
+
+    async fn add_records(&self, tree: &Arc<KeyTree>, mut through: u64) -> io::Result<Infallible> {
+        loop {
+            let (view, tree) = (self.next_batch(through).await?, Arc::clone(tree));
+            through = spawn_blocking(move || index_segment(&view, &tree, through)).await??;
+            self.keys.send_modify(|index| index.iter_mut().for_each(|(_, position)| *position = through));
+        }
+    }
+
+    async fn compact(&self, tree: &Arc<KeyTree>) -> io::Result<Infallible> {
+        loop {
+            let removed = self.journal.view().and_then(|view| Some(view.segments.first()?.before));
+            let tree = Arc::clone(tree);
+            spawn_blocking(move || tree.compact(removed.unwrap_or(0))).await??;
+            sleep(MAINTENANCE_INTERVAL).await;
+        }
+    }
+}
+
+/// Indexes the records after `through` up to the end of their segment. Returns the last sequence number.
+fn index_segment(view: &View, tree: &KeyTree, through: u64) -> io::Result<u64> {
+    let at = view.segments.iter().rposition(|segment| segment.before <= through).unwrap_or(0);
+    let mut last = through.max(view.segments[at].before);
+    for record in
+        view.read_segment(at).map_err(io::Error::other)?.records.iter().filter(|record| record.seq > through)
+    {
+        let entry =
+            stored::plaintext(&record.payload, &view.sealer).and_then(|plain| Some(stored::split(&plain)?.0));
+        let entry = entry.filter(|_| record.seq == last + 1).ok_or_else(|| stored::unreadable(last + 1))?;
+        entry.iter().flat_map(ArchiveEntry::lookup_keys).for_each(|key| tree.insert(key, record.seq));
+        last = record.seq;
+    }
+    match view.segments.get(at + 1) {
+        Some(next) if next.before != last => return Err(stored::unreadable(last + 1)),
+        // Only the records of full segments are sure to survive a crash.
+        Some(_) if tree.needs_flush() => tree.flush(last)?,
+        Some(_) | None => {}
+    }
+    Ok(last)
+}

@@ -1,0 +1,78 @@
+//! Proposals that carry data from this node's archive: client requests with their lookups, and expiry.
+use crate::{
+    audit::FindError,
+    raft::{Unavailable, consensus::Consensus},
+};
+use ringfence_core::{ClientRequest, ExpiredEntries, OperationRefusal, Refusal, Request, Success};
+use std::time::Duration;
+
+/// A lookup is outdated only if this node's state or index lags, which one retry normally resolves.
+const MAX_LOOKUP_RETRIES: usize = 2;
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Number of operations that one log entry expires.
+const EXPIRY_BATCH: u64 = 1000;
+
+impl Consensus {
+    /// Proposes a request through the leader and returns its result and log index. This node may not have
+    /// applied that index yet.
+    ///
+    /// # Errors
+    /// Returns [`Unavailable`], whose variant indicates whether the request may have been applied.
+    pub async fn propose(
+        &self,
+        client: ClientRequest,
+    ) -> Result<(Result<Success, Refusal>, u64), Unavailable> {
+        let (mut request, mut retries) = (Request::Client(client), 0);
+        loop {
+            if let Err(error) = self.attach_lookup(&mut request).await {
+                if matches!(error, FindError::Files(_)) {
+                    tracing::error!(%error, "failed to read an archived operation");
+                }
+                return Ok((Err(OperationRefusal::LookupOutdated.into()), self.read(|_, index| index)));
+            }
+            let (reply, index) = self.propose_with_retry(&request).await?;
+            let is_outdated = matches!(&reply, Err(Refusal::Intent(refusal)) if **refusal == OperationRefusal::LookupOutdated);
+            if !is_outdated || retries == MAX_LOOKUP_RETRIES {
+                return Ok((reply, index));
+            }
+            retries += 1;
+            self.wait_applied(index).await?;
+        }
+    }
+
+    async fn attach_lookup(&self, request: &mut Request) -> Result<(), FindError> {
+        let Some(client) = request.client() else { return Ok(()) };
+        let (keys, numbers) = self.read(|state, _| (state.lookups_for(client), state.uncached_numbers()));
+        if !keys.is_empty() {
+            let lookup = Box::pin(self.archive().lookup(keys, numbers.end)).await?;
+            *request = Request::ClientWithLookup(client.clone(), Box::new(lookup));
+        }
+        Ok(())
+    }
+
+    /// Proposes the expiry of the oldest operations that are only on disk. Returns whether more may be due.
+    async fn expire_batch(&self) -> Result<bool, FindError> {
+        let (numbers, cutoff_ms) =
+            self.read(|state, _| (state.uncached_numbers(), state.archive_cutoff_ms()));
+        if numbers.is_empty() || self.shared().ready_term().is_none() {
+            return Ok(false);
+        }
+        let batch = numbers.start..numbers.end.min(numbers.start + EXPIRY_BATCH);
+        let entries = self.archive().entries(batch, cutoff_ms).await?;
+        let Some(expired) = ExpiredEntries::of(&entries) else { return Ok(false) };
+        Ok(self.proposals().propose(Request::ExpireArchived(expired)).await.is_ok()
+            && entries.len() as u64 == EXPIRY_BATCH)
+    }
+}
+
+/// Expires archived operations while this node is the leader.
+pub(crate) async fn expire(consensus: Consensus) {
+    loop {
+        match consensus.expire_batch().await {
+            Ok(true) => continue,
+            Ok(false) => {}
+            Err(error) => tracing::warn!(%error, "failed to expire archived operations; retrying"),
+        }
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+    }
+}
