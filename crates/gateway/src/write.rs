@@ -154,8 +154,14 @@ impl Write<'_> {
                 &operation,
                 ErrorCode::ApprovalPending,
                 &format!(
-                    "is waiting for approval {}; retry with the same key",
-                    operation.approval.map(|id| id.to_string()).unwrap_or_default()
+                    "is waiting for approval {}; retry with the same key{}",
+                    operation.approval.map(|id| id.to_string()).unwrap_or_default(),
+                    // The gateway may have generated the key.
+                    if self.call.route.key_optional {
+                        format!(" (Idempotency-Key: {})", claim.key)
+                    } else {
+                        String::new()
+                    }
                 ),
             )),
             OperationState::Queued if !is_other => self.execute(&operation, status).await,

@@ -51,6 +51,8 @@ const MONITOR_INTERVAL: Duration = Duration::from_secs(5);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before reporting that the request is waiting for the lease.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
+/// Polling interval while the run waits for admission.
+const ADMISSION_INTERVAL: Duration = Duration::from_secs(1);
 /// Lifetime of a run created for one command: the maximum allowed. The run is ended when the command exits.
 const RUN_LIFETIME_MS: u64 = 30 * 24 * 3_600_000;
 
@@ -162,17 +164,32 @@ fn hold(args: &ExecArgs) -> Result<Hold, Failure> {
     Hold::new(body, keep).map_err(|error| Failure::Usage(error.to_string()))
 }
 
+/// Acquires the lease, once an approver has admitted the run if policy requires that.
+async fn acquire(client: &Client, args: &ExecArgs) -> Result<HeldLease, Failure> {
+    let mut is_reported = false;
+    loop {
+        match client.hold(hold(args)?).await {
+            Err(error) if error.code() == Some(ringfence_protocol::ErrorCode::ApprovalPending) => {
+                if !mem::replace(&mut is_reported, true) {
+                    output::note(&format!("note: {error}"));
+                }
+                sleep(ADMISSION_INTERVAL).await;
+            }
+            result => return Ok(result?),
+        }
+    }
+}
+
 async fn hold_and_run(
     client: &Client,
     args: &ExecArgs,
     mut signals: Signals,
     credential: Vec<Variable>,
 ) -> Result<ExitCode, Failure> {
-    let hold = hold(args)?;
     let lease = tokio::select! {
         // Dropping the request leaves the queue, or releases the lease if it was granted.
         signal = signals.next() => return Ok(signal_exit_code(signal)),
-        lease = client.hold(hold) => lease?,
+        lease = acquire(client, args) => lease?,
         never = report_waiting(&args.terms) => match never {},
     };
     let outcome = run_under(&lease, args, &mut signals, credential).await;

@@ -1,8 +1,11 @@
 """Approval of calls, admission of runs, and the emergency freeze."""
 
+import re
+
 import pytest
 
 from approvals.tenant import Tenant, outcome
+from harness import wait_until
 from harness.gateway import DROP, Reply
 
 from .http_support import APPROVAL, BODY, KEYS, PENDING, TICKETS, UNKNOWN, result
@@ -171,3 +174,31 @@ def test_a_write_is_not_resent_under_the_allowance_of_another_run(make_agent, up
     assert result(agent.create("k", headers=headers)) == UNKNOWN
     assert (result(agent.other().create("k", headers=headers)), len(upstream.writes)) == (UNKNOWN, 3)
     assert result(agent.create("k", headers=headers)) == 201
+
+
+def test_a_write_with_a_business_key_can_be_revised_after_a_stale_version(make_agent):
+    agent = make_agent(APPROVAL, create='business_key = "{/title}"')
+    stale = {"If-Match": agent.read(TICKETS).headers["etag"]}
+    agent.approve(agent.create("first", headers=stale))
+    make_agent().create().raise_for_status()
+    assert result(agent.create("first", headers=stale)) == (412, "stale_version")
+    current = {"If-Match": agent.read(TICKETS).headers["etag"]}
+    agent.approve(agent.create("second", headers=current))
+    assert result(agent.create("second", headers=current)) == 201
+
+
+def test_a_pending_write_reports_its_generated_key(make_agent):
+    agent = make_agent(APPROVAL, create="key_optional = true")
+    response = agent.create("")
+    agent.approve(response)
+    assert result(agent.create(re.search(r"Idempotency-Key: (.+?)\)", response.text)[1])) == 201
+
+
+def test_lease_exec_waits_for_admission(cluster, tenant, background):
+    tenant.set_rules(ADMISSION)
+    command = ("lease", "exec", "--scope", "tickets/ops", "--", "echo", "admitted")
+    running = background.submit(cluster.cli, *command, token=tenant.orchestrator.token)
+    [approval] = wait_until("the run is held", lambda: pending_approvals(tenant))
+    wait_until("it is rejected", lambda: "approval_pending" in tenant.auditor.send("GET", "/v1/audit").text)
+    tenant.approve(approval | {"approval": approval["id"]})
+    assert running.result().stdout == "admitted\n"

@@ -104,3 +104,15 @@ def test_an_update_without_a_version_needs_an_exclusive_lease(make_agent, upstre
     agent.release()
     agent.run.api.acquire("tickets/ops/**", "exclusive")
     assert result(agent.update("k")) == 200
+
+
+def test_a_direct_operation_does_not_start_during_a_gateway_write(make_agent, upstream, background):
+    agent, gate = make_agent(), upstream.hold()
+    running = background.submit(agent.create)
+    upstream.wait_for(1)
+    operation = agent.run.try_claim(resource="tickets/ops/1").json()
+    start = ("POST", f"/v1/operations/{operation['id']}/start", {"lease": agent.run.lease["id"]})
+    early = agent.run.api.send(*start)
+    gate.set()
+    assert (early.status_code, result(running.result())) == (409, 201)
+    assert agent.run.api.call(*start)["state"] == "running"

@@ -259,7 +259,12 @@ impl Prepared<'_> {
             let preview = build(preview)?;
             // A service that ignores the header performs the write.
             *may_have_written = true;
-            let preview = self.http.pool.request(preview).await?;
+            let preview = self
+                .http
+                .pool
+                .request(preview)
+                .await
+                .inspect_err(|error| *may_have_written = !error.is_connect())?;
             let is_rejected = preview.status().is_client_error();
             let preview = json_of(&buffer(write, preview, attempt.deadline).await);
             *may_have_written = !is_rejected && preview.get("command").is_none();
