@@ -179,8 +179,8 @@ def test_a_write_is_not_resent_under_the_allowance_of_another_run(make_agent, up
 def test_a_write_with_a_business_key_can_be_revised_after_a_stale_version(make_agent):
     agent = make_agent(APPROVAL, create='business_key = "{/title}"')
     stale = {"If-Match": agent.read(TICKETS).headers["etag"]}
-    agent.approve(agent.create("first", headers=stale))
     make_agent().create().raise_for_status()
+    agent.approve(agent.create("first", headers=stale))
     assert result(agent.create("first", headers=stale)) == (412, "stale_version")
     current = {"If-Match": agent.read(TICKETS).headers["etag"]}
     agent.approve(agent.create("second", headers=current))
