@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// Timeout for a backup, which is as large as the whole state.
 const BACKUP_DEADLINE: Duration = Duration::from_secs(600);
+/// Time that a membership change may take. An earlier retry would conflict with its own first attempt.
+const MEMBERSHIP_WAIT: std::time::Duration = std::time::Duration::from_secs(4);
 /// Maximum accepted size of a backup, in bytes.
 const MAX_BACKUP_BYTES: usize = 16 << 30;
 
@@ -222,12 +224,13 @@ impl Client {
     /// Adds an empty node to the cluster. A retry resumes the change, which is complete once the response
     /// shows the requested state.
     pub async fn add_member(&self, member: &AddMember) -> Result<NodeStatus> {
-        self.ask(Call::renewal("/v1/cluster/members", member)).await
+        self.ask(Call::renewal("/v1/cluster/members", member).waiting(MEMBERSHIP_WAIT)).await
     }
 
     /// Removes a member, whether or not it is running. Its ID cannot be reused.
     pub async fn remove_member(&self, node: u64) -> Result<()> {
-        let response = self.send(Call::delete(format!("/v1/cluster/members/{node}"))).await?;
+        let response =
+            self.send(Call::delete(format!("/v1/cluster/members/{node}")).waiting(MEMBERSHIP_WAIT)).await?;
         Ok(response.map(drop))
     }
 
@@ -241,7 +244,7 @@ impl Client {
 
     /// Transfers leadership to a node.
     pub async fn move_leader(&self, node: u64) -> Result<ClusterStatus> {
-        self.ask(Call::renewal("/v1/cluster/leader", &MoveLeader { node })).await
+        self.ask(Call::renewal("/v1/cluster/leader", &MoveLeader { node }).waiting(MEMBERSHIP_WAIT)).await
     }
 
     /// Returns the public keys that verify grants and run credentials, as a JWKS (RFC 7517).

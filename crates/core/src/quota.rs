@@ -48,7 +48,8 @@ impl SharedCapacity {
 impl State {
     /// Returns the name, size and limit of each table that rejects requests when it is full.
     #[must_use]
-    pub fn table_usage(&self) -> [(&'static str, u64, u64); 7] {
+    pub fn table_usage(&self) -> [(&'static str, u64, u64); 8] {
+        let archived = if self.level < crate::level::ARCHIVE { self.tables.archive.len() } else { 0 };
         let counted = |name, used: usize, limit: usize| (name, used as u64, limit as u64);
         [
             ("leases", self.live_leases, limits::MAX_LIVE_LEASES),
@@ -57,6 +58,7 @@ impl State {
             counted("waiters", self.waiters.len(), limits::MAX_WAITERS),
             counted("idempotency_keys", self.keys.len(), limits::MAX_REQUEST_RECORDS),
             counted("operations", self.tables.operations.len(), limits::MAX_OPERATIONS),
+            counted("archived_operations", archived, limits::MAX_ARCHIVED_OPERATIONS),
             counted("approvals", self.tables.approvals.len(), limits::MAX_APPROVALS),
         ]
     }

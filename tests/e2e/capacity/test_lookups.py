@@ -15,7 +15,7 @@ def test_operations_are_found_after_a_kill(evicted):
     node = evicted.node.start()
     evicted.assert_retained(node)
     evicted.assert_calls_replay(node)
-    assert 'ringfence_table_usage_ratio{table="archived_operations"}' not in node.metrics()
+    assert node.metrics()['ringfence_table_usage_ratio{table="archived_operations"}'] == 0
 
 
 def test_outcome_cannot_be_changed(evicted):
