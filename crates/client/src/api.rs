@@ -22,7 +22,7 @@ use std::time::Duration;
 /// Timeout for a backup, which is as large as the whole state.
 const BACKUP_DEADLINE: Duration = Duration::from_secs(600);
 /// Time that a membership change may take. An earlier retry would conflict with its own first attempt.
-const MEMBERSHIP_WAIT: std::time::Duration = std::time::Duration::from_secs(4);
+const MEMBERSHIP_WAIT: Duration = Duration::from_secs(4);
 /// Maximum accepted size of a backup, in bytes.
 const MAX_BACKUP_BYTES: usize = 16 << 30;
 

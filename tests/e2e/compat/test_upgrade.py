@@ -45,9 +45,13 @@ def restart(cluster, node, binaries, hold=False):
 
 def send_snapshot(cluster, leader, follower):
     transfer_leadership(cluster, leader)
-    follower.stop()
-    append_entries(cluster, cluster.run(), ENTRIES_UNTIL_PURGE)
-    restart(cluster, follower, follower.binaries)
+    # The leader sometimes still has the entries, and sends those instead.
+    for _ in range(3):
+        follower.stop()
+        append_entries(cluster, cluster.run(), ENTRIES_UNTIL_PURGE)
+        restart(cluster, follower, follower.binaries)
+        if received_snapshot(follower):
+            break
     assert received_snapshot(follower)
     assert cluster.leader() is leader
 
