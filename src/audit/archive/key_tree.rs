@@ -22,7 +22,7 @@ use std::{
 
 /// Holds the Bloom filters of about 15 million operations. Beyond that, lookups also read the page cache or the disk.
 const CACHE_BYTES: u64 = 96 << 20;
-const MEMTABLE_BYTES: u64 = 16 << 20;
+const MEMTABLE_BYTES: u64 = 8 << 20;
 const TABLE_BYTES: u64 = 16 << 20;
 /// Shorter than any lookup key.
 const POSITION: &[u8] = b"position";

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::watch,
+    sync::{mpsc, oneshot, watch},
     task::spawn_blocking,
     time::{sleep, timeout},
 };
@@ -21,8 +21,13 @@ const BATCH_RECORDS: u64 = limits::MAX_CACHED_OPERATIONS as u64 / 4;
 /// Interval between compactions, and between attempts to open the index.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The open index and the sequence number up to which it is complete. A lookup that finds it corrupt clears it.
-pub(super) type KeyIndex = watch::Sender<Option<(Arc<KeyTree>, u64)>>;
+/// Maximum number of queued lookups. Further requests wait.
+const QUEUE_CAPACITY: usize = 1024;
+
+/// Keys, and the channel for the sequence numbers found.
+type Query = (Vec<LookupKey>, oneshot::Sender<Vec<u64>>);
+/// The queue of the open index, and the sequence number up to which the index is complete.
+pub(super) type KeyIndex = watch::Sender<Option<(mpsc::Sender<Query>, u64)>>;
 
 impl Archive {
     /// Finds the entries for `keys` among all records below sequence number `end`, and possibly later ones.
@@ -30,20 +35,10 @@ impl Archive {
         let mut index = self.keys.subscribe();
         let ready = index.wait_for(|index| index.as_ref().is_some_and(|(_, through)| through + 1 >= end));
         let ready = timeout(WRITE_TIMEOUT, ready).await.ok().and_then(|index| index.ok()?.clone());
-        let (tree, through) = ready.ok_or(FindError::Rebuilding)?;
-        let (keys, numbers) = spawn_blocking(move || {
-            let numbers: io::Result<Vec<_>> =
-                keys.iter().filter_map(|key| tree.get(&key.0).transpose()).collect();
-            (keys, numbers)
-        })
-        .await?;
-        let numbers = numbers.map_err(|error| {
-            tracing::error!(%error, "failed to read the archive index");
-            if error.kind() == io::ErrorKind::InvalidData {
-                self.keys.send_replace(None);
-            }
-            FindError::Rebuilding
-        })?;
+        let (queue, through) = ready.ok_or(FindError::Rebuilding)?;
+        let (reply, numbers) = oneshot::channel();
+        queue.send((keys.clone(), reply)).await.map_err(|_| FindError::Rebuilding)?;
+        let numbers = numbers.await.map_err(|_| FindError::Rebuilding)?;
         let mut found = Vec::new();
         for number in numbers {
             found.extend(self.entries(number..number + 1, u64::MAX).await?);
@@ -75,7 +70,7 @@ impl Archive {
         loop {
             let Err(error) = self.follow(&directory, &mut is_corrupt).await;
             if reported.replace(error.kind()) != Some(error.kind()) {
-                tracing::error!(%error, directory = %directory.display(), "failed to update the archive index; retrying");
+                tracing::error!(%error, directory = %directory.display(), "the archive index failed; reopening it");
             }
             is_corrupt |= error.kind() == io::ErrorKind::InvalidData;
             self.keys.send_replace(None);
@@ -92,12 +87,12 @@ impl Archive {
         };
         let (through, tree) = spawn_blocking(open).await??;
         *is_corrupt = false;
-        self.keys.send_replace(Some((Arc::clone(&tree), through)));
-        let mut index = self.keys.subscribe();
+        let (queue, queries) = mpsc::channel(QUEUE_CAPACITY);
+        self.keys.send_replace(Some((queue, through)));
         tokio::select! {
             failed = self.add_records(&tree, through) => failed,
             failed = self.compact(&tree) => failed,
-            _ = index.wait_for(Option::is_none) => Err(io::ErrorKind::InvalidData.into()),
+            failed = serve(&tree, queries) => failed,
         }
     }
 
@@ -126,6 +121,23 @@ impl Archive {
             sleep(MAINTENANCE_INTERVAL).await;
         }
     }
+}
+
+/// Serves lookups in batches. A blocking task for each would start a thread per client.
+async fn serve(tree: &Arc<KeyTree>, mut queries: mpsc::Receiver<Query>) -> io::Result<Infallible> {
+    let mut batch = Vec::new();
+    while queries.recv_many(&mut batch, QUEUE_CAPACITY).await > 0 {
+        let (tree, (keys, replies)): (_, (Vec<_>, Vec<_>)) = (Arc::clone(tree), batch.drain(..).unzip());
+        let find =
+            move |keys: Vec<LookupKey>| keys.iter().filter_map(|key| tree.get(&key.0).transpose()).collect();
+        let found = spawn_blocking(move || keys.into_iter().map(find).collect::<io::Result<Vec<Vec<u64>>>>())
+            .await??;
+        for (reply, numbers) in replies.into_iter().zip(found) {
+            // The request may have timed out.
+            reply.send(numbers).ok();
+        }
+    }
+    Err(io::ErrorKind::BrokenPipe.into())
 }
 
 /// Indexes the records after `through` up to the end of their segment. Returns the last sequence number.
