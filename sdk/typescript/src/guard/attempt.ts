@@ -1,0 +1,134 @@
+/** Validation of a request before it reaches the database. */
+import { CommandError, canonicalJson, fingerprint } from "../fingerprint.js";
+import { isResourceId } from "../names.js";
+import { type RequestHeaders, header, keyWarning, parseKey, parsePreview } from "./headers.js";
+import { type Expected, hasPrecondition, missingVersion, parseExpected } from "./preconditions.js";
+import { Rejection } from "./rejection.js";
+import type { ApprovalClaims, GrantClaims, Verifier } from "./verifier.js";
+
+const MAX_BUSINESS_KEY_BYTES = 255;
+
+export interface HeaderRules {
+  /** Whether callers must state the version that they expect. Default: true. */
+  versioned?: boolean;
+  /** Accepts previews, which run the handler and roll it back. Default: false. */
+  previews?: boolean;
+  /** Rejects weak idempotency keys instead of warning about them. Default: false. */
+  strictKeys?: boolean;
+}
+
+/** The verified headers of a write. */
+export interface Credentials {
+  grant: GrantClaims;
+  approval?: ApprovalClaims;
+  key: string;
+  keyWarning?: string;
+  preview: boolean;
+  versioned: boolean;
+  expected?: Expected;
+  requestId?: string;
+}
+
+/** The change that a request asks for. */
+export interface Change {
+  resource: string;
+  action: string;
+  command: unknown;
+  businessKey?: string | string[];
+  alone?: boolean;
+  method?: string;
+  route?: string;
+}
+
+export interface Attempt extends Credentials, Change {
+  businessKey?: string;
+  fingerprint: string;
+}
+
+export async function authenticate(
+  verifier: Verifier,
+  headers: RequestHeaders,
+  rules: HeaderRules,
+): Promise<Credentials> {
+  const token = header(headers, "Ringfence-Grant");
+  const statement = header(headers, "Ringfence-Approval");
+  const grant = token === undefined ? undefined : await verifier.grant(token);
+  const approval = statement === undefined ? undefined : await verifier.approval(statement);
+  const key = parseKey(headers);
+  const preview = parsePreview(headers);
+  const expected = parseExpected(headers);
+  const versioned = rules.versioned ?? true;
+  const warning = key && keyWarning(key);
+
+  if (preview && !rules.previews) {
+    throw new Rejection(
+      "invalid_precondition",
+      "this route does not support `Ringfence-Preview`; the request was not executed",
+    );
+  }
+  if (!grant) {
+    throw new Rejection(
+      "precondition_required",
+      "the grant is missing; acquire a lease and send its grant in `Ringfence-Grant`",
+    );
+  }
+  if (!key && !preview) {
+    throw new Rejection(
+      "idempotency_key_missing",
+      "`Idempotency-Key` is missing; generate one key per operation and reuse it on retries",
+    );
+  }
+  if (versioned && !expected && !preview) throw missingVersion();
+  if (!versioned && hasPrecondition(headers)) {
+    throw new Rejection(
+      "invalid_precondition",
+      "this route does not check versions; remove the precondition",
+    );
+  }
+  if (warning && rules.strictKeys) {
+    throw new Rejection("idempotency_key_invalid", `the idempotency key is weak (${warning}); use a UUID`);
+  }
+  return {
+    grant,
+    approval,
+    key: key ?? "ringfence-preview",
+    keyWarning: warning,
+    preview,
+    versioned,
+    expected,
+    requestId: header(headers, "X-Request-Id"),
+  };
+}
+
+export function buildAttempt(credentials: Credentials, change: Change): Attempt {
+  if (!isResourceId(change.resource)) {
+    throw new Rejection(
+      "invalid_resource",
+      "a resource ID has 1 to 16 segments, each with 1 to 128 characters from `A-Z a-z 0-9 . _ ~ : @ + -`",
+    );
+  }
+  try {
+    return {
+      ...credentials,
+      ...change,
+      // A copy, so that a preview reports the fingerprinted command even if the handler modifies it.
+      command: JSON.parse(canonicalJson(change.command ?? null)),
+      businessKey:
+        change.businessKey === undefined ? undefined : encodeBusinessKey([change.businessKey].flat()),
+      fingerprint: fingerprint({ ...change, tenant: credentials.grant.tenant }),
+    };
+  } catch (error) {
+    throw error instanceof CommandError ? new Rejection(error.code, error.message) : error;
+  }
+}
+
+function encodeBusinessKey(parts: string[]): string {
+  if (parts.some(Boolean) && parts.every((part) => typeof part === "string" && !part.includes("\0"))) {
+    // A single part that resembles a JSON array must not collide with a composite key.
+    const key =
+      parts.length === 1 && parts[0] && !parts[0].startsWith("[") ? parts[0] : JSON.stringify(parts);
+    if (Buffer.byteLength(key) <= MAX_BUSINESS_KEY_BYTES) return key;
+  }
+  const rule = `a business key must be a string of 1 to ${MAX_BUSINESS_KEY_BYTES} bytes without NUL`;
+  throw new Rejection("invalid_field", rule, { field: "business_key" });
+}

@@ -1,0 +1,61 @@
+/** Transactions and error classes of `pg`. */
+import type { ClientBase, Pool } from "pg";
+import { Rejection } from "./rejection.js";
+
+/** Runs `work` in a `READ COMMITTED` transaction. Resolves after the commit, or rolls back and rejects. */
+export type Transaction = (work: (db: ClientBase) => Promise<void>) => Promise<unknown>;
+
+/** Lock timeout, deadlock, serialization failure and statement timeout. */
+const BUSY_STATES = ["55P03", "40P01", "40001", "57014"];
+
+export async function inTransaction<T>(pool: Pool, work: (db: ClientBase) => Promise<T>): Promise<T> {
+  const db = await pool.connect();
+  let broken = false;
+  const onError = () => (broken = true);
+  // The pool does not listen to a client that is checked out, and an unhandled event ends the process.
+  db.on("error", onError);
+  try {
+    await db.query("BEGIN ISOLATION LEVEL READ COMMITTED");
+    const result = await work(db);
+    const { command } = await db.query("COMMIT");
+    if (command !== "COMMIT") throw new Error("the transaction was rolled back because a statement failed");
+    return result;
+  } catch (error) {
+    await db.query("ROLLBACK").catch(onError);
+    throw error;
+  } finally {
+    db.release(broken);
+    db.off("error", onError);
+  }
+}
+
+/** Evaluates an SQL expression, independently of the application's type parsers. */
+export async function evaluate<T>(
+  db: ClientBase | Pool,
+  expression: string,
+  values: unknown[] = [],
+): Promise<T> {
+  const { rows } = await db.query<{ value: string | null }>(
+    `SELECT to_jsonb(${expression})::text AS value`,
+    values,
+  );
+  return JSON.parse(rows[0]?.value ?? "null") as T;
+}
+
+/** Returns the rejection that an error stands for, if any. */
+export function asRejection(error: unknown): Rejection | undefined {
+  if (error instanceof Rejection) return error;
+  if (!BUSY_STATES.includes(sqlState(error))) return undefined;
+  return new Rejection("busy", "the database is busy and nothing was written; retry the request");
+}
+
+/** Returns whether an error from `COMMIT` proves a rollback, as that of a deferred constraint does. */
+export function provesRollback(error: unknown): boolean {
+  return /^(22|23|P0|RF|40001|40P01|55P03)/.test(sqlState(error));
+}
+
+function sqlState(error: unknown): string {
+  // Query builders wrap the driver's error.
+  const { code, cause } = (error ?? {}) as { code?: string; cause?: { code?: string } };
+  return String(code ?? cause?.code);
+}

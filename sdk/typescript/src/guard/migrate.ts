@@ -1,0 +1,51 @@
+/** Migrations of the `ringfence` schema. The files and the lock are those of the Rust and Python guards. */
+import { readFile, readdir } from "node:fs/promises";
+import type { ClientBase, Pool } from "pg";
+import { evaluate, inTransaction } from "./database.js";
+
+const DIRECTORY = new URL("../sql/", import.meta.url);
+/** A step raises the schema version only if older guards cannot use its result. */
+const MAX_SCHEMA_VERSION = 5;
+const REPLICA_IDENTITY = "0001_tables_with_replication.sql";
+/** Needs the `CREATE` privilege on the database even if the schema exists. */
+const CREATE_SCHEMA = "CREATE SCHEMA IF NOT EXISTS ringfence;";
+
+/** Installs or upgrades the schema in one transaction. Several processes can call it concurrently. */
+export async function migrate(pool: Pool): Promise<void> {
+  await inTransaction(pool, async (db) => {
+    await db.query("SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))");
+    const hasSchema = await evaluate(db, "EXISTS (SELECT FROM pg_namespace WHERE nspname = 'ringfence')");
+    for (const file of await pendingFiles(db)) {
+      const script = await readFile(new URL(file, DIRECTORY), "utf8");
+      await db.query(hasSchema ? script.replace(CREATE_SCHEMA, "") : script);
+    }
+  });
+}
+
+export async function checkSchema(pool: Pool): Promise<void> {
+  if ((await pendingFiles(pool)).length > 0) {
+    throw new Error("the `ringfence` schema is missing or outdated; call `await migrate(pool)` first");
+  }
+}
+
+async function pendingFiles(db: ClientBase | Pool): Promise<string[]> {
+  const version = await maximum(db, "schema_version", "version");
+  if (version > MAX_SCHEMA_VERSION) {
+    throw new Error(
+      `the \`ringfence\` schema has version ${version}, but the newest supported version is ` +
+        `${MAX_SCHEMA_VERSION}; upgrade the ringfence package`,
+    );
+  }
+  const step = Math.max(version, await maximum(db, "migrations", "step"));
+  const files = (await readdir(DIRECTORY)).sort();
+  return files.filter((file) =>
+    file === REPLICA_IDENTITY ? step < MAX_SCHEMA_VERSION : parseInt(file, 10) > step,
+  );
+}
+
+/** Returns 0 if the table does not exist. */
+async function maximum(db: ClientBase | Pool, table: string, column: string): Promise<number> {
+  const exists = "EXISTS (SELECT FROM pg_tables WHERE schemaname = 'ringfence' AND tablename = $1)";
+  if (!(await evaluate(db, exists, [table]))) return 0;
+  return evaluate(db, `(SELECT coalesce(max(${column}), 0) FROM ringfence.${table})`);
+}

@@ -1,0 +1,87 @@
+/** The guard's configuration. */
+import { type KeyObject, generateKeyPairSync } from "node:crypto";
+import type { Pool } from "pg";
+import type { Client } from "../client.js";
+import type { Settings } from "./execution.js";
+import type { KeySet } from "./keys.js";
+import type { RecordSettings } from "./records.js";
+
+const MAX_TIMER_MS = 2 ** 31 - 1;
+
+export interface GuardOptions extends Partial<RecordSettings> {
+  /** The pool of the database that holds the application's data. */
+  pool: Pool;
+  /** The connection to the cluster. Default: from the environment, or none if `jwks` is set. */
+  client?: Client;
+  /** Saved keys. They pin the cluster, and let the service start while it is unreachable. */
+  jwks?: KeySet;
+  /** The tenant whose grants are accepted. Default: `default`. */
+  tenant?: string;
+  /** Follows revocations and withdrawn approvals. Default: true if the client has a token. */
+  follow?: boolean;
+  /** Records receipts and sends them to the audit journal. Default: true if the client has a token. */
+  receipts?: boolean;
+  /** The Ed25519 private key that signs receipts. Default: a new key at each start. */
+  receiptKey?: KeyObject;
+  /** The interval at which the cluster's keys are fetched again. Default: one minute. */
+  keyRefreshMs?: number;
+  /** Receives failures of the database and the background tasks. Default: `console.error`. */
+  onError?: (error: Error) => void;
+}
+
+const OPTION_NAMES: Record<keyof GuardOptions, true> = {
+  pool: true,
+  client: true,
+  jwks: true,
+  tenant: true,
+  follow: true,
+  receipts: true,
+  receiptKey: true,
+  keyRefreshMs: true,
+  onError: true,
+  retentionMs: true,
+  maxResponseBytes: true,
+  leewayMs: true,
+  clock: true,
+};
+
+/** Validates the options and applies their defaults. */
+export function resolveSettings(
+  options: GuardOptions,
+  hasToken: boolean,
+): Settings & { follow: boolean; keyRefreshMs: number } {
+  const {
+    retentionMs = 86_400_000,
+    maxResponseBytes = 65_536,
+    leewayMs = 5000,
+    keyRefreshMs = 60_000,
+  } = options;
+  const { follow = hasToken, receipts = hasToken, receiptKey, clock } = options;
+  checkNames(options, OPTION_NAMES);
+  checkRange("retentionMs", retentionMs, 1);
+  checkRange("maxResponseBytes", maxResponseBytes, 0);
+  checkRange("leewayMs", leewayMs ?? 0, 0);
+  checkRange("keyRefreshMs", keyRefreshMs, 1, MAX_TIMER_MS);
+  if ((follow || receipts) && !hasToken) {
+    throw new TypeError("`follow` and `receipts` need a client with a `target` token; set RINGFENCE_TOKEN");
+  }
+  if (receiptKey && (receiptKey.type !== "private" || receiptKey.asymmetricKeyType !== "ed25519")) {
+    throw new TypeError(
+      "`receiptKey` must be an Ed25519 private key; load it with `crypto.createPrivateKey`",
+    );
+  }
+  const key = receipts ? (receiptKey ?? generateKeyPairSync("ed25519").privateKey) : undefined;
+  return { retentionMs, maxResponseBytes, leewayMs, keyRefreshMs, follow, clock, receiptKey: key };
+}
+
+/** In plain JavaScript, a misspelled option would silently disable a protection. */
+export function checkNames(options: object, known: object): void {
+  const unknown = Object.keys(options).find((name) => !Object.hasOwn(known, name));
+  if (unknown) throw new TypeError(`unknown option \`${unknown}\`; use ${Object.keys(known).join(", ")}`);
+}
+
+export function checkRange(name: string, value: number, min: number, max = Number.MAX_SAFE_INTEGER): void {
+  if (!Number.isInteger(value) || value < min || value > max) {
+    throw new RangeError(`\`${name}\` must be an integer from ${min} to ${max}, found ${value}`);
+  }
+}

@@ -1,0 +1,72 @@
+/** The results of `ringfence.judge`, and the messages for its refusals. */
+import type { Attempt } from "./attempt.js";
+import { CODES, type RejectionCode } from "./codes.js";
+import { Rejection } from "./rejection.js";
+
+export type Verdict = { verdict: "permitted" } | StoredResult | Refusal;
+
+export interface StoredResult {
+  verdict: "done";
+  outcome: "replayed" | "reused";
+  state: string;
+  status: number;
+  headers: [string, string][];
+  /** Base64. */
+  body: string;
+}
+
+interface Refusal {
+  verdict: "refused";
+  error: RejectionCode;
+  state?: string;
+  lease?: string;
+  fence?: number;
+  newer?: { fence: number; duplicate?: boolean };
+  left_ms?: number | null;
+  what?: string;
+  withdrawn?: boolean;
+}
+
+const DETAILS: Partial<Record<RejectionCode, string>> = {
+  out_of_scope: "no scope of the grant covers this resource; acquire a lease that includes it",
+  action_not_permitted:
+    "the grant does not allow this action; check the lease's mode and actions, and the run's authority",
+  stale_fence: "the lease has ended or was superseded; acquire a new lease and reread the resource",
+  grant_expired: "the grant has expired; renew the lease or acquire a new one, and send the new grant",
+  fingerprint_conflict:
+    "the idempotency key was used for a different command; resend the original command, or use a new key",
+  operation_in_progress: "an operation on this resource is in progress; retry with the same idempotency key",
+  outcome_unknown: "an operation on this resource has an unknown outcome; resolve that operation first",
+  answer_too_large: "the operation has ended, but its response was too large to store; read the resource",
+  key_retired: "the operation has ended, and its response is no longer retained; read the resource",
+  approval_required: "this action requires an approval; send its statement in `Ringfence-Approval`",
+  approval_expired: "the approval has expired; request a new approval",
+  approval_consumed: "another operation has used this approval; request a new approval",
+  invalid_transition: "nothing to compensate: the step did not change this resource",
+  stale_version: "compensating the step could undo later changes; review them and start a new operation",
+};
+
+export function rejectionFor(refusal: Refusal, attempt: Attempt): Rejection {
+  const { error, state, lease, fence, newer } = refusal;
+  const members: Record<string, unknown> = { state, lease, fence, current_fence: newer?.fence };
+  if (error === "stale_version") members.expected_etag = attempt.expected?.etag;
+  if (error === "outcome_unknown") members.state = "unknown";
+  if (error === "operation_in_progress") {
+    members.state = "running";
+    members.retry_after_ms = Math.min(Math.max(refusal.left_ms ?? 1000, 100), 1000);
+  }
+  return new Rejection(error, detail(refusal), members);
+}
+
+function detail({ error, what, withdrawn, newer }: Refusal): string {
+  if (withdrawn) return "the approval was withdrawn; request a new approval if it is still needed";
+  if (newer?.duplicate) {
+    return "another lease used this fence; acquire a new lease, and check the cluster for a rolled-back node";
+  }
+  if (what === undefined) return DETAILS[error] ?? CODES[error][3];
+  const advice =
+    what === "the command"
+      ? "send `Ringfence-Preview: true` to get the exact command to submit for approval"
+      : "request approval for this exact write";
+  return `the approval is not valid for this request: ${what} does not match; ${advice}`;
+}

@@ -1,0 +1,77 @@
+/** Checks the signature, type, cluster and tenant of tokens. The SQL functions check everything else. */
+import { TokenError, checkSignature, claimsOf, parseToken } from "./jws.js";
+import type { Keys } from "./keys.js";
+import { Rejection } from "./rejection.js";
+
+/** The verified claims of a grant. */
+export interface GrantClaims {
+  iss: string;
+  tenant: string;
+  /** The run ID. */
+  sub: string;
+  principal: string;
+  lease: string;
+  fence: number;
+}
+
+export interface ApprovalClaims {
+  operation: string;
+}
+
+const GRANT = {
+  name: "grant",
+  code: "unauthenticated",
+  strings: ["inc", "sub", "principal", "lease"],
+  integers: ["fence", "exp"],
+  arrays: ["scopes"],
+} as const;
+const APPROVAL = {
+  name: "approval",
+  code: "approval_mismatch",
+  strings: ["operation"],
+  integers: ["exp"],
+  arrays: [],
+} as const;
+type TokenKind = typeof GRANT | typeof APPROVAL;
+
+export class Verifier {
+  constructor(
+    readonly keys: Keys,
+    readonly tenant: string,
+  ) {}
+
+  grant(text: string): Promise<GrantClaims> {
+    return this.#verify(GRANT, text);
+  }
+
+  approval(text: string): Promise<ApprovalClaims> {
+    return this.#verify(APPROVAL, text);
+  }
+
+  async #verify<Claims>(kind: TokenKind, text: string): Promise<Claims> {
+    try {
+      const token = parseToken(`ringfence-${kind.name}+jwt`, text);
+      const key = await this.keys.find(token.keyId);
+      if (!key) throw new TokenError("signed with an unknown key");
+      checkSignature(token, key);
+      const claims = claimsOf(token);
+      if (claims.iss !== this.keys.cluster) throw new TokenError("issued by another cluster");
+      if (claims.tenant !== this.tenant) throw new TokenError("issued for another tenant");
+      if (!isComplete(kind, claims)) throw new TokenError("the claims do not match the token type");
+      return claims as Claims;
+    } catch (error) {
+      if (!(error instanceof TokenError)) throw error;
+      const advice = "send an unmodified one from this service's cluster and tenant";
+      throw new Rejection(kind.code, `invalid ${kind.name}: ${error.message}; ${advice}`);
+    }
+  }
+}
+
+/** A missing claim would be `NULL` in SQL, and skip its check. */
+function isComplete(kind: TokenKind, claims: Record<string, unknown>): boolean {
+  return (
+    kind.strings.every((name) => typeof claims[name] === "string") &&
+    kind.integers.every((name) => Number.isSafeInteger(claims[name]) && Number(claims[name]) > 0) &&
+    kind.arrays.every((name) => Array.isArray(claims[name]))
+  );
+}

@@ -1,0 +1,22 @@
+// The suites run in one process, so that they share a PostgreSQL server.
+import { after, before, describe } from "node:test";
+import { migrate } from "ringfence/guard";
+import cluster from "./suites/cluster.js";
+import keys from "./suites/keys.js";
+import migrations from "./suites/migrations.js";
+import routes from "./suites/routes.js";
+import transactions from "./suites/transactions.js";
+import vectors from "./suites/vectors.js";
+import { postgres } from "./support/postgres.js";
+import { TABLE } from "./support/service.js";
+
+describe("guard", { timeout: 300_000 }, () => {
+  before(async () => {
+    await postgres.start();
+    await migrate(postgres.pool);
+    await postgres.pool.query(TABLE);
+  });
+  after(() => postgres.close());
+
+  for (const suite of [vectors, transactions, routes, keys, migrations, cluster]) describe(suite.name, suite);
+});

@@ -1,0 +1,54 @@
+import assert from "node:assert/strict";
+import { readFileSync, readdirSync } from "node:fs";
+import { before, beforeEach, test } from "node:test";
+import { Guard, migrate } from "ringfence/guard";
+import { postgres } from "../support/postgres.js";
+
+const DIRECTORY = new URL("../../../../../crates/guard/sql/", import.meta.url);
+const SCRIPTS = readdirSync(DIRECTORY)
+  .sort()
+  .map((file) => readFileSync(new URL(file, DIRECTORY), "utf8"));
+const SCHEMA = `SELECT proname || md5(prosrc) FROM pg_proc WHERE pronamespace = 'ringfence'::regnamespace
+  UNION SELECT relname || relreplident::text FROM pg_class WHERE relnamespace = 'ringfence'::regnamespace ORDER BY 1`;
+
+export default function migrations() {
+  let pool;
+  const reset = () => pool.query("DROP SCHEMA IF EXISTS ringfence CASCADE");
+  const assertCurrent = async () =>
+    assert.deepEqual((await pool.query(SCHEMA)).rows, (await postgres.pool.query(SCHEMA)).rows);
+
+  before(async () => {
+    await postgres.pool.query("CREATE DATABASE migrations");
+    pool = postgres.connect("migrations");
+  });
+  beforeEach(reset);
+
+  test("concurrent migrations install the schema once", async () => {
+    await assert.rejects(Guard.connect({ pool }), /migrate\(pool\)/);
+    await Promise.all([migrate(pool), migrate(pool), migrate(pool)]);
+    await assertCurrent();
+  });
+
+  test("a schema is upgraded from every step", async () => {
+    for (let count = 1; count <= SCRIPTS.length; count++) {
+      await reset();
+      await pool.query(SCRIPTS.slice(0, count).join(""));
+      await migrate(pool);
+      await assertCurrent();
+    }
+  });
+
+  test("a role that owns only the schema can migrate", async () => {
+    await pool.query("CREATE ROLE service LOGIN; CREATE SCHEMA ringfence AUTHORIZATION service");
+    await migrate(postgres.connect("migrations", "service"));
+    await assertCurrent();
+  });
+
+  test("a newer schema is accepted only if it is compatible", async () => {
+    await migrate(pool);
+    await pool.query("INSERT INTO ringfence.migrations VALUES (99)");
+    await migrate(pool);
+    await pool.query("UPDATE ringfence.schema_version SET version = 99");
+    await assert.rejects(migrate(pool), /upgrade the ringfence package/);
+  });
+}

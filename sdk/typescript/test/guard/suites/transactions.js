@@ -1,0 +1,172 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { FinalRejection, Rejection } from "ringfence/guard";
+import { inTransaction } from "../../../dist/guard/database.js";
+import { postgres } from "../support/postgres.js";
+import { CREATE, PREVIEW, newKey, save, saveThen, serve } from "../support/service.js";
+
+const throws = (error) => () => Promise.reject(error);
+const runs = (sql) => async (write, id) => void (await write.db.query(sql, sql.includes("$1") ? [id] : []));
+
+async function loseConnection(write) {
+  const ended = new Promise((resolve) => write.db.once("end", resolve));
+  await postgres.pool.query("SELECT pg_terminate_backend($1)", [write.db.processID]);
+  await ended;
+}
+
+const FAILURES = [
+  ["a rejection", throws(new Rejection("invariant_violated", "no")), "422 invariant_violated"],
+  ["an exception", throws(new Error("bug")), "500 unhandled"],
+  ["a thrown `undefined`", throws(undefined), "500 unhandled"],
+  ["an SQL error", runs("SELECT 1 / 0"), "500 unhandled"],
+  ["a swallowed SQL error", (write) => write.db.query("SELECT 1 / 0").catch(() => {}), "500 unhandled"],
+  ["a timeout", runs("SET LOCAL statement_timeout = 200; SELECT pg_sleep(60)"), "503 busy"],
+  ["an error status", () => ({ status: 409 }), "500 unhandled"],
+  ["an invalid response header", () => ({ headers: { location: "a\nb" } }), "500 unhandled"],
+  ["a commit by the handler", runs("COMMIT"), "500 internal"],
+  ["a rollback by the handler", runs("ROLLBACK"), "500 internal"],
+  ["a failed commit", runs("UPDATE items SET parent = 'missing' WHERE id = $1"), "500 internal"],
+  ["a lost connection", loseConnection, "500 internal"],
+];
+
+export default function transactions() {
+  for (const [name, fail, expected] of FAILURES) {
+    test(`${name} undoes the write, keeps the fence and frees the key`, async (t) => {
+      let handler = saveThen(fail);
+      const { issuer, result, row } = await serve(t, { handler: (...args) => handler(...args) });
+      const headers = { ...CREATE, ...newKey() };
+      assert.equal(await result(headers), expected);
+      assert.equal(await row(), undefined);
+      handler = save;
+      assert.equal(await result({ ...CREATE, ...issuer.grant(4) }), "409 stale_fence");
+      assert.equal(await result(headers), "200 created");
+    });
+  }
+
+  test("a refusal by the guard keeps the fence", async (t) => {
+    const { issuer, result } = await serve(t);
+    const grant = issuer.grant(6, { scopes: [{ s: "item/**", m: "x", apr: ["*"] }] });
+    assert.equal(await result({ ...CREATE, ...grant }), "409 approval_required");
+    assert.equal(await result(CREATE), "409 stale_fence");
+  });
+
+  test("a stale version names the changed fields and keeps the fence", async (t) => {
+    const { issuer, put, result } = await serve(t, { route: { conflicts: "owner" } });
+    await put(CREATE);
+    await put({ "if-match": '"1"' });
+    const { json } = await put({ "if-match": '"1"', ...issuer.grant(6) });
+    assert.deepEqual([json.current_etag, json.changed_fields, json.resolver], ['"2"', ["value"], "owner"]);
+    assert.equal(await result({ "if-match": '"2"' }), "409 stale_fence");
+  });
+
+  test("concurrent copies run once, and replays omit cookies", async (t) => {
+    const { put } = await serve(t, { handler: saveThen(() => ({ headers: { "Set-Cookie": "a=1" } })) });
+    const headers = { ...CREATE, ...newKey() };
+    const responses = await Promise.all([1, 2, 3].map(() => put(headers)));
+    const seen = responses.map(({ result, headers }) => [result, headers.etag, headers["set-cookie"]].join());
+    assert.deepEqual(seen.sort(), ['200 created,"1",a=1', '200 replayed,"1",', '200 replayed,"1",']);
+  });
+
+  test("a final rejection is replayed", async (t) => {
+    const { put, row } = await serve(t, { handler: saveThen(throws(new FinalRejection("forbidden", "no"))) });
+    const headers = { ...CREATE, ...newKey() };
+    for (const replayed of ["false", "true"]) {
+      const response = await put(headers);
+      assert.deepEqual(
+        [response.result, response.headers["idempotency-replayed"]],
+        ["403 forbidden", replayed],
+      );
+    }
+    assert.equal(await row(), undefined);
+  });
+
+  test("a task that outlives its handler cannot write", async (t) => {
+    let late;
+    const handler = (write, command, req) => {
+      late = write.db.query("SELECT").then(() => save(write, command, req));
+      return Promise.all([late, Promise.reject(new Rejection("forbidden", "no"))]);
+    };
+    const { result, row } = await serve(t, { handler });
+    assert.equal(await result(CREATE), "403 forbidden");
+    await assert.rejects(late, /has ended/);
+    assert.equal(await row(), undefined);
+  });
+
+  test("a handler must check the version", async (t) => {
+    const forgetful = await serve(t, { handler: () => ({}) });
+    assert.match((await forgetful.put(CREATE)).json.detail, /did not check the version/);
+    const { result } = await serve(t, { handler: (write) => write.checkVersion(2n ** 53n + 1n) ?? {} });
+    assert.equal(await result(CREATE), "412 stale_version");
+    assert.equal(await result({ "if-match": '"9007199254740992"' }), "412 stale_version");
+    assert.equal(await result({ "if-match": '"9007199254740993"' }), "204 created");
+  });
+
+  test("a preview stores no row, key or fence", async (t) => {
+    const { issuer, put, result } = await serve(t);
+    const headers = { ...CREATE, ...newKey() };
+    const { json } = await put({ ...headers, ...PREVIEW, ...issuer.grant(6, { authority: "propose" }) });
+    assert.deepEqual([json.command, json.refused], [{ value: "a" }, null]);
+    assert.equal(await result(headers), "200 created");
+    const unstated = (await put(PREVIEW)).json;
+    assert.deepEqual([unstated.version, unstated.refused.error], ["1", "precondition_required"]);
+  });
+
+  test("the application's transaction commits before the response", async (t) => {
+    let sentBeforeCommit;
+    const transaction = async (work, req) => {
+      await inTransaction(postgres.pool, async (db) => {
+        await db.query("SET LOCAL app.name = 'ana'");
+        await work(db);
+      });
+      sentBeforeCommit = req.res.headersSent;
+    };
+    const handler = saveThen(runs("UPDATE items SET value = current_setting('app.name') WHERE id = $1"));
+    const { result, row } = await serve(t, { route: { transaction }, handler });
+    assert.equal(await result(CREATE), "200 created");
+    assert.deepEqual([sentBeforeCommit, (await row()).value], [false, "ana"]);
+  });
+
+  test("a transaction function that begins no transaction cannot write", async (t) => {
+    const { result, row } = await serve(t, { route: { transaction: (work) => work(postgres.pool) } });
+    assert.equal(await result(CREATE), "500 internal");
+    assert.equal(await result({ ...CREATE, ...PREVIEW }), "500 internal");
+    assert.equal(await row(), undefined);
+  });
+
+  test("an unacknowledged commit is uncertain, and a retry replays it", async (t) => {
+    let calls = 0;
+    const transaction = async (work) => {
+      await inTransaction(postgres.pool, work);
+      if (calls++ === 0) throw new Error("Connection terminated unexpectedly");
+    };
+    const { result } = await serve(t, { route: { transaction } });
+    const headers = { ...CREATE, ...newKey() };
+    assert.equal(await result(headers), "503 outcome_uncertain");
+    assert.equal(await result(headers), "200 replayed");
+  });
+
+  test("a key stays used if its response is too large or retired", async (t) => {
+    let now = Date.now();
+    const { guard, result } = await serve(t, { maxResponseBytes: 13, clock: () => now });
+    const [small, large] = [
+      { ...CREATE, ...newKey() },
+      { "if-match": '"1"', ...newKey() },
+    ];
+    assert.equal(await result(small), "200 created");
+    assert.equal(await result(large, '{"value": "ab"}'), "200 created");
+    assert.equal(await result(large, '{"value": "ab"}'), "422 answer_too_large");
+    assert.equal(await guard.retire(), 0);
+    now += 2 * guard.retentionMs;
+    assert.equal(await guard.retire(), 1);
+    assert.equal(await result(small), "422 key_retired");
+  });
+
+  test("reseeding rejects all earlier grants", async (t) => {
+    const { guard, issuer, result } = await serve(t);
+    const grant = issuer.grant(6, { scopes: [{ s: "ops/restore", m: "x" }] })["ringfence-grant"];
+    await assert.rejects(guard.reseed(grant, ["item/*"]), RangeError);
+    await guard.reseed(grant, ["item/**"]);
+    assert.equal(await result(CREATE), "409 stale_fence");
+    assert.equal(await result({ ...CREATE, ...issuer.grant(7) }), "200 created");
+  });
+}

@@ -1,0 +1,65 @@
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import { canonicalJson, fingerprint } from "../../../dist/fingerprint.js";
+import { CODES } from "../../../dist/guard/codes.js";
+import { parseJson } from "../../../dist/guard/json.js";
+import { resourceId, scopeFromName } from "../../../dist/names.js";
+import { postgres } from "../support/postgres.js";
+import { serve } from "../support/service.js";
+
+const read = (path) => readFileSync(new URL(`../../../../../${path}`, import.meta.url), "utf8");
+const load = (name) => JSON.parse(read(`sdk/vectors/${name}.json`));
+
+export default function vectors() {
+  test("fingerprints match the shared vectors", () => {
+    for (const vector of load("fingerprints").cases) {
+      const compute = () => fingerprint({ ...vector, command: parseJson(Buffer.from(vector.command_json)) });
+      if (vector.error) assert.throws(compute, { code: vector.error }, vector.name);
+      else assert.equal(compute(), vector.fingerprint, vector.name);
+    }
+  });
+
+  test("values that JSON would silently change have no fingerprint", () => {
+    const circular = {};
+    circular.self = circular;
+    for (const value of [NaN, Infinity, 1n, new Map(), new Set(), () => {}, Promise.resolve(), circular]) {
+      assert.throws(() => canonicalJson({ value }), { name: "CommandError" });
+    }
+    assert.equal(
+      canonicalJson({ 2: new Date(0), 10: -0, a: undefined }),
+      '{"10":0,"2":"1970-01-01T00:00:00.000Z"}',
+    );
+  });
+
+  test("escaped names match the shared vectors", () => {
+    for (const { name, id } of load("names").cases) {
+      if (id === null) assert.throws(() => resourceId(name), RangeError, name);
+      else assert.equal(resourceId(name), id);
+    }
+    assert.equal(scopeFromName("docs/a b/**"), "docs/a~20b/**");
+  });
+
+  test("grant verdicts match the shared vectors", async (t) => {
+    const { jwks, tenant, cases } = load("grants");
+    let now;
+    const { guard, routes, send } = await serve(t, { jwks, tenant, clock: () => now });
+    for (const [index, { name, grant, seen, resource, action, now_unix_ms, verdict }] of cases.entries()) {
+      now = now_unix_ms;
+      for (const table of ["marks", "lives", "fence_holders"])
+        await postgres.pool.query(`DELETE FROM ringfence.${table}`);
+      for (const earlier of seen) await guard.observe(earlier);
+      routes.post(`/${index}`, { resource, action, versioned: false }, () => ({ body: "permitted" }));
+      const { json } = await send("POST", `/${index}`, { "ringfence-grant": grant });
+      assert.equal(json.error ?? json, verdict, name);
+    }
+  });
+
+  test("error codes match the generated reference", () => {
+    const sections = read("docs/reference/errors.md").split("## HTTP ");
+    for (const [code, [status, category, resolver, title]] of Object.entries(CODES)) {
+      const row = `| \`${code}\` | \`${category}\` | ${resolver === "wait" ? "yes" : "no"} | ${title} |`;
+      assert.ok(sections.find((section) => section.startsWith(status)).includes(row), row);
+    }
+  });
+}
