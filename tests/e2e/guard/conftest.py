@@ -1,16 +1,16 @@
 """Fixtures for the guard tests. The tests of a module share a node and use distinct resources."""
 
-import sys
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
-from harness import REPOSITORY, Api, Binaries, Cluster, Postgres, Process, wait_until
+from harness import Api, Binaries, Cluster, Postgres
 
-from .support import Releases, migrations
+from .examples import SDK_EXAMPLES, Example
+from .support import Releases
 
 
 @pytest.fixture(scope="module")
@@ -38,34 +38,20 @@ def dsn(postgres: Postgres) -> Iterator[str]:
     postgres.sql(f"{dsn} dbname=postgres", f"DROP DATABASE {dsn.rpartition('dbname=')[2]} (FORCE)")
 
 
-@pytest.fixture(params=["rust", "python"])
+# In CI, tests/e2e/sdk_guard covers the SDKs without starting a service for each test.
+@pytest.fixture(params=["rust", *(pytest.param(each, marks=pytest.mark.long) for each in SDK_EXAMPLES)])
 def language(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
 @pytest.fixture
-def start_releases(
-    cluster: Cluster,
-    postgres: Postgres,
-    tmp_path: Path,
-    spawn: Callable[..., Process],
-) -> Callable[..., Releases]:
+def start_releases(cluster: Cluster, tmp_path: Path, cleanup: ExitStack) -> Callable[..., Releases]:
     """Start a `releases` example. With `follow`, a node URL, it follows the fences stream."""
 
     def start(language: str, dsn: str, follow: str | None = None) -> Releases:
-        stream = ["--cluster", follow, "--token", cluster.role("target").token] if follow else []
-        if language == "rust":
-            nodes = stream or ["--cluster", cluster.urls[0]]
-            process = spawn(cluster.binaries.example("releases"), "--db", dsn, *nodes)
-        else:
-            if not postgres.sql(dsn, "SELECT to_regnamespace('ringfence')"):
-                postgres.sql(dsn, migrations())
-            script, jwks = REPOSITORY / "examples/python/releases.py", tmp_path / "jwks.json"
-            jwks.write_bytes(cluster.nodes[0].get("/.well-known/jwks.json").content)
-            process = spawn(sys.executable, script, "--database", dsn, "--jwks", jwks, *stream)
-        wait_until("the service listens", lambda: "\n" in process.stdout or not process.running)
-        assert process.running, process.stderr
-        return Releases(process.stdout.split()[1])
+        token = cluster.role("target").token if follow else None
+        example = Example(language, tmp_path, dsn, [follow or cluster.urls[0]], token)
+        return Releases(cleanup.enter_context(example).url)
 
     return start
 

@@ -1,11 +1,11 @@
-"""Both `releases` examples enforce approval claims and follow the fences stream."""
+"""The `releases` examples enforce approval claims and follow the fences stream."""
 
 from contextlib import closing
 from urllib.parse import urlsplit
 
 import pytest
 
-from harness import Api, Proxy, wait_until
+from harness import Api, Proxy
 
 from .support import COMMAND, CREATE, PREVIEW, error_of, set_rules
 
@@ -46,9 +46,8 @@ def test_withdrawn_approval_is_rejected(cluster, start_releases, language, dsn, 
 
 def test_python_example_catches_up_after_a_lost_connection(cluster, start_releases, dsn, run, name, cleanup):
     proxy = cleanup.enter_context(closing(Proxy(urlsplit(cluster.urls[0]).port)))
-    releases = start_releases("python", dsn, follow=f"http://{proxy.address}")
+    releases = start_releases("fastapi", dsn, follow=f"http://{proxy.address}")
     operation, grant, headers = approve(cluster, run, name)
-    wait_until("the stream is open", lambda: proxy.to_client.total_bytes)
     proxy.cut()
     cluster.role("admin").call("POST", f"{operation}/cancel", {})
     assert releases.put(name, grant, headers | PREVIEW).json()["refused"] is None

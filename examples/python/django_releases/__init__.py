@@ -1,0 +1,1 @@
+"""Stores the artifact that each release points to, with Django. See ../README.md."""

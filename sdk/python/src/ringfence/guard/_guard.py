@@ -1,0 +1,253 @@
+"""The guard of one service: its settings, its lifecycle and the entry points for writes."""
+
+import asyncio
+import functools
+import json
+import threading
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from datetime import timedelta
+from typing import Any
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from .. import Client, _fork
+from .._time import Duration, seconds
+from ..errors import ConfigurationError, Unavailable
+from . import _migrations
+from ._attempt import Attempt
+from ._background import Background
+from ._connection import Source, connect
+from ._database import Database, adapt, explain_misuse, run_blocking, transient_rejection
+from ._execution import OBSERVE, Execution
+from ._keys import APPROVAL, GRANT, Keys, log
+from ._messages import Request, Response, problem_response
+from ._receipts import Receipts
+from ._rejection import Json, Rejection
+from ._route import Route
+from ._write import Write
+
+_CLUSTER_TIMEOUT_S = 5
+_MAX_OBSERVED_LEASES = 1024
+
+
+class Guard:
+    """Guards one tenant's writes to one database. Threads and tasks can share it.
+
+    Args:
+        database: A connection string, or a function that opens a psycopg connection, for background work.
+        client: The cluster. Default: from the environment. With a `target` token, the guard follows
+            revocations and withdrawals, and delivers receipts.
+        tenant: The tenant whose grants are accepted. The token must belong to it.
+        cluster_id: The cluster to trust. Default: the one that first supplies keys.
+        jwks: Fixed keys. Without `client`, the guard then never contacts the cluster.
+        migrate: Whether `start` installs and upgrades the schema, or only checks it.
+        receipts: Whether to record receipts if there is a token.
+        receipt_key: The key that signs receipts. Default: a new one.
+        leeway: How long after its expiry a grant is accepted.
+        retention: How long responses are replayed.
+        key_refresh: The interval between fetches of the keys, which drop removed ones.
+    """
+
+    def __init__(
+        self,
+        database: Source,
+        client: Client | None = None,
+        *,
+        tenant: str = "default",
+        cluster_id: str | None = None,
+        jwks: Json | None = None,
+        migrate: bool = True,
+        receipts: bool = True,
+        receipt_key: Ed25519PrivateKey | None = None,
+        leeway: Duration = 5,
+        retention: Duration = timedelta(days=1),
+        key_refresh: Duration = 300,
+    ) -> None:
+        self._database = database
+        self._client = client
+        self._owns_client = client is None and jwks is None
+        self._jwks = jwks
+        self._keys = Keys(self._fetch_keys, tenant, cluster_id)
+        self._migrate = migrate
+        self._receipts = Receipts(receipt_key) if receipts else None
+        self._retention_ms = _milliseconds("retention", retention, 1)
+        self._settings = {"leeway_ms": _milliseconds("leeway", leeway, 0), "retention_ms": self._retention_ms}
+        self._key_refresh_s = _milliseconds("key_refresh", key_refresh, 1) / 1000
+        self._observe_once = functools.lru_cache(_MAX_OBSERVED_LEASES)(self._observe)
+        self._background: Background | None = None
+        self._lock = threading.Lock()
+        _fork.register(self)
+
+    def start(self) -> None:
+        """Migrate, fetch the keys and fences, and start the threads. Otherwise the first write does this."""
+        with self._lock:
+            if self._background:
+                return
+            if self._owns_client and not self._client:
+                self._client = Client(role="target", timeout=_CLUSTER_TIMEOUT_S)
+            (_migrations.migrate if self._migrate else _migrations.require_migrated)(self._database)
+            self._keys.refresh()
+            background = Background(self._database, self._keys)
+            if self._client and self._client.has_token:
+                background.follow(self._client)
+                if self._receipts:
+                    background.deliver_receipts(self._client)
+            else:
+                log.warning("the guard has no `target` token: it sees no revocations and sends no receipts")
+                self._receipts = None
+            background.maintain(self._key_refresh_s, self._retention_ms)
+            self._background = background
+
+    def close(self) -> None:
+        """Stop the threads. Undelivered receipts stay in the database for the next start."""
+        with self._lock:
+            if self._background:
+                self._background.stop()
+                self._background = None
+            if self._owns_client and self._client:
+                self._client.close()
+                self._client = None
+
+    def __enter__(self) -> "Guard":
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @asynccontextmanager
+    async def lifespan(self, app: object = None) -> AsyncIterator[None]:
+        """Start and close the guard without blocking the event loop."""
+        try:
+            await asyncio.to_thread(self.start)
+            yield
+        finally:
+            await asyncio.to_thread(self.close)
+
+    @property
+    def stream_age(self) -> float | None:
+        """Seconds since the fences stream was last recorded, normally under 15. `None` if not followed."""
+        last = self._background.last_message_at if self._background else None
+        return None if last is None else time.monotonic() - last
+
+    def describe(self, route: Route) -> Json:
+        """Return the route's `x-ringfence` object."""
+        return {
+            "resource": route.resource,
+            "conflicts": route.conflicts,
+            "retry": {"with": "the same Idempotency-Key", "for_ms": self._retention_ms},
+            "command_headers": [name.lower() for name in route.command_headers],
+        }
+
+    def observe(self, grant: str) -> None:
+        """Record a grant that came with a read, so that older holders are rejected from now on. Blocks."""
+        self.start()
+        if self._keys.lacks_key(GRANT, grant):
+            self._keys.refetch()
+        self._observe_once(_lease_claims(self._keys.verify(GRANT, grant)))
+
+    def execute(
+        self, db: Any, route: Route, request: Request, handler: Callable[[Write], Any], *, commit: bool = True
+    ) -> Response:
+        """Check a request, run `handler` in a transaction on `db`, and commit.
+
+        `db` is a psycopg connection, or a SQLAlchemy session or connection. The handler returns a `Response`
+        or JSON. Rejections are returned as responses, and other exceptions propagate after the rollback.
+        With `commit=False`, `db` must be in a transaction, which you commit before sending the response.
+        """
+        return run_blocking(self._execute(_database(db, is_async=False), route, request, handler, commit))
+
+    async def execute_async(
+        self,
+        db: Any,
+        route: Route,
+        request: Request,
+        handler: Callable[[Write], Awaitable[Any]],
+        *,
+        commit: bool = True,
+    ) -> Response:
+        """Like `execute`, for an async connection or session. Cancellation before the commit rolls back."""
+        return await self._execute(_database(db, is_async=True), route, request, handler, commit)
+
+    async def _execute(
+        self, db: Database, route: Route, request: Request, handler: Callable[[Write], Any], commit: bool
+    ) -> Response:
+        if not commit and not db.in_transaction():
+            raise ConfigurationError("`commit=False` needs an open transaction; begin one first")
+        try:
+            attempt = await self._verify(db, route, request)
+            if not commit and not attempt.preview:
+                # The application may roll back its transaction, and the high-water marks must survive that.
+                await _blocking(db, lambda: self._observe_once(_lease_claims(attempt.grant)))
+            response = await Execution(db, attempt, handler, self._settings, self._receipts, commit).run()
+        except Rejection as rejection:
+            if rejection.code in ("stale_version", "stale_fence"):
+                rejection.problem["resolver"] = route.conflicts
+            response = problem_response(rejection)
+        except Exception as error:
+            explain_misuse(error)
+            if not (transient := transient_rejection(error)):
+                raise
+            # An ORM's wrapper would log the statement's parameters.
+            log.warning("a write to %s failed: %s", route.resource, error.__cause__ or error)
+            response = problem_response(transient)
+        response.headers["ringfence-retry"] = f"same-key; for_ms={self._retention_ms}"
+        return response
+
+    async def _verify(self, db: Database, route: Route, request: Request) -> Attempt:
+        if not self._background:
+            try:
+                await _blocking(db, self.start)
+            except Unavailable as error:
+                log.warning("failed to start the guard: %s", error)
+                raise Rejection("busy", "the service cannot reach its cluster yet; retry later") from error
+        tokens = ((GRANT, "ringfence-grant"), (APPROVAL, "ringfence-approval"))
+        if any(self._keys.lacks_key(kind, request.headers.get(header)) for kind, header in tokens):
+            await _blocking(db, self._keys.refetch)
+        return Attempt(self._keys, route, request)
+
+    def _fetch_keys(self) -> Json:
+        return self._client.jwks() if self._client and self._jwks is None else self._jwks or {}
+
+    def _observe(self, claims: str) -> None:
+        with connect(self._database) as connection:
+            connection.execute(OBSERVE, [claims])
+
+    def after_fork(self) -> None:
+        """Forget the parent's threads and locks. This is called automatically in a forked child."""
+        self._background = None
+        self._lock = threading.Lock()
+        self._keys.after_fork()
+
+
+def _database(db: object, is_async: bool) -> Database:
+    if not (database := adapt(db)):
+        raise ConfigurationError(
+            f"cannot write through a {type(db).__name__}; "
+            "pass a psycopg connection, or a SQLAlchemy session or connection"
+        )
+    if database.is_async != is_async:
+        fix = "`async def` (or `execute_async`)" if database.is_async else "plain `def` (or `execute`)"
+        raise ConfigurationError(f"a handler that uses a {type(db).__name__} must be {fix}")
+    return database
+
+
+async def _blocking(db: Database, call: Callable[[], None]) -> None:
+    if db.is_async:
+        await asyncio.to_thread(call)
+    else:
+        call()
+
+
+def _lease_claims(grant: Json) -> str:
+    """Return the claims that a renewal does not change."""
+    return json.dumps({name: value for name, value in grant.items() if name not in ("iat", "exp", "jti")})
+
+
+def _milliseconds(name: str, duration: Duration, minimum: int) -> int:
+    result = round(seconds(name, duration) * 1000)
+    if result < minimum:
+        raise ConfigurationError(f"`{name}` is {duration}; use at least {minimum} ms")
+    return result

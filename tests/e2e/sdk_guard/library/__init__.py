@@ -1,0 +1,1 @@
+"""The Python guard in process, on PostgreSQL."""

@@ -1,0 +1,42 @@
+"""One database, and a guard without a cluster: only writes can raise its high-water marks."""
+
+from collections.abc import Callable, Iterator
+
+import psycopg
+import pytest
+from ringfence.guard import Guard
+
+from harness import Postgres
+
+from ..support import temporary_database
+from .support import JWKS
+
+
+@pytest.fixture(scope="package")
+def shared_dsn(postgres: Postgres) -> Iterator[str]:
+    with temporary_database(postgres) as dsn:
+        postgres.sql(dsn, "CREATE TABLE items (id text PRIMARY KEY, version bigint NOT NULL)")
+        yield dsn
+
+
+@pytest.fixture(scope="package")
+def guard(shared_dsn: str) -> Iterator[Guard]:
+    with Guard(shared_dsn, jwks=JWKS) as guard:
+        yield guard
+
+
+@pytest.fixture(scope="package")
+def db(shared_dsn: str) -> Iterator[psycopg.Connection]:
+    with psycopg.connect(shared_dsn, autocommit=True) as connection:
+        yield connection
+
+
+@pytest.fixture
+def stored(db: psycopg.Connection, name: str) -> Callable[[], bool]:
+    """Whether this test's item has been committed."""
+    return lambda: db.execute("SELECT FROM items WHERE id = %s", [name]).rowcount == 1
+
+
+@pytest.fixture
+def anyio_backend() -> str:
+    return "asyncio"

@@ -1,0 +1,54 @@
+"""Grants signed with the key of the shared vectors."""
+
+import itertools
+import json
+import time
+import uuid
+from typing import Any
+
+import jwt
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from ringfence.guard import Request, Response, Route, Write
+
+from guard.support import CREATE, claims_of
+from harness import REPOSITORY
+
+
+def vectors(name: str) -> Any:
+    return json.loads((REPOSITORY / f"sdk/vectors/{name}.json").read_text())
+
+
+GRANTS = vectors("grants")
+JWKS = GRANTS["jwks"]
+ROUTE = Route("item/{id}", "put", previews=True)
+_KEY = Ed25519PrivateKey.from_private_bytes(b"\x01" * 32)
+_fences = itertools.count(1)
+
+
+def grant_for(name: str, mode: str = "x", key_id: str = JWKS["keys"][0]["kid"]) -> str:
+    """Return a grant for `item/NAME` that is newer than all earlier ones."""
+    fence, claims = next(_fences), claims_of(GRANTS["cases"][0]["grant"])
+    claims |= {"fence": fence, "lease": f"lse_{fence:026}", "exp": int(time.time()) + 600}
+    claims["scopes"] = [{"s": f"item/{name}", "m": mode}]
+    return jwt.encode(claims, _KEY, "EdDSA", {"kid": key_id, "typ": "ringfence-grant+jwt"})
+
+
+def headers_for(name: str, extra: dict[str, str] = CREATE) -> dict[str, str]:
+    key = str(uuid.uuid4())
+    return {
+        "Ringfence-Grant": grant_for(name),
+        "Idempotency-Key": key,
+        "Content-Type": "application/json",
+    } | extra
+
+
+def request_for(name: str, extra: dict[str, str] = CREATE, body: bytes = b"") -> Request:
+    return Request("PUT", f"/items/{name}", headers_for(name, extra), {"id": name}, body)
+
+
+def create(write: Write) -> int:
+    return write.next_version(None)
+
+
+def outcome(response: Response) -> str:
+    return str(response.headers.get("ringfence-outcome") or json.loads(response.body)["error"])

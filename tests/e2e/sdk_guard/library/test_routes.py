@@ -1,0 +1,79 @@
+"""Route options, stored responses and mistakes in handlers."""
+
+import json
+from dataclasses import replace
+
+import pytest
+from ringfence import ConfigurationError
+from ringfence.guard import Response, Route
+
+from guard.support import CREATE, PREVIEW
+
+from ..support import CURRENT
+from .support import ROUTE, create, outcome, request_for
+
+
+def test_handler_that_skips_the_version_check_is_rolled_back(guard, db, name, stored):
+    def careless(write):
+        db.execute("INSERT INTO items VALUES (%s, 1)", [name])
+
+    with pytest.raises(ConfigurationError, match="next_version"):
+        guard.execute(db, ROUTE, request_for(name), careless)
+    assert not stored()
+
+
+def test_previews_are_opt_in(guard, db, name):
+    response = guard.execute(db, Route("item/{id}", "put"), request_for(name, CREATE | PREVIEW), pytest.fail)
+    assert outcome(response) == "invalid_precondition"
+
+
+def test_conflict_names_the_declared_resolver(guard, db, name):
+    response = guard.execute(db, replace(ROUTE, conflicts="owner"), request_for(name, CURRENT), create)
+    assert json.loads(response.body)["resolver"] == "owner"
+
+
+def test_business_key_deduplicates_an_action(guard, db, name):
+    route = Route("item/{id}", "refund", versioned=False, alone=True, business_key=lambda command: command)
+    for headers, body, expected in (
+        (CURRENT, b'"a"', "invalid_precondition"),
+        ({}, b'"a"', "created"),
+        ({}, b'"a"', "reused"),
+        ({}, b'"b"', "created"),
+        ({}, rb'"\u0000"', "invalid_field"),
+    ):
+        assert (
+            outcome(guard.execute(db, route, request_for(name, headers, body), lambda write: None))
+            == expected
+        )
+
+
+def test_input_outside_the_fingerprint_is_rejected(guard, db, name):
+    request = replace(request_for(name), query={"force": "1"})
+    assert outcome(guard.execute(db, ROUTE, request, create)) == "unknown_field"
+    with pytest.raises(ConfigurationError, match="member"):
+        guard.execute(db, ROUTE, replace(request, params={"id": name, "member": "ana"}), create)
+    route = replace(ROUTE, command=lambda request: dict(request.query), command_headers=["X-Region"])
+    assert outcome(guard.execute(db, route, request, create)) == "created"
+    for change in ({"query": {}}, {"headers": request.headers | {"x-region": "eu"}}):
+        assert outcome(guard.execute(db, route, replace(request, **change), create)) == "fingerprint_conflict"
+
+
+def test_resource_can_be_an_escaped_part_of_the_command(guard, db, name):
+    route = Route("item/{id}/{command[file]}", "put", escape=True)
+    for body, expected in ((b'{"file": "a b"}', "created"), (b"{}", "invalid_resource")):
+        request = replace(request_for(f"{name}/a~20b", body=body), params={"id": name})
+        assert outcome(guard.execute(db, route, request, create)) == expected
+
+
+def test_unrepresentable_commands_are_client_errors(guard, db, name):
+    for body in (b"NaN", b"1e999", b"9" * 5000, b"\xff", rb'"\ud800"', rb'{"\ud800": 1}', b"[" * 100_000):
+        assert guard.execute(db, ROUTE, request_for(name, body=body), pytest.fail).status in (400, 422)
+
+
+@pytest.mark.parametrize(("size", "retry"), [(65_536, "replayed"), (65_537, "answer_too_large")])
+def test_large_response_is_sent_but_not_stored(guard, db, name, size, retry):
+    request = request_for(name)
+    first = guard.execute(db, ROUTE, request, lambda write: create(write) and Response(body=bytes(size)))
+    assert len(first.body) == size
+    assert outcome(guard.execute(db, ROUTE, request, pytest.fail)) == retry
+    assert request.headers["ringfence-grant"] not in repr(request)

@@ -1,0 +1,151 @@
+"""Commits and rollbacks on every supported kind of connection."""
+
+import asyncio
+import inspect
+from contextlib import suppress
+
+import psycopg
+import pytest
+from psycopg.rows import dict_row
+from ringfence import ConfigurationError
+from ringfence.guard import Rejection, Response
+from ringfence.guard._database import resolved, run_blocking
+from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy.exc import SQLAlchemyError
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+
+from guard.examples import database_url
+from guard.support import CREATE, PREVIEW
+
+from .support import ROUTE, grant_for, outcome, request_for
+
+pytestmark = pytest.mark.anyio
+
+
+def engine(create, dsn):
+    return create(database_url(dsn).replace("postgresql:", "postgresql+psycopg:"), poolclass=NullPool)
+
+
+CONNECT = {
+    "psycopg": lambda dsn: psycopg.connect(dsn, row_factory=dict_row),
+    "async-psycopg": psycopg.AsyncConnection.connect,
+    "session": lambda dsn: Session(engine(create_engine, dsn)),
+    "async-session": lambda dsn: AsyncSession(engine(create_async_engine, dsn)),
+    "connection": lambda dsn: engine(create_engine, dsn).connect(),
+    "async-connection": lambda dsn: engine(create_async_engine, dsn).connect(),
+}
+
+
+class Application:
+    def __init__(self, guard, db):
+        self.guard, self.db = guard, db
+
+    async def sql(self, query):
+        return await resolved(self.db.execute(query if hasattr(self.db, "pgconn") else text(query)))
+
+    async def put(self, request, then=lambda: None, **options):
+        """Insert the item, then respond with the result of `then`."""
+
+        async def handler(write):
+            await self.sql(f"INSERT INTO items VALUES ('{request.params['id']}', {write.next_version(None)})")
+            return await resolved(then())
+
+        if inspect.iscoroutinefunction(self.db.commit):
+            return await self.guard.execute_async(self.db, ROUTE, request, handler, **options)
+        return self.guard.execute(
+            self.db, ROUTE, request, lambda write: run_blocking(handler(write)), **options
+        )
+
+
+@pytest.fixture(params=CONNECT)
+async def app(request, guard, shared_dsn):
+    db = await resolved(CONNECT[request.param](shared_dsn))
+    yield Application(guard, db)
+    await resolved(db.close())
+
+
+def reject():
+    raise Rejection("invariant_violated", "not now")
+
+
+@pytest.mark.parametrize("already_begun", [False, True])
+async def test_only_a_successful_write_commits_but_every_fence_does(app, name, stored, already_begun):
+    async def put(request, *then):
+        if already_begun:
+            await app.sql("SELECT 1")
+        try:
+            return await app.put(request, *then)
+        finally:
+            await resolved(app.db.rollback())
+
+    for failure in (reject, lambda: Response(409), lambda: 1 / 0, lambda: app.sql("SELECT 1 / 0")):
+        older, newer = request_for(name), request_for(name)
+        with suppress(ZeroDivisionError, psycopg.DataError, SQLAlchemyError):
+            assert (await put(newer, failure)).status >= 400
+        assert (outcome(await put(older)), stored()) == ("stale_fence", False)
+    assert (outcome(await put(request_for(name, CREATE | PREVIEW))), stored()) == ("previewed", False)
+    assert (outcome(await put(newer)), stored()) == ("created", True)
+    assert outcome(await put(newer)) == "replayed"
+
+
+async def test_application_rollback_undoes_the_write_but_not_the_fence(app, name, stored):
+    older, newer = request_for(name), request_for(name)
+    with pytest.raises(ConfigurationError, match="open transaction"):
+        await app.put(newer, commit=False)
+    for end in (app.db.rollback, app.db.commit):
+        await app.sql("SELECT 1")
+        assert (outcome(await app.put(newer, commit=False)), stored()) == ("created", False)
+        await resolved(end())
+        assert outcome(await app.put(older)) == "stale_fence"
+    assert stored()
+
+
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+@pytest.mark.parametrize("already_begun", [False, True])
+async def test_handler_cannot_end_the_transaction(app, name, stored, end, already_begun):
+    async def end_and_write():
+        await resolved(getattr(app.db, end)())
+        await app.sql(f"INSERT INTO items VALUES ('{name}', 1)")
+
+    if already_begun:
+        await app.sql("SELECT 1")
+    with pytest.raises(Exception, match=r"leave the commit|forbidden within|closed transaction"):
+        await app.put(request_for(name), end_and_write)
+    assert not stored()
+
+
+async def test_lost_connection_is_an_uncertain_outcome(app, name, stored):
+    response = await app.put(
+        request_for(name), lambda: app.sql("SELECT pg_terminate_backend(pg_backend_pid())")
+    )
+    assert (response.status, outcome(response), stored()) == (503, "outcome_uncertain", False)
+
+
+@pytest.mark.parametrize("app", ["async-psycopg", "async-session"], indirect=True)
+async def test_cancellation_rolls_back_and_frees_the_key(app, name):
+    request, written = request_for(name), asyncio.Event()
+    task = asyncio.create_task(app.put(request, lambda: written.set() or asyncio.Event().wait()))
+    await written.wait()
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    assert outcome(await app.put(request)) == "created"
+
+
+async def test_concurrent_creations_have_one_winner(guard, shared_dsn, name):
+    grant = grant_for(name, "o")
+    guard.observe(grant)
+
+    async def handler(write):
+        row = await (await write.db.execute("SELECT version FROM items WHERE id = %s", [name])).fetchone()
+        version = write.next_version(row and row[0])
+        await asyncio.sleep(0.2)
+        await write.db.execute("INSERT INTO items VALUES (%s, %s)", [name, version])
+
+    async def put():
+        async with await psycopg.AsyncConnection.connect(shared_dsn) as db:
+            request = request_for(name, CREATE | {"Ringfence-Grant": grant})
+            return outcome(await guard.execute_async(db, ROUTE, request, handler))
+
+    assert sorted(await asyncio.gather(put(), put())) == ["created", "stale_version"]
