@@ -1,0 +1,132 @@
+import { Api } from "./api.js";
+import { ConfigurationError } from "./errors.js";
+import { type Job, type JobOptions, type JobResults, runJobs } from "./jobs.js";
+import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
+import { rejectUnknown } from "./options.js";
+import { Run, type Work } from "./run.js";
+import { closedError, Nodes } from "./transport/nodes.js";
+import { Session } from "./transport/session.js";
+import { type ClientOptions, resolveSettings } from "./transport/settings.js";
+import { parseJson } from "./transport/wire.js";
+
+export type { ClientOptions };
+
+export interface RunOptions {
+  /** The scopes within which the run may act. Default: any. */
+  allow?: readonly string[];
+  labels?: Record<string, string>;
+  /** With `propose`, grants allow only previews. Default: `write`. */
+  authority?: "write" | "propose";
+  /** Time after which the run and its leases end. Default: 1 hour. */
+  lifetimeMs?: number;
+  /** Cancels the request that creates the run. */
+  signal?: AbortSignal;
+}
+
+/**
+ * A client of one cluster. It connects on first use, and fails over between nodes.
+ *
+ * @example
+ * await new Client().run("roll-out", (run) => run.lease("release/prod-eu", deploy));
+ */
+export class Client extends Api {
+  readonly urls: readonly string[];
+  readonly hasToken: boolean;
+  readonly #runs = new Set<Run>();
+  #closed?: Promise<void>;
+
+  constructor(options: ClientOptions = {}) {
+    const settings = resolveSettings(options);
+    super(new Session(new Nodes(settings), settings.token));
+    this.urls = settings.urls;
+    this.hasToken = settings.token !== undefined;
+  }
+
+  /** Creates a run for the duration of `work`. If the token is a run credential, joins that run instead. */
+  run<T>(name: string, work: Work<Run, T>): Promise<T>;
+  run<T>(name: string, options: RunOptions, work: Work<Run, T>): Promise<T>;
+  /** Creates or joins a run. End it with `end()` or `await using`. */
+  run(name: string, options?: RunOptions): Promise<Run>;
+  async run<T>(name: string, options: RunOptions | Work<Run, T> = {}, work?: Work<Run, T>): Promise<T | Run> {
+    if (typeof options === "function") return this.run(name, {}, options);
+    const { id, token } = await this.#createOrJoin(name, options);
+    if (this.#closed) throw closedError();
+    const run = new Run(this, id, token);
+    this.#runs.add(run);
+    if (!work) return run;
+    let reason = "failed";
+    try {
+      const result = await work(run);
+      reason = "finished";
+      return result;
+    } finally {
+      await run.end(reason);
+    }
+  }
+
+  /**
+   * Wraps `work` as an operation that takes effect at most once per slot.
+   *
+   * A call stores a key, waits for any approval, acquires the lease, runs `work` and records its result. A later
+   * call, even after a crash, returns that result or throws `OutcomeUnknown`.
+   */
+  once<Input = void, Result = unknown>(
+    options: OnceOptions<Input>,
+    work: OnceWork<Input, Result>,
+  ): OnceFunction<Input, Result> {
+    return once({ client: this }, options, work);
+  }
+
+  /** Runs conflicting jobs in list order and the others in parallel. Returns their results by name. */
+  runJobs<const Jobs extends readonly Job[]>(
+    jobs: Jobs,
+    options: JobOptions = {},
+  ): Promise<JobResults<Jobs>> {
+    return runJobs(this, jobs, options) as Promise<JobResults<Jobs>>;
+  }
+
+  /** Ends this client's runs, leases and streams, and closes its connections. */
+  close(): Promise<void> {
+    this.#closed ??= Promise.all([...this.#runs].map((run) => run.end("client closed"))).then(() =>
+      this.session.nodes.close(),
+    );
+    return this.#closed;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  /** The run whose credential this client uses, if any. @internal */
+  get joinedRun(): string | undefined {
+    return runOfCredential(this.session.token ?? "");
+  }
+
+  /** @internal */
+  untrack(run: Run): void {
+    this.#runs.delete(run);
+  }
+
+  async #createOrJoin(name: string, options: RunOptions): Promise<{ id: string; token: string }> {
+    const { allow, labels, authority, lifetimeMs, signal, ...rest } = options;
+    rejectUnknown(rest);
+    const id = this.joinedRun;
+    if (!id)
+      return this.request("POST", "/v1/runs", {
+        body: { name, allow, labels, authority, lifetime_ms: lifetimeMs },
+        signal,
+      });
+    if (allow || authority)
+      throw new ConfigurationError(
+        "a run credential cannot restrict its run; omit `allow` and `authority`, or use an orchestrator token",
+      );
+    return { id, token: this.session.token! };
+  }
+}
+
+/** Returns the subject of a run credential, which is a JWT. Role tokens are opaque. */
+function runOfCredential(token: string): string | undefined {
+  const payload = token.split(".")[1];
+  if (!payload) return undefined;
+  return (parseJson(Buffer.from(payload, "base64url").toString()) as { sub?: string } | undefined)?.sub;
+}

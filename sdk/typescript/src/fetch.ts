@@ -1,0 +1,108 @@
+import { randomUUID } from "node:crypto";
+import { ConfigurationError, messageOf, OutcomeUnknown } from "./errors.js";
+import type { Lease } from "./lease/lease.js";
+import type { Attempt } from "./once/attempt.js";
+import { rejectUnknown } from "./options.js";
+import type { Run } from "./run.js";
+import { checkDuration, now, sleep } from "./time.js";
+import { parseJson } from "./transport/wire.js";
+
+type Fetch = typeof globalThis.fetch;
+type Prepared = RequestInit & { method: string; headers: Headers; signal?: AbortSignal };
+
+const READS = ["GET", "HEAD", "OPTIONS"];
+/** The gateway's own errors that a later resend under the same key can clear. */
+const WAITABLE = [
+  "approval_pending",
+  "approval_required",
+  "operation_in_progress",
+  "no_leader",
+  "overloaded",
+];
+
+export interface FetchOptions {
+  /** The function to wrap. Default: the global `fetch`. */
+  fetch?: Fetch;
+}
+
+export interface GatewayOptions extends FetchOptions {
+  /** The gateway, and the base of relative URLs. Default: `RINGFENCE_GATEWAY_URL`. */
+  url?: string;
+  /** Time for which to resend a request that awaits approval, another write or a leader. Default: 0. */
+  waitMs?: number;
+}
+
+/** Returns a `fetch` that adds the headers of a lease or attempt to writes, and throws `LeaseLost` after a loss. */
+export function guardFetch(
+  source: Lease | Attempt,
+  { fetch = globalThis.fetch, ...rest }: FetchOptions = {},
+): Fetch {
+  rejectUnknown(rest);
+  return async (input, init) => {
+    const method = init?.method ?? (input instanceof Request ? input.method : "GET");
+    if (READS.includes(method.toUpperCase())) return fetch(input, init);
+    const [url, request] = await prepare(input, init);
+    for (const [name, value] of Object.entries(source.headers())) request.headers.set(name, value);
+    return send(fetch, url, request);
+  };
+}
+
+/** Returns a `fetch` that calls a gateway with the run's credential, and rejects any other origin. */
+export function gatewayFetch(run: Run, options: GatewayOptions = {}): Fetch {
+  const {
+    url: base = process.env.RINGFENCE_GATEWAY_URL,
+    waitMs = 0,
+    fetch = globalThis.fetch,
+    ...rest
+  } = options;
+  rejectUnknown(rest);
+  checkDuration("waitMs", waitMs);
+  if (!base || !/^https?:/.test(base) || !URL.canParse(base))
+    throw new ConfigurationError(
+      "the gateway's URL is missing or invalid; pass `url` or set RINGFENCE_GATEWAY_URL",
+    );
+  const gateway = new URL(base).origin;
+  return async (input, init) => {
+    const [url, request] = await prepare(input instanceof Request ? input : new URL(input, base), init);
+    const { origin } = new URL(url);
+    if (origin !== gateway)
+      throw new ConfigurationError(`${origin} is not the gateway ${gateway}; use a plain fetch for it`);
+    request.headers.set("Authorization", `Bearer ${run.token}`);
+    const deadline = now() + waitMs;
+    for (;;) {
+      const response = await send(fetch, url, request);
+      if (!WAITABLE.includes(response.headers.get("Ringfence-Error") ?? "") || now() >= deadline)
+        return response;
+      await response.body?.cancel();
+      const pauseMs = (Number(response.headers.get("Retry-After")) || 1) * 1000;
+      await sleep(Math.min(pauseMs, deadline - now()), request.signal);
+    }
+  };
+}
+
+/** Buffers the body so that a resend is identical, and adds a key. Reads need one under `every_call` approval. */
+async function prepare(input: Parameters<Fetch>[0], init?: RequestInit): Promise<[string, Prepared]> {
+  const request = new Request(input, init);
+  const { method, headers } = request;
+  if (!headers.has("Idempotency-Key")) headers.set("Idempotency-Key", randomUUID());
+  const body = request.body && (await request.arrayBuffer());
+  const signal = init?.signal ?? (input instanceof Request ? input.signal : undefined);
+  // Following a redirect would forward the grant to any host.
+  return [request.url, { ...init, method, headers, body, signal, redirect: "manual" }];
+}
+
+async function send(fetch: Fetch, url: string, request: Prepared): Promise<Response> {
+  request.signal?.throwIfAborted();
+  try {
+    return await fetch(url, request);
+  } catch (cause) {
+    if (READS.includes(request.method)) throw cause;
+    const header = request.headers.get("Idempotency-Key")!;
+    const key = header.startsWith('"') ? (parseJson(header) as string | undefined) : header;
+    const what = `${request.method} ${new URL(url).pathname} (${messageOf(cause)})`;
+    throw new OutcomeUnknown(`the outcome of ${what} is unknown; retry with the same Idempotency-Key`, {
+      key,
+      cause,
+    });
+  }
+}

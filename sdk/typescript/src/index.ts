@@ -1,0 +1,37 @@
+export type { Api, WriteOptions } from "./api.js";
+export { Client, type ClientOptions, type RunOptions } from "./client.js";
+export {
+  ApiError,
+  ApprovalDenied,
+  ApprovalPending,
+  Busy,
+  ConfigurationError,
+  Conflict,
+  Failed,
+  Forbidden,
+  Gone,
+  InvalidRequest,
+  JobsFailed,
+  LeaseLost,
+  NotFound,
+  OutcomeUnknown,
+  RingfenceError,
+  Stale,
+  Unauthorized,
+  Unavailable,
+} from "./errors.js";
+export { type FetchOptions, gatewayFetch, type GatewayOptions, guardFetch } from "./fetch.js";
+export { canonicalJson, fingerprint } from "./fingerprint.js";
+export type { Job, JobOptions, JobResults } from "./jobs.js";
+export type { LeaseOptions } from "./lease/holder.js";
+export type { Lease } from "./lease/lease.js";
+export { isResourceId, resourceId, scopeFromName } from "./names.js";
+export type { Attempt } from "./once/attempt.js";
+export type { OnceFunction, OnceOptions, OnceWork } from "./once/once.js";
+export { IntentStore } from "./once/store.js";
+export type { Scope, Scopes } from "./options.js";
+export type { Run } from "./run.js";
+export type { CallOptions } from "./transport/session.js";
+export type { Batch } from "./transport/stream.js";
+export type * from "./types.js";
+export type { StreamOptions, Watch } from "./watch.js";

@@ -1,0 +1,97 @@
+import { LeaseLost } from "../errors.js";
+import { once, type OnceFunction, type OnceOptions, type OnceWork } from "../once/once.js";
+import type { Run } from "../run.js";
+import { now } from "../time.js";
+import { quoteKey } from "../transport/wire.js";
+import type { LeaseInfo, PreviousHolder } from "../types.js";
+import type { Holder } from "./holder.js";
+import type { LeaseState } from "./state.js";
+
+/** A lease that is renewed in the background until it is released or lost. */
+export class Lease {
+  readonly id: string;
+  /** The fencing token. */
+  readonly fence: number;
+  /** Earlier holders that ended uncleanly, with their unknown operations. */
+  readonly previous: readonly PreviousHolder[];
+  readonly #run: Run;
+  readonly #holder: Holder;
+  readonly #state: LeaseState;
+  #released?: Promise<string>;
+
+  /** @internal */
+  constructor(run: Run, holder: Holder, state: LeaseState, info: LeaseInfo) {
+    this.id = state.id;
+    this.fence = state.fence;
+    this.previous = info.previous;
+    this.#run = run;
+    this.#holder = holder;
+    this.#state = state;
+  }
+
+  /** Aborts with `LeaseLost` once the lease is unusable, also by its release. */
+  get signal(): AbortSignal {
+    return this.#state.signal;
+  }
+
+  /** Why the lease is unusable, or `undefined` while it is held. */
+  get reason(): string | undefined {
+    return this.#state.reason();
+  }
+
+  /** Time until the local deadline, or 0 after a loss. */
+  get remainingMs(): number {
+    const at = now();
+    return this.#state.reason(at) ? 0 : this.#state.deadline - at;
+  }
+
+  /** The latest grant. Throws `LeaseLost` after a loss. */
+  get grant(): string {
+    this.check();
+    return this.#state.grant;
+  }
+
+  /** Throws `LeaseLost` after a loss, even if the event loop has been blocked since. */
+  check(): void {
+    const { reason } = this;
+    if (reason) throw new LeaseLost(this.id, reason);
+  }
+
+  /** Returns the headers for one write to a guarded target. Throws `LeaseLost` after a loss. */
+  headers(key?: string): Record<string, string> {
+    return { "Ringfence-Grant": this.grant, ...(key !== undefined && { "Idempotency-Key": quoteKey(key) }) };
+  }
+
+  /** Reports progress with the next renewal. */
+  progress(): void {
+    this.#state.progress = (this.#state.progress ?? 0) + 1;
+  }
+
+  /** Like `Client.once`, under this lease. */
+  once<Input = void, Result = unknown>(
+    options: OnceOptions<Input>,
+    work: OnceWork<Input, Result>,
+  ): OnceFunction<Input, Result> {
+    return once({ client: this.#run.client, run: this.#run, lease: this }, options, work);
+  }
+
+  /** Releases the lease. If the cluster is unreachable, emits a warning and lets it expire. */
+  async release(): Promise<void> {
+    await this.#release();
+  }
+
+  /** Releases the lease, and throws `LeaseLost` if it was lost first. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    const reason = await this.#release();
+    if (reason !== "released") throw new LeaseLost(this.id, reason);
+  }
+
+  /** @internal */
+  interrupt(): void {
+    this.#state.lose("aborted");
+  }
+
+  #release(): Promise<string> {
+    return (this.#released ??= this.#holder.release(this.#state));
+  }
+}

@@ -1,0 +1,31 @@
+import type { Lease } from "../lease/lease.js";
+import type { Operation } from "../types.js";
+
+/** One execution of a run-once function. */
+export class Attempt {
+  /** The idempotency key, which is the same after a restart. */
+  readonly key: string;
+  readonly operation: Operation;
+  readonly lease: Lease;
+  /** Aborts when the lease is lost or the caller aborts. */
+  readonly signal: AbortSignal;
+  readonly #statement?: string | null;
+
+  /** @internal */
+  constructor(operation: Operation, lease: Lease, statement?: string | null, signal?: AbortSignal) {
+    this.key = operation.key;
+    this.operation = operation;
+    this.lease = lease;
+    this.signal = signal ? AbortSignal.any([lease.signal, signal]) : lease.signal;
+    this.#statement = statement;
+  }
+
+  /** Returns the grant, key, approval statement and `If-Match`. Throws `LeaseLost` after a loss. */
+  headers(): Record<string, string> {
+    const headers = this.lease.headers(this.key);
+    const version = this.operation.expected_version;
+    if (version) headers["If-Match"] = version.endsWith('"') ? version : `"${version}"`;
+    if (this.#statement) headers["Ringfence-Approval"] = this.#statement;
+    return headers;
+  }
+}

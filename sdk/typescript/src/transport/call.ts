@@ -1,0 +1,206 @@
+import { EventEmitter } from "node:events";
+import { fromProblem, messageOf, OutcomeUnknown, Unavailable } from "../errors.js";
+import { backoffMs, now, timerMs } from "../time.js";
+import type { Problem } from "../types.js";
+import { type Nodes, NotSent } from "./nodes.js";
+import { isTransient, parseJson, parseProblem } from "./wire.js";
+
+/** A healthy node responds within this time. */
+const MAX_ATTEMPT_MS = 5000;
+const MIN_ATTEMPT_MS = 50;
+const MAX_CONCURRENT_ATTEMPTS = 5;
+const PROBE_INTERVAL_MS = 5000;
+const PROBE_TIMEOUT_MS = 2000;
+
+export interface PreparedRequest {
+  method: string;
+  path: string;
+  headers: Record<string, string>;
+  body?: string;
+  key?: string;
+  readOnly: boolean;
+  urgent: boolean;
+  timeoutMs: number;
+  waitMs: number;
+  signal?: AbortSignal;
+}
+
+export interface Reply<T> {
+  body: T;
+  /** The send time of the attempt that got this response. */
+  sentAt: number;
+}
+
+/** One send. It is also undici's abort signal, which costs less than an `AbortController`. */
+class Attempt extends EventEmitter {
+  readonly sentAt = now();
+  constructor(readonly node: number) {
+    super();
+  }
+}
+
+/**
+ * Sends the identical request to one node after another, until a response arrives or the time is up.
+ *
+ * Earlier attempts stay in flight, so a slow response still counts. A request that may have taken effect is
+ * never reported as failed.
+ */
+export class Call<T> {
+  readonly #inFlight = new Set<Attempt>();
+  readonly #deadline: number;
+  #newest?: Attempt;
+  #timer?: NodeJS.Timeout;
+  #failures = 0;
+  #unanswered = false;
+  #lastProblem?: Problem;
+  #lastFailure = "no response in time";
+
+  static send<T>(nodes: Nodes, request: PreparedRequest): Promise<Reply<T>> {
+    return new Promise((resolve, reject) => {
+      request.signal?.throwIfAborted();
+      new Call(nodes, request, resolve, reject).#start();
+    });
+  }
+
+  private constructor(
+    private readonly nodes: Nodes,
+    private readonly request: PreparedRequest,
+    private readonly resolve: (reply: Reply<T>) => void,
+    private readonly reject: (error: unknown) => void,
+  ) {
+    this.#deadline = now() + request.timeoutMs + request.waitMs;
+    request.signal?.addEventListener("abort", this.#onAbort);
+  }
+
+  readonly #onAbort = () => this.#fail(this.request.signal?.reason);
+
+  #start(): void {
+    const attempt = (this.#newest = new Attempt(this.nodes.preferred));
+    this.#inFlight.add(attempt);
+    void this.#exchange(attempt);
+    if (this.request.waitMs > 0) return this.#probeLater(attempt);
+    const share = (this.#deadline - attempt.sentAt) / 4;
+    this.#schedule(Math.min(Math.max(share, MIN_ATTEMPT_MS), MAX_ATTEMPT_MS), () => {
+      this.nodes.avoid(attempt.node);
+      const [oldest] = this.#inFlight;
+      if (oldest && this.#inFlight.size >= MAX_CONCURRENT_ATTEMPTS) this.#abandon(oldest);
+      this.#start();
+    });
+  }
+
+  /** Runs `action` after a delay, or gives up at the deadline if that comes first. */
+  #schedule(delayMs: number, action: () => void): void {
+    clearTimeout(this.#timer);
+    const left = this.#deadline - now();
+    const fire = () => (delayMs >= left || now() >= this.#deadline ? this.#giveUp() : action());
+    this.#timer = setTimeout(fire, timerMs(Math.min(delayMs, left)));
+  }
+
+  /** A frozen node keeps its connections open, so a long poll needs health checks. */
+  #probeLater(attempt: Attempt): void {
+    this.#schedule(PROBE_INTERVAL_MS, () => void this.#probe(attempt));
+  }
+
+  async #probe(attempt: Attempt): Promise<void> {
+    try {
+      const { body } = await this.nodes.unlimited.request({
+        origin: this.nodes.url(attempt.node),
+        method: "GET",
+        path: "/healthz",
+        signal: AbortSignal.timeout(PROBE_TIMEOUT_MS),
+      });
+      await body.dump();
+      if (this.#inFlight.has(attempt)) this.#probeLater(attempt);
+    } catch {
+      if (!this.#inFlight.has(attempt)) return;
+      this.#abandon(attempt);
+      this.#retry(attempt, "no response to a health check");
+    }
+  }
+
+  async #exchange(attempt: Attempt): Promise<void> {
+    const { method, path, headers, body, urgent, waitMs } = this.request;
+    const agent = urgent || waitMs > 0 ? this.nodes.unlimited : this.nodes.pooled;
+    try {
+      const origin = this.nodes.url(attempt.node);
+      const response = await agent.request({ origin, method, path, headers, body, signal: attempt });
+      const text = await response.body.text();
+      if (this.#inFlight.delete(attempt)) this.#onResponse(attempt, response.statusCode, text);
+    } catch (error) {
+      if (!this.#inFlight.delete(attempt)) return;
+      this.#unanswered ||= !(error instanceof NotSent);
+      this.#retry(attempt, messageOf(error));
+    }
+  }
+
+  #onResponse(attempt: Attempt, status: number, text: string): void {
+    if (status < 300) {
+      const body = text === "" && status > 200 ? null : parseJson(text);
+      if (body === undefined) return this.#onForeignResponse(attempt, status);
+      this.nodes.preferred = attempt.node;
+      this.#stop();
+      return this.resolve({ body: body as T, sentAt: attempt.sentAt });
+    }
+    const problem = parseProblem(text);
+    if (!problem) return this.#onForeignResponse(attempt, status);
+    this.#unanswered ||= status >= 500 && problem.applied !== "no";
+    if (isTransient(problem)) {
+      this.#lastProblem = problem;
+      // A waiter fails over immediately, to keep its queue position.
+      const throttled = status === 429 || (problem.error === "overloaded" && this.request.waitMs === 0);
+      return this.#retry(attempt, problem.detail, throttled ? (problem.retry_after_ms ?? 0) : 0);
+    }
+    if (status >= 500) this.nodes.avoid(attempt.node);
+    this.#fail(fromProblem(problem, { inDoubt: this.#inDoubt, key: this.request.key }));
+  }
+
+  #onForeignResponse(attempt: Attempt, status: number): void {
+    // A proxy may have forwarded the request.
+    this.#unanswered = true;
+    this.#retry(attempt, `HTTP ${status}, which is not a ringfence response`);
+    if (status < 502 || status > 504) this.#giveUp();
+  }
+
+  #retry(attempt: Attempt, failure: string, delayMs = 0): void {
+    this.#lastFailure = `${this.nodes.url(attempt.node)}: ${failure}`;
+    this.nodes.avoid(attempt.node);
+    if (this.nodes.closed) return this.#giveUp();
+    if (attempt !== this.#newest) return;
+    const rounds = Math.floor(this.#failures++ / this.nodes.urls.length);
+    this.#schedule(Math.max(delayMs, backoffMs(rounds)), () => this.#start());
+  }
+
+  get #inDoubt(): boolean {
+    return !this.request.readOnly && (this.#unanswered || this.#inFlight.size > 0);
+  }
+
+  #giveUp(): void {
+    const { method, path, key } = this.request;
+    const what = `${method} ${path} (${this.#lastFailure})`;
+    if (this.#inDoubt) {
+      const next = key ? "retry with the same idempotency key" : "retry it";
+      this.#fail(new OutcomeUnknown(`the outcome of ${what} is unknown; ${next}`, { key }));
+    } else if (this.#lastProblem) {
+      this.#fail(fromProblem(this.#lastProblem));
+    } else {
+      this.#fail(new Unavailable("unavailable", `no node served ${what}; check the URLs and the cluster`));
+    }
+  }
+
+  #abandon(attempt: Attempt): void {
+    this.#unanswered = true;
+    this.#inFlight.delete(attempt);
+    attempt.emit("abort");
+  }
+
+  #fail(error: unknown): void {
+    this.#stop();
+    this.reject(error);
+  }
+
+  #stop(): void {
+    clearTimeout(this.#timer);
+    this.request.signal?.removeEventListener("abort", this.#onAbort);
+    for (const attempt of this.#inFlight) this.#abandon(attempt);
+  }
+}

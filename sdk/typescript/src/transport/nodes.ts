@@ -1,0 +1,53 @@
+import { Agent, buildConnector } from "undici";
+import { messageOf, RingfenceError } from "../errors.js";
+import type { Settings } from "./settings.js";
+
+const POOLED_CONNECTIONS = 64;
+const CONNECT_TIMEOUT_MS = 3000;
+
+/** A TCP or TLS connection failed, so the request was not sent. */
+export class NotSent extends Error {}
+
+/** The connections to a cluster, and the node to try first. A client shares them with its runs. */
+export class Nodes {
+  readonly urls: readonly string[];
+  readonly timeoutMs: number;
+  readonly compactGrants: boolean;
+  readonly pooled: Agent;
+  /** For renewals, which must not queue behind other calls, and for waits and streams, which would block them. */
+  readonly unlimited: Agent;
+  preferred = 0;
+  closed = false;
+
+  constructor({ urls, timeoutMs, compactGrants, secureContext }: Settings) {
+    this.urls = urls;
+    this.timeoutMs = timeoutMs;
+    this.compactGrants = compactGrants;
+    const connector = buildConnector({ secureContext, timeout: CONNECT_TIMEOUT_MS });
+    const connect: buildConnector.connector = (target, done) =>
+      connector(target, (...result) => {
+        if (result[0]) done(new NotSent(messageOf(result[0]), { cause: result[0] }), null);
+        else done(...result);
+      });
+    const options = { connect, headersTimeout: 0, bodyTimeout: 0 };
+    this.pooled = new Agent({ ...options, connections: POOLED_CONNECTIONS });
+    this.unlimited = new Agent(options);
+  }
+
+  url(node: number): string {
+    return this.urls[node % this.urls.length]!;
+  }
+
+  avoid(node: number): void {
+    if (this.preferred === node) this.preferred = (node + 1) % this.urls.length;
+  }
+
+  async close(): Promise<void> {
+    this.closed = true;
+    await Promise.all([this.pooled.destroy(), this.unlimited.destroy()]);
+  }
+}
+
+export function closedError(): RingfenceError {
+  return new RingfenceError("closed", "the client is closed; create a new one");
+}

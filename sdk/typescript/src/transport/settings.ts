@@ -1,0 +1,106 @@
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { createSecureContext, type SecureContext } from "node:tls";
+import { ConfigurationError, messageOf } from "../errors.js";
+import { rejectUnknown } from "../options.js";
+import { checkDuration } from "../time.js";
+
+export interface ClientOptions {
+  /** Node URLs, as an array or comma-separated. Default: `RINGFENCE_URL`. */
+  url?: string | readonly string[];
+  /** Role token or run credential. Default: `RINGFENCE_TOKEN`. */
+  token?: string;
+  /** A local cluster, which supplies the URLs and the token. Default: `RINGFENCE_DIR`. */
+  dir?: string;
+  /** The role whose token to take from `dir`. Default: `orchestrator`. */
+  role?: string;
+  /** CA certificates, PEM. Default: `RINGFENCE_CA_FILE`, or Node's CAs. */
+  caFile?: string;
+  /** Client certificate, PEM. Default: `RINGFENCE_CLIENT_CERT_FILE`. */
+  certFile?: string;
+  /** Client key, PEM. Default: `RINGFENCE_CLIENT_KEY_FILE`. */
+  keyFile?: string;
+  /** Time for one call, including retries. Default: 15 s. */
+  timeoutMs?: number;
+  /** Requests compact grants. Default: `RINGFENCE_COMPACT_GRANTS`. */
+  compactGrants?: boolean;
+}
+
+export interface Settings {
+  urls: string[];
+  token?: string;
+  secureContext?: SecureContext;
+  timeoutMs: number;
+  compactGrants: boolean;
+}
+
+function variable(name: string): string | undefined {
+  return process.env[`RINGFENCE_${name}`] || undefined;
+}
+
+export function resolveSettings(options: ClientOptions): Settings {
+  const {
+    dir = variable("DIR"),
+    url = options.dir ? undefined : variable("URL"),
+    token = options.dir ? undefined : variable("TOKEN"),
+    role = "orchestrator",
+    caFile = variable("CA_FILE"),
+    certFile = variable("CLIENT_CERT_FILE"),
+    keyFile = variable("CLIENT_KEY_FILE"),
+    timeoutMs = 15_000,
+    compactGrants = /^(1|true|yes|on)$/i.test(variable("COMPACT_GRANTS") ?? ""),
+    ...rest
+  } = options;
+  rejectUnknown(rest);
+  const local = dir && (url === undefined || token === undefined) ? readLocalCluster(dir, role) : undefined;
+  const urls = [url ?? local?.urls ?? []].flat().flatMap((list) => list.match(/[^\s,]+/g) ?? []);
+  if (urls.length === 0)
+    throw new ConfigurationError("no cluster specified; pass `url`, or set RINGFENCE_URL or RINGFENCE_DIR");
+  const credential = (token ?? local?.token)?.trim() || undefined;
+  if (credential && /[^!-~]/.test(credential))
+    throw new ConfigurationError("the token contains spaces or non-ASCII characters; pass only the secret");
+  return {
+    urls: urls.map(origin),
+    token: credential,
+    secureContext: loadTls(caFile, certFile, keyFile),
+    timeoutMs: checkDuration("timeoutMs", timeoutMs),
+    compactGrants,
+  };
+}
+
+function origin(text: string, index: number): string {
+  const url = URL.canParse(text) ? new URL(text) : undefined;
+  if (url && /^https?:$/.test(url.protocol) && url.href === `${url.origin}/`) return url.origin;
+  // The text is left out because it may contain a password.
+  throw new ConfigurationError(`node URL ${index + 1} is invalid; use http://HOST:PORT or https://HOST:PORT`);
+}
+
+function readLocalCluster(dir: string, role: string): { urls: string[]; token?: string } {
+  const path = join(dir, "cluster.json");
+  try {
+    const file = JSON.parse(readFileSync(path, "utf8")) as {
+      nodes: { api: string }[];
+      tokens: Record<string, string>;
+    };
+    return { urls: file.nodes.map((node) => node.api), token: file.tokens[role] };
+  } catch (error) {
+    // A syntax error quotes the file, which holds tokens.
+    const problem = error instanceof SyntaxError ? "invalid JSON" : messageOf(error);
+    throw new ConfigurationError(
+      `failed to read ${path} (${problem}); use the directory of \`ringfence up\``,
+    );
+  }
+}
+
+function loadTls(caFile?: string, certFile?: string, keyFile?: string): SecureContext | undefined {
+  if (!certFile !== !keyFile) throw new ConfigurationError("mutual TLS needs both `certFile` and `keyFile`");
+  if (!caFile && !certFile) return undefined;
+  try {
+    const [ca, cert, key] = [caFile, certFile, keyFile].map((file) =>
+      file ? readFileSync(file) : undefined,
+    );
+    return createSecureContext({ ca, cert, key });
+  } catch (cause) {
+    throw new ConfigurationError(`failed to load the TLS files: ${messageOf(cause)}`, { cause });
+  }
+}

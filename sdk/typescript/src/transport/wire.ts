@@ -1,0 +1,60 @@
+import { InvalidRequest, messageOf } from "../errors.js";
+import type { Problem } from "../types.js";
+
+export type Query = Record<string, string | number | boolean | null | undefined>;
+
+/** A template tag that escapes each value as one path segment. */
+export function route(parts: TemplateStringsArray, ...values: string[]): string {
+  return String.raw(parts, ...values.map(encodeURIComponent));
+}
+
+export function withQuery(path: string, query: Query): string {
+  const search = new URLSearchParams();
+  for (const [name, value] of Object.entries(query)) if (value != null) search.set(name, String(value));
+  return search.size > 0 ? `${path}?${search.toString()}` : path;
+}
+
+/** Encodes an idempotency key as an RFC 9651 string. */
+export function quoteKey(key: string): string {
+  if (typeof key === "string" && /^[ -~]{1,255}$/.test(key)) return JSON.stringify(key);
+  throw new InvalidRequest(
+    "idempotency_key_invalid",
+    "an idempotency key must have 1 to 255 printable ASCII characters",
+  );
+}
+
+/** Serializes JSON, and rejects the values that `JSON.stringify` would silently turn into `null` or `{}`. */
+export function toJson(value: unknown): string {
+  try {
+    return JSON.stringify(value, (name, member: unknown) => {
+      const lossy =
+        typeof member === "number"
+          ? !Number.isFinite(member)
+          : member instanceof Map || member instanceof Set || member instanceof Response;
+      if (lossy) throw new TypeError(`${name || "the value"} is ${String(member)}`);
+      return member;
+    });
+  } catch (cause) {
+    throw new InvalidRequest("invalid_field", `cannot encode as JSON: ${messageOf(cause)}`, { cause });
+  }
+}
+
+/** Returns `undefined` if the text is not JSON. */
+export function parseJson(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return undefined;
+  }
+}
+
+/** Returns `undefined` for an error that is not the cluster's, such as a proxy's. */
+export function parseProblem(text: string): Problem | undefined {
+  const body = parseJson(text) as Problem | null | undefined;
+  return typeof body?.error === "string" && typeof body.category === "string" ? body : undefined;
+}
+
+/** Returns whether the identical request can succeed later or on another node. */
+export function isTransient(problem: Problem): boolean {
+  return problem.status === 429 || (problem.status === 503 && problem.resolver === "wait");
+}

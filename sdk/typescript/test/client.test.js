@@ -1,0 +1,8 @@
+// One process runs these suites in order, so that they share a cluster.
+import "./client/api.js";
+import "./client/transport.js";
+import "./client/leases.js";
+import "./client/once.js";
+import "./client/fetch.js";
+import "./client/jobs.js";
+import "./client/failover.js";

@@ -1,0 +1,58 @@
+// Agents for the tests that pause, block or kill a process. None of them closes its client.
+import { once } from "node:events";
+import os from "node:os";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client, guardFetch } from "ringfence";
+
+const client = new Client();
+const hold = (scope, ttlMs, work) => client.run("agent", (run) => run.lease(scope, { ttlMs }, work));
+const crash = () => process.kill(process.pid, "SIGKILL");
+const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+
+const scenarios = {
+  paused: ({ scope }) =>
+    hold(scope, 3000, async (lease) => {
+      console.log("grant", lease.grant);
+      await sleep(600_000, undefined, { signal: lease.signal });
+    }),
+
+  blocked: ({ scope }) =>
+    hold(scope, 3000, (lease) => {
+      console.log("held");
+      block(3000);
+      lease.headers();
+      console.log("wrote");
+    }),
+
+  suspended: ({ scope }) =>
+    hold(scope, 60_000, (lease) => {
+      const [wall, uptime] = [Date.now, os.uptime];
+      Date.now = () => wall() + 100_000;
+      console.log("clock set:", lease.reason);
+      Date.now = () => wall() + 200_000;
+      os.uptime = () => uptime() + 100;
+      console.log("suspended:", lease.reason);
+    }),
+
+  interrupted: ({ scope }) =>
+    hold(scope, 600_000, async (lease) => {
+      process.once("SIGINT", () => client.close());
+      console.log("held");
+      await once(lease.signal, "abort");
+    }),
+
+  crashing: ({ options, command, url, request, at }) =>
+    client.once(
+      { ...options, ttlMs: 3000, onApproval: at === "approval" ? crash : undefined },
+      async (_, attempt) => {
+        const response = await guardFetch(attempt)(url, request);
+        if (at === "effect") crash();
+        Object.getPrototypeOf(Client.prototype).completeOperation = crash;
+        return response.json();
+      },
+    )(command),
+};
+
+await scenarios[process.argv[2]](JSON.parse(process.argv[3])).catch((error) =>
+  console.log(error.name, error.reason ?? error.message),
+);

@@ -1,0 +1,111 @@
+import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { after, before, describe, it } from "node:test";
+import { gatewayFetch, guardFetch } from "ringfence";
+import { binary, Process } from "../support/process.js";
+import { proxy, serve } from "../support/servers.js";
+import { until } from "../support/wait.js";
+import {
+  approve,
+  approver,
+  cluster,
+  collect,
+  creation,
+  json,
+  keep,
+  membersUrl,
+  newRun,
+  newScope,
+  service,
+  versionOf,
+} from "./fixture.js";
+
+describe("guardFetch", { timeout: 120_000 }, () => {
+  it("reports a lost response with the key that replays it", async (t) => {
+    const scope = newScope();
+    const send = guardFetch(await (await newRun(t)).lease(scope));
+    const lossy = await keep(proxy(service, () => true));
+    const error = await send(membersUrl(scope, lossy.url), creation()).catch((error) => error);
+    assert.equal(error.name, "OutcomeUnknown");
+    const retry = await send(new Request(membersUrl(scope), creation({ "Idempotency-Key": error.key })));
+    assert.equal(retry.headers.get("Idempotency-Replayed"), "true");
+    assert.equal(await versionOf(scope), '"1"');
+  });
+
+  it("sends no grant with a read, to a redirect or after a loss", async (t) => {
+    const lease = await (await newRun(t)).lease(newScope());
+    const { url, requests } = await keep(
+      serve(({ method }, response) =>
+        response.writeHead(method === "GET" ? 200 : 307, { Location: "/next" }).end(),
+      ),
+    );
+    const send = guardFetch(lease);
+    await send(url);
+    assert.equal((await send(url, creation())).status, 307);
+    await lease.release();
+    await assert.rejects(send(url, creation()), { name: "LeaseLost" });
+    assert.deepEqual(
+      requests.map(({ headers }) => "ringfence-grant" in headers),
+      [false, true],
+    );
+  });
+});
+
+describe("gatewayFetch", { timeout: 120_000 }, () => {
+  let upstream, gateway, url;
+  const received = (scope) =>
+    upstream.requests.filter(({ path }) => path === `/${scope}`).map(({ body }) => body);
+
+  before(async () => {
+    upstream = await keep(serve((_, response) => response.end("done")));
+    const file = join(cluster.directory, "gateway.toml");
+    const config = `
+      listen = "127.0.0.1:0"
+      [upstreams.api]
+      url = "${upstream.url}"
+      routes = [
+        { method = "GET", path = "/group/{id}", resource = "group/{id}" },
+        { method = "PUT", path = "/group/{id}", resource = "group/{id}", action = "replace" },
+        { method = "POST", path = "/group/{id}", resource = "group/{id}", action = "add" },
+      ]`;
+    writeFileSync(file, config);
+    const env = { RINGFENCE_URL: cluster.urls.join(), RINGFENCE_TOKEN: await cluster.token("gateway") };
+    gateway = new Process(binary("ringfence"), ["gateway", "--config", file], { env });
+    url = await gateway.printed(/^listening (\S+)\n/m);
+  });
+  after(() => gateway.kill());
+
+  it("reads, and writes once per key under a lease", async (t) => {
+    const [run, scope] = [await newRun(t), newScope()];
+    const send = gatewayFetch(run, { url, waitMs: 60_000 });
+    const put = () => send(`/api/${scope}`, json("PUT", {}, { "Idempotency-Key": run.id }));
+    assert.equal(await (await send(`/api/${scope}`)).text(), "done");
+    assert.equal((await put()).headers.get("Ringfence-Error"), "out_of_scope");
+    await run.lease(scope, async () =>
+      assert.deepEqual([(await put()).status, (await put()).status], [200, 200]),
+    );
+    assert.deepEqual(received(scope), ["", "{}"]);
+  });
+
+  it("resends a write until it is approved", async (t) => {
+    const [run, scope] = [await newRun(t), newScope()];
+    await run.lease(scope);
+    const response = gatewayFetch(run, { url, waitMs: 60_000 })(
+      new Request(`${url}/api/${scope}`, json("POST", { member: "bob" })),
+    );
+    const pending = async () =>
+      (await collect(approver.approvals({ state: "pending" }))).find(({ resource }) => resource === scope);
+    const approval = await until("approval is requested", pending);
+    assert.deepEqual(received(scope), []);
+    await approve(approval);
+    assert.equal((await response).status, 200);
+    assert.deepEqual(received(scope), ['{"member":"bob"}']);
+  });
+
+  it("keeps the credential from other origins", async (t) => {
+    await assert.rejects(gatewayFetch(await newRun(t), { url })(upstream.url), {
+      name: "ConfigurationError",
+    });
+  });
+});

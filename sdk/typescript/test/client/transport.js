@@ -1,0 +1,84 @@
+// Responses that a real cluster cannot be made to send on demand.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { createServer } from "node:https";
+import { join } from "node:path";
+import { describe, it } from "node:test";
+import { serve } from "../support/servers.js";
+import { cluster, keep } from "./fixture.js";
+
+const problem = (status, error, fields) => (_, response) =>
+  response
+    .writeHead(status)
+    .end(JSON.stringify({ status, error, category: "unavailable", resolver: "wait", ...fields }));
+const text = (status, body) => (_, response) => response.writeHead(status).end(body);
+const silence = () => {};
+
+async function clientOf(...responders) {
+  const nodes = await Promise.all(responders.map((respond) => keep(serve(respond))));
+  return cluster.connect({ url: nodes.map(({ url }) => url), token: "test" });
+}
+
+describe("transport", { concurrency: true, timeout: 120_000 }, () => {
+  it("reports a timeout as unknown only for a write", async () => {
+    const client = await clientOf(silence);
+    await assert.rejects(client.request("POST", "/v1/runs", { key: "k", timeoutMs: 200 }), {
+      name: "OutcomeUnknown",
+      key: "k",
+    });
+    await assert.rejects(client.getRun("id", { timeoutMs: 200 }), { name: "Unavailable" });
+  });
+
+  it("retries rate limits, elections and proxy errors", async () => {
+    const client = await clientOf(
+      problem(429, "rate_limited"),
+      problem(503, "no_leader"),
+      text(502, "<html>"),
+      text(200, "1"),
+    );
+    assert.equal(await client.request("POST", "/v1/runs"), 1);
+  });
+
+  it("keeps the doubt about an earlier attempt", async () => {
+    for (const applied of ["no", "unknown"]) {
+      const client = await clientOf(problem(503, "no_leader", { applied }), problem(403, "forbidden"));
+      await assert.rejects(client.run("test"), { code: "forbidden", inDoubt: applied === "unknown" });
+    }
+    for (const respond of [problem(500, "internal"), text(200, "<html>")]) {
+      await assert.rejects((await clientOf(respond)).run("test"), { name: "OutcomeUnknown" });
+    }
+  });
+
+  it("resumes a stream after its last complete revision, on a node that still has it", async () => {
+    const compacted = problem(410, "revision_compacted");
+    const client = await clientOf(
+      text(200, "id: r1\ndata: [1]\n\ndata: [2]\n\n"),
+      compacted,
+      ({ headers }, response) =>
+        response.end(`data: [2]\n\nid: r2\ndata: ["after ${headers["last-event-id"]}"]\n\n`),
+    );
+    const batches = [];
+    for await (const { events } of client.fences()) if (batches.push(events) === 2) break;
+    assert.deepEqual(batches, [[1], [2, "after r1"]]);
+    await assert.rejects((await clientOf(compacted, compacted)).watch(), { code: "revision_compacted" });
+  });
+
+  it("uses mutual TLS, and rejects an unknown CA", async (t) => {
+    cluster.cli("cluster", "certs", "--dir", "certs", "--name", "test", "--node", "1=127.0.0.1");
+    const files = ["ca", "node-1", "node-1-key"].map((name) =>
+      join(cluster.directory, "certs", `${name}.pem`),
+    );
+    const [caFile, certFile, keyFile] = files;
+    const [ca, cert, key] = files.map((file) => readFileSync(file));
+    const server = createServer({ ca, cert, key, requestCert: true }, text(200, "1"));
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    t.after(() => server.close());
+    const url = `https://127.0.0.1:${server.address().port}`;
+    assert.equal(await cluster.connect({ url, caFile, certFile, keyFile }).jwks(), 1);
+    await assert.rejects(cluster.connect({ url, certFile, keyFile, timeoutMs: 2000 }).jwks(), {
+      name: "Unavailable",
+      message: /certificate/,
+    });
+  });
+});
