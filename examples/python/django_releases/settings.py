@@ -1,4 +1,5 @@
 import os
+import secrets
 
 from psycopg.conninfo import conninfo_to_dict
 
@@ -6,6 +7,7 @@ options = conninfo_to_dict(os.environ["DATABASE_URL"])
 DATABASES = {
     "default": {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}
 }
+SECRET_KEY = secrets.token_hex()  # Required by Django, but this service signs nothing with it.
 ALLOWED_HOSTS = ["127.0.0.1", "localhost"]
 INSTALLED_APPS = ["django_releases"]
 ROOT_URLCONF = "django_releases.urls"

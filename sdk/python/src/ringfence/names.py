@@ -19,7 +19,7 @@ def resource_id(name: str) -> str:
     """
     trimmed = re.sub(r"^(\./)+", "", name).strip("/")
     if not trimmed:
-        raise ValueError(f"the name {name!r} has no segments; use a name such as 'docs/notes.md'")
+        raise ValueError(f"the name {name!r} has no segments; use a name such as 'release/prod-eu'")
     escaped = "/".join(map(_escape, unicodedata.normalize("NFC", trimmed).split("/")))
     if not is_resource_id(escaped):
         raise ValueError(
