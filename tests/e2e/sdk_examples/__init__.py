@@ -1,0 +1,1 @@
+"""Tests of the agent framework examples and the pytest fixtures."""

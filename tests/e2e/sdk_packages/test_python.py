@@ -1,0 +1,81 @@
+"""The Python package installs into an empty environment and runs the documented quickstarts."""
+
+import re
+import shutil
+import sys
+
+import pytest
+
+from docs.pages import blocks
+from harness import REPOSITORY
+
+from .commands import run
+from .contents import assert_has_migrations
+
+QUICKSTARTS = ["guides/python.md", "../README.md", "../sdk/python/README.md"]
+
+
+def build_wheel(source):
+    """Build the sdist, and the wheel from the sdist."""
+    output = source.parent / "dist"
+    run(sys.executable, "-m", "build", "--no-isolation", "--outdir", output, "sdk/python", cwd=source)
+    shutil.rmtree(source)
+    [wheel] = output.glob("*-py3-none-any.whl")
+    return wheel
+
+
+def install(directory, *requirements, interpreter=sys.executable):
+    python = directory / "venv/bin/python"
+    run(interpreter, "-m", "venv", "--without-pip", "venv", cwd=directory)
+    run(
+        sys.executable,
+        "-m",
+        "pip",
+        "--python",
+        python,
+        "install",
+        "--no-compile",
+        *requirements,
+        cwd=directory,
+    )
+    return python
+
+
+def check(python, directory, cluster_dir, pages=QUICKSTARTS[:1]):
+    for page in pages:
+        output = run(python, "-c", blocks(page, "python")[0], cwd=directory, RINGFENCE_DIR=cluster_dir)
+        assert re.fullmatch(r"fence \d+\n", output), page
+    [package] = directory.glob("venv/lib/*/site-packages/ringfence")
+    assert (package / "py.typed").exists()
+    assert_has_migrations(package)
+
+
+def test_wheel(source, tmp_path, cluster_dir):
+    check(install(tmp_path, build_wheel(source)), tmp_path, cluster_dir, QUICKSTARTS)
+
+
+def test_git_url(source, tmp_path, cluster_dir):
+    identity = ["-c", "user.name=test", "-c", "user.email=test@example.com"]
+    for args in (["init"], ["add", "."], [*identity, "commit", "-m", "Test"]):
+        run("git", *args, cwd=source, GIT_CONFIG_GLOBAL="/dev/null")
+    python = install(tmp_path, f"git+{source.as_uri()}#subdirectory=sdk/python")
+    shutil.rmtree(source)
+    check(python, tmp_path, cluster_dir)
+
+
+@pytest.mark.long
+def test_python_3_10(source, tmp_path, cluster_dir, binaries):
+    """With the newest dependencies, every module imports, and the fixtures and the client's tests pass."""
+    assert shutil.which("python3.10"), "run `scripts/setup python310` and `source scripts/lib/env.sh`"
+    wheel = f"{build_wheel(source)}[django,fastapi,postgres,requests,sqlalchemy]"
+    python = install(tmp_path, wheel, "pytest", "pytest-timeout", interpreter="python3.10")
+    check(python, tmp_path, cluster_dir)
+    import_all = (
+        "import pkgutil, ringfence\n"
+        "for module in pkgutil.walk_packages(ringfence.__path__, 'ringfence.'): __import__(module.name)"
+    )
+    run(python, "-c", import_all, cwd=tmp_path)
+    (tmp_path / "test_guide.py").write_text("".join(blocks("guides/pytest.md", "python")))
+    for tests in ("test_guide.py", REPOSITORY / "tests/e2e/sdk_python"):
+        command = [python, "-m", "pytest", tests, "-m", "not long", "--basetemp=temp", "--tb=short"]
+        run(*command, cwd=tmp_path, RINGFENCE_BIN_DIR=str(binaries.ringfence.parent))
