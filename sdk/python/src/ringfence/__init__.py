@@ -1,0 +1,70 @@
+"""The client for ringfence, a lease service with fencing tokens. The guard is in `ringfence.guard`."""
+
+from ._adapters import GatewayAuth, GuardAuth
+from ._attempt import Attempt, current_attempt
+from ._client import AsyncClient, Client
+from ._handles import AsyncLease, AsyncRun, Lease, Run
+from ._jobs import Job
+from ._store import IntentStore
+from ._stream import AsyncStream, Batch, Stream
+from ._types import Approval, Operation, Plan, Scope
+from ._view import LeaseView
+from .errors import (
+    ApprovalDenied,
+    ApprovalPending,
+    Busy,
+    ConfigurationError,
+    Conflict,
+    Error,
+    Failed,
+    Forbidden,
+    Gone,
+    InvalidRequest,
+    JobsFailed,
+    LeaseLost,
+    NotFound,
+    OutcomeUnknown,
+    Stale,
+    Unauthorized,
+    Unavailable,
+)
+
+__all__ = [
+    "Approval",
+    "ApprovalDenied",
+    "ApprovalPending",
+    "AsyncClient",
+    "AsyncLease",
+    "AsyncRun",
+    "AsyncStream",
+    "Attempt",
+    "Batch",
+    "Busy",
+    "Client",
+    "ConfigurationError",
+    "Conflict",
+    "Error",
+    "Failed",
+    "Forbidden",
+    "GatewayAuth",
+    "Gone",
+    "GuardAuth",
+    "IntentStore",
+    "InvalidRequest",
+    "Job",
+    "JobsFailed",
+    "Lease",
+    "LeaseLost",
+    "LeaseView",
+    "NotFound",
+    "Operation",
+    "OutcomeUnknown",
+    "Plan",
+    "Run",
+    "Scope",
+    "Stale",
+    "Stream",
+    "Unauthorized",
+    "Unavailable",
+    "current_attempt",
+]

@@ -1,0 +1,159 @@
+"""The public run and lease classes."""
+
+import threading
+from typing import Generic, TypeVar
+
+from typing_extensions import Self
+
+from ._api import Api, AsyncApi, BlockingApi
+from ._dual import block, dual
+from ._execution import Owner
+from ._hold import AsyncLostEvent
+from ._lease import LeaseState
+from ._once import RunsOnce
+from ._run import RunState
+from ._session import Session
+from ._time import Duration, millis, seconds
+from ._types import WriteSet, entries, present
+from ._view import LeaseView
+
+
+class BaseLease(LeaseView, RunsOnce):
+    def __init__(self, state: LeaseState, wait_s: float = 0) -> None:
+        super().__init__(state)
+        self._wait_s = wait_s
+
+    def _owner(self) -> Owner:
+        return Owner(self._state.run.creator, self._state.run, self._state)
+
+
+class Lease(BaseLease):
+    """A lease that is renewed in the background. Leaving its `with` block after a loss raises `LeaseLost`."""
+
+    @property
+    def lost(self) -> threading.Event:
+        """Set once the lease is lost or released."""
+        return self._state.hold.lost
+
+    def acquire(self) -> Self:
+        """Wait for the lease. Raises `Conflict` if it is still taken after `wait`."""
+        block(self._state.acquire(self._wait_s))
+        return self
+
+    def release(self) -> None:
+        """Release the lease. If no node responds, it expires instead."""
+        block(self._state.release())
+
+    __enter__ = acquire
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        block(self._state.release(check=kind is None))
+
+
+class AsyncLease(BaseLease):
+    """A `Lease` for asyncio."""
+
+    @property
+    def lost(self) -> AsyncLostEvent:
+        """Set once the lease is lost or released."""
+        return AsyncLostEvent(self._state.hold)
+
+    async def acquire(self) -> Self:
+        """Wait for the lease. Cancelling leaves the queue."""
+        await self._state.acquire(self._wait_s)
+        return self
+
+    async def release(self) -> None:
+        """Release the lease, even if this call is cancelled."""
+        await self._state.release()
+
+    __aenter__ = acquire
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        await self._state.release(check=kind is None)
+
+
+L = TypeVar("L", bound=BaseLease)
+
+
+class BaseRun(Api, RunsOnce, Generic[L]):
+    _lease_class: type[L]
+
+    def __init__(self, state: RunState) -> None:
+        self._state = state
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.id or 'not started'}>"
+
+    @property
+    def _session(self) -> Session:
+        return self._state.session
+
+    def _owner(self) -> Owner:
+        return Owner(self._state.creator, self._state)
+
+    @property
+    def id(self) -> str:
+        return self._state.id
+
+    @property
+    def token(self) -> str:
+        """The run's secret credential, for a gateway or a child process."""
+        return str(self._session.token)
+
+    def lease(
+        self,
+        *scopes: WriteSet,
+        ttl: Duration = 10,
+        wait: Duration = 0,
+        purpose: str | None = None,
+        max_hold: Duration | None = None,
+        stall: Duration | None = None,
+        lock_delay: Duration | None = None,
+    ) -> L:
+        """Describe one lease on all `scopes`. A `with` block or `acquire()` acquires it."""
+        request = present(write_set=[entry for each in scopes for entry in entries(each)], purpose=purpose)
+        request.update(millis(ttl=seconds("ttl", ttl), max_hold=max_hold, stall=stall, lock_delay=lock_delay))
+        return self._lease_class(
+            LeaseState(self._state, request, self._session.blocking), seconds("wait", wait)
+        )
+
+    @dual
+    async def end(self) -> None:
+        """End the run and any leases that it still holds."""
+        await self._state.end()
+
+    async def _exit(self, kind: type | None) -> None:
+        await self._state.end(f"raised {kind.__name__}" if kind else "finished")
+
+
+class Run(BaseRun[Lease], BlockingApi):
+    """One execution of an agent or job, with its own credential."""
+
+    _lease_class = Lease
+
+    def start(self) -> Self:
+        """Create the run. After `OutcomeUnknown`, calling this again retries with the same key."""
+        block(self._state.start())
+        return self
+
+    __enter__ = start
+
+    def __exit__(self, kind: type | None, *_: object) -> None:
+        block(self._exit(kind))
+
+
+class AsyncRun(BaseRun[AsyncLease], AsyncApi):
+    """A `Run` for asyncio."""
+
+    _lease_class = AsyncLease
+
+    async def start(self) -> Self:
+        """Create the run. After `OutcomeUnknown`, calling this again retries with the same key."""
+        await self._state.start()
+        return self
+
+    __aenter__ = start
+
+    async def __aexit__(self, kind: type | None, *_: object) -> None:
+        await self._exit(kind)

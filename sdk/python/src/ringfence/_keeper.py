@@ -1,0 +1,152 @@
+"""Background renewal of a run's leases, and notice of their revocation.
+
+It uses threads under asyncio too, so that a blocked event loop loses no lease. The scheduling thread does no
+I/O, so a hung node cannot delay `lost`.
+"""
+
+import threading
+import time
+from collections import OrderedDict
+from dataclasses import replace
+
+from . import _fork
+from ._hold import MIN_INTERVAL_S, Hold
+from ._io import background
+from ._session import ATTEMPT_TIMEOUT_S, Call, Session, backoff_s, log
+from ._stream import REVOCATIONS, Subscription
+from ._time import now
+from ._types import present
+from .errors import Error, Forbidden, Unauthorized
+
+# Shorter than the shortest renewal interval, so new leases need not wake the scheduler. A lease that is
+# released sooner opens no stream.
+MAX_SLEEP_S = 0.25
+MAX_RECENT_REVOCATIONS = 1024
+
+
+def loss_reason(error: Error) -> str | None:
+    """Return a reason if the error means that all of the run's leases are unusable."""
+    return error.code if isinstance(error, Unauthorized | Forbidden) or error.code == "run_ended" else None
+
+
+class Keeper:
+    def __init__(self, session: Session) -> None:
+        self._session = replace(session, blocking=True)
+        self._holds: dict[str, Hold] = {}
+        # A revocation can overtake the response that grants its lease.
+        self._revoked: OrderedDict[str, str] = OrderedDict()
+        self.after_fork()
+        _fork.register(self)
+
+    def after_fork(self) -> None:
+        for hold in self._holds.values():
+            hold.after_fork()
+        self._holds = {}
+        self._lock = threading.RLock()
+        self._scheduling = False
+        self._unanswered: set[tuple[int, float]] = set()
+
+    def add(self, hold: Hold) -> None:
+        with self._lock:
+            self._holds[hold.id] = hold
+            if reason := self._revoked.get(hold.id):
+                hold.end(reason)
+            if not self._scheduling:
+                background("keeper", self._schedule())
+                self._scheduling = True
+
+    def end_all(self, reason: str) -> None:
+        for hold in self._holds.copy().values():
+            hold.end(reason)
+
+    async def _schedule(self) -> None:
+        subscription: Subscription | None = None
+        subscribe_at = now() + MAX_SLEEP_S
+        try:
+            while holds := self._live_holds():
+                if not subscription and now() >= subscribe_at:
+                    subscription = Subscription(self._session, REVOCATIONS)
+                    background("revocations", self._follow(subscription))
+                self._tick(holds)
+                wake_at = min(min(hold.renew_at, hold.deadline) for hold in holds)
+                time.sleep(min(max(wake_at - now(), 0.001), MAX_SLEEP_S))
+        except RuntimeError:
+            log.exception("failed to start a thread; the leases cannot be renewed")
+            with self._lock:
+                self._scheduling = False
+                self.end_all("internal")
+        finally:
+            if subscription:
+                subscription.close()
+
+    def _live_holds(self) -> list[Hold]:
+        if self._session.nodes.closed:
+            self.end_all("client_closed")
+        with self._lock:
+            self._holds = {id_: hold for id_, hold in self._holds.items() if not hold.reason}
+            self._scheduling = bool(self._holds)
+            return list(self._holds.values())
+
+    def _tick(self, holds: list[Hold]) -> None:
+        """If a lease is due, renew it with all others that would be due before its next renewal."""
+        at, nodes = now(), self._session.nodes
+        intervals = [hold.interval_s for hold in holds if hold.renew_at <= at]
+        if not intervals:
+            return
+        horizon = at + min(intervals)
+        batch = [hold for hold in holds if hold.renew_at <= horizon]
+        # Without a response by then, ask another node. This request stays in flight and can still succeed.
+        left_s = min(hold.deadline for hold in batch) - at
+        retry_at = at + min(max(left_s / 3, MIN_INTERVAL_S), ATTEMPT_TIMEOUT_S)
+        for hold in batch:
+            hold.renew_at = retry_at
+        for node, overdue_at in self._unanswered.copy():
+            if overdue_at <= at:
+                nodes.avoid(node)
+        background("renewal", self._renew(batch, nodes.preferred, retry_at))
+
+    async def _renew(self, batch: list[Hold], node: int, retry_at: float) -> None:
+        leases = [present(lease=hold.id, progress=hold.progress) for hold in batch]
+        call = Call("POST", "/v1/leases/renew", {"leases": leases, "grants": True})
+        self._unanswered.add((node, retry_at))
+        try:
+            reply = await self._session.attempt(call, node, 3 * ATTEMPT_TIMEOUT_S)
+        except Error as error:
+            self._failed(batch, node, retry_at, error)
+            return
+        finally:
+            self._unanswered.discard((node, retry_at))
+        for hold, result in zip(batch, reply.body["results"], strict=True):
+            if result.get("grant"):
+                hold.extend(result, reply.sent)
+            elif result.get("error") in ("lease_ended", "run_ended", "not_found", "forbidden"):
+                hold.end(result.get("reason") or result["error"])
+
+    def _failed(self, batch: list[Hold], node: int, retry_at: float, error: Error) -> None:
+        if reason := loss_reason(error):
+            self.end_all(reason)
+            return
+        log.info("failed to renew %d leases; retrying until their deadline: %s", len(batch), error)
+        self._session.nodes.avoid(node)
+        sooner = min(now() + backoff_s(5, error), retry_at)
+        for hold in batch:
+            if hold.renew_at == retry_at:
+                hold.renew_at = sooner
+
+    async def _follow(self, subscription: Subscription) -> None:
+        try:
+            while batch := await subscription.read():
+                for event in batch.events:
+                    self._revoke(event["lease"], event["reason"])
+        except Error as error:
+            # Other errors, such as the 404 of a 0.1.0 node, say nothing about the leases.
+            if isinstance(error, Unauthorized) or error.code == "run_ended":
+                self.end_all(error.code)
+
+    def _revoke(self, lease: str, reason: str) -> None:
+        with self._lock:
+            self._revoked[lease] = reason
+            if len(self._revoked) > MAX_RECENT_REVOCATIONS:
+                self._revoked.popitem(last=False)
+            if hold := self._holds.get(lease):
+                hold.end(reason)

@@ -1,0 +1,256 @@
+"""Requests with failover. One that may have taken effect is never reported as failed."""
+
+import asyncio
+import json
+import logging
+import random
+import re
+import ssl
+import uuid
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlencode
+
+import httpx
+
+from . import _fork
+from ._io import AsyncIo, BlockingIo, Io, background
+from ._time import now
+from ._types import present
+from .errors import ConfigurationError, Error, InvalidRequest, OutcomeUnknown, Unavailable, from_problem
+
+log = logging.getLogger("ringfence")
+
+# A healthy node responds within this time.
+ATTEMPT_TIMEOUT_S = 5.0
+# Shorter than the grace period in which a disconnected waiter keeps its position.
+MAX_BACKOFF_S = 0.25
+UNTRUSTED = "untrusted_certificate"
+NETWORK_ERRORS = (httpx.RequestError, OSError)
+
+
+def new_key() -> str:
+    return str(uuid.uuid4())
+
+
+def key_header(key: str) -> dict[str, str]:
+    if not re.fullmatch("[ -~]{1,255}", key):
+        message = "an idempotency key must have 1 to 255 printable ASCII characters"
+        raise InvalidRequest(message, code="idempotency_key_invalid")
+    # For printable ASCII, JSON and RFC 9651 quote strings alike.
+    return {"Idempotency-Key": json.dumps(key)}
+
+
+def route(template: str, /, *ids: str, **query: Any) -> str:
+    """Fill in a path. No ID can change which route it matches."""
+    for each in ids:
+        if not isinstance(each, str) or not each.strip("."):
+            raise InvalidRequest(f"invalid ID for {template}; pass the object's `id`")
+    path, encoded = template.format(*(quote(each, safe=":@+") for each in ids)), urlencode(present(**query))
+    return f"{path}?{encoded}" if encoded else path
+
+
+def encode(value: Any) -> bytes:
+    try:
+        return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()
+    except (TypeError, ValueError) as error:
+        raise InvalidRequest(f"the value cannot be sent as JSON: {error}") from None
+
+
+def response_error(response: httpx.Response) -> Error:
+    try:
+        problem = response.json()
+    except ValueError:
+        problem = None
+    status = response.status_code
+    if isinstance(problem, dict) and "error" in problem and "category" in problem:
+        error = from_problem(problem)
+        error.in_doubt |= status >= 500 and problem.get("applied") != "no"
+        return error
+    kind = Unavailable if status in (502, 503, 504) else Error
+    message = f"unexpected response with status {status}; check that the URL is a ringfence node"
+    error = kind(message, code="invalid_response", problem={"status": status})
+    error.in_doubt = not 300 <= status < 500
+    return error
+
+
+def is_transient(error: Error) -> bool:
+    return error.code == "rate_limited" or (isinstance(error, Unavailable) and error.code != "storage_full")
+
+
+def backoff_s(failures: int, error: Error) -> float:
+    if error.code in ("rate_limited", "overloaded") and error.problem.get("retry_after_ms"):
+        return float(error.problem["retry_after_ms"]) / 1000
+    return min(0.005 * 2.0 ** min(failures, 10), MAX_BACKOFF_S) * random.uniform(0.5, 1)
+
+
+class Nodes:
+    """The addresses and connection pools that a client shares with its runs."""
+
+    def __init__(self, urls: list[str], tls: ssl.SSLContext, timeout_s: float, compact_grants: bool) -> None:
+        self.urls = urls
+        self.timeout_s = timeout_s
+        self.compact_grants = compact_grants
+        self.preferred = 0
+        self.closed = False
+        self._tls = tls
+        self.after_fork()
+        _fork.register(self)
+
+    def after_fork(self) -> None:
+        self.blocking_io, self.async_io = BlockingIo(self._tls), AsyncIo(self._tls)
+        self.on_close: set[Callable[[], None]] = set()
+
+    def avoid(self, node: int) -> None:
+        if self.preferred == node:
+            self.preferred = (node + 1) % len(self.urls)
+
+
+@dataclass
+class Call:
+    """A request that is safe to resend: it has a key, or is idempotent by itself."""
+
+    method: str
+    path: str
+    body: Any = field(default=None, repr=False)
+    key: str | None = None
+    headers: dict[str, str] = field(default_factory=dict)
+    read_only: bool = False
+    poll_s: float = 0
+
+    def __post_init__(self) -> None:
+        self.content = None if self.body is None else encode(self.body)
+
+
+class Reply(NamedTuple):
+    body: Any
+    sent: float
+    """The send time of the attempt that got this response."""
+
+
+@dataclass(frozen=True)
+class Session:
+    """One credential and one way to wait."""
+
+    nodes: Nodes
+    token: str | None = field(repr=False)
+    blocking: bool
+
+    @property
+    def io(self) -> Io:
+        return self.nodes.blocking_io if self.blocking else self.nodes.async_io
+
+    def build(self, call: Call, node: int, timeout_s: float) -> httpx.Request:
+        if self.nodes.closed:
+            raise Error("the client is closed; create a new one", code="client_closed")
+        headers = dict(call.headers)
+        if self.token:
+            headers["Authorization"] = f"Bearer {self.token}"
+        elif call.path.startswith("/v1/"):
+            raise ConfigurationError("no credential; pass token, or set RINGFENCE_TOKEN or RINGFENCE_DIR")
+        if call.key is not None:
+            headers.update(key_header(call.key))
+        if call.content:
+            headers["Content-Type"] = "application/json"
+        if self.nodes.compact_grants:
+            headers["Prefer"] = ", ".join(filter(None, [headers.get("Prefer"), "compact-grant"]))
+        limits = {"connect": timeout_s, "write": timeout_s, "read": timeout_s + call.poll_s}
+        url = self.nodes.urls[node] + call.path
+        return httpx.Request(
+            call.method, url, headers=headers, content=call.content, extensions={"timeout": limits}
+        )
+
+    async def attempt(self, call: Call, node: int, timeout_s: float) -> Reply:
+        """Send a call once."""
+        request, sent = self.build(call, node, timeout_s), now()
+        try:
+            response = await self.io.send(request)
+        except NETWORK_ERRORS as cause:
+            raise self.network_error(node, cause) from None
+        if response.is_success:
+            try:
+                return Reply(response.json() if response.content else None, sent)
+            except ValueError:
+                pass
+        raise response_error(response)
+
+    def network_error(self, node: int, cause: Exception) -> Error:
+        message = f"{self.nodes.urls[node]}: {str(cause) or type(cause).__name__}"
+        if "CERTIFICATE_VERIFY_FAILED" in message:
+            return Unavailable(f"{message}; check ca_file or RINGFENCE_CA_FILE", code=UNTRUSTED)
+        error = Unavailable(message)
+        error.in_doubt = not isinstance(cause, httpx.ConnectError | httpx.ConnectTimeout)
+        return error
+
+    async def send(self, call: Call, extra_s: float = 0) -> Reply:
+        """Send a call to one node after another, for the client's timeout plus `extra_s`."""
+        nodes, failures, in_doubt = self.nodes, 0, False
+        untrusted: set[int] = set()
+        deadline = now() + nodes.timeout_s + extra_s
+        patience_s = min(nodes.timeout_s / min(len(nodes.urls), 3), ATTEMPT_TIMEOUT_S)
+        while True:
+            node = nodes.preferred
+            try:
+                return await self.attempt(call, node, max(min(patience_s, deadline - now()), 0.01))
+            except Error as raised:
+                error = raised
+            failures += 1
+            in_doubt |= error.in_doubt and call.method != "GET" and not call.read_only
+            if error.in_doubt or isinstance(error, Unavailable):
+                nodes.avoid(node)
+            if error.code == UNTRUSTED:
+                untrusted.add(node)
+                if len(untrusted) == len(nodes.urls):
+                    error = ConfigurationError(str(error), code=UNTRUSTED)
+            delay_s = backoff_s(failures, error)
+            if not is_transient(error) or now() + delay_s >= deadline:
+                raise _final_error(call, error, in_doubt)
+            log.debug("retrying %s %s: %s", call.method, call.path.partition("?")[0], error)
+            await self.io.sleep(delay_s)
+
+    async def get(self, path: str) -> Any:
+        return (await self.send(Call("GET", path))).body
+
+    async def post(self, path: str, body: Any, key: str | None = None) -> Any:
+        return (await self.send(Call("POST", path, body, key))).body
+
+    async def pages(self, template: str, /, *ids: str, **query: Any) -> AsyncIterator[Any]:
+        while True:
+            page = await self.get(route(template, *ids, **query))
+            for item in page["items"]:
+                yield item
+            if not page.get("next_cursor"):
+                return
+            query.update(cursor=page["next_cursor"], after=None)
+
+    async def clean_up(self, call: Call) -> Any:
+        """Send a call whose failure must not mask the caller's own outcome. Return the body or the error."""
+        try:
+            return (await self.send(call)).body
+        except Error as error:
+            if is_transient(error) or error.in_doubt:
+                log.warning("%s %s failed, so cleanup is left to expiry: %s", call.method, call.path, error)
+            return error
+        except asyncio.CancelledError:
+            # The event loop and the client may both be about to close.
+            background("cleanup", _send_detached(self, call), daemon=False)
+            raise
+
+
+async def _send_detached(session: Session, call: Call) -> None:
+    shared = session.nodes
+    nodes = Nodes(shared.urls, shared._tls, shared.timeout_s, shared.compact_grants)
+    await replace(session, nodes=nodes, blocking=True).clean_up(call)
+    await nodes.blocking_io.close()
+
+
+def _final_error(call: Call, error: Error, in_doubt: bool) -> Error:
+    inconclusive = error.in_doubt or error.status is None or error.status >= 500 or is_transient(error)
+    if in_doubt and inconclusive and not isinstance(error, OutcomeUnknown):
+        advice = "retry with the same key" if call.key else "retry the request"
+        error = OutcomeUnknown(f"the outcome of {call.method} {call.path} is unknown; {advice} ({error})")
+    elif error.code == "unreachable":
+        error = Unavailable(f"no node responded; check the URLs and that the cluster is running ({error})")
+    error.key, error.in_doubt = call.key, in_doubt
+    return error

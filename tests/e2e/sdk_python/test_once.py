@@ -1,0 +1,174 @@
+"""Run-once functions, across errors, races and crashes."""
+
+import signal
+from unittest.mock import Mock
+
+import pytest
+import ringfence
+
+from harness import wait_until
+from harness.gateway import DROP, Reply
+
+from .support import GATED, SCOPE, approve, pending
+
+CRASHING = """
+    @client.once("group/on-call", "add", slot="{ticket}", store="intents", ttl=2)
+    def add(ticket, member="bob"):
+        print(ringfence.current_attempt().key)
+        %s
+    add("T-1")
+"""
+
+
+@pytest.fixture
+def effect():
+    return Mock(return_value="added")
+
+
+@pytest.fixture
+def define(client, effect, tmp_path):
+    def make(owner=client, store="intents", slot="{ticket}", **options):
+        @owner.once(SCOPE, "add", slot=slot, store=tmp_path / store, **options)
+        def add(ticket, member="bob"):
+            return effect(ringfence.current_attempt().key)
+
+        return add
+
+    return make
+
+
+def states(client):
+    return [operation["state"] for operation in client.operations()]
+
+
+def test_slot_runs_once_and_rejects_other_arguments(client, define, effect):
+    add = define()
+    assert add("T-1") == add(ticket="T-1", member="bob") == "added"
+    with pytest.raises(ringfence.Conflict, match="fingerprint_conflict"):
+        add("T-1", "eve")
+    add("T-2")
+    assert effect.call_count == 2 and states(client) == ["succeeded"] * 2
+
+
+@pytest.mark.parametrize("owner", ["client", "run", "lease"])
+def test_concurrent_calls_run_once(client, run, define, effect, pool, owner):
+    add = define({"client": client, "run": run}.get(owner) or run.lease(SCOPE).acquire())
+    assert list(pool.map(add, ["T-1"] * 4)) == ["added"] * 4
+    assert effect.call_count == 1
+
+
+def test_business_key_deduplicates_across_stores(define, effect):
+    assert [define(store=store, business_key="{ticket}")("T-1") for store in "ab"] == ["added"] * 2
+    assert effect.call_count == 1
+
+
+def test_declared_failure_is_replayed(client, define, effect):
+    effect.side_effect = ringfence.Failed("no such user")
+    for _ in range(2):
+        with pytest.raises(ringfence.Failed, match="no such user"):
+            define()("T-1")
+    assert effect.call_count == 1 and states(client) == ["failed"]
+
+
+def test_exception_is_unknown_until_resolved(client, define, effect):
+    effect.side_effect = [TimeoutError(), ringfence.Failed("stale")]
+    with pytest.raises(TimeoutError):
+        define()("T-1")
+    for idempotent in (False, True):
+        with pytest.raises(ringfence.OutcomeUnknown) as raised:
+            define(idempotent=idempotent)("T-1")
+    client.resolve_operation(raised.value.problem["operation"], "succeeded", {"body": 7}, evidence="checked")
+    assert define()("T-1") == 7
+
+
+def test_crash_in_the_function_is_unknown_or_retried_with_its_key(client, define, effect, script):
+    process = script(CRASHING % "os.kill(os.getpid(), 9)")
+    assert process.wait() == -signal.SIGKILL, process.stderr
+    with pytest.raises(ringfence.OutcomeUnknown):
+        define()("T-1")
+    effect.assert_not_called()
+    assert define(idempotent=True)("T-1") == "added"
+    effect.assert_called_once_with(process.stdout.strip())
+    assert states(client) == ["succeeded"]
+
+
+def test_crash_before_the_report_replays(client, define, effect, script, relay):
+    relay.before = lambda request: DROP if request.path.endswith("/complete") else None
+    process = script(CRASHING % "return 'first'", RINGFENCE_URL=relay.url)
+    wait_until("it reports", lambda: any(each.path.endswith("/complete") for each in relay.requests))
+    process.kill()
+    assert define()("T-1") == "first" and states(client) == ["succeeded"]
+    effect.assert_not_called()
+
+
+def test_failed_report_is_repeated_by_the_next_call(client, connect, define, effect, relay):
+    relay.before = lambda request: Reply(500) if request.path.endswith("/complete") else None
+    assert define(connect(url=relay.url))("T-1") == "added" and states(client) == ["unknown"]
+    assert define()("T-1") == "added" and states(client) == ["succeeded"]
+    assert effect.call_count == 1
+
+
+def test_crash_while_awaiting_approval_resumes(client, connect, tenant, define, script):
+    tenant.set_rules(GATED)
+    process = script(CRASHING % "pass")
+    pending(client)
+    process.kill()
+    with pytest.raises(ringfence.ApprovalPending):
+        define(approval_wait=0)("T-1")
+    assert list(client.leases()) == []
+    approve(connect("approver"))
+    assert define()("T-1") == "added" and len(list(client.approvals())) == 1
+
+
+def test_denial_is_final(connect, tenant, define, effect):
+    tenant.set_rules(GATED)
+    add = define(on_approval=lambda approval: connect("approver").deny(approval["id"], "change freeze"))
+    for _ in range(2):
+        with pytest.raises(ringfence.ApprovalDenied, match="change freeze"):
+            add("T-1")
+    effect.assert_not_called()
+
+
+def test_allowance_covers_its_run(connect, tenant, run, define):
+    tenant.set_rules({"scope": "group/**", "approval": "per_run"})
+    connect("approver").allow(run.id, [SCOPE], count=1)
+    assert define(run, expected_version="1", approval_wait=0)("T-1") == "added"
+
+
+def test_result_is_recorded_after_the_run_is_revoked(client, run, define, effect):
+    effect.side_effect = lambda _: (
+        client.revoke_run(run.id, "test") and ringfence.current_attempt().lost.wait(60)
+    )
+    assert define(run)("T-1") is True and states(client) == ["succeeded"]
+
+
+def test_store_prevents_a_repeat_that_the_cluster_would_allow(cluster, tenant, define, effect):
+    effect.side_effect = TimeoutError
+    with pytest.raises(TimeoutError):
+        define()("T-1")
+    token = cluster.role("orchestrator", "renamed", tenant.name).token
+    with ringfence.Client(cluster.urls, token) as other, pytest.raises(ringfence.OutcomeUnknown):
+        define(other)("T-1")
+    assert effect.call_count == 1
+
+
+def test_result_that_the_cluster_cannot_store_still_succeeds(client, define, effect):
+    effect.side_effect = ["x" * 300_000, 2**70, object()]
+    for _ in range(2):
+        assert len(define()("large")) == 300_000 and define()("inexact") == 2**70
+        with pytest.raises(ringfence.Gone, match="succeeded, but"):
+            define()("opaque")
+    assert states(client) == ["succeeded"] * 3
+
+
+def test_bad_slot_command_or_store_runs_nothing(define, effect, tmp_path):
+    for slot, ticket in [("{typo}", "T-1"), ("{ticket}", None), ("{ticket}", ""), ("a", object())]:
+        with pytest.raises(ringfence.InvalidRequest):
+            define(slot=slot)(ticket)
+    [key] = tmp_path.glob("intents/*.key")
+    key.write_text("{")
+    for store in ("intents", key):
+        with pytest.raises(ringfence.Error) as raised:
+            define(slot="a", store=store)("T-1")
+        assert raised.value.code == "intent_store"
+    effect.assert_not_called()
