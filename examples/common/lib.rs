@@ -1,12 +1,15 @@
 //! Setup shared by the example services: options, guard and listener.
-pub mod cluster;
 pub mod store;
 
 use axum::Router;
 use clap::Parser;
-use ringfence_guard::protocol::body::TargetEvent;
-use ringfence_guard::{Guard, http::GuardLayer, protocol::Tenant};
-use std::{error::Error, net::SocketAddr};
+use ringfence_guard::{
+    Guard, Verifier,
+    cluster::{self, Client, SharedStore},
+    http::GuardLayer,
+    protocol::Tenant,
+};
+use std::{error::Error, io::Write, net::SocketAddr, sync::Arc};
 
 /// An example target for ringfence.
 #[derive(Debug, Clone, Parser)]
@@ -31,18 +34,37 @@ pub struct Options {
 
 impl Options {
     /// Creates a guard that trusts the cluster's keys.
-    pub async fn guard(&self) -> Result<Guard, Box<dyn Error>> {
-        cluster::guard(self.cluster.clone(), self.tenant.clone()).await
+    pub async fn guard(&self, store: impl SharedStore) -> Result<Guard, Box<dyn Error>> {
+        guard(&self.cluster, self.token.as_deref(), self.tenant.clone(), store).await
     }
 
     /// Serves `routes` behind the guard until the process stops.
-    pub async fn serve<E: std::fmt::Debug>(
-        self,
-        guard: Guard,
-        routes: Router,
-        record: impl AsyncFn(Vec<TargetEvent>) -> Result<(), E>,
-    ) -> Result<(), Box<dyn Error>> {
-        let serving = cluster::serve(self.listen, routes.route_layer(GuardLayer::new(guard).with_previews()));
-        tokio::try_join!(serving, cluster::follow(&self.cluster, self.token.as_deref(), record)).map(drop)
+    pub async fn serve(self, guard: Guard, routes: Router) -> Result<(), Box<dyn Error>> {
+        serve(self.listen, routes.route_layer(GuardLayer::new(guard).with_previews())).await
     }
+}
+
+/// Connects a guard to the cluster. Without a token, it only fetches the keys.
+pub async fn guard(
+    nodes: &[String],
+    token: Option<&str>,
+    tenant: Tenant,
+    store: impl SharedStore,
+) -> Result<Guard, Box<dyn Error>> {
+    tracing_subscriber::fmt()
+        .with_max_level(tracing_subscriber::filter::LevelFilter::WARN)
+        .with_writer(std::io::stderr)
+        .init();
+    let client = Client::builder().nodes(nodes);
+    Ok(match token {
+        Some(token) => Guard::connect(client.token(token).build()?, tenant, store).await?,
+        None => Guard::new(Verifier::new(Arc::new(cluster::keys(client.build()?).await?), tenant)),
+    })
+}
+
+/// Prints the listen address and serves until the process stops.
+pub async fn serve(listen: SocketAddr, service: Router) -> Result<(), Box<dyn Error>> {
+    let listener = tokio::net::TcpListener::bind(listen).await?;
+    writeln!(std::io::stdout(), "listening http://{}", listener.local_addr()?)?;
+    Ok(axum::serve(listener, service).await?)
 }

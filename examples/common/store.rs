@@ -23,15 +23,11 @@ pub struct Store {
 impl Store {
     /// Creates the tables and serves `routes` until the process stops.
     pub async fn serve(options: Options, tables: &str, routes: Router<Self>) -> Result<(), Box<dyn Error>> {
-        let guard = options.guard().await?;
         let db = sqlite::open(&options.db)?;
         db.execute_batch(tables)?;
-        let store = Self { guard: guard.clone(), db: Arc::new(Mutex::new(db)) };
-        let record = async |events: Vec<_>| {
-            let store = store.clone();
-            run_to_end(move || store.guard.apply_events(sqlite::begin(&mut store.db())?, &events)).await
-        };
-        options.serve(guard, routes.with_state(store.clone()), record).await
+        let db = Arc::new(Mutex::new(db));
+        let guard = options.guard(Arc::clone(&db)).await?;
+        options.serve(guard.clone(), routes.with_state(Self { guard, db })).await
     }
 
     /// Locks the connection.

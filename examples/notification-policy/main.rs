@@ -3,10 +3,15 @@
 //!
 //! `cargo run --example notification-policy -- --cluster http://127.0.0.1:7101 --db policies.sqlite`
 use clap::Parser;
-use example_common::cluster;
+use example_common::{guard, serve};
 use example_notification_policy::{router, unguarded};
 use ringfence_guard::{protocol::Tenant, sqlite};
-use std::{error::Error, net::SocketAddr, path::PathBuf};
+use std::{
+    error::Error,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+};
 
 #[derive(Parser)]
 struct Options {
@@ -35,12 +40,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let options = Options::parse();
     let db = sqlite::open(&options.db)?;
     if options.unguarded {
-        return cluster::serve(options.listen, unguarded::router(db)?).await;
+        return serve(options.listen, unguarded::router(db)?).await;
     }
-    let guard = cluster::guard(options.cluster.clone(), options.tenant).await?;
-    let follower = std::cell::RefCell::new(sqlite::open(&options.db)?);
-    let record =
-        async |events: Vec<_>| guard.apply_events(sqlite::begin(&mut follower.borrow_mut())?, &events);
-    let following = cluster::follow(&options.cluster, options.token.as_deref(), record);
-    tokio::try_join!(cluster::serve(options.listen, router(guard.clone(), db)?), following).map(drop)
+    let store = Arc::new(Mutex::new(sqlite::open(&options.db)?));
+    let guard = guard(&options.cluster, options.token.as_deref(), options.tenant, store).await?;
+    serve(options.listen, router(guard, db)?).await
 }

@@ -9,8 +9,6 @@
 //!
 //! `cargo run --example releases -- --cluster http://127.0.0.1:7101 --db "host=localhost user=me
 //! dbname=releases"`
-mod receipts;
-
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router, routing::get};
@@ -54,33 +52,20 @@ struct Service {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let Arguments { options } = Arguments::parse();
-    // With a token, the service also sends a receipt of each decision to the audit journal.
-    let token = options.token.clone();
-    let mut guard = options.guard().await?;
-    if token.is_some() {
-        // This key is ephemeral. A production service would persist its key and publish the public key.
-        guard = guard.with_receipts(Signer25519::from_seed(&rand::random()));
-    }
-    let cluster = token.map(|token| ringfence_client::Client::new(&options.cluster, &token)).transpose()?;
     let (mut client, connection) = tokio_postgres::connect(&options.db, NoTls).await?;
     let connection =
         async { Err(connection.await.err().map_or("the database connection was closed".into(), Into::into)) };
     let serve = async {
         postgres::migrate(&mut client).await?;
         client.batch_execute(TABLE).await?;
-        let service = Service { guard: guard.clone(), db: Arc::new(Mutex::new(client)) };
-        let routes = Router::new().route("/v1/releases/{id}", get(read).put(put)).with_state(service.clone());
-        let record = async |events: Vec<_>| {
-            service.guard.apply_events_in(postgres::begin(&mut *service.db.lock().await), &events).await
-        };
-        let served = options.serve(guard, routes, record);
-        match &cluster {
-            None => served.await,
-            Some(cluster) => {
-                let sending = receipts::send(&service.guard, &service.db, cluster);
-                tokio::select! { ended = served => ended, failed = sending => failed }
-            }
+        let db = Arc::new(Mutex::new(client));
+        let mut guard = options.guard(Arc::clone(&db)).await?;
+        if options.token.is_some() {
+            // This key is ephemeral. A production service would persist its key and publish the public key.
+            guard = guard.with_receipts(Signer25519::from_seed(&rand::random()));
         }
+        let routes = Router::new().route("/v1/releases/{id}", get(read).put(put));
+        options.serve(guard.clone(), routes.with_state(Service { guard, db })).await
     };
     // Exit if the database connection is lost, so that a supervisor restarts the service.
     tokio::select! { ended = serve => ended, lost = connection => lost }

@@ -70,6 +70,8 @@ enum Command {
     #[command(hide = true)]
     DemoAgent(demo::AgentArgs),
     #[command(hide = true)]
+    DemoTarget(demo::target::TargetArgs),
+    #[command(hide = true)]
     Supervise(exec::supervisor::SuperviseArgs),
     #[command(subcommand)]
     Run(run::RunCommand),
@@ -161,6 +163,7 @@ fn execute(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Serve(args) => serve::run(args),
         Command::Up(args) => block_on(up::run(args)),
         Command::Demo(args) => block_on(demo::run(args)),
+        Command::DemoTarget(args) => block_on(demo::target::run(args, &target)),
         Command::DemoAgent(args) => block_on(demo::agent(args, &target)),
         Command::Supervise(args) => block_on(exec::supervisor::run(args)),
         Command::Run(command) => block_on(run::run(command, &target, output)),

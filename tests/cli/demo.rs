@@ -10,9 +10,6 @@ use std::{
 };
 
 fn demo(temporary: &Path) -> Command {
-    let target =
-        Path::new(env!("CARGO_BIN_EXE_ringfence")).with_file_name("examples").join("notification-policy");
-    assert!(target.exists(), "{} is missing: run `cargo build --examples` first", target.display());
     let mut demo = ringfence();
     demo.arg("demo").env("TMPDIR", temporary);
     demo

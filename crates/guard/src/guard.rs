@@ -37,6 +37,9 @@ pub struct Guard {
     expiry: Expiry,
     keeping: RetentionConfig,
     receipts: Option<Arc<Signer25519>>,
+    /// The tasks of [`Guard::connect`], which stop when the last clone is dropped.
+    #[cfg(feature = "cluster")]
+    _tasks: Option<Arc<tokio::task::JoinSet<()>>>,
 }
 
 /// Retention limits for stored responses.
@@ -82,6 +85,8 @@ impl Guard {
             expiry: Expiry::default(),
             keeping: RetentionConfig::default(),
             receipts: None,
+            #[cfg(feature = "cluster")]
+            _tasks: None,
         }
     }
 
@@ -106,6 +111,11 @@ impl Guard {
     pub fn with_receipts(mut self, signer: Signer25519) -> Self {
         self.receipts = Some(Arc::new(signer));
         self
+    }
+
+    #[cfg(feature = "cluster")]
+    pub(crate) fn with_tasks(self, tasks: tokio::task::JoinSet<()>) -> Self {
+        Self { _tasks: Some(Arc::new(tasks)), ..self }
     }
 
     /// Sets the time source.

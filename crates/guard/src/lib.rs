@@ -64,7 +64,7 @@
 //!
 //! The cluster publishes an event when a lease is granted or ends, or an approval is withdrawn
 //! (`GET /v1/fences?withdrawals=true`). Pass the events to [`Guard::apply_events`] to reject stale holders even
-//! before a newer holder writes. With `ringfence-client`:
+//! before a newer holder writes. `Guard::connect` (feature `cluster`) does this. To do it yourself:
 //!
 //! ```text
 //! let mut stream = client.target_events(saved_revision);
@@ -107,14 +107,17 @@
 //! # Features
 //!
 //! No features are enabled by default. The base crate provides the checks, offline verification and an
-//! in-memory store for tests. No feature adds an HTTP server or client.
+//! in-memory store for tests. No feature adds an HTTP server.
 //!
-//! - `sqlite`, `postgres`, `sqlx`: store high-water marks and operation records in the service's database.
+//! - `sqlite`, `postgres`, `sqlx`, `sled`: store high-water marks and operation records in the service's database.
+//! - `cluster`: `Guard::connect`, which adds an HTTP client.
 //! - `tracing`: emit an event for each decision.
 //! - `axum`: a tower layer, extractors and responses.
 mod admission;
 pub mod amount;
 pub mod clock;
+#[cfg(feature = "cluster")]
+pub mod cluster;
 mod deprecated;
 pub mod effects;
 mod error;
@@ -148,6 +151,8 @@ pub use refusal::{MissingPrecondition, Reason, Refusal, StaleCause, Unauthentica
 pub use ringfence_protocol as protocol;
 #[cfg(any(feature = "postgres", feature = "sqlx"))]
 pub use store::postgres;
+#[cfg(feature = "sled")]
+pub use store::sled::SledStore;
 #[cfg(feature = "sqlite")]
 pub use store::sqlite;
 pub use store::{MemoryStore, Transaction};
@@ -156,8 +161,17 @@ pub use verify::{VerifiedApproval, VerifiedGrant, Verifier};
 pub use write::Write;
 
 /// Compiles the examples in the guides.
-#[cfg(all(doctest, feature = "axum", feature = "postgres", feature = "sqlite", feature = "sqlx"))]
+#[cfg(all(
+    doctest,
+    feature = "axum",
+    feature = "cluster",
+    feature = "sled",
+    feature = "postgres",
+    feature = "sqlite",
+    feature = "sqlx"
+))]
 #[doc = include_str!("../../../docs/guides/guard.md")]
 #[doc = include_str!("../../../docs/guides/guard-postgres.md")]
 #[doc = include_str!("../../../docs/guides/external-effects.md")]
+#[doc = include_str!("../../../docs/guides/guard-sled.md")]
 struct Guide;

@@ -4,10 +4,10 @@
 //! `--keep` is set.
 mod collision;
 mod context;
-mod example;
 mod failover;
 mod lost_response;
 mod paused;
+pub(crate) mod target;
 mod testbed;
 mod wire;
 
@@ -20,7 +20,7 @@ use wire::print_line;
 
 /// Demonstrate a write conflict, a stale holder, a leader failure and a lost response.
 ///
-/// Starts a local cluster and the example target, prints the requests and responses, and ends with one result
+/// Starts a local cluster and a guarded service, prints the requests and responses, and ends with one result
 /// per scenario. Exits with 0 only if all scenarios pass.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -33,8 +33,7 @@ pub(crate) struct DemoArgs {
     /// Directory for data and logs. Default: a temporary directory.
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Executable of the target. Default: `examples/notification-policy` next to this executable, built if
-    /// missing.
+    /// Executable with the options and API of `examples/notification-policy`. Default: a built-in target.
     #[arg(long)]
     target_bin: Option<PathBuf>,
 }

@@ -1,5 +1,5 @@
-//! Starts and stops the demo's processes: a local cluster and the example target.
-use super::{DemoArgs, example, wire::print_line};
+//! Starts and stops the demo's processes: a local cluster and the target.
+use super::{DemoArgs, wire::print_line};
 use crate::{
     cli::{failure::Failure, local::ClusterFile},
     ids,
@@ -57,19 +57,30 @@ impl Testbed {
     /// # Errors
     /// Fails if either does not start.
     pub(super) async fn start(&mut self, args: &DemoArgs) -> Result<(ClusterFile, String), Failure> {
-        let binary = example::target_binary(args.target_bin.as_deref()).await?;
+        if let Some(file) = args.target_bin.as_ref().filter(|file| !file.is_file()) {
+            return Err(Failure::Local(format!(
+                "target executable {} not found; check --target-bin",
+                file.display()
+            )));
+        }
         print_line(&format!("Starting a cluster of three nodes in {} …", self.dir.display()))?;
         let me = std::env::current_exe()
             .map_err(|error| Failure::local("failed to locate the ringfence executable", error))?;
-        let mut up = Command::new(me);
+        let mut up = Command::new(&me);
         up.args(["up", "--port", "0", "--dir"]).arg(&self.dir);
         let ready = start(&mut self.up, up, &self.dir.join("up.log"), "ready ").await?;
         let file = ClusterFile::read(&self.dir)?;
-        print_line(&format!("Starting the target {} …", binary.display()))?;
-        let mut target = Command::new(&binary);
-        target
-            .args(["--listen", "127.0.0.1:0", "--cluster", &ready, "--db"])
-            .arg(self.dir.join("policies.sqlite"));
+        print_line("Starting the target …")?;
+        let mut target = Command::new(args.target_bin.as_ref().unwrap_or(&me));
+        if args.target_bin.is_some() {
+            target
+                .args(["--listen", "127.0.0.1:0", "--cluster", &ready, "--db"])
+                .arg(self.dir.join("policies.sqlite"));
+        } else {
+            // The user's environment may name another cluster.
+            target.env_remove("RINGFENCE_TOKEN").env("RINGFENCE_DIR", &self.dir);
+            target.args(["demo-target", "--url", &ready, "--db"]).arg(self.dir.join("policies.sled"));
+        }
         self.target_url = start(&mut self.target, target, &self.dir.join("target.log"), "listening ").await?;
         print_line(&format!(
             "The cluster is at {}\nThe target is at {}",

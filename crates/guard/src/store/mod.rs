@@ -3,6 +3,8 @@
 mod memory;
 #[cfg(any(feature = "postgres", feature = "sqlx"))]
 pub mod postgres;
+#[cfg(feature = "sled")]
+pub mod sled;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
 

@@ -24,10 +24,10 @@ on_every_store!(
     action_requiring_approval_is_rejected_without_one,
     approval_authorizes_only_the_approved_operation,
     approval_is_consumed_only_once,
-    a_retry_uses_the_approval_of_its_first_attempt,
     each_step_of_an_approved_operation_executes_once,
     approval_expires_without_leeway,
-    text_excluded_from_the_command_does_not_invalidate_an_approval,
+    text_excluded_from_the_command_does_not_invalidate_an_approval;
+    a_retry_uses_the_approval_of_its_first_attempt,
 );
 
 impl<S: Bench> Stage<S> {

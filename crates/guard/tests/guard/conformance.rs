@@ -249,8 +249,15 @@ fn fence(number: u64) -> Option<Fence> {
     Fence::new(number)
 }
 
+/// The cases after `;` claim external effects, which the sled store rejects.
 macro_rules! on_every_store {
-    ($($name:ident),* $(,)?) => {
+    ($($name:ident),* $(,)? $(; $($external:ident),* $(,)?)?) => {
+        on_every_store!(@others $($name)* $($($external)*)?);
+        mod sled_store {
+            $( #[test] fn $name() { super::$name::<crate::with_sled::Sled>(); } )*
+        }
+    };
+    (@others $($name:ident)*) => {
         mod memory {
             $( #[test] fn $name() { super::$name::<ringfence_guard::MemoryStore<i64>>(); } )*
         }

@@ -178,6 +178,7 @@ proptest! {
     ) {
         play::<MemoryStore<i64>>(&processes);
         play::<Connection>(&processes);
+        play::<crate::with_sled::Sled>(&processes);
     }
 }
 

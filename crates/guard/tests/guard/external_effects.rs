@@ -7,7 +7,7 @@ use ringfence_guard::{
     protocol::{ErrorCode, Mode, OperationState, Problem},
 };
 
-on_every_store!(
+on_every_store!(;
     retry_waits_for_the_first_attempt_and_replays_its_response,
     crash_leaves_an_unknown_outcome_that_is_not_retried,
     only_one_caller_is_asked_to_look_up_an_unknown_outcome,

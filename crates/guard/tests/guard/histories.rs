@@ -308,8 +308,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
-    fn sqlite_and_memory_make_the_same_decisions(history in prop::collection::vec(step(), 1..60)) {
-        prop_assert_eq!(play::<MemoryStore<i64>>(&history), play::<Connection>(&history));
+    fn sqlite_sled_and_memory_make_the_same_decisions(history in prop::collection::vec(step(), 1..60)) {
+        let expected = play::<MemoryStore<i64>>(&history);
+        prop_assert_eq!(&expected, &play::<Connection>(&history));
+        prop_assert_eq!(&expected, &play::<crate::with_sled::Sled>(&history));
     }
 }
 

@@ -16,7 +16,9 @@ mod operations;
 mod payers;
 mod postgres;
 mod receipts;
+mod sdk_agreement;
 mod sqlite;
+mod with_sled;
 mod with_sqlx;
 
 use ringfence_testkit::{issuer as cluster, postgres as server};

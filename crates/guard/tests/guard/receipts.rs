@@ -22,7 +22,7 @@ on_every_store!(
     outbox_message_is_committed_atomically_with_its_write,
     tenants_sharing_a_database_have_separate_outboxes_and_retention,
     receiver_id_of_an_outbox_message_is_linked_to_its_operation,
-    final_rejection_records_no_change,
+    final_rejection_records_no_change;
     each_transition_of_an_external_effect_has_a_receipt,
 );
 

@@ -3,7 +3,6 @@ mod abrupt;
 mod actions;
 mod late_holders;
 mod preconditions;
-mod python;
 mod retries;
 mod target;
 mod writes;

@@ -1,0 +1,100 @@
+//! Access to the service's store from the background tasks.
+use crate::{
+    Guard, Transaction,
+    effects::outbox::{PendingMessage, RECEIPTS},
+};
+use ringfence_protocol::body::TargetEvent;
+use std::error::Error;
+#[cfg(any(feature = "sqlite", feature = "sled", feature = "postgres"))]
+use std::sync::Arc;
+
+const RECEIPT_BATCH: u32 = 100;
+
+/// The result of a [`StoreTask`].
+pub type TaskResult = Result<Vec<PendingMessage>, Box<dyn Error + Send + Sync>>;
+
+/// A database in which [`Guard::connect`] can begin transactions. Implement it to use another connection pool.
+pub trait SharedStore: Send + Sync + 'static {
+    /// Begins a transaction and passes it to [`StoreTask::run`].
+    fn run(&self, task: StoreTask) -> impl Future<Output = TaskResult> + Send;
+}
+
+/// Background work that needs one transaction.
+#[derive(Debug)]
+pub struct StoreTask {
+    pub(super) guard: Guard,
+    pub(super) work: Work,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Work {
+    Apply(Vec<TargetEvent>),
+    /// The last events of the stream's initial snapshot.
+    FinishSnapshot(Vec<TargetEvent>),
+    ReadReceipts,
+    Acknowledge(u64),
+}
+
+impl StoreTask {
+    /// Does the work and commits.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn run<S: Transaction<Error: Error + Sync + 'static>>(&self, transaction: S) -> TaskResult {
+        match &self.work {
+            Work::Apply(events) | Work::FinishSnapshot(events) => {
+                self.guard.apply_events_in(transaction, events).await?;
+            }
+            Work::ReadReceipts => return Ok(self.guard.outbox(transaction, RECEIPTS, RECEIPT_BATCH).await?),
+            Work::Acknowledge(number) => self.guard.sent(transaction, &[*number]).await?,
+        }
+        Ok(Vec::new())
+    }
+}
+
+#[cfg(any(feature = "sqlite", feature = "sled"))]
+async fn locked<T: Send + 'static>(
+    store: &Arc<std::sync::Mutex<T>>,
+    work: impl FnOnce(&mut T) -> TaskResult + Send + 'static,
+) -> TaskResult {
+    let store = Arc::clone(store);
+    tokio::task::spawn_blocking(move || {
+        work(&mut store.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
+    })
+    .await?
+}
+
+#[cfg(feature = "sqlite")]
+impl SharedStore for Arc<std::sync::Mutex<rusqlite::Connection>> {
+    async fn run(&self, task: StoreTask) -> TaskResult {
+        locked(self, move |db| crate::store::poll_once(task.run(crate::sqlite::begin(db)?))).await
+    }
+}
+
+#[cfg(feature = "sled")]
+impl SharedStore for Arc<std::sync::Mutex<crate::SledStore>> {
+    async fn run(&self, task: StoreTask) -> TaskResult {
+        locked(self, move |store| {
+            let messages = crate::store::poll_once(task.run(store.begin()?))?;
+            if matches!(task.work, Work::FinishSnapshot(_)) {
+                store.mark_reseeded(&task.guard);
+            }
+            Ok(messages)
+        })
+        .await
+    }
+}
+
+#[cfg(feature = "postgres")]
+impl SharedStore for Arc<tokio::sync::Mutex<tokio_postgres::Client>> {
+    async fn run(&self, task: StoreTask) -> TaskResult {
+        task.run(crate::postgres::begin(&mut *self.lock().await)).await
+    }
+}
+
+#[cfg(feature = "sqlx")]
+impl SharedStore for sqlx::PgPool {
+    async fn run(&self, task: StoreTask) -> TaskResult {
+        task.run(self.begin().await?).await
+    }
+}

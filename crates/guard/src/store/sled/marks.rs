@@ -1,0 +1,81 @@
+//! High-water marks in sled.
+use super::rows::{Rows, key, realm_key};
+use crate::fence::high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm};
+use ringfence_protocol::{ApprovalId, Fence, LeaseId, Scope, claims::GrantClaims, id::ClusterId};
+
+/// Has no terminator, so that it also serves as a prefix.
+fn marks_key(realm: &Realm, scope: &str) -> String {
+    realm_key("marks", realm, &[]) + scope
+}
+
+const fn marks([exclusive, shared, optimistic]: [Option<Fence>; 3]) -> ModeMarks {
+    ModeMarks { exclusive, shared, optimistic }
+}
+
+pub(super) fn withdrawal_key(cluster: ClusterId, approval: ApprovalId) -> String {
+    key("withdrawals", &[&cluster, &approval])
+}
+
+impl HighWaterMarks for Rows {
+    type Error = sled::Error;
+
+    fn raise(&mut self, realm: &Realm, scope: &Scope, marks: &ModeMarks) -> sled::Result<()> {
+        let (before, mut after) = (self.at(realm, scope.as_str())?, *marks);
+        after.raise(&before);
+        if after == before {
+            return Ok(());
+        }
+        self.put(&marks_key(realm, scope.as_str()), &[after.exclusive, after.shared, after.optimistic])
+    }
+
+    fn at(&mut self, realm: &Realm, scope: &str) -> sled::Result<ModeMarks> {
+        Ok(self.get(&marks_key(realm, scope))?.map(marks).unwrap_or_default())
+    }
+
+    fn under(&mut self, realm: &Realm, prefix: &str) -> sled::Result<ModeMarks> {
+        let mut greatest = ModeMarks::default();
+        for row in self.scan(&marks_key(realm, prefix)) {
+            greatest.raise(&marks(row?));
+        }
+        Ok(greatest)
+    }
+
+    fn latest_incarnation(&mut self, cluster: ClusterId) -> sled::Result<Option<KnownIncarnation>> {
+        Ok(self
+            .get(&key("incarnations", &[&cluster]))?
+            .map(|(incarnation, witness)| KnownIncarnation { incarnation, witness }))
+    }
+
+    fn set_incarnation(&mut self, cluster: ClusterId, known: &KnownIncarnation) -> sled::Result<()> {
+        self.put(&key("incarnations", &[&cluster]), &(known.incarnation, known.witness))
+    }
+
+    fn is_withdrawn(&mut self, cluster: ClusterId, approval: ApprovalId) -> sled::Result<bool> {
+        Ok(self.get(&withdrawal_key(cluster, approval))?.unwrap_or(false))
+    }
+
+    fn bind_fence(&mut self, grant: &GrantClaims) -> sled::Result<bool> {
+        let key = key("holders", &[&grant.iss, &grant.tenant, &grant.fence]);
+        match self.get::<LeaseId>(&key)? {
+            Some(lease) => Ok(lease == grant.lease),
+            None => self.put(&key, &grant.lease).map(|()| true),
+        }
+    }
+
+    fn record_lease_end(
+        &mut self,
+        cluster: ClusterId,
+        lease: LeaseId,
+        end: &LeaseTombstone,
+    ) -> sled::Result<()> {
+        self.put_until(&key("ends", &[&cluster, &lease]), &end.fence, end.until_unix_ms)
+    }
+
+    fn end_of(&mut self, cluster: ClusterId, lease: LeaseId) -> sled::Result<Option<Fence>> {
+        self.get(&key("ends", &[&cluster, &lease]))
+    }
+
+    fn evict_lease_ends(&mut self, now_unix_ms: u64) -> sled::Result<()> {
+        self.evict_expired(now_unix_ms)
+    }
+}
