@@ -193,7 +193,8 @@ async fn a_resource_shows_its_holders_and_the_greatest_fence() {
     assert_eq!(shown["holders"][0]["scope"], "release/prod-eu/**");
     let free = world.get("/v1/resources/release/prod-us").by(&world.target).send().await.done(200);
     assert_eq!((&free["holders"], &free["highest_fence"]), (&json!([]), &json!(null)));
-    for bad in ["a//b", "a/../b", "a/b/", "a%2Fb", "a/%20b", "a/**"] {
+    assert_eq!(world.get("/v1/resources/release%2Fprod-us").by(&world.target).send().await.done(200), free);
+    for bad in ["a//b", "a/../b", "a/b/", "a%252Fb", "a%2F..%2Fb", "a/%20b", "a/**"] {
         let ask = world.get(&format!("/v1/resources/{bad}")).by(&world.target);
         ask.send().await.refused(ErrorCode::InvalidResource);
     }

@@ -2,6 +2,7 @@
 
 import json
 from fnmatch import fnmatchcase
+from functools import reduce
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,8 @@ EXTENSIBLE = {"WatchEvent", "ErrorCode"}
 
 # Reported changes that cannot reach an old client, as {glob pattern: reason}.
 ACCEPTED = {
+    "* /v1/policies 200 * .operation_retention_days: added to a closed object": "Sent only if it is set.",
+    "* /v1/policies 200 * .approve_within_ms: maximum changed*": "Old clients decode any 64-bit integer.",
     "POST /v1/[lo][ep]*s 409*approval_pending*": "Only for a run that a policy holds for admission.",
     "GET /v1/policies 200 application/json .rules items .statement: added to a closed object": (
         "Sent only to a tenant that set the option. Hiding it would let an old client silently remove it."
@@ -30,9 +33,26 @@ def baseline():
     return json.loads(BASELINE.read_bytes())
 
 
+def corrected_baseline():
+    """Add the rules that 0.1.0 enforced but did not describe. Describing them rejects no further request."""
+    document = baseline()
+    corrections = json.loads(Path(__file__).with_name("openapi_corrections.json").read_bytes())
+    for path, keywords in corrections["schemas"].items():
+        reduce(dict.get, path.split(), document["components"]["schemas"]).update(keywords)
+    for operation in (operation for item in document["paths"].values() for operation in item.values()):
+        for parameter in operation["parameters"]:
+            parameter["schema"] |= corrections["parameters"].get(parameter["name"], {})
+            if (operation["operationId"], parameter["name"]) == ("create_operation", "Idempotency-Key"):
+                parameter["required"] = True
+        for media in operation.get("requestBody", {}).get("content", {}).values():
+            if "oneOf" in media["schema"]:
+                media["schema"]["oneOf"].remove({"type": "null"})
+    return document
+
+
 def test_a_running_node_is_compatible_with_the_release(make_cluster):
     current = make_cluster(1).leader().get("/openapi.json").raise_for_status().json()
-    changes = breaking_changes(baseline(), current, EXTENSIBLE)
+    changes = breaking_changes(corrected_baseline(), current, EXTENSIBLE)
     unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in ACCEPTED)]
     assert not unexpected, "\n".join(unexpected)
 

@@ -31,12 +31,7 @@ impl<S: Send + Sync> FromRequestParts<S> for ResourcePath {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
         let malformed = |detail: String| ApiError::from(Problem::new(ErrorCode::InvalidResource, detail));
-        // Proxies disagree on whether `%2F` means `/`, which would make the resource ambiguous.
-        if parts.uri.path().to_ascii_lowercase().contains("%2f") {
-            return Err(malformed(
-                "the resource ID contains `%2F`; separate segments with an unencoded `/`".to_owned(),
-            ));
-        }
+        // Generated clients send `/` as `%2F`. That is unambiguous, because an ID cannot contain `%`.
         let text = segment(parts).unwrap_or_default();
         text.parse().map(Self).map_err(|error: <ResourceId as FromStr>::Err| malformed(error.explain(text)))
     }

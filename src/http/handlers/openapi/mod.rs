@@ -1,4 +1,6 @@
 //! The OpenAPI document at `/openapi.json`, generated from the handlers and the route table.
+mod constraints;
+
 use crate::http::{
     app::App,
     response::with_body,
@@ -54,7 +56,9 @@ pub(crate) fn document() -> Result<String, serde_json::Error> {
     let paths = std::mem::take(&mut api.paths.paths);
     // OpenAPI has no wildcard path parameters, so remove the router's `*`.
     api.paths.paths = paths.into_iter().map(|(path, item)| (path.replace("{*", "{"), item)).collect();
-    serde_json::to_string(&api)
+    let mut document = serde_json::to_value(&api)?;
+    constraints::apply(&mut document);
+    Ok(document.to_string())
 }
 
 fn operation<'a>(api: &'a mut OpenApi, route: &Route) -> Option<&'a mut Operation> {

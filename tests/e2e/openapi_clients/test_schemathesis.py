@@ -1,0 +1,88 @@
+"""A short seeded Schemathesis run. Each route is called with a role that may use it."""
+
+import json
+import re
+import sys
+
+import schemathesis
+from hypothesis import HealthCheck, Phase, given, seed, settings
+from schemathesis.checks import not_a_server_error
+from schemathesis.specs.openapi.checks import (
+    content_type_conformance,
+    response_schema_conformance,
+    status_code_conformance,
+)
+
+CHECKS = [not_a_server_error, status_code_conformance, content_type_conformance, response_schema_conformance]
+EXAMPLES = 12
+# Streams never end, and a node would connect to the generated address of a new member.
+SKIPPED = {"GET /v1/watch", "GET /v1/fences", "GET /v1/revocations", "POST /v1/cluster/members"}
+# Rules that the schema leaves to the descriptions. Any other 400 is a mismatch.
+UNSTATED = re.compile(
+    "invalid cursor|use `\\*` alone|needs a command or steps|`evidence` cannot be empty"
+    "|choose a tenant role|`tenant` is required when|listed twice|name a single action"
+    "|cannot be combined|overlaps|(256|512) bytes"
+)
+
+
+def mismatches(operation, url, headers):
+    found = set()
+
+    @seed(1)
+    @settings(
+        max_examples=EXAMPLES,
+        deadline=None,
+        database=None,
+        phases=[Phase.generate],
+        suppress_health_check=list(HealthCheck),
+    )
+    @given(operation.as_strategy())
+    def call(case):
+        response = case.call(base_url=url, headers=headers | {"Prefer": "respond-async"}, timeout=60)
+        try:
+            case.validate_response(response, checks=CHECKS)
+        except BaseExceptionGroup as failures:
+            found.update(str(failure)[:300] for failure in failures.exceptions)
+        if response.status_code == 400 and not UNSTATED.search(response.text):
+            found.add(f"{response.json().get('field')}: {response.json()['detail']}")
+        if response.status_code == 403 and "role" in response.text:
+            found.add(response.json()["detail"])
+
+    call()
+    return found
+
+
+def test_the_document_matches_the_server(make_cluster, spawn):
+    cluster = make_cluster(1)
+    url, callers = cluster.urls[0], {"run": cluster.run(), "operator": cluster.operator}
+    callers |= {
+        role: cluster.role(role)
+        for role in ("admin", "orchestrator", "approver", "auditor", "target", "gateway")
+    }
+    # Give the lists something to return.
+    callers["run"].acquire("release/prod")
+    callers["run"].call(
+        "POST", "/v1/operations", {"resource": "release/prod", "action": "deploy", "command": 1}
+    )
+    # Hypothesis draws constants from every imported module, so only a separate process repeats a seed.
+    headers = json.dumps({role: api.headers for role, api in callers.items()})
+    process = spawn(
+        sys.executable, __file__, url, headers, env={"PYTHONHASHSEED": "0"}, cwd=cluster.directory
+    )
+    assert process.wait(280) == 0, process.stderr
+
+
+def check_routes(url, callers):
+    results = {}
+    for parsed in schemathesis.openapi.from_url(f"{url}/openapi.json").get_all_operations():
+        operation = parsed.ok()
+        if operation.label not in SKIPPED:
+            role = next(role for role in callers if role in operation.definition.raw.get("x-roles", callers))
+            results[operation.label] = mismatches(operation, url, callers[role])
+    assert len(results) > 50
+    failures = [f"{label}: {text}" for label, found in results.items() for text in sorted(found)]
+    assert not failures, "\n".join(failures)
+
+
+if __name__ == "__main__":
+    check_routes(sys.argv[1], json.loads(sys.argv[2]))
