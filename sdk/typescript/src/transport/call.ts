@@ -3,7 +3,7 @@ import { fromProblem, messageOf, OutcomeUnknown, Unavailable } from "../errors.j
 import { backoffMs, now, timerMs } from "../time.js";
 import type { Problem } from "../types.js";
 import { type Nodes, NotSent } from "./nodes.js";
-import { isTransient, parseJson, parseProblem } from "./wire.js";
+import { isTransient, parseJson, parseProblem, locate } from "./wire.js";
 
 /** A healthy node responds within this time. */
 const MAX_ATTEMPT_MS = 5000;
@@ -104,9 +104,8 @@ export class Call<T> {
   async #probe(attempt: Attempt): Promise<void> {
     try {
       const { body } = await this.nodes.unlimited.request({
-        origin: this.nodes.url(attempt.node),
+        ...locate(this.nodes.url(attempt.node), "/healthz"),
         method: "GET",
-        path: "/healthz",
         signal: AbortSignal.timeout(PROBE_TIMEOUT_MS),
       });
       await body.dump();
@@ -122,8 +121,8 @@ export class Call<T> {
     const { method, path, headers, body, urgent, waitMs } = this.request;
     const agent = urgent || waitMs > 0 ? this.nodes.unlimited : this.nodes.pooled;
     try {
-      const origin = this.nodes.url(attempt.node);
-      const response = await agent.request({ origin, method, path, headers, body, signal: attempt });
+      const address = locate(this.nodes.url(attempt.node), path);
+      const response = await agent.request({ ...address, method, headers, body, signal: attempt });
       const text = await response.body.text();
       if (this.#inFlight.delete(attempt)) this.#onResponse(attempt, response.statusCode, text);
     } catch (error) {

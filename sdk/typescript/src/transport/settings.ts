@@ -60,7 +60,7 @@ export function resolveSettings(options: ClientOptions): Settings {
   if (credential && /[^!-~]/.test(credential))
     throw new ConfigurationError("the token contains spaces or non-ASCII characters; pass only the secret");
   return {
-    urls: urls.map(origin),
+    urls: urls.map(baseUrl),
     token: credential,
     secureContext: loadTls(caFile, certFile, keyFile),
     timeoutMs: checkDuration("timeoutMs", timeoutMs),
@@ -68,9 +68,10 @@ export function resolveSettings(options: ClientOptions): Settings {
   };
 }
 
-function origin(text: string, index: number): string {
+function baseUrl(text: string, index: number): string {
   const url = URL.canParse(text) ? new URL(text) : undefined;
-  if (url && /^https?:$/.test(url.protocol) && url.href === `${url.origin}/`) return url.origin;
+  if (url && /^https?:$/.test(url.protocol) && url.href === url.origin + url.pathname)
+    return url.href.replace(/\/+$/, "");
   // The text is left out because it may contain a password.
   throw new ConfigurationError(`node URL ${index + 1} is invalid; use http://HOST:PORT or https://HOST:PORT`);
 }

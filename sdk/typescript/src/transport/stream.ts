@@ -2,7 +2,7 @@ import { createParser } from "eventsource-parser";
 import { fromProblem, hasCode, messageOf, RingfenceError, Unavailable } from "../errors.js";
 import { backoffMs, now, sleep } from "../time.js";
 import type { Session } from "./session.js";
-import { parseProblem } from "./wire.js";
+import { parseProblem, locate } from "./wire.js";
 
 const OPEN_TIMEOUT_MS = 5000;
 /** Nodes send a message at least every 15 s. */
@@ -36,9 +36,9 @@ export async function* follow<T>(
   let failures = 0;
   const compacted = new Set<string>();
   for (let node = nodes.preferred; !stopped(); node++) {
-    const origin = nodes.url(node);
+    const base = nodes.url(node);
     try {
-      for await (const batch of read<T>(session, origin, path, { ...options, after })) {
+      for await (const batch of read<T>(session, base, path, { ...options, after })) {
         after = batch.revision;
         openBy = Infinity;
         failures = 0;
@@ -49,12 +49,12 @@ export async function* follow<T>(
       if (stopped()) return;
       if (hasCode(error, "revision_compacted")) {
         // Another node may have more history, so give up only after a full round.
-        if (compacted.has(origin)) throw error;
-        compacted.add(origin);
+        if (compacted.has(base)) throw error;
+        compacted.add(base);
       } else if (error instanceof RingfenceError) {
         throw error;
       } else if (now() >= openBy) {
-        throw new Unavailable("unavailable", `no node served ${path} (${origin}: ${messageOf(error)})`);
+        throw new Unavailable("unavailable", `no node served ${path} (${base}: ${messageOf(error)})`);
       }
     }
     if (!stopped()) await sleep(backoffMs(failures++));
@@ -64,13 +64,12 @@ export async function* follow<T>(
 /** Reads one connection. Throws a `RingfenceError` only if reconnecting to this node cannot help. */
 async function* read<T>(
   session: Session,
-  origin: string,
+  base: string,
   path: string,
   { after, signal, resumable = true, announceOpen }: FollowOptions,
 ): AsyncGenerator<Batch<T>, void> {
   const { statusCode, headers, body } = await session.nodes.unlimited.request({
-    origin,
-    path,
+    ...locate(base, path),
     method: "GET",
     signal,
     headers: { ...session.headers(path), accept: "text/event-stream", "last-event-id": after },

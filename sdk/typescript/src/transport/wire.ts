@@ -58,3 +58,11 @@ export function parseProblem(text: string): Problem | undefined {
 export function isTransient(problem: Problem): boolean {
   return problem.status === 429 || (problem.status === 503 && problem.resolver === "wait");
 }
+
+/** Returns undici's `origin` and `path`. A node behind a reverse proxy can have a path prefix. */
+export function locate(base: string, path: string): { origin: string; path: string } {
+  const slash = base.indexOf("/", "https://".length);
+  return slash < 0
+    ? { origin: base, path }
+    : { origin: base.slice(0, slash), path: base.slice(slash) + path };
+}
