@@ -243,3 +243,44 @@ async fn every_filter_finds_an_operation_in_a_large_archive() {
         println!("found by {by} in {:?}", begun.elapsed() / TIMES);
     }
 }
+
+/// Archives 100 operations through the state machine. Operation `n` ends at log time `n`.
+async fn add_with_entries(archive: &Archive) {
+    use ringfence_core::{OperationRequest, RequestKind, limits};
+    use ringfence_testkit::world::{World, key};
+    archive.journal().prepare_snapshot_install(ORIGIN, 0).await.unwrap();
+    let mut world = World::new();
+    let planner = world.token("default", "orchestrator", "planner");
+    let fingerprint = operation(1, 0).fingerprint;
+    for log_index in 1..=101 + limits::MAX_RECENT_OPERATIONS as u64 {
+        let operations = world.tick(1).archived;
+        archive.journal().archive(ArchiveBatch { log_index, operations, forgotten: 0 });
+        let (id, approval) =
+            (OperationId::from_bits(log_index.into()), ringfence_protocol::ApprovalId::from_bits(0));
+        let spec = serde_json::from_value(json!({"resource": "a/b", "action": "c", "command": 1})).unwrap();
+        let claim = OperationRequest::Claim { id, approval, fingerprint, spec };
+        for (key, request) in
+            [(Some(key(&id.to_string(), 0)), claim), (None, OperationRequest::Cancel { operation: id })]
+        {
+            world.ask(planner, key, RequestKind::Intent(Box::new(request))).reply.unwrap();
+        }
+    }
+    archive.journal().sync_for_snapshot().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_cutoff_divides_entries_to_expire_from_operations_to_list() {
+    let directory = tempfile::tempdir().unwrap();
+    let archive = open(directory.path(), 0);
+    add_with_entries(&archive).await;
+    for cutoff_ms in [1, 2, 61, 100, 101] {
+        let expired = archive.entries(1..101, cutoff_ms).await.unwrap();
+        assert!(expired.iter().map(|entry| entry.ended_ms).eq(1..cutoff_ms));
+        let listed =
+            pages(&archive, ArchiveQuery { cutoff_ms, ..wanted(OperationFilter::default(), 1..101) }).await;
+        assert!(listed.iter().map(|id| id.bits()).eq(u128::from(cutoff_ms)..101));
+    }
+    // Without its index, the archive must not report a key as unused.
+    let lookup = archive.lookup(vec![OperationId::from_bits(1).into()], 2).await;
+    assert!(matches!(lookup, Err(FindError::Rebuilding)));
+}
