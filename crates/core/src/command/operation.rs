@@ -21,7 +21,6 @@ pub enum OperationRequest {
         /// The fingerprint of the command.
         fingerprint: Fingerprint,
         /// The requested operation.
-        #[serde(rename = "wish")]
         spec: Box<CreateOperation>,
     },
     /// Starts an operation.
