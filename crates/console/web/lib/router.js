@@ -1,0 +1,70 @@
+// Client-side navigation. Ordinary links to `/ui` paths are intercepted, so pages need no link component.
+
+import { withQuery } from "./api.js";
+import { Store, useStore } from "./store.js";
+
+const current = new Store(new URL(location.href));
+
+/** @param {string} path */
+const isPage = (path) => /^\/ui(\/|$)/.test(path) && !/^\/ui\/(api|assets|auth)(\/|$)/.test(path);
+
+/**
+ * Returns the path and query of `target` if it is a page of this console, and otherwise the inbox.
+ * @param {string | null} target
+ */
+export function safePage(target) {
+  if (!target?.startsWith("/ui")) return "/ui";
+  const url = new URL(target, location.origin);
+  return isPage(url.pathname) && !url.pathname.startsWith("/ui/sign-in") ? url.pathname + url.search : "/ui";
+}
+
+/**
+ * @param {string} url
+ * @param {{replace?: boolean}} [options]
+ */
+export function navigate(url, { replace = false } = {}) {
+  history[replace ? "replaceState" : "pushState"](null, "", url);
+  current.set(new URL(location.href));
+}
+
+/** Returns the current URL. */
+export const useLocation = () => useStore(current);
+
+export function startRouter() {
+  addEventListener("popstate", () => current.set(new URL(location.href)));
+  document.addEventListener("click", (event) => {
+    const link = event.target instanceof Element && event.target.closest("a[href]");
+    const isModified = event.button !== 0 || event.metaKey || event.ctrlKey || event.shiftKey || event.altKey;
+    if (!link || isModified || event.defaultPrevented || link.hasAttribute("target")) return;
+    const url = new URL(link.getAttribute("href") ?? "", location.href);
+    if (url.origin !== location.origin || url.hash || !isPage(url.pathname)) return;
+    event.preventDefault();
+    navigate(url.href, { replace: url.href === location.href });
+  });
+}
+
+/**
+ * Encodes a resource ID or scope for a path, keeping its slashes.
+ * @param {string} resource
+ */
+export const encodePath = (resource) => resource.split("/").map(encodeURIComponent).join("/");
+
+/** @param {string} kind */
+const objectUrl = (kind) => (/** @type {string} */ id) => `/ui/${kind}/${encodePath(id)}`;
+/** @param {string} page */
+const listUrl =
+  (page) =>
+  (/** @type {import("./api.js").Params} */ params = {}) =>
+    withQuery(`/ui/${page}`, params);
+
+/** The stable URLs of objects and lists. */
+export const urls = {
+  approval: objectUrl("approvals"),
+  operation: objectUrl("operations"),
+  lease: objectUrl("leases"),
+  resource: objectUrl("resources"),
+  run: objectUrl("runs"),
+  leases: listUrl("leases"),
+  runs: listUrl("runs"),
+  activity: listUrl("activity"),
+};

@@ -1,0 +1,48 @@
+// The signed-in session and its roles.
+
+import { get, rejections, request } from "./api.js";
+import { Store, useStore } from "./store.js";
+
+/** @typedef {{tenant: string | null, roles: string[], principals: string[], expires_at: string}} Session */
+
+/**
+ * `undefined` until it is known, and `null` when signed out.
+ * @type {Store<Session | null | undefined>}
+ */
+export const session = new Store(/** @type {Session | null | undefined} */ (undefined));
+
+/** Whether the cluster ended the last session, as opposed to a sign-out. */
+export const sessionEnded = new Store(false);
+
+rejections.subscribe(() => {
+  if (session.value) sessionEnded.set(true);
+  session.set(null);
+});
+
+export async function loadSession() {
+  const current = await get("/v1/sessions/current");
+  if (session.value === undefined) session.set(current);
+}
+
+/** @param {string} token A role token, the operator token or a one-time code. */
+export async function signIn(token) {
+  session.set(await request("POST", "/auth/sign-in", { body: { token } }));
+  sessionEnded.set(false);
+}
+
+export async function signOut() {
+  await request("POST", "/auth/sign-out");
+  // A page load also discards everything that was cached for this tenant.
+  location.assign("/ui/sign-in");
+}
+
+/** Returns the session. Pages are rendered only while there is one. */
+export const useSession = () => /** @type {Session} */ (useStore(session));
+
+/**
+ * Returns whether the session has any of these roles.
+ * @param {...string} roles
+ */
+export const hasRole = (...roles) => roles.some((role) => session.value?.roles.includes(role));
+
+export const isOperator = () => session.value?.tenant === null;

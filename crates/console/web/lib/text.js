@@ -1,0 +1,19 @@
+// Makes the characters visible that could hide or reorder untrusted text.
+
+const INVISIBLE =
+  /([\p{Cc}\p{Cf}\p{Cs}\p{Co}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}\p{Noncharacter_Code_Point}\u2800\ufffc\u{1d159}]|(?! )\p{Zs})/gu;
+
+/** @param {string} character */
+const escape = (character) => `\\u{${character.codePointAt(0)?.toString(16)}}`;
+
+/**
+ * Replaces each invisible character with an escape such as `\u{202e}`.
+ * @param {string} text
+ */
+export const visible = (text) => text.replace(INVISIBLE, escape);
+
+/**
+ * Splits text into ordinary parts (even indexes) and escapes (odd indexes).
+ * @param {string} text
+ */
+export const splitEscapes = (text) => text.split(INVISIBLE).map((part, at) => (at % 2 ? escape(part) : part));

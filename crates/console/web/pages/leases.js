@@ -1,0 +1,1 @@
+export const LeasesPage = () => null, LeasePage = () => null;
