@@ -38,7 +38,7 @@ function WriteError({ error }) {
  * otherwise. `reason` is the label of a required reason; `false` asks for none. `blocked` explains why the
  * action is no longer possible.
  * @param {{title: string, confirmLabel: string, tone?: "primary" | "danger", reason?: string | false,
- *   reasonHint?: string, blocked?: Children, onConfirm: (reason: string) => Promise<unknown>,
+ *   reasonHint?: string, blocked?: Children, onConfirm: (reason: string, form: FormData) => Promise<unknown>,
  *   onClose: () => void, children?: Children}} props
  */
 export function ConfirmDialog(props) {
@@ -62,7 +62,7 @@ export function ConfirmDialog(props) {
     setBusy(true);
     setError(null);
     try {
-      await onConfirm(text.trim());
+      await onConfirm(text.trim(), new FormData(/** @type {HTMLFormElement} */ (event.target)));
       dialog.current?.close();
     } catch (cause) {
       setError(/** @type {Error} */ (cause));

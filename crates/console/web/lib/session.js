@@ -19,13 +19,21 @@ rejections.subscribe(() => {
   session.set(null);
 });
 
-export async function loadSession() {
-  const current = await get("/v1/sessions/current");
-  if (session.value === undefined) session.set(current);
+/** @type {Promise<void> | undefined} */
+let lookup;
+
+/** Looks up the session of the cookie. Concurrent calls share one request. */
+export function loadSession() {
+  lookup ??= get("/v1/sessions/current")
+    .then((current) => session.set(current))
+    .finally(() => (lookup = undefined));
+  return lookup;
 }
 
 /** @param {string} token A role token, the operator token or a one-time code. */
 export async function signIn(token) {
+  // A late 401 for the initial lookup would discard the new session.
+  if (session.value === undefined) await loadSession().catch(() => {});
   session.set(await request("POST", "/auth/sign-in", { body: { token } }));
   sessionEnded.set(false);
 }

@@ -1,0 +1,128 @@
+// Everything that an approver reviews.
+
+import { Badge } from "../components/badge.js";
+import { DefinitionList } from "../components/layout.js";
+import { LeaseLink, ResourceLink, RunLink } from "../components/links.js";
+import { Text } from "../components/text.js";
+import { Ago } from "../components/time.js";
+import { formatActions } from "../lib/format.js";
+import { html } from "../lib/ui.js";
+import { Command, gatewayRequest } from "../operations/command.js";
+
+/**
+ * An agent can name any action `admit`, but only the cluster can give an operation the ID of its run.
+ * @param {any} approval
+ */
+export const isAdmission = (approval) =>
+  approval.action === "admit" &&
+  approval.operation_id?.split("_")[1] === approval.requested_by_run?.split("_")[1];
+
+/** @param {any} approval */
+export function approvalTitle(approval) {
+  if (approval.allowance) return "Allowance for a run";
+  return isAdmission(approval) ? "Admit a run" : `${approval.action} ${approval.resource}`;
+}
+
+/** @param {{value: boolean | null}} props */
+function Reversibility({ value }) {
+  if (value == null) return html`<span class="muted">Not stated by the policy</span>`;
+  return html`<${Badge} tone=${value ? "success" : "danger"}>${value ? "Reversible" : "Irreversible"}<//>`;
+}
+
+/** @param {{approval: any}} props */
+function Conflicts({ approval }) {
+  /** @type {any[]} */
+  const others = approval.holders.filter(
+    (/** @type {any} */ holder) => holder.run !== approval.requested_by_run,
+  );
+  if (others.length === 0) return html`<span class="muted">No other run holds this resource</span>`;
+  return html`<ul class="plain-list stack tight">
+    ${others.map(
+      (holder) => html`<li key=${holder.lease + holder.scope}>
+      <${RunLink} id=${holder.run} /> <${Badge} tone="warning">${holder.mode}<//>
+      <div class="small muted">
+        Holds <${Text} mono value=${holder.scope} /> with <${LeaseLink} id=${holder.lease} />
+        ${holder.purpose && html`: <${Text} value=${holder.purpose} />`}
+      </div>
+    </li>`,
+    )}
+  </ul>`;
+}
+
+/** @param {{writes: any[]}} props */
+const LastWrites = ({ writes }) => html`<ul class="plain-list stack tight">
+  ${writes.map(
+    (write) => html`<li key=${write.resource}>
+    <${Text} mono value=${write.resource} /> is at version <${Text} mono value=${write.version} />
+    <div class="small muted">
+      Written <${Ago} value=${write.at} />${write.run && html` by <${RunLink} id=${write.run} />`}
+      ${write.changed_fields.length > 0 && html`; changed <${Text} value=${write.changed_fields.join(", ")} />`}
+    </div>
+  </li>`,
+  )}
+</ul>`;
+
+/**
+ * @param {any} approval
+ * @returns {[string, import("../lib/ui.js").Children][]}
+ */
+function facts(approval) {
+  const { command, expected_version: version, last_writes: writes } = approval;
+  if (isAdmission(approval)) {
+    return [
+      [
+        "May lease",
+        command?.allow
+          ? html`<${Text} mono value=${command.allow.join(", ") || "nothing"} />`
+          : html`<${Badge} tone="warning">Any resource<//>`,
+      ],
+      ["If denied", "The run is revoked"],
+    ];
+  }
+  const request = gatewayRequest(command);
+  return [
+    ["Resource", html`<${ResourceLink} resource=${approval.resource} />`],
+    ["Action", html`<${Text} mono value=${approval.action} />`],
+    ["Request", request && html`<${Text} mono value=${request} />`],
+    ["Reversibility", html`<${Reversibility} value=${approval.reversible} />`],
+    [
+      "Expected version",
+      version == null ? html`<span class="muted">None</span>` : html`<${Text} mono value=${version} />`,
+    ],
+    ["Last write", writes.length > 0 && html`<${LastWrites} writes=${writes} />`],
+    ["Conflicts", html`<${Conflicts} approval=${approval} />`],
+  ];
+}
+
+/** @param {{allowance: any}} props */
+const Allowance = ({ allowance }) =>
+  html`<${DefinitionList} items=${[
+    ["Run", html`<${RunLink} id=${allowance.run} />`],
+    ["Scopes", html`<${Text} mono value=${allowance.scopes.join(", ")} />`],
+    ["Actions", formatActions(allowance.actions)],
+    ["Operations left", allowance.left],
+  ]} />`;
+
+/** @param {{approval: any}} props */
+export function ApprovalDetails({ approval }) {
+  if (approval.allowance) return html`<${Allowance} allowance=${approval.allowance} />`;
+  const run = approval.requested_by_run;
+  return html`<div class="stack">
+    ${approval.effect && html`<p class="effect"><span class="label">Effect</span><${Text} value=${approval.effect} /></p>`}
+    <div class="review">
+      <${DefinitionList} items=${[
+        ["Run", run && html`<${RunLink} id=${run} />`],
+        [
+          "Requested by",
+          html`<${Text} value=${approval.requested_by} />, <${Ago} value=${approval.requested_at} />`,
+        ],
+        ...facts(approval),
+      ]} />
+      <div>
+        <p class="label">Exact command</p>
+        <${Command} command=${approval.command} steps=${approval.steps} />
+        <p class="hint fingerprint">Fingerprint <span class="mono">${approval.fingerprint}</span></p>
+      </div>
+    </div>
+  </div>`;
+}

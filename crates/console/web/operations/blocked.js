@@ -1,0 +1,47 @@
+// The work that an unknown outcome blocks.
+
+import { OperationLink, RunLink } from "../components/links.js";
+import { Text } from "../components/text.js";
+import { useApi } from "../lib/poll.js";
+import { html } from "../lib/ui.js";
+
+const MAX_QUEUED = 200;
+
+/**
+ * Polls the operations that wait to start.
+ * @param {boolean} isNeeded
+ */
+export const useQueued = (isNeeded) =>
+  useApi(isNeeded ? "/v1/operations" : null, { state: "queued", limit: MAX_QUEUED });
+
+/**
+ * @param {any} operation
+ * @returns {string[]}
+ */
+const resources = (operation) => [...new Set([operation, ...operation.steps].map((part) => part.resource))];
+
+/** @type {(a: string, b: string) => boolean} */
+const overlap = (a, b) => `${a}/`.startsWith(`${b}/`) || `${b}/`.startsWith(`${a}/`);
+
+/** @param {{operation: any, queued: import("../lib/poll.js").Query<any>}} props */
+export function Blocked({ operation, queued }) {
+  const own = resources(operation);
+  /** @type {any[] | undefined} */
+  const waiting = queued.data?.items.filter((/** @type {any} */ other) =>
+    resources(other).some((resource) => own.some((each) => overlap(each, resource))),
+  );
+  return html`<div class="stack tight">
+    <p>
+      Gateway reads and writes at, above and below <${Text} mono value=${own.join(", ")} />, and new operations there
+      if the policy sets <code>one_at_a_time</code>.
+    </p>
+    ${waiting?.length === 0 && !queued.stale && !queued.data.next_cursor && html`<p class="muted">No operation is queued there now.</p>`}
+    ${waiting?.map(
+      (other) => html`<div key=${other.id}>
+      Queued: <${OperationLink} id=${other.id} /> <${Text} mono value="${other.action} ${other.resource}" />
+      ${other.run && html` of <${RunLink} id=${other.run} />`}
+    </div>`,
+    )}
+    ${queued.data?.next_cursor && html`<p class="muted">Only the tenant's oldest queued operations were checked.</p>`}
+  </div>`;
+}

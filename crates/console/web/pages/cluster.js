@@ -1,0 +1,138 @@
+// The health of the nodes. The page needs no quorum.
+
+import { Badge } from "../components/badge.js";
+import { PageHeader, Section } from "../components/layout.js";
+import { EmptyState, Loaded, Notice } from "../components/states.js";
+import { Table } from "../components/table.js";
+import { Time } from "../components/time.js";
+import { formatBytes, formatCount, humanize } from "../lib/format.js";
+import { useApi } from "../lib/poll.js";
+import { html } from "../lib/ui.js";
+
+const CAPACITY_WARNING = 0.8;
+const CERTIFICATE_WARNING_MS = 14 * 86_400_000;
+const NONE = html`<span class="muted">–</span>`;
+
+/** @param {{node: any}} props */
+function NodeHealth({ node }) {
+  if (!node.reachable) return html`<${Badge} tone="danger">Unreachable<//>`;
+  const expiry = node.certificate_expires_at;
+  const problems = [
+    node.disk?.low && "Disk space low",
+    node.disk?.slow && "Disk slow",
+    expiry && Date.parse(expiry) - Date.now() < CERTIFICATE_WARNING_MS && "Certificate expiring",
+  ].filter(Boolean);
+  if (problems.length === 0) return html`<${Badge} tone="success">Healthy<//>`;
+  return html`<div class="row">${problems.map((problem) => html`<${Badge} tone="warning">${problem}<//>`)}</div>`;
+}
+
+/** @param {{health: any}} props */
+function Nodes({ health }) {
+  /** @type {any[]} */
+  const nodes = health.nodes;
+  /** @type {(label: string, cell: (disk: any) => unknown) => object | false} */
+  const disk = (label, cell) =>
+    nodes.some((node) => node.disk) && {
+      label,
+      class: "numeric",
+      cell: (/** @type {any} */ node) => (node.disk && cell(node.disk)) ?? NONE,
+    };
+  /** @type {({label: string, class?: string, cell: (node: any) => unknown} | false | object)[]} */
+  const columns = [
+    {
+      label: "Node",
+      cell: (
+        node,
+      ) => html`<strong>Node ${node.id}</strong>${node.id === health.node && html`<span class="muted"> (this node)</span>`}
+        <div class="mono muted">${node.api}</div>`,
+    },
+    {
+      label: "Role",
+      class: "nowrap",
+      cell: (node) =>
+        node.id === health.leader ? html`<${Badge} tone="info">Leader<//>` : node.voter ? "Voter" : "Learner",
+    },
+    { label: "Health", cell: (node) => html`<${NodeHealth} node=${node} />` },
+    { label: "Version", class: "nowrap", cell: (node) => node.version ?? NONE },
+    {
+      label: "Lag (entries)",
+      class: "numeric",
+      cell: (node) => (node.lag == null ? NONE : formatCount(node.lag)),
+    },
+    disk("Data", (disk) => formatBytes(disk.data_bytes)),
+    disk("Disk free", (disk) => formatBytes(disk.free_bytes)),
+    disk("Sync time", (disk) => (disk.fsync_ms == null ? null : `${Number(disk.fsync_ms).toFixed(1)} ms`)),
+    nodes.some((node) => node.certificate_expires_at) && {
+      label: "Certificate expires",
+      cell: (node) =>
+        node.certificate_expires_at ? html`<${Time} value=${node.certificate_expires_at} />` : NONE,
+    },
+  ];
+  return html`<${Section} flush title="Nodes"><${Table} label="Nodes" rows=${nodes} columns=${columns.filter(Boolean)} /><//>`;
+}
+
+/** @param {{table: string, used: number, limit: number}} props */
+function Gauge({ table, used, limit }) {
+  const format = table.endsWith("bytes") ? formatBytes : formatCount;
+  const share = Math.min(1, used / limit);
+  return html`<li>
+    <div class="gauge-label"><span>${humanize(table)}</span><span class="muted">${format(used)} of ${format(limit)}</span></div>
+    <div class=${share >= CAPACITY_WARNING ? "gauge high" : "gauge"}>
+      <div style=${{ width: used ? `max(3px, ${100 * share}%)` : 0 }}></div>
+    </div>
+  </li>`;
+}
+
+/** @param {{health: any}} props */
+function Overview({ health }) {
+  /** @type {any[]} */
+  const voters = health.nodes.filter((/** @type {any} */ node) => node.voter);
+  const reachable = voters.filter((node) => node.reachable).length;
+  const versions = new Set(health.nodes.map((/** @type {any} */ node) => node.version).filter(Boolean));
+  const [tone, status] = !health.quorum
+    ? ["danger", "No quorum"]
+    : reachable < voters.length
+      ? ["warning", "Degraded"]
+      : ["success", "Available"];
+  const tiles = [
+    [
+      "Status",
+      html`<span class="tone-${tone}">${status}</span>`,
+      `${reachable} of ${voters.length} voters reachable`,
+    ],
+    ["Leader", health.leader == null ? "None" : `Node ${health.leader}`, `Term ${health.term}`],
+    [
+      "Version",
+      versions.size > 1 ? "Mixed" : ([...versions][0] ?? "Unknown"),
+      `Feature level ${health.feature_level}`,
+    ],
+  ];
+  return html`${
+    !health.quorum &&
+    html`<${Notice} tone="danger">
+      The cluster serves requests only while ${Math.floor(voters.length / 2) + 1} of its ${voters.length} voters can reach
+      each other. Restart the unreachable nodes, or repair the network.
+    <//>`
+  }
+    <dl class="tiles">
+      ${tiles.map(([label, value, note]) => html`<div class="card"><dt class="label">${label}</dt><dd class="tile-value">${value}</dd><dd class="muted">${note}</dd></div>`)}
+    </dl>`;
+}
+
+export function ClusterPage() {
+  const query = useApi("/v1/cluster/health", {}, { intervalMs: 3000, withoutQuorum: true });
+  return html`<${PageHeader} title="Cluster" description="The nodes, as the node that serves this page sees them." />
+    <${Loaded} query=${query}>${(/** @type {any} */ health) => html`
+      <${Overview} health=${health} />
+      <${Nodes} health=${health} />
+      <${Section} title="Capacity">
+        ${
+          health.capacity.length > 0
+            ? html`<ul class="gauges plain-list">${health.capacity.map((/** @type {any} */ row) => html`<${Gauge} ...${row} />`)}</ul>`
+            : html`<${EmptyState} icon="lock" title="Only the operator can see disks and capacity">
+              This cluster sets <code>metrics.require_token</code>. Sign in with the operator token.
+            <//>`
+        }
+      <//>
+    `}<//>`;
+}

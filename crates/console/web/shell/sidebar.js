@@ -1,0 +1,71 @@
+// Navigation and the account. On a phone, they fold into a menu.
+
+import { Icon } from "../components/icon.js";
+import { Text } from "../components/text.js";
+import { useConnection } from "../lib/connection.js";
+import { useLocation } from "../lib/router.js";
+import { isOperator, signOut, useSession } from "../lib/session.js";
+import { html, useLayoutEffect, useState } from "../lib/ui.js";
+import { ThemeSwitch } from "./theme.js";
+
+/** @type {[string, string, import("../components/icon.js").IconName, ("pending_approvals" | "unknown_operations")?][]} */
+const ENTRIES = [
+  ["/ui", "Inbox", "inbox", "pending_approvals"],
+  ["/ui/unknown", "Unknown outcomes", "unknown", "unknown_operations"],
+  ["/ui/leases", "Leases", "lock"],
+  ["/ui/runs", "Runs", "run"],
+  ["/ui/activity", "Activity", "activity"],
+  ["/ui/cluster", "Cluster", "cluster"],
+  ["/ui/policies", "Policies", "policy"],
+];
+
+/**
+ * The server stops counting at 1,000.
+ * @param {number} count
+ */
+export const formatBacklog = (count) => (count < 1000 ? String(count) : "999+");
+
+function Account() {
+  const { tenant, roles, principals } = useSession();
+  const [failed, setFailed] = useState(false);
+  const names = new Set(principals.map((principal) => principal.slice(principal.indexOf(":") + 1)));
+  return html`<div class="account">
+    <dl>
+      <dt>Tenant</dt><dd>${tenant ?? "None"}</dd>
+      <dt>Name</dt><dd><${Text} value=${[...names].join(", ")} /></dd>
+      <dt>${roles.length > 1 ? "Roles" : "Role"}</dt><dd>${roles.join(", ")}</dd>
+    </dl>
+    <div class="row">
+      <${ThemeSwitch} />
+      <button type="button" class="button small" onClick=${() => signOut().catch(() => setFailed(true))}>Sign out</button>
+    </div>
+    ${failed && html`<p class="hint invalid" role="alert">You are still signed in. Try again when the cluster is available.</p>`}
+  </div>`;
+}
+
+/** @param {{section: string}} props */
+export function Sidebar({ section }) {
+  const { live, summary } = useConnection();
+  const [open, setOpen] = useState(false);
+  useLayoutEffect(() => setOpen(false), [useLocation()]);
+  const entries = ENTRIES.filter(([href]) => !isOperator() || href === "/ui/cluster");
+  return html`<header class=${open ? "sidebar open" : "sidebar"}>
+    <div class="sidebar-top">
+      <a class="brand" href="/ui"><img src="/ui/assets/favicon.svg" alt="" width="24" height="24" />ringfence</a>
+      <span class=${live ? "pulse" : "pulse lost"}>${live ? "Live" : "Not live"}</span>
+      <button type="button" class="button small menu-button" aria-expanded=${open} aria-controls="menu"
+        onClick=${() => setOpen(!open)}><${Icon} name="menu" />Menu</button>
+    </div>
+    <div id="menu" class="menu">
+      <nav aria-label="Main">
+        ${entries.map(([href, label, icon, field]) => {
+          const count = live && field && summary?.[field];
+          return html`<a href=${href} aria-current=${href === section ? "page" : undefined}>
+            <${Icon} name=${icon} />${label}${count ? html`${" "}<span class="count">${formatBacklog(count)}</span>` : null}
+          </a>`;
+        })}
+      </nav>
+      <${Account} />
+    </div>
+  </header>`;
+}
