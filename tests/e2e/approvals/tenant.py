@@ -109,3 +109,12 @@ class Run:
             headers["Ringfence-Approval"] = statement
         grant = self.lease["grant"]
         return releases.write("PUT", "/v1/releases/prod-eu", grant, ARTIFACT, headers, operation["key"])
+
+    def lose_outcome(self, resource: str, key: str | None = None) -> Any:
+        """Start a write that needs no approval, and report that its outcome is unknown."""
+        lease = self.api.acquire(resource)["id"]
+        operation = self.claim(key, resource=resource, action="write", lease=lease)
+        self.start(operation)
+        assert outcome(self.post(operation, "unknown", detail="timed out")) == 200
+        self.api.call("DELETE", f"/v1/leases/{lease}")
+        return operation

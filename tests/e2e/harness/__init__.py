@@ -3,6 +3,7 @@
 from .api import Api
 from .binaries import REPOSITORY, Binaries
 from .cluster import Cluster
+from .console import ConsoleClient
 from .node import Node
 from .ports import reserve_port
 from .postgres import Postgres
@@ -16,6 +17,7 @@ __all__ = [
     "Api",
     "Binaries",
     "Cluster",
+    "ConsoleClient",
     "Node",
     "Postgres",
     "Process",

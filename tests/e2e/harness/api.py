@@ -4,6 +4,7 @@ import uuid
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
+from urllib.parse import urlencode
 
 import httpx
 
@@ -59,6 +60,17 @@ class Api:
         response = self.send(method, path, body, key)
         assert response.is_success, f"{method} {path}: {response.status_code} {response.text}"
         return response.json() if response.content else None
+
+    def items(self, path: str, **parameters: Any) -> list[Any]:
+        """Return the items of all pages of a list."""
+        items: list[Any] = []
+        while True:
+            page = self.call("GET", f"{path}?{urlencode(parameters)}")
+            items += page["items"]
+            if page["next_cursor"] is None:
+                return items
+            assert page["next_cursor"] != parameters.get("cursor"), f"the cursor of {path} does not advance"
+            parameters["cursor"] = page["next_cursor"]
 
     def acquire(self, scope: str, mode: str = "exclusive", key: str | None = None, **fields: Any) -> Any:
         """Acquire a lease on one scope. Requires a run credential."""

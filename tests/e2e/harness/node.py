@@ -14,6 +14,15 @@ from .proxy import Proxy
 from .wait import wait_until
 
 
+def toml_value(value: Any) -> str:
+    """Encode a value as TOML, with dictionaries as inline tables."""
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{key} = {toml_value(item)}" for key, item in value.items()) + "}"
+    if isinstance(value, list | tuple):
+        return "[" + ", ".join(map(toml_value, value)) + "]"
+    return json.dumps(value)
+
+
 class Node:
     """A node. Changes to `binaries`, `env` and `config` (dotted TOML keys) apply at the next start."""
 
@@ -58,7 +67,7 @@ class Node:
         return self.process.stdout + self.process.stderr
 
     def write_config(self) -> Path:
-        self.config_file.write_text("".join(f"{k} = {json.dumps(v)}\n" for k, v in self.config.items()))
+        self.config_file.write_text("".join(f"{k} = {toml_value(v)}\n" for k, v in self.config.items()))
         return self.config_file
 
     def start(self, *args: str) -> "Node":
@@ -74,6 +83,14 @@ class Node:
         readiness = f"{self.url}/readyz"
         wait_until(f"{self} is ready or exits", lambda: not self.running or HTTP.get(readiness).is_success)
         return self.running
+
+    def startup_error(self) -> str:
+        """Start the node, assert that it refuses to run, and return its message."""
+        self.start("--bootstrap")
+        wait_until(f"{self} exits or listens", lambda: not self.running or HTTP.get(f"{self.url}/healthz"))
+        assert not self.running, f"{self} started"
+        assert self.process.wait() != 0 and "panicked" not in self.log, self.log
+        return self.log
 
     def stop(self) -> int:
         return self.process.stop()
