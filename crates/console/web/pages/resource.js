@@ -1,1 +1,60 @@
-export const ResourcePage = () => null;
+// The current holders of a resource or scope, and its timeline.
+
+import { PageHeader, Section } from "../components/layout.js";
+import { Loaded, NeedsRole } from "../components/states.js";
+import { BreakGlassButton } from "../explore/break-glass.js";
+import { DialogHost } from "../explore/dialog-host.js";
+import { HolderList } from "../explore/holders.js";
+import { loadOccupancy, subtreeRoot } from "../explore/queries.js";
+import { Timeline } from "../explore/timeline/index.js";
+import { usePoll } from "../lib/poll.js";
+import { urls } from "../lib/router.js";
+import { hasRole } from "../lib/session.js";
+import { html } from "../lib/ui.js";
+
+/** @import { Occupancy } from "../explore/queries.js" */
+
+const MAX_ENTRIES = 100;
+
+/** @param {Occupancy & {resource: string, receivedAt: number}} props */
+function Holders({ resource, holders, waiters, isPartial, receivedAt }) {
+  if (holders.length + waiters.length === 0) {
+    return html`<p class="muted">No run holds or awaits this ${subtreeRoot(resource) ? "scope" : "resource"} now.</p>`;
+  }
+  return html`<div>
+    <${HolderList} scope=${resource} holders=${holders.slice(0, MAX_ENTRIES)} waiters=${waiters.slice(0, MAX_ENTRIES)}
+      receivedAt=${receivedAt} />
+    ${
+      (isPartial || Math.max(holders.length, waiters.length) > MAX_ENTRIES) &&
+      html`<p class="small muted">
+        This list is incomplete. <a href=${urls.leases({ prefix: subtreeRoot(resource) ?? resource })}>Browse the leases</a>,
+        or run <code>ringfence lease list --scope '${resource}'</code>.
+      </p>`
+    }
+  </div>`;
+}
+
+/** @param {{resource: string}} props */
+export function ResourcePage({ resource }) {
+  const query = usePoll(resource, () => loadOccupancy(resource));
+  const isAuditor = hasRole("auditor");
+  // Commands that the page suggests contain the name, so it must have passed the server's validation.
+  const isValid = query.data !== undefined;
+  const holders = query.data?.holders.filter((holder) => !subtreeRoot(resource) || holder.scope === resource);
+  return html`
+    <${PageHeader} title=${resource} parent=${{ href: urls.leases(), label: "Leases" }}>
+      ${isAuditor && html`<a class="button" href=${urls.activity({ resource })}>Audit records</a>`}
+      ${isValid && html`<${BreakGlassButton} scope=${resource} />`}
+    <//>
+    <${Section} title="Holders and waiters">
+      <${Loaded} query=${query}>
+        ${(/** @type {Occupancy} */ data) => html`<${Holders} resource=${resource} receivedAt=${query.receivedAt} ...${data} />`}
+      <//>
+    <//>
+    ${
+      isAuditor
+        ? isValid && html`<${Timeline} resource=${resource} holders=${holders} />`
+        : html`<${Section} flush title="Timeline"><${NeedsRole} role="auditor" what="the timeline" /><//>`
+    }
+    <${DialogHost} />`;
+}

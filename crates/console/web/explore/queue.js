@@ -1,0 +1,119 @@
+// Who blocks whom.
+
+import { Badge } from "../components/badge.js";
+import { Section } from "../components/layout.js";
+import { ResourceLink, RunLink } from "../components/links.js";
+import { Loaded } from "../components/states.js";
+import { Pager, usePager } from "../components/table.js";
+import { Text } from "../components/text.js";
+import { Ago, Countdown } from "../components/time.js";
+import { formatDuration } from "../lib/format.js";
+import { useApi } from "../lib/poll.js";
+import { urls } from "../lib/router.js";
+import { html, useState } from "../lib/ui.js";
+import { RevokeLeaseButton } from "./actions.js";
+import { groupByBlocker } from "./blockers.js";
+import { BreakGlassButton } from "./break-glass.js";
+
+/** @import { BlockedWaiter, BlockerGroup } from "./blockers.js" */
+/** @import { Lease, Page, QueueEntry } from "./types.js" */
+
+const PAGE_SIZE = 100;
+const SHOWN_AT_FIRST = 4;
+
+/**
+ * A list that shows its first items until the viewer asks for all.
+ * @param {{items: import("../lib/ui.js").Children[], noun: string, class: string}} props
+ */
+function ShortList({ items, noun, class: className }) {
+  const [showsAll, setShowsAll] = useState(false);
+  return html`<ul class="plain-list ${className}">
+    ${showsAll ? items : items.slice(0, SHOWN_AT_FIRST)}
+    ${
+      items.length > SHOWN_AT_FIRST &&
+      html`<li class="show-all"><button type="button" class="button small" onClick=${() => setShowsAll(!showsAll)}>
+        ${showsAll ? "Show fewer" : `Show all ${items.length}`} ${noun}
+      </button></li>`
+    }
+  </ul>`;
+}
+
+/** @param {{lease: Lease}} props */
+const WaitLink = ({ lease }) =>
+  html`<a class="small nowrap" href=${urls.lease(lease.id)}>waiting for ${formatDuration(lease.waited_ms, 1)}</a>`;
+
+/** @param {BlockedWaiter} props */
+const Blocked = ({ entry, conflict, isIndirect }) => html`<li class="blocked">
+  <div>
+    <${RunLink} id=${entry.lease.run} /> <span class="muted">wants</span> <${ResourceLink} resource=${conflict.scope} />
+    ${isIndirect && html`${" "}<span class="muted">behind</span> <${RunLink} id=${conflict.run} />`}
+    ${entry.truncated && html`${" "}<span class="muted">(it has further blockers)</span>`}
+  </div>
+  <${WaitLink} lease=${entry.lease} />
+</li>`;
+
+/** @type {Record<string, string>} */
+const RELATIONS = { held: "holds", waiting: "is ahead in the queue for", ended: "left a lock delay on" };
+
+/** @param {BlockerGroup & {receivedAt: number}} props */
+function Blocker({ blocker, waitsIn, waiters, receivedAt }) {
+  const { lease, run, fence, state, held_scope: scope } = blocker;
+  const isRoot = !waitsIn && state !== "waiting";
+  const next = waitsIn?.blockers[0];
+  return html`<li class="blocker">
+    <div class="blocker-head">
+      <${Badge} tone=${isRoot ? "danger" : "neutral"}>${isRoot ? "Root blocker" : "Also waiting"}<//>
+      <div>
+        <strong><${RunLink} id=${run} /></strong> <span class="muted">${RELATIONS[state]}</span>${" "}
+        <${ResourceLink} resource=${scope} />
+        ${next && html`${" "}<span class="muted">and waits for</span> <${RunLink} id=${next.run} />`}
+        <p class="small muted">
+          <a href=${urls.lease(lease)}>${fence === null ? "lease" : `fence ${fence}`}</a> · ${blocker.held_mode} ·${" "}
+          ${state === "waiting" ? "queued" : "granted"} <${Ago} value=${blocker.held_since} /> ·${" "}
+          <${Countdown} ms=${blocker.expires_in_ms} receivedAt=${receivedAt} /> left
+          ${blocker.purpose && html` · <${Text} value=${blocker.purpose} />`}
+        </p>
+      </div>
+      <div class="actions">
+        ${state === "held" && html`<${RevokeLeaseButton} small held=${{ lease, run, fence, scopes: [scope] }} />`}
+        ${isRoot && html`<${BreakGlassButton} small scope=${scope} />`}
+      </div>
+    </div>
+    <${ShortList} class="blocked-list" noun="waiters"
+      items=${waiters.map((waiter) => html`<${Blocked} key=${waiter.entry.lease.id} ...${waiter} />`)} />
+  </li>`;
+}
+
+/** @param {{entries: QueueEntry[], receivedAt: number}} props */
+function Blockers({ entries, receivedAt }) {
+  if (entries.length === 0) return html`<p class="card-body muted">No run is waiting for a lease.</p>`;
+  const { groups, unblocked } = groupByBlocker(entries);
+  return html`<${ShortList} class="blockers" noun="entries" items=${[
+    ...groups.map(
+      (group) => html`<${Blocker} key=${group.blocker.lease} ...${group} receivedAt=${receivedAt} />`,
+    ),
+    ...unblocked.map(
+      ({ lease }) => html`<li key=${lease.id} class="blocker blocker-head">
+        <${Badge}>Not blocked<//>
+        <div><${RunLink} id=${lease.run} /> <span class="muted">is granted its lease when it reconnects</span></div>
+        <${WaitLink} lease=${lease} />
+      </li>`,
+    ),
+  ]} />`;
+}
+
+/** @param {{scope?: string}} props Limits the waiters to those that overlap a scope. */
+export function WaitQueue({ scope }) {
+  const pager = usePager(scope);
+  const query = useApi("/v1/queue", { scope, limit: PAGE_SIZE, cursor: pager.cursor });
+  return html`<${Section} flush title="Who blocks whom">
+    <${Loaded} query=${query}>${(/** @type {Page<QueueEntry>} */ page) => html`<div>
+      <${Blockers} entries=${page.items} receivedAt=${query.receivedAt} />
+      ${
+        (page.next_cursor || pager.cursor) &&
+        html`<p class="card-note">Only the waiters on this page are considered, so a root blocker may itself be waiting.</p>`
+      }
+      <${Pager} pager=${pager} next=${page.next_cursor} label="Pages of waiters" />
+    </div>`}<//>
+  <//>`;
+}

@@ -1,0 +1,87 @@
+// Audit records as a table, newest first.
+
+import { Badge } from "../components/badge.js";
+import { Icon } from "../components/icon.js";
+import { ApprovalLink, LeaseLink, OperationLink, ResourceLink, RunLink } from "../components/links.js";
+import { EmptyState, Loaded } from "../components/states.js";
+import { JsonView, Text } from "../components/text.js";
+import { Time } from "../components/time.js";
+import { plural } from "../lib/format.js";
+import { html, useState } from "../lib/ui.js";
+import { LoadOlderButton } from "./journal.js";
+import { describe, facts, writeOutcome } from "./records.js";
+import { MarkIcon } from "./timeline/shapes.js";
+
+/** @import { AuditRecord } from "./types.js" */
+
+const HEADERS = ["Time", "Event", "Run and principal", "Objects", "Record"];
+
+/** @param {{record: AuditRecord}} props */
+export function RecordSummary({ record }) {
+  const outcome = writeOutcome(record);
+  const details = facts(record).join(" · ");
+  return html`
+    <div class="record-event">
+      ${outcome && html`<${MarkIcon} kind=${outcome} />`}
+      <span>${describe(record)}</span>
+      ${record.error && html`<${Badge} tone="danger"><${Text} value=${record.error} /><//>`}
+    </div>
+    ${details && html`<div class="small muted"><${Text} value=${details} /></div>`}`;
+}
+
+/** @param {{record: AuditRecord}} props */
+export function RecordLinks({ record: { operation, approval, lease } }) {
+  return html`<div class="record-links small">
+    ${operation && html`<${OperationLink} id=${operation} />`}
+    ${approval && html`<${ApprovalLink} id=${approval} />`}
+    ${lease && html`<${LeaseLink} id=${lease} />`}
+  </div>`;
+}
+
+/** @param {{record: AuditRecord}} props */
+function Row({ record }) {
+  const [isOpen, setOpen] = useState(false);
+  const { run, principal, resource, resources = [] } = record;
+  const cells = [
+    html`<span class="muted"><${Time} millis value=${record.at} /></span>`,
+    html`<${RecordSummary} record=${record} />`,
+    [run && html`<${RunLink} id=${run} />`, principal && html`<div class="small muted">${principal}</div>`],
+    [
+      resource && html`<${ResourceLink} resource=${resource} />`,
+      resources.length > 1 && html`<span class="small muted"> and ${resources.length - 1} more</span>`,
+      (record.operation || record.approval || record.lease) && html`<${RecordLinks} record=${record} />`,
+    ],
+    html`<button type="button" class="record-toggle" aria-expanded=${isOpen} aria-label="Record ${record.seq}"
+      onClick=${() => setOpen(!isOpen)}>${record.seq}<${Icon} name="chevron" /></button>`,
+  ];
+  return html`
+    <tr>${cells.map((cell, index) => html`<td data-label=${HEADERS[index]}><div>${cell}</div></td>`)}</tr>
+    ${isOpen && html`<tr class="record-json"><td colspan=${HEADERS.length}><${JsonView} value=${withoutNulls(record)} /></td></tr>`}`;
+}
+
+/** @param {AuditRecord} record */
+const withoutNulls = (record) =>
+  Object.fromEntries(Object.entries(record).filter(([, value]) => value !== null));
+
+/** @param {{records: AuditRecord[]}} props Oldest first. */
+export const RecordTable = ({ records }) => html`<table class="table records" aria-label="Audit records">
+  <thead><tr>${HEADERS.map((header) => html`<th scope="col">${header}</th>`)}</tr></thead>
+  <tbody>${records.toReversed().map((record) => html`<${Row} key=${record.seq} record=${record} />`)}</tbody>
+</table>`;
+
+/** @param {{journal: import("./journal.js").Journal, children: import("../lib/ui.js").Children}} props The children are shown if there are no records. */
+export const JournalTable = ({
+  journal,
+  children,
+}) => html`<${Loaded} query=${journal} role="auditor" what="the journal">
+  ${(/** @type {import("./journal.js").Excerpt} */ { records, olderCursor }) =>
+    records.length === 0 && !olderCursor
+      ? html`<${EmptyState} icon="activity" title="No records">${children}<//>`
+      : html`<div>
+        <${RecordTable} records=${records} />
+        <div class="card-note row spread">
+          ${olderCursor ? `The newest ${plural(records.length, "record")}` : plural(records.length, "record")}
+          <${LoadOlderButton} journal=${journal} />
+        </div>
+      </div>`}
+<//>`;

@@ -1,0 +1,185 @@
+// Classification and description of audit records.
+
+/** @import { AuditRecord } from "./types.js" */
+
+/** @typedef {"accepted" | "replayed" | "rejected" | "unknown"} WriteOutcome */
+
+export const RECEIPT = "target.receipt";
+
+/** @type {Record<string, string>} */
+const END_REASONS = {
+  released: "released",
+  expired: "expired",
+  max_hold: "max hold reached",
+  stalled: "stalled",
+  revoked: "revoked",
+  run_ended: "run ended",
+  break_glass: "break-glass",
+  restored: "cluster restored",
+  timed_out: "timed out",
+  canceled: "canceled",
+  abandoned: "abandoned",
+};
+
+/**
+ * The request behind each event, and its description after it succeeds.
+ * @type {Record<string, [string, string]>}
+ */
+const REQUESTS = {
+  "run.create": ["Run creation", "Run created"],
+  "run.end": ["End of run", "Run ended"],
+  "run.revoke": ["Run revocation", "Run revoked"],
+  "run.heartbeat": ["Heartbeat", "Leases renewed by heartbeat"],
+  "lease.acquire": ["Lease request", "Lease granted"],
+  "lease.break_glass": ["Break-glass", "Lease granted by break-glass"],
+  "lease.renew": ["Lease renewal", "Lease renewed"],
+  "lease.renew_many": ["Batch renewal", "Leases renewed"],
+  "lease.release": ["Lease release", "Lease released"],
+  "lease.cancel": ["Lease cancellation", "Lease request canceled"],
+  "lease.revoke": ["Lease revocation", "Lease revoked"],
+  "operation.create": ["Claim", "Operation claimed"],
+  "operation.start": ["Operation start", "Operation started"],
+  "operation.complete": ["Outcome report", "Operation completed"],
+  "operation.cancel": ["Operation cancellation", "Operation canceled"],
+  "operation.unknown": ["Outcome report", "Outcome reported as unknown"],
+  "operation.no_effect": ["Outcome report", "Attempt had no effect"],
+  "operation.resolve": ["Resolution", "Operation resolved"],
+  "approval.approve": ["Approval", "Approved"],
+  "approval.deny": ["Denial", "Denied"],
+  "approval.allow": ["Allowance", "Allowance created"],
+  "gateway.read": ["Gateway read", "Read through the gateway"],
+  "gateway.freeze": ["Freeze", "Gateway calls frozen"],
+  "gateway.unfreeze": ["Unfreeze", "Gateway calls unfrozen"],
+  "policies.put": ["Policy change", "Policies replaced"],
+  "token.create": ["Token creation", "Token created"],
+  "token.revoke": ["Token revocation", "Token revoked"],
+  "session.create": ["Session creation", "Console session or sign-in link created"],
+  "session.end": ["Sign-out", "Signed out"],
+  "request.denied": ["Request", "Request denied"],
+};
+
+/** @type {Record<string, string>} */
+const RECEIPT_STAGES = {
+  completed: "Target applied the write",
+  replayed: "Target replayed the first response",
+  rejected: "Target rejected the write",
+  accepted: "Target started the write",
+  sent: "Target passed the write on",
+};
+
+/** @param {string | null | undefined} state */
+const words = (state) => (state ?? "").replaceAll("_", " ");
+
+/**
+ * Returns the reason that a lease or a wait ended, in words.
+ * @param {string} reason
+ */
+export const endReason = (reason) => END_REASONS[reason] ?? words(reason);
+
+/**
+ * Returns the operation's state after a record, if the record sets it.
+ * @param {AuditRecord} record
+ */
+export function operationState(record) {
+  return record.event.startsWith("operation.") && record.stage !== "rejected" ? record.to_state : null;
+}
+
+/**
+ * Returns the outcome of the write that a receipt or an operation record reports, if any.
+ * @param {AuditRecord} record
+ * @returns {WriteOutcome | null}
+ */
+export function writeOutcome(record) {
+  const { event, stage, to_state: state } = record;
+  if (event === RECEIPT) {
+    if (stage === "replayed" || stage === "rejected") return stage;
+    if (state === "unknown") return "unknown";
+    if (stage !== "completed") return null;
+    return record.error || state === "failed" ? "rejected" : "accepted";
+  }
+  if (!event.startsWith("operation.")) return null;
+  if (stage === "replayed") return event === "operation.create" ? "replayed" : null;
+  if (stage === "rejected")
+    return ["operation.create", "operation.start"].includes(event) ? "rejected" : null;
+  if (state === "succeeded") return "accepted";
+  if (state === "failed") return "rejected";
+  return state === "unknown" ? "unknown" : null;
+}
+
+/**
+ * Returns a value that a resent receipt shares with its original, or null if the receipt has nothing to
+ * identify its write. It extends the rule of `ringfence audit reconcile` with the target's own identifiers.
+ * @param {AuditRecord} receipt
+ */
+export function writeIdentity(receipt) {
+  const { resource, fence, precondition, resulting_etag, key_hash, provider_reference } = receipt;
+  const names = [resulting_etag, key_hash, provider_reference];
+  if (names.some(Boolean)) return JSON.stringify([resource, fence, precondition, ...names]);
+  return receipt.request_id ? JSON.stringify([resource, fence, receipt.request_id]) : null;
+}
+
+/**
+ * Removes the quotes of an ETag.
+ * @param {string} etag
+ */
+export const version = (etag) => etag.replace(/^"(.*)"$/, "$1");
+
+/**
+ * Describes a record in a few words. The result can contain untrusted text.
+ * @param {AuditRecord} record
+ */
+export function describe(record) {
+  const { event, stage, to_state: state } = record;
+  if (event === RECEIPT) {
+    if (state === "unknown") return "Target does not know the outcome";
+    if (stage === "completed" && writeOutcome(record) === "rejected") return "Write failed at the target";
+    return RECEIPT_STAGES[stage] ?? `Target reported the write as ${stage}`;
+  }
+  const [request, success] = REQUESTS[event] ?? [event, event];
+  if (stage === "rejected" || stage === "replayed") return `${request} ${stage}`;
+  if (state === "waiting") return "Joined the wait queue";
+  switch (event) {
+    case "lease.granted":
+      return "Lease granted after waiting";
+    case "lease.ended":
+      return `Lease ended: ${endReason(state ?? "")}`;
+    case "lease.left_queue":
+      return `Left the wait queue: ${endReason(state ?? "")}`;
+    case "run.over":
+      return `Run ${words(state)}`;
+    case "operation.changed":
+    case "operation.complete":
+      return state === "unknown" ? "Outcome became unknown" : `Operation ${words(state)}`;
+    case "operation.resolve":
+      return `Operation resolved as ${words(state)}`;
+    case "approval.changed":
+      return `Approval ${words(state)}`;
+    default:
+      return success;
+  }
+}
+
+/**
+ * Lists the facts that complete a record's description. They can contain untrusted text.
+ * @param {AuditRecord} record
+ */
+export function facts(record) {
+  const { fence, action, precondition, resulting_etag, provider_reference, reason } = record;
+  return [
+    action,
+    fence != null && `fence ${fence}`,
+    precondition && `expected version ${version(precondition)}`,
+    resulting_etag && `new version ${version(resulting_etag)}`,
+    provider_reference && `reference ${provider_reference}`,
+    reason && `reason: ${reason}`,
+  ].filter((fact) => typeof fact === "string");
+}
+
+/**
+ * Merges lists of records, without duplicates and oldest first.
+ * @param {AuditRecord[][]} lists
+ */
+export function mergeRecords(...lists) {
+  const bySeq = new Map(lists.flat().map((record) => [record.seq, record]));
+  return [...bySeq.values()].sort((a, b) => a.seq - b.seq);
+}

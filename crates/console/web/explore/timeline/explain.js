@@ -1,0 +1,131 @@
+// One-sentence explanations of a timeline's bars and marks. They contain untrusted text.
+
+import { RECEIPT, describe, endReason, facts, version } from "../records.js";
+
+/** @import { AuditRecord } from "../types.js" */
+/** @import { History, Mark, Span } from "./history.js" */
+
+/** @typedef {(run: string) => string} NameOf */
+
+/**
+ * @typedef {object} Explanation
+ * @property {string} text
+ * @property {{ run: string, record: AuditRecord }} [cause] The earlier event that led to a rejection.
+ */
+
+/** @type {Record<string, string>} */
+const ERRORS = {
+  already_held: "the run already held an overlapping lease",
+  approval_required: "the write needed an approval",
+  deadlock: "waiting would have caused a deadlock",
+  fingerprint_conflict: "its idempotency key was already used for a different request",
+  grant_expired: "its grant had expired",
+  lease_ended: "its lease had ended",
+  operation_in_progress: "another operation was in progress",
+  out_of_scope: "its lease did not cover the resource",
+  outcome_unknown: "an earlier write had an unknown outcome",
+};
+
+/**
+ * @param {Span} span
+ * @param {number} seq
+ */
+const wasGranted = (span, seq) => span.fence !== null && (span.granted?.seq ?? 0) < seq;
+
+/**
+ * @param {Span} span
+ * @param {number} seq
+ */
+const wasHeld = (span, seq) => wasGranted(span, seq) && (span.ended?.seq ?? Infinity) > seq;
+
+/** @param {Span} span */
+const grantOf = ({ run, granted }) => granted && { run, record: granted };
+
+/**
+ * @param {AuditRecord} record
+ * @param {History} history
+ * @param {NameOf} nameOf
+ * @returns {Explanation}
+ */
+function staleFence({ seq, fence, lease }, { spans }, nameOf) {
+  if (fence == null) return { text: "its fence is stale" };
+  const own = spans.find((span) => span.lease === lease && span.ended && span.ended.seq < seq);
+  const stale = `fence ${fence} is stale${own?.reason ? ` (lease ended: ${endReason(own.reason)})` : ""}`;
+  const newer = spans.filter((span) => wasGranted(span, seq) && (span.fence ?? 0) > fence);
+  const holder = newer.findLast((span) => wasHeld(span, seq));
+  const successor = holder ?? newer.at(-1);
+  if (!successor) return { text: `${stale}; the loaded records show no newer lease on this resource` };
+  const verb = holder ? "held" : "had been granted";
+  return {
+    text: `${stale}; ${nameOf(successor.run)} ${verb} fence ${successor.fence}`,
+    cause: grantOf(successor),
+  };
+}
+
+/**
+ * @param {AuditRecord} record
+ * @param {History} history
+ * @param {NameOf} nameOf
+ * @returns {Explanation}
+ */
+function staleVersion({ seq, precondition }, { marks }, nameOf) {
+  if (!precondition) return { text: "the version that it expected is stale" };
+  const stale = `version ${version(precondition)} is stale`;
+  for (const mark of marks.filter(({ kind, record }) => kind === "accepted" && record.seq < seq).reverse()) {
+    const write = mark.records.find((record) => record.precondition === precondition);
+    if (!write?.resulting_etag) continue;
+    const text = `${stale}; ${nameOf(mark.run)} had replaced it with version ${version(write.resulting_etag)}`;
+    return { text, cause: mark };
+  }
+  return { text: `${stale}; the loaded records do not show the write that replaced it` };
+}
+
+/**
+ * @param {AuditRecord} record
+ * @param {History} history
+ * @param {NameOf} nameOf
+ * @returns {Explanation}
+ */
+function leaseConflict({ seq, run, resources }, { spans }, nameOf) {
+  const holder = spans.findLast((span) => span.run !== run && wasHeld(span, seq));
+  if (!holder) return { text: "it conflicted with another lease or waiter" };
+  const text = `it conflicted with another lease while ${nameOf(holder.run)} held fence ${holder.fence}`;
+  // With several scopes, the conflict may have been on another one.
+  return { text, cause: resources?.length ? undefined : grantOf(holder) };
+}
+
+/** @type {Record<string, typeof staleFence>} */
+const CAUSES = { stale_fence: staleFence, stale_version: staleVersion, write_set_conflict: leaseConflict };
+
+/**
+ * @param {Mark} mark
+ * @param {History} history
+ * @param {NameOf} nameOf
+ * @returns {Explanation}
+ */
+export function explainMark({ kind, record, records }, history, nameOf) {
+  const times = records.length > 1 ? ` ${records.length} times` : "";
+  const { error } = record;
+  if (error && (kind === "rejected" || kind === "conflict")) {
+    const { text, cause } = Object.hasOwn(CAUSES, error)
+      ? CAUSES[error](record, history, nameOf)
+      : { text: Object.hasOwn(ERRORS, error) ? ERRORS[error] : `the error was ${error}`, cause: undefined };
+    const subject = kind === "conflict" ? "Lease request" : record.event === RECEIPT ? "Write" : "Operation";
+    return { text: `${subject} rejected${times}: ${text}.`, cause };
+  }
+  const details = facts(record).join(", ");
+  const summary =
+    records.length > 1 && kind === "accepted"
+      ? `${records.length} writes accepted`
+      : describe(record) + times;
+  return { text: details ? `${summary} (${times && "last: "}${details}).` : `${summary}.` };
+}
+
+/** @param {Span} span */
+export function explainSpan({ fence, waited, granted, ended, reason }) {
+  const end = endReason(reason ?? "");
+  if (fence === null) return ended ? `Waited and left the queue: ${end}.` : "Waiting in the queue.";
+  const how = granted?.event === "lease.break_glass" ? " by break-glass" : waited ? " after waiting" : "";
+  const why = ended?.reason ? ` (${ended.reason})` : "";
+  return ended ? `Held fence ${fence}${how}; ended: ${end}${why}.` : `Holds fence ${fence}${how}.`;
+}

@@ -1,0 +1,132 @@
+// Reconstructs the leases and writes of one resource from its audit records.
+
+import { RECEIPT, writeIdentity, writeOutcome } from "../records.js";
+
+/** @import { AuditRecord, Holder } from "../types.js" */
+
+/**
+ * The wait and the hold of one lease. A missing start precedes the loaded records.
+ * @typedef {object} Span
+ * @property {string} lease
+ * @property {string} run
+ * @property {number | null} fence Null if the lease was never granted.
+ * @property {boolean} waited
+ * @property {AuditRecord} [queued]
+ * @property {AuditRecord} [granted]
+ * @property {AuditRecord} [ended]
+ * @property {string} [reason]
+ */
+
+/**
+ * One write or rejected lease request, or several consecutive ones that are alike.
+ * @typedef {object} Mark
+ * @property {import("../records.js").WriteOutcome | "conflict"} kind
+ * @property {string} run Empty if the record names no run.
+ * @property {AuditRecord} record The last of `records`.
+ * @property {AuditRecord[]} records
+ */
+
+/** @typedef {{ spans: Span[], marks: Mark[] }} History */
+
+/**
+ * @param {AuditRecord[]} records
+ * @returns {Map<string, Span>}
+ */
+function findSpans(records) {
+  /** @type {Map<string, Span>} */
+  const spans = new Map();
+  for (const record of records) {
+    const { lease, run, stage, from_state: from, to_state: to } = record;
+    if (!record.event.startsWith("lease.") || !lease || !run || stage === "rejected") continue;
+    const span = spans.get(lease) ?? { lease, run, fence: null, waited: false };
+    const isReplay = stage === "replayed";
+    if (to === "waiting") {
+      span.waited = true;
+      if (!isReplay) span.queued ??= record;
+    } else if (to === "held") {
+      span.waited ||= from === "waiting";
+      // A waiter that reconnects can be granted the lease by its retry.
+      if (!isReplay || span.waited) span.granted ??= record;
+    } else if (from) {
+      span.waited ||= from === "waiting";
+      span.ended ??= record;
+      span.reason ??= to && to !== "ended" ? to : from === "held" ? "released" : "canceled";
+    } else {
+      continue;
+    }
+    span.fence ??= record.fence ?? null;
+    spans.set(lease, span);
+  }
+  return spans;
+}
+
+/**
+ * Returns a test for operation records whose outcome a receipt also reports.
+ * @param {AuditRecord[]} records
+ * @returns {(record: AuditRecord) => boolean}
+ */
+function coveredByReceipt(records) {
+  const commands = new Map();
+  const reported = new Set();
+  for (const record of records) {
+    if (record.event === "operation.create" && record.stage !== "rejected") {
+      commands.set(record.operation, record.fingerprint);
+    } else if (record.event === RECEIPT) {
+      reported.add(`${writeOutcome(record)} ${record.operation ?? `${record.lease} ${record.fingerprint}`}`);
+    }
+  }
+  return (record) => {
+    if (record.event === RECEIPT || record.event === "operation.create") return false;
+    const names = [record.operation, `${record.lease} ${commands.get(record.operation)}`];
+    return names.some((name) => reported.has(`${writeOutcome(record)} ${name}`));
+  };
+}
+
+/**
+ * @param {AuditRecord[]} records
+ * @param {Span[]} spans
+ */
+function findMarks(records, spans) {
+  const boundaries = new Set(spans.flatMap((span) => [span.queued, span.granted, span.ended]));
+  const isCovered = coveredByReceipt(records);
+  const writes = new Set();
+  /** @type {Mark[]} */
+  const marks = [];
+  /** @type {Mark | undefined} */
+  let last;
+  for (const record of records) {
+    if (boundaries.has(record)) last = undefined;
+    const isConflict = record.event === "lease.acquire" && record.stage === "rejected";
+    const kind = isConflict ? "conflict" : writeOutcome(record);
+    if (!kind || isCovered(record)) continue;
+    const identity = kind === "accepted" && record.event === RECEIPT ? writeIdentity(record) : null;
+    if (identity && writes.has(identity)) continue;
+    writes.add(identity);
+    const run = record.run ?? "";
+    const isAlike = last?.record.error === record.error && last?.record.fence === record.fence;
+    if (last?.kind === kind && last.run === run && isAlike) {
+      last.record = record;
+      last.records.push(record);
+    } else {
+      last = { kind, run, record, records: [record] };
+      marks.push(last);
+    }
+  }
+  return marks;
+}
+
+/**
+ * @param {AuditRecord[]} records Oldest first.
+ * @param {Holder[]} earlierHolders Current holders, if older records exist that may contain their grants.
+ * @returns {History}
+ */
+export function reconstruct(records, earlierHolders) {
+  const byLease = findSpans(records);
+  const firstFence = Math.min(...[...byLease.values()].flatMap((span) => (span.granted && span.fence) || []));
+  /** @type {Span[]} */
+  const earlier = earlierHolders
+    .filter(({ lease, fence }) => !byLease.has(lease) && fence < firstFence)
+    .map(({ lease, run, fence }) => ({ lease, run, fence, waited: false }));
+  const spans = [...earlier, ...byLease.values()];
+  return { spans, marks: findMarks(records, spans) };
+}
