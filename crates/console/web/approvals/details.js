@@ -4,7 +4,7 @@ import { Badge } from "../components/badge.js";
 import { DefinitionList } from "../components/layout.js";
 import { LeaseLink, ResourceLink, RunLink } from "../components/links.js";
 import { Text } from "../components/text.js";
-import { Ago } from "../components/time.js";
+import { Time } from "../components/time.js";
 import { formatActions } from "../lib/format.js";
 import { html } from "../lib/ui.js";
 import { Command, gatewayRequest } from "../operations/command.js";
@@ -55,7 +55,7 @@ const LastWrites = ({ writes }) => html`<ul class="plain-list stack tight">
     (write) => html`<li key=${write.resource}>
     <${Text} mono value=${write.resource} /> is at version <${Text} mono value=${write.version} />
     <div class="small muted">
-      Written <${Ago} value=${write.at} />${write.run && html` by <${RunLink} id=${write.run} />`}
+      Written <${Time} value=${write.at} />${write.run && html` by <${RunLink} id=${write.run} />`}
       ${write.changed_fields.length > 0 && html`; changed <${Text} value=${write.changed_fields.join(", ")} />`}
     </div>
   </li>`,
@@ -112,10 +112,8 @@ export function ApprovalDetails({ approval }) {
     <div class="review">
       <${DefinitionList} items=${[
         ["Run", run && html`<${RunLink} id=${run} />`],
-        [
-          "Requested by",
-          html`<${Text} value=${approval.requested_by} />, <${Ago} value=${approval.requested_at} />`,
-        ],
+        ["Requested by", html`<${Text} value=${approval.requested_by} />`],
+        ["Requested at", html`<${Time} value=${approval.requested_at} />`],
         ...facts(approval),
       ]} />
       <div>

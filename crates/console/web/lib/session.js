@@ -39,7 +39,10 @@ export async function signIn(token) {
 }
 
 export async function signOut() {
-  await request("POST", "/auth/sign-out");
+  // Without a quorum, the node still clears the cookie.
+  await request("POST", "/auth/sign-out").catch((error) => {
+    if (error.code !== "no_leader") throw error;
+  });
   // A page load also discards everything that was cached for this tenant.
   location.assign("/ui/sign-in");
 }

@@ -1,7 +1,7 @@
 // Pending approvals and run admissions.
 
 import { DecisionButtons, DecisionDialog, Outcome } from "../approvals/decision.js";
-import { ApprovalDetails, approvalTitle, isAdmission } from "../approvals/details.js";
+import { ApprovalDetails, approvalTitle } from "../approvals/details.js";
 import { Badge, StateBadge } from "../components/badge.js";
 import { PageHeader } from "../components/layout.js";
 import { EmptyState, Loaded, Notice } from "../components/states.js";
@@ -28,13 +28,12 @@ function ApprovalCard({ approval, gone, query, onChoose }) {
   useLayoutEffect(() => {
     if (!gone) lastHeight.current = card.current?.getBoundingClientRect().height ?? 0;
   });
-  const kind = isAdmission(approval) ? "Run admission" : gatewayRequest(approval.command) && "Gateway call";
   return html`<article class=${gone ? "card approval gone" : "card approval"} ref=${card} aria-labelledby=${approval.id}
     style=${{ minHeight: gone ? `${lastHeight.current}px` : null }}>
     <div class="card-header">
       <div class="row">
         <h2 id=${approval.id}><a href=${urls.approval(approval.id)}><${Text} value=${approvalTitle(approval)} /></a></h2>
-        ${kind && html`<${Badge}>${kind}<//>`}
+        ${gatewayRequest(approval.command) && html`<${Badge}>Gateway call<//>`}
       </div>
       <div class="approval-status">
         ${
@@ -67,7 +66,7 @@ export function InboxPage() {
   const { entries, clear } = useStableList(query.data?.items, pager.cursor);
   const [decision, setDecision] = useState(/** @type {Decision | null} */ (null));
   return html`<${PageHeader} title="Inbox" description="Operations and runs that wait for a decision, oldest first.">
-      <button type="button" class="button small" disabled=${!entries.some(({ gone }) => gone)} onClick=${clear}>Clear closed</button>
+      ${entries.length > 0 && html`<button type="button" class="button small" disabled=${!entries.some(({ gone }) => gone)} onClick=${clear}>Clear closed</button>`}
     <//>
     ${!hasRole("approver") && html`<${Notice}>You can read these requests. To decide them, ask for the <strong>approver</strong> role.<//>`}
     <${Loaded} query=${query}>${(/** @type {any} */ page) => html`

@@ -39,7 +39,7 @@ function Account() {
       <${ThemeSwitch} />
       <button type="button" class="button small" onClick=${() => signOut().catch(() => setFailed(true))}>Sign out</button>
     </div>
-    ${failed && html`<p class="hint invalid" role="alert">You are still signed in. Try again when the cluster is available.</p>`}
+    ${failed && html`<p class="hint invalid" role="alert">You are still signed in. Try again when the node responds.</p>`}
   </div>`;
 }
 
@@ -48,13 +48,16 @@ export function Sidebar({ section }) {
   const { live, summary } = useConnection();
   const [open, setOpen] = useState(false);
   useLayoutEffect(() => setOpen(false), [useLocation()]);
+  const backlog = summary ? summary.pending_approvals + summary.unknown_operations : 0;
   const entries = ENTRIES.filter(([href]) => !isOperator() || href === "/ui/cluster");
   return html`<header class=${open ? "sidebar open" : "sidebar"}>
     <div class="sidebar-top">
       <a class="brand" href="/ui"><img src="/ui/assets/favicon.svg" alt="" width="24" height="24" />ringfence</a>
       <span class=${live ? "pulse" : "pulse lost"}>${live ? "Live" : "Not live"}</span>
       <button type="button" class="button small menu-button" aria-expanded=${open} aria-controls="menu"
-        onClick=${() => setOpen(!open)}><${Icon} name="menu" />Menu</button>
+        onClick=${() => setOpen(!open)}><${Icon} name="menu" />Menu
+        ${live && backlog > 0 && html`<span class="count" aria-hidden="true">${formatBacklog(backlog)}</span>`}
+      </button>
     </div>
     <div id="menu" class="menu">
       <nav aria-label="Main">

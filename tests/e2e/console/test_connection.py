@@ -1,0 +1,97 @@
+"""The console reports a lost node or quorum, and recovers by itself."""
+
+import re
+
+import pytest
+from playwright.sync_api import expect
+
+from approvals.tenant import Tenant
+
+from .browser import check_appearance
+from .scenarios import approval_page, approve, button, pending
+
+
+def test_pages_recover_from_a_leader_kill(make_cluster, open_console):
+    cluster = make_cluster()
+    tenant, leader, follower = Tenant(cluster), cluster.leader(), cluster.followers()[0]
+    _, first = pending(tenant, "release/a")
+    on_follower = open_console("/ui", "approver", tenant=tenant, origin=follower.url)
+    on_leader = open_console(approval_page(first), "approver", tenant=tenant, origin=leader.url)
+    expect(button(on_leader, "Approve")).to_be_enabled()
+
+    leader.kill()
+    banner = on_leader.get_by_role("alert")
+    expect(banner).to_contain_text("Connection lost")
+    expect(on_leader.get_by_text("Out of date")).to_be_visible()
+    expect(button(on_leader, "Approve")).to_be_disabled()
+
+    banner.get_by_role("link", name=f"node {follower.id}").click()
+    expect(on_leader).to_have_url(follower.url + approval_page(first))
+    approve(on_leader)
+    expect(on_leader.get_by_text("Approved by")).to_be_visible()
+
+    expect(on_follower.get_by_role("article")).to_contain_text("Approved by")
+    expect(on_follower.get_by_role("alert")).to_have_count(0)
+    expect(on_follower.get_by_text("Out of date")).to_have_count(0)
+
+
+def test_a_lost_quorum_is_visible_and_keeps_typed_text(make_cluster, open_console):
+    cluster = make_cluster()
+    tenant, leader, followers = Tenant(cluster), cluster.leader(), cluster.followers()
+    _, operation = pending(tenant)
+    page = open_console("/ui", "approver", tenant=tenant, origin=leader.url)
+    operator = open_console("/ui/cluster", "operator", tenant=tenant, origin=leader.url)
+    button(page, "Deny").click()
+    page.get_by_label("Reason").fill("change freeze")
+
+    for node in followers:
+        node.kill()
+    expect(page.locator(".banners")).to_contain_text("No quorum", timeout=10_000)
+    expect(page.get_by_text("Out of date")).to_be_visible()
+    expect(page).to_have_title(re.compile(r"^\(unavailable\)"))
+    expect(button(page, "Deny operation")).to_be_disabled()
+
+    operator.reload()
+    expect(operator.get_by_role("alert")).to_contain_text("No quorum")
+    expect(operator.get_by_text("Unreachable", exact=True)).to_have_count(2)
+    expect(operator.get_by_text("Out of date")).to_have_count(0)
+
+    followers[0].start()
+    expect(page.get_by_text("Out of date")).to_have_count(0)
+    expect(page.get_by_label("Reason")).to_have_value("change freeze")
+    button(page, "Deny operation").click()
+    expect(page.get_by_role("article")).to_contain_text("change freeze")
+    assert tenant.state(operation) == "canceled"
+
+
+def test_a_node_that_hangs_is_reported(open_console, tenant):
+    pending(tenant)
+    page = open_console("/ui", "approver")
+    expect(button(page, "Approve")).to_be_enabled()
+    held = []
+    page.route("**/ui/api/**", lambda route: held.append(route))
+    expect(page.get_by_role("alert")).to_contain_text("Connection lost", timeout=10_000)
+    expect(button(page, "Approve")).to_be_disabled()
+    page.unroute_all()
+
+
+@pytest.mark.long
+def test_the_outage_banner_is_accessible(open_console, tenant):
+    pending(tenant)
+    page = open_console("/ui", "approver")
+    expect(button(page, "Approve")).to_be_enabled()
+    page.context.set_offline(True)
+    expect(page.get_by_role("alert")).to_contain_text("Connection lost")
+    check_appearance(page, "offline")
+
+
+@pytest.mark.long
+def test_an_open_page_sends_about_one_and_a_half_requests_a_second(open_console, tenant):
+    pending(tenant)
+    page = open_console("/ui", "approver")
+    expect(page.get_by_role("article")).to_contain_text("deployer")
+    requests, heartbeats = [], 15
+    page.on("request", lambda request: requests.append(request.url))
+    for _ in range(heartbeats):
+        page.wait_for_event("request", lambda request: request.url.endswith("/v1/summary"))
+    assert len(requests) <= 1.5 * heartbeats, requests
