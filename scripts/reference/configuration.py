@@ -11,6 +11,7 @@ INTRODUCTION = """\
 
 `ringfence serve --config FILE` reads TOML and rejects unknown keys. Relative paths are relative to the file.
 Each key has an environment variable: `RINGFENCE_RAFT_ELECTION_MS` sets `election_ms` in `[raft]`.
+The entries of `[[oidc.groups]]` and `[[webhooks]]` belong in the file.
 [Flags](cli.md#ringfence-serve) override variables, which override the file. For an example, see
 [Deploy](../operating/deploy.md). The gateway has [its own file](gateway.md)."""
 
@@ -18,10 +19,10 @@ HEADER = ["Key", "Type", "Default", "Description"]
 TYPES = {
     **dict.fromkeys(["u8", "u16", "u32", "u64", "usize"], "integer"),
     "bool": "boolean",
-    "String": "string",
+    **dict.fromkeys(["String", "Name", "Tenant", "WebhookFormat"], "string"),
     "PathBuf": "path",
     "SocketAddr": "address",
-    "Vec<String>": "list of strings",
+    **dict.fromkeys(["Vec<String>", "Vec<Role>", "Vec<Tenant>", "Vec<WebhookEvent>"], "list of strings"),
     "Vec<PathBuf>": "list of paths",
 }
 
@@ -49,15 +50,25 @@ def row(source: str, struct: str, key: str, rust_type: str, summary: str) -> lis
     return [f"`{key}`", kind, default.removesuffix(".") or "none", description]
 
 
+def section_struct(rust_type: str) -> str | None:
+    """Return the struct of a field that is a table, an optional table or an array of tables."""
+    match = re.fullmatch(r"(?:Option<|Vec<)?(\w+Config)>?", rust_type)
+    return match[1] if match else None
+
+
+def keys_and_sections(source: str, struct: str) -> Iterator[str]:
+    """Yield the table of a struct's own keys, then a section for each nested table."""
+    fields = list(rust.members(source, struct))
+    yield table(HEADER, (row(source, struct, *field) for field in fields if not section_struct(field[1])))
+    for _, rust_type, _ in fields:
+        if nested := section_struct(rust_type):
+            title, summary = rust.summary(source, f"struct {nested}").split(": ", 1)
+            yield f"## {title}"
+            yield summary[0].upper() + summary[1:]
+            yield from keys_and_sections(source, nested)
+
+
 def render() -> Iterator[str]:
-    source = rust.read("src/config/*.rs")
-    fields = list(rust.members(source, "Config"))
-    sections = {name: struct for name, struct, _ in fields if struct.endswith("Config")}
     yield INTRODUCTION
     yield "## Top level"
-    yield table(HEADER, (row(source, "Config", *field) for field in fields if field[0] not in sections))
-    for name, struct in sections.items():
-        summary = rust.summary(source, f"struct {struct}").removeprefix(f"`[{name}]`: ")
-        yield f"## `[{name}]`"
-        yield summary[0].upper() + summary[1:]
-        yield table(HEADER, (row(source, struct, *field) for field in rust.members(source, struct)))
+    yield from keys_and_sections(rust.read("src/config/*.rs"), "Config")
