@@ -6,15 +6,15 @@ import { ApprovalLink, LeaseLink, OperationLink, ResourceLink, RunLink } from ".
 import { EmptyState, Loaded } from "../components/states.js";
 import { JsonView, Text } from "../components/text.js";
 import { Time } from "../components/time.js";
-import { plural } from "../lib/format.js";
+import { formatTime, plural } from "../lib/format.js";
 import { html, useState } from "../lib/ui.js";
 import { LoadOlderButton } from "./journal.js";
-import { describe, facts, writeOutcome } from "./records.js";
+import { describe, facts, isRenewal, writeOutcome } from "./records.js";
 import { MarkIcon } from "./timeline/shapes.js";
 
 /** @import { AuditRecord } from "./types.js" */
 
-const HEADERS = ["Time", "Event", "Run and principal", "Objects", "Record"];
+const HEADERS = ["Time", "Event", "Actor", "Objects", "Record"];
 
 /** @param {{record: AuditRecord}} props */
 export function RecordSummary({ record }) {
@@ -43,7 +43,8 @@ function Row({ record }) {
   const [isOpen, setOpen] = useState(false);
   const { run, principal, resource, resources = [] } = record;
   const cells = [
-    html`<span class="muted"><${Time} millis value=${record.at} /></span>`,
+    html`<${Time} millis date=${false} value=${record.at} />
+      <div class="small muted">${formatTime(record.at).slice(0, 10)}</div>`,
     html`<${RecordSummary} record=${record} />`,
     [run && html`<${RunLink} id=${run} />`, principal && html`<div class="small muted">${principal}</div>`],
     [
@@ -69,19 +70,35 @@ export const RecordTable = ({ records }) => html`<table class="table records" ar
   <tbody>${records.toReversed().map((record) => html`<${Row} key=${record.seq} record=${record} />`)}</tbody>
 </table>`;
 
-/** @param {{journal: import("./journal.js").Journal, children: import("../lib/ui.js").Children}} props The children are shown if there are no records. */
-export const JournalTable = ({
-  journal,
-  children,
-}) => html`<${Loaded} query=${journal} role="auditor" what="the journal">
-  ${(/** @type {import("./journal.js").Excerpt} */ { records, olderCursor }) =>
-    records.length === 0 && !olderCursor
-      ? html`<${EmptyState} icon="activity" title="No records">${children}<//>`
-      : html`<div>
-        <${RecordTable} records=${records} />
-        <div class="card-note row spread">
-          ${olderCursor ? `The newest ${plural(records.length, "record")}` : plural(records.length, "record")}
-          <${LoadOlderButton} journal=${journal} />
-        </div>
-      </div>`}
-<//>`;
+/**
+ * The children say what to do if there are no records.
+ * @param {{journal: import("./journal.js").Journal, children: import("../lib/ui.js").Children}} props
+ */
+export function JournalTable({ journal, children }) {
+  const [showsRenewals, setShowsRenewals] = useState(false);
+
+  /** @param {import("./journal.js").Excerpt} excerpt */
+  function content({ records, olderCursor }) {
+    if (records.length === 0 && !olderCursor) {
+      return html`<${EmptyState} icon="activity" title="No records">${children}<//>`;
+    }
+    const others = records.filter((record) => !isRenewal(record));
+    const renewals = records.length - others.length;
+    return html`<div>
+      ${
+        renewals > 0 &&
+        html`<label class="card-note records-bar row">
+          <input type="checkbox" checked=${showsRenewals} onChange=${() => setShowsRenewals(!showsRenewals)} />
+          Show ${plural(renewals, "renewal")}
+        </label>`
+      }
+      <${RecordTable} records=${showsRenewals ? records : others} />
+      <div class="card-note row spread">
+        ${olderCursor ? "The newest" : "All"} ${plural(records.length, "record")}
+        <${LoadOlderButton} journal=${journal} />
+      </div>
+    </div>`;
+  }
+
+  return html`<${Loaded} query=${journal} role="auditor" what="the journal">${content}<//>`;
+}

@@ -53,7 +53,7 @@ const REQUESTS = {
   "policies.put": ["Policy change", "Policies replaced"],
   "token.create": ["Token creation", "Token created"],
   "token.revoke": ["Token revocation", "Token revoked"],
-  "session.create": ["Session creation", "Console session or sign-in link created"],
+  "session.create": ["Session creation", "Session created"],
   "session.end": ["Sign-out", "Signed out"],
   "request.denied": ["Request", "Request denied"],
 };
@@ -117,6 +117,10 @@ export function writeIdentity(receipt) {
   if (names.some(Boolean)) return JSON.stringify([resource, fence, precondition, ...names]);
   return receipt.request_id ? JSON.stringify([resource, fence, receipt.request_id]) : null;
 }
+
+/** @param {AuditRecord} record */
+export const isRenewal = ({ event, stage }) =>
+  stage === "accepted" && ["lease.renew", "lease.renew_many", "run.heartbeat"].includes(event);
 
 /**
  * Removes the quotes of an ETag.

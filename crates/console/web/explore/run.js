@@ -95,7 +95,7 @@ function RunJournal({ id }) {
   const [path, filter] = hasRole("auditor")
     ? ["/v1/audit", { run: id }]
     : [`/v1/runs/${encodeURIComponent(id)}/journal`, {}];
-  const journal = useJournal(path, { ...filter, limit: 50 });
+  const journal = useJournal(path, { ...filter, limit: 100 });
   return html`<${JournalTable} journal=${journal}>The journal retains no record of this run in your tenant.<//>`;
 }
 

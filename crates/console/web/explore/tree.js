@@ -62,8 +62,8 @@ function NoScopes({ prefix, contains, hasMore }) {
     <//>`;
   }
   return html`<${EmptyState} icon="lock" title="No leases are held">
-    A scope appears here while a run holds or awaits it. With a run's credential, try${" "}
-    <code>ringfence lease acquire --scope release/prod-eu</code>.
+    A scope appears here while a run holds or awaits it. Try${" "}
+    <code>ringfence lease exec --scope release/prod-eu -- sleep 60</code>.
   <//>`;
 }
 

@@ -3,6 +3,7 @@
 /**
  * @typedef {object} AuditRecord
  * @property {number} seq
+ * @property {string} hash
  * @property {string} at
  * @property {string} stage
  * @property {string} event

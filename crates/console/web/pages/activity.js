@@ -57,7 +57,7 @@ function SearchForm(current) {
 
 /** @param {Search} props */
 function Records({ field, value }) {
-  const journal = useJournal("/v1/audit", { [field]: value, limit: 50 });
+  const journal = useJournal("/v1/audit", { [field]: value, limit: 100 });
   const isResource = field === "resource";
   const link =
     value &&

@@ -10,8 +10,11 @@ import { RECEIPT, describe, endReason, facts, version } from "../records.js";
 /**
  * @typedef {object} Explanation
  * @property {string} text
- * @property {{ run: string, record: AuditRecord }} [cause] The earlier event that led to a rejection.
+ * @property {{ run: string, record: AuditRecord, span?: Span }} [cause] The earlier write or grant that led to
+ *   a rejection.
  */
+
+const LATE = "The receipt arrived later, so the journal does not show whether the lease was still held.";
 
 /** @type {Record<string, string>} */
 const ERRORS = {
@@ -39,7 +42,7 @@ const wasGranted = (span, seq) => span.fence !== null && (span.granted?.seq ?? 0
 const wasHeld = (span, seq) => wasGranted(span, seq) && (span.ended?.seq ?? Infinity) > seq;
 
 /** @param {Span} span */
-const grantOf = ({ run, granted }) => granted && { run, record: granted };
+const grantOf = (span) => span.granted && { run: span.run, record: span.granted, span };
 
 /**
  * @param {AuditRecord} record
@@ -47,15 +50,17 @@ const grantOf = ({ run, granted }) => granted && { run, record: granted };
  * @param {NameOf} nameOf
  * @returns {Explanation}
  */
-function staleFence({ seq, fence, lease }, { spans }, nameOf) {
+function staleFence({ seq, fence, lease }, { spans, marks }, nameOf) {
   if (fence == null) return { text: "its fence is stale" };
   const own = spans.find((span) => span.lease === lease && span.ended && span.ended.seq < seq);
   const stale = `fence ${fence} is stale${own?.reason ? ` (lease ended: ${endReason(own.reason)})` : ""}`;
   const newer = spans.filter((span) => wasGranted(span, seq) && (span.fence ?? 0) > fence);
-  const holder = newer.findLast((span) => wasHeld(span, seq));
-  const successor = holder ?? newer.at(-1);
+  // The receipt may be late, so a recent lease counts only if the target reported it first.
+  const seen = marks.filter(({ record }) => record.event === RECEIPT && record.seq < seq);
+  const successor =
+    newer.findLast((span) => seen.some(({ record }) => record.lease === span.lease)) ?? newer[0];
   if (!successor) return { text: `${stale}; the loaded records show no newer lease on this resource` };
-  const verb = holder ? "held" : "had been granted";
+  const verb = wasHeld(successor, seq) ? "held" : "had been granted";
   return {
     text: `${stale}; ${nameOf(successor.run)} ${verb} fence ${successor.fence}`,
     cause: grantOf(successor),
@@ -118,7 +123,8 @@ export function explainMark({ kind, record, records }, history, nameOf) {
     records.length > 1 && kind === "accepted"
       ? `${records.length} writes accepted`
       : describe(record) + times;
-  return { text: details ? `${summary} (${times && "last: "}${details}).` : `${summary}.` };
+  const text = details ? `${summary} (${times && "last: "}${details}).` : `${summary}.`;
+  return { text: record.isMoved ? `${text} ${LATE}` : text };
 }
 
 /** @param {Span} span */

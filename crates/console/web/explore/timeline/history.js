@@ -1,6 +1,7 @@
 // Reconstructs the leases and writes of one resource from its audit records.
 
 import { RECEIPT, writeIdentity, writeOutcome } from "../records.js";
+import { placeReceipts } from "./late-receipts.js";
 
 /** @import { AuditRecord, Holder } from "../types.js" */
 
@@ -22,7 +23,7 @@ import { RECEIPT, writeIdentity, writeOutcome } from "../records.js";
  * @typedef {object} Mark
  * @property {import("../records.js").WriteOutcome | "conflict"} kind
  * @property {string} run Empty if the record names no run.
- * @property {AuditRecord} record The last of `records`.
+ * @property {import("./late-receipts.js").PlacedRecord} record The last of `records`.
  * @property {AuditRecord[]} records
  */
 
@@ -50,7 +51,8 @@ function findSpans(records) {
     } else if (from) {
       span.waited ||= from === "waiting";
       span.ended ??= record;
-      span.reason ??= to && to !== "ended" ? to : from === "held" ? "released" : "canceled";
+      const isVoluntary = !to || to === "released";
+      span.reason ??= isVoluntary ? (from === "held" ? "released" : "canceled") : to;
     } else {
       continue;
     }
@@ -128,5 +130,5 @@ export function reconstruct(records, earlierHolders) {
     .filter(({ lease, fence }) => !byLease.has(lease) && fence < firstFence)
     .map(({ lease, run, fence }) => ({ lease, run, fence, waited: false }));
   const spans = [...earlier, ...byLease.values()];
-  return { spans, marks: findMarks(records, spans) };
+  return { spans, marks: findMarks(placeReceipts(records, byLease), spans) };
 }

@@ -53,7 +53,7 @@ function itemsOf(history, findName) {
   });
   const marks = history.marks.map((mark) => {
     const { run, record, records } = mark;
-    return { id: String(records[0].seq), run, record, mark, ...explainMark(mark, history, nameOf) };
+    return { id: records[0].hash, run, record, mark, ...explainMark(mark, history, nameOf) };
   });
   return [...bars, ...marks]
     .sort((a, b) => (a.record?.seq ?? 0) - (b.record?.seq ?? 0))
@@ -143,14 +143,15 @@ function Content({ resource, excerpt: { records, olderCursor }, holders, asTable
   const items = itemsOf(history, findName);
   if (items.length === 0) {
     return html`<${EmptyState} icon="activity" title="No leases or writes ${olderCursor ? "in the newest records" : "recorded"}">
-      ${olderCursor ? "Load older records." : html`Check the spelling, or acquire a lease with <code>ringfence lease acquire --scope '${resource}'</code>.`}
+      ${olderCursor ? "Load older records." : html`Check the spelling, or try <code>ringfence lease exec --scope '${resource}' -- true</code>.`}
     <//>`;
   }
   return html`<div>
     ${asTable ? html`<${Table} label="Timeline" columns=${COLUMNS} rows=${items.toReversed()} />` : html`<${ExplainedPicture} history=${history} items=${items} />`}
     <p class="card-note">
       ${olderCursor ? "The newest" : "All"} ${plural(records.length, "record")}, in journal order and not to scale.
-      A write appears when the cluster recorded its receipt or outcome; unreported writes are missing.
+      Receipts arrive late, so a write's time is that of its receipt and its position is approximate.
+      Unreported writes are missing.
       ${subtreeRoot(resource) && " Leases and writes on resources within this scope are on their own timelines."}
     </p>
   </div>`;

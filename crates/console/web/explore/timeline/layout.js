@@ -6,9 +6,9 @@ import { endReason } from "../records.js";
 /** @import { History, Mark, Span } from "./history.js" */
 
 export const LANE_HEIGHT = 60;
-const MARGIN = 28;
-const MIN_STEP = 36;
-const OPEN_END = 56;
+const MARGIN = 20;
+const MIN_STEP = 28;
+const OPEN_END = 36;
 const CHARACTER_WIDTH = 6.4;
 const TICK_WIDTH = 96;
 /** A longer pause between two events is drawn as a break in the axis. */
@@ -26,7 +26,7 @@ const MAX_CAPTION = 24;
  */
 
 /** @param {string} text */
-const widthOf = (text) => text.length * CHARACTER_WIDTH + 12;
+export const widthOf = (text) => text.length * CHARACTER_WIDTH + 12;
 
 /** @param {Span} span */
 export const barLabel = (span) => `fence ${span.fence}`;
@@ -46,7 +46,7 @@ export function markCaption({ kind, record: { error }, records }) {
 
 /**
  * @typedef {object} Point
- * @property {AuditRecord} record
+ * @property {import("./late-receipts.js").PlacedRecord} record
  * @property {string} run
  * @property {string} [caption] Centered under the lane.
  * @property {string} [label] Drawn in the bar that starts here.
@@ -88,8 +88,13 @@ export function layOut(history, minWidth) {
   const earlier = history.spans.filter((span) => !span.queued && !span.granted);
   const barEnds = new Map(earlier.map((span) => [span.run, widthOf(barLabel(span)) + 12]));
   const captionEnds = new Map();
-  const times = columns.map(([{ record }]) => Date.parse(record.at));
-  const pauses = times.map((time, index) => time - (times[index - 1] ?? time));
+  let previousTime = NaN;
+  const pauses = columns.map(([{ record }]) => {
+    if (record.isMoved) return 0;
+    const pause = Date.parse(record.at) - previousTime;
+    previousTime = Date.parse(record.at);
+    return pause || 0;
+  });
   let x = MARGIN - MIN_STEP;
   const positions = columns.map((column, index) => {
     x += pauses[index] >= MIN_GAP_MS ? GAP_WIDTH : MIN_STEP;
@@ -117,7 +122,8 @@ export function layOut(history, minWidth) {
   const ticks = [];
   xs.forEach((tick, index) => {
     const hasRoom = tick - (ticks.at(-1)?.x ?? -Infinity) >= TICK_WIDTH && tick + TICK_WIDTH - 12 <= width;
-    if (hasRoom) ticks.push({ x: tick, at: columns[index][0].record.at });
+    const { at, isMoved } = columns[index][0].record;
+    if (hasRoom && !isMoved) ticks.push({ x: tick, at });
   });
   return {
     width,

@@ -3,7 +3,7 @@
 import { RunLink } from "../../components/links.js";
 import { formatDuration, formatTime } from "../../lib/format.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../../lib/ui.js";
-import { LANE_HEIGHT, barLabel, endCaption, layOut, markCaption } from "./layout.js";
+import { LANE_HEIGHT, barLabel, endCaption, layOut, markCaption, widthOf } from "./layout.js";
 import { Shape } from "./shapes.js";
 
 /** @import { Mark, Span } from "./history.js" */
@@ -90,10 +90,12 @@ const MarkSymbol = ({ mark, layout }) => html`<g transform="translate(${layout.x
  */
 function CauseLine({ item: { run, record, cause }, layout }) {
   if (!cause || !record) return null;
-  const [x1, y1] = [layout.xOf(cause.record), yOf(layout, cause.run)];
+  const x1 = layout.xOf(cause.record) + (cause.span ? widthOf(barLabel(cause.span)) : 0);
+  const y1 = yOf(layout, cause.run);
   const [x2, y2] = [layout.xOf(record), yOf(layout, run)];
   const middle = (x1 + x2) / 2;
-  return html`<path class="cause-line" d="M${x1} ${y1}C${middle} ${y1} ${middle} ${y2} ${x2} ${y2}" />`;
+  return html`<circle class="cause-dot" cx=${x1} cy=${y1} r="3" />
+    <path class="cause-line" d="M${x1} ${y1}C${middle} ${y1} ${middle} ${y2} ${x2} ${y2}" />`;
 }
 
 /** Returns a ref for the scrolling frame, and the width that it leaves for the plot. */
