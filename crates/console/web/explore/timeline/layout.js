@@ -13,7 +13,7 @@ const CHARACTER_WIDTH = 6.4;
 const TICK_WIDTH = 96;
 /** A longer pause between two events is drawn as a break in the axis. */
 const MIN_GAP_MS = 5000;
-const GAP_WIDTH = 84;
+const GAP_WIDTH = TICK_WIDTH;
 const MAX_CAPTION = 24;
 
 /**
