@@ -43,6 +43,7 @@ impl State {
             Request::Client(request) => self.serve_with(request, ArchiveLookup::default(), &mut turn),
             Request::ClientWithLookup(request, lookup) => self.serve_with(request, *lookup, &mut turn),
             Request::ExpireArchived(expired) => Ok(self.expire_uncached(expired)),
+            Request::AdvanceWebhook(webhook, seq) => Ok(self.advance_webhook(&webhook, seq)),
             Request::RetireNode(node) => self.retire_node(node),
             Request::RaiseLevel(level) => Ok(self.raise_level(level)),
             Request::Retain(retention) => Ok(self.set_retention(retention)),
@@ -106,6 +107,7 @@ impl State {
             RequestKind::RevokeToken { id } => self.revoke_token(&context, id, apply),
             RequestKind::Intent(intent) => self.apply_operation_request(&context, *intent, apply),
             RequestKind::Gateway(request) => self.apply_gateway_request(&context, *request, apply),
+            RequestKind::Session(session) => self.apply_session_request(&context, request.actor, *session),
             RequestKind::Receipt(receipt) => {
                 self.supersede_by_write(context.subject.tenant()?, &receipt, apply);
                 Ok(empty_reply())

@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = ARCHIVE;
+const MAX_SUPPORTED: u32 = CONSOLE;
 
 /// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
@@ -33,3 +33,6 @@ pub const GATEWAY: u32 = 6;
 /// Archived operations that are only on disk, retention as a policy setting, and direct operations that wait for
 /// gateway writes.
 pub const ARCHIVE: u32 = 7;
+
+/// Sessions, webhook cursors, the health query between peers, and recognition of a retried freeze.
+pub const CONSOLE: u32 = 8;

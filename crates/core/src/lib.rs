@@ -34,6 +34,7 @@ pub mod limits;
 mod membership;
 pub mod operation;
 pub mod outcome;
+mod overview;
 pub mod permission;
 pub mod plan;
 mod policy;
@@ -45,14 +46,17 @@ mod state;
 mod stored;
 pub mod stream;
 mod timers;
+mod webhook;
 
 pub use approval::statements::Signable;
 pub use auth::Subject;
 pub use auth::identity::Identity;
+pub use auth::sessions::{ActiveSession, person_token_hash};
 /// Exported for the `collections` benchmark.
 #[doc(hidden)]
 pub use collections::OrdMap;
 pub use command::gateway::GatewayRequest;
+pub use command::session::{NewSession, SessionHash, SessionRequest};
 pub use command::{
     Actor, BreakGlassRequest, ClientRequest, Command, Denial, Genesis, Request, RequestKey, RequestKind,
     Terms,
@@ -68,6 +72,7 @@ pub use outcome::{
     ArchivedOperation, Event, GrantedLease, HeartbeatResult, Outcome, Refusal, Renewed, Reply, Success,
     WaitEnd, WaitingLease,
 };
+pub use overview::ScopeQuery;
 pub use permission::{Caller, Permission};
 pub use plan::{BlockerQuery, Draft, LiveBlockers};
 pub use policy::PolicyEvaluator;
@@ -76,7 +81,7 @@ pub use policy::grant_rules::grant_rules;
 pub use policy::retention_classes::RetentionClass;
 pub use policy::retention_classes::RetentionClasses;
 pub use quota::SharedCapacity;
-pub use read::{GrantQuery, LeaseFilter};
+pub use read::{GrantQuery, LeaseFilter, RunQuery};
 pub use restore::{Restore, RestoreError};
 pub use state::Now;
 pub use state::codec::DecodeError;

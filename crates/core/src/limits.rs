@@ -47,6 +47,16 @@ pub const EMERGENCY_RUN_MS: u64 = 3_600_000;
 pub const MAX_RUNS_PER_TENANT: u64 = 100_000;
 /// Maximum number of tokens per tenant.
 pub const MAX_TOKENS_PER_TENANT: usize = 1000;
+/// Maximum number of sessions and sign-in codes per tenant.
+pub const MAX_SESSIONS_PER_TENANT: usize = 5000;
+/// Maximum number of sessions and sign-in codes per credential. A further one ends the oldest.
+pub const MAX_SESSIONS_PER_CREDENTIAL: usize = 20;
+/// Maximum number of tokens in a session.
+pub const MAX_SESSION_TOKENS: usize = 5;
+/// Range of a session's lifetime, in milliseconds.
+pub const SESSION_TTL_MS: core::ops::RangeInclusive<u64> = 1000..=604_800_000;
+/// Maximum lifetime of a one-time sign-in code, in milliseconds.
+pub const SIGN_IN_CODE_TTL_MS: u64 = 600_000;
 /// Maximum number of retained idempotency keys, excluding those that identify operations. At the limit, new
 /// keys are rejected until old ones expire.
 ///

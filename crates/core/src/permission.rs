@@ -91,6 +91,8 @@ pub enum Permission {
     UseGateway,
     /// Freeze and unfreeze gateway calls.
     Freeze,
+    /// Create, read and end sessions.
+    SignIn,
 }
 
 impl Permission {
@@ -130,6 +132,7 @@ impl Permission {
             Self::ReadAudit => matches!(caller, Of(Role::Auditor)),
             Self::ReadRunJournal => matches!(caller, Run | Of(Role::Orchestrator | Role::Auditor)),
             Self::ReadCluster => true,
+            Self::SignIn => matches!(caller, Of(_)),
             Self::UseGateway => matches!(caller, Caller::Gateway),
             Self::Freeze => matches!(caller, Of(Role::Admin | Role::Approver)),
             Self::ManageCluster | Self::ReadMetrics => matches!(caller, Of(Role::Operator)),

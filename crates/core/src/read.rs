@@ -10,7 +10,7 @@ use crate::{
     permission::Permission,
     state::{Now, State, records::TenantRecord, wait_queue::QueueEntry},
 };
-use alloc::{format, vec::Vec};
+use alloc::{boxed::Box, format, vec::Vec};
 use core::ops::Bound;
 use ringfence_protocol::{
     Action, Fence, LeaseId, Mode, ResourceId, RunId, Scope, Tenant, TokenId,
@@ -29,6 +29,17 @@ pub struct LeaseFilter {
     pub state: Option<LeaseState>,
 }
 
+/// A query for runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RunQuery {
+    /// Matches runs in this state.
+    pub state: Option<RunState>,
+    /// Matches only these runs.
+    pub ids: Option<Vec<RunId>>,
+    /// Whether to list in descending ID order.
+    pub newest_first: bool,
+}
+
 /// A grant and the write to verify it for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrantQuery {
@@ -45,7 +56,7 @@ pub struct GrantQuery {
 }
 
 impl State {
-    fn record_of<'a>(
+    pub(crate) fn record_of<'a>(
         &'a self,
         subject: &'a Subject,
         permission: Permission,
@@ -75,14 +86,14 @@ impl State {
         Ok(view)
     }
 
-    /// Lists the tenant's runs with IDs above `after`, in ID order.
+    /// Lists the tenant's runs that follow `after` in the query's order.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
     pub fn read_runs(
         &self,
         subject: &Subject,
-        state: Option<RunState>,
+        query: &RunQuery,
         after: Option<RunId>,
         limit: usize,
         now: Now,
@@ -92,10 +103,17 @@ impl State {
             return Ok(Vec::new());
         };
         let wanted = |run: &&RunId| {
-            state.is_none_or(|state| self.runs.get(*run).is_some_and(|run| run.state == state))
+            query.state.is_none_or(|state| self.runs.get(*run).is_some_and(|run| run.state == state))
         };
-        let runs = record.runs.range((start_after(after), Bound::Unbounded)).filter(wanted).take(limit);
-        Ok(runs.filter_map(|run| self.run_view(*run, now.log_ms)).collect())
+        let own = |ids: &Vec<RunId>| ids.iter().copied().filter(|id| record.runs.contains(id)).collect();
+        let named: Option<OrdSet<RunId>> = query.ids.as_ref().map(own);
+        let candidates = named.as_ref().unwrap_or(&record.runs);
+        let runs: Box<dyn Iterator<Item = &RunId>> = if query.newest_first {
+            Box::new(candidates.iter_backwards().skip_while(|id| after.is_some_and(|after| **id >= after)))
+        } else {
+            Box::new(candidates.range((start_after(after), Bound::Unbounded)))
+        };
+        Ok(runs.filter(wanted).take(limit).filter_map(|run| self.run_view(*run, now.log_ms)).collect())
     }
 
     /// Returns a lease, including an ended one that is still retained.
@@ -339,6 +357,6 @@ fn waiting_for(record: &TenantRecord, resource: &Scope) -> Vec<Waiter> {
     places.into_iter().enumerate().map(waiter).collect()
 }
 
-fn start_after<T>(after: Option<T>) -> Bound<T> {
+pub(crate) fn start_after<T>(after: Option<T>) -> Bound<T> {
     after.map_or(Bound::Unbounded, Bound::Excluded)
 }

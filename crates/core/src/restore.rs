@@ -112,6 +112,8 @@ impl State {
         self.last_fence = first;
         self.invalidate_gateway_versions();
         self.retired = OrdSet::default();
+        // A session may have ended after the backup, and the new incarnation starts a new audit journal.
+        (self.extensions.sessions, self.extensions.webhook_cursors) = Default::default();
         self.end_everything(restore.wall);
         if !restore.keep_tokens {
             self.revoke_all_tokens();

@@ -3,6 +3,7 @@ pub(crate) mod allow_list;
 pub(crate) mod audit_access;
 pub(crate) mod identity;
 pub(crate) mod runs;
+pub(crate) mod sessions;
 pub(crate) mod tokens;
 
 use crate::{
@@ -96,6 +97,7 @@ impl RequestKind {
             Self::Intent(intent) => intent.required_permission(),
             Self::Gateway(request) => request.required_permission(),
             Self::Receipt(_) => Permission::AddReceipt,
+            Self::Session(_) => Permission::SignIn,
         }
     }
 }

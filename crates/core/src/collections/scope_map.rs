@@ -63,7 +63,10 @@ impl<T: Clone> ScopeMap<T> {
     }
 
     /// Returns the contiguous range of entries below a resource, including its own `/**`.
-    fn below<'a>(&'a self, resource: &str) -> impl Iterator<Item = (&'a Scope, &'a T)> + use<'a, T> {
+    pub(crate) fn below<'a>(
+        &'a self,
+        resource: &str,
+    ) -> impl Iterator<Item = (&'a Scope, &'a T)> + use<'a, T> {
         let prefix = format!("{resource}/");
         let from: (Bound<&str>, Bound<&str>) = (Bound::Included(&prefix), Bound::Unbounded);
         self.nodes.range::<str, _>(from).take_while(move |(scope, _)| scope.as_str().starts_with(&prefix))

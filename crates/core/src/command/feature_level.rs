@@ -1,6 +1,6 @@
 //! The feature level that each request requires.
 use super::{Request, RequestKind};
-use crate::level::{ARCHIVE, AUTHORITY, COMPARE, JOURNAL, OPERATIONS, RECOVERY};
+use crate::level::{ARCHIVE, AUTHORITY, COMPARE, CONSOLE, JOURNAL, OPERATIONS, RECOVERY};
 
 impl Request {
     /// Returns the minimum feature level for this request.
@@ -15,6 +15,7 @@ impl Request {
             Self::Client(client) => client.operation.level(),
             Self::ClientWithLookup(client, _) => client.operation.level().max(ARCHIVE),
             Self::ExpireArchived(_) => ARCHIVE,
+            Self::AdvanceWebhook(..) => CONSOLE,
             Self::Tick
             | Self::Genesis(_)
             | Self::Attend(_)
@@ -38,6 +39,8 @@ impl RequestKind {
             crate::level::GATEWAY
         } else if matches!(self, Self::Receipt(_)) {
             JOURNAL
+        } else if matches!(self, Self::Session(_)) {
+            CONSOLE
         } else {
             0
         }

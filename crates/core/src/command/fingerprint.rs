@@ -50,6 +50,7 @@ fn normalized(mut operation: RequestKind, caller: Option<RunId>) -> RequestKind 
         | RequestKind::Cancel { .. }
         | RequestKind::RevokeLease { .. }
         | RequestKind::RevokeToken { .. }
+        | RequestKind::Session(_)
         | RequestKind::Receipt(_) => {}
     }
     operation

@@ -5,6 +5,7 @@ pub(crate) mod gateway;
 pub(crate) mod operation;
 pub(crate) mod operation_validation;
 pub(crate) mod retention;
+pub(crate) mod session;
 pub(crate) mod validation;
 
 use crate::{ArchiveLookup, ExpiredEntries};
@@ -68,6 +69,8 @@ pub enum Request {
     ClientWithLookup(ClientRequest, Box<ArchiveLookup>),
     /// Expires the oldest operations that are only on disk.
     ExpireArchived(ExpiredEntries),
+    /// Records that a webhook has nothing left to deliver up to this audit record.
+    AdvanceWebhook(Name, u64),
 }
 
 impl Request {
@@ -275,6 +278,8 @@ pub enum RequestKind {
     Receipt(Box<AuditReceipt>),
     /// A request of a gateway, or about gateways.
     Gateway(Box<gateway::GatewayRequest>),
+    /// A request about a session.
+    Session(Box<session::SessionRequest>),
 }
 
 impl RequestKind {
@@ -293,7 +298,9 @@ impl RequestKind {
             | Self::Release { .. }
             | Self::Cancel { .. }
             | Self::RevokeLease { .. }
-            | Self::RevokeToken { .. } => false,
+            | Self::RevokeToken { .. }
+            // Sessions are few, and on-call engineers must be able to sign in while a disk is nearly full.
+            | Self::Session(_) => false,
             Self::Intent(intent) => intent.grows(),
             Self::Gateway(request) => request.grows(),
         }

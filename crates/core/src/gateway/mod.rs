@@ -53,8 +53,12 @@ impl State {
                 self.authorize_read(&self.on_behalf_of(context, run)?.subject, &read).map(reply)
             }
             GatewayRequest::Freeze(freeze) => {
-                self.freeze(context.subject.tenant()?, freeze, apply);
-                Ok(empty_reply())
+                let (tenant, events) = (context.subject.tenant()?, apply.events.len());
+                let was_so = self.freeze_reason(tenant) == freeze.frozen.then_some(&freeze.reason);
+                self.freeze(tenant, freeze, apply);
+                // The request has no key, so a retry is recognized by having no effect.
+                let replayed = self.level >= level::CONSOLE && was_so && apply.events.len() == events;
+                Ok(Success { replayed, ..empty_reply() })
             }
             GatewayRequest::CreateToken(id, tenant, name, secret_hash) => {
                 let created = self.create_token(

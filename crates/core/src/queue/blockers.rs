@@ -137,7 +137,7 @@ impl State {
         Refusal::Conflict { conflicts, truncated: obstacles.next().is_some(), queue_position }
     }
 
-    fn conflict(&self, obstacle: Blocker<'_>) -> Option<Conflict> {
+    pub(crate) fn conflict(&self, obstacle: Blocker<'_>) -> Option<Conflict> {
         let Blocker { entry, hindrance, scope, mode, lease } = obstacle;
         let (state, run, fence, purpose, held_since, until_ms) = match hindrance {
             BlockerKind::Held => {

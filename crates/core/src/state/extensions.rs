@@ -3,14 +3,15 @@
 //! Each is stored under a permanent tag, and omitted while it has its default value. A state that uses no new
 //! feature therefore encodes exactly as the previous release encodes it.
 use super::{
-    archive_cache::ArchiveCache, codec::DecodeError, digest::KeyId, gateway_calls::Calls, versions::Versions,
+    archive_cache::ArchiveCache, codec::DecodeError, digest::KeyId, gateway_calls::Calls, sessions::Sessions,
+    versions::Versions,
 };
 use crate::{
     collections::{OrdMap, OrdSet},
     command::retention::Retention,
 };
 use alloc::vec::Vec;
-use ringfence_protocol::{ApprovalId, OperationId, Reason, RunId, Tenant, TokenId};
+use ringfence_protocol::{ApprovalId, Name, OperationId, Reason, RunId, Tenant, TokenId};
 
 macro_rules! extensions {
     ($($(#[$doc:meta])* $tag:literal => $name:ident: $type:ty,)*) => {
@@ -69,6 +70,10 @@ extensions! {
     12 => retentions: OrdMap<Tenant, Retention>,
     /// The minimum and maximum of `retentions`.
     13 => retention_bounds: Option<(Retention, Retention)>,
+    /// Sessions and one-time sign-in codes.
+    14 => sessions: Sessions,
+    /// For each webhook, the audit record up to which it has nothing left to deliver.
+    15 => webhook_cursors: OrdMap<Name, u64>,
 }
 
 #[cfg(test)]

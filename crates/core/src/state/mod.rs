@@ -9,6 +9,7 @@ pub(crate) mod holders;
 pub(crate) mod operation_tables;
 pub(crate) mod records;
 pub(crate) mod scope_index;
+pub(crate) mod sessions;
 pub(crate) mod versions;
 pub(crate) mod wait_queue;
 

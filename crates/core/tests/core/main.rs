@@ -14,6 +14,7 @@ mod plan;
 mod queue;
 mod restore;
 mod rules;
+mod sessions;
 mod streams;
 
 use ringfence_testkit::world;

@@ -6,11 +6,13 @@
 mod approval;
 mod audit;
 mod cluster;
+mod health;
 #[cfg(feature = "json")]
 mod json;
 mod lease;
 #[cfg(feature = "json")]
 mod operation;
+mod overview;
 mod plan;
 #[cfg(feature = "json")]
 mod policy;
@@ -20,6 +22,7 @@ mod resource;
 mod run;
 #[cfg(feature = "openapi")]
 pub mod schema;
+mod session;
 mod stream;
 mod token;
 mod verify;
@@ -32,6 +35,7 @@ pub use approval::{
 };
 pub use audit::{AuditHead, AuditReceipt, AuditRecord, MAX_CHANGED_FIELDS, Stage};
 pub use cluster::{AddMember, ClusterStatus, MoveLeader, NodeState, NodeStatus};
+pub use health::{ClusterHealth, DiskStatus, NodeHealth, TableUsage};
 #[cfg(feature = "json")]
 pub use json::Json;
 pub use lease::{
@@ -44,6 +48,7 @@ pub use operation::{
     ClaimOutcome, Compensation, CompleteOperation, CreateOperation, DoubtOperation, Ending, Executor,
     MAX_STEPS, Operation, OperationResult, ResolveOperation, StartOperation, Step, StepKeys,
 };
+pub use overview::{QueuedLease, ScopeEntry, TenantSummary};
 pub use plan::{
     BlockedJob, Blocker, ConflictKind, DefaultsRead, Job, JobConflict, JobEntry, JobRef, MAX_JOBS,
     MAX_PLAN_ENTRIES, Plan, Planned,
@@ -57,6 +62,7 @@ pub use policy::{
 pub use policy_v2::{PoliciesV2, PolicyRuleV2, StatementRule};
 pub use resource::{Holder, Resource, Waiter};
 pub use run::{Authority, CreateRun, EndRun, MAX_LABELS, Run, RunState};
+pub use session::{CreateSession, Person, SESSION_PREFIX, SIGN_IN_CODE_PREFIX, Session};
 pub use stream::{FenceEvent, FenceScope, Happening, LeftQueueBecause, MAX_MESSAGE, WatchEvent};
 pub use token::{CreateToken, CreateTokenV2, RoleV2, Token, TokenV2};
 pub use verify::{Verdict, VerdictV2, Verify, VerifyV2};

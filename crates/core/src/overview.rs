@@ -1,0 +1,186 @@
+//! Reads that give an overview of a tenant. People poll them, so their cost does not grow with the number of leases.
+use crate::{
+    auth::Subject,
+    outcome::Refusal,
+    permission::Permission,
+    queue::blockers::LeaseRequestRef,
+    read::start_after,
+    state::{
+        Now, State,
+        operation_tables::{ApprovalIndex, OperationIndex},
+        records::TenantRecord,
+    },
+};
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use core::{iter::from_fn, ops::Bound};
+use ringfence_protocol::{
+    LeaseId, OperationState, Scope,
+    body::{ApprovalState, QueuedLease, ScopeEntry, TenantSummary, Waiter},
+};
+
+/// Number of approvals or operations at which a summary stops counting.
+const MAX_SUMMARY_COUNT: usize = 1000;
+/// Number of holders or waiters at which a scope listing stops counting.
+const MAX_SCOPE_COUNT: usize = 100;
+/// Maximum number of holders, and of waiters, listed for a scope.
+const MAX_LISTED: usize = 20;
+/// Maximum number of scopes that one search examines.
+const MAX_SEARCHED: usize = 20_000;
+/// Maximum number of blockers listed for a waiter.
+const MAX_BLOCKERS: usize = 10;
+
+/// A query for the scopes that are held or awaited.
+#[derive(Debug, Clone, Copy)]
+pub struct ScopeQuery<'a> {
+    /// The text with which scopes must start.
+    pub prefix: &'a str,
+    /// Text that scopes must contain, in any case. Without it, scopes with a further `/` after the prefix are
+    /// grouped.
+    pub contains: Option<&'a str>,
+    /// Inclusive lower bound, from the previous page.
+    pub from: &'a str,
+    /// Maximum number of entries.
+    pub limit: usize,
+}
+
+impl State {
+    /// Counts what a tenant has in progress.
+    ///
+    /// # Errors
+    /// [`Refusal::Forbidden`].
+    pub fn read_summary(&self, subject: &Subject) -> Result<TenantSummary, Refusal> {
+        let (tenant, record) = self.record_of(subject, Permission::ReadTenant)?;
+        let pending = ApprovalIndex::State(tenant.clone(), ApprovalState::Pending);
+        let pending = self.tables.approvals_listed(pending, None).take(MAX_SUMMARY_COUNT);
+        let (pending_approvals, newest_pending_approval) =
+            pending.fold((0, None), |(count, _), (id, _)| (count + 1, Some(id)));
+        let unknown =
+            self.tables.listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
+        let usage = record.map(|record| record.uses).unwrap_or_default();
+        Ok(TenantSummary {
+            pending_approvals,
+            newest_pending_approval,
+            unknown_operations: unknown.take(MAX_SUMMARY_COUNT).count() as u64,
+            held_leases: usage.leases - usage.waiting,
+            waiting_leases: usage.waiting,
+            active_runs: record.map_or(0, |record| record.active_runs),
+            freeze_reason: self.freeze_reason(tenant).cloned(),
+        })
+    }
+
+    /// Lists held or awaited scopes in byte order, and returns the lower bound of the next page, if any.
+    ///
+    /// # Errors
+    /// [`Refusal::Forbidden`].
+    pub fn read_scopes(
+        &self,
+        subject: &Subject,
+        query: ScopeQuery<'_>,
+        now: Now,
+    ) -> Result<(Vec<ScopeEntry>, Option<String>), Refusal> {
+        let (_, Some(record)) = self.record_of(subject, Permission::ReadTenant)? else {
+            return Ok((Vec::new(), None));
+        };
+        let mut entries = Vec::new();
+        let mut scopes = scopes_from(record, query.from.max(query.prefix));
+        let mut examined = 0;
+        while let Some(scope) = scopes.next() {
+            let Some(rest) = scope.as_str().strip_prefix(query.prefix) else { break };
+            if entries.len() == query.limit || examined == MAX_SEARCHED {
+                return Ok((entries, Some(scope.to_string())));
+            }
+            examined += 1;
+            match (query.contains, rest.find('/')) {
+                (Some(text), _) if !contains_in_any_case(scope.as_str(), text) => {}
+                (None, Some(slash)) => {
+                    let parent = &scope.as_str()[..query.prefix.len() + slash];
+                    entries.push(group(record, format!("{parent}/")));
+                    // `0` follows `/`, so this skips the group.
+                    scopes = scopes_from(record, &format!("{parent}0"));
+                }
+                (Some(_), _) | (None, None) => entries.push(self.leaf(record, scope, now)),
+            }
+        }
+        Ok((entries, None))
+    }
+
+    fn leaf(&self, record: &TenantRecord, scope: &Scope, now: Now) -> ScopeEntry {
+        let holders = || record.index.held().get(scope).into_iter().flat_map(|holders| holders.iter());
+        let mut queue: Vec<_> = record.lines.get(scope).into_iter().flat_map(|queue| queue.iter()).collect();
+        queue.sort_unstable_by_key(|(seq, ..)| *seq);
+        let waiters = (1..).zip(&queue).take(MAX_LISTED).map(|(position, (_, mode, entry))| Waiter {
+            lease: entry.lease,
+            run: entry.run,
+            scope: scope.clone(),
+            mode: *mode,
+            position,
+        });
+        ScopeEntry {
+            path: scope.to_string(),
+            group: false,
+            held: holders().take(MAX_SCOPE_COUNT).count() as u64,
+            waiting: queue.len().min(MAX_SCOPE_COUNT) as u64,
+            holders: holders().take(MAX_LISTED).filter_map(|(_, id)| self.holder(scope, id, now)).collect(),
+            waiters: waiters.collect(),
+        }
+    }
+
+    /// Lists the tenant's waiting leases with IDs above `after`, in ID order, with their blockers.
+    ///
+    /// # Errors
+    /// [`Refusal::Forbidden`].
+    pub fn read_queue(
+        &self,
+        subject: &Subject,
+        scope: Option<&Scope>,
+        after: Option<LeaseId>,
+        limit: usize,
+        now: Now,
+    ) -> Result<Vec<QueuedLease>, Refusal> {
+        let (tenant, record) = self.record_of(subject, Permission::ReadTenant)?;
+        let own = usize::try_from(record.map_or(0, |record| record.uses.waiting)).unwrap_or(usize::MAX);
+        let waiters = self.waiters.range((start_after(after), Bound::Unbounded));
+        let waiters =
+            waiters.filter(|(_, waiter)| waiter.tenant == *tenant).take(own).filter(|(_, waiter)| {
+                scope.is_none_or(|scope| waiter.write_set.iter().any(|entry| entry.scope.overlaps(scope)))
+            });
+        let queued = waiters.take(limit).filter_map(|(id, waiter)| {
+            let (run, write_set, place) = (waiter.run, &*waiter.write_set, Some(waiter.seq));
+            let mut all = self.blockers_of(LeaseRequestRef { tenant, run, write_set, place });
+            let blockers = all.by_ref().take(MAX_BLOCKERS).filter_map(|one| self.conflict(one)).collect();
+            Some(QueuedLease { lease: self.view(*id, now)?, blockers, truncated: all.next().is_some() })
+        });
+        Ok(queued.collect())
+    }
+}
+
+/// Returns the scopes from `from` on that are held or awaited, in order and without duplicates.
+fn scopes_from<'a>(record: &'a TenantRecord, from: &str) -> impl Iterator<Item = &'a Scope> + use<'a> {
+    let range = (Bound::Included(from), Bound::Unbounded);
+    let mut held = record.index.held().nodes().range::<str, _>(range).map(|(scope, _)| scope).peekable();
+    let mut awaited = record.lines.nodes().range::<str, _>(range).map(|(scope, _)| scope).peekable();
+    from_fn(move || {
+        let next = *held.peek().into_iter().chain(awaited.peek()).min()?;
+        held.next_if_eq(&next);
+        awaited.next_if_eq(&next);
+        Some(next)
+    })
+}
+
+fn group(record: &TenantRecord, path: String) -> ScopeEntry {
+    let parent = path.trim_end_matches('/');
+    let holders = record.index.held().below(parent).flat_map(|(_, holders)| holders.iter());
+    let waiters = record.lines.below(parent).flat_map(|(_, queue)| queue.iter());
+    let (held, waiting) = (holders.take(MAX_SCOPE_COUNT).count(), waiters.take(MAX_SCOPE_COUNT).count());
+    let (held, waiting) = (held as u64, waiting as u64);
+    ScopeEntry { path, group: true, held, waiting, holders: Vec::new(), waiters: Vec::new() }
+}
+
+fn contains_in_any_case(scope: &str, text: &str) -> bool {
+    text.is_empty()
+        || scope.as_bytes().windows(text.len()).any(|window| window.eq_ignore_ascii_case(text.as_bytes()))
+}

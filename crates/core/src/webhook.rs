@@ -1,0 +1,31 @@
+//! The replicated part of webhooks: delivery positions in the audit journal, and the details of a message.
+use crate::{
+    outcome::Success,
+    state::{Now, State, empty_reply},
+};
+use ringfence_protocol::{ApprovalId, Name, Reason, RunId, body::Approval};
+
+impl State {
+    /// Returns the sequence number of the audit record up to which a webhook has nothing left to deliver.
+    #[must_use]
+    pub fn webhook_cursor(&self, webhook: &Name) -> Option<u64> {
+        self.extensions.webhook_cursors.get(webhook).copied()
+    }
+
+    pub(crate) fn advance_webhook(&mut self, webhook: &Name, seq: u64) -> Success {
+        self.extensions.webhook_cursors.update(webhook, |cursor| *cursor = seq.max(*cursor));
+        empty_reply()
+    }
+
+    /// Returns an approval without checking access.
+    #[must_use]
+    pub fn approval_details(&self, id: ApprovalId, now: Now) -> Option<Approval> {
+        self.approval_view(id, now.log_ms, now.wall)
+    }
+
+    /// Returns a run's name without checking access.
+    #[must_use]
+    pub fn run_name(&self, id: RunId) -> Option<Reason> {
+        self.runs.get(&id).map(|run| run.name.clone())
+    }
+}
