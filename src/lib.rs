@@ -25,4 +25,6 @@ mod stages;
 pub mod storage;
 pub mod tasks;
 mod telemetry;
+mod text;
 pub mod tls;
+mod webhooks;

@@ -31,7 +31,7 @@ pub use error::OpenError;
 pub(crate) use export::Export;
 pub use journal::JournalConfig;
 pub(crate) use journal::{Journal, JournalChunk};
-pub(crate) use record::{AppliedEntry, AuditOutcome};
+pub(crate) use record::{AppliedEntry, AuditOutcome, keys::webhook_event, scopes_of};
 pub(crate) use search::{JournalQuery, RecordFilter, Search};
 pub(crate) use view::View;
 pub(crate) use writer::StartPosition;

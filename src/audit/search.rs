@@ -4,7 +4,7 @@
 //! background: see [`Search::load_or_rebuild`].
 use super::{
     FindError, View,
-    record::{self, by_operation, by_run, by_scope, by_tenant, by_write},
+    record::keys::{self, by_key, by_operation, by_run, by_scope, by_tenant, by_webhook_event, by_write},
     view::SegmentStart,
 };
 use crate::storage::journal::{Hit, JournalError, JournalPosition, Segment, SegmentIndex};
@@ -16,6 +16,7 @@ use ringfence_protocol::{
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::{
         Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -30,6 +31,10 @@ const MAX_LOOKBACK_SEGMENTS: usize = 256;
 /// Maximum number of segment indexes rebuilt while the caller waits.
 pub(super) const MAX_INLINE_REBUILDS: usize = 4;
 
+/// A key on the first record of every index that covers idempotency keys. An index from 0.1.0 lacks it, and is
+/// rebuilt by the first search for a key.
+const INDEXES_KEYS: u64 = u64::from_be_bytes(*b"has keys");
+
 /// A filter on audit records. Unset fields match everything.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RecordFilter {
@@ -39,6 +44,8 @@ pub(crate) struct RecordFilter {
     pub(crate) scope: Option<Scope>,
     /// The operation to match.
     pub(crate) operation: Option<OperationId>,
+    /// The idempotency key of the operation records and receipts to match.
+    pub(crate) key: Option<String>,
 }
 
 /// A query for audit records.
@@ -52,6 +59,16 @@ pub(crate) struct JournalQuery {
     pub(crate) after: u64,
     /// Maximum number of results.
     pub(crate) limit: usize,
+}
+
+/// A walk over the records with any of some index keys.
+struct Scan {
+    keys: Vec<u64>,
+    /// Whether the index must cover idempotency keys.
+    by_key: bool,
+    seqs: Range<u64>,
+    backwards: bool,
+    limit: usize,
 }
 
 /// Coordinates the index rebuilds of one journal.
@@ -132,22 +149,73 @@ impl Search {
     /// # Errors
     /// [`FindError`]
     pub(crate) fn find(&self, question: &JournalQuery) -> Result<Vec<AuditRecord>, FindError> {
-        let keys = self.keys(question);
+        self.find_in(question, question.after.saturating_add(1)..u64::MAX, false)
+    }
+
+    /// Returns the matching records with a sequence number below `before`, newest first.
+    ///
+    /// # Errors
+    /// [`FindError`]
+    pub(crate) fn find_backwards(
+        &self,
+        question: &JournalQuery,
+        before: u64,
+    ) -> Result<Vec<AuditRecord>, FindError> {
+        self.find_in(question, question.after.saturating_add(1)..before, true)
+    }
+
+    fn find_in(
+        &self,
+        question: &JournalQuery,
+        seqs: Range<u64>,
+        backwards: bool,
+    ) -> Result<Vec<AuditRecord>, FindError> {
+        let key = question.about.key.as_ref();
+        let key_hash = key.map(|key| self.view.sealer.key_hash(Some(&question.tenant), key));
+        let keys = self.keys(question, key_hash.as_deref());
+        let scan = Scan { keys, by_key: key.is_some(), seqs, backwards, limit: question.limit };
+        self.scan(&scan, |record| {
+            matches(question, record)
+                && (key.is_none() || record.key_hash == key_hash && keys::is_about_a_write(record))
+        })
+    }
+
+    /// Returns up to `limit` records after `after` that stand for a webhook event, in order.
+    ///
+    /// # Errors
+    /// [`FindError`]
+    pub(crate) fn webhook_events(&self, after: u64, limit: usize) -> Result<Vec<AuditRecord>, FindError> {
+        let keys = vec![by_webhook_event(&self.view.sealer)];
+        let scan = Scan { keys, by_key: false, seqs: after + 1..u64::MAX, backwards: false, limit };
+        self.scan(&scan, |record| keys::webhook_event(record).is_some())
+    }
+
+    fn scan(
+        &self,
+        scan: &Scan,
+        wanted: impl Fn(&AuditRecord) -> bool,
+    ) -> Result<Vec<AuditRecord>, FindError> {
+        let segments = &self.view.segments;
+        let containing = |seq: u64| segments.partition_point(|segment| segment.before < seq);
+        let mut order: Vec<_> =
+            (containing(scan.seqs.start).saturating_sub(1)..containing(scan.seqs.end)).collect();
+        if scan.backwards {
+            order.reverse();
+        }
         let mut found = Vec::new();
-        for (at, segment) in self.view.segments.iter().enumerate() {
-            if self.view.segments.get(at + 1).is_some_and(|next| next.before <= question.after) {
-                continue;
+        for at in order {
+            let segment = &segments[at];
+            let mut hits = self.hits_in_index(at, &scan.keys, scan.by_key)?;
+            hits.retain(|hit| scan.seqs.contains(&(segment.before + hit.record + 1)));
+            if scan.backwards {
+                hits.reverse();
             }
-            for Hit { record, offset } in self.hits(at, &keys)? {
-                if found.len() == question.limit {
+            for Hit { offset, .. } in hits {
+                let written =
+                    self.view.reader.record_at(JournalPosition { segment: segment.number, offset })?;
+                found.extend(open(&written.payload, &self.view.sealer).filter(&wanted));
+                if found.len() >= scan.limit {
                     return Ok(found);
-                }
-                if segment.before + record + 1 > question.after {
-                    let written =
-                        self.view.reader.record_at(JournalPosition { segment: segment.number, offset })?;
-                    found.extend(
-                        open(&written.payload, &self.view.sealer).filter(|record| matches(question, record)),
-                    );
                 }
             }
         }
@@ -217,8 +285,11 @@ impl Search {
     }
 
     /// Returns the most selective index keys that cover the query.
-    fn keys(&self, question: &JournalQuery) -> Vec<u64> {
-        let JournalQuery { tenant, about: RecordFilter { run, scope, operation }, .. } = question;
+    fn keys(&self, question: &JournalQuery, key_hash: Option<&str>) -> Vec<u64> {
+        let JournalQuery { tenant, about: RecordFilter { run, scope, operation, .. }, .. } = question;
+        if let Some(hash) = key_hash {
+            return vec![by_key(&self.view.sealer, tenant, hash)];
+        }
         match (operation, run, scope) {
             (Some(operation), ..) => vec![by_operation(&self.view.sealer, tenant, *operation)],
             (None, Some(run), _) => vec![by_run(&self.view.sealer, tenant, *run)],
@@ -233,12 +304,18 @@ impl Search {
 
     /// Returns the records of a segment that match any of the keys.
     fn hits(&self, at: usize, keys: &[u64]) -> Result<Vec<Hit>, FindError> {
+        self.hits_in_index(at, keys, false)
+    }
+
+    fn hits_in_index(&self, at: usize, keys: &[u64], by_key: bool) -> Result<Vec<Hit>, FindError> {
         let View { segments, active, reader, .. } = &self.view;
         if at + 1 == segments.len() {
             return Ok(active.find(keys));
         }
         let number = segments[at].number;
-        let saved = || SegmentIndex::find_saved(reader.directory(), number, keys);
+        let find = |keys| SegmentIndex::find_saved(reader.directory(), number, keys);
+        let is_current = || !by_key || find(&[INDEXES_KEYS]).is_some_and(|hits| !hits.is_empty());
+        let saved = || find(keys).filter(|_| is_current());
         self.load_or_rebuild(saved, || Ok(self.rebuild_index(number)?.find(keys)))
     }
 
@@ -269,23 +346,29 @@ fn reported_write(record: AuditRecord, tenant: &Tenant, resource: &ResourceId) -
 }
 
 fn matches(question: &JournalQuery, record: &AuditRecord) -> bool {
-    let RecordFilter { run, scope, operation } = &question.about;
+    let RecordFilter { run, scope, operation, .. } = &question.about;
     record.tenant.as_ref() == Some(&question.tenant)
         && run.is_none_or(|run| record.run == Some(run))
         && operation.is_none_or(|operation| record.operation == Some(operation))
-        && scope.as_ref().is_none_or(|scope| record::concerns(record, scope))
+        && scope.as_ref().is_none_or(|scope| keys::concerns(record, scope))
 }
 
 /// Builds a segment's index.
 pub(super) fn build_index(segment: &Segment, sealer: &RecordCipher) -> SegmentIndex {
     let mut lookup = SegmentIndex::default();
     for written in &segment.records {
-        lookup.add(written.offset, keys_of(&written.payload, sealer));
+        index_record(&mut lookup, written.offset, keys_of(&written.payload, sealer));
     }
     lookup
 }
 
+/// Adds the next record of a segment to its index.
+pub(super) fn index_record(index: &mut SegmentIndex, offset: u64, keys: Vec<u64>) {
+    let marker = (index.records() == 0).then_some(INDEXES_KEYS);
+    index.add(offset, keys.into_iter().chain(marker));
+}
+
 /// Returns the index keys of an encoded record.
 pub(super) fn keys_of(encoded: &[u8], sealer: &RecordCipher) -> Vec<u64> {
-    open(encoded, sealer).map_or_else(Vec::new, |record| record::lookup_keys(&record, sealer))
+    open(encoded, sealer).map_or_else(Vec::new, |record| keys::lookup_keys(&record, sealer))
 }

@@ -75,6 +75,11 @@ impl View {
         (self.log_index, (self.chain.size(), *self.chain.last()))
     }
 
+    /// Returns the sequence number of the last record.
+    pub(crate) fn last_seq(&self) -> u64 {
+        self.chain.size()
+    }
+
     /// Returns the signed tree head that covers the most records, if any.
     pub(crate) fn signed_head(&self) -> Option<SignedHead> {
         let signed = self.chain.signed()?;

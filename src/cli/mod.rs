@@ -28,6 +28,7 @@ mod show;
 mod signals;
 mod terms;
 mod token;
+mod ui;
 mod up;
 mod watch;
 
@@ -54,6 +55,7 @@ struct Cli {
 const HELP: &str = "Examples:
   ringfence up                              # start a local three-node cluster in ./ringfence-data
   export RINGFENCE_DIR=$PWD/ringfence-data  # use its addresses and tokens
+  ringfence ui                              # print a sign-in link for the web console
   ringfence run create deploy --allow release/prod-eu
   ringfence lease exec --scope release/prod-eu -- ./deploy.sh
   ringfence demo                            # see a write conflict, a stale holder and a failover
@@ -67,8 +69,11 @@ enum Command {
     Serve(serve::ServeArgs),
     Up(up::UpArgs),
     Demo(demo::DemoArgs),
+    Ui(ui::UiArgs),
     #[command(hide = true)]
     DemoAgent(demo::AgentArgs),
+    #[command(hide = true)]
+    DemoFleet(demo::fleet::FleetArgs),
     #[command(hide = true)]
     DemoTarget(demo::target::TargetArgs),
     #[command(hide = true)]
@@ -163,6 +168,8 @@ fn execute(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Serve(args) => serve::run(args),
         Command::Up(args) => block_on(up::run(args)),
         Command::Demo(args) => block_on(demo::run(args)),
+        Command::Ui(args) => block_on(ui::run(args, &target, output)),
+        Command::DemoFleet(args) => block_on(demo::fleet::run(args, &target)),
         Command::DemoTarget(args) => block_on(demo::target::run(args, &target)),
         Command::DemoAgent(args) => block_on(demo::agent(args, &target)),
         Command::Supervise(args) => block_on(exec::supervisor::run(args)),

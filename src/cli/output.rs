@@ -1,6 +1,6 @@
 //! The only writer to standard output and standard error.
+pub(crate) use crate::text::escape;
 use std::io::{self, Write};
-use unicode_properties::{GeneralCategory, UnicodeGeneralCategory};
 
 /// Writes a line to standard output and flushes it, so that a pipe's reader receives it immediately.
 ///
@@ -15,22 +15,6 @@ pub(crate) fn line(text: &str) -> io::Result<()> {
 /// Writes a line to standard error. Errors are ignored, because they cannot be reported.
 pub(crate) fn note(text: &str) {
     writeln!(io::stderr().lock(), "{}", escape_lines(text)).ok();
-}
-
-/// Writes control, bidirectional and other invisible characters as `\uXXXX`. JSON stays equivalent.
-pub(crate) fn escape(text: &str) -> String {
-    use GeneralCategory::{Control, Format, LineSeparator, ParagraphSeparator};
-    let mut escaped = String::with_capacity(text.len());
-    for character in text.chars() {
-        if !character.is_ascii_graphic()
-            && matches!(character.general_category(), Control | Format | LineSeparator | ParagraphSeparator)
-        {
-            escaped.extend(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
-        } else {
-            escaped.push(character);
-        }
-    }
-    escaped
 }
 
 fn escape_lines(text: &str) -> String {

@@ -2,13 +2,18 @@
 //! sets `node.id`.
 //!
 //! Unknown keys and conflicting values are rejected with an error that names the keys.
+pub(crate) mod console;
 pub(crate) mod limits;
 pub(crate) mod peer_name;
 mod sources;
 mod tls;
+mod webhooks;
 
+pub use console::{ConsoleConfig, OidcConfig, OidcGroupConfig};
 pub use limits::LimitsConfig;
+pub(crate) use sources::read_file;
 pub use tls::{ApiTlsFiles, PeerTlsFiles, TlsConfig};
+pub use webhooks::{WebhookConfig, WebhookEvent, WebhookFormat};
 
 use ringfence_core::{Retention, level, limits::RETENTION_DAYS};
 use serde::Deserialize;
@@ -49,6 +54,15 @@ pub struct Config {
     /// `[limits]`
     #[serde(default)]
     pub limits: LimitsConfig,
+    /// `[console]`
+    #[serde(default)]
+    pub console: ConsoleConfig,
+    /// `[oidc]`
+    #[serde(default)]
+    pub oidc: Option<OidcConfig>,
+    /// `[[webhooks]]`
+    #[serde(default)]
+    pub webhooks: Vec<WebhookConfig>,
     /// Allows listeners without TLS on non-loopback addresses. Enable it only if another layer encrypts and
     /// authenticates the traffic. Default: `false`.
     #[serde(default)]
@@ -259,6 +273,9 @@ impl Config {
         }
         self.tls.validate(&self.cluster.name, self.node.id)?;
         self.limits.validate()?;
+        self.console.validate()?;
+        self.oidc.as_ref().map_or(Ok(()), OidcConfig::validate)?;
+        webhooks::validate(&self.webhooks)?;
         if let Some(held) = self.cluster.max_feature_level.filter(|held| *held < level::JOURNAL) {
             return invalid(format!("cluster.max_feature_level is {held}; use 3 (release 0.1.0) or higher"));
         }

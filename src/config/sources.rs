@@ -8,7 +8,7 @@ use figment::{
 use ringfence_input::file::{read_config, resolve};
 use std::path::Path;
 
-const SECTIONS: [&str; 12] = [
+const SECTIONS: [&str; 14] = [
     "node",
     "api",
     "peer",
@@ -21,6 +21,8 @@ const SECTIONS: [&str; 12] = [
     "metrics",
     "tls",
     "limits",
+    "console",
+    "oidc",
 ];
 /// The only top-level key.
 pub(super) const INSECURE_PLAINTEXT: &str = "insecure_plaintext";
@@ -59,7 +61,7 @@ fn normalize(table: &mut Dict) {
             normalize(section);
         }
         *value = match (key.as_str(), value.as_str()) {
-            ("initial" | "key_files", Some(list)) => list
+            ("initial" | "key_files" | "scopes", Some(list)) => list
                 .split([',', '\n'])
                 .map(str::trim)
                 .filter(|item| !item.is_empty())
@@ -149,9 +151,25 @@ impl Config {
     fn resolve_paths(&mut self, directory: &Path) -> std::io::Result<()> {
         let paths = [&mut self.node.data_dir, &mut self.auth.operator_token_file];
         let keys = self.signing.key_files.iter_mut().chain(&mut self.audit.key_file);
-        for path in paths.into_iter().chain(keys).chain(self.tls.files_mut()) {
+        let oidc = self.oidc.iter_mut().flat_map(|oidc| [&mut oidc.client_secret_file, &mut oidc.ca_file]);
+        let webhooks =
+            self.webhooks.iter_mut().flat_map(|it| [&mut it.url_file, &mut it.secret_file, &mut it.ca_file]);
+        for path in
+            paths.into_iter().chain(keys).chain(self.tls.files_mut()).chain(oidc.chain(webhooks).flatten())
+        {
             *path = resolve(directory, path)?;
         }
         Ok(())
     }
+}
+
+/// Parses the file that a key refers to, without surrounding whitespace.
+pub(crate) fn read_file<T, E: ToString>(
+    key: &'static str,
+    file: &Path,
+    parse: impl FnOnce(&str) -> Result<T, E>,
+) -> Result<T, ConfigError> {
+    let unusable = |reason| ConfigError::File { key, file: file.to_owned(), reason };
+    let text = read_config(file).map_err(|error| unusable(error.to_string()))?;
+    parse(text.trim()).map_err(|error| unusable(error.to_string()))
 }

@@ -1,6 +1,6 @@
 //! State shared by all requests on a node.
 use super::{
-    handlers::{openapi, plan::PlanLimiter, stream::QuorumCheck},
+    handlers::{cluster_health::HealthCache, openapi, plan::PlanLimiter, stream::QuorumCheck},
     middleware::{
         auth::{OperatorToken, SecretHash},
         credential_cache::CredentialCache,
@@ -14,6 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusHandle;
+use ringfence_console::Console;
 use ringfence_protocol::{
     claims::{AUDIT_HEAD_TYPE, AuditHeadClaims},
     id::{ClusterId, Incarnation},
@@ -47,6 +48,8 @@ pub struct Settings {
     pub unreachable_after: Duration,
     /// Admission limits and timeouts.
     pub limits: Limits,
+    /// The web console, unless it is disabled.
+    pub console: Option<Console>,
 }
 
 /// An error initializing the API.
@@ -94,6 +97,8 @@ pub struct App {
     pub(crate) draining: CancellationToken,
     /// The OpenAPI document, generated at startup.
     pub(crate) document: Bytes,
+    pub(crate) console: Option<Arc<Console>>,
+    pub(crate) health: HealthCache,
     signers: Vec<Signer25519>,
     public: Vec<Jwk>,
     life: OnceLock<ClusterIncarnation>,
@@ -135,6 +140,8 @@ impl App {
             rate: settings.limits.rate.map(|(per_second, burst)| RateLimit::new(per_second, burst)),
             draining,
             document: openapi::document().map_err(|error| SettingsError::Document(error.to_string()))?.into(),
+            console: settings.console.map(Arc::new),
+            health: HealthCache::default(),
             signers: settings.signers,
             public,
             life: OnceLock::new(),

@@ -22,6 +22,7 @@
 //! the same idempotency key returns the original outcome.
 mod app;
 mod connection;
+mod console;
 mod extract;
 mod handlers;
 mod middleware;
@@ -37,8 +38,8 @@ pub use handlers::metrics::describe as describe_metrics;
 pub use middleware::auth::{SecretHash, TOKEN_PREFIX};
 
 use handlers::{
-    approvals, audit, cluster, gateway, health, jwks, leases, metrics, openapi, operations, plan, policies,
-    problems, renewals, resources, runs, stream, tokens, verify,
+    approvals, audit, cluster, cluster_health, gateway, health, jwks, leases, metrics, openapi, operations,
+    overview, plan, policies, problems, renewals, resources, runs, sessions, stream, tokens, verify,
 };
 use std::sync::Arc;
 use utoipa_axum::{router::UtoipaMethodRouter, routes};
@@ -59,6 +60,9 @@ fn api_handlers() -> Vec<UtoipaMethodRouter<Arc<App>>> {
         routes!(renewals::renew_many),
         routes!(renewals::heartbeat),
         routes!(resources::show),
+        routes!(overview::summary),
+        routes!(overview::scopes),
+        routes!(overview::queue),
         routes!(plan::plan),
         routes!(operations::create, operations::list),
         routes!(operations::show),
@@ -74,6 +78,8 @@ fn api_handlers() -> Vec<UtoipaMethodRouter<Arc<App>>> {
         routes!(policies::show, policies::replace),
         routes!(tokens::create, tokens::list),
         routes!(tokens::revoke),
+        routes!(sessions::create),
+        routes!(sessions::show, sessions::end),
         routes!(verify::verify),
         routes!(gateway::claim),
         routes!(gateway::start),
@@ -90,6 +96,7 @@ fn api_handlers() -> Vec<UtoipaMethodRouter<Arc<App>>> {
         routes!(audit::export_all),
         routes!(audit::of_run),
         routes!(cluster::show),
+        routes!(cluster_health::show),
         routes!(cluster::add),
         routes!(cluster::remove),
         routes!(cluster::lead),

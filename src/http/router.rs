@@ -37,7 +37,10 @@ pub(crate) fn build(app: &Arc<App>) -> Router {
         let path = described.paths.into_keys().next().expect("a handler has a path");
         router = router.route_service(&path, service(&path, handlers.fallback(problems::method_not_allowed)));
     }
-    router
+    match &app.console {
+        Some(console) => super::console::mount(&router, console),
+        None => router,
+    }
 }
 
 /// Serves one request of a connection.

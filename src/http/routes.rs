@@ -14,6 +14,18 @@ pub(crate) enum Access {
     Permission(Permission),
 }
 
+/// Whether a route accepts a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SessionUse {
+    /// Requires a token or a run credential. A stolen session must not create credentials or open streams that
+    /// outlive it.
+    Forbidden,
+    /// Accepts a session.
+    Allowed,
+    /// Accepts a one-time sign-in code, but not a session.
+    SignInCode,
+}
+
 /// An entry in the route table.
 #[derive(Debug)]
 pub(crate) struct Route {
@@ -29,6 +41,8 @@ pub(crate) struct Route {
     pub(crate) keyed: bool,
     /// Error codes that this route can return in addition to the common ones.
     pub(crate) refusals: &'static [ErrorCode],
+    /// Whether the route accepts a session.
+    pub(crate) sessions: SessionUse,
 }
 
 use ErrorCode::{
@@ -39,7 +53,7 @@ use ErrorCode::{
 };
 
 const fn route(method: &'static str, path: &'static str, access: Access) -> Route {
-    Route { method, path, access, query: &[], keyed: false, refusals: &[] }
+    Route { method, path, access, query: &[], keyed: false, refusals: &[], sessions: SessionUse::Forbidden }
 }
 
 const fn read(path: &'static str, permission: Permission) -> Route {
@@ -57,6 +71,10 @@ impl Route {
 
     const fn keyed(self) -> Self {
         Self { keyed: true, ..self }
+    }
+
+    const fn for_sessions(self) -> Self {
+        Self { sessions: SessionUse::Allowed, ..self }
     }
 
     const fn errors(self, refusals: &'static [ErrorCode]) -> Self {
@@ -98,20 +116,27 @@ pub(crate) static ROUTES: &[Route] = &[
         LimitExceeded,
         ScopeTooBroad,
     ]),
-    read("/v1/runs", Permission::ReadTenant).query(PAGE),
-    read("/v1/runs/{run}", Permission::ReadTenant).query(STALE).errors(&[NotFound]),
+    read("/v1/runs", Permission::ReadTenant).for_sessions().query(&[
+        "state",
+        "ids",
+        "order",
+        "limit",
+        "cursor",
+        "consistency",
+    ]),
+    read("/v1/runs/{run}", Permission::ReadTenant).for_sessions().query(STALE).errors(&[NotFound]),
     write("POST", "/v1/runs/{run}/end", Permission::EndRun).keyed().errors(&[
         FingerprintConflict,
         InvalidTransition,
         NotFound,
     ]),
-    write("POST", "/v1/runs/{run}/revoke", Permission::RevokeRun).keyed().errors(&[
+    write("POST", "/v1/runs/{run}/revoke", Permission::RevokeRun).for_sessions().keyed().errors(&[
         FingerprintConflict,
         InvalidTransition,
         NotFound,
     ]),
     write("POST", "/v1/runs/{run}/heartbeat", Permission::HoldLease).errors(&[NotFound]),
-    write("POST", "/v1/leases", Permission::HoldLease).keyed().errors(&[
+    write("POST", "/v1/leases", Permission::HoldLease).for_sessions().keyed().errors(&[
         ErrorCode::ApprovalPending,
         AlreadyHeld,
         ErrorCode::Canceled,
@@ -129,15 +154,14 @@ pub(crate) static ROUTES: &[Route] = &[
         WriteSetConflict,
     ]),
     read("/v1/leases", Permission::ReadTenant)
+        .for_sessions()
         .query(&["run", "scope", "state", "limit", "cursor", "consistency"])
         .errors(&[InvalidResource, NotFound]),
-    read("/v1/leases/{lease}", Permission::ReadTenant).query(&["wait_ms", "consistency"]).errors(&[
-        ErrorCode::Canceled,
-        LeaseEnded,
-        NotFound,
-        WriteSetConflict,
-    ]),
-    write("DELETE", "/v1/leases/{lease}", Permission::HoldLease).errors(&[NotFound, RunEnded]),
+    read("/v1/leases/{lease}", Permission::ReadTenant)
+        .for_sessions()
+        .query(&["wait_ms", "consistency"])
+        .errors(&[ErrorCode::Canceled, LeaseEnded, NotFound, WriteSetConflict]),
+    write("DELETE", "/v1/leases/{lease}", Permission::HoldLease).for_sessions().errors(&[NotFound, RunEnded]),
     write("POST", "/v1/leases/{lease}/renew", Permission::HoldLease).errors(&[
         InvalidTransition,
         LeaseEnded,
@@ -145,9 +169,22 @@ pub(crate) static ROUTES: &[Route] = &[
         RunEnded,
     ]),
     write("POST", "/v1/leases/renew", Permission::HoldLease),
-    write("POST", "/v1/leases/{lease}/revoke", Permission::RevokeLease).errors(&[NotFound, StaleFence]),
+    write("POST", "/v1/leases/{lease}/revoke", Permission::RevokeLease)
+        .for_sessions()
+        .errors(&[NotFound, StaleFence]),
     write("POST", "/v1/leases/cancel", Permission::HoldLease).errors(&[InvalidTransition, NotFound]),
-    read("/v1/resources/{*resource}", Permission::ReadTenant).query(STALE).errors(&[InvalidResource]),
+    read("/v1/resources/{*resource}", Permission::ReadTenant)
+        .for_sessions()
+        .query(STALE)
+        .errors(&[InvalidResource]),
+    read("/v1/summary", Permission::ReadTenant).for_sessions(),
+    read("/v1/scopes", Permission::ReadTenant)
+        .for_sessions()
+        .query(&["prefix", "contains", "limit", "cursor"]),
+    read("/v1/queue", Permission::ReadTenant)
+        .for_sessions()
+        .query(&["scope", "limit", "cursor"])
+        .errors(&[InvalidResource]),
     write("POST", "/v1/plan", Permission::Plan).errors(&[InvalidResource, ScopeTooBroad]),
     write("POST", "/v1/operations", Permission::Operate).keyed().errors(&[
         ErrorCode::ApprovalPending,
@@ -169,9 +206,10 @@ pub(crate) static ROUTES: &[Route] = &[
         ScopeTooBroad,
     ]),
     read("/v1/operations", Permission::ReadTenant)
+        .for_sessions()
         .query(&["key", "business_key", "state", "run", "resource", "limit", "cursor", "consistency"])
         .errors(&[IndexRebuilding, InvalidResource]),
-    read("/v1/operations/{operation}", Permission::ReadTenant).query(STALE).errors(&[
+    read("/v1/operations/{operation}", Permission::ReadTenant).for_sessions().query(STALE).errors(&[
         IndexRebuilding,
         NotFound,
         OutsideAllowance,
@@ -201,28 +239,30 @@ pub(crate) static ROUTES: &[Route] = &[
         .keyed()
         .errors(TRANSITION_ERRORS),
     write("POST", "/v1/operations/{operation}/cancel", Permission::CancelOperation)
+        .for_sessions()
         .keyed()
         .errors(TRANSITION_ERRORS),
     write("POST", "/v1/operations/{operation}/unknown", Permission::Operate)
         .keyed()
         .errors(TRANSITION_ERRORS),
     write("POST", "/v1/operations/{operation}/resolve", Permission::Resolve)
+        .for_sessions()
         .keyed()
         .errors(TRANSITION_ERRORS),
-    write("POST", "/v1/approvals", Permission::Approve).keyed().errors(&[
+    write("POST", "/v1/approvals", Permission::Approve).for_sessions().keyed().errors(&[
         ErrorCode::SelfApproval,
         FingerprintConflict,
         InvalidResource,
         NotFound,
         ScopeTooBroad,
     ]),
-    read("/v1/approvals", Permission::ReadTenant).query(PAGE).errors(&[IndexRebuilding]),
-    read("/v1/approvals/{approval}", Permission::ReadTenant).query(STALE).errors(&[
+    read("/v1/approvals", Permission::ReadTenant).for_sessions().query(PAGE).errors(&[IndexRebuilding]),
+    read("/v1/approvals/{approval}", Permission::ReadTenant).for_sessions().query(STALE).errors(&[
         IndexRebuilding,
         NotFound,
         OutsideAllowance,
     ]),
-    write("POST", "/v1/approvals/{approval}/approve", Permission::Approve).keyed().errors(&[
+    write("POST", "/v1/approvals/{approval}/approve", Permission::Approve).for_sessions().keyed().errors(&[
         ErrorCode::ApprovalExpired,
         ErrorCode::ApprovalMismatch,
         ErrorCode::SelfApproval,
@@ -231,8 +271,11 @@ pub(crate) static ROUTES: &[Route] = &[
         InvalidTransition,
         NotFound,
     ]),
-    write("POST", "/v1/approvals/{approval}/deny", Permission::Approve).keyed().errors(TRANSITION_ERRORS),
-    read("/v1/policies", Permission::ReadTenant).query(STALE),
+    write("POST", "/v1/approvals/{approval}/deny", Permission::Approve)
+        .for_sessions()
+        .keyed()
+        .errors(TRANSITION_ERRORS),
+    read("/v1/policies", Permission::ReadTenant).for_sessions().query(STALE),
     write("PUT", "/v1/policies", Permission::ManagePolicies).errors(&[
         ErrorCode::InvalidPrecondition,
         ErrorCode::PreconditionRequired,
@@ -245,6 +288,10 @@ pub(crate) static ROUTES: &[Route] = &[
         .errors(&[FingerprintConflict, LimitExceeded]),
     read("/v1/tokens", Permission::ManageTokens).query(&["tenant", "limit", "cursor", "consistency"]),
     write("DELETE", "/v1/tokens/{token}", Permission::ManageTokens).errors(&[NotFound]),
+    Route { sessions: SessionUse::SignInCode, ..write("POST", "/v1/sessions", Permission::SignIn) }
+        .errors(&[InvalidTransition, LimitExceeded]),
+    read("/v1/sessions/current", Permission::SignIn).for_sessions().errors(&[NotFound]),
+    write("DELETE", "/v1/sessions/current", Permission::SignIn).for_sessions().errors(&[NotFound]),
     read("/v1/fences", Permission::FollowFences)
         .query(&["after", "withdrawals"])
         .errors(&[RevisionCompacted]),
@@ -253,23 +300,26 @@ pub(crate) static ROUTES: &[Route] = &[
     write("POST", "/v1/gateway/report", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/read", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/statement", Permission::UseGateway).errors(GATEWAY_ERRORS),
-    write("POST", "/v1/gateway/freeze", Permission::Freeze).errors(&[InvalidTransition]),
-    read("/v1/gateway/freeze", Permission::ReadTenant),
+    write("POST", "/v1/gateway/freeze", Permission::Freeze).for_sessions().errors(&[InvalidTransition]),
+    read("/v1/gateway/freeze", Permission::ReadTenant).for_sessions(),
     read("/v1/revocations", Permission::ReadTenant),
     read("/v1/watch", Permission::ReadTenant)
         .query(&["scope", "after"])
         .errors(&[InvalidResource, RevisionCompacted]),
     read("/v1/audit", Permission::ReadAudit)
-        .query(&["run", "resource", "operation", "after", "limit", "cursor"])
+        .for_sessions()
+        .query(&["run", "resource", "operation", "key", "order", "after", "limit", "cursor"])
         .errors(&[IndexRebuilding, InvalidResource]),
     write("POST", "/v1/audit", Permission::AddReceipt).errors(&[InvalidResource, InvalidTransition]),
-    read("/v1/audit/head", Permission::ReadAudit).errors(&[NotFound]),
+    read("/v1/audit/head", Permission::ReadAudit).for_sessions().errors(&[NotFound]),
     read("/v1/cluster/audit/export", Permission::ManageCluster).errors(&[IndexRebuilding]),
     read("/v1/audit/export", Permission::ReadAudit).errors(&[NotFound]),
     read("/v1/runs/{run}/journal", Permission::ReadRunJournal)
-        .query(&["after", "limit", "cursor"])
+        .for_sessions()
+        .query(&["order", "after", "limit", "cursor"])
         .errors(&[IndexRebuilding, NotFound]),
-    read("/v1/cluster", Permission::ReadCluster),
+    read("/v1/cluster", Permission::ReadCluster).for_sessions(),
+    read("/v1/cluster/health", Permission::ReadCluster).for_sessions(),
     write("POST", "/v1/cluster/members", Permission::ManageCluster)
         .errors(&[InvalidTransition, OperationInProgress]),
     write("DELETE", "/v1/cluster/members/{id}", Permission::ManageCluster).errors(&[

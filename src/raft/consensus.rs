@@ -348,6 +348,7 @@ impl Consensus {
             ForwardResponse::ReadPoint(_)
             | ForwardResponse::Members(_)
             | ForwardResponse::Described(_)
+            | ForwardResponse::Health(_)
             | ForwardResponse::Journal(_) => Err(Unavailable::Uncertain),
         }
     }

@@ -1,11 +1,17 @@
 //! Loading of certificates and keys from PEM files.
 use crate::{clock, config::ConfigError};
+use ringfence_protocol::Timestamp;
 use rustls::{
     RootCertStore,
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
 };
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 use x509_cert::{Certificate, der::Decode};
 
 /// Returns the cryptography provider for all TLS connections.
@@ -47,9 +53,27 @@ pub(super) fn roots(key: &'static str, file: &Path) -> Result<Arc<RootCertStore>
     Ok(Arc::new(roots))
 }
 
+/// Returns a connector for a service outside the cluster that trusts the CAs in `file`, or else the system's.
+pub(crate) fn outbound_connector(
+    key: &'static str,
+    file: Option<&Path>,
+) -> Result<ringfence_connect::Connector, ConfigError> {
+    let failed = |error| file_error(key, file.unwrap_or(Path::new("the system's CA certificates")), &error);
+    let pem = file.map(ringfence_input::file::read_pem).transpose().map_err(failed)?;
+    ringfence_connect::connector(pem.as_deref()).map_err(failed)
+}
+
 /// Returns the current time for certificate verification.
 pub(super) fn now() -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_millis(clock::wall().unix_ms()))
+}
+
+/// The expiry time of each listener's certificate. Like the metrics, it is shared by the process.
+static EXPIRY: Mutex<BTreeMap<&str, Timestamp>> = Mutex::new(BTreeMap::new());
+
+/// Returns the earliest expiry time of the loaded certificates.
+pub(crate) fn earliest_expiry() -> Option<Timestamp> {
+    EXPIRY.lock().unwrap_or_else(PoisonError::into_inner).values().min().copied()
 }
 
 /// Exports a certificate's expiry time as a metric, in Unix seconds.
@@ -59,6 +83,8 @@ pub(super) fn export_expiry(listener: &'static str, certificate: &CertificateDer
             let not_after = parsed.tbs_certificate().validity().not_after.to_unix_duration();
             metrics::gauge!("ringfence_tls_certificate_expiry_seconds", "listener" => listener)
                 .set(not_after.as_secs_f64());
+            let at = Timestamp::from_unix_ms(not_after.as_secs().saturating_mul(1000));
+            EXPIRY.lock().unwrap_or_else(PoisonError::into_inner).insert(listener, at);
         }
         Err(error) => tracing::warn!(listener, %error, "failed to read the certificate's expiry time"),
     }

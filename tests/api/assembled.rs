@@ -48,6 +48,7 @@ impl Api {
         let consensus = Consensus::start(config, peers, &tasks).await.unwrap();
         consensus.bootstrap(&initial).await.unwrap();
         let settings = Settings {
+            console: None,
             signers: vec![Signer25519::from_seed(&[7; 32])],
             operator_token: SecretHash::of("operator"),
             metrics_need_token,

@@ -4,6 +4,7 @@ use ringfence_protocol::ErrorCode;
 use std::collections::BTreeMap;
 
 const ALL: &str = "operator admin orchestrator target approver auditor run gateway";
+const ROLES: &str = "operator admin orchestrator target approver auditor";
 const TENANT: &str = "admin orchestrator target approver auditor run";
 
 /// Returns the contract's permission table, maintained independently of the implementation.
@@ -65,6 +66,13 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("GET /v1/revocations", TENANT),
         ("GET /v1/cluster/audit/export", "operator"),
         ("GET /v1/watch", TENANT),
+        ("GET /v1/summary", TENANT),
+        ("GET /v1/scopes", TENANT),
+        ("GET /v1/queue", TENANT),
+        ("GET /v1/cluster/health", ALL),
+        ("POST /v1/sessions", ROLES),
+        ("GET /v1/sessions/current", ROLES),
+        ("DELETE /v1/sessions/current", ROLES),
     ];
     table.into_iter().map(|(route, callers)| (route.to_owned(), callers)).collect()
 }

@@ -8,7 +8,7 @@ use super::{
     checkpoint::JournalCheckpoint,
     journal::{JournalConfig, Shared},
     record::{self, AppliedEntry},
-    search::{IndexRebuilds, build_index, keys_of},
+    search::{IndexRebuilds, build_index, index_record, keys_of},
     view::{SegmentStart, View},
 };
 use crate::{
@@ -187,7 +187,7 @@ impl OpenJournal {
             let plain = encode(&record);
             let body = if record::changes_configuration(&record) { Body::Setting } else { Body::Sealed };
             let link = self.chain.next(|seq, prev| body(self.sealer.seal(seq, prev, &plain)));
-            let keys = record::lookup_keys(&record, &self.sealer);
+            let keys = record::keys::lookup_keys(&record, &self.sealer);
             self.add(shared, log_index, &link, &link.encode(), keys)?;
         }
         self.mark_entry_complete();
@@ -290,7 +290,7 @@ impl OpenJournal {
         // Copies the index if a reader still holds it, at most once per batch.
         let lookup = Arc::make_mut(&mut self.lookup);
         for (offset, keys) in self.added.drain(..) {
-            lookup.add(offset, keys);
+            index_record(lookup, offset, keys);
         }
     }
 

@@ -3,11 +3,12 @@
 //! All nodes must produce identical records, even across versions. A change here must be gated on a feature
 //! level or a new peer protocol version.
 mod gateway;
+pub(super) mod keys;
 
 use ringfence_audit::{RecordCipher, hex};
 use ringfence_core::{
     Actor, Command, Denial, Event, GrantedLease, Identity, OperationReply, OperationRequest, Refusal, Reply,
-    Request, RequestKey, RequestKind, RetentionClasses, Success, WaitEnd,
+    Request, RequestKey, RequestKind, RetentionClasses, SessionRequest, Success, WaitEnd,
 };
 use ringfence_protocol::{
     Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Problem, Reason, ResourceId,
@@ -208,6 +209,7 @@ pub(super) fn records(command: Command, applied: AppliedEntry, sealer: &RecordCi
         }
         Request::Tick
         | Request::ExpireArchived(_)
+        | Request::AdvanceWebhook(..)
         | Request::Attend(_)
         | Request::Absent(_)
         | Request::Compare
@@ -237,7 +239,7 @@ fn classify(record: &mut AuditRecord, classes: &RetentionClasses) {
 }
 
 /// Returns all scopes that a record refers to.
-fn scopes_of(record: &AuditRecord) -> &[Scope] {
+pub(crate) fn scopes_of(record: &AuditRecord) -> &[Scope] {
     if record.resources.is_empty() { record.resource.as_slice() } else { &record.resources }
 }
 
@@ -563,6 +565,13 @@ fn request_record(
             let key_hash = key.map(|key| sealer.key_hash(who.map(|who| &who.tenant), key.as_str()));
             AuditRecord { key_hash, ..receipt_record(at, *receipt) }
         }
+        RequestKind::Session(request) => match *request {
+            SessionRequest::Create(session) => AuditRecord {
+                reason: session.is_code.then(|| "one-time code".to_owned()),
+                ..asked("session.create", "POST", "/v1/sessions")
+            },
+            SessionRequest::End(_) => asked("session.end", "DELETE", "/v1/sessions/current"),
+        },
         RequestKind::Intent(intent) => of_intent(at, *intent),
         RequestKind::Gateway(request) => gateway::record(at, *request, sealer, who),
     }
@@ -651,49 +660,4 @@ const fn wait_end_name(why: WaitEnd) -> &'static str {
         WaitEnd::Abandoned => "abandoned",
         WaitEnd::RunEnded => "run_ended",
     }
-}
-
-/// Returns a record's index keys.
-pub(super) fn lookup_keys(record: &AuditRecord, sealer: &RecordCipher) -> Vec<u64> {
-    let Some(tenant) = &record.tenant else { return Vec::new() };
-    let mut keys = vec![by_tenant(sealer, tenant)];
-    keys.extend(record.run.map(|run| by_run(sealer, tenant, run)));
-    keys.extend(scopes_of(record).iter().map(|scope| by_scope(sealer, tenant, scope.as_str())));
-    keys.extend(record.operation.map(|operation| by_operation(sealer, tenant, operation)));
-    let written = record.resource.as_ref().filter(|_| is_write_receipt(record));
-    keys.extend(written.map(|scope| by_write(sealer, tenant, scope.as_str())));
-    keys
-}
-
-/// Returns whether a record is the receipt of a completed write with a resulting version.
-fn is_write_receipt(record: &AuditRecord) -> bool {
-    record.event == RECEIPT && record.stage == Stage::Completed && record.resulting_etag.is_some()
-}
-
-pub(super) fn by_tenant(sealer: &RecordCipher, tenant: &Tenant) -> u64 {
-    sealer.lookup_key(0, tenant, &[])
-}
-
-pub(super) fn by_run(sealer: &RecordCipher, tenant: &Tenant, run: RunId) -> u64 {
-    sealer.lookup_key(1, tenant, &run.bits().to_le_bytes())
-}
-
-pub(super) fn by_scope(sealer: &RecordCipher, tenant: &Tenant, scope: &str) -> u64 {
-    sealer.lookup_key(2, tenant, scope.as_bytes())
-}
-
-pub(super) fn by_operation(sealer: &RecordCipher, tenant: &Tenant, operation: OperationId) -> u64 {
-    sealer.lookup_key(3, tenant, &operation.bits().to_le_bytes())
-}
-
-/// Returns the index key for writes to a resource, which finds the last write without scanning later
-/// requests.
-pub(super) fn by_write(sealer: &RecordCipher, tenant: &Tenant, resource: &str) -> u64 {
-    sealer.lookup_key(4, tenant, resource.as_bytes())
-}
-
-/// Returns whether any of the record's scopes contains `scope`.
-pub(super) fn concerns(record: &AuditRecord, scope: &Scope) -> bool {
-    let mut scopes = record.resource.iter().chain(&record.resources);
-    scopes.any(|of| of.contains(scope))
 }

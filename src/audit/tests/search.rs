@@ -1,6 +1,7 @@
 //! Tests that lost indexes are rebuilt with the same results and without blocking callers for long.
 use super::{AppliedEntry, applied, entry, open, view, wait};
 use crate::audit::{FindError, JournalQuery, RecordFilter, Search, View, search::MAX_INLINE_REBUILDS};
+use crate::storage::journal::SegmentIndex;
 use ringfence_core::{Actor, ClientRequest, Identity, Request, RequestKind};
 use ringfence_protocol::{Principal, Role, RunId};
 use serde_json::json;
@@ -92,6 +93,38 @@ fn last_write_is_found_despite_many_later_rejections() {
     let versions: Vec<_> =
         found.iter().map(|(resource, write)| (resource.as_str(), write.version.as_str())).collect();
     assert_eq!(versions, [("svc/a", "42")]);
+    journal.close();
+}
+
+#[test]
+fn key_search_pages_backwards_over_segments_and_rebuilds_an_index_without_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    let journal = open(directory.path(), None);
+    journal.record(entry(1));
+    for log_index in 2..=16 {
+        let key = if log_index % 2 == 0 { "charge-1" } else { "charge-2" };
+        let told = json!({"stage": "completed", "resource": "svc/a", "idempotency_key": key});
+        let large = || applied(log_index, Request::JournalHead("x".repeat(1 << 20)));
+        journal.record(if log_index % 3 == 2 { receipt(log_index, &told) } else { large() });
+    }
+    wait(&journal, |progress| progress.log_index >= 16);
+    let (view, saved) = (view(&journal), lookups(directory.path()));
+    assert!(saved.len() > 1, "{saved:?}");
+    // Like an index of 0.1.0, this one is valid but has no entry for the key.
+    let mut old = SegmentIndex::default();
+    old.add(0, []);
+    old.save(directory.path(), saved[0].trim_end_matches(".idx").parse().unwrap()).unwrap();
+    let page = |after, before| {
+        let about = RecordFilter { key: Some("charge-1".to_owned()), ..RecordFilter::default() };
+        let question = JournalQuery { tenant: "default".parse().unwrap(), about, after, limit: 2 };
+        let found =
+            runtime().block_on(view.clone().search(move |search| search.find_backwards(&question, before)));
+        found.unwrap().into_iter().map(|record| record.seq).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        [page(0, u64::MAX), page(0, 8), page(8, 15), page(0, 2)],
+        [vec![14, 8], vec![2], vec![14], vec![]]
+    );
     journal.close();
 }
 

@@ -5,6 +5,7 @@
 mod collision;
 mod context;
 mod failover;
+pub(crate) mod fleet;
 mod lost_response;
 mod paused;
 pub(crate) mod target;
@@ -27,7 +28,7 @@ use wire::print_line;
   ringfence demo
   ringfence demo --keep  # leave the cluster and the target running")]
 pub(crate) struct DemoArgs {
-    /// Leave the cluster and the target running, and print commands to try.
+    /// Leave the cluster, the target and some agents running, and print a link to the console.
     #[arg(long)]
     keep: bool,
     /// Directory for data and logs. Default: a temporary directory.
@@ -123,7 +124,11 @@ async fn run_scenarios(args: &DemoArgs, stage: &mut Testbed) -> Result<usize, Fa
     for (number, verdict) in (1..).zip(&verdicts) {
         print_line(&verdict.line(number))?;
     }
-    Ok(verdicts.iter().filter(|verdict| !verdict.passed()).count())
+    let failed = verdicts.iter().filter(|verdict| !verdict.passed()).count();
+    if args.keep && failed == 0 {
+        stage.start_fleet(&file, world.nodes.iter().map(|node| node.api.clone()).collect()).await?;
+    }
+    Ok(failed)
 }
 
 fn to_verdict(scene: &'static str, played: Result<Verdict, Failure>) -> Verdict {

@@ -1,9 +1,11 @@
 //! Starts and stops the demo's processes: a local cluster and the target.
 use super::{DemoArgs, wire::print_line};
 use crate::{
-    cli::{failure::Failure, local::ClusterFile},
+    cli::{failure::Failure, local::ClusterFile, ui},
     ids,
 };
+use ringfence_client::Client;
+use ringfence_protocol::Role;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs::{self, DirBuilder, File},
@@ -30,7 +32,9 @@ pub(super) struct Testbed {
     temporary: bool,
     up: Option<Child>,
     target: Option<Child>,
+    fleet: Option<Child>,
     target_url: String,
+    console_link: String,
 }
 
 impl Testbed {
@@ -49,7 +53,15 @@ impl Testbed {
         let dir = made.map_err(|error| {
             Failure::local(&format!("failed to create directory {}", dir.display()), error)
         })?;
-        Ok(Self { dir, temporary, up: None, target: None, target_url: String::new() })
+        Ok(Self {
+            dir,
+            temporary,
+            up: None,
+            target: None,
+            fleet: None,
+            target_url: String::new(),
+            console_link: String::new(),
+        })
     }
 
     /// Starts the cluster and the target. Returns the cluster description and the target's URL.
@@ -64,8 +76,7 @@ impl Testbed {
             )));
         }
         print_line(&format!("Starting a cluster of three nodes in {} …", self.dir.display()))?;
-        let me = std::env::current_exe()
-            .map_err(|error| Failure::local("failed to locate the ringfence executable", error))?;
+        let me = executable()?;
         let mut up = Command::new(&me);
         up.args(["up", "--port", "0", "--dir"]).arg(&self.dir);
         let ready = start(&mut self.up, up, &self.dir.join("up.log"), "ready ").await?;
@@ -90,10 +101,26 @@ impl Testbed {
         Ok((file, self.target_url.clone()))
     }
 
+    /// Starts the agents that fill the console, and creates a sign-in link. `urls` are those of the running nodes.
+    ///
+    /// # Errors
+    /// Fails if the agents do not start.
+    pub(super) async fn start_fleet(&mut self, file: &ClusterFile, urls: Vec<String>) -> Result<(), Failure> {
+        let mut fleet = Command::new(executable()?);
+        fleet.env_remove("RINGFENCE_TOKEN").env("RINGFENCE_DIR", &self.dir);
+        fleet.args(["demo-fleet", "--url", &urls.join(","), "--target", &self.target_url]);
+        start(&mut self.fleet, fleet, &self.dir.join("fleet.log"), "ready ").await?;
+        let client = Client::new(urls.clone(), &file.token(Role::Approver).unwrap_or_default())
+            .map_err(|error| Failure::local("failed to create the API client", error))?;
+        let code = ui::create_code(&client, Some(file)).await?;
+        self.console_link = ui::link(urls.first().map_or("", String::as_str), &code, None);
+        Ok(())
+    }
+
     /// Stops all processes. Removes the directory if it is temporary and the demo passed.
     pub(super) async fn clear(mut self, passed: bool) -> Result<(), Failure> {
-        if let Some(target) = &mut self.target {
-            stop(target).await;
+        for child in self.fleet.iter_mut().chain(&mut self.target) {
+            stop(child).await;
         }
         if let Some(up) = &mut self.up {
             let graceful = stop(up).await;
@@ -125,22 +152,29 @@ impl Testbed {
     /// Fails if standard output is closed.
     pub(super) fn keep(self) -> Result<(), Failure> {
         let id = |child: &Option<Child>| child.as_ref().and_then(Child::id).unwrap_or(0);
-        let (up, target) = (id(&self.up), id(&self.target));
+        let (up, target, fleet) = (id(&self.up), id(&self.target), id(&self.fleet));
         let policy = format!("{}/v1/notification-policies/{}", self.target_url, super::context::POLICY);
         let dir = self.dir.display();
         print_line(&format!(
-            "\nThe cluster and the target are still running. Try these commands:\n  export \
-             RINGFENCE_DIR={dir}\n  ringfence cluster status\n  curl -i {policy}\n  ringfence \
+            "\nThe cluster, the target and some agents are still running. Open the console (the link works \
+             once):\n  {link}\nTry these commands:\n  export RINGFENCE_DIR={dir}\n  ringfence ui\n  \
+             ringfence cluster status\n  curl -i {policy}\n  ringfence \
              lease exec --scope notification-policy/{policy_id} -- sh -c 'curl -i -X PATCH \
              {policy} \\\n    -H \"Ringfence-Grant: $RINGFENCE_GRANT\" -H \"If-Match: $(curl -si \
              {policy} | sed -n \"s/^etag: //Ip\" | tr -d \"\\r\")\" \\\n    -H \"Idempotency-Key: \
              try-1\" -H \"Content-Type: application/json\" -d \
              \"{{\\\"severity\\\":\\\"low\\\"}}\"'\nRestart the killed node (N is its ID from \
              scenario 3):\n  ringfence serve --config {dir}/node-N.toml\nTo clean up, stop any \
-             node that you restarted, then run:\n  kill {up} {target}\n  rm -r {dir}",
+             node that you restarted, then run:\n  kill {up} {target} {fleet}\n  rm -r {dir}",
+            link = self.console_link,
             policy_id = super::context::POLICY,
         ))
     }
+}
+
+fn executable() -> Result<PathBuf, Failure> {
+    std::env::current_exe()
+        .map_err(|error| Failure::local("failed to locate the ringfence executable", error))
 }
 
 /// Starts a process, waits for a line with the prefix `ready`, and returns the rest of that line.

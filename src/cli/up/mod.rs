@@ -142,6 +142,12 @@ async fn serve(
     };
     file.write(dir).map_err(|error| Failure::local("failed to write cluster.json", error))?;
     let server = gateway.bind(dir, &client).await?;
+    if let Some(url) = urls.first() {
+        let dir = dir.display();
+        output::note(&format!(
+            "The console is at {url}/ui. For a sign-in link, run: ringfence ui --cluster-dir {dir}"
+        ));
+    }
     output::line(&format!("ready {}", urls.join(",")))
         .map_err(|error| Failure::local("failed to write to standard output", error))?;
     server.map(|server| gateway.start(server)).transpose()?;

@@ -9,7 +9,7 @@ use crate::{
     http::{
         app::{App, ClusterIncarnation},
         handlers::metrics,
-        middleware::{RequestMetadata, auth::Session},
+        middleware::{RequestMetadata, auth::Authentication, session},
         response::ApiError,
         routes::Route,
         signing::Issuer,
@@ -21,7 +21,8 @@ use axum::{
     http::{Method, request::Parts},
 };
 use ringfence_core::{
-    Actor, ClientRequest, Now, OperationRefusal, Refusal, Reply, RequestKey, RequestKind, State, Subject,
+    Actor, ClientRequest, Now, OperationRefusal, Refusal, Reply, RequestKey, RequestKind, SessionHash, State,
+    Subject,
 };
 use ringfence_protocol::{
     ErrorCode, RunId, Tenant, Timestamp,
@@ -42,7 +43,7 @@ pub(crate) enum Consistency {
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) app: Arc<App>,
-    session: Session,
+    authentication: Authentication,
     entry: Arc<RequestMetadata>,
     route: &'static Route,
     method: Method,
@@ -71,11 +72,11 @@ impl FromRequestParts<Arc<App>> for Call {
         let unjudged = || {
             ApiError::internal("the handler requires a credential but its route is public", parts.uri.path())
         };
-        let (route, session) = *entry.admitted.get().ok_or_else(unjudged)?;
+        let (route, authentication) = *entry.admitted.get().ok_or_else(unjudged)?;
         let key = if route.keyed { key(parts)? } else { None };
         Ok(Self {
             app: Arc::clone(app),
-            session,
+            authentication,
             entry,
             route,
             method: parts.method.clone(),
@@ -125,12 +126,17 @@ impl Call {
 
     /// Returns the authenticated actor.
     pub(crate) const fn actor(&self) -> Actor {
-        self.session.actor
+        self.authentication.actor
+    }
+
+    /// Returns the session or sign-in code, if the credential is one.
+    pub(crate) const fn session(&self) -> Option<SessionHash> {
+        self.authentication.session
     }
 
     /// Returns the cluster ID and incarnation that authenticated the request.
     pub(crate) const fn cluster_incarnation(&self) -> ClusterIncarnation {
-        self.session.life
+        self.authentication.life
     }
 
     /// Returns whether the client sent `Prefer: respond-async` (RFC 7240 §4.1).
@@ -150,7 +156,7 @@ impl Call {
 
     /// Returns the named run, defaulting to the caller's own.
     pub(crate) const fn effective_run(&self, named: Option<RunId>) -> Option<RunId> {
-        match (named, self.session.actor) {
+        match (named, self.authentication.actor) {
             (None, Actor::Run(run)) => Some(run),
             (named, Actor::Run(_) | Actor::Token(_) | Actor::Operator) => named,
         }
@@ -184,7 +190,7 @@ impl Call {
     }
 
     /// Waits for the feature level that the request needs. Older members could not decode its log entry.
-    async fn wait_for_level(&self, operation: &RequestKind) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for_level(&self, operation: &RequestKind) -> Result<(), ApiError> {
         if self.app.consensus.reaches_level(operation.level()).await {
             return Ok(());
         }
@@ -198,7 +204,19 @@ impl Call {
     /// Proposes a request to the log and waits for its outcome.
     ///
     /// The request may take effect even if the future is dropped.
-    pub(crate) async fn write(&self, operation: RequestKind) -> Result<WriteOutcome, ApiError> {
+    pub(crate) fn write(
+        &self,
+        operation: RequestKind,
+    ) -> impl Future<Output = Result<WriteOutcome, ApiError>> {
+        self.write_as(self.actor(), operation)
+    }
+
+    /// Like [`Self::write`], for an actor that the caller may act as.
+    pub(crate) async fn write_as(
+        &self,
+        actor: Actor,
+        operation: RequestKind,
+    ) -> Result<WriteOutcome, ApiError> {
         operation.check().map_err(ApiError::refused)?;
         self.wait_for_level(&operation).await?;
         let key = self.key.as_ref().map(|key| RequestKey {
@@ -207,7 +225,7 @@ impl Call {
         });
         let is_keyed = key.is_some();
         let request_id = (!is_renewal(&operation)).then(|| self.entry.id.clone());
-        let request = ClientRequest { actor: self.session.actor, key, operation, request_id };
+        let request = ClientRequest { actor, key, operation, request_id };
         self.entry.progress.mark_proposed();
         let (reply, index) = self.app.consensus.propose(request).await?;
         let done = reply.map_err(|refusal| ApiError::refused(refusal).at(index))?;
@@ -234,9 +252,12 @@ impl Call {
         };
         let wall = clock::wall();
         self.app.consensus.read(|state, index| {
+            if let Some(hash) = &self.authentication.session {
+                state.session(hash, wall).map_err(|refusal| session::ended(&refusal))?;
+            }
             let log_ms = confirmed_ms.unwrap_or(0).max(state.log_ms());
             let read = state
-                .subject(&self.session.actor)
+                .subject(&self.authentication.actor)
                 .and_then(|subject| read(state, &subject, Now { log_ms, wall }));
             read.map(|value| (value, index)).map_err(|refusal| ApiError::refused(refusal).at(index))
         })

@@ -112,6 +112,31 @@ impl Parameters {
         }
     }
 
+    /// Parses `order`, and returns whether it is descending. Default: ascending.
+    pub(crate) fn is_descending(&self) -> Result<bool, ApiError> {
+        match self.text("order") {
+            None | Some("asc") => Ok(false),
+            Some("desc") => Ok(true),
+            Some(_) => Err(invalid("order", "`order` must be `asc` or `desc`")),
+        }
+    }
+
+    /// Parses an optional comma-separated list of at most `max` items.
+    pub(crate) fn list<T: FromStr<Err: Display>>(
+        &self,
+        name: &str,
+        max: usize,
+    ) -> Result<Option<Vec<T>>, ApiError> {
+        let Some(text) = self.text(name) else { return Ok(None) };
+        if text.split(',').count() > max {
+            return Err(invalid(name, format!("the list has more than {max} items; send several requests")));
+        }
+        let items = text
+            .split(',')
+            .map(|item| item.parse().map_err(|error: T::Err| invalid(name, error.to_string())));
+        items.collect::<Result<_, _>>().map(Some)
+    }
+
     /// Parses `wait_ms`, the long-poll timeout for a queued lease. Default: 0.
     pub(crate) fn wait_ms(&self) -> Result<u64, ApiError> {
         let wait_ms = self.text("wait_ms").map_or(Ok(0), str::parse).ok();

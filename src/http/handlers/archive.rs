@@ -96,6 +96,8 @@ pub(crate) async fn merge_archived(
     page: &PageRequest<OperationId>,
 ) -> Result<Vec<Operation>, ApiError> {
     let OperationListing { tenant, mut operations, archived: numbers, cutoff_ms } = listed;
+    // The archive holds only finished operations.
+    let numbers = if filter.state.is_none_or(|state| state.is_terminal()) { numbers } else { 0..0 };
     let wanted =
         ArchiveQuery { tenant, filter, numbers, cutoff_ms, after: page.after, limit: page.fetch_limit() };
     operations.extend(call.app.consensus.archive().find(wanted).await?);

@@ -26,14 +26,17 @@ use std::io;
     ("run" = Option<RunId>, Query, description = "Filter by run ID."),
     ("resource" = Option<Scope>, Query, description = "Filter by resource ID or scope."),
     ("operation" = Option<OperationId>, Query, description = "Filter by operation ID."),
+    ("key" = Option<String>, Query, description = "Return only the operation records and receipts with this idempotency key."),
+    ("order" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Set to `desc` to list the newest first. Default: `asc`."),
     ("after" = Option<u64>, Query, description = "Return only records whose `seq` is greater than this value."),
     ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
-    ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page. Takes precedence over `after`.")),
+    ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page. In ascending order, it takes precedence over `after`.")),
     responses((status = 200, body = Page<AuditRecord>, description = "A page of results.")))]
 pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
     let parameters = call.parameters()?;
     let (run, operation) = (parameters.get("run")?, parameters.get("operation")?);
-    let about = RecordFilter { run, operation, scope: parameters.scope("resource")? };
+    let about =
+        RecordFilter { run, operation, scope: parameters.scope("resource")?, key: parameters.get("key")? };
     find(&call, about, |state, subject| state.read_audit(subject)).await
 }
 
@@ -54,9 +57,10 @@ pub(crate) async fn receive(call: Call, Json(body): Json<AuditReceipt>) -> Resul
 /// List the records in a run's journal, oldest first.
 #[utoipa::path(get, path = "/v1/runs/{run}/journal", operation_id = "get_run_journal", tag = "audit", params(
     ("run" = RunId, Path, description = "Run ID."),
+    ("order" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Set to `desc` to list the newest first. Default: `asc`."),
     ("after" = Option<u64>, Query, description = "Return only records whose `seq` is greater than this value."),
     ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
-    ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page. Takes precedence over `after`.")),
+    ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page. In ascending order, it takes precedence over `after`.")),
     responses((status = 200, body = Page<AuditRecord>, description = "A page of results.")))]
 pub(crate) async fn of_run(call: Call, path::Id(run): path::Id<RunId>) -> Result<EncodedResponse, ApiError> {
     find(&call, RecordFilter { run: Some(run), ..RecordFilter::default() }, |state, subject| {
@@ -132,11 +136,17 @@ async fn find(
 ) -> Result<EncodedResponse, ApiError> {
     let parameters = call.parameters()?;
     let page = parameters.page::<u64>()?;
-    let after = page.after.or(parameters.get("after")?).unwrap_or(0);
+    let before = parameters.is_descending()?.then(|| page.after.unwrap_or(u64::MAX));
+    let after = page.after.filter(|_| before.is_none()).or(parameters.get("after")?).unwrap_or(0);
     let read = call.read(Consistency::Linearizable, |state, subject, _| judge(state, subject));
     let (tenant, index) = read.await?;
     let view = call.app.consensus.journal_at(index).await?;
     let question = JournalQuery { tenant, about, after, limit: page.fetch_limit() };
-    let found = view.search(move |search| search.find(&question)).await?;
+    let found = view
+        .search(move |search| match before {
+            Some(before) => search.find_backwards(&question, before),
+            None => search.find(&question),
+        })
+        .await?;
     EncodedResponse::page(page, found, |record| record.seq, index).await
 }

@@ -146,6 +146,14 @@ fn describe_requests() {
         "ringfence_tls_certificate_expiry_seconds",
         "Expiry time of each listener's certificate, in seconds since the Unix epoch."
     );
+    describe_counter!(
+        "ringfence_webhook_deliveries_total",
+        "Webhook delivery attempts, by webhook and outcome: `delivered`, `failed` (will be retried) or `expired`."
+    );
+    describe_gauge!(
+        "ringfence_webhook_pending",
+        "Undelivered messages of each webhook on the leader, up to 1,000."
+    );
     describe_counter!("ringfence_tls_reload_failures_total", "Failed certificate reloads, by listener.");
 }
 

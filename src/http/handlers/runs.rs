@@ -45,6 +45,8 @@ pub(crate) async fn create(call: Call, Json(body): Json<CreateRun>) -> Result<Ap
 /// List the tenant's runs, oldest first.
 #[utoipa::path(get, path = "/v1/runs", operation_id = "list_runs", tag = "runs", params(
     ("state" = Option<RunState>, Query, description = "Filter by state."),
+    ("ids" = Option<String>, Query, pattern = "^run_[0-7][0-9A-HJKMNP-TV-Z]{25}(,run_[0-7][0-9A-HJKMNP-TV-Z]{25}){0,99}$", description = "Return only these runs: up to 100 IDs, comma-separated."),
+    ("order" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Set to `desc` to list the newest first. Default: `asc`."),
     ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
     ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page."),
     ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
@@ -52,10 +54,14 @@ pub(crate) async fn create(call: Call, Json(body): Json<CreateRun>) -> Result<Ap
     responses((status = 200, body = Page<Run>, description = "A page of results.")))]
 pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
     let parameters = call.parameters()?;
-    let state_filter = parameters.get::<RunState>("state")?;
+    let query = ringfence_core::RunQuery {
+        state: parameters.get("state")?,
+        ids: parameters.list("ids", 100)?,
+        newest_first: parameters.is_descending()?,
+    };
     let page = parameters.page::<RunId>()?;
     let read = call.read(parameters.consistency()?, |state, subject, now| {
-        state.read_runs(subject, state_filter, page.after, page.fetch_limit(), now)
+        state.read_runs(subject, &query, page.after, page.fetch_limit(), now)
     });
     let (found, index) = read.await?;
     EncodedResponse::page(page, found, |run| run.id, index).await

@@ -1,19 +1,19 @@
 //! Request authentication and route authorization.
 //!
 //! There are three kinds of credential: the operator token (configured per node, not replicated), role tokens
-//! (`rft_…`, stored only as hashes) and signed run credentials. The tenant, principal and run are derived
-//! only from the credential. Whether a run or token is still valid is checked against the replicated state,
-//! using log time and never `exp`.
+//! (`rft_…`, stored only as hashes) and signed run credentials. A [session](super::session) stands for one of the
+//! first two. The tenant, principal and run are derived only from the credential. Whether a run or token is still
+//! valid is checked against the replicated state, using log time and never `exp`.
 //!
 //! Rarely awaited futures are boxed to keep each request's future small.
-use super::credential_cache::VerifiedCredential;
+use super::{credential_cache::VerifiedCredential, session};
 use crate::http::{
     app::{App, ClusterIncarnation},
     response::ApiError,
     routes::{Access, Route},
 };
 use axum::http::{HeaderMap, header::AUTHORIZATION};
-use ringfence_core::{Actor, Caller, Denial, Permission, Refusal, State};
+use ringfence_core::{Actor, Caller, Denial, Permission, Refusal, SessionHash, State};
 use ringfence_protocol::{
     ErrorCode, Problem, Tenant, TokenId,
     claims::{RUN_TYPE, RunClaims},
@@ -63,6 +63,11 @@ impl OperatorToken {
         Self(hash)
     }
 
+    /// Hashes a session secret together with the operator token, so that changing the token ends all sessions.
+    pub(crate) fn session_hash(&self, secret: &str) -> SessionHash {
+        Sha256::new_with_prefix(self.0.0).chain_update(secret).finalize().into()
+    }
+
     /// Compares in constant time to prevent timing attacks.
     fn is(&self, other: &SecretHash) -> bool {
         self.0.0.ct_eq(&other.0).into()
@@ -71,9 +76,11 @@ impl OperatorToken {
 
 /// The authenticated actor and the cluster incarnation that authenticated it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Session {
+pub(crate) struct Authentication {
     pub(crate) actor: Actor,
     pub(crate) life: ClusterIncarnation,
+    /// The session or sign-in code, if the credential is one.
+    pub(crate) session: Option<SessionHash>,
 }
 
 /// The parts of a request needed to authorize it.
@@ -88,12 +95,12 @@ pub(crate) struct AuthRequest<'a> {
 /// An authorized caller and its tenant. The operator has no tenant.
 #[derive(Debug)]
 pub(crate) struct AuthorizedCaller {
-    pub(crate) session: Session,
+    pub(crate) authentication: Authentication,
     pub(crate) tenant: Option<Tenant>,
 }
 
 /// Authenticates a request and checks its permission for the route. Returns `None` if the route needs no
-/// session.
+/// authentication.
 pub(crate) async fn authorize(
     app: &App,
     asked: AuthRequest<'_>,
@@ -123,11 +130,17 @@ async fn check_permission(
     asked: AuthRequest<'_>,
 ) -> Result<AuthorizedCaller, ApiError> {
     let life = wait_for_incarnation(app).await?;
-    let actor = actor(app, bearer, life).await?;
+    // The operator token can have any form.
+    let is_session = session::is_session(bearer) && !app.operator.is(&SecretHash::of(bearer));
+    let session = is_session.then(|| app.operator.session_hash(bearer));
+    let actor = match &session {
+        Some(hash) => Box::pin(session::authenticate(app, hash, asked.route)).await?,
+        None => actor(app, bearer, life).await?,
+    };
     check_rate_limit(app, actor)?;
     let (caller, tenant) = caller(app, &actor).await?;
     if permission.is_granted_to(caller) {
-        return Ok(AuthorizedCaller { session: Session { actor, life }, tenant });
+        return Ok(AuthorizedCaller { authentication: Authentication { actor, life, session }, tenant });
     }
     if asked.route.method != "GET" && !matches!(permission, Permission::Verify | Permission::Plan) {
         let (method, route) = (asked.route.method.to_owned(), asked.route.path.to_owned());

@@ -3,6 +3,7 @@
 pub(crate) mod auth;
 pub(crate) mod credential_cache;
 pub(crate) mod rate_limit;
+pub(crate) mod session;
 pub(crate) mod tenant_limit;
 
 use super::{
@@ -15,7 +16,7 @@ use super::{
     routes::{Access, Route},
 };
 use crate::{clock, ids};
-use auth::{AuthRequest, AuthorizedCaller, Session};
+use auth::{AuthRequest, Authentication, AuthorizedCaller};
 use axum::{
     RequestExt,
     body::{Body, HttpBody},
@@ -113,8 +114,8 @@ pub(crate) struct RequestMetadata {
     pub(crate) progress: Progress,
     /// Connection on which the request arrived.
     pub(crate) link: Arc<ConnectionHandle>,
-    /// Route and session, set once the request is authorized.
-    pub(crate) admitted: OnceLock<(&'static Route, Session)>,
+    /// Route and authentication, set once the request is authorized.
+    pub(crate) admitted: OnceLock<(&'static Route, Authentication)>,
     /// Set if the response carries a grant that common proxies reject.
     pub(crate) grant_warning: OnceLock<HeaderValue>,
 }
@@ -189,12 +190,12 @@ async fn admit(
         headers: request.headers(),
         route,
     };
-    if let Some(AuthorizedCaller { session, tenant }) = auth::authorize(app, asked).await? {
+    if let Some(AuthorizedCaller { authentication, tenant }) = auth::authorize(app, asked).await? {
         // Acquire the tenant's permit before reading the body, which may never arrive.
         if let (Some(slot), Some(tenant)) = (&mut *entry.progress.slot(), tenant.filter(|_| !is_observer)) {
             slot.of_tenant = Some(app.working.try_acquire(&tenant).ok_or_else(|| overloaded_error(app))?);
         }
-        entry.admitted.get_or_init(|| (route, session));
+        entry.admitted.get_or_init(|| (route, authentication));
     }
     query::check(route.query, request.uri().query())
 }

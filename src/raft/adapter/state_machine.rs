@@ -183,6 +183,7 @@ fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<CommandResult> {
         | Request::AdmitNode(_)
         | Request::SkipFences
         | Request::ExpireArchived(_)
+        | Request::AdvanceWebhook(..)
         | Request::Retain(_) => None,
     };
     let begins = matches!(command.request, Request::Genesis(_));

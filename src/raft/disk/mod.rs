@@ -19,10 +19,11 @@ use crate::storage::{
     log::WalStats,
     snapshot::{SnapshotError, SnapshotStore},
 };
+use ringfence_protocol::body::DiskStatus;
 use std::{
     io,
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -44,6 +45,8 @@ pub(crate) struct DiskHealth {
     scarce: AtomicBool,
     refuses_work: AtomicBool,
     journals: Option<Journals>,
+    /// The result of the last measurement.
+    status: Mutex<Option<DiskStatus>>,
 }
 
 impl DiskHealth {
@@ -59,6 +62,7 @@ impl DiskHealth {
             scarce: AtomicBool::new(false),
             refuses_work: AtomicBool::new(false),
             journals: None,
+            status: Mutex::default(),
         }
     }
 
@@ -133,6 +137,20 @@ impl DiskHealth {
 
     fn set_rejects_growth(&self, refuses: bool) {
         self.refuses_work.store(refuses, Ordering::Relaxed);
+    }
+
+    /// Returns the state of the disk, once it has been measured.
+    pub(crate) fn status(&self) -> Option<DiskStatus> {
+        let measured = *self.status.lock().unwrap_or_else(PoisonError::into_inner);
+        measured.map(|status| DiskStatus { low: self.is_low(), slow: self.is_slow(), ..status })
+    }
+
+    /// Records a measurement. `fsync_ms` is the mean latency since the previous one, if the log was synced.
+    fn record_status(&self, free_bytes: u64, data_bytes: u64, fsync_ms: Option<f64>) {
+        let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
+        let earlier = status.and_then(|status| status.fsync_ms);
+        let fsync_ms = earlier.into_iter().chain(fsync_ms).reduce(|old, new| old + (new - old) / 4.0);
+        *status = Some(DiskStatus { free_bytes, data_bytes, low: false, slow: false, fsync_ms });
     }
 
     fn record_free_space(&self, bytes: u64) {

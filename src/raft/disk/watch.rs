@@ -33,8 +33,14 @@ const STATE_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Monitors the disk until the node stops.
 pub(crate) async fn watch(shared: Arc<Shared>, log: LogView, data_dir: PathBuf) {
-    let mut watch =
-        DiskMonitor { shared, log, data_dir, was: (false, false), next_handover: clock::monotonic() };
+    let mut watch = DiskMonitor {
+        shared,
+        log,
+        data_dir,
+        was: (false, false),
+        next_handover: clock::monotonic(),
+        synced: (0, Duration::ZERO),
+    };
     loop {
         watch.measure().await;
         watch.compact().await;
@@ -53,6 +59,8 @@ struct DiskMonitor {
     was: (bool, bool),
     /// The earliest time of the next leadership transfer.
     next_handover: Instant,
+    /// The number and total duration of log syncs at the previous measurement.
+    synced: (u64, Duration),
 }
 
 impl DiskMonitor {
@@ -60,11 +68,17 @@ impl DiskMonitor {
         &self.shared.disk
     }
 
-    async fn measure(&self) {
+    async fn measure(&mut self) {
         let directory = self.data_dir.clone();
         match blocking(move || Usage::of(&directory)).await {
             Ok(Ok(usage)) => {
                 self.disk().record_free_space(usage.free);
+                let fsync_ms = self.recent_fsync_ms();
+                self.disk().record_status(
+                    usage.free,
+                    usage.log + usage.snapshots + usage.journal + usage.archive,
+                    fsync_ms,
+                );
                 usage.publish();
             }
             Ok(Err(error)) => {
@@ -72,6 +86,13 @@ impl DiskMonitor {
             }
             Err(error) => tracing::error!(%error, "the disk usage measurement task failed"),
         }
+    }
+
+    fn recent_fsync_ms(&mut self) -> Option<f64> {
+        let now = (self.disk().wal.syncs(), self.disk().wal.sync_time());
+        let (count, time) = std::mem::replace(&mut self.synced, now);
+        let mean = now.1.saturating_sub(time).checked_div(u32::try_from(now.0 - count).ok()?)?;
+        Some(mean.as_secs_f64() * 1000.0)
     }
 
     async fn compact(&self) {

@@ -187,6 +187,7 @@ impl Consensus {
             ForwardResponse::Proposed(_)
             | ForwardResponse::ReadPoint(_)
             | ForwardResponse::Described(_)
+            | ForwardResponse::Health(_)
             | ForwardResponse::Journal(_) => Err(Unavailable::Uncertain.into()),
         }
     }

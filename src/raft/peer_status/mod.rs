@@ -8,6 +8,7 @@
 //! - Finished operations are retained for the longest period configured on any member.
 pub(crate) mod comparison;
 mod digest;
+pub(crate) mod health;
 mod leader;
 mod poll;
 mod verdict;

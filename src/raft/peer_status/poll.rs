@@ -27,7 +27,7 @@ use std::{
 use tokio::time::{MissedTickBehavior, interval};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs the polling loop. Returns only if this node must stop because of state divergence.
 pub(crate) async fn run(shared: Arc<Shared>, data_dir: PathBuf) {
@@ -86,7 +86,7 @@ pub(crate) async fn has_journals(shared: &Shared, node: u64, member: &Member) ->
     poll_peer(shared, node, member, None).await.is_ok_and(|(_, said)| said.has_journals)
 }
 
-async fn poll_peer(
+pub(super) async fn poll_peer(
     shared: &Shared,
     node: u64,
     member: &Member,
@@ -106,6 +106,7 @@ async fn poll_peer(
         ForwardResponse::Proposed(_)
         | ForwardResponse::ReadPoint(_)
         | ForwardResponse::Members(_)
+        | ForwardResponse::Health(_)
         | ForwardResponse::Journal(_) => Err(PeerError::Broken {
             address: connection.address,
             source: std::io::ErrorKind::InvalidData.into(),

@@ -9,3 +9,4 @@ pub(crate) mod revocations;
 pub(crate) mod ticks;
 pub(crate) mod tree_heads;
 pub(crate) mod waiters;
+mod webhooks;

@@ -67,6 +67,8 @@ pub(crate) enum ForwardRequest {
         after: u64,
         through: u64,
     },
+    /// Sent only to a peer that supports [`CONSOLE`](ringfence_core::level::CONSOLE).
+    Health,
 }
 
 /// The response to a forwarded request or peer query.
@@ -78,6 +80,8 @@ pub(crate) enum ForwardResponse {
     Described(PeerStatus),
     /// The requested records, or `None` if the node cannot provide them.
     Journal(Option<JournalChunk>),
+    /// A health report in JSON, so that it can gain fields without a new protocol version.
+    Health(String),
 }
 
 /// A message on a multiplexed connection. A response carries the ID of its request.

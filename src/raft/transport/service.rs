@@ -169,6 +169,9 @@ impl PeerService for Service {
                 let has_journals = self.journals.are_complete();
                 ForwardResponse::Described(PeerStatus { has_journals, ..self.shared.survey.describe() })
             }
+            ForwardRequest::Health => {
+                ForwardResponse::Health(crate::raft::peer_status::health::encode(&self.shared))
+            }
             ForwardRequest::Journal { which, after, through } => ForwardResponse::Journal(
                 journal_transfer::read_for_peer(self.journals.get(which), after, through).await,
             ),

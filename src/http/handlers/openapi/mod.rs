@@ -182,7 +182,9 @@ fn add_components(api: &mut OpenApi) {
     components.schemas.extend(schemas);
     let scheme = HttpBuilder::new()
         .scheme(HttpAuthScheme::Bearer)
-        .description(Some("The operator token, a role token (`rft_…`) or a run credential."))
+        .description(Some(
+            "The operator token, a role token (`rft_…`), a session (`rfs_…`) or a run credential.",
+        ))
         .build();
     components.add_security_scheme(SCHEME, SecurityScheme::Http(scheme));
 }

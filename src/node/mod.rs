@@ -3,6 +3,11 @@
 //! On shutdown, a node stops accepting requests, finishes those in progress, transfers leadership, stops Raft
 //! and flushes pending log writes. If consensus fails, the node exits with an error instead of running
 //! partially.
+mod console;
+mod secrets;
+
+pub(crate) use secrets::read_audit_key;
+
 use crate::{
     audit::JournalConfig,
     config::{Config, ConfigError, limits::Limits},
@@ -10,15 +15,13 @@ use crate::{
     raft::{BootstrapError, Consensus, ConsensusConfig, PeerTransport, StartError},
     tasks::{DedicatedRuntime, ExitPolicy, Tasks},
     tls::{ApiSource, PeerName, PeerSource, Reloader},
+    webhooks::Destination,
 };
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
-use ringfence_audit::AuditKey;
-use ringfence_protocol::jws::Signer25519;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
     io,
     net::SocketAddr,
-    path::Path,
     sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
@@ -31,8 +34,6 @@ use tokio_util::sync::CancellationToken;
 /// Maximum time that one leader change adds to a lease, in milliseconds. Exceeds the longest election, so
 /// that a holder that could not renew during the election can renew afterwards.
 pub const GRACE_MS: u64 = 1000;
-/// Minimum length of the operator token, in bytes.
-const MIN_TOKEN_BYTES: usize = 16;
 
 /// An error that prevents a node from starting or forces it to stop.
 #[derive(Debug, thiserror::Error)]
@@ -149,11 +150,12 @@ pub async fn run(
     stop: CancellationToken,
 ) -> Result<(), NodeError> {
     config.validate()?;
-    let settings = settings(&config)?;
+    let api = api_url(&config, listeners.api.local_addr()?);
+    let settings = settings(&config, &api)?;
+    let webhooks: Vec<_> = config.webhooks.iter().map(Destination::load).collect::<Result<_, _>>()?;
     let metrics = recorder()?;
     let tasks = Tasks::new(CancellationToken::new());
     let tls = config.tls.api().map(|files| Reloader::start(ApiSource::new(files), &tasks)).transpose()?;
-    let api = api_url(&config, listeners.api.local_addr()?);
     let consensus_config =
         consensus_config(&config, &settings, api.clone(), peer_transport(&config, &tasks)?)?;
     let consensus = tokio::select! {
@@ -172,6 +174,14 @@ pub async fn run(
         crate::raft::pipeline::tree_heads::sign_heads(heads, move |claims| signer.sign_audit_head(claims));
     tasks.spawn("audit heads", ExitPolicy::StopsNode, heads);
     tasks.spawn("quorum check", ExitPolicy::StopsNode, Arc::clone(&app).check_quorum());
+    for webhook in webhooks {
+        let origin = config.console.origin().unwrap_or(&api).to_owned();
+        tasks.spawn(
+            "webhook",
+            ExitPolicy::StopsNode,
+            crate::webhooks::deliver(webhook, origin, consensus.clone()),
+        );
+    }
     let served = CancellationToken::new();
     let threads = DedicatedRuntime::start("api", config.api.threads.into())?;
     threads.enter(|| {
@@ -280,11 +290,14 @@ fn consensus_config(
     })
 }
 
-fn settings(config: &Config) -> Result<Settings, NodeError> {
-    let signers = config.signing.key_files.iter().map(|file| read_key(file)).collect::<Result<_, _>>()?;
+fn settings(config: &Config, api: &str) -> Result<Settings, NodeError> {
+    let signers =
+        config.signing.key_files.iter().map(|file| secrets::read_key(file)).collect::<Result<_, _>>()?;
+    let operator_token = secrets::read_token(&config.auth.operator_token_file)?;
     Ok(Settings {
         signers,
-        operator_token: read_token(&config.auth.operator_token_file)?,
+        operator_token: SecretHash::of(&operator_token),
+        console: console::build(config, api, &operator_token)?,
         metrics_need_token: config.metrics.require_token,
         unreachable_after: Duration::from_millis(config.raft.election_ms * 2),
         limits: Limits {
@@ -313,41 +326,6 @@ fn fit_connection_limit(connections: usize) -> usize {
         );
     }
     connections.min(room)
-}
-
-fn file_error(key: &'static str, file: &Path, reason: &impl ToString) -> ConfigError {
-    ConfigError::File { key, file: file.to_owned(), reason: reason.to_string() }
-}
-
-fn read_key(file: &Path) -> Result<Signer25519, ConfigError> {
-    let key = "signing.key_files";
-    let pem = ringfence_input::file::read_config(file).map_err(|error| file_error(key, file, &error))?;
-    let hint = "expected an Ed25519 key in PKCS#8 PEM; copy the key from another node, or, for a new cluster, run `ringfence cluster keygen FILE`";
-    Signer25519::from_pem(&pem).map_err(|_| file_error(key, file, &hint))
-}
-
-pub(crate) fn read_audit_key(file: Option<&Path>) -> Result<AuditKey, ConfigError> {
-    let Some(file) = file else {
-        tracing::warn!(
-            "audit.key_file is not set, so anyone with access to the audit journal files can read them"
-        );
-        return Ok(AuditKey::OPEN);
-    };
-    let text = ringfence_input::file::read_config(file)
-        .map_err(|error| file_error("audit.key_file", file, &error))?;
-    AuditKey::from_text(&text).map_err(|error| file_error("audit.key_file", file, &error))
-}
-
-fn read_token(file: &Path) -> Result<SecretHash, ConfigError> {
-    let key = "auth.operator_token_file";
-    let text = ringfence_input::file::read_config(file).map_err(|error| file_error(key, file, &error))?;
-    let token = text.trim();
-    if token.len() < MIN_TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        let rule =
-            format!("the token must have at least {MIN_TOKEN_BYTES} characters, all of them visible ASCII");
-        return Err(file_error(key, file, &rule));
-    }
-    Ok(SecretHash::of(token))
 }
 
 /// Aggregates histogram samples periodically. Otherwise they would accumulate without limit if the metrics

@@ -1,0 +1,103 @@
+//! The web console: its static files, its sign-in, and a proxy that turns the session cookie into a credential.
+//!
+//! The console uses the cluster only through the public API, with the viewer's session. The one exception is the
+//! end of an OIDC sign-in, which uses the operator token to create that session. The console stores nothing, so
+//! any node can serve any request.
+mod api;
+mod assets;
+mod cookies;
+mod oidc;
+mod protection;
+mod sign_in;
+
+pub use api::Api;
+pub use oidc::{GroupRoles, OidcSettings};
+
+use api::problem;
+use axum::{
+    Json,
+    extract::Request,
+    response::{IntoResponse, Response},
+};
+use cookies::Cookies;
+use http::Method;
+use oidc::Oidc;
+use ringfence_protocol::ErrorCode;
+
+/// The configuration of a node's console.
+pub struct Settings {
+    /// The origin at which people reach the console.
+    pub origin: String,
+    /// Whether browsers reach the console over HTTPS.
+    pub is_https: bool,
+    /// Distinguishes the cookies of clusters that share a host. The same on all nodes of a cluster.
+    pub cookie_suffix: String,
+    /// Lifetime of a session, in milliseconds.
+    pub session_ttl_ms: u64,
+    /// Single sign-on, if configured.
+    pub oidc: Option<OidcSettings>,
+}
+
+/// The handler for `/ui` and everything below it.
+pub struct Console {
+    origin: String,
+    cookies: Cookies,
+    session_ttl_ms: u64,
+    oidc: Option<Oidc>,
+}
+
+impl std::fmt::Debug for Console {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Console").field("origin", &self.origin).finish_non_exhaustive()
+    }
+}
+
+impl Console {
+    /// Creates the console. It does not contact the OIDC provider until a sign-in.
+    #[must_use]
+    pub fn new(settings: Settings) -> Self {
+        let Settings { origin, is_https, cookie_suffix, session_ttl_ms, oidc } = settings;
+        Self {
+            origin,
+            cookies: Cookies::new(&cookie_suffix, is_https),
+            session_ttl_ms,
+            oidc: oidc.map(Oidc::new),
+        }
+    }
+
+    /// Serves one request.
+    pub async fn handle(&self, request: Request, api: &Api) -> Response {
+        let mut response = self.route(request, api).await;
+        protection::add_headers(response.headers_mut());
+        response
+    }
+
+    async fn route(&self, request: Request, api: &Api) -> Response {
+        let uri = request.uri().clone();
+        let path = uri.path().strip_prefix("/ui").unwrap_or_default();
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        if (path.starts_with("/api/") || !is_read) && !protection::is_same_origin(&request, &self.origin) {
+            let detail = "the request does not come from the console; programs must use the API at /v1";
+            return problem(ErrorCode::Forbidden, detail);
+        }
+        let is_post = request.method() == Method::POST;
+        match (path, &self.oidc) {
+            _ if path.starts_with("/api/v1/") => api::proxy(request, &self.cookies, api).await,
+            ("/auth/sign-in", _) if is_post => self.sign_in(request, api).await,
+            ("/auth/sign-out", _) if is_post => self.sign_out(request, api).await,
+            _ if !is_read => {
+                problem(ErrorCode::MethodNotAllowed, "this path of the console supports only GET")
+            }
+            ("/auth/config", oidc) => Json(serde_json::json!({"oidc": oidc.is_some()})).into_response(),
+            ("/auth/oidc", Some(oidc)) => self.begin_oidc(oidc, &request.into_parts().0).await,
+            ("/auth/callback", Some(oidc)) => self.finish_oidc(oidc, &request.into_parts().0, api).await,
+            _ if path.starts_with("/auth/") || path.starts_with("/api/") => not_found(),
+            _ => assets::serve(path.strip_prefix("/assets/").unwrap_or("index.html"), request.headers())
+                .unwrap_or_else(not_found),
+        }
+    }
+}
+
+fn not_found() -> Response {
+    problem(ErrorCode::NotFound, "the console has nothing at this path; open /ui")
+}

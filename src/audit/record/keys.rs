@@ -1,0 +1,88 @@
+//! The keys under which audit records are indexed.
+use super::{RECEIPT, scopes_of};
+use crate::config::WebhookEvent;
+use ringfence_audit::RecordCipher;
+use ringfence_protocol::{
+    OperationId, RunId, Scope, Tenant,
+    body::{AuditRecord, Stage},
+};
+
+/// Returns a record's index keys.
+pub(in crate::audit) fn lookup_keys(record: &AuditRecord, sealer: &RecordCipher) -> Vec<u64> {
+    let Some(tenant) = &record.tenant else { return Vec::new() };
+    let mut keys = vec![by_tenant(sealer, tenant)];
+    keys.extend(record.run.map(|run| by_run(sealer, tenant, run)));
+    keys.extend(scopes_of(record).iter().map(|scope| by_scope(sealer, tenant, scope.as_str())));
+    keys.extend(record.operation.map(|operation| by_operation(sealer, tenant, operation)));
+    let written = record.resource.as_ref().filter(|_| is_write_receipt(record));
+    keys.extend(written.map(|scope| by_write(sealer, tenant, scope.as_str())));
+    // Other records with a key, such as those of leases, are too frequent to be worth indexing.
+    let key_hash = record.key_hash.as_ref().filter(|_| is_about_a_write(record));
+    keys.extend(key_hash.map(|hash| by_key(sealer, tenant, hash)));
+    keys.extend(webhook_event(record).map(|_| by_webhook_event(sealer)));
+    keys
+}
+
+/// Returns whether a record is about an operation or is a target's receipt.
+pub(in crate::audit) fn is_about_a_write(record: &AuditRecord) -> bool {
+    record.event == RECEIPT || record.event.starts_with("operation.")
+}
+
+/// Returns the webhook event that a record stands for, if any.
+pub(crate) fn webhook_event(record: &AuditRecord) -> Option<WebhookEvent> {
+    if matches!(record.stage, Stage::Rejected | Stage::Replayed) {
+        return None;
+    }
+    match (record.event.as_str(), record.from_state.as_deref(), record.to_state.as_deref()) {
+        ("approval.changed", _, Some("pending")) => Some(WebhookEvent::ApprovalPending),
+        (event, Some(from), Some("unknown")) if event.starts_with("operation.") && from != "unknown" => {
+            Some(WebhookEvent::OperationUnknown)
+        }
+        ("lease.break_glass", ..) => Some(WebhookEvent::BreakGlass),
+        ("gateway.freeze", ..) => Some(WebhookEvent::Freeze),
+        ("gateway.unfreeze", ..) => Some(WebhookEvent::Unfreeze),
+        _ => None,
+    }
+}
+
+/// Returns whether a record is the receipt of a completed write with a resulting version.
+fn is_write_receipt(record: &AuditRecord) -> bool {
+    record.event == RECEIPT && record.stage == Stage::Completed && record.resulting_etag.is_some()
+}
+
+pub(in crate::audit) fn by_tenant(sealer: &RecordCipher, tenant: &Tenant) -> u64 {
+    sealer.lookup_key(0, tenant, &[])
+}
+
+pub(in crate::audit) fn by_run(sealer: &RecordCipher, tenant: &Tenant, run: RunId) -> u64 {
+    sealer.lookup_key(1, tenant, &run.bits().to_le_bytes())
+}
+
+pub(in crate::audit) fn by_scope(sealer: &RecordCipher, tenant: &Tenant, scope: &str) -> u64 {
+    sealer.lookup_key(2, tenant, scope.as_bytes())
+}
+
+pub(in crate::audit) fn by_operation(sealer: &RecordCipher, tenant: &Tenant, operation: OperationId) -> u64 {
+    sealer.lookup_key(3, tenant, &operation.bits().to_le_bytes())
+}
+
+/// Returns the index key for writes to a resource, which finds the last write without scanning later
+/// requests.
+pub(in crate::audit) fn by_write(sealer: &RecordCipher, tenant: &Tenant, resource: &str) -> u64 {
+    sealer.lookup_key(4, tenant, resource.as_bytes())
+}
+
+pub(in crate::audit) fn by_key(sealer: &RecordCipher, tenant: &Tenant, key_hash: &str) -> u64 {
+    sealer.lookup_key(5, tenant, key_hash.as_bytes())
+}
+
+/// Returns the index key for the webhook events of all tenants.
+pub(in crate::audit) fn by_webhook_event(sealer: &RecordCipher) -> u64 {
+    sealer.lookup_key(6, &"-".parse().expect("a tenant"), &[])
+}
+
+/// Returns whether any of the record's scopes contains `scope`.
+pub(in crate::audit) fn concerns(record: &AuditRecord, scope: &Scope) -> bool {
+    let mut scopes = record.resource.iter().chain(&record.resources);
+    scopes.any(|of| of.contains(scope))
+}

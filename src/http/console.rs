@@ -1,0 +1,41 @@
+//! Mounts the web console, and gives it in-process access to the public API.
+use super::{connection::ConnectionHandle, router::dispatch};
+use axum::{
+    Router,
+    extract::Request,
+    http::header::ACCEPT,
+    response::{IntoResponse, Redirect, Response},
+    routing::any,
+};
+use ringfence_console::Console;
+use std::sync::Arc;
+use tower::ServiceExt;
+
+/// Adds `/ui` to the API's router.
+pub(super) fn mount(api: &Router, console: &Arc<Console>) -> Router {
+    let (inner, console) = (api.clone(), Arc::clone(console));
+    let ui = any(move |request| serve(inner.clone(), Arc::clone(&console), request));
+    let inner = api.clone();
+    api.clone()
+        .route("/", any(move |request| root(inner.clone(), request)))
+        .route("/ui", ui.clone())
+        .route("/ui/", ui.clone())
+        .route("/ui/{*page}", ui)
+}
+
+async fn serve(api: Router, console: Arc<Console>, mut request: Request) -> Response {
+    let connection: Arc<ConnectionHandle> =
+        request.extensions_mut().remove().expect("`dispatch` adds the connection");
+    let api = move |request| Box::pin(dispatch(api.clone(), Arc::clone(&connection), request)) as _;
+    console.handle(request, &api).await
+}
+
+/// Sends browsers to the console.
+async fn root(api: Router, request: Request) -> Response {
+    let accept = request.headers().get(ACCEPT).and_then(|value| value.to_str().ok());
+    if accept.is_some_and(|accept| accept.contains("text/html")) {
+        return Redirect::to("/ui").into_response();
+    }
+    let Ok(response) = api.oneshot(request).await;
+    response
+}

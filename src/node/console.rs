@@ -1,0 +1,64 @@
+//! Builds the web console from the node's configuration.
+use crate::{
+    config::{Config, ConfigError, OidcConfig, OidcGroupConfig, read_file},
+    tls::outbound_connector,
+};
+use ringfence_console::{Console, GroupRoles, OidcSettings, Settings};
+use sha2::{Digest, Sha256};
+
+/// Returns the console, unless it is disabled. `api` is this node's URL.
+pub(super) fn build(
+    config: &Config,
+    api: &str,
+    operator_token: &str,
+) -> Result<Option<Console>, ConfigError> {
+    if !config.console.enabled {
+        return Ok(None);
+    }
+    let origin = config.console.origin().unwrap_or(api).to_owned();
+    // Every node has the audit key, and it never changes.
+    let key = config
+        .audit
+        .key_file
+        .as_deref()
+        .map(|file| read_file("audit.key_file", file, |key| Ok::<_, String>(key.to_owned())));
+    let cluster =
+        Sha256::new_with_prefix("ringfence/cookie").chain_update(key.transpose()?.unwrap_or_default());
+    Ok(Some(Console::new(Settings {
+        is_https: origin.starts_with("https://"),
+        origin,
+        cookie_suffix: ringfence_audit::hex(&cluster.chain_update(&config.cluster.name).finalize()[..4]),
+        session_ttl_ms: u64::from(config.console.session_hours) * 3_600_000,
+        oidc: config.oidc.clone().map(|oidc| oidc_settings(oidc, operator_token)).transpose()?,
+    })))
+}
+
+fn oidc_settings(config: OidcConfig, operator_token: &str) -> Result<OidcSettings, ConfigError> {
+    let OidcConfig {
+        issuer,
+        client_id,
+        client_secret_file,
+        ca_file,
+        scopes,
+        name_claim,
+        groups_claim,
+        groups,
+    } = config;
+    let one_line = |secret: &str| {
+        let is_valid = !secret.is_empty() && !secret.contains(char::is_control);
+        is_valid.then(|| secret.to_owned()).ok_or("expected the client secret on one line")
+    };
+    let client_secret = client_secret_file.map(|file| read_file("oidc.client_secret_file", &file, one_line));
+    let group = |OidcGroupConfig { group, tenant, roles }| GroupRoles { group, tenant, roles };
+    Ok(OidcSettings {
+        issuer,
+        client_id,
+        client_secret: client_secret.transpose()?,
+        connector: outbound_connector("oidc.ca_file", ca_file.as_deref())?,
+        scopes,
+        name_claim,
+        groups_claim,
+        groups: groups.into_iter().map(group).collect(),
+        operator_token: operator_token.to_owned(),
+    })
+}
