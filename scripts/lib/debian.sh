@@ -29,7 +29,7 @@ unpack_package() {
 # Puts unpacked programs on PATH, through wrappers that locate the unpacked shared libraries.
 expose_programs() {
   local program libraries
-  libraries=$(find "$debian" -maxdepth 3 -type d -path '*/lib/*-linux-gnu*' | paste -sd:)
+  libraries=$(find "$debian" -maxdepth 4 -type d -path '*/lib/*-linux-gnu*' | paste -sd:)
   for program; do
     [[ -x $program ]] || die "the unpacked packages do not contain $program"
     printf '#!/usr/bin/env bash\nLD_LIBRARY_PATH=%q exec %q "$@"\n' "$libraries" "$program" >"$tools/bin/${program##*/}"
