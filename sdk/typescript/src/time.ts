@@ -12,6 +12,8 @@ let suspendedMs = 0;
 /** Returns monotonic milliseconds that include system suspend, which `performance.now` omits on Linux. */
 export function now(): number {
   const monotonic = performance.now();
+  // On macOS it is `mach_continuous_time`, which counts sleep, whereas uptime has only whole seconds.
+  if (process.platform === "darwin") return monotonic;
   const offset = Date.now() - monotonic;
   // Uptime is slow to read, so it only tells a suspend from a clock adjustment.
   if (Math.abs(offset - wallOffset) > WALL_JUMP_MS) {

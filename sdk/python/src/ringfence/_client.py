@@ -37,7 +37,7 @@ class BaseClient(Api, RunsOnce, Generic[R]):
         compact_grants: bool | None = None,
     ) -> None:
         """Configure a client without connecting. The defaults come from the CLI's `RINGFENCE_*` variables."""
-        urls, token = locate(url, token, directory, role)
+        urls, token, profile_ca = locate(url, token, directory, role)
         if compact_grants is None:
             compact_grants = (variable("COMPACT_GRANTS") or "").lower() in (
                 "1",
@@ -47,7 +47,7 @@ class BaseClient(Api, RunsOnce, Generic[R]):
                 "yes",
                 "on",
             )
-        tls = tls_context(urls, ca_file, cert_file, key_file)
+        tls = tls_context(urls, ca_file or variable("CA_FILE") or profile_ca, cert_file, key_file)
         self._nodes = Nodes(urls, tls, seconds("timeout", timeout), compact_grants)
         self._root = Session(self._nodes, token, isinstance(self, Blocking))
 

@@ -1,6 +1,5 @@
 """Connection settings, from arguments and the same environment variables as the CLI."""
 
-import json
 import os
 import re
 import ssl
@@ -9,6 +8,7 @@ from pathlib import Path
 
 import httpx
 
+from ._directory import find_ca, read_token, read_urls
 from .errors import ConfigurationError
 
 File = str | os.PathLike[str]
@@ -20,29 +20,22 @@ def variable(name: str) -> str | None:
 
 def locate(
     url: str | Sequence[str] | None, token: str | None, directory: File | None, role: str
-) -> tuple[list[str], str | None]:
-    """Return the node URLs and the token."""
+) -> tuple[list[str], str | None, Path | None]:
+    """Return the node URLs, the token and the CA file of a profile."""
     if token == "":
         raise ConfigurationError("token is empty; pass a token, or None to use the environment")
     if not directory:
         url, token, directory = url or variable("URL"), token or variable("TOKEN"), variable("DIR")
-    if directory and not (url and token):
-        file = Path(directory, "cluster.json")
-        try:
-            local = json.loads(file.read_bytes())
-            url, tokens = url or [node["api"] for node in local["nodes"]], dict(local["tokens"])
-        except (OSError, ValueError, KeyError, TypeError) as error:
-            raise ConfigurationError(
-                f"failed to read {file} (expected a directory created by `ringfence up`): {error}"
-            ) from None
-        if not (token := token or tokens.get(role)):
-            raise ConfigurationError(f"{file} has no {role!r} token; use one of: {', '.join(tokens)}")
+    ca_file = None
+    if directory:
+        path = Path(directory)
+        url, token, ca_file = url or read_urls(path), token or read_token(path, role), find_ca(path)
     urls = url.replace(",", " ").split() if isinstance(url, str) else url
     if not urls:
         raise ConfigurationError("no cluster specified; pass url, or set RINGFENCE_URL or RINGFENCE_DIR")
     if token and not re.fullmatch("[!-~]+", token := token.strip()):
         raise ConfigurationError("the token must be printable ASCII without spaces; omit `Bearer`")
-    return [_node_url(each) for each in urls], token
+    return [_node_url(each) for each in urls], token, ca_file
 
 
 def _node_url(text: str) -> str:
@@ -64,7 +57,6 @@ def tls_context(
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if not any(url.startswith("https:") for url in urls):
         return context
-    ca_file = ca_file or variable("CA_FILE")
     cert_file, key_file = cert_file or variable("CLIENT_CERT_FILE"), key_file or variable("CLIENT_KEY_FILE")
     if bool(cert_file) != bool(key_file):
         raise ConfigurationError("a client certificate needs both cert_file and key_file")

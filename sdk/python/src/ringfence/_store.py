@@ -1,8 +1,10 @@
 """Durable idempotency keys and results."""
 
+import errno
 import hashlib
 import json
 import os
+import sys
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -51,7 +53,7 @@ class IntentStore:
             with tempfile.NamedTemporaryFile(dir=self.directory) as temporary:
                 temporary.write(encode({"format": FORMAT, "slot": slot, "value": value}))
                 temporary.flush()
-                os.fsync(temporary.fileno())
+                _sync(temporary.fileno())
                 try:
                     os.link(temporary.name, self._file(slot, kind))
                 except FileExistsError:
@@ -74,6 +76,21 @@ def _sync_directory(directory: Path) -> None:
     if os.name == "posix":
         descriptor = os.open(directory, os.O_RDONLY)
         try:
-            os.fsync(descriptor)
+            _sync(descriptor)
         finally:
             os.close(descriptor)
+
+
+def _sync(descriptor: int) -> None:
+    """Write a file through to the medium. On macOS, `fsync` leaves it in the drive's cache."""
+    if sys.platform == "darwin":
+        import fcntl
+
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            # Some file systems, such as network mounts, lack the call. Any other error is a failed write.
+            if error.errno not in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL):
+                raise
+    os.fsync(descriptor)

@@ -15,7 +15,8 @@ def now() -> float:
     if sys.platform == "linux":
         return time.clock_gettime(time.CLOCK_BOOTTIME)
     elif sys.platform == "darwin":
-        return time.clock_gettime(time.CLOCK_MONOTONIC)
+        # This is `mach_continuous_time`. Unlike CLOCK_MONOTONIC, it is not derived from the wall clock.
+        return time.clock_gettime(time.CLOCK_MONOTONIC_RAW)
     else:
         return time.monotonic()
 

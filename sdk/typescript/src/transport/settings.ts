@@ -1,20 +1,20 @@
 import { readFileSync } from "node:fs";
-import { join } from "node:path";
 import { createSecureContext, type SecureContext } from "node:tls";
 import { ConfigurationError, messageOf } from "../errors.js";
 import { rejectUnknown } from "../options.js";
 import { checkDuration } from "../time.js";
+import { findCa, readToken, readUrls } from "./directory.js";
 
 export interface ClientOptions {
   /** Node URLs, as an array or comma-separated. Default: `RINGFENCE_URL`. */
   url?: string | readonly string[];
   /** Role token or run credential. Default: `RINGFENCE_TOKEN`. */
   token?: string;
-  /** A local cluster, which supplies the URLs and the token. Default: `RINGFENCE_DIR`. */
+  /** A profile or a local cluster, which supplies the URLs and the token. Default: `RINGFENCE_DIR`. */
   dir?: string;
   /** The role whose token to take from `dir`. Default: `orchestrator`. */
   role?: string;
-  /** CA certificates, PEM. Default: `RINGFENCE_CA_FILE`, or Node's CAs. */
+  /** CA certificates, PEM. Default: `RINGFENCE_CA_FILE`, the profile's `ca.pem`, or Node's CAs. */
   caFile?: string;
   /** Client certificate, PEM. Default: `RINGFENCE_CLIENT_CERT_FILE`. */
   certFile?: string;
@@ -44,7 +44,7 @@ export function resolveSettings(options: ClientOptions): Settings {
     url = options.dir ? undefined : variable("URL"),
     token = options.dir ? undefined : variable("TOKEN"),
     role = "orchestrator",
-    caFile = variable("CA_FILE"),
+    caFile = variable("CA_FILE") ?? (dir ? findCa(dir) : undefined),
     certFile = variable("CLIENT_CERT_FILE"),
     keyFile = variable("CLIENT_KEY_FILE"),
     timeoutMs = 15_000,
@@ -52,11 +52,10 @@ export function resolveSettings(options: ClientOptions): Settings {
     ...rest
   } = options;
   rejectUnknown(rest);
-  const local = dir && (url === undefined || token === undefined) ? readLocalCluster(dir, role) : undefined;
-  const urls = [url ?? local?.urls ?? []].flat().flatMap((list) => list.match(/[^\s,]+/g) ?? []);
+  const urls = [url ?? (dir ? readUrls(dir) : [])].flat().flatMap((list) => list.match(/[^\s,]+/g) ?? []);
   if (urls.length === 0)
     throw new ConfigurationError("no cluster specified; pass `url`, or set RINGFENCE_URL or RINGFENCE_DIR");
-  const credential = (token ?? local?.token)?.trim() || undefined;
+  const credential = (token ?? (dir ? readToken(dir, role) : undefined))?.trim() || undefined;
   if (credential && /[^!-~]/.test(credential))
     throw new ConfigurationError("the token contains spaces or non-ASCII characters; pass only the secret");
   return {
@@ -74,23 +73,6 @@ function baseUrl(text: string, index: number): string {
     return url.href.replace(/\/+$/, "");
   // The text is left out because it may contain a password.
   throw new ConfigurationError(`node URL ${index + 1} is invalid; use http://HOST:PORT or https://HOST:PORT`);
-}
-
-function readLocalCluster(dir: string, role: string): { urls: string[]; token?: string } {
-  const path = join(dir, "cluster.json");
-  try {
-    const file = JSON.parse(readFileSync(path, "utf8")) as {
-      nodes: { api: string }[];
-      tokens: Record<string, string>;
-    };
-    return { urls: file.nodes.map((node) => node.api), token: file.tokens[role] };
-  } catch (error) {
-    // A syntax error quotes the file, which holds tokens.
-    const problem = error instanceof SyntaxError ? "invalid JSON" : messageOf(error);
-    throw new ConfigurationError(
-      `failed to read ${path} (${problem}); use the directory of \`ringfence up\``,
-    );
-  }
 }
 
 function loadTls(caFile?: string, certFile?: string, keyFile?: string): SecureContext | undefined {
