@@ -334,9 +334,7 @@ impl Writer {
 /// Lowers this thread's priority in favour of request handling. Under contention it still gets about a
 /// quarter of a CPU.
 fn lower_thread_priority() {
-    // On Linux this affects only the calling thread (setpriority(2), "C library/kernel differences").
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::process::setpriority_process(None, 5) {
+    if let Err(error) = ringfence_platform::lower_thread_priority(5) {
         tracing::debug!(%error, "failed to lower the priority of the journal writer thread");
     }
 }

@@ -1,7 +1,11 @@
 //! Connection options: cluster addresses, credentials and TLS.
-use super::{failure::Failure, local::ClusterFile};
+use super::{
+    failure::Failure,
+    local::ClusterFile,
+    profile::{self, CA_FILE, Profile},
+};
 use clap::Args;
-use ringfence_client::{BuildError, Client};
+use ringfence_client::{BuildError, Client, ClientBuilder};
 use ringfence_protocol::Role;
 use std::path::{Path, PathBuf};
 
@@ -66,10 +70,10 @@ pub(crate) struct ConnectionArgs {
         requires = "target-client-cert-file"
     )]
     pub(crate) client_key_file: Option<PathBuf>,
-    /// Local cluster directory from which to read addresses and tokens.
+    /// Client profile or local cluster directory from which to read addresses, tokens and the CA certificate.
     #[arg(id = "target-dir", long = "cluster-dir", value_name = "DIR", global = true, help_heading = HEADING, env = "RINGFENCE_DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Role of the local cluster token to use if --token is not set. Default: the role that the command
+    /// Role of the token to use from that directory if --token is not set. Default: the role that the command
     /// needs.
     #[arg(id = "target-role", long = "role", value_name = "ROLE", global = true, help_heading = HEADING)]
     pub(crate) role: Option<Role>,
@@ -90,6 +94,7 @@ impl ConnectionArgs {
     /// Fails if `cluster.json` cannot be read.
     pub(crate) fn urls(&self) -> Result<Vec<String>, Failure> {
         match &self.dir {
+            Some(dir) if self.url.is_empty() && Profile::is_in(dir) => Ok(Profile::read(dir)?.urls),
             Some(dir) if self.url.is_empty() => Ok(ClusterFile::read(dir)?.urls()),
             Some(_) | None => {
                 Ok(self.url.iter().flat_map(|url| url.split_whitespace()).map(str::to_owned).collect())
@@ -97,48 +102,94 @@ impl ConnectionArgs {
         }
     }
 
-    /// Builds a client. If no token was given, uses the local cluster's token for `role`.
+    /// Returns these options for one of the nodes.
+    pub(crate) fn only(&self, url: &str) -> Self {
+        Self { url: vec![url.to_owned()], ..self.clone() }
+    }
+
+    /// Returns the CA file from the options or from the profile.
+    pub(crate) fn ca_path(&self) -> Option<PathBuf> {
+        let of_profile = || Some(self.dir.as_ref().filter(|dir| Profile::is_in(dir))?.join(CA_FILE));
+        self.ca_file.clone().or_else(|| of_profile().filter(|file| file.exists()))
+    }
+
+    /// Returns the directory's token for a role, unless a token was given.
+    ///
+    /// # Errors
+    /// Fails if the directory or the profile's token file cannot be read.
+    pub(crate) fn stored_token(&self, role: Role) -> Result<Option<String>, Failure> {
+        match self.dir.as_ref().filter(|_| self.token.is_none()) {
+            Some(dir) if Profile::is_in(dir) => profile::read_token(dir, role.as_str()).map(Some),
+            Some(dir) => Ok(ClusterFile::read(dir)?.token(role)),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the first of `roles` for which the directory has a token, or else the first.
+    pub(crate) fn available_role(&self, roles: &[Role]) -> Role {
+        let is_stored = |role: &Role| matches!(self.stored_token(*role), Ok(Some(_)));
+        roles.iter().copied().find(is_stored).unwrap_or(roles[0])
+    }
+
+    /// Builds a client for a request that every role may send.
+    ///
+    /// # Errors
+    /// As [`Self::client`].
+    pub(crate) fn client_with_any_role(&self, preferred: Role) -> Result<Client, Failure> {
+        self.client(self.available_role(&[&[preferred], &Role::ALL[..]].concat()))
+    }
+
+    /// Builds a client. If no token was given, uses the directory's token for `role`.
     ///
     /// # Errors
     /// Returns [`Failure::Usage`] if the cluster or the credential is not specified.
     pub(crate) fn client(&self, role: Role) -> Result<Client, Failure> {
+        let (builder, role) = (self.builder()?, self.role.unwrap_or(role));
+        let stored = self.stored_token(role)?;
+        if stored.is_some() && std::env::var_os("RINGFENCE_TOKEN").is_some() {
+            super::output::note(&format!(
+                "note: RINGFENCE_TOKEN is empty; using the local cluster's {role} token"
+            ));
+        }
+        let token = self.token.clone().or(stored).ok_or_else(|| {
+            Failure::Usage(
+                "no credential specified; set --token, RINGFENCE_TOKEN, or RINGFENCE_DIR for a \
+                 profile or a local cluster"
+                    .to_owned(),
+            )
+        })?;
+        builder
+            .token(super::input::flags::token(&token))
+            .build()
+            .map_err(|error| Failure::Usage(unusable(&error)))
+    }
+
+    /// Builds a client for the routes that need no credential.
+    ///
+    /// # Errors
+    /// Returns [`Failure::Usage`] if the cluster is not specified.
+    pub(crate) fn anonymous_client(&self) -> Result<Client, Failure> {
+        self.builder()?.build().map_err(|error| Failure::Usage(unusable(&error)))
+    }
+
+    fn builder(&self) -> Result<ClientBuilder, Failure> {
         let urls = self.urls()?;
         if urls.is_empty() {
             return Err(Failure::Usage(
                 "no cluster specified; set --url, RINGFENCE_URL, or RINGFENCE_DIR".to_owned(),
             ));
         }
-        let token = match (&self.token, &self.dir) {
-            (Some(token), _) => Some(token.clone()),
-            (None, Some(dir)) => {
-                let role = self.role.unwrap_or(role);
-                if std::env::var_os("RINGFENCE_TOKEN").is_some() {
-                    super::output::note(&format!(
-                        "note: RINGFENCE_TOKEN is empty; using the local cluster's {role} token"
-                    ));
-                }
-                ClusterFile::read(dir)?.token(role)
-            }
-            (None, None) => None,
-        };
-        let token = token.ok_or_else(|| {
-            Failure::Usage(
-                "no credential specified; set --token, RINGFENCE_TOKEN, or RINGFENCE_DIR for a \
-                 local cluster"
-                    .to_owned(),
-            )
-        })?;
-        let mut builder = Client::builder().nodes(urls).token(super::input::flags::token(&token));
+        let mut builder = Client::builder().nodes(urls);
         if self.compact_grants {
             builder = builder.compact_grants();
         }
-        if let Some(file) = &self.ca_file {
-            builder = builder.ca_certificate(read(file)?);
+        if let Some(file) = self.ca_path() {
+            builder = builder.ca_certificate(read(&file)?);
         }
         if let (Some(cert), Some(key)) = (&self.client_cert_file, &self.client_key_file) {
             builder = builder.client_certificate(read(cert)?, read(key)?);
         }
-        builder.build().map_err(|error| Failure::Usage(unusable(&error)))
+        Ok(builder)
     }
 }
 

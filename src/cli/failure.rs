@@ -165,10 +165,9 @@ fn error_code(error: &Error) -> u8 {
 
 fn next_step(error: &Error, repeat: RetryMode) -> Option<String> {
     let unanswered = match error {
-        Error::Unreachable { .. } => {
-            return Some(
-                "check that the nodes are running and that --url or RINGFENCE_URL points to them".to_owned(),
-            );
+        Error::Unreachable { last, .. } => {
+            let otherwise = "check that the nodes are running and that --url or RINGFENCE_URL points to them";
+            return Some(certificate_advice(last).unwrap_or(otherwise).to_owned());
         }
         Error::Unknown { key, .. } => Some(key.as_ref()),
         Error::Refused { unanswered: Some(key), .. } => Some(Some(key)),
@@ -248,6 +247,18 @@ fn deadlock_table(cycle: &[WaitsFor]) -> String {
         vec![run, waits_for, step.lease.to_string(), step.scope.to_string()]
     };
     columns(&["RUN", "WAITS FOR", "LEASE", "SCOPE"], cycle.iter().map(row).collect())
+}
+
+/// Returns the next step if a connection error is about the node's certificate.
+pub(crate) fn certificate_advice(error: &str) -> Option<&'static str> {
+    let (_, cause) = error.split_once("invalid peer certificate")?;
+    Some(if cause.contains("not valid for name") || cause.contains("NotValidForName") {
+        "use a host name that the certificate lists, or add this one with `ringfence cluster issue --node ID=HOST --renew`"
+    } else if cause.to_ascii_lowercase().contains("expired") {
+        "renew the node's certificate with `ringfence cluster issue --node ID --renew`, or correct the clock"
+    } else {
+        "use the CA file of this cluster (--ca-file, or ca.pem in the profile), and check the clock"
+    })
 }
 
 #[cfg(test)]

@@ -120,12 +120,13 @@ async fn serve(file: &Path, mut connection: ConnectionArgs) -> Result<(), Failur
         let token = ringfence_input::file::read_config(dir.join(TOKEN_FILE));
         connection.token = Some(token.map_err(|error| {
             Failure::Usage(format!(
-                "failed to read {}/{TOKEN_FILE}, which `ringfence up` creates: {error}",
+                "failed to read {}/{TOKEN_FILE}, which `ringfence up` or `ringfence tenant create` writes: {error}",
                 dir.display()
             ))
         })?);
     }
     let mut signals = Signals::listen()?;
+    let _traces = ringfence_trace::init("ringfence-gateway").map_err(Failure::Usage)?;
     let server = Server::bind(file, connection.client(Role::Target)?).await.map_err(Failure::Local)?;
     print(&format!("listening {}", server.url()))?;
     let stop = CancellationToken::new();

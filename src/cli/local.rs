@@ -41,8 +41,10 @@ impl ClusterFile {
     /// Returns [`Failure::Local`] with a hint if the file is unreadable or invalid.
     pub(crate) fn read(dir: &Path) -> Result<Self, Failure> {
         let file = dir.join(CLUSTER_FILE);
-        let hint =
-            format!("failed to read {} (expected a directory created by `ringfence up`)", file.display());
+        let hint = format!(
+            "failed to read {} (expected a directory created by `ringfence up`, or a client profile such as DIR/client of `ringfence cluster init`)",
+            file.display()
+        );
         let text = ringfence_input::file::read_config(&file).map_err(|error| Failure::local(&hint, error))?;
         serde_json::from_str(&text).map_err(|error| Failure::local(&hint, error))
     }
@@ -73,7 +75,7 @@ impl ClusterFile {
 /// # Errors
 /// Fails if the directory is not writable.
 pub(crate) fn write_private(file: &Path, content: &[u8]) -> io::Result<()> {
-    replace_private(file, content, File::sync_all)
+    replace_private(file, content, ringfence_platform::sync_all)
 }
 
 /// Replaces a private file without fsync, so that a busy disk does not delay data that need not outlive this

@@ -9,23 +9,30 @@ pub(crate) mod cluster;
 mod collide;
 mod connection;
 mod demo;
+mod doctor;
 mod exec;
 mod failure;
 mod gateway;
+mod health;
 mod input;
 mod lease;
 mod local;
+mod manual;
 #[cfg(feature = "mcp")]
 mod mcp;
+mod new_directory;
 mod op;
 mod options;
 mod output;
 mod plan;
 mod policy;
+mod profile;
+mod progress;
 mod run;
 mod serve;
 mod show;
 mod signals;
+mod tenant;
 mod terms;
 mod token;
 mod ui;
@@ -104,6 +111,12 @@ enum Command {
     Audit(audit::AuditCommand),
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    #[command(subcommand)]
+    Tenant(tenant::TenantCommand),
+    Doctor(doctor::DoctorArgs),
+    Health(health::HealthArgs),
+    Completions(manual::CompletionsArgs),
+    Man(manual::ManArgs),
 }
 
 impl Command {
@@ -196,6 +209,11 @@ fn execute(cli: Cli) -> Result<ExitCode, Failure> {
                 .map(|()| ExitCode::SUCCESS)
         }
         Command::Audit(command) => block_on(audit::run(command, &target, output)),
+        Command::Tenant(command) => block_on(tenant::run(command, &target, output)),
+        Command::Doctor(_) => block_on(doctor::run(&target, output)),
+        Command::Health(args) => block_on(health::run(args, &target)),
+        Command::Completions(args) => manual::completions(&args),
+        Command::Man(args) => manual::man(&args),
         Command::Cluster(command) => block_on(cluster::run(command, &target, output)),
     }
 }

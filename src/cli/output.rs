@@ -14,7 +14,7 @@ pub(crate) fn line(text: &str) -> io::Result<()> {
 
 /// Writes a line to standard error. Errors are ignored, because they cannot be reported.
 pub(crate) fn note(text: &str) {
-    writeln!(io::stderr().lock(), "{}", escape_lines(text)).ok();
+    super::progress::suspend(|| writeln!(io::stderr().lock(), "{}", escape_lines(text)).ok());
 }
 
 fn escape_lines(text: &str) -> String {
@@ -26,7 +26,8 @@ pub(crate) struct Log;
 
 impl Write for Log {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(escape_lines(&String::from_utf8_lossy(bytes)).as_bytes()).map(|()| bytes.len())
+        let text = escape_lines(&String::from_utf8_lossy(bytes));
+        super::progress::suspend(|| io::stderr().write_all(text.as_bytes())).map(|()| bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

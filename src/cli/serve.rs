@@ -73,6 +73,7 @@ pub(super) fn run(args: ServeArgs) -> Result<ExitCode, Failure> {
     #[cfg(feature = "planted")]
     inject_bug()?;
     let (config, bootstrap) = args.configuration()?;
+    let _traces = ringfence_trace::init("ringfence").map_err(Failure::Usage)?;
     node::serve(config, bootstrap).map_err(|error| Failure::Local(error.to_string()))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,11 +1,12 @@
 //! Termination signals. A signal with a listener does not terminate this process.
 use crate::cli::failure::Failure;
+use ringfence_platform::process;
 use rustix::process::Signal;
 use signal_hook::{
     consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM},
     iterator::{Handle, SignalsInfo, exfiltrator::origin::WithOrigin},
 };
-use std::{fs, process::ExitCode, thread};
+use std::{process::ExitCode, thread};
 use tokio::sync::mpsc;
 
 /// A listener for SIGINT, SIGTERM, SIGHUP and SIGQUIT, active until dropped.
@@ -34,28 +35,15 @@ impl Signals {
 
     /// Also listens for the other signals that terminate a process by default.
     pub(crate) fn listen_all() -> Result<Self, Failure> {
-        Self::listen_for(&[
-            Signal::USR1,
-            Signal::USR2,
-            Signal::ALARM,
-            Signal::VTALARM,
-            Signal::PROF,
-            Signal::XCPU,
-            Signal::XFSZ,
-            Signal::IO,
-            Signal::POWER,
-            Signal::ABORT,
-        ])
+        Self::listen_for(process::other_terminating_signals())
     }
 
     fn listen_for(others: &[Signal]) -> Result<Self, Failure> {
         let failed = |error| Failure::local("failed to install signal handlers", error);
-        let ignored = ignored();
-        let asked = [SIGINT, SIGTERM, SIGHUP, SIGQUIT]
-            .into_iter()
-            .chain(others.iter().map(|signal| signal.as_raw()))
-            .filter(|signal| ignored >> (signal - 1) & 1 == 0);
-        let mut signals = SignalsInfo::<WithOrigin>::new(asked).map_err(failed)?;
+        let asked =
+            [SIGINT, SIGTERM, SIGHUP, SIGQUIT].into_iter().chain(others.iter().map(|signal| signal.as_raw()));
+        let mut signals =
+            SignalsInfo::<WithOrigin>::new(process::not_ignored(asked.collect())).map_err(failed)?;
         let listener = signals.handle();
         let (tell, heard) = mpsc::unbounded_channel();
         let listen = move || {
@@ -84,13 +72,6 @@ impl Drop for Signals {
     fn drop(&mut self) {
         self.listener.close();
     }
-}
-
-/// Returns the mask of ignored signals from proc_pid_status(5). The lowest bit is signal 1.
-fn ignored() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }
 
 /// Returns 128 plus the signal number, as a shell does.

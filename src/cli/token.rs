@@ -48,7 +48,7 @@ pub(crate) async fn run(
     target: &ConnectionArgs,
     how: Output,
 ) -> Result<ExitCode, Failure> {
-    let client = target.client(Role::Admin)?;
+    let client = target.client(target.available_role(&[Role::Admin, Role::Operator]))?;
     match command {
         TokenCommand::Create { name, role, tenant, key } => {
             show(how, &client.create_token_v2(&CreateTokenV2::new(name, role, tenant), key.get()?).await?)

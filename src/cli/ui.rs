@@ -2,7 +2,6 @@
 use super::{
     connection::ConnectionArgs,
     failure::Failure,
-    local::ClusterFile,
     output,
     show::{Output, print_result},
 };
@@ -15,12 +14,13 @@ use ringfence_protocol::{
 };
 use std::{process::ExitCode, time::Duration};
 
+const PEOPLE: [Role; 3] = [Role::Approver, Role::Auditor, Role::Admin];
 /// Time for which a node may wait for the feature level before it responds.
 const LEVEL_WAIT: Duration = Duration::from_secs(3);
 
 /// Print a one-time link that signs in to the web console.
 ///
-/// The link works once, within 10 minutes, and gives the role of the token. With a local cluster and no --token
+/// The link works once, within 10 minutes, and gives the role of the token. With RINGFENCE_DIR and no --token
 /// or --role, it gives the approver, auditor and admin roles.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -38,9 +38,10 @@ fn page(path: &str) -> Result<String, &'static str> {
 }
 
 pub(crate) async fn run(args: UiArgs, target: &ConnectionArgs, how: Output) -> Result<ExitCode, Failure> {
-    let local = target.dir.as_ref().filter(|_| target.token.is_none() && target.role.is_none());
-    let local = local.map(|dir| ClusterFile::read(dir)).transpose()?;
-    let session = create_code(&target.client(Role::Approver)?, local.as_ref()).await?;
+    let role = target.available_role(&[&PEOPLE[..], &Role::ALL[..]].concat());
+    let others = PEOPLE.into_iter().filter(|other| target.role.is_none() && *other != role);
+    let further = others.filter_map(|other| target.stored_token(other).ok().flatten()).collect();
+    let session = create_code(&target.client(role)?, further).await?;
     let url = link(&live_node(target).await?, &session, args.page.as_deref());
     let result = serde_json::json!({"url": url, "roles": session.roles, "expires_at": session.expires_at});
     print_result(how, &result, || url.clone())?;
@@ -53,11 +54,11 @@ pub(crate) async fn run(args: UiArgs, target: &ConnectionArgs, how: Output) -> R
     Ok(ExitCode::SUCCESS)
 }
 
-/// Creates a one-time code. `local` adds the auditor and admin roles of a local cluster.
-pub(super) async fn create_code(client: &Client, local: Option<&ClusterFile>) -> Result<Session, Failure> {
+/// Creates a one-time code. It has the roles of the client's token and of `further` tokens.
+pub(super) async fn create_code(client: &Client, further: Vec<String>) -> Result<Session, Failure> {
     let mut request = CreateSession::default();
     request.link = true;
-    request.tokens = [Role::Auditor, Role::Admin].into_iter().filter_map(|role| local?.token(role)).collect();
+    request.tokens = further;
     // A retry only creates a further code.
     Ok(client.ask(Call::renewal("/v1/sessions", &request).waiting(LEVEL_WAIT)).await?.body)
 }
@@ -74,7 +75,7 @@ async fn live_node(target: &ConnectionArgs) -> Result<String, Failure> {
     let mut urls = target.urls()?;
     let last = urls.pop().unwrap_or_default();
     for url in urls {
-        let client = ConnectionArgs { url: vec![url.clone()], ..target.clone() }.client(Role::Approver)?;
+        let client = target.only(&url).anonymous_client()?;
         if client.send(Call::get("/readyz").within(Duration::from_secs(1))).await.is_ok() {
             return Ok(url);
         }

@@ -119,6 +119,10 @@ pub struct ClusterConfig {
     /// Initial members, each as `id=host:port` with its peer address. Required, but may be empty on a node
     /// that joins an existing cluster.
     pub initial: Vec<String>,
+    /// Forms a new cluster without `--bootstrap`, once all initial members run with empty data directories.
+    /// Needs at least two initial members. Default: `false`.
+    #[serde(default)]
+    pub auto_bootstrap: bool,
     /// Maximum feature level of the cluster. Set it so that an upgrade can be rolled back. Minimum: 3
     /// (release 0.1.0). Default: the highest level that all members support.
     #[serde(default)]
@@ -313,7 +317,19 @@ impl Config {
         if self.signing.key_files.is_empty() {
             return invalid("signing.key_files is empty; add a key from `ringfence cluster keygen`".into());
         }
+        self.validate_initial_members()
+    }
+
+    fn validate_initial_members(&self) -> Result<(), ConfigError> {
+        let invalid = |text: String| Err(ConfigError::Invalid(text));
         let initial = self.initial_members()?;
+        if self.cluster.auto_bootstrap && initial.len() == 1 {
+            return invalid(
+                "cluster.auto_bootstrap is true with one initial member, which cannot tell a first start from the loss \
+                 of its data; set it to false, and pass --bootstrap on the first start"
+                    .into(),
+            );
+        }
         let listed = initial.get(&self.node.id);
         if listed.is_some_and(|address| *address != self.advertised_peer()) {
             return invalid(format!(

@@ -18,7 +18,6 @@ use crate::{
     webhooks::Destination,
 };
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
     io,
     net::SocketAddr,
@@ -216,6 +215,8 @@ async fn until_stopped(
     let begin = async {
         if bootstrap {
             consensus.bootstrap(&config.initial_members()?).await?;
+        } else if config.cluster.auto_bootstrap && config.initial_members()?.contains_key(&config.node.id) {
+            consensus.form_or_wait(&config.initial_members()?).await?;
         } else if let Some(hint) = consensus.bootstrap_hint() {
             tracing::info!("{hint}");
         }
@@ -313,9 +314,7 @@ const RESERVED_FILE_DESCRIPTORS: usize = 256;
 
 /// Raises the open file limit to its maximum and returns the connection limit, reduced to fit if necessary.
 fn fit_connection_limit(connections: usize) -> usize {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    let max = if setrlimit(Resource::Nofile, raised).is_ok() { limit.maximum } else { limit.current };
+    let max = ringfence_platform::raise_open_file_limit();
     let files = max.and_then(|max| usize::try_from(max).ok()).unwrap_or(usize::MAX);
     let room = files.saturating_sub(RESERVED_FILE_DESCRIPTORS).max(1);
     if room < connections {

@@ -2,7 +2,6 @@
 //!
 //! On a machine with few cores, serializing a large state would otherwise compete with the thread that runs
 //! Raft and HTTP.
-use rustix::process::nice;
 use std::{io, thread};
 use tokio::sync::oneshot;
 
@@ -25,7 +24,7 @@ pub(crate) async fn in_background<T: Send + 'static>(
     let (done, waiting) = oneshot::channel();
     thread::Builder::new().name(name.to_owned()).spawn(move || {
         // On Linux, the nice value is per thread.
-        if let Err(error) = nice(NICE_INCREMENT) {
+        if let Err(error) = ringfence_platform::lower_thread_priority(NICE_INCREMENT) {
             tracing::debug!(%error, "failed to lower the priority of a background thread");
         }
         // The receiver may have been dropped during shutdown.

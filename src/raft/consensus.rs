@@ -162,6 +162,7 @@ impl Consensus {
             position: replica.watch(),
             clock: LogClock::default(),
             grace_ms: config.grace_ms,
+            formation_status: Mutex::default(),
             leading_since: Mutex::default(),
             truncated: Mutex::new(truncated),
             survey: PeerStatusTracker::new(config.kids.clone(), config.retention, config.max_level()),

@@ -37,6 +37,8 @@ pub(crate) struct Shared {
     pub(crate) clock: LogClock,
     pub(crate) myself: Arc<LocalIdentity>,
     pub(crate) grace_ms: u64,
+    /// What this node waits for while it is to form a cluster automatically.
+    pub(crate) formation_status: Mutex<Option<String>>,
     /// Set while this node, as sole voter, still has to skip the fences of a truncated log tail.
     pub(crate) truncated: Mutex<Option<TruncationMarker>>,
     /// The status reported by each member.

@@ -14,7 +14,7 @@ pub(crate) const UNFINISHED_SUFFIX: &str = ".tmp";
 
 /// Makes names created, renamed or removed in `directory` durable.
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+    ringfence_platform::sync_all(&File::open(directory)?)
 }
 
 /// Creates `directory` and its missing parents, durably.
@@ -36,7 +36,7 @@ pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
 pub(crate) fn replace_file(directory: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
     let unfinished = directory.join(format!("{name}{UNFINISHED_SUFFIX}"));
     let mut file = File::create(&unfinished)?;
-    let written = file.write_all(contents).and_then(|()| file.sync_all());
+    let written = file.write_all(contents).and_then(|()| ringfence_platform::sync_all(&file));
     written.and_then(|()| fs::rename(&unfinished, directory.join(name))).inspect_err(|_| {
         fs::remove_file(&unfinished).ok();
     })?;

@@ -76,14 +76,25 @@ pub(crate) fn earliest_expiry() -> Option<Timestamp> {
     EXPIRY.lock().unwrap_or_else(PoisonError::into_inner).values().min().copied()
 }
 
+/// Returns the latest expiry time of the certificates in a PEM file.
+pub(crate) fn latest_expiry_in(pem: &[u8]) -> Option<Timestamp> {
+    let parsed =
+        CertificateDer::pem_slice_iter(pem).flatten().filter_map(|der| Certificate::from_der(&der).ok());
+    parsed.map(|certificate| expiry_of(&certificate)).max()
+}
+
+fn expiry_of(certificate: &Certificate) -> Timestamp {
+    let not_after = certificate.tbs_certificate().validity().not_after.to_unix_duration();
+    Timestamp::from_unix_ms(not_after.as_secs().saturating_mul(1000))
+}
+
 /// Exports a certificate's expiry time as a metric, in Unix seconds.
 pub(super) fn export_expiry(listener: &'static str, certificate: &CertificateDer<'_>) {
     match Certificate::from_der(certificate) {
         Ok(parsed) => {
-            let not_after = parsed.tbs_certificate().validity().not_after.to_unix_duration();
+            let at = expiry_of(&parsed);
             metrics::gauge!("ringfence_tls_certificate_expiry_seconds", "listener" => listener)
-                .set(not_after.as_secs_f64());
-            let at = Timestamp::from_unix_ms(not_after.as_secs().saturating_mul(1000));
+                .set(Duration::from_millis(at.unix_ms()).as_secs_f64());
             EXPIRY.lock().unwrap_or_else(PoisonError::into_inner).insert(listener, at);
         }
         Err(error) => tracing::warn!(listener, %error, "failed to read the certificate's expiry time"),

@@ -14,7 +14,7 @@ mod stream;
 
 pub use crate::config::peer_name::{InvalidClusterNameError, PeerName, PeerNameMismatchError};
 pub use api::{ApiSource, ApiTls};
-pub(crate) use material::{earliest_expiry, outbound_connector};
+pub(crate) use material::{earliest_expiry, latest_expiry_in, outbound_connector};
 pub use peers::{PeerSource, PeerTls};
 pub use reload::{Reloader, Source};
 pub(crate) use stream::Stream;

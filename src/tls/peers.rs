@@ -41,8 +41,19 @@ impl PeerSource {
             .build()
             .map_err(|error| error.to_string())?;
         let refused = |error: Error| {
+            let is_expired = matches!(
+                error,
+                Error::InvalidCertificate(
+                    rustls::CertificateError::Expired | rustls::CertificateError::ExpiredContext { .. }
+                )
+            );
+            let next = if is_expired {
+                "; renew it with `ringfence cluster issue --renew`, or correct the clock"
+            } else {
+                ""
+            };
             format!(
-                "the certificate failed verification against tls.ca_file ({}) for {}: {error}",
+                "the certificate failed verification against tls.ca_file ({}) for {}: {error}{next}",
                 self.files.ca.display(),
                 self.name
             )

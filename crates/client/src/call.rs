@@ -32,6 +32,7 @@ pub struct Call {
     respond_async: bool,
     most: Option<ResponseLimit>,
     if_match: Option<String>,
+    traceparent: Option<HeaderValue>,
     changes: bool,
 }
 
@@ -85,6 +86,7 @@ impl Call {
             respond_async: false,
             most: None,
             if_match: None,
+            traceparent: None,
             changes,
         }
     }
@@ -128,6 +130,13 @@ impl Call {
         self
     }
 
+    /// Sets the W3C trace context, which makes the node's span a child of the caller's.
+    #[must_use]
+    pub fn traceparent(mut self, value: HeaderValue) -> Self {
+        self.traceparent = Some(value);
+        self
+    }
+
     /// Returns the total timeout, using `otherwise` as the default deadline.
     pub(crate) fn time(&self, otherwise: Duration) -> Duration {
         self.within.unwrap_or(otherwise).saturating_add(self.waits)
@@ -153,6 +162,9 @@ impl Call {
         if let Some(etag) = &self.if_match {
             let value = HeaderValue::try_from(etag).map_err(|error| invalid(error.to_string()))?;
             headers.insert(header::IF_MATCH, value);
+        }
+        if let Some(value) = self.traceparent {
+            headers.insert("traceparent", value);
         }
         if self.respond_async {
             headers.insert("prefer", HeaderValue::from_static("respond-async"));

@@ -1,6 +1,6 @@
 //! A monotonic clock for lease deadlines that advances during system suspend.
 //!
-//! On Linux, `std::time::Instant` and tokio's timers stop during suspend, so an expired lease would appear
+//! `std::time::Instant` and tokio's timers stop during suspend, so an expired lease would appear
 //! valid after resume. Every lease deadline is therefore a [`BootInstant`], and timers only wake the loops
 //! that read this clock. Wall clocks are not used.
 use std::{fmt, time::Duration};
@@ -43,17 +43,13 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     fn now(&self) -> BootInstant;
 }
 
-/// The Linux `CLOCK_BOOTTIME` clock.
+/// `CLOCK_BOOTTIME` on Linux, and `CLOCK_MONOTONIC` on macOS.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 
 impl Clock for SystemClock {
     fn now(&self) -> BootInstant {
-        let read = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        // These conversions cannot fail: time since boot is non-negative and nanoseconds are below 10^9.
-        let seconds = u64::try_from(read.tv_sec).unwrap_or(0);
-        let nanos = u32::try_from(read.tv_nsec).unwrap_or(0);
-        BootInstant(Duration::new(seconds, nanos))
+        BootInstant(ringfence_platform::time_since_boot())
     }
 }
 

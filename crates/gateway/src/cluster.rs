@@ -6,6 +6,7 @@ use ringfence_protocol::{
     gateway::{ForRun, GatewayReport, GatewayStatus},
     problem::Applied,
 };
+use ringfence_trace::Span;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -28,14 +29,27 @@ impl Cluster<'_> {
     ) -> Result<GatewayStatus, Error> {
         let body = ForRun { credential: self.credential.to_owned(), request };
         // The cluster ignores the key, but with one the client reports whether an earlier try went unanswered.
-        Ok(self.client.ask(Call::post(format!("/v1/gateway/{name}"), &body)).await?.body)
+        self.send(name, Call::post(format!("/v1/gateway/{name}"), &body)).await
+    }
+
+    async fn send(&self, name: &str, mut call: Call) -> Result<GatewayStatus, Error> {
+        let span = Span::client(|| format!("ringfence {name}"));
+        if let Some(value) = span.traceparent() {
+            call = call.traceparent(value);
+        }
+        let result = self.client.ask(call).await;
+        let status = result
+            .as_ref()
+            .map_or_else(|error| Some(error.problem()?.status), |response| Some(response.status));
+        span.set_status(status.and_then(|status| status.try_into().ok()));
+        Ok(result?.body)
     }
 
     pub(crate) async fn report(&self, mut report: GatewayReport) -> Result<GatewayStatus, Error> {
         let deadline = tokio::time::Instant::now() + REPORT_WITHIN;
         loop {
-            match self.client.ask(Call::renewal("/v1/gateway/report", &report)).await {
-                Ok(response) => return Ok(response.body),
+            match self.send("report", Call::renewal("/v1/gateway/report", &report)).await {
+                Ok(status) => return Ok(status),
                 Err(error)
                     if error.code() == Some(ErrorCode::BodyTooLarge) && report.result.body.is_some() =>
                 {

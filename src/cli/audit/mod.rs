@@ -175,10 +175,12 @@ pub(crate) async fn run(
 async fn save(mut export: AuditExport, file: &Path) -> Result<(), Failure> {
     let failed = |error| unusable(file, error);
     let mut new = AtomicFile::begin(file).map_err(failed)?;
+    let bar = super::progress::bytes("exporting the journal", None);
     while let Some(piece) = export.next_chunk().await? {
         new.file.write_all(&piece).map_err(failed)?;
+        bar.inc(piece.len() as u64);
     }
-    new.file.sync_all().and_then(|()| new.commit()).map_err(failed)
+    ringfence_platform::sync_all(&new.file).and_then(|()| new.commit()).map_err(failed)
 }
 
 /// Generates an audit key in the key file format.
@@ -218,6 +220,8 @@ fn verify_export(
         |sets: Vec<Jwks>| Jwks { keys: sets.into_iter().flat_map(|set| set.keys).collect(), cluster: None };
     let trust = Trust { keys: (!keys.is_empty()).then(|| all(keys)), kept };
     let export = File::open(file).map_err(|error| unusable(file, error))?;
+    let size = export.metadata().ok().filter(std::fs::Metadata::is_file).map(|metadata| metadata.len());
+    let export = super::progress::bytes("verifying the export", size).wrap_read(export);
     let verified = verify(BufReader::new(export), &trust)
         .map_err(|fault| Failure::local(&format!("{} failed verification", file.display()), fault))?;
     print_result(how, &verified, || {

@@ -49,9 +49,15 @@ pub(crate) struct CertsArgs {
     /// Node ID and the host names or IP addresses that clients connect to; may be repeated.
     #[arg(long = "node", value_name = "ID=HOST[,HOST…]", required = true)]
     nodes: Vec<NodeHosts>,
+    #[command(flatten)]
+    validity: Validity,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Validity {
     /// Validity of the node certificates, in days (1 to 3650). The CA is valid for 10 years.
     #[arg(long, default_value_t = DEFAULT_DAYS, value_parser = clap::value_parser!(u16).range(1..=3650))]
-    days: u16,
+    pub(super) days: u16,
 }
 
 /// A node ID and the hosts that clients use to reach the node.
@@ -128,13 +134,18 @@ pub(crate) enum CertsError {
     Unfit(#[source] ConfigError),
 }
 
+impl From<CertsError> for Failure {
+    fn from(error: CertsError) -> Self {
+        Self::Local(error.to_string())
+    }
+}
+
 /// Generates the certificates and prints installation instructions.
 ///
 /// # Errors
 /// Fails if an output file exists or the directory is unusable.
 pub(super) fn run(args: &CertsArgs) -> Result<ExitCode, Failure> {
-    let written = make(&args.dir, &args.name, &args.nodes, args.days)
-        .map_err(|error| Failure::Local(error.to_string()))?;
+    let written = make(&args.dir, &args.name, &args.nodes, args.validity.days)?;
     let said = explain(args, &written);
     output::line(&said).map_err(|error| Failure::local("failed to write to standard output", error))?;
     Ok(ExitCode::SUCCESS)
@@ -203,7 +214,9 @@ pub(crate) fn make(
     let mut written = Vec::new();
     let ca = open_ca(dir, cluster, &mut written)?;
     for (node, name) in nodes.iter().zip(names) {
-        written.extend(write_node(dir, &ca, node, name, days)?);
+        let files = [dir.join(cert_file(node.id)), dir.join(key_file(node.id))];
+        issue(dir, &ca, &node.hosts, name, days, &files)?;
+        written.extend(files);
     }
     Ok(written)
 }
@@ -213,7 +226,7 @@ fn file_error(file: &Path) -> impl FnOnce(io::Error) -> CertsError + '_ {
 }
 
 /// Loads or creates the CA. Signing needs only its key and its name, which is derived from the cluster name.
-fn open_ca(
+pub(super) fn open_ca(
     dir: &Path,
     cluster: &str,
     written: &mut Vec<PathBuf>,
@@ -232,6 +245,11 @@ fn open_ca(
         (false, true) => return Err(CertsError::HalfCa { there: key_file, missing: cert }),
     };
     Ok(Issuer::new(params, key))
+}
+
+/// Loads an existing CA.
+pub(super) fn load_ca(dir: &Path, cluster: &str) -> Result<Issuer<'static, KeyPair>, CertsError> {
+    Ok(Issuer::new(ca_params(cluster), read_key(&dir.join(CA_KEY_FILE))?))
 }
 
 fn read_key(file: &Path) -> Result<KeyPair, CertsError> {
@@ -264,14 +282,15 @@ fn set_validity(params: &mut CertificateParams, days: i64) {
 }
 
 /// Generates, writes and validates the certificate and key of one node.
-fn write_node(
+pub(super) fn issue(
     dir: &Path,
     ca: &Issuer<'_, KeyPair>,
-    node: &NodeHosts,
+    hosts: &[String],
     name: PeerName,
     days: u16,
-) -> Result<[PathBuf; 2], CertsError> {
-    let hosts = node.hosts.iter().cloned().chain([name.to_string()]).collect::<Vec<_>>();
+    [cert, key_file]: &[PathBuf; 2],
+) -> Result<(), CertsError> {
+    let hosts = hosts.iter().cloned().chain([name.to_string()]).collect::<Vec<_>>();
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = common_name(name.to_string());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -280,16 +299,15 @@ fn write_node(
     params.use_authority_key_identifier_extension = true;
     set_validity(&mut params, days.into());
     let key = KeyPair::generate()?;
-    let (cert, key_file) = (dir.join(cert_file(node.id)), dir.join(key_file(node.id)));
-    write_pair(&cert, params.signed_by(&key, ca)?.der(), &key_file, &key)?;
+    write_pair(cert, params.signed_by(&key, ca)?.der(), key_file, &key)?;
     let files = PeerTlsFiles { cert: cert.clone(), key: key_file.clone(), ca: dir.join(CA_FILE) };
     if let Err(error) = PeerSource::new(files, name).load() {
-        for file in [&cert, &key_file] {
+        for file in [cert, key_file] {
             fs::remove_file(file).map_err(file_error(file))?;
         }
         return Err(CertsError::Unfit(error));
     }
-    Ok([cert, key_file])
+    Ok(())
 }
 
 fn write_pair(cert: &Path, der: &[u8], key_file: &Path, key: &KeyPair) -> Result<(), CertsError> {
@@ -304,7 +322,7 @@ fn write_new(file: &Path, mode: u32, label: &str, der: &[u8]) -> Result<(), Cert
     let opened = OpenOptions::new().write(true).create_new(true).mode(mode).open(file);
     let written = opened.and_then(|mut new| {
         new.write_all(pem.as_bytes())?;
-        new.sync_all()
+        ringfence_platform::sync_all(&new)
     });
     written.map_err(file_error(file))
 }

@@ -5,6 +5,7 @@ use crate::cli::{
     output,
 };
 use crate::ids;
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ed25519_dalek::{
     SigningKey,
     pkcs8::{EncodePrivateKey, spki::der::pem::LineEnding},
@@ -16,6 +17,11 @@ pub(crate) fn new_key() -> String {
     let key = SigningKey::from_bytes(&ids::secret_bytes());
     let pem = key.to_pkcs8_pem(LineEnding::LF).expect("an Ed25519 key has a PKCS#8 form");
     pem.to_string()
+}
+
+/// Generates an operator token in the format of its file.
+pub(crate) fn new_operator_token() -> String {
+    format!("rfo_{}\n", URL_SAFE_NO_PAD.encode(ids::secret_bytes()))
 }
 
 /// Writes a new signing key to `file`.

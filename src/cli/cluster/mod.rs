@@ -1,6 +1,7 @@
 //! `ringfence cluster`: administration commands for operators.
 mod backup;
 mod certs;
+mod deployment;
 pub(super) mod keygen;
 mod members;
 pub(super) mod restore;
@@ -20,6 +21,8 @@ pub(crate) use certs::{NodeHosts, make};
 /// Manage cluster membership, backups, keys and certificates.
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
+    Init(deployment::init::InitArgs),
+    Issue(deployment::issue::IssueArgs),
     /// Show the members and the current leader.
     Status,
     Add(members::AddArgs),
@@ -35,8 +38,11 @@ pub(super) enum ClusterCommand {
     },
     /// Save a backup. The file appears only once it is complete and verified.
     Backup {
-        /// Output file. An existing file is replaced.
+        /// Output file. An existing file is replaced. With --keep, the directory for the backups.
         file: PathBuf,
+        /// Name the backup after the current time, and then delete all but the newest N in the directory.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+        keep: Option<u16>,
     },
     Restore(restore::RestoreArgs),
     /// Generate a signing key.
@@ -58,11 +64,16 @@ pub(super) async fn run(
 ) -> Result<ExitCode, Failure> {
     let client = || target.client(Role::Operator);
     match command {
-        ClusterCommand::Status => show(how, &client()?.cluster().await?),
+        ClusterCommand::Init(args) => deployment::init::run(args, how),
+        ClusterCommand::Issue(args) => deployment::issue::run(&args, how),
+        ClusterCommand::Status => show(how, &target.client_with_any_role(Role::Operator)?.cluster().await?),
         ClusterCommand::Add(args) => members::add(args, &client()?, how).await,
         ClusterCommand::Remove { id } => members::remove(id, &client()?).await,
         ClusterCommand::Leader { id } => show(how, &client()?.move_leader(id).await?),
-        ClusterCommand::Backup { file } => backup::run(&file, &client()?).await,
+        ClusterCommand::Backup { file, keep: None } => backup::run(&file, &client()?).await,
+        ClusterCommand::Backup { file, keep: Some(keep) } => {
+            backup::rotate(&file, keep.into(), &client()?).await
+        }
         ClusterCommand::Restore(args) => restore::run(&args),
         ClusterCommand::Keygen { file } => keygen::run(&file),
         ClusterCommand::Certs(args) => certs::run(&args),

@@ -1,6 +1,6 @@
 //! `ringfence cluster restore`: starts a new incarnation from a backup or a surviving data directory.
 use crate::{
-    cli::{failure::Failure, output, up},
+    cli::{failure::Failure, output, progress, up},
     config::Config,
     node::{api_url, read_audit_key},
     raft::{self, RestoreOptions, RestoredNode, Source},
@@ -95,17 +95,24 @@ const FAR_AHEAD_MS: u64 = 10_000;
 
 pub(super) fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
     let life = RestoreOptions { fence_above: args.fence_above, keep_tokens: args.keep_tokens };
-    if let Some(dir) = &args.to.dir {
+    let bar = progress::steps("reading and verifying the source", 2);
+    let start_writing = || {
+        bar.inc(1);
+        bar.set_message("writing the data directory");
+    };
+    let (restored, next) = if let Some(dir) = &args.to.dir {
         let directory = up::ClusterDirectory::open(dir, args.nodes, args.port)?;
         let (source, key) = args.source_and_key(&directory.scratch(), Some(directory.config()))?;
-        let restored = directory.restore(source, life, &key)?;
-        print_summary(restored, &format!("ringfence up --dir {}", dir.display()));
-        return Ok(ExitCode::SUCCESS);
-    }
-    let (node, next) = args.one_node()?;
-    let (source, key) =
-        args.source_and_key(&node.folder.with_extension("source"), args.to.config.as_deref())?;
-    let restored = raft::restore(source, &[node], life, &key).map_err(failed)?;
+        start_writing();
+        (directory.restore(source, life, &key)?, format!("ringfence up --dir {}", dir.display()))
+    } else {
+        let (node, next) = args.one_node()?;
+        let (source, key) =
+            args.source_and_key(&node.folder.with_extension("source"), args.to.config.as_deref())?;
+        start_writing();
+        (raft::restore(source, &[node], life, &key).map_err(failed)?, next)
+    };
+    drop(bar);
     print_summary(restored, &next);
     Ok(ExitCode::SUCCESS)
 }

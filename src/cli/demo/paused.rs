@@ -6,9 +6,10 @@ use super::{
     wire::{Request, Response, print_line},
 };
 use crate::cli::{connection::ConnectionArgs, failure::Failure, output};
+use ringfence_platform::process::{Process, processes};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
-use std::{fs, io, process::Stdio, time::Duration};
+use std::{io, process::Stdio, time::Duration};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
     process::{Child, ChildStdin, ChildStdout, Command},
@@ -132,9 +133,9 @@ impl Holder {
     async fn freeze(&self) -> Result<(), Failure> {
         kill_process(self.pid, Signal::STOP)
             .map_err(|error| Failure::local("failed to pause the holder process", error))?;
-        let stat = format!("/proc/{}/stat", self.pid.as_raw_pid());
+        let is_paused = |process: &Process| process.pid == self.pid.as_raw_pid() && process.is_stopped();
         let stopped = async {
-            while !fs::read_to_string(&stat).is_ok_and(|text| text.contains(") T ")) {
+            while !processes().is_some_and(|all| all.iter().any(is_paused)) {
                 tokio::time::sleep(POLL).await;
             }
         };

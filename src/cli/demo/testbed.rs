@@ -112,7 +112,11 @@ impl Testbed {
         start(&mut self.fleet, fleet, &self.dir.join("fleet.log"), "ready ").await?;
         let client = Client::new(urls.clone(), &file.token(Role::Approver).unwrap_or_default())
             .map_err(|error| Failure::local("failed to create the API client", error))?;
-        let code = ui::create_code(&client, Some(file)).await?;
+        let code = ui::create_code(
+            &client,
+            [Role::Auditor, Role::Admin].into_iter().filter_map(|role| file.token(role)).collect(),
+        )
+        .await?;
         self.console_link = ui::link(urls.first().map_or("", String::as_str), &code, None);
         Ok(())
     }

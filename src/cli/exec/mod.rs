@@ -120,6 +120,10 @@ pub(crate) async fn run(args: ExecArgs, target: &ConnectionArgs) -> Result<ExitC
     let credential = vec![
         ("RINGFENCE_TOKEN", Some(token.into())),
         ("RINGFENCE_URL", Some(target.urls()?.join(",").into())),
+        (
+            "RINGFENCE_CA_FILE",
+            target.ca_path().and_then(|file| std::path::absolute(file).ok()).map(Into::into),
+        ),
         ("RINGFENCE_DIR", None),
     ];
     let code = hold_and_run(&holder, &args, signals, credential).await;

@@ -1,24 +1,23 @@
 //! The process tree of a command that runs under a lease.
 //!
-//! This module owns the command and all its descendants. This process becomes their subreaper, so it also
+//! This module owns the command and all its descendants. On Linux this process becomes their subreaper, so it also
 //! finds and stops a child that starts its own session.
 //!
 //! A command started from a terminal stays in the foreground process group, so that it can prompt for a
 //! password. Any other command gets its own group, so that a signal sent to this process's group does not
 //! reach it twice.
 use crate::cli::{failure::Failure, output, signals::ReceivedSignal};
+use ringfence_platform::process::{
+    Descendants, Process, adopt_orphans, own_executable, processes, socket_address,
+};
 use rustix::{
     io::Errno,
-    process::{
-        Pid, Signal, WaitOptions, getpgrp, getpid, kill_process, kill_process_group, set_child_subreaper,
-        waitpid,
-    },
+    process::{Pid, Signal, WaitOptions, getpgrp, getpid, kill_process, kill_process_group, waitpid},
     termios::tcgetpgrp,
 };
 use std::{
-    collections::BTreeSet,
     ffi::OsString,
-    fs, io, mem,
+    io, mem,
     os::unix::process::ExitStatusExt,
     path::Path,
     process::ExitStatus,
@@ -45,6 +44,8 @@ pub(super) struct ProcessTree {
     reports: UnixStream,
     status: Vec<u8>,
     pid: Option<Pid>,
+    /// They all belong to the command, because this process starts nothing else.
+    descendants: Descendants,
     shares_terminal: bool,
     was_told_of: bool,
 }
@@ -65,14 +66,12 @@ impl ProcessTree {
     }
 
     async fn spawn(words: &[OsString], variables: &[Variable], directory: &Path) -> io::Result<Self> {
-        set_child_subreaper(Some(getpid()))?;
-        let socket = format!("ringfence-{:032x}", crate::ids::ulid_bits());
-        let listener = UnixListener::bind(format!("\0{socket}"))?;
+        adopt_orphans()?;
+        let listener = UnixListener::bind(socket_address(directory))?;
         let shares_terminal = has_terminal();
         let group = if shares_terminal { getpgrp().as_raw_pid() } else { 0 };
-        // This path works even if an upgrade replaced the executable while the lease was queued.
-        let mut command = Command::new("/proc/self/exe");
-        command.args(["supervise", &socket, &group.to_string()]).arg(directory).arg("--").args(words);
+        let mut command = Command::new(own_executable()?);
+        command.args(["supervise", &group.to_string()]).arg(directory).arg("--").args(words);
         for (name, value) in variables {
             match value {
                 Some(value) => command.env(name, value),
@@ -104,6 +103,7 @@ impl ProcessTree {
                 reports,
                 status: Vec::new(),
                 pid: Pid::from_raw(pid),
+                descendants: Descendants::new((!shares_terminal).then_some(pid)),
                 shares_terminal,
                 was_told_of: false,
             }),
@@ -123,7 +123,7 @@ impl ProcessTree {
     }
 
     /// Forwards a received signal to the command.
-    pub(super) fn signal(&self, ReceivedSignal { signal, was_typed }: ReceivedSignal) {
+    pub(super) fn signal(&mut self, ReceivedSignal { signal, was_typed }: ReceivedSignal) {
         match self.pid {
             // The terminal already signaled both processes. A hangup, however, goes only to the session
             // leader.
@@ -143,7 +143,9 @@ impl ProcessTree {
     /// Reaps orphans. If the command is suspended, resumes it when it shares the terminal, and otherwise
     /// prints a warning.
     pub(super) fn reap_and_resume(&mut self) {
-        let all = processes();
+        let Some(all) = processes() else { return };
+        // Without a subreaper, this is how a process is still known once its parent has exited.
+        self.descendants.within(&all);
         let own = getpid().as_raw_pid();
         let is_command = |process: &Process| Some(process.pid) == self.pid.map(Pid::as_raw_pid);
         for orphan in all.iter().filter(|process| process.parent == own && !process.is_alive()) {
@@ -151,7 +153,7 @@ impl ProcessTree {
                 waitpid(Some(pid), WaitOptions::NOHANG).ok();
             }
         }
-        let stands_still = all.iter().any(|process| is_command(process) && process.state == STOPPED);
+        let stands_still = all.iter().any(|process| is_command(process) && process.is_stopped());
         if !stands_still {
             self.was_told_of = false;
         } else if self.shares_terminal {
@@ -202,15 +204,15 @@ impl ProcessTree {
 
     fn has_exited(&mut self) -> bool {
         let running = self.supervisor.try_wait().is_ok_and(|status| status.is_none());
-        !running && descendants().is_empty()
+        !running && self.descendants.scan().is_empty()
     }
 
     fn is_supervisor(&self, pid: Pid) -> bool {
         self.supervisor.id() == Some(pid.as_raw_pid().cast_unsigned())
     }
 
-    fn signal_all(&self, signal: Signal) {
-        for pid in descendants().into_iter().filter(|pid| !self.is_supervisor(*pid)) {
+    fn signal_all(&mut self, signal: Signal) {
+        for pid in self.descendants.scan().into_iter().filter(|pid| !self.is_supervisor(*pid)) {
             // The process may have exited since the scan, but its PID is not reused until it is reaped.
             kill_process(pid, signal).ok();
             kill_process(pid, Signal::CONT).ok();
@@ -221,53 +223,4 @@ impl ProcessTree {
 /// Returns whether standard input is a terminal with this process in the foreground.
 fn has_terminal() -> bool {
     tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground == getpgrp())
-}
-
-/// Returns all live descendants. They belong to the command, because this process starts nothing else.
-pub(super) fn descendants() -> Vec<Pid> {
-    let all = processes();
-    let mut known = BTreeSet::from([getpid().as_raw_pid()]);
-    loop {
-        let below = all.iter().filter(|process| known.contains(&process.parent));
-        let grown: BTreeSet<i32> = below.map(|process| process.pid).chain(known.iter().copied()).collect();
-        if grown.len() == known.len() {
-            break;
-        }
-        known = grown;
-    }
-    let live = all.iter().filter(|process| process.is_alive() && known.contains(&process.pid));
-    live.filter(|process| process.pid != getpid().as_raw_pid())
-        .filter_map(|process| Pid::from_raw(process.pid))
-        .collect()
-}
-
-/// The state of a process that a signal has stopped.
-const STOPPED: char = 'T';
-
-struct Process {
-    pid: i32,
-    parent: i32,
-    state: char,
-}
-
-impl Process {
-    const fn is_alive(&self) -> bool {
-        !matches!(self.state, 'Z' | 'X')
-    }
-}
-
-fn processes() -> Vec<Process> {
-    let Ok(directory) = fs::read_dir("/proc") else { return Vec::new() };
-    let pid = |entry: io::Result<fs::DirEntry>| entry.ok()?.file_name().to_str()?.parse().ok();
-    directory.filter_map(pid).filter_map(read_process).collect()
-}
-
-/// Parses proc_pid_stat(5): `pid (name) state ppid …`. The name may contain spaces and parentheses.
-fn read_process(pid: i32) -> Option<Process> {
-    let text = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let text = String::from_utf8_lossy(&text);
-    let (_, fields) = text.rsplit_once(") ")?;
-    let mut fields = fields.split(' ');
-    let state = fields.next()?.chars().next()?;
-    Some(Process { pid, parent: fields.next()?.parse().ok()?, state })
 }

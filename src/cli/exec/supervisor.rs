@@ -1,13 +1,13 @@
 //! The process between `lease exec` and its command, which stops the command if `lease exec` is killed.
 //!
-//! It has its own process group and is the subreaper of the command's descendants. Over a socket it reports two
+//! It has its own process group and, on Linux, is the subreaper of the command's descendants. Over a socket it reports two
 //! integers: the command's PID (or a negated errno), then its wait status. End of file means that `lease exec` is gone.
-use super::process_tree::descendants;
 use crate::cli::{failure::Failure, signals::Signals};
 use clap::Args;
+use ringfence_platform::process::{Descendants, adopt_orphans, socket_address};
 use rustix::{
     io::Errno,
-    process::{Signal, WaitOptions, getpid, getppid, kill_process, set_child_subreaper, wait},
+    process::{Signal, WaitOptions, getppid, kill_process, wait},
 };
 use std::{
     ffi::OsString,
@@ -31,8 +31,6 @@ const POLL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Args)]
 pub(crate) struct SuperviseArgs {
-    /// Abstract socket of `lease exec`.
-    socket: String,
     /// Process group for the command, or 0 for a new one.
     group: i32,
     /// Directory of the grant file.
@@ -43,13 +41,16 @@ pub(crate) struct SuperviseArgs {
 
 pub(crate) async fn run(args: SuperviseArgs) -> Result<ExitCode, Failure> {
     let mut signals = Signals::listen_all()?;
-    let socket = UnixStream::connect(format!("\0{}", args.socket))
+    let socket = UnixStream::connect(socket_address(&args.directory))
         .await
         .map_err(|error| Failure::local("failed to connect to `lease exec`", error))?;
-    if supervise(&args, socket, &mut signals).await.is_err() {
-        stop_descendants().await;
-        for name in ["grant", "progress"] {
-            fs::remove_file(args.directory.join(name)).ok();
+    let (adopts, mut descendants) = (adopt_orphans().unwrap_or(false), Descendants::default());
+    if supervise(&args, socket, &mut signals, adopts, &mut descendants).await.is_err() {
+        stop_descendants(adopts, &mut descendants).await;
+        for file in
+            [args.directory.join("grant"), args.directory.join("progress"), socket_address(&args.directory)]
+        {
+            fs::remove_file(file).ok();
         }
         fs::remove_dir(&args.directory).ok();
     }
@@ -57,8 +58,13 @@ pub(crate) async fn run(args: SuperviseArgs) -> Result<ExitCode, Failure> {
 }
 
 /// Returns `Ok` once no descendant is left.
-async fn supervise(args: &SuperviseArgs, mut socket: UnixStream, signals: &mut Signals) -> io::Result<()> {
-    set_child_subreaper(Some(getpid()))?;
+async fn supervise(
+    args: &SuperviseArgs,
+    mut socket: UnixStream,
+    signals: &mut Signals,
+    adopts: bool,
+    descendants: &mut Descendants,
+) -> io::Result<()> {
     let (parent, mut exits) = (getppid(), signal(SignalKind::child())?);
     let command =
         match Command::new(&args.command[0]).args(&args.command[1..]).process_group(args.group).spawn() {
@@ -67,6 +73,7 @@ async fn supervise(args: &SuperviseArgs, mut socket: UnixStream, signals: &mut S
                 return socket.write_i32(-error.raw_os_error().unwrap_or(Errno::INVAL.raw_os_error())).await;
             }
         };
+    *descendants = Descendants::new((args.group == 0).then_some(command));
     socket.write_i32(command).await?;
     loop {
         match wait(WaitOptions::NOHANG) {
@@ -84,28 +91,33 @@ async fn supervise(args: &SuperviseArgs, mut socket: UnixStream, signals: &mut S
                     }
                 }
             },
-            Err(Errno::CHILD) => return Ok(()),
+            Err(Errno::CHILD) if adopts || descendants.scan().is_empty() => return Ok(()),
+            // Orphans are not this process's children, so their exit must be polled.
+            Err(Errno::CHILD) => tokio::select! {
+                () = sleep(POLL) => {}
+                closed = socket.read_u8() => closed.map(drop)?,
+            },
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-async fn stop_descendants() {
-    let send = |signal| {
-        for pid in descendants() {
+async fn stop_descendants(adopts: bool, descendants: &mut Descendants) {
+    let send = |signal, descendants: &mut Descendants| {
+        for pid in descendants.scan() {
             kill_process(pid, signal).ok();
         }
     };
     let started = Instant::now();
-    send(Signal::TERM);
+    send(Signal::TERM, descendants);
     while started.elapsed() < GIVE_UP_AFTER {
         match wait(WaitOptions::NOHANG) {
             Ok(Some(_)) => continue,
-            Ok(None) => sleep(POLL).await,
-            Err(_) => return,
+            Err(_) if adopts || descendants.scan().is_empty() => return,
+            Ok(None) | Err(_) => sleep(POLL).await,
         }
         if started.elapsed() >= GRACE {
-            send(Signal::KILL);
+            send(Signal::KILL, descendants);
         }
     }
 }

@@ -41,6 +41,11 @@ pub(crate) fn parse<T: Parser>() -> Result<T, ExitCode> {
         })
 }
 
+/// Returns the command-line definition with these rules applied.
+pub(crate) fn command<T: Parser>() -> Command {
+    adapt_command(T::command(), &mut BTreeSet::new())
+}
+
 fn adapt_command(command: Command, durations: &mut BTreeSet<&'static str>) -> Command {
     command.mut_args(|arg| adapt(arg, durations)).mut_subcommands(|command| adapt_command(command, durations))
 }

@@ -9,7 +9,6 @@ use crate::{
     },
     ids,
 };
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
@@ -27,8 +26,6 @@ const TOKEN_FILE: &str = "operator.token";
 /// Offset from a node's API port to its peer port.
 const PEER_OFFSET: u16 = 100;
 const MIN_STABLE_PORT: u16 = 10_240;
-/// Start of the default ephemeral port range on Linux.
-const MIN_EPHEMERAL_PORT: u16 = 32_768;
 const PORT_TRIES: u32 = 100;
 
 /// The node IDs and ports assigned when the cluster was created.
@@ -88,7 +85,7 @@ impl Layout {
         let layout = Self { nodes: if port == 0 { system_ports(nodes)? } else { ports_from(nodes, port)? } };
         write_private(&dir.join(KEY_FILE), keygen::new_key().as_bytes())?;
         write_private(&dir.join(AUDIT_KEY_FILE), audit::new_key().as_bytes())?;
-        let token = format!("rfo_{}\n", URL_SAFE_NO_PAD.encode(ids::secret_bytes()));
+        let token = keygen::new_operator_token();
         write_private(&dir.join(TOKEN_FILE), token.as_bytes())?;
         // Written last, because this file marks the directory as complete.
         write_private(&dir.join(LAYOUT_FILE), &serde_json::to_vec_pretty(&layout)?)?;
@@ -170,9 +167,7 @@ fn ports_from(nodes: u16, base: u16) -> io::Result<Vec<Ports>> {
 /// Returns the range for saved ports. It lies below the ephemeral range, so that no outgoing connection
 /// occupies a port when the cluster restarts.
 fn stable_ports() -> Range<u16> {
-    let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
-    let first = range.split_whitespace().next().and_then(|first| first.parse().ok());
-    MIN_STABLE_PORT..first.unwrap_or(MIN_EPHEMERAL_PORT)
+    MIN_STABLE_PORT..ringfence_platform::first_ephemeral_port()
 }
 
 /// Picks free ports. All stay bound until the last is chosen, to avoid duplicates.

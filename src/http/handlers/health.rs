@@ -38,7 +38,9 @@ pub(crate) async fn ready(State(app): State<Arc<App>>) -> Response {
         return ApiError::new(ErrorCode::ShuttingDown, "this node is shutting down; use another node")
             .into_response();
     }
-    if let Some(reason) = app.consensus.exclusion().or_else(|| app.consensus.bootstrap_hint()) {
+    if let Some(reason) =
+        app.consensus.exclusion().map(str::to_owned).or_else(|| app.consensus.bootstrap_hint())
+    {
         return ApiError::new(ErrorCode::NoLeader, reason).into_response();
     }
     if !app.consensus.has_complete_journals() {

@@ -49,7 +49,7 @@ pub(crate) fn stream_closed(reason: &'static str) {
 }
 
 /// Returns the label for a method. Uncommon methods map to `other`, because clients can send arbitrary ones.
-fn label(method: &Method) -> &'static str {
+pub(crate) fn label(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",
         Method::POST => "POST",

@@ -32,6 +32,7 @@ use axum::{
 use futures_util::FutureExt;
 use ringfence_core::Permission;
 use ringfence_protocol::{ErrorCode, Problem, REVISION_HEADER, Timestamp, problem::Applied};
+use ringfence_trace::Span;
 use std::{
     any::Any,
     panic::AssertUnwindSafe,
@@ -147,6 +148,10 @@ pub(crate) async fn handle_request(endpoint: Arc<Endpoint>, mut request: Request
     });
     let (path, method, trace) = (endpoint.template(), request.method().clone(), trace(request.headers()));
     let is_of_the_api = request.uri().path().starts_with("/v1/");
+    let span = match is_of_the_api {
+        true => Span::server(request.headers(), || format!("{} {path}", metrics::label(&method))),
+        false => Span::default(),
+    };
     let work = pin!(async {
         if let Err(failure) = admit(app, &entry, endpoint.route(&method), &mut request).await {
             return failure.into_response();
@@ -163,6 +168,8 @@ pub(crate) async fn handle_request(endpoint: Arc<Endpoint>, mut request: Request
     }
     let (status, took) = (response.status(), started.elapsed());
     metrics::request(path, &method, status, took);
+    span.set("ringfence.request_id", &entry.id);
+    span.set_status(Some(status));
     let traceparent = trace.as_ref().and_then(|trace| trace.to_str().ok());
     tracing::debug!(request_id = entry.id, traceparent, %method, path, status = status.as_u16(), ?took, "request completed");
     response.headers_mut().extend(trace.map(|trace| (TRACE_HEADER, trace)));
@@ -288,8 +295,7 @@ fn request_id(headers: &HeaderMap) -> String {
     theirs.filter(usable).map_or_else(|| format!("req_{:032x}", ids::ulid_bits()), str::to_owned)
 }
 
-/// Returns the client's `traceparent` if it is well formed. The value is only logged and echoed in the
-/// response.
+/// Returns the client's `traceparent` if it is well formed. The value is logged and echoed in the response.
 fn trace(headers: &HeaderMap) -> Option<HeaderValue> {
     let value = headers.get(TRACE_HEADER)?;
     let fields = value.as_bytes().split(|byte| *byte == b'-');

@@ -16,7 +16,7 @@ use crate::{
 };
 use openraft::errors::{InitializeError, RaftError};
 use ringfence_protocol::id::{ClusterId, Incarnation};
-use std::{collections::BTreeMap, io, time::Duration};
+use std::{collections::BTreeMap, io, sync::PoisonError, time::Duration};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -57,11 +57,17 @@ pub enum BootstrapError {
 
 impl Consensus {
     /// Returns the next step if this node does not belong to a cluster yet.
-    pub(crate) fn bootstrap_hint(&self) -> Option<&'static str> {
-        self.shared().myself.get().life.is_none().then_some(
-            "this node is not in a cluster yet; start one node of a new cluster with `--bootstrap`, or add \
-             this node to an existing one with `ringfence cluster add`",
-        )
+    pub(crate) fn bootstrap_hint(&self) -> Option<String> {
+        const MANUAL: &str = "this node is not in a cluster yet; start one node of a new cluster with `--bootstrap`, \
+                              or add this node to an existing one with `ringfence cluster add`";
+        self.shared().myself.get().life.is_none().then(|| {
+            let status = self.shared().formation_status.lock().unwrap_or_else(PoisonError::into_inner);
+            status.clone().unwrap_or_else(|| MANUAL.to_owned())
+        })
+    }
+
+    pub(super) async fn is_initialized(&self) -> Result<bool, BootstrapError> {
+        self.shared().raft.is_initialized().await.map_err(|error| BootstrapError::Raft(error.to_string()))
     }
 
     /// Bootstraps a cluster from `initial`, a map from node ID to peer address. Does nothing if this node is
@@ -73,9 +79,7 @@ impl Consensus {
     /// Returns a [`BootstrapError`] that describes what to correct.
     pub async fn bootstrap(&self, initial: &BTreeMap<u64, String>) -> Result<(), BootstrapError> {
         let shared = self.shared();
-        let initialized =
-            shared.raft.is_initialized().await.map_err(|error| BootstrapError::Raft(error.to_string()))?;
-        if initialized {
+        if self.is_initialized().await? {
             tracing::info!("this node already belongs to a cluster; skipping bootstrap");
             return Ok(());
         }
@@ -84,8 +88,24 @@ impl Consensus {
             return Err(BootstrapError::NotListed(local.node));
         }
         let incarnation = local.life.unwrap_or_else(new_cluster_identity);
-        let members = probe_all(shared, initial, incarnation).await?;
-        if local.life.is_none() {
+        self.found(initial, probe_all(shared, initial, incarnation).await?, incarnation).await
+    }
+
+    /// Creates the first membership from the handshakes of all initial members.
+    pub(super) async fn found(
+        &self,
+        initial: &BTreeMap<u64, String>,
+        welcomes: BTreeMap<u64, Welcome>,
+        incarnation: ClusterIdentity,
+    ) -> Result<(), BootstrapError> {
+        let (shared, local) = (self.shared(), self.shared().myself.get());
+        let level = welcomes.values().map(|welcome| welcome.level).fold(local.max_level, u32::min);
+        shared.survey.founding_level.get_or_init(|| level);
+        let member = |(node, Welcome { api, storage, .. })| {
+            (node, Member { peer: initial[&node].clone(), api, storage })
+        };
+        let members: BTreeMap<u64, Member> = welcomes.into_iter().map(member).collect();
+        if local.life != Some(incarnation) {
             let joined = NodeInfo { life: Some(incarnation), ..local };
             save_identity(self.data_dir(), &joined).await?;
             shared.myself.set(joined);
@@ -99,7 +119,7 @@ impl Consensus {
     }
 }
 
-fn new_cluster_identity() -> ClusterIdentity {
+pub(super) fn new_cluster_identity() -> ClusterIdentity {
     ClusterIdentity {
         cluster: ClusterId::from_bits(ids::ulid_bits()),
         incarnation: Incarnation::from_bits(ids::ulid_bits()),
@@ -110,10 +130,9 @@ async fn probe_all(
     shared: &Shared,
     initial: &BTreeMap<u64, String>,
     incarnation: ClusterIdentity,
-) -> Result<BTreeMap<u64, Member>, BootstrapError> {
+) -> Result<BTreeMap<u64, Welcome>, BootstrapError> {
     let local = shared.myself.get();
-    let mut members = BTreeMap::new();
-    let mut level = local.max_level;
+    let mut welcomes = BTreeMap::new();
     for (&node, address) in initial {
         let welcome = if node == local.node {
             Welcome::of(&local)
@@ -123,11 +142,9 @@ async fn probe_all(
         if welcome.life.is_some_and(|theirs| theirs != incarnation) {
             return Err(BootstrapError::Taken { node });
         }
-        level = level.min(welcome.level);
-        members.insert(node, Member { peer: address.clone(), api: welcome.api, storage: welcome.storage });
+        welcomes.insert(node, welcome);
     }
-    shared.survey.founding_level.get_or_init(|| level);
-    Ok(members)
+    Ok(welcomes)
 }
 
 /// Probes a peer, retrying until it responds or the startup timeout expires.

@@ -8,6 +8,7 @@
 //! added again.
 pub(crate) mod bootstrap;
 mod change;
+mod formation;
 pub(crate) mod leader_transfer;
 #[cfg(test)]
 mod tests;

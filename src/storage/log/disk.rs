@@ -24,6 +24,6 @@ impl Disk for SystemDisk {
     }
 
     fn sync(&self, file: &File) -> io::Result<()> {
-        file.sync_data()
+        ringfence_platform::sync_data(file)
     }
 }

@@ -79,7 +79,7 @@ impl SnapshotWriter {
         self.put_block()?;
         let footer = self.totals.encode();
         self.put(&[&footer])?;
-        self.file.sync_all()?;
+        ringfence_platform::sync_all(&self.file)?;
         fs::rename(&self.unfinished, &self.finished.path)?;
         durable::sync_directory(&self.store.folder)
     }
@@ -98,7 +98,7 @@ impl SnapshotWriter {
         self.block.clear();
         if self.unsynced >= SYNC_BYTES {
             self.unsynced = 0;
-            self.file.sync_data()?;
+            ringfence_platform::sync_data(&self.file)?;
         }
         Ok(())
     }

@@ -211,7 +211,7 @@ impl IntentStore {
                 return IdempotencyKey::from_header(&read_limited(&file)?).map_err(io::Error::other);
             }
             DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-            File::open(&self.folder)?.sync_all()?;
+            ringfence_platform::sync_all(&File::open(&self.folder)?)?;
             let key = fresh_key();
             replace(&directory, &file, key.as_str().as_bytes()).map(|()| key)
         };
@@ -258,9 +258,9 @@ fn read(file: &Path) -> Result<IntentRecord, IntentStoreError> {
 fn replace(directory: &Path, file: &Path, content: &[u8]) -> io::Result<()> {
     let unfinished = file.with_extension("tmp");
     let mut new = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-    let written = new.write_all(content).and_then(|()| new.sync_all());
+    let written = new.write_all(content).and_then(|()| ringfence_platform::sync_all(&new));
     written.and_then(|()| fs::rename(&unfinished, file)).inspect_err(|_| {
         fs::remove_file(&unfinished).ok();
     })?;
-    File::open(directory)?.sync_all()
+    ringfence_platform::sync_all(&File::open(directory)?)
 }

@@ -16,6 +16,7 @@ use http::{HeaderMap, Request};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
 use ringfence_protocol::{ErrorCode, Problem, idempotency::IdempotencyKey};
+use ringfence_trace::Span;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 
@@ -29,7 +30,16 @@ pub(super) async fn handle(shared: Arc<Shared>, request: Request<Incoming>) -> R
         "/healthz" => Ok("ok\n".into_response()),
         "/metrics" => Ok(shared.metrics.render().into_response()),
         "/readyz" => ready(&shared).await,
-        _ => proxy(&shared, &active, upstream.map(|(_, upstream)| upstream), request).await,
+        _ => {
+            let name = upstream.map_or("", |(name, _)| name.as_str());
+            let span = Span::server(request.headers(), || format!("{} /{name}", request.method()));
+            let result =
+                span.scope(proxy(&shared, &active, upstream.map(|(_, upstream)| upstream), request)).await;
+            span.set_status(
+                result.as_ref().map_or_else(|problem| problem.status.try_into().ok(), |it| Some(it.status())),
+            );
+            result
+        }
     };
     let response = result.unwrap_or_else(|problem| response::problem(&problem));
     if let Some((name, _)) = upstream {

@@ -87,6 +87,7 @@ fn build(
     if !request.method().is_safe() {
         set(&mut headers, "content-length", &request.body().len());
     }
+    ringfence_trace::inject(&mut headers);
     *request.headers_mut() = headers;
     credential.apply(&mut request)?;
     Ok(request.map(Full::new))
@@ -138,7 +139,8 @@ impl Http {
         headers: HeaderMap,
         secrets: &Secrets,
     ) -> Result<Response<Incoming>, Problem> {
-        reach(call.name, secrets, Duration::from_millis(call.route.timeout_ms()), async {
+        let span = ringfence_trace::Span::client(|| format!("upstream {}", call.name));
+        let exchange = reach(call.name, secrets, Duration::from_millis(call.route.timeout_ms()), async {
             let credential = self.credential(call, secrets).await?;
             let request = build(call, method, target, headers, Bytes::new(), &credential)?;
             // The pooled connection may have been closed, and a read is safe to repeat.
@@ -150,8 +152,10 @@ impl Http {
                 self.tokens.clear().await;
             }
             Ok(response)
-        })
-        .await
+        });
+        let result = span.scope(exchange).await;
+        span.set_status(result.as_ref().ok().map(Response::status));
+        result
     }
 
     pub(super) async fn prepare(&self, write: &Write<'_>, body: Bytes) -> Result<Prepared<'_>, BoxError> {

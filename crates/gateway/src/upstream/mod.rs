@@ -83,10 +83,13 @@ impl Backend {
 
 impl Connection<'_> {
     pub(crate) async fn send(self, write: &Write<'_>, attempt: &Attempt) -> Sent {
-        match self {
-            Self::Http(prepared) => prepared.send(write, attempt).await,
+        let span = ringfence_trace::Span::client(|| format!("upstream {}", write.call.name));
+        let sent = match self {
+            Self::Http(prepared) => span.scope(prepared.send(write, attempt)).await,
             Self::Ssh(session) => session.exec(write, attempt).await,
-        }
+        };
+        span.set_status(sent.response.as_ref().map(|response| response.status));
+        sent
     }
 }
 

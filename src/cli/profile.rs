@@ -1,0 +1,61 @@
+//! Client profiles: a directory with a cluster's addresses, its CA certificate and a token file for each role.
+use super::{failure::Failure, local::CLUSTER_FILE};
+use ringfence_input::file::read_config;
+use ringfence_protocol::{Tenant, format::V1};
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+
+pub(crate) const PROFILE_FILE: &str = "profile.json";
+pub(crate) const CA_FILE: &str = "ca.pem";
+
+/// The content of `profile.json`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Profile {
+    #[serde(default)]
+    format: V1,
+    pub(crate) urls: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tenant: Option<Tenant>,
+}
+
+impl Profile {
+    pub(crate) const fn new(urls: Vec<String>, tenant: Option<Tenant>) -> Self {
+        Self { format: V1, urls, tenant }
+    }
+
+    /// Returns whether `dir` is a profile and not the directory of a local cluster.
+    pub(crate) fn is_in(dir: &Path) -> bool {
+        dir.join(PROFILE_FILE).exists() && !dir.join(CLUSTER_FILE).exists()
+    }
+
+    pub(crate) fn read(dir: &Path) -> Result<Self, Failure> {
+        let file = dir.join(PROFILE_FILE);
+        let context = format!("failed to read the profile {}", file.display());
+        let text = read_config(&file).map_err(|error| Failure::local(&context, error))?;
+        serde_json::from_str(&text).map_err(|error| Failure::local(&context, error))
+    }
+
+    pub(crate) fn to_json(&self) -> String {
+        format!("{:#}\n", serde_json::json!(self))
+    }
+}
+
+pub(crate) fn token_file_name(role: &str) -> String {
+    format!("{role}.token")
+}
+
+pub(crate) fn token_file(dir: &Path, role: &str) -> PathBuf {
+    dir.join(token_file_name(role))
+}
+
+pub(crate) fn read_token(dir: &Path, role: &str) -> Result<String, Failure> {
+    let file = token_file(dir, role);
+    let token = read_config(&file).map_err(|error| {
+        let source = if role == "operator" { "`ringfence cluster init` writes to DIR/client" } else { "`ringfence tenant create` writes" };
+        Failure::Usage(format!(
+            "this command needs the {role} token, but {} is unreadable: {error}; use the profile that {source}, or set --token",
+            file.display()
+        ))
+    })?;
+    Ok(token.trim().to_owned())
+}
