@@ -17,8 +17,8 @@ def read_urls(directory: Path) -> list[str]:
     try:
         match json.loads(file.read_bytes()):
             case {"format": version} if version != PROFILE_FORMAT:
-                problem = f"format {version!r} is not supported; upgrade the SDK"
-            case {"format": _, "urls": [*urls]} if urls and all(isinstance(url, str) for url in urls):
+                problem = f"format is {version!r}, but this SDK reads only format {PROFILE_FORMAT}"
+            case {"urls": [*urls]} if urls and all(isinstance(url, str) for url in urls):
                 return urls
             case _:
                 problem = 'expected {"format": 1, "urls": ["https://HOST:PORT"]}'
@@ -47,11 +47,11 @@ def read_token(directory: Path, role: str) -> str:
 
 def find_ca(directory: Path) -> Path | None:
     file = directory / "ca.pem"
-    return file if _is_profile(directory) and os.path.lexists(file) else None
+    return file if _is_profile(directory) and os.path.exists(file) else None
 
 
 def _is_profile(directory: Path) -> bool:
-    return os.path.lexists(directory / PROFILE)
+    return os.path.exists(directory / PROFILE) and not os.path.exists(directory / "cluster.json")
 
 
 def _read_local_cluster(directory: Path) -> tuple[list[str], dict[str, str]]:

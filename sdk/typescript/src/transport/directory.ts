@@ -9,7 +9,7 @@ const PROFILE_FORMAT = 1;
 export function readUrls(dir: string): string[] {
   if (!isProfile(dir)) return readLocalCluster(dir, (file) => file.nodes.map((node) => node.api));
   return read(join(dir, PROFILE), 'expected {"format": 1, "urls": ["https://HOST:PORT"]}', (text) => {
-    const { format, urls } = JSON.parse(text) as { format?: unknown; urls?: unknown };
+    const { format = PROFILE_FORMAT, urls } = JSON.parse(text) as { format?: unknown; urls?: unknown };
     if (format !== PROFILE_FORMAT) throw new Error(`format ${JSON.stringify(format)} is not supported`);
     if (Array.isArray(urls) && urls.length > 0 && urls.every((url) => typeof url === "string")) return urls;
     throw new Error("`urls` is not a list of URLs");
@@ -30,7 +30,7 @@ export function findCa(dir: string): string | undefined {
 }
 
 function isProfile(dir: string): boolean {
-  return existsSync(join(dir, PROFILE));
+  return existsSync(join(dir, PROFILE)) && !existsSync(join(dir, "cluster.json"));
 }
 
 interface LocalCluster {
