@@ -20,6 +20,7 @@ class Api:
 
     urls: Sequence[str]
     token: str
+    http: httpx.Client = HTTP
 
     @property
     def headers(self) -> dict[str, str]:
@@ -27,7 +28,7 @@ class Api:
 
     def at(self, *urls: str) -> "Api":
         """Return the same credential for other nodes."""
-        return Api(urls, self.token)
+        return Api(urls, self.token, self.http)
 
     def request(self, method: str, path: str, body: Any = None, key: str | None = None) -> httpx.Response:
         """Send one request to the first node. A `bytes` body is sent as is; any other is encoded as JSON."""
@@ -36,8 +37,8 @@ class Api:
             headers["Idempotency-Key"] = f'"{key or uuid.uuid4()}"'
         if isinstance(body, bytes):
             headers["Content-Type"] = "application/json"
-            return HTTP.request(method, url, headers=headers, content=body)
-        return HTTP.request(method, url, headers=headers, json=body)
+            return self.http.request(method, url, headers=headers, content=body)
+        return self.http.request(method, url, headers=headers, json=body)
 
     def send(self, method: str, path: str, body: Any = None, key: str | None = None) -> httpx.Response:
         """Retry across the nodes with one idempotency key until a response is not a 503."""

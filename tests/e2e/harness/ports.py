@@ -14,3 +14,18 @@ def reserve_port() -> int:
     reservation.bind(("127.0.0.1", 0))
     atexit.register(reservation.close)
     return int(reservation.getsockname()[1])
+
+
+def reserve_port_pair(distance: int) -> int:
+    """Reserve a port and the one `distance` above it, and return the lower."""
+    while True:
+        lower, upper = reserve_port(), socket.socket()
+        try:
+            # Without SO_REUSEADDR, this fails if another test has reserved the port.
+            upper.bind(("127.0.0.1", lower + distance))
+        except (OSError, OverflowError):
+            upper.close()
+            continue
+        upper.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        atexit.register(upper.close)
+        return lower

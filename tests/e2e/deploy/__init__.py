@@ -1,0 +1,1 @@
+"""The deployment workflow, from `cluster init` to replacing a node."""

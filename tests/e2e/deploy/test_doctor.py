@@ -1,0 +1,89 @@
+"""`doctor` finds each problem and gives a next step."""
+
+import json
+import re
+
+from harness import wait_until
+
+CHECKS = {
+    "reachability",
+    "quorum",
+    "members",
+    "certificates",
+    "versions",
+    "replication",
+    "fsync",
+    "disk",
+    "capacity",
+}
+# These depend on the machine that runs the tests.
+MACHINE_CHECKS = {"fsync", "disk"}
+
+
+def findings(deployment, *options):
+    result = deployment.cli("doctor", "--output", "json", *options, check=False)
+    report = json.loads(result.stdout)
+    failed = any(finding["status"] == "fail" for finding in report["findings"])
+    assert (result.returncode, report["ok"]) == (int(failed), not failed)
+    assert all(finding["next"] for finding in report["findings"] if finding["status"] != "ok")
+    return report["findings"]
+
+
+def problems(deployment, *options):
+    """Return the first finding of each check that is not OK."""
+    found = reversed(findings(deployment, *options))
+    return {
+        each["check"]: each
+        for each in found
+        if each["status"] != "ok" and each["check"] not in MACHINE_CHECKS
+    }
+
+
+def test_a_healthy_cluster(deployment, profile):
+    assert {finding["check"] for finding in findings(deployment)} == CHECKS
+    assert problems(deployment) == {}
+    text = deployment.cli("doctor", profile=profile).stdout
+    assert set(re.findall(r"(?m)^(?:OK|WARN) +(\w+)", text)) == CHECKS
+
+
+def test_a_node_down_and_then_no_quorum(make_deployment):
+    deployment = make_deployment().start()
+    _, second, third = deployment.nodes
+    third.kill()
+    wait_until("the member is reported", lambda: "members" in problems(deployment), 30)
+    found = problems(deployment)
+    assert third.url in found["reachability"]["message"] and "3" in found["members"]["message"]
+    assert found.get("quorum", {}).get("status") != "fail"
+    assert re.search(
+        r"(?m)^(FAIL|WARN) +reachability.*\n +next: ", deployment.cli("doctor", check=False).stdout
+    )
+
+    second.kill()
+    wait_until("the quorum fails", lambda: problems(deployment).get("quorum", {}).get("status") == "fail", 30)
+
+    deployment.close()
+    assert problems(deployment)["reachability"]["status"] == "fail"
+
+
+def test_a_sole_voter_with_an_expiring_certificate_and_a_held_level(make_deployment):
+    deployment = make_deployment("--days", 10, size=1).start({"RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL": "3"})
+    found = problems(deployment)
+    assert {check: each["status"] for check, each in found.items()} == {
+        "members": "warn",
+        "certificates": "warn",
+        "versions": "warn",
+    }
+    assert "--renew" in found["certificates"]["next"]
+    assert "max_feature_level" in found["versions"]["next"]
+    deployment.issue("--node", 1, "--renew")
+    wait_until("the warning clears", lambda: "certificates" not in problems(deployment))
+
+
+def test_a_wrong_ca(deployment, make_deployment):
+    finding = problems(deployment, "--ca-file", make_deployment().client / "ca.pem")["reachability"]
+    assert finding["status"] == "fail" and "CA" in finding["message"] + finding["next"]
+
+
+def test_a_wrong_token(deployment):
+    found = findings(deployment, "--token", "not-the-operator-token")
+    assert any(each["status"] == "fail" and "token" in each["message"] + each["next"] for each in found)
