@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import subprocess
+import sysconfig
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -64,11 +65,14 @@ def local_cluster(directory: str | os.PathLike[str], nodes: int = 1) -> Iterator
 
 def _find_program() -> str:
     directory = os.environ.get("RINGFENCE_BIN_DIR") or None
-    if program := shutil.which("ringfence", path=directory):
+    # ringfence-bin installs the program beside the interpreter, which is on PATH only in an activated venv.
+    default = os.pathsep.join([sysconfig.get_path("scripts"), *os.get_exec_path()])
+    if program := shutil.which("ringfence", path=directory or default):
         return program
     raise ConfigurationError(
-        f"the ringfence program is not in {directory or 'PATH'}; run `cargo install --path . --locked` "
-        "in a clone of ringfence, or set RINGFENCE_BIN_DIR to the directory that contains it"
+        f"the ringfence program is not in {directory or 'PATH'}; install the ringfence-bin wheel, "
+        "run `cargo install --path . --locked` in a clone of ringfence, "
+        "or set RINGFENCE_BIN_DIR to the directory that contains it"
     )
 
 
