@@ -49,7 +49,7 @@ def test_a_single_node_needs_the_flag(make_deployment):
     node.start("--bootstrap").wait_ready()
 
 
-@pytest.mark.parametrize("wiped_id", [1, 3])
+@pytest.mark.parametrize("wiped_id", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_a_wiped_node_forms_no_cluster(make_deployment, tmp_path, wiped_id):
     deployment = make_deployment().start()
     profile, cluster_id = deployment.create_tenant(tmp_path / "profile"), deployment.jwks()["cluster"]
@@ -74,6 +74,7 @@ def test_a_wiped_node_forms_no_cluster(make_deployment, tmp_path, wiped_id):
     assert others[0].get("/.well-known/jwks.json").json()["cluster"] == cluster_id
 
 
+@pytest.mark.long
 def test_a_wiped_majority_forms_no_cluster(make_deployment):
     deployment = make_deployment().start()
     *wiped, survivor = deployment.nodes

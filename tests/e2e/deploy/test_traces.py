@@ -101,7 +101,7 @@ def test_the_sdk_can_be_disabled(start, collector):
     assert collector.requests == []
 
 
-@pytest.mark.parametrize("failure", ["refuses", "hangs"])
+@pytest.mark.parametrize("failure", ["refuses", pytest.param("hangs", marks=pytest.mark.long)])
 def test_a_dead_collector_delays_no_request(start, collector, failure):
     for _ in range(100):
         collector.hold()
