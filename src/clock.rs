@@ -1,7 +1,7 @@
 //! The node's only source of time.
 //!
-//! Monotonic time drives log time and deadlines. Wall-clock time is used for records, IDs and display, never
-//! for decisions.
+//! Monotonic time drives log time and deadlines. Wall-clock time is used for records, IDs, display and the
+//! expiry of sessions and webhook messages, never for leases.
 use ringfence_protocol::Timestamp;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

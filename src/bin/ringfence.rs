@@ -3,6 +3,7 @@ use std::process::ExitCode;
 
 /// The allocator. A request makes hundreds of small allocations, many of which are freed on another thread;
 /// see `docs/internals/performance.md`.
+#[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

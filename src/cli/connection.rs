@@ -136,7 +136,14 @@ impl ConnectionArgs {
     /// # Errors
     /// As [`Self::client`].
     pub(crate) fn client_with_any_role(&self, preferred: Role) -> Result<Client, Failure> {
-        self.client(self.available_role(&[&[preferred], &Role::ALL[..]].concat()))
+        let role = self.available_role(&[&[preferred], &Role::ALL[..]].concat());
+        // The gateway's role is not a `Role`.
+        let only_gateway =
+            self.dir.as_ref().filter(|_| self.role.is_none() && self.stored_token(role).is_err());
+        match only_gateway.and_then(|dir| profile::read_token(dir, "gateway").ok()) {
+            Some(token) => Self { token: Some(token), ..self.clone() }.client(role),
+            None => self.client(role),
+        }
     }
 
     /// Builds a client. If no token was given, uses the directory's token for `role`.

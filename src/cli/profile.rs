@@ -57,5 +57,11 @@ pub(crate) fn read_token(dir: &Path, role: &str) -> Result<String, Failure> {
             file.display()
         ))
     })?;
+    if token.trim().is_empty() {
+        return Err(Failure::Usage(format!(
+            "{} is empty; write the {role} token to it, or set --token",
+            file.display()
+        )));
+    }
     Ok(token.trim().to_owned())
 }

@@ -80,6 +80,7 @@ pub(crate) async fn run(
     }
     directory.keep();
     print_result(how, &result, || {
+        let dir = dir.canonicalize().unwrap_or_else(|_| dir.clone());
         let dir = dir.display();
         format!(
             "wrote {dir}, with a token for each role of {name}\n\n  export RINGFENCE_DIR={dir}\n  ringfence ui\n\n\

@@ -39,13 +39,19 @@ pub fn own_executable() -> io::Result<PathBuf> {
 
 /// Returns the address of a Unix socket that belongs to a private directory with a unique name.
 ///
-/// An abstract socket has no limit on the directory's length, but any local user can connect to it.
+/// Other local users may be able to connect to it. Remove its file, if it has one, once the peer has connected.
 #[must_use]
 pub fn socket_address(directory: &Path) -> PathBuf {
-    if is_portable() {
-        return directory.join("s");
+    /// macOS limits the path of a socket to 104 bytes.
+    const MAX_PATH_BYTES: usize = 100;
+    let (name, inside) = (directory.file_name().unwrap_or_default(), directory.join("s"));
+    if !is_portable() {
+        format!("\0{}", name.display()).into()
+    } else if inside.as_os_str().len() <= MAX_PATH_BYTES {
+        inside
+    } else {
+        Path::new("/tmp").join(name).with_extension("socket")
     }
-    format!("\0{}", directory.file_name().unwrap_or_default().display()).into()
 }
 
 /// Returns the signals other than INT, TERM, HUP and QUIT that terminate a process by default and can be caught.

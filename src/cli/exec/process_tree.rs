@@ -91,11 +91,12 @@ impl ProcessTree {
                 accepted = listener.accept() => accepted?,
                 () = exited => return Err(io::Error::other("the supervisor process failed to start")),
             };
-            // Any local user can connect to an abstract socket.
+            // Other local users may be able to connect.
             if stream.peer_cred()?.pid() == expected {
                 break stream;
             }
         };
+        std::fs::remove_file(socket_address(directory)).ok();
         match reports.read_i32().await? {
             errno @ ..0 => Err(io::Error::from_raw_os_error(-errno)),
             pid => Ok(Self {

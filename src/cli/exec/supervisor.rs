@@ -47,10 +47,8 @@ pub(crate) async fn run(args: SuperviseArgs) -> Result<ExitCode, Failure> {
     let (adopts, mut descendants) = (adopt_orphans().unwrap_or(false), Descendants::default());
     if supervise(&args, socket, &mut signals, adopts, &mut descendants).await.is_err() {
         stop_descendants(adopts, &mut descendants).await;
-        for file in
-            [args.directory.join("grant"), args.directory.join("progress"), socket_address(&args.directory)]
-        {
-            fs::remove_file(file).ok();
+        for name in ["grant", "progress"] {
+            fs::remove_file(args.directory.join(name)).ok();
         }
         fs::remove_dir(&args.directory).ok();
     }

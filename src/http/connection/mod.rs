@@ -151,6 +151,7 @@ async fn connection(
 
 /// Enables TCP keepalive to detect dead clients. A host that loses power never closes its connections, so it
 /// would otherwise keep its queue position, and could be granted leases, until its wait expires.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has the timeout"))]
 fn configure_socket(stream: &TcpStream, silence: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
