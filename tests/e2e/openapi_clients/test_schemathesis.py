@@ -21,7 +21,7 @@ SKIPPED = {"GET /v1/watch", "GET /v1/fences", "GET /v1/revocations", "POST /v1/c
 UNSTATED = re.compile(
     "invalid cursor|use `\\*` alone|needs a command or steps|`evidence` cannot be empty"
     "|choose a tenant role|`tenant` is required when|listed twice|name a single action"
-    "|cannot be combined|overlaps|(256|512) bytes"
+    "|cannot be combined|overlaps|(256|512) bytes|one to three of|either `person` or `tokens`"
 )
 
 

@@ -20,7 +20,8 @@ pub struct CreateSession {
     /// Up to four further tokens of the same tenant, whose roles the session also gets.
     #[cfg_attr(feature = "openapi", schema(max_items = 4))]
     pub tokens: Vec<String>,
-    /// The person to sign in, whom the caller has authenticated. Requires the operator token.
+    /// The person to sign in, whom the caller has authenticated. Requires the operator token, and excludes
+    /// `tokens`.
     pub person: Option<Person>,
     /// Lifetime in milliseconds (1,000 to 604,800,000). Default: 43,200,000.
     #[cfg_attr(feature = "openapi", schema(minimum = 1000, maximum = 604_800_000))]
