@@ -17,6 +17,8 @@ use std::{process::ExitCode, time::Duration};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than a node waits for a quorum and for its peers.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longer than a node caches the cluster's health.
+const CONFIRM_DELAY: Duration = Duration::from_millis(1100);
 
 /// Check reachability, certificates, versions, replication lag, fsync latency, disk space and capacity.
 ///
@@ -36,7 +38,7 @@ pub(crate) async fn run(target: &ConnectionArgs, how: Output) -> Result<ExitCode
     let mut responding: Vec<_> = probes.iter().zip(&clients).filter(|((_, responds), _)| *responds).collect();
     responding.sort_by_key(|((finding, _), _)| finding.status);
     let cluster = match responding.first() {
-        Some((_, client)) => check_cluster(client).await,
+        Some((_, client)) => confirmed_findings(client).await,
         None => Vec::new(),
     };
     let mut findings: Vec<_> = probes.into_iter().map(|(finding, _)| finding).chain(cluster).collect();
@@ -81,6 +83,16 @@ async fn probe(url: &str, client: &Client) -> (Finding, bool) {
             )
         }
     }
+}
+
+/// Repeats a failed check once, because the node's cached result can predate a repair.
+async fn confirmed_findings(client: &Client) -> Vec<Finding> {
+    let findings = check_cluster(client).await;
+    if findings.iter().all(|finding| finding.status != Status::Fail) {
+        return findings;
+    }
+    tokio::time::sleep(CONFIRM_DELAY).await;
+    check_cluster(client).await
 }
 
 async fn check_cluster(client: &Client) -> Vec<Finding> {
