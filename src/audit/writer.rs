@@ -252,6 +252,8 @@ impl Writer {
         if self.log_index < through {
             self.lacks_through = Some(through);
         }
+        // The caller must see that records are missing as soon as it is notified.
+        self.publish();
         durable.send(()).ok();
         let mut weight = 0;
         // All deferred entries precede the snapshot, so their records will be fetched.

@@ -133,6 +133,7 @@ fn replay_after_crash_and_fetch_from_peer_produce_identical_files() {
 
     let late = open(folders[2].path(), None);
     late.prepare_snapshot_install(ORIGIN, 2400).blocking_recv().unwrap();
+    assert!(!late.is_complete(), "the gap is visible as soon as the snapshot can be installed");
     (2401..=MANY).for_each(|log_index| late.record(entry(log_index)));
     fetch(&steady, &late);
     wait(&late, |progress| progress.log_index == MANY);
