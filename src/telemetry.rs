@@ -26,7 +26,9 @@ const MAX_LOGGED_EVENTS: usize = 100;
 
 /// Counts and logs events in the order of the log.
 pub(crate) fn events(term: u64, events: &[Event]) {
-    events.iter().for_each(count);
+    // A mass expiry has thousands of equal events, and each count costs a registry lookup.
+    let is_alike = |one: &Event, next: &Event| matches!((one, next), (Event::Ended { reason, .. }, Event::Ended { reason: other, .. }) if reason == other);
+    events.chunk_by(is_alike).for_each(|alike| count(&alike[0], alike.len() as u64));
     if !LEADING.load(Ordering::Relaxed) {
         return;
     }
@@ -38,25 +40,25 @@ pub(crate) fn events(term: u64, events: &[Event]) {
     }
 }
 
-fn count(event: &Event) {
+fn count(event: &Event, times: u64) {
     match event {
-        Event::Granted { .. } => metrics::counter!("ringfence_leases_granted_total").increment(1),
+        Event::Granted { .. } => metrics::counter!("ringfence_leases_granted_total").increment(times),
         Event::Ended { reason, .. } => {
-            metrics::counter!("ringfence_leases_ended_total", "reason" => reason.as_str()).increment(1);
+            metrics::counter!("ringfence_leases_ended_total", "reason" => reason.as_str()).increment(times);
         }
-        Event::Queued { .. } => metrics::counter!("ringfence_leases_queued_total").increment(1),
+        Event::Queued { .. } => metrics::counter!("ringfence_leases_queued_total").increment(times),
         Event::LeftQueue { why, .. } => {
-            metrics::counter!("ringfence_leases_left_queue_total", "why" => why.as_str()).increment(1);
+            metrics::counter!("ringfence_leases_left_queue_total", "why" => why.as_str()).increment(times);
         }
         Event::RunOver { state, .. } => {
-            metrics::counter!("ringfence_runs_over_total", "state" => state.as_str()).increment(1);
+            metrics::counter!("ringfence_runs_over_total", "state" => state.as_str()).increment(times);
         }
         Event::Operation { to, .. } => {
-            metrics::counter!("ringfence_operation_states_total", "state" => to.as_str()).increment(1);
+            metrics::counter!("ringfence_operation_states_total", "state" => to.as_str()).increment(times);
         }
         Event::Withdrawn { .. } => {}
         Event::Approval { state, .. } => {
-            metrics::counter!("ringfence_approval_states_total", "state" => state.as_str()).increment(1);
+            metrics::counter!("ringfence_approval_states_total", "state" => state.as_str()).increment(times);
         }
     }
 }

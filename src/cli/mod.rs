@@ -151,6 +151,10 @@ enum ResourceCommand {
 /// Parses the command line, runs the command and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
+    // Parsing the arguments would already touch several huge pages.
+    if std::env::args_os().nth(1).is_some_and(|command| command == "serve") {
+        crate::node::defer_huge_pages();
+    }
     init_log();
     let cli = match input::flags::parse::<Cli>() {
         Ok(cli) => cli,

@@ -4,8 +4,10 @@
 //! and flushes pending log writes. If consensus fails, the node exits with an error instead of running
 //! partially.
 mod console;
+mod huge_pages;
 mod secrets;
 
+pub(crate) use huge_pages::defer_huge_pages;
 pub(crate) use secrets::read_audit_key;
 
 use crate::{
@@ -167,6 +169,7 @@ pub async fn run(
     };
     let draining = CancellationToken::new();
     tasks.spawn("metrics", ExitPolicy::StopsNode, run_metrics_upkeep(metrics.clone()));
+    tasks.spawn("huge pages", ExitPolicy::Fine, huge_pages::enable_under_load(consensus.clone()));
     let app = App::new(consensus.clone(), metrics, draining.clone(), settings)?;
     let (signer, heads) = (Arc::clone(&app), consensus.clone());
     let heads =

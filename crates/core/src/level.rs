@@ -34,5 +34,5 @@ pub const GATEWAY: u32 = 6;
 /// gateway writes.
 pub const ARCHIVE: u32 = 7;
 
-/// Sessions, webhook cursors, the health query between peers, and recognition of a retried freeze.
+/// Sessions, webhook cursors, the health query and grant reports between peers, and recognition of a retried freeze.
 pub const CONSOLE: u32 = 8;

@@ -52,6 +52,21 @@ pub fn lower_thread_priority(increment: i32) -> io::Result<()> {
     Ok(())
 }
 
+/// Allows or forbids transparent huge pages for this process, and returns the previous setting. Does nothing on macOS.
+///
+/// # Errors
+/// Fails if the system rejects the change.
+pub fn set_huge_pages(allowed: bool) -> io::Result<bool> {
+    #[cfg(target_os = "linux")]
+    {
+        let were_allowed = !rustix::thread::transparent_huge_pages_are_disabled()?;
+        rustix::thread::disable_transparent_huge_pages(!allowed)?;
+        Ok(were_allowed)
+    }
+    #[cfg(not(target_os = "linux"))]
+    Ok(allowed)
+}
+
 /// Raises the limit on open files as far as possible and returns it, or `None` if there is none.
 #[must_use]
 pub fn raise_open_file_limit() -> Option<u64> {

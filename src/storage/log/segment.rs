@@ -12,6 +12,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::disk::Disk;
@@ -30,7 +31,9 @@ const MAGIC: [u8; 8] = *b"RINGFWAL";
 const FORMAT: u32 = 1;
 const SUFFIX: &str = ".wal";
 const CRC_AT: usize = SEGMENT_HEADER - 4;
-const FILL_BYTES: usize = 1 << 20;
+/// Size of each write of zeros. Linux caches a larger write as one large folio, and then walks all of its blocks for
+/// every small write and fsync.
+const FILL_BYTES: usize = 32 << 10;
 
 /// The path of segment `number`.
 pub(in crate::storage) fn path(directory: &Path, number: u64) -> PathBuf {
@@ -102,6 +105,21 @@ pub(in crate::storage) fn zero(disk: &dyn Disk, file: &File, start: usize, end: 
     Ok(())
 }
 
+/// Reads a file without touching the memory for its blocks of zeros, which are most of a new segment.
+fn read_sparse(path: &Path) -> io::Result<Vec<u8>> {
+    let file = File::open(path)?;
+    let mut bytes = vec![0; usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?];
+    let (mut buffer, zeros) = (vec![0; FILL_BYTES], vec![0; FILL_BYTES]);
+    for (at, block) in (0..).step_by(FILL_BYTES).zip(bytes.chunks_mut(FILL_BYTES)) {
+        let buffer = &mut buffer[..block.len()];
+        file.read_exact_at(buffer, at)?;
+        if *buffer != zeros[..block.len()] {
+            block.copy_from_slice(buffer);
+        }
+    }
+    Ok(bytes)
+}
+
 /// Durably removes segment `number`, so that removals reach the disk in order.
 pub(in crate::storage) fn remove(directory: &Path, number: u64) -> Result<(), WalError> {
     let path = path(directory, number);
@@ -112,7 +130,7 @@ pub(in crate::storage) fn remove(directory: &Path, number: u64) -> Result<(), Wa
 /// Reads segment `number` and verifies its header.
 pub(in crate::storage) fn read(directory: &Path, number: u64, log_id: u64) -> Result<Vec<u8>, WalError> {
     let path = path(directory, number);
-    let bytes = fs::read(&path).map_err(|error| WalError::io("read", &path, error))?;
+    let bytes = read_sparse(&path).map_err(|error| WalError::io("read", &path, error))?;
     let damaged = |reason| WalError::corrupt(&path, 0, reason);
     let header = bytes.get(..SEGMENT_HEADER).ok_or_else(|| damaged(CorruptionKind::SegmentHeader))?;
     if header[..8] != MAGIC || crc32c::crc32c(&header[..CRC_AT]) != u32_at(header, CRC_AT) {

@@ -3,8 +3,9 @@ use super::{
     leaf::Leaf,
     node::{Branch, MAX_CHILDREN, Node},
 };
-use alloc::{boxed::Box, sync::Arc, vec, vec::Vec};
+use alloc::{boxed::Box, vec, vec::Vec};
 use core::mem;
+use triomphe::Arc;
 
 /// Initial number of children per branch, leaving room for later insertions.
 const CHILDREN: usize = MAX_CHILDREN - MAX_CHILDREN / 8;

@@ -1,7 +1,8 @@
 //! In-order tree iterators.
 use super::{leaf::Entries, node::Node};
-use alloc::{sync::Arc, vec, vec::Vec};
+use alloc::{vec, vec::Vec};
 use core::{borrow::Borrow, ops::Bound, slice};
+use triomphe::Arc;
 
 /// An iterator over a map or a range of it, in key order.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 //! Keys and values are stored in separate arrays, so a search touches little memory regardless of value size.
 use super::node::search;
 use alloc::{vec, vec::Vec};
-use core::{borrow::Borrow, iter::Zip, mem, ops::Bound, slice};
+use core::{borrow::Borrow, iter::Zip, ops::Bound, slice};
 
 /// Approximate size of a full leaf in bytes, which is the amount copied on the first write after a clone.
 const LEAF_BYTES: usize = 4096;
@@ -65,10 +65,6 @@ impl<K, V> Leaf<K, V> {
 
     pub(super) fn value_mut(&mut self, at: usize) -> Option<&mut V> {
         self.values.get_mut(at)
-    }
-
-    pub(super) fn replace(&mut self, at: usize, value: V) -> V {
-        mem::replace(&mut self.values[at], value)
     }
 
     /// Inserts an entry at `at`. The leaf must have fewer than [`Self::LIMIT`] entries.

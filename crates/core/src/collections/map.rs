@@ -5,7 +5,7 @@ use super::{
     leaf::Leaf,
     node::{Branch, InsertResult, Node},
 };
-use alloc::{boxed::Box, sync::Arc, vec};
+use alloc::{borrow::Cow, boxed::Box, vec};
 use core::{
     borrow::Borrow,
     fmt,
@@ -16,6 +16,7 @@ use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{Error, MapAccess, Visitor},
 };
+use triomphe::Arc;
 
 /// An ordered map whose clones share unmodified nodes.
 #[derive(Clone)]
@@ -124,24 +125,33 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
     where
         V: Default,
     {
-        if let Some(value) = self.get_mut(key) {
-            change(value);
-        } else {
-            let mut value = V::default();
-            change(&mut value);
-            self.insert(key.clone(), value);
-        }
+        self.upsert(Cow::Borrowed(key), |present| {
+            let mut new = None;
+            change(present.unwrap_or_else(|| new.insert(V::default())));
+            new
+        });
     }
 
     /// Inserts an entry and returns the previous value, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let mut old = None;
+        self.upsert(Cow::Owned(key), |present| {
+            let Some(present) = present else { return Some(value) };
+            old = Some(core::mem::replace(present, value));
+            None
+        });
+        old
+    }
+
+    /// Changes or inserts a value in one descent. See [`Node::upsert`].
+    fn upsert(&mut self, key: Cow<'_, K>, change: impl FnOnce(Option<&mut V>) -> Option<V>) {
         let Some(root) = &mut self.root else {
-            self.root = Some(Arc::new(Node::Leaf(Leaf::new(key, value))));
-            self.len = 1;
-            return None;
+            self.root = change(None).map(|value| Arc::new(Node::Leaf(Leaf::new(key.into_owned(), value))));
+            self.len = self.root.is_some().into();
+            return;
         };
-        match Arc::make_mut(root).insert(key, value, true) {
-            InsertResult::Replaced(old) => return Some(old),
+        match Arc::make_mut(root).upsert(key, change, true) {
+            InsertResult::NotAdded => return,
             InsertResult::Added => {}
             InsertResult::Split(key, next) => {
                 let branch = Branch { keys: vec![key], children: vec![Arc::clone(root), next] };
@@ -149,7 +159,6 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
             }
         }
         self.len += 1;
-        None
     }
 
     /// As `BTreeMap::remove`.
@@ -157,8 +166,20 @@ impl<K: Ord + Clone, V: Clone> OrdMap<K, V> {
     where
         K: Borrow<Q>,
     {
+        self.remove_if(key, |_| true)
+    }
+
+    /// Modifies the value for a key, and removes it if `change` returns `true`.
+    pub(crate) fn remove_if<Q: Ord + ?Sized>(
+        &mut self,
+        key: &Q,
+        change: impl FnOnce(&mut V) -> bool,
+    ) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
         let root = self.root.as_mut()?;
-        let (_, value) = Arc::make_mut(root).remove(key)?;
+        let (_, value) = Arc::make_mut(root).remove_if(key, change)?;
         self.len -= 1;
         self.collapse_root();
         Some(value)

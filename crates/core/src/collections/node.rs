@@ -2,8 +2,9 @@
 //!
 //! All leaves have the same depth. Only the root of an empty map can be empty.
 use super::leaf::Leaf;
-use alloc::{boxed::Box, sync::Arc, vec::Vec};
+use alloc::{borrow::Cow, boxed::Box, vec::Vec};
 use core::{borrow::Borrow, cmp::Ordering};
+use triomphe::Arc;
 
 /// Maximum number of children per branch.
 pub(super) const MAX_CHILDREN: usize = 64;
@@ -24,8 +25,8 @@ pub(super) struct Branch<K, V> {
 
 /// The result of an insertion.
 pub(super) enum InsertResult<K, V> {
-    /// The entry replaced this value.
-    Replaced(V),
+    /// The key was present, or no value was supplied.
+    NotAdded,
     Added,
     /// The node split. Entries at or above the key are in the new right sibling.
     Split(K, Arc<Node<K, V>>),
@@ -102,29 +103,44 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         }
     }
 
-    /// Inserts an entry. `last` is true for the rightmost node at its depth.
-    pub(super) fn insert(&mut self, key: K, value: V, last: bool) -> InsertResult<K, V> {
+    /// Calls `change` with the key's value, or with `None` and inserts what it returns. `last` is true for the rightmost
+    /// node at its depth.
+    pub(super) fn upsert(
+        &mut self,
+        key: Cow<'_, K>,
+        change: impl FnOnce(Option<&mut V>) -> Option<V>,
+        last: bool,
+    ) -> InsertResult<K, V> {
         match self {
-            Self::Leaf(leaf) => match leaf.find(&key) {
-                Ok(at) => InsertResult::Replaced(leaf.replace(at, value)),
-                Err(at) => insert_into_leaf(leaf, at, key, value, last),
-            },
-            Self::Branch(branch) => branch.insert(key, value, last),
+            Self::Leaf(leaf) => {
+                let found = leaf.find(&*key);
+                match (found, change(found.ok().and_then(|at| leaf.value_mut(at)))) {
+                    (Err(at), Some(value)) => insert_into_leaf(leaf, at, key.into_owned(), value, last),
+                    (Ok(_), _) | (_, None) => InsertResult::NotAdded,
+                }
+            }
+            Self::Branch(branch) => branch.upsert(key, change, last),
         }
     }
 
-    /// Removes an entry, which may leave the node empty.
-    pub(super) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
+    /// Removes an entry if `change` returns `true` for its value. This may leave the node empty.
+    pub(super) fn remove_if<Q: Ord + ?Sized>(
+        &mut self,
+        key: &Q,
+        change: impl FnOnce(&mut V) -> bool,
+    ) -> Option<(K, V)>
     where
         K: Borrow<Q>,
     {
         match self {
-            Self::Leaf(leaf) => Some(leaf.take(leaf.find(key).ok()?)),
-            Self::Branch(branch) => branch.remove(key),
+            Self::Leaf(leaf) => {
+                let at = leaf.find(key).ok()?;
+                change(leaf.value_mut(at)?).then(|| leaf.take(at))
+            }
+            Self::Branch(branch) => branch.remove_if(key, change),
         }
     }
 
-    /// Appends the contents of the right sibling. `key` is their separator.
     fn append(&mut self, key: K, next: Self) {
         match (self, next) {
             (Self::Leaf(leaf), Self::Leaf(more)) => leaf.append(more),
@@ -154,12 +170,17 @@ impl<K, V> Branch<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Branch<K, V> {
-    fn insert(&mut self, key: K, value: V, last: bool) -> InsertResult<K, V> {
-        let at = self.child_of(&key);
+    fn upsert(
+        &mut self,
+        key: Cow<'_, K>,
+        change: impl FnOnce(Option<&mut V>) -> Option<V>,
+        last: bool,
+    ) -> InsertResult<K, V> {
+        let at = self.child_of(&*key);
         let last = last && at == self.keys.len();
-        match Arc::make_mut(&mut self.children[at]).insert(key, value, last) {
+        match Arc::make_mut(&mut self.children[at]).upsert(key, change, last) {
             InsertResult::Split(key, next) => self.adopt(at, key, next, last),
-            done @ (InsertResult::Replaced(_) | InsertResult::Added) => done,
+            done @ (InsertResult::NotAdded | InsertResult::Added) => done,
         }
     }
 
@@ -177,13 +198,13 @@ impl<K: Ord + Clone, V: Clone> Branch<K, V> {
         InsertResult::Split(key, Arc::new(Node::Branch(Box::new(Self { keys, children }))))
     }
 
-    fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
+    fn remove_if<Q: Ord + ?Sized>(&mut self, key: &Q, change: impl FnOnce(&mut V) -> bool) -> Option<(K, V)>
     where
         K: Borrow<Q>,
     {
         let at = self.child_of(key);
         let child = Arc::make_mut(&mut self.children[at]);
-        let removed = child.remove(key)?;
+        let removed = child.remove_if(key, change)?;
         if child.is_empty() {
             self.drop_child(at);
         } else if child.is_small() && !self.merge(at) && at > 0 {

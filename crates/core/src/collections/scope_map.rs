@@ -31,9 +31,7 @@ impl<T: Clone> ScopeMap<T> {
 
     /// Modifies a scope's value, and removes it if `change` returns `true`.
     pub(crate) fn change(&mut self, scope: &Scope, change: impl FnOnce(&mut T) -> bool) {
-        if self.nodes.get_mut(scope).is_some_and(change) {
-            self.nodes.remove(scope);
-        }
+        self.nodes.remove_if(scope, change);
     }
 
     pub(crate) fn get(&self, scope: &Scope) -> Option<&T> {
@@ -53,11 +51,13 @@ impl<T: Clone> ScopeMap<T> {
         // `a` and `a/**` overlap each other both ways: the exact resource first, then the subtrees that cover it.
         let exact = self.nodes.get_key_value(resource);
         let mut above = Vec::new();
-        scope.each_covering_subtree(|text| {
-            if !scope.is_subtree() || text != scope.as_str() {
-                above.extend(self.nodes.get_key_value(text));
-            }
-        });
+        if !self.is_empty() {
+            scope.each_covering_subtree(|text| {
+                if !scope.is_subtree() || text != scope.as_str() {
+                    above.extend(self.nodes.get_key_value(text));
+                }
+            });
+        }
         let below = scope.is_subtree().then(|| self.below(resource));
         exact.into_iter().chain(above).chain(below.into_iter().flatten())
     }

@@ -82,7 +82,15 @@ fn take(map: &mut OrdMap<u16, Wide>, model: &mut BTreeMap<u16, Wide>, step: Step
         }
         Step::Remove(keys) => {
             for key in keys.iter() {
-                assert_eq!(map.remove(&key), model.remove(&key));
+                if key % 5 == 0 {
+                    assert_eq!(
+                        map.remove_if(&key, |value| core::mem::replace(&mut value[1][0], 7) == u64::MAX),
+                        None
+                    );
+                    model.entry(key).and_modify(|value| value[1][0] = 7);
+                } else {
+                    assert_eq!(map.remove(&key), model.remove(&key));
+                }
             }
         }
         Step::PopFirst(count) => {

@@ -204,7 +204,7 @@ fn delays<'a>(
     })
 }
 
-fn ahead<'a>(
+pub(super) fn ahead<'a>(
     tenant: &'a TenantRecord,
     request: LeaseRequestRef<'a>,
 ) -> impl Iterator<Item = Blocker<'a>> + 'a {

@@ -24,6 +24,10 @@ impl State {
     /// Returns the wait-for cycle that queueing the request would create, starting and ending at the
     /// requesting run.
     pub(crate) fn find_cycle<'a>(&'a self, request: LeaseRequestRef<'a>) -> Option<Vec<WaitsFor>> {
+        // No run waits for one that neither holds a lease nor is queued. This spares the usual case a walk of the queue.
+        if self.runs.get(&request.run).is_some_and(|run| run.leases.is_empty() && run.waiting.is_empty()) {
+            return None;
+        }
         let mut found = CycleSearch::default();
         let mut open: VecDeque<RunId> = self.visit_blockers(request, &mut found).into();
         while let Some(run) = open.pop_front() {

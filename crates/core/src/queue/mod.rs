@@ -20,7 +20,7 @@ use crate::{
     },
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, vec::Vec};
-use blockers::{BlockerKind, LeaseRequestRef};
+use blockers::LeaseRequestRef;
 use ringfence_protocol::{
     LeaseId, RunId, Scope, Tenant, Timestamp,
     body::{Lease, LeaseState},
@@ -313,9 +313,10 @@ impl State {
         let Some(waiter) = self.waiters.get(&lease) else {
             return 0;
         };
-        let ahead =
-            self.blockers_of(waiter.as_request()).filter(|obstacle| obstacle.hindrance == BlockerKind::Ahead);
-        let mut leases: Vec<_> = ahead.map(|obstacle| obstacle.lease).collect();
+        let mut leases = Vec::new();
+        if let Some(tenant) = self.tenants.get(&waiter.tenant) {
+            blockers::ahead(tenant, waiter.as_request()).for_each(|blocker| leases.push(blocker.lease));
+        }
         leases.sort_unstable();
         leases.dedup();
         leases.len() as u64 + 1
