@@ -32,6 +32,12 @@ pub fn ulid_bits() -> u128 {
     (wall.as_millis() << FRACTION_BITS | fraction) << RANDOM_BITS | random
 }
 
+/// Returns `prefix` followed by a new ID in 32 hexadecimal digits.
+#[must_use]
+pub fn hex_id(prefix: &str) -> String {
+    [prefix, &ringfence_audit::hex(&ulid_bits().to_be_bytes())].concat()
+}
+
 /// Returns a random port in `range`, which must not be empty.
 #[must_use]
 pub fn port_within(range: std::ops::Range<u16>) -> u16 {

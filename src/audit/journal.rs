@@ -239,6 +239,11 @@ impl Journal {
         self.send(WriterMessage::Ended(ended));
     }
 
+    /// Returns whether the writer is running and its queue is not full.
+    pub(crate) fn has_capacity(&self) -> bool {
+        !self.shared.failed.load(Ordering::Relaxed) && !self.shared.is_queue_full()
+    }
+
     /// Waits until the queue has capacity for the next entry.
     ///
     /// # Errors

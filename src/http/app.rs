@@ -1,9 +1,9 @@
 //! State shared by all requests on a node.
 use super::{
-    handlers::{cluster_health::HealthCache, openapi, plan::PlanLimiter, stream::QuorumCheck},
+    handlers::{cluster_health::HealthCache, plan::PlanLimiter, stream::QuorumCheck},
     middleware::{
         auth::{OperatorToken, SecretHash},
-        credential_cache::CredentialCache,
+        credential_cache::{CredentialCache, VerifiedCredential},
         rate_limit::RateLimit,
         tenant_limit::TenantLimiter,
     },
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusHandle;
 use ringfence_console::Console;
 use ringfence_protocol::{
-    claims::{AUDIT_HEAD_TYPE, AuditHeadClaims},
+    claims::{AUDIT_HEAD_TYPE, AuditHeadClaims, GrantClaims},
     id::{ClusterId, Incarnation},
     jws::{Jwk, Jwks, KeySet, Signer25519},
 };
@@ -24,11 +24,17 @@ use std::{
     sync::{Arc, OnceLock},
     time::Duration,
 };
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{
+    sync::{OnceCell, Semaphore},
+    time::timeout,
+};
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for a linearizable read: longer than an election, but within the request timeout.
 const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Maximum number of grants whose signature check is cached.
+const MAX_CACHED_GRANTS: usize = 8192;
 
 /// Maximum number of concurrent cluster status requests.
 const MAX_STATUS_REQUESTS: usize = 64;
@@ -58,9 +64,6 @@ pub enum SettingsError {
     /// No signing key is configured.
     #[error("no signing key is configured; add at least one file to signing.key_files")]
     NoSigningKey,
-    /// The OpenAPI document could not be generated.
-    #[error("failed to generate the OpenAPI document: {0}")]
-    Document(String),
 }
 
 /// A cluster ID and its incarnation.
@@ -75,7 +78,9 @@ pub struct App {
     pub(crate) consensus: Consensus,
     pub(crate) operator: OperatorToken,
     pub(crate) keys: KeySet,
-    pub(crate) credentials: CredentialCache,
+    pub(crate) credentials: CredentialCache<VerifiedCredential>,
+    /// The claims of the grants that `/v1/verify` has authenticated, without their scopes.
+    pub(crate) grants: CredentialCache<Arc<GrantClaims>>,
     pub(crate) metrics: PrometheusHandle,
     pub(crate) metrics_need_token: bool,
     pub(crate) unreachable_after: Duration,
@@ -95,20 +100,21 @@ pub struct App {
     pub(crate) rate: Option<RateLimit>,
     /// Cancelled when shutdown begins.
     pub(crate) draining: CancellationToken,
-    /// The OpenAPI document, generated at startup.
-    pub(crate) document: Bytes,
+    /// The OpenAPI document. It is generated on first use, which takes about 10 MiB.
+    pub(crate) document: OnceCell<Bytes>,
     pub(crate) console: Option<Arc<Console>>,
     pub(crate) health: HealthCache,
     signers: Vec<Signer25519>,
     public: Vec<Jwk>,
     life: OnceLock<ClusterIncarnation>,
+    revision_prefix: OnceLock<String>,
 }
 
 impl App {
     /// Creates the shared state. Cancelling `draining` signals shutdown to requests.
     ///
     /// # Errors
-    /// Returns [`SettingsError`] if there is no signing key or the OpenAPI document cannot be generated.
+    /// Returns [`SettingsError`] if there is no signing key.
     pub fn new(
         consensus: Consensus,
         metrics: PrometheusHandle,
@@ -125,6 +131,7 @@ impl App {
             operator: OperatorToken::new(settings.operator_token),
             keys,
             credentials: CredentialCache::new(settings.limits.remembered_credentials),
+            grants: CredentialCache::new(MAX_CACHED_GRANTS),
             metrics,
             metrics_need_token: settings.metrics_need_token,
             unreachable_after: settings.unreachable_after,
@@ -139,12 +146,13 @@ impl App {
             limits: settings.limits,
             rate: settings.limits.rate.map(|(per_second, burst)| RateLimit::new(per_second, burst)),
             draining,
-            document: openapi::document().map_err(|error| SettingsError::Document(error.to_string()))?.into(),
+            document: OnceCell::new(),
             console: settings.console.map(Arc::new),
             health: HealthCache::default(),
             signers: settings.signers,
             public,
             life: OnceLock::new(),
+            revision_prefix: OnceLock::new(),
         }))
     }
 
@@ -196,7 +204,9 @@ impl App {
 
     /// Returns the revision for a log index, or `None` before bootstrap.
     pub(crate) fn revision(&self, index: u64) -> Option<String> {
-        self.cluster_incarnation().map(|incarnation| format!("{}-{index}", incarnation.incarnation))
+        let life = self.cluster_incarnation()?;
+        let prefix = self.revision_prefix.get_or_init(|| format!("{}-", life.incarnation));
+        Some([prefix.as_str(), &index.to_string()].concat())
     }
 }
 

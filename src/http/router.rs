@@ -10,27 +10,30 @@ use axum::{
     Router,
     extract::Request,
     http::Method,
-    middleware::{Next, from_fn},
     response::Response,
-    routing::{MethodRouter, any},
+    routing::{MethodRouter, any, future::RouteFuture},
 };
-use std::sync::Arc;
-use tower::{Layer, ServiceExt};
+use futures_util::FutureExt;
+use std::{
+    convert::Infallible,
+    sync::{Arc, Mutex, PoisonError},
+};
+use tower::{Service, ServiceExt, service_fn};
 
 /// The entries of the route table for one path.
 pub(crate) struct Endpoint {
     pub(crate) app: Arc<App>,
     routes: Vec<&'static Route>,
+    /// Locked only to create a handler's future, which is cheaper than cloning the handlers for each request.
+    handlers: Mutex<MethodRouter>,
 }
 
 pub(crate) fn build(app: &Arc<App>) -> Router {
     let service = |path: &str, handlers: MethodRouter<Arc<App>>| {
         let routes = ROUTES.iter().filter(|route| route.path == path).collect();
-        let endpoint = Arc::new(Endpoint { app: Arc::clone(app), routes });
-        from_fn(move |request: Request, next: Next| {
-            middleware::handle_request(Arc::clone(&endpoint), request, next)
-        })
-        .layer(handlers.with_state::<()>(Arc::clone(app)))
+        let handlers = Mutex::new(handlers.with_state(Arc::clone(app)));
+        let endpoint = Arc::new(Endpoint { app: Arc::clone(app), routes, handlers });
+        service_fn(move |request| middleware::handle_request(Arc::clone(&endpoint), request).map(Ok).boxed())
     };
     let mut router = Router::new().fallback_service(service("", any(problems::path_not_found)));
     for (_, described, handlers) in super::api_handlers() {
@@ -55,6 +58,11 @@ pub(crate) async fn dispatch(
 }
 
 impl Endpoint {
+    /// Calls the handler for the request's method.
+    pub(crate) fn call(&self, request: Request) -> RouteFuture<Infallible> {
+        self.handlers.lock().unwrap_or_else(PoisonError::into_inner).call(request)
+    }
+
     /// Returns the path template, for metrics.
     pub(crate) fn template(&self) -> &'static str {
         self.routes.first().map_or("none", |route| route.path)

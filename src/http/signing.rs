@@ -50,10 +50,10 @@ pub(crate) struct Issuer {
     pub(crate) compact: bool,
 }
 
-/// Returns the lease with its signed grant.
+/// Returns the lease with its signed grant, unless the request declined it.
 pub(crate) fn with_grant(call: &Call, grantable: GrantInput) -> Result<Lease, ApiError> {
-    let token = sign_grant(&call.issuer(), &grantable)?;
-    Ok(Lease { grant: Some(token), ..grantable.granted.lease })
+    let grant = call.wants_grant.then(|| sign_grant(&call.issuer(), &grantable)).transpose()?;
+    Ok(Lease { grant, ..grantable.granted.lease })
 }
 
 /// Signs the grant for a lease.
@@ -82,7 +82,7 @@ pub(crate) fn sign_grant(
         authority: *authority,
         iat: seconds(received),
         exp: seconds(received.plus_ms(lease.waited_ms.saturating_add(lease.expires_in_ms))),
-        jti: jti(),
+        jti: ids::hex_id(""),
     };
     let mut claims = GrantClaimsV2::from(claims);
     if !wanted.is_empty() {
@@ -170,7 +170,7 @@ pub(crate) fn with_credential(call: &Call, mut run: Run) -> Result<Run, ApiError
         principal: run.created_by.clone(),
         iat: seconds(call.received()),
         exp: seconds(call.received().plus_ms(run.expires_in_ms)),
-        jti: jti(),
+        jti: ids::hex_id(""),
     };
     run.token = Some(sign(&call.app, RUN_TYPE, &claims)?);
     Ok(run)
@@ -183,8 +183,4 @@ fn sign(app: &App, typ: &str, claims: &impl Serialize) -> Result<String, ApiErro
 /// Converts to Unix seconds (RFC 7519 §2), rounding down so that expiry is never extended.
 const fn seconds(at: Timestamp) -> u64 {
     at.unix_ms() / 1000
-}
-
-fn jti() -> String {
-    format!("{:032x}", ids::ulid_bits())
 }

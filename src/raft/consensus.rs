@@ -9,7 +9,7 @@ use super::{
     background::blocking,
     config::ConsensusConfig,
     disk,
-    membership::{self, MembershipManager, leader_transfer},
+    membership::{self, MembershipManager, failover, leader_transfer},
     peer_status::{self, PeerStatusTracker},
     pipeline::{
         history::History,
@@ -39,7 +39,7 @@ use crate::{
     tasks::{ExitPolicy, Tasks},
 };
 use openraft::{Instant as _, Raft, async_runtime::watch::WatchReceiver};
-use ringfence_core::{Denial, Refusal, Request, State, Success};
+use ringfence_core::{Denial, Refusal, Request, RequestKind, State, Success};
 use ringfence_protocol::{
     LeaseId,
     planted::{self, Bug},
@@ -105,6 +105,8 @@ struct Inner {
     shared: Arc<Shared>,
     proposals: Proposals,
     reads: Reads,
+    /// The reads of a follower.
+    forwarded_reads: Reads,
     forwarder: Arc<Forwarder>,
     changes: MembershipManager,
     data_dir: PathBuf,
@@ -167,6 +169,7 @@ impl Consensus {
             truncated: Mutex::new(truncated),
             survey: PeerStatusTracker::new(config.kids.clone(), config.retention, config.max_level()),
             leader_heard: Mutex::default(),
+            crash: failover::CrashDetector::default(),
             silence_limit: Duration::from_millis(config.election_max_ms()) * QUORUM_TIMEOUT_FACTOR,
             disk,
             raft,
@@ -177,6 +180,8 @@ impl Consensus {
         tasks.spawn("disk", ExitPolicy::StopsNode, looked_after);
         let (proposals, waiting) = Proposals::channel();
         let (reads, readers) = Reads::channel();
+        let (forwarded_reads, follower_readers) = Reads::channel();
+        let waiters = Arc::clone(&shared.replica.feed().waits);
         let inner = Inner {
             changes: MembershipManager::new(
                 Arc::clone(&shared),
@@ -187,7 +192,8 @@ impl Consensus {
             shared,
             proposals,
             reads,
-            forwarder: Forwarder::new(tasks.clone(), config.transport.clone()),
+            forwarded_reads,
+            forwarder: Forwarder::new(tasks.clone(), config.transport.clone(), waiters),
             data_dir: config.data_dir,
             journals,
             _lock: lock,
@@ -195,6 +201,7 @@ impl Consensus {
         let consensus = Self { inner: Arc::new(inner) };
         tasks.spawn("peers", ExitPolicy::StopsNode, serve(config.transport, consensus.service()));
         consensus.spawn(waiting, readers, tasks);
+        consensus.spawn_follower_tasks(follower_readers, Duration::from_millis(config.election_ms), tasks);
         consensus.spawn_status_tasks(Duration::from_millis(config.compare_every_ms), tasks);
         Ok(consensus)
     }
@@ -237,6 +244,20 @@ impl Consensus {
             membership::finish_joint_changes(self.inner.changes.clone()),
         );
         tasks.spawn("removal", ExitPolicy::StopsNode, membership::watch_removal(shared()));
+    }
+
+    fn spawn_follower_tasks(
+        &self,
+        readers: mpsc::Receiver<reads::Waiter>,
+        election: Duration,
+        tasks: &Tasks,
+    ) {
+        tasks.spawn("forwarded reads", ExitPolicy::StopsNode, reads::forward(self.clone(), readers));
+        tasks.spawn(
+            "failover",
+            ExitPolicy::StopsNode,
+            failover::run(Arc::clone(&self.inner.shared), election),
+        );
     }
 
     fn spawn_status_tasks(&self, compare_every: Duration, tasks: &Tasks) {
@@ -337,10 +358,15 @@ impl Consensus {
     async fn propose_once(&self, request: Request) -> Result<Applied, Unavailable> {
         let shared = &self.inner.shared;
         let leader = shared.leadership().leader.ok_or(Unavailable::NoLeader)?;
-        if leader == shared.myself.get().node {
+        if leader == shared.myself.node() {
             return self.inner.proposals.propose(request).await;
         }
-        match Box::pin(self.forward(leader, ForwardRequest::Propose(Box::new(request)))).await? {
+        let may_queue = request.client().is_some_and(
+            |client| matches!(&client.operation, RequestKind::Acquire { terms, .. } if terms.wait_ms > 0),
+        );
+        let wants_report = may_queue && self.read(|state, _| state.level() >= ringfence_core::level::CONSOLE);
+        let call = if wants_report { ForwardRequest::ProposeAndReport } else { ForwardRequest::Propose };
+        match Box::pin(self.forward(leader, call(Box::new(request)))).await? {
             ForwardResponse::Proposed(result) => match *result {
                 // The leader is shutting down, not this node.
                 Err(Unavailable::ShuttingDown) => Err(Unavailable::NoLeader),
@@ -350,6 +376,7 @@ impl Consensus {
             | ForwardResponse::Members(_)
             | ForwardResponse::Described(_)
             | ForwardResponse::Health(_)
+            | ForwardResponse::Granted(_)
             | ForwardResponse::Journal(_) => Err(Unavailable::Uncertain),
         }
     }
@@ -406,17 +433,21 @@ impl Consensus {
     async fn read_point_once(&self) -> Result<ReadPoint, Unavailable> {
         let shared = &self.inner.shared;
         let leader = shared.leadership().leader.ok_or(Unavailable::NoLeader)?;
-        if leader == shared.myself.get().node {
+        if leader == shared.myself.node() {
             return self.inner.reads.confirm().await;
         }
-        let ForwardResponse::ReadPoint(point) =
-            Box::pin(self.forward(leader, ForwardRequest::ReadPoint)).await?
-        else {
-            return Err(Unavailable::Uncertain);
-        };
-        let point = point?;
+        let point = self.inner.forwarded_reads.confirm().await?;
         self.wait_applied(point.index).await?;
         Ok(point)
+    }
+
+    /// Asks the leader for a read point, which this node may not have applied yet.
+    pub(crate) async fn forward_read(&self) -> Result<ReadPoint, Unavailable> {
+        let shared = &self.inner.shared;
+        let leader = shared.leadership().leader.filter(|leader| *leader != shared.myself.node());
+        let response = self.forward(leader.ok_or(Unavailable::NoLeader)?, ForwardRequest::ReadPoint).await?;
+        let ForwardResponse::ReadPoint(point) = response else { return Err(Unavailable::Uncertain) };
+        point
     }
 
     /// Waits until this node has applied the entry at `index`.
@@ -424,6 +455,9 @@ impl Consensus {
     /// # Errors
     /// Returns [`Unavailable::NoLeader`] on timeout, which suggests that the node is partitioned.
     pub async fn wait_applied(&self, index: u64) -> Result<(), Unavailable> {
+        if self.inner.shared.position.borrow().index >= index {
+            return Ok(());
+        }
         let mut position = self.inner.shared.position.clone();
         let reached = position.wait_for(|position| position.index >= index);
         match timeout(LEADER_WAIT_TIMEOUT, reached).await {

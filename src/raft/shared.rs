@@ -7,6 +7,7 @@ use super::{
         watch,
     },
     disk::DiskHealth,
+    membership::failover::CrashDetector,
     peer_status::PeerStatusTracker,
     pipeline::log_clock::LogClock,
 };
@@ -47,6 +48,7 @@ pub(crate) struct Shared {
     pub(crate) leading_since: Mutex<Option<Instant>>,
     /// When this node last received an append request or heartbeat from a leader.
     pub(crate) leader_heard: Mutex<Option<Instant>>,
+    pub(crate) crash: CrashDetector,
     /// Time without a quorum acknowledgement after which a leader rejects requests.
     pub(crate) silence_limit: Duration,
     /// The health of the local disk.
@@ -80,10 +82,14 @@ impl Shared {
         *self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::monotonic());
     }
 
+    pub(crate) fn has_heard_leader_since(&self, moment: Instant) -> bool {
+        self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|heard| heard > moment)
+    }
+
     /// Whether `leader` has recently been active as leader. Raft itself keeps reporting the last known leader
     /// indefinitely.
     pub(crate) fn is_led_by(&self, leader: u64) -> bool {
-        if leader == self.myself.get().node {
+        if leader == self.myself.node() {
             return !self.lost_majority();
         }
         let heard = *self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner);
@@ -170,7 +176,7 @@ impl Shared {
 
     /// Whether this node is retired and absent from the committed membership.
     fn is_removed_from_membership(&self, server: &RaftServerMetrics<TypeConfig>) -> bool {
-        let me = self.myself.get().node;
+        let me = self.myself.node();
         let membership = &server.committed_membership_config;
         membership.log_id().is_some()
             && membership.get_node(&me).is_none()

@@ -10,10 +10,10 @@ use crate::{
 use ringfence_protocol::{
     Fence, LeaseId, Reason, ResourceId, RunId, TokenId,
     body::{
-        AcquireLease, AddMember, CancelLease, CancelledLease, ClusterStatus, CreateRun, CreateToken,
-        CreateTokenV2, EndRun, Heartbeat, Heartbeats, Lease, MoveLeader, NodeStatus, Page, Plan, Planned,
-        RenewLease, RenewLeases, RenewedLeases, Resource, RevokeLease, Run, Token, TokenV2, Verdict,
-        VerdictV2, Verify, VerifyV2,
+        AcquireLease, AcquireLeaseV2, AddMember, CancelLease, CancelledLease, ClusterStatus, CreateRun,
+        CreateToken, CreateTokenV2, EndRun, Heartbeat, Heartbeats, Lease, MoveLeader, NodeStatus, Page, Plan,
+        Planned, RenewLease, RenewLeaseV2, RenewLeases, RenewedLeases, Resource, RevokeLease, Run, Token,
+        TokenV2, Verdict, VerdictV2, Verify, VerifyV2,
     },
     idempotency::IdempotencyKey,
 };
@@ -89,11 +89,26 @@ impl Client {
     /// granted. If you supplied the key, nothing is cancelled: retry with the key or [cancel](Self::cancel)
     /// it.
     pub async fn acquire(&self, lease: &AcquireLease, key: Option<IdempotencyKey>) -> Result<Lease> {
-        let wait = Duration::from_millis(lease.wait_ms.unwrap_or(0));
+        self.acquire_with(Call::renewal("/v1/leases", lease), lease.run, lease.wait_ms, key).await
+    }
+
+    /// Like [`acquire`](Self::acquire), for a request that can omit the grant.
+    pub async fn acquire_v2(&self, lease: &AcquireLeaseV2, key: Option<IdempotencyKey>) -> Result<Lease> {
+        self.acquire_with(Call::renewal("/v1/leases", lease), lease.run, lease.wait_ms, key).await
+    }
+
+    async fn acquire_with(
+        &self,
+        call: Call,
+        run: Option<RunId>,
+        wait_ms: Option<u64>,
+        key: Option<IdempotencyKey>,
+    ) -> Result<Lease> {
+        let wait = Duration::from_millis(wait_ms.unwrap_or(0));
         let owned_here = key.is_none() && !wait.is_zero();
         let key = key.unwrap_or_else(fresh_key);
-        let unwanted = owned_here.then(|| CancelOnDrop::new(self, lease.run, key.clone()));
-        let response = self.ask(Call::post("/v1/leases", lease).key(key).waiting(wait)).await;
+        let unwanted = owned_here.then(|| CancelOnDrop::new(self, run, key.clone()));
+        let response = self.ask(call.key(key).waiting(wait)).await;
         if let Some(unwanted) = unwanted {
             unwanted.disarm();
         }
@@ -149,6 +164,11 @@ impl Client {
 
     /// Renews a lease once. An ended lease is never recreated and returns `410 lease_ended`.
     pub async fn renew(&self, lease: LeaseId, renewal: &RenewLease) -> Result<Lease> {
+        self.ask(Call::renewal(format!("/v1/leases/{lease}/renew"), renewal)).await
+    }
+
+    /// Like [`renew`](Self::renew), for a request that can omit the grant.
+    pub async fn renew_v2(&self, lease: LeaseId, renewal: &RenewLeaseV2) -> Result<Lease> {
         self.ask(Call::renewal(format!("/v1/leases/{lease}/renew"), renewal)).await
     }
 

@@ -163,7 +163,7 @@ impl ReplySummary {
 pub(super) fn records(command: Command, applied: AppliedEntry, sealer: &RecordCipher) -> Vec<AuditRecord> {
     let AppliedEntry { who, came, events, classes, .. } = applied;
     let at = command.wall;
-    let mut records = Vec::new();
+    let mut records = Vec::with_capacity(events.len().max(1));
     match command.request {
         Request::Client(client) | Request::ClientWithLookup(client, _) => {
             let receipt =

@@ -52,6 +52,8 @@ pub(crate) struct Call {
     key: Option<IdempotencyKey>,
     prefers_async: bool,
     prefers_compact: bool,
+    /// Whether a lease in the response gets a signed grant.
+    pub(crate) wants_grant: bool,
 }
 
 /// The outcome of a write.
@@ -85,6 +87,7 @@ impl FromRequestParts<Arc<App>> for Call {
             key,
             prefers_async: prefers(parts, "respond-async"),
             prefers_compact: prefers(parts, "compact-grant"),
+            wants_grant: true,
         })
     }
 }

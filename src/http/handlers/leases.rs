@@ -16,7 +16,7 @@ use crate::{
 use ringfence_core::{BreakGlassRequest, LeaseFilter, OperationReply, Reply, RequestKind, Terms};
 use ringfence_protocol::{
     LeaseId, Problem, RunId,
-    body::{AcquireLease, CancelLease, CancelledLease, Lease, LeaseState, Page, RevokeLease},
+    body::{AcquireLeaseV2, CancelLease, CancelledLease, Lease, LeaseState, Page, RevokeLease},
     idempotency::IdempotencyKey,
 };
 
@@ -29,13 +29,14 @@ const DEFAULT_TTL_MS: u64 = 10_000;
 /// another lease conflicts, the request waits in the queue for up to `wait_ms`, or fails with a list of the
 /// conflicting holders. With `Prefer: respond-async`, a queued request returns immediately. Poll the lease
 /// with `GET /v1/leases/{lease}?wait_ms=…`.
-#[utoipa::path(post, path = "/v1/leases", operation_id = "acquire_lease", tag = "leases", request_body = AcquireLease,
+#[utoipa::path(post, path = "/v1/leases", operation_id = "acquire_lease", tag = "leases", request_body = AcquireLeaseV2,
     responses((status = 201, body = Lease, description = "The lease was granted with a new fencing token."),
     (status = 202, body = Lease, description = "The lease is waiting in the queue.")))]
 pub(crate) async fn acquire(
-    call: Call,
-    Json(body): Json<AcquireLease>,
+    mut call: Call,
+    Json(body): Json<AcquireLeaseV2>,
 ) -> Result<ApiResponse<Lease>, ApiError> {
+    call.wants_grant = body.grant;
     let wait_ms = body.wait_ms.unwrap_or(0);
     let id = LeaseId::from_bits(ids::ulid_bits());
     // Attach before proposing, so that a client that disconnects during the proposal also leaves the queue.
@@ -59,7 +60,6 @@ pub(crate) async fn acquire(
     };
     let written = call.write(operation).await;
     attachment.iter_mut().for_each(WaiterHandle::mark_responded);
-    drop(attachment);
     let WriteOutcome { reply, index, replayed } = written?;
     match grantable(reply) {
         Ok(grantable) => {
@@ -71,7 +71,9 @@ pub(crate) async fn acquire(
             Ok(ApiResponse::ok(waiting.lease, index).pending_at(location).replayed(replayed))
         }
         Err(Reply::Waiting(waiting)) => {
-            Ok(Box::pin(waiting::for_grant(&call, *waiting, index, wait_ms)).await?.created(replayed))
+            Ok(Box::pin(waiting::for_grant(&call, *waiting, index, wait_ms, attachment))
+                .await?
+                .created(replayed))
         }
         Err(other) => Err(ApiError::unexpected(&other)),
     }

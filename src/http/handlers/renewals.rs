@@ -17,7 +17,7 @@ use ringfence_core::{Now, Renewed, Reply, RequestKind};
 use ringfence_protocol::{
     LeaseId, Problem, RunId,
     body::{
-        EndedLease, Heartbeat, Heartbeats, Lease, RenewLease, RenewLeases, RenewalResult, RenewedLease,
+        EndedLease, Heartbeat, Heartbeats, Lease, RenewLeaseV2, RenewLeases, RenewalResult, RenewedLease,
         RenewedLeases,
     },
 };
@@ -25,15 +25,16 @@ use std::collections::BTreeMap;
 
 /// Renew a lease.
 ///
-/// Resets the TTL and returns a new grant. Renewal never creates a lease.
+/// Resets the TTL and returns a new grant, unless `grant` is `false`. Renewal never creates a lease.
 #[utoipa::path(post, path = "/v1/leases/{lease}/renew", operation_id = "renew_lease", tag = "leases",
-    params(("lease" = LeaseId, Path, description = "Lease ID.")), request_body = Option<RenewLease>,
+    params(("lease" = LeaseId, Path, description = "Lease ID.")), request_body = Option<RenewLeaseV2>,
     responses((status = 200, body = Lease, description = "The lease was renewed.")))]
 pub(crate) async fn renew(
-    call: Call,
+    mut call: Call,
     path::Id(lease): path::Id<LeaseId>,
-    OptionalJson(body): OptionalJson<RenewLease>,
+    OptionalJson(body): OptionalJson<RenewLeaseV2>,
 ) -> Result<ApiResponse<Lease>, ApiError> {
+    call.wants_grant = body.grant;
     let operation = RequestKind::Renew { lease, progress: body.progress };
     let (grantable, index, _) = granted_of(call.write(operation).await?)?;
     Ok(ApiResponse::ok(signing::with_grant(&call, grantable)?, index))

@@ -1,5 +1,6 @@
 //! Handler for `/v1/verify`: online grant verification for targets without a guard.
 use crate::http::{
+    SecretHash,
     app::ClusterIncarnation,
     extract::{
         body::Json,
@@ -14,6 +15,7 @@ use ringfence_protocol::{
     claims::{APPROVAL_TYPE, ApprovalClaimsV2, GRANT_TYPE, GrantClaims},
     problem::EndReason,
 };
+use std::sync::Arc;
 
 /// Check whether a grant currently authorizes a write.
 ///
@@ -28,7 +30,7 @@ pub(crate) async fn verify(
     call: Call,
     Json(body): Json<VerifyV2>,
 ) -> Result<ApiResponse<VerdictV2>, ApiError> {
-    let claims: GrantClaims = authenticate(&call, &body)?;
+    let claims = authenticate(&call, &body)?;
     check_incarnation(&claims, call.cluster_incarnation())?;
     let write = match (&body.key, body.fingerprint) {
         (Some(key), Some(fingerprint)) => Some((key, fingerprint)),
@@ -94,7 +96,19 @@ pub(crate) async fn verify(
     Ok(ApiResponse::ok(verdict, index))
 }
 
-fn authenticate(call: &Call, body: &VerifyV2) -> Result<GrantClaims, ApiError> {
+/// Returns the grant's claims without its scopes, which are checked against the lease. A target sends the same grant
+/// with every write, so its signature is checked once.
+fn authenticate(call: &Call, body: &VerifyV2) -> Result<Arc<GrantClaims>, ApiError> {
+    let hash = SecretHash::of(&body.grant);
+    if let Some(claims) = call.app.grants.get(hash.bytes()) {
+        return Ok(claims);
+    }
+    let claims = Arc::new(GrantClaims { scopes: Vec::new(), ..check_signature(call, body)? });
+    call.app.grants.insert(*hash.bytes(), Arc::clone(&claims));
+    Ok(claims)
+}
+
+fn check_signature(call: &Call, body: &VerifyV2) -> Result<GrantClaims, ApiError> {
     call.app.keys.verify(GRANT_TYPE, &body.grant).map_err(|error| {
         let detail = format!("invalid grant: {error}");
         let mut problem =

@@ -10,7 +10,7 @@ use crate::{
         response::{ApiError, ApiResponse},
         signing::{self, GrantInput},
     },
-    raft::{Unavailable, WaitOutcome, WaiterHandle},
+    raft::{GrantReport, Unavailable, WaitOutcome, WaiterHandle},
 };
 use ringfence_core::{Now, WaitingLease};
 use ringfence_protocol::{
@@ -30,24 +30,35 @@ pub(crate) struct WaitResult {
     pub(crate) index: u64,
 }
 
-/// Waits until a queued lease is granted or leaves the queue.
+/// Waits until a queued lease is granted or leaves the queue. `early` is the registration from before the proposal,
+/// which may already hold the leader's report.
 pub(crate) async fn for_grant(
     call: &Call,
     waiting: WaitingLease,
     index: u64,
     wait_ms: u64,
+    early: Option<WaiterHandle>,
 ) -> Result<WaitResult, ApiError> {
     let lease = waiting.lease.id;
     let limit = Duration::from_millis(wait_ms) + ELECTION_MARGIN;
     let _place = acquire_permit(call).await?;
-    let attachment = call.app.consensus.register_waiter(lease);
+    let mut attachment = call.app.consensus.register_waiter(lease);
+    drop(early);
     call.start_waiting(limit);
-    // The lease is queued, even if this node has not applied the entry yet.
-    call.app.consensus.wait_applied(index).await.map_err(|_| Unavailable::Uncertain)?;
-    if let Some(waited) = local_outcome(call, lease, waiting.log_ms)? {
-        return Ok(waited);
+    tokio::select! {
+        // Both are cancel safe.
+        biased;
+        () = attachment.reported() => {}
+        applied = call.app.consensus.wait_applied(index) => {
+            // The lease is queued, even if this node has not applied the entry yet.
+            applied.map_err(|_| Unavailable::Uncertain)?;
+            if let Some(waited) = local_outcome(call, lease, waiting.log_ms)? {
+                return Ok(waited);
+            }
+        }
     }
-    match wait_for_outcome(call, attachment, limit).await {
+    match wait_for_outcome(call, &mut attachment, limit).await {
+        Some(WaitOutcome::Reported) => reported(call, &attachment, lease, waiting.log_ms),
         Some(WaitOutcome::Granted { log_ms }) => {
             granted(call, lease, waiting.log_ms, log_ms.saturating_sub(waiting.log_ms))
         }
@@ -67,7 +78,7 @@ pub(crate) async fn follow(
 ) -> Result<WaitResult, ApiError> {
     let lease = seen.id;
     let _place = acquire_permit(call).await?;
-    let attachment = call.app.consensus.register_waiter(lease);
+    let mut attachment = call.app.consensus.register_waiter(lease);
     let limit = Duration::from_millis(wait_ms);
     call.start_waiting(limit);
     // A read returns the lease's state even if the wait failed.
@@ -76,7 +87,8 @@ pub(crate) async fn follow(
         Ok(None) => {}
         Err(_) => return current_lease(call, lease),
     }
-    let granted = match wait_for_outcome(call, attachment, limit).await {
+    let granted = match wait_for_outcome(call, &mut attachment, limit).await {
+        Some(WaitOutcome::Reported) => reported(call, &attachment, lease, seen_ms).map(Some),
         Some(WaitOutcome::Granted { log_ms }) => {
             granted(call, lease, seen_ms, log_ms.saturating_sub(seen_ms)).map(Some)
         }
@@ -98,7 +110,11 @@ async fn acquire_permit(call: &Call) -> Result<TenantPermit, ApiError> {
 }
 
 /// Waits for the outcome of a queued lease. Returns `None` on timeout or shutdown.
-async fn wait_for_outcome(call: &Call, mut attachment: WaiterHandle, limit: Duration) -> Option<WaitOutcome> {
+async fn wait_for_outcome(
+    call: &Call,
+    attachment: &mut WaiterHandle,
+    limit: Duration,
+) -> Option<WaitOutcome> {
     let settled = tokio::select! {
         // Cancel safe: the outcome remains readable.
         settled = timeout(limit, attachment.settled()) => settled.ok(),
@@ -140,6 +156,20 @@ fn granted(call: &Call, lease: LeaseId, seen_ms: u64, waited_ms: u64) -> Result<
     }
     granted.lease.waited_ms = waited_ms;
     Ok(WaitResult { lease: signing::with_grant(call, grantable)?, index })
+}
+
+/// Like [`granted`], from the leader's report.
+fn reported(
+    call: &Call,
+    attachment: &WaiterHandle,
+    lease: LeaseId,
+    seen_ms: u64,
+) -> Result<WaitResult, ApiError> {
+    let GrantReport { mut granted, index, log_ms } =
+        *attachment.report().ok_or_else(|| still_queued_error(lease))?;
+    granted.lease.waited_ms = log_ms.saturating_sub(seen_ms);
+    granted.lease.expires_in_ms = granted.lease.expires_in_ms.saturating_sub(seen_ms.saturating_sub(log_ms));
+    Ok(WaitResult { lease: signing::with_grant(call, GrantInput { granted, wanted: Vec::new() })?, index })
 }
 
 fn current_lease(call: &Call, lease: LeaseId) -> Result<WaitResult, ApiError> {

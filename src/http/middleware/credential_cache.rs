@@ -1,7 +1,7 @@
-//! A cache of verified run credentials, which saves a 40 µs signature check per request.
+//! A cache of verified run credentials or grants, which saves a 40 µs signature check per request.
 //!
 //! Only the validity of the signature is cached, since it never changes. Every request still checks that the
-//! run is active.
+//! run or lease is active.
 use crate::http::app::ClusterIncarnation;
 use ringfence_protocol::RunId;
 use std::{
@@ -22,42 +22,45 @@ pub(crate) struct VerifiedCredential {
 /// Verified credentials, keyed by SHA-256 hash. Holds at most `capacity` entries and evicts the least
 /// recently used half when full.
 #[derive(Debug)]
-pub(crate) struct CredentialCache {
-    generations: Mutex<Generations>,
+pub(crate) struct CredentialCache<T> {
+    generations: Mutex<Generations<T>>,
     generation_capacity: usize,
 }
 
-#[derive(Debug, Default)]
-struct Generations {
-    young: HashMap<[u8; 32], VerifiedCredential>,
-    old: HashMap<[u8; 32], VerifiedCredential>,
+#[derive(Debug)]
+struct Generations<T> {
+    young: HashMap<[u8; 32], T>,
+    old: HashMap<[u8; 32], T>,
 }
 
-impl CredentialCache {
+impl<T: Clone> CredentialCache<T> {
     pub(crate) fn new(capacity: usize) -> Self {
-        Self { generations: Mutex::default(), generation_capacity: (capacity / 2).max(1) }
+        Self {
+            generations: Mutex::new(Generations { young: HashMap::new(), old: HashMap::new() }),
+            generation_capacity: (capacity / 2).max(1),
+        }
     }
 
     /// Looks up a verified credential by its hash.
-    pub(crate) fn get(&self, hash: &[u8; 32]) -> Option<VerifiedCredential> {
+    pub(crate) fn get(&self, hash: &[u8; 32]) -> Option<T> {
         let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(checked) = generations.young.get(hash) {
-            return Some(*checked);
+            return Some(checked.clone());
         }
         let checked = generations.old.remove(hash)?;
-        generations.insert(*hash, checked, self.generation_capacity);
+        generations.insert(*hash, checked.clone(), self.generation_capacity);
         Some(checked)
     }
 
     /// Caches a credential whose signature is valid.
-    pub(crate) fn insert(&self, hash: [u8; 32], checked: VerifiedCredential) {
+    pub(crate) fn insert(&self, hash: [u8; 32], checked: T) {
         let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
         generations.insert(hash, checked, self.generation_capacity);
     }
 }
 
-impl Generations {
-    fn insert(&mut self, hash: [u8; 32], checked: VerifiedCredential, capacity: usize) {
+impl<T> Generations<T> {
+    fn insert(&mut self, hash: [u8; 32], checked: T, capacity: usize) {
         if self.young.len() >= capacity {
             self.old = mem::take(&mut self.young);
         }

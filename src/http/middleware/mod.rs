@@ -26,7 +26,6 @@ use axum::{
         header::{CACHE_CONTROL, CONNECTION, CONTENT_LENGTH},
         request::Parts,
     },
-    middleware::Next,
     response::{IntoResponse, Response},
 };
 use futures_util::FutureExt;
@@ -132,7 +131,7 @@ impl RequestMetadata {
 }
 
 /// Handles a request from admission to response.
-pub(crate) async fn handle_request(endpoint: Arc<Endpoint>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn handle_request(endpoint: Arc<Endpoint>, mut request: Request) -> Response {
     let (app, started) = (&*endpoint.app, clock::monotonic());
     // No route has more than one parameter.
     let parameters = request.extract_parts::<RawPathParams>().await;
@@ -157,7 +156,8 @@ pub(crate) async fn handle_request(endpoint: Arc<Endpoint>, mut request: Request
             return failure.into_response();
         }
         request.extensions_mut().insert(Arc::clone(&entry));
-        next.run(request).await
+        let Ok(response) = endpoint.call(request).await;
+        response
     });
     let mut response = with_deadline(work, &entry.progress).await;
     drop(entry.progress.slot().take());
@@ -292,7 +292,7 @@ fn request_id(headers: &HeaderMap) -> String {
     let usable = |id: &&str| {
         (1..=MAX_REQUEST_ID).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic())
     };
-    theirs.filter(usable).map_or_else(|| format!("req_{:032x}", ids::ulid_bits()), str::to_owned)
+    theirs.filter(usable).map_or_else(|| ids::hex_id("req_"), str::to_owned)
 }
 
 /// Returns the client's `traceparent` if it is well formed. The value is logged and echoed in the response.

@@ -89,6 +89,10 @@ impl LocalIdentity {
         self.local.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    pub(crate) fn node(&self) -> u64 {
+        self.local.read().unwrap_or_else(PoisonError::into_inner).node
+    }
+
     pub(crate) fn set(&self, local: NodeInfo) {
         *self.local.write().unwrap_or_else(PoisonError::into_inner) = local;
     }

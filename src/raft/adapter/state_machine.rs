@@ -127,7 +127,14 @@ impl Replica {
         self.content().membership.clone()
     }
 
-    pub(crate) fn apply(&self, entry: Entry) -> io::Result<Applied> {
+    /// Wakes the tasks that wait for the applied position. Doing so once for many entries saves work.
+    fn flush(&self) {
+        self.feed.flush();
+        self.position.send_if_modified(|_| true);
+    }
+
+    /// Applies an entry. [`Self::flush`] must follow before this task blocks.
+    fn apply(&self, entry: Entry) -> io::Result<Applied> {
         let log_id = entry.log_id;
         let mut content = self.content.write().unwrap_or_else(PoisonError::into_inner);
         let term = *log_id.committed_leader_id();
@@ -146,11 +153,15 @@ impl Replica {
         if gave.as_ref().is_some_and(|gave| gave.compares) {
             self.compared.put(content.clone());
         }
-        drop(content);
         let (reply, caused) = gave.map_or_else(Default::default, |gave| (Some(gave.reply), gave.caused));
+        self.feed.grant_reports.publish(&content.state, log_id.index, &caused.events);
+        drop(content);
         telemetry::events(term, &caused.events);
         self.feed.publish(log_id.index, log_ms, caused);
-        self.position.send_replace(Position { index: log_id.index, term });
+        self.position.send_if_modified(|position| {
+            *position = Position { index: log_id.index, term };
+            false
+        });
         Ok(Applied { index: log_id.index, reply })
     }
 }
@@ -397,7 +408,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            if let Some(journals) = self.journals() {
+            if let Some(journals) = self.journals().filter(|journals| !journals.have_capacity()) {
+                self.replica.flush();
                 journals.wait_for_capacity().await?;
             }
             let applied = Stage::Apply.timed(|| self.replica.apply(entry))?;
@@ -405,6 +417,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 responder.send(applied);
             }
         }
+        self.replica.flush();
         Ok(())
     }
 

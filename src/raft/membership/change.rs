@@ -235,7 +235,7 @@ impl MembershipManager {
         if votes {
             self.expect_majority_without(id, &voters).await?;
         }
-        if id == self.shared.myself.get().node {
+        if id == self.shared.myself.node() {
             return self.step_down_for_removal(id).await;
         }
         self.retire(id).await?;
@@ -288,7 +288,7 @@ impl MembershipManager {
     }
 
     async fn make_leader(&self, id: u64) -> Result<ChangeProgress, MembersError> {
-        if id == self.shared.myself.get().node {
+        if id == self.shared.myself.node() {
             return Ok(self.change_progress(id, true));
         }
         if self.shared.member(id).is_none() {

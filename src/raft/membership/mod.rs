@@ -8,6 +8,7 @@
 //! added again.
 pub(crate) mod bootstrap;
 mod change;
+pub(crate) mod failover;
 mod formation;
 pub(crate) mod leader_transfer;
 #[cfg(test)]
@@ -180,7 +181,7 @@ impl Consensus {
     async fn change_once(&self, change: MemberChange) -> Result<ChangeProgress, MembersError> {
         let shared = self.shared();
         let leader = shared.leadership().leader.ok_or(Unavailable::NoLeader)?;
-        if leader == shared.myself.get().node {
+        if leader == shared.myself.node() {
             return self.changes().execute(change).await;
         }
         match self.forward(leader, ForwardRequest::Members(change)).await? {
@@ -189,6 +190,7 @@ impl Consensus {
             | ForwardResponse::ReadPoint(_)
             | ForwardResponse::Described(_)
             | ForwardResponse::Health(_)
+            | ForwardResponse::Granted(_)
             | ForwardResponse::Journal(_) => Err(Unavailable::Uncertain.into()),
         }
     }

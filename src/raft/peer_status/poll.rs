@@ -62,7 +62,7 @@ async fn poll_all(shared: &Shared, connections: &mut BTreeMap<u64, Connection>) 
                 shared.survey.record_status(node, said);
             }
             Err(PeerError::Refused { refusal, .. })
-                if refusal == (HelloRefusal::Removed { node: shared.myself.get().node }) =>
+                if refusal == (HelloRefusal::Removed { node: shared.myself.node() }) =>
             {
                 shared.myself.set_removed();
             }
@@ -107,6 +107,7 @@ pub(super) async fn poll_peer(
         | ForwardResponse::ReadPoint(_)
         | ForwardResponse::Members(_)
         | ForwardResponse::Health(_)
+        | ForwardResponse::Granted(_)
         | ForwardResponse::Journal(_) => Err(PeerError::Broken {
             address: connection.address,
             source: std::io::ErrorKind::InvalidData.into(),
@@ -116,7 +117,7 @@ pub(super) async fn poll_peer(
 
 /// Returns all members except this node.
 pub(crate) fn others(shared: &Shared) -> BTreeMap<u64, Member> {
-    let me = shared.myself.get().node;
+    let me = shared.myself.node();
     let server = shared.server.borrow_watched();
     let members = server.membership_config.nodes().filter(|(id, _)| **id != me);
     members.map(|(id, member)| (*id, member.clone())).collect()
@@ -128,7 +129,7 @@ fn voters(shared: &Shared) -> Vec<u64> {
 
 fn choose_key(shared: &Shared) {
     let survey = &shared.survey;
-    let me = shared.myself.get().node;
+    let me = shared.myself.node();
     let others: Vec<u64> = voters(shared).into_iter().filter(|voter| *voter != me).collect();
     let common = verdict::signing_key(&survey.kids, &others, &survey.latest_reports());
     metrics::gauge!("ringfence_signing_key_common").set(if common.is_some() { 1.0 } else { 0.0 });
@@ -147,7 +148,7 @@ fn choose_key(shared: &Shared) {
 /// Returns the state divergence that requires this node to stop, if any.
 fn detect_divergence(shared: &Shared) -> Option<DivergenceMarker> {
     let survey = &shared.survey;
-    let (me, voters) = (shared.myself.get().node, voters(shared));
+    let (me, voters) = (shared.myself.node(), voters(shared));
     let mine = survey.describe().digests;
     match verdict::compare_states(me, &mine, &voters, &survey.fresh_reports()) {
         Verdict::Fine => None,

@@ -1,5 +1,5 @@
 //! Delivers the effects of applied entries to local waiters, the event history and the journals.
-use super::{history::History, waiters::WaiterRegistry};
+use super::{grant_reports::GrantReports, history::History, waiters::WaiterRegistry};
 use crate::{
     audit::{AppliedEntry, ArchiveBatch, AuditOutcome},
     raft::recovery::journal_transfer::Journals,
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ringfence_audit::Origin;
 use ringfence_core::{Event, Identity, RetentionClasses};
 use ringfence_protocol::Timestamp;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// The consumers of applied entries.
 ///
@@ -17,7 +17,10 @@ use std::sync::{Arc, OnceLock};
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
     pub(crate) waits: Arc<WaiterRegistry>,
+    pub(crate) grant_reports: GrantReports,
     pub(crate) history: Arc<History>,
+    /// The last entry's empty archive batch. It only advances the archive's position, so a later one replaces it.
+    archive_position: Mutex<Option<ArchiveBatch>>,
     pub(crate) revocations: super::revocations::Revocations,
     /// Unset while the state is loaded only for a restore.
     pub(crate) journals: OnceLock<Journals>,
@@ -58,14 +61,32 @@ impl Feed {
                 // The archive starts empty, so there is no need to wait for durability.
                 drop(archive.journal().prepare_snapshot_install(origin, 0));
             }
-            archive.journal().archive(ArchiveBatch { log_index: index, operations: archived, forgotten });
+            let batch = ArchiveBatch { log_index: index, operations: archived, forgotten };
+            *self.archive_position() = if batch.operations.is_empty() {
+                Some(batch)
+            } else {
+                archive.journal().archive(batch);
+                None
+            };
         }
         self.history.record(index, at, events);
+    }
+
+    /// Delivers what [`Self::publish`] has deferred to the end of a run of entries.
+    pub(crate) fn flush(&self) {
+        if let (Some(journals), Some(batch)) = (self.journals.get(), self.archive_position().take()) {
+            journals.archive.journal().archive(batch);
+        }
+    }
+
+    fn archive_position(&self) -> MutexGuard<'_, Option<ArchiveBatch>> {
+        self.archive_position.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Resets consumers after installing a snapshot at `index`. The skipped entries were never published.
     pub(crate) fn reset(&self, index: u64) {
         self.waits.request_recheck();
+        self.grant_reports.reset();
         self.history.reset(index);
     }
 }

@@ -4,12 +4,14 @@
 //! There is no general linger timer. Only acquire requests that would join the wait queue anyway are delayed,
 //! to share a batch with the release that is likely to follow. Proposed alone, they would delay that release
 //! and thus every waiter.
+use super::batching::gather;
 use crate::{
     clock,
     raft::{
         Unavailable,
         adapter::types::{Applied, Payload},
         shared::Shared,
+        transport::server::{FollowUp, ResponseSlot},
     },
     stages::Stage,
     tasks::{ExitPolicy, Tasks},
@@ -17,7 +19,8 @@ use crate::{
 use bytes::Bytes;
 use futures_util::StreamExt;
 use openraft::errors::ClientWriteError;
-use ringfence_core::{Command, RequestKind, command::Request};
+use ringfence_core::{Command, Reply, RequestKind, Success, command::Request};
+use ringfence_protocol::LeaseId;
 use std::{
     convert::Infallible,
     io,
@@ -51,7 +54,23 @@ pub(crate) struct Proposal {
     request: Request,
     /// When the request was queued.
     since: Instant,
-    answer: oneshot::Sender<Result<Applied, Unavailable>>,
+    answer: Responder,
+}
+
+/// The receiver of a proposal's outcome.
+enum Responder {
+    Local(oneshot::Sender<Result<Applied, Unavailable>>),
+    Peer(ResponseSlot),
+}
+
+impl Responder {
+    fn reject(self, reason: Unavailable) {
+        match self {
+            // The caller may have timed out.
+            Self::Local(sender) => drop(sender.send(Err(reason))),
+            Self::Peer(slot) => drop(slot.send(Err(reason))),
+        }
+    }
 }
 
 /// The sending half of the proposal queue.
@@ -70,14 +89,24 @@ impl Proposals {
     /// Appends a request to the log, if this node is the leader, and waits for its result.
     pub(crate) async fn propose(&self, request: Request) -> Result<Applied, Unavailable> {
         let (answer, answered) = oneshot::channel();
-        self.queue.try_send(Proposal { request, since: clock::monotonic(), answer }).map_err(|error| {
-            match error {
-                mpsc::error::TrySendError::Full(_) => Unavailable::Overloaded,
-                mpsc::error::TrySendError::Closed(_) => Unavailable::ShuttingDown,
-            }
-        })?;
+        self.enqueue(request, Responder::Local(answer));
         // If the batch was dropped, the outcome is unknown.
         answered.await.unwrap_or(Err(Unavailable::Uncertain))
+    }
+
+    /// Like [`Self::propose`], for a request that a follower has forwarded.
+    pub(crate) fn propose_for_peer(&self, request: Request, response: ResponseSlot) {
+        self.enqueue(request, Responder::Peer(response));
+    }
+
+    fn enqueue(&self, request: Request, answer: Responder) {
+        match self.queue.try_send(Proposal { request, since: clock::monotonic(), answer }) {
+            Ok(()) => {}
+            Err(mpsc::error::TrySendError::Full(proposal)) => proposal.answer.reject(Unavailable::Overloaded),
+            Err(mpsc::error::TrySendError::Closed(proposal)) => {
+                proposal.answer.reject(Unavailable::ShuttingDown);
+            }
+        }
     }
 }
 
@@ -93,13 +122,7 @@ pub(crate) async fn run(shared: Arc<Shared>, mut waiting: mpsc::Receiver<Proposa
             // Cancel safe: `recv` removes a request only when it returns it.
             batch.extend(timeout(ACQUIRE_LINGER, waiting.recv()).await.ok().flatten());
         }
-        // Yield once, so that ready tasks can add their requests to this batch.
-        tokio::task::yield_now().await;
-        while batch.len() < MAX_BATCH
-            && let Ok(next) = waiting.try_recv()
-        {
-            batch.push(next);
-        }
+        gather(&mut waiting, &mut batch, MAX_BATCH).await;
         // A request is reported as not applied only if it never will be, even if its caller stopped waiting.
         let (batch_guard, decided) = oneshot::channel();
         last = Some(decided);
@@ -144,16 +167,22 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
     let proposed = clock::monotonic();
     match shared.raft.client_write_many(payloads).await {
         Ok(outcomes) => {
+            let replica = Arc::clone(&shared.replica);
+            let subscribe = move |lease, follower| {
+                replica.read(|state, index| {
+                    replica.feed().grant_reports.subscribe(state, index, lease, follower);
+                });
+            };
             tasks.spawn(
                 "outcomes",
                 ExitPolicy::Fine,
-                deliver_outcomes(outcomes, proposed, waiting, batch_guard),
+                deliver_outcomes(outcomes, proposed, waiting, batch_guard, subscribe),
             );
         }
         Err(error) => {
             tracing::error!(%error, "failed to append to the log because raft has stopped");
             for answer in waiting {
-                answer.send(Err(Unavailable::ShuttingDown)).ok();
+                answer.reject(Unavailable::ShuttingDown);
             }
         }
     }
@@ -176,7 +205,7 @@ async fn skip_lost_fences(shared: &Shared) -> io::Result<()> {
 
 fn refuse(batch: &mut Vec<Proposal>, why: Unavailable) {
     for proposal in batch.drain(..) {
-        proposal.answer.send(Err(why)).ok();
+        proposal.answer.reject(why);
     }
 }
 
@@ -191,7 +220,7 @@ fn refuse_clients(batch: &mut Vec<Proposal>, refused: impl Fn(&RequestKind) -> b
             || matches!(request, Request::Denied(_) | Request::DeniedApproval(..))
     };
     for proposal in batch.extract_if(.., |proposal| refused(&proposal.request)) {
-        proposal.answer.send(Err(Unavailable::StorageFull)).ok();
+        proposal.answer.reject(Unavailable::StorageFull);
     }
 }
 
@@ -203,19 +232,20 @@ type Outcomes = futures_util::stream::BoxStream<
     >,
 >;
 
+/// Delivers the outcomes of a batch. Followers get theirs first and in one write, so that they work in parallel with
+/// this node. `subscribe` is called for each queued lease whose grant a follower wants reported.
 async fn deliver_outcomes(
     outcomes: Outcomes,
     proposed: Instant,
-    waiting: Vec<oneshot::Sender<Result<Applied, Unavailable>>>,
+    waiting: Vec<Responder>,
     batch_guard: InFlightGuard,
+    subscribe: impl Fn(LeaseId, FollowUp),
 ) {
     // The stream ends early if Raft stops, but is still polled once per remaining caller.
     let mut outcomes = outcomes.fuse();
     let mut batch_guard = Some(batch_guard);
-    for (told, response) in waiting.into_iter().enumerate() {
-        if told > 0 && told.is_multiple_of(RESULTS_PER_YIELD) {
-            tokio::task::yield_now().await;
-        }
+    let mut local = Vec::new();
+    for responder in waiting {
         let outcome = match outcomes.next().await {
             Some(Ok(Ok(written))) => Ok(written.response),
             // Not appended to the log.
@@ -231,9 +261,29 @@ async fn deliver_outcomes(
         };
         drop(batch_guard.take());
         Stage::Log.record_since(proposed);
-        // The caller may have timed out.
-        response.send(outcome).ok();
+        match responder {
+            Responder::Local(sender) => local.push((sender, outcome)),
+            Responder::Peer(slot) => {
+                if let (Some(lease), Some(follower)) = (queued_lease(&outcome), slot.send(outcome)) {
+                    subscribe(lease, follower);
+                }
+            }
+        }
     }
+    for (delivered, (sender, outcome)) in local.into_iter().enumerate() {
+        if delivered > 0 && delivered.is_multiple_of(RESULTS_PER_YIELD) {
+            tokio::task::yield_now().await;
+        }
+        // The caller may have timed out.
+        sender.send(outcome).ok();
+    }
+}
+
+fn queued_lease(outcome: &Result<Applied, Unavailable>) -> Option<LeaseId> {
+    let Ok(Applied { reply: Some(Ok(Success { reply: Reply::Waiting(waiting), .. })), .. }) = outcome else {
+        return None;
+    };
+    Some(waiting.lease.id)
 }
 
 #[cfg(test)]
@@ -241,18 +291,24 @@ mod tests {
     use super::*;
     use openraft::errors::Fatal;
 
+    fn local() -> (Responder, oneshot::Receiver<Result<Applied, Unavailable>>) {
+        let (sender, receiver) = oneshot::channel();
+        (Responder::Local(sender), receiver)
+    }
+
     #[tokio::test]
     async fn next_batch_can_start_before_all_results_are_delivered() {
-        let (waiting, mut responses): (Vec<_>, Vec<_>) =
-            (0..=RESULTS_PER_YIELD).map(|_| oneshot::channel()).unzip();
+        let (waiting, mut responses): (Vec<_>, Vec<_>) = (0..=RESULTS_PER_YIELD).map(|_| local()).unzip();
         let (batch_guard, decided) = oneshot::channel();
         let next = async {
             decided.await.unwrap_err();
             responses.iter_mut().filter_map(|response| response.try_recv().ok()).count()
         };
         let outcomes = futures_util::stream::empty().boxed();
-        let ((), told) =
-            tokio::join!(deliver_outcomes(outcomes, clock::monotonic(), waiting, batch_guard), next);
+        let ((), told) = tokio::join!(
+            deliver_outcomes(outcomes, clock::monotonic(), waiting, batch_guard, |_, _| ()),
+            next
+        );
         assert_eq!(told, RESULTS_PER_YIELD);
     }
 
@@ -262,8 +318,8 @@ mod tests {
         let stopped = futures_util::stream::unfold(Some(()), |state| async move {
             state.map(|()| (Err(Fatal::Stopped), None))
         });
-        let (waiting, responses): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
-        deliver_outcomes(stopped.boxed(), clock::monotonic(), waiting, oneshot::channel().0).await;
+        let (waiting, responses): (Vec<_>, Vec<_>) = (0..3).map(|_| local()).unzip();
+        deliver_outcomes(stopped.boxed(), clock::monotonic(), waiting, oneshot::channel().0, |_, _| ()).await;
         for answer in responses {
             assert!(matches!(answer.await, Ok(Err(Unavailable::Uncertain))));
         }

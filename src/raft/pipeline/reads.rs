@@ -1,7 +1,8 @@
 //! The read barrier: one confirmation of leadership serves all reads that arrived before it began.
+use super::batching::gather;
 use crate::{
     clock,
-    raft::{ReadPoint, Unavailable, shared::Shared},
+    raft::{Consensus, ReadPoint, Unavailable, shared::Shared},
 };
 use openraft::raft::ReadPolicy;
 use std::{sync::Arc, time::Duration};
@@ -45,15 +46,25 @@ impl Reads {
     }
 }
 
-/// Confirms batches of reads until the node stops.
-pub(crate) async fn run(shared: Arc<Shared>, mut waiting: mpsc::Receiver<Waiter>) {
+/// Confirms batches of reads as the leader until the node stops.
+pub(crate) async fn run(shared: Arc<Shared>, waiting: mpsc::Receiver<Waiter>) {
+    serve(waiting, || confirm(&shared)).await;
+}
+
+/// Has the leader confirm batches of reads until the node stops.
+pub(crate) async fn forward(consensus: Consensus, waiting: mpsc::Receiver<Waiter>) {
+    serve(waiting, || consensus.forward_read()).await;
+}
+
+/// Calls `confirm` once for each batch, after its last read has arrived.
+async fn serve<F: Future<Output = Result<ReadPoint, Unavailable>>>(
+    mut waiting: mpsc::Receiver<Waiter>,
+    confirm: impl Fn() -> F,
+) {
     let mut batch = Vec::new();
     while waiting.recv_many(&mut batch, QUEUE_CAPACITY).await > 0 {
-        tokio::task::yield_now().await;
-        while let Ok(next) = waiting.try_recv() {
-            batch.push(next);
-        }
-        let point = timeout(CONFIRM_TIMEOUT, confirm(&shared)).await.unwrap_or(Err(Unavailable::NoLeader));
+        gather(&mut waiting, &mut batch, QUEUE_CAPACITY).await;
+        let point = timeout(CONFIRM_TIMEOUT, confirm()).await.unwrap_or(Err(Unavailable::NoLeader));
         notify_readers(&mut batch, point).await;
     }
 }
@@ -83,6 +94,28 @@ async fn confirm(shared: &Shared) -> Result<ReadPoint, Unavailable> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn read_that_arrives_during_a_confirmation_waits_for_the_next() {
+        let ((reads, waiting), rounds) = (Reads::channel(), std::cell::Cell::new(0));
+        let (started, finish) = (tokio::sync::Notify::new(), tokio::sync::Semaphore::new(0));
+        let confirm = || async {
+            rounds.set(rounds.get() + 1);
+            started.notify_one();
+            drop(finish.acquire().await);
+            Ok(ReadPoint { index: rounds.get(), log_ms: 0 })
+        };
+        let late = async {
+            started.notified().await;
+            tokio::join!(biased; reads.confirm(), async { finish.add_permits(1) }).0
+        };
+        tokio::select! {
+            points = async { tokio::join!(reads.confirm(), reads.confirm(), late) } => {
+                assert_eq!(<[_; 3]>::from(points).map(|point| point.unwrap().index), [1, 1, 2]);
+            }
+            () = serve(waiting, confirm) => unreachable!("the queue is open"),
+        }
+    }
 
     #[tokio::test]
     async fn first_reads_complete_before_the_last_are_released() {

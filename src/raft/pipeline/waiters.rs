@@ -6,7 +6,7 @@
 //! or a failed node therefore leaves no waiter that would be granted a lease without knowing it.
 use crate::{
     clock,
-    raft::{Consensus, Unavailable, adapter::watch},
+    raft::{Consensus, GrantReport, Unavailable, adapter::watch},
 };
 use ringfence_core::{Event, Now};
 use ringfence_protocol::LeaseId;
@@ -34,6 +34,8 @@ pub enum WaitOutcome {
         /// The log time of the grant.
         log_ms: u64,
     },
+    /// The leader has reported the grant, which this node has not applied yet.
+    Reported,
     /// The lease left the queue without a grant, or its outcome is unknown. The caller must reread the state.
     Recheck,
     /// This node can no longer replicate keepalives for its waiters.
@@ -44,6 +46,7 @@ pub enum WaitOutcome {
 struct WaiterSlot {
     attached: usize,
     settled: watch::Sender<Option<WaitOutcome>>,
+    report: Option<Box<GrantReport>>,
 }
 
 /// The registry of local waiters, by lease.
@@ -71,9 +74,11 @@ impl WaiterRegistry {
 
     pub(crate) fn register(self: &Arc<Self>, lease: LeaseId) -> WaiterHandle {
         let mut seats = self.slots();
-        let seat = seats
-            .entry(lease)
-            .or_insert_with(|| WaiterSlot { attached: 0, settled: watch::Sender::new(None) });
+        let seat = seats.entry(lease).or_insert_with(|| WaiterSlot {
+            attached: 0,
+            settled: watch::Sender::new(None),
+            report: None,
+        });
         seat.attached += 1;
         let settled = seat.settled.subscribe();
         drop(seats);
@@ -99,6 +104,16 @@ impl WaiterRegistry {
     fn notify_lease(&self, lease: LeaseId, settled: WaitOutcome) {
         if let Some(seat) = self.slots().get(&lease) {
             seat.settled.send_replace(Some(settled));
+        }
+    }
+
+    /// Wakes the waiters of a lease whose grant the leader has reported, unless they have an outcome already.
+    pub(crate) fn notify_report(&self, report: Box<GrantReport>) {
+        if let Some(slot) = self.slots().get_mut(&report.granted.lease.id)
+            && slot.settled.borrow().is_none()
+        {
+            slot.report = Some(report);
+            slot.settled.send_replace(Some(WaitOutcome::Reported));
         }
     }
 
@@ -140,6 +155,16 @@ impl WaiterHandle {
     /// disconnect.
     pub fn mark_responded(&mut self) {
         self.is_answered = true;
+    }
+
+    /// Returns the leader's report after [`WaitOutcome::Reported`].
+    pub(crate) fn report(&self) -> Option<Box<GrantReport>> {
+        self.waits.slots().get(&self.lease)?.report.clone()
+    }
+
+    /// Waits until the leader reports the grant, which may never happen.
+    pub(crate) async fn reported(&mut self) {
+        self.settled.wait_for(|outcome| *outcome == Some(WaitOutcome::Reported)).await.ok();
     }
 
     /// Waits until the lease is granted or the wait otherwise ends.

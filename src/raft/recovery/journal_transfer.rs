@@ -106,6 +106,11 @@ impl Journals {
         self.archive.journal().wait_for_capacity().await
     }
 
+    /// Returns whether [`Self::wait_for_capacity`] is certain to succeed at once.
+    pub(crate) fn have_capacity(&self) -> bool {
+        self.all().into_iter().all(Journal::has_capacity)
+    }
+
     /// See [`Journal::sync_for_snapshot`].
     pub(crate) fn request_sync(&self) -> SyncReceivers {
         self.all().map(Journal::sync_for_snapshot)

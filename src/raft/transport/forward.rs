@@ -7,7 +7,10 @@ use super::{
     socket::PeerTransport,
 };
 use crate::{
-    raft::Unavailable,
+    raft::{
+        Unavailable,
+        pipeline::{batching::gather, waiters::WaiterRegistry},
+    },
     tasks::{ExitPolicy, Tasks},
 };
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
@@ -18,6 +21,8 @@ use tokio::{
 
 /// Capacity of the send queue. Further requests are rejected as overloaded.
 const QUEUE_CAPACITY: usize = 4096;
+/// Maximum number of requests per write.
+const MAX_BATCH: usize = 256;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct PendingRequest {
@@ -29,6 +34,8 @@ struct PendingRequest {
 pub(crate) struct Forwarder {
     tasks: Tasks,
     transport: PeerTransport,
+    /// The receiver of the grants that the leader reports.
+    waiters: Arc<WaiterRegistry>,
     current: Mutex<LeaderConnection>,
 }
 
@@ -43,8 +50,8 @@ enum LeaderConnection {
 }
 
 impl Forwarder {
-    pub(crate) fn new(tasks: Tasks, transport: PeerTransport) -> Arc<Self> {
-        Arc::new(Self { tasks, transport, current: Mutex::default() })
+    pub(crate) fn new(tasks: Tasks, transport: PeerTransport, waiters: Arc<WaiterRegistry>) -> Arc<Self> {
+        Arc::new(Self { tasks, transport, waiters, current: Mutex::default() })
     }
 
     /// Sends a request to the leader at `address`. The caller must enforce a deadline.
@@ -79,7 +86,8 @@ impl Forwarder {
         {
             return Ok(queue.clone());
         }
-        let opened = Connection::open(&self.transport, address, &hello(), CONNECT_TIMEOUT).await;
+        // Boxed to keep the future of every forwarded request small.
+        let opened = Box::pin(Connection::open(&self.transport, address, &hello(), CONNECT_TIMEOUT)).await;
         let (connection, _) = match opened {
             Ok(opened) => opened,
             Err(error) => {
@@ -91,7 +99,11 @@ impl Forwarder {
             }
         };
         let (queue, questions) = mpsc::channel(QUEUE_CAPACITY);
-        self.tasks.spawn("forward", ExitPolicy::Fine, drive_connection(connection, questions));
+        self.tasks.spawn(
+            "forward",
+            ExitPolicy::Fine,
+            drive_connection(connection, questions, Arc::clone(&self.waiters)),
+        );
         *current = LeaderConnection::Open(address.to_owned(), queue.clone());
         Ok(queue)
     }
@@ -99,9 +111,13 @@ impl Forwarder {
 
 /// Sends requests and dispatches responses until the connection closes. Pending callers then see their
 /// channels close.
-async fn drive_connection(connection: Connection, mut questions: mpsc::Receiver<PendingRequest>) {
+async fn drive_connection(
+    connection: Connection,
+    mut questions: mpsc::Receiver<PendingRequest>,
+    waiters: Arc<WaiterRegistry>,
+) {
     let address = connection.address.clone();
-    if let Err(source) = multiplex(connection, &mut questions).await {
+    if let Err(source) = multiplex(connection, &mut questions, &waiters).await {
         let error = PeerError::Broken { address, source };
         tracing::warn!(%error, "lost the forwarding connection to the leader");
     }
@@ -110,6 +126,7 @@ async fn drive_connection(connection: Connection, mut questions: mpsc::Receiver<
 async fn multiplex(
     mut connection: Connection,
     questions: &mut mpsc::Receiver<PendingRequest>,
+    waiters: &WaiterRegistry,
 ) -> io::Result<()> {
     let mut waiting: HashMap<u64, oneshot::Sender<ForwardResponse>> = HashMap::new();
     let mut next_id = 0_u64;
@@ -121,11 +138,13 @@ async fn multiplex(
     tokio::pin!(read);
     loop {
         tokio::select! {
-            // Poll responses first. They cannot outnumber requests, so neither branch starves.
+            // Poll responses first. A request has at most two, so neither branch starves.
             biased;
             // Cancel safe: `recv` takes nothing unless it returns.
             Some(Envelope { id, body }) = incoming.recv() => {
-                if let Some(answer) = waiting.remove(&id) {
+                if let ForwardResponse::Granted(report) = body {
+                    waiters.notify_report(report);
+                } else if let Some(answer) = waiting.remove(&id) {
                     // The caller may have timed out, in which case it treats the outcome as unknown.
                     answer.send(body).ok();
                 }
@@ -133,10 +152,11 @@ async fn multiplex(
             // Every iteration polls the same future, so partial reads are not lost.
             result = &mut read => return result,
             // Cancel safe: `recv_many` takes nothing unless it returns.
-            count = questions.recv_many(&mut batch, 256) => {
+            count = questions.recv_many(&mut batch, MAX_BATCH) => {
                 if count == 0 {
                     return Ok(());
                 }
+                gather(questions, &mut batch, MAX_BATCH).await;
                 out.clear();
                 for PendingRequest { call, answer } in batch.drain(..) {
                     frame::push(&mut out, &Envelope { id: next_id, body: call })?;
@@ -208,7 +228,8 @@ mod tests {
     async fn unreachable_leader_is_logged_once() {
         let warnings = Warnings::default();
         let _listening = tracing::subscriber::set_default(registry().with(warnings.clone()));
-        let forwarder = Forwarder::new(Tasks::new(CancellationToken::new()), PeerTransport::Plain);
+        let forwarder =
+            Forwarder::new(Tasks::new(CancellationToken::new()), PeerTransport::Plain, Arc::default());
         for (leader, told) in [(nowhere().await, 1), (nowhere().await, 2)] {
             for _ in 0..50 {
                 let refused = forwarder.send_request(&leader, hello, ForwardRequest::ReadPoint).await;

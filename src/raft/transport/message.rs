@@ -3,7 +3,7 @@ use super::rpc::{AppendRequest, AppendResponse, TransferError, TransferRequest, 
 use crate::{
     audit::JournalChunk,
     raft::{
-        ChangeProgress, MemberChange, MembersError, ReadPoint, Unavailable,
+        ChangeProgress, GrantReport, MemberChange, MembersError, ReadPoint, Unavailable,
         adapter::{
             format,
             types::{Applied, LogId, StoredMembership, Vote},
@@ -69,6 +69,9 @@ pub(crate) enum ForwardRequest {
     },
     /// Sent only to a peer that supports [`CONSOLE`](ringfence_core::level::CONSOLE).
     Health,
+    /// Like `Propose`, for an acquire request. If it is queued, [`ForwardResponse::Granted`] may follow the response.
+    /// Sent only from level [`CONSOLE`](ringfence_core::level::CONSOLE).
+    ProposeAndReport(Box<Request>),
 }
 
 /// The response to a forwarded request or peer query.
@@ -82,6 +85,8 @@ pub(crate) enum ForwardResponse {
     Journal(Option<JournalChunk>),
     /// A health report in JSON, so that it can gain fields without a new protocol version.
     Health(String),
+    /// A second message for [`ForwardRequest::ProposeAndReport`].
+    Granted(Box<GrantReport>),
 }
 
 /// A message on a multiplexed connection. A response carries the ID of its request.

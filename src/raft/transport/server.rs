@@ -6,9 +6,11 @@ use super::{
     socket::PeerTransport,
 };
 use crate::{
+    raft::{GrantReport, Unavailable, adapter::types::Applied},
     tasks::{ExitPolicy, Tasks},
     tls::Stream,
 };
+use ringfence_core::Request;
 use std::{future::Future, io, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncWriteExt, BufReader, ReadHalf, WriteHalf, split},
@@ -32,8 +34,58 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     fn admit(&self, hello: &Hello) -> impl Future<Output = io::Result<Admission>> + Send;
     /// Handles a Raft RPC. `parts` holds the snapshot chunks received so far on this connection.
     fn raft(&self, call: RaftRequest, parts: &mut Vec<u8>) -> impl Future<Output = RaftResponse> + Send;
-    /// Handles a forwarded request.
+    /// Notes that a Raft connection from `node` has closed.
+    fn disconnected(&self, node: u64);
+    /// Queues a forwarded write. Unlike other requests, it needs no task of its own.
+    fn propose(&self, request: Request, response: ResponseSlot);
+    /// Handles any other forwarded request.
     fn forward(&self, call: ForwardRequest) -> impl Future<Output = ForwardResponse> + Send;
+}
+
+/// The reserved place for the response to a forwarded write. Dropping it reports an unknown outcome.
+#[derive(Debug)]
+pub(crate) struct ResponseSlot {
+    id: u64,
+    permit: Option<mpsc::OwnedPermit<Envelope<ForwardResponse>>>,
+    wants_follow_up: bool,
+}
+
+impl ResponseSlot {
+    /// Sends the response, and returns the means to report a grant if the peer asked for that.
+    pub(crate) fn send(mut self, outcome: Result<Applied, Unavailable>) -> Option<FollowUp> {
+        let connection = self.fill(outcome)?;
+        self.wants_follow_up.then_some(FollowUp { id: self.id, connection })
+    }
+
+    fn fill(
+        &mut self,
+        outcome: Result<Applied, Unavailable>,
+    ) -> Option<mpsc::Sender<Envelope<ForwardResponse>>> {
+        let permit = self.permit.take()?;
+        Some(permit.send(Envelope { id: self.id, body: ForwardResponse::Proposed(Box::new(outcome)) }))
+    }
+}
+
+impl Drop for ResponseSlot {
+    fn drop(&mut self) {
+        self.fill(Err(Unavailable::Uncertain));
+    }
+}
+
+/// The connection of a forwarded acquire request that was queued.
+#[derive(Debug)]
+pub(crate) struct FollowUp {
+    id: u64,
+    connection: mpsc::Sender<Envelope<ForwardResponse>>,
+}
+
+impl FollowUp {
+    /// Sends the report, unless the connection is closed or congested.
+    pub(crate) fn report_grant(&self, report: GrantReport) {
+        self.connection
+            .try_send(Envelope { id: self.id, body: ForwardResponse::Granted(Box::new(report)) })
+            .ok();
+    }
 }
 
 /// Accepts peers until the node stops.
@@ -91,7 +143,11 @@ pub(crate) async fn serve_connection<S: PeerService>(
     writer.flush().await?;
     match (greeting, hello.purpose) {
         (HelloResponse::Refused(_), _) | (_, Purpose::Probe) => Ok(()),
-        (_, Purpose::Raft) => serve_raft(reader, writer, &**service).await,
+        (_, Purpose::Raft) => {
+            let ended = serve_raft(reader, writer, &**service).await;
+            service.disconnected(hello.from);
+            ended
+        }
         (_, Purpose::Forward) => serve_forwards(reader, writer, service).await,
     }
 }
@@ -145,6 +201,11 @@ async fn serve_forwards<S: PeerService>(
             let Ok(place) = responses.clone().reserve_owned().await else {
                 break;
             };
+            let wants_follow_up = matches!(body, ForwardRequest::ProposeAndReport(_));
+            if let ForwardRequest::Propose(request) | ForwardRequest::ProposeAndReport(request) = body {
+                service.propose(*request, ResponseSlot { id, permit: Some(place), wants_follow_up });
+                continue;
+            }
             let service = Arc::clone(service);
             questions.spawn(async move {
                 let body = service.forward(body).await;

@@ -2,14 +2,14 @@
 use super::{
     handshake::{self, Admission, Hello, MembershipStatus, NodeInfo},
     message::{ForwardRequest, ForwardResponse, RaftRequest, RaftResponse},
-    server::PeerService,
+    server::{PeerService, ResponseSlot},
 };
 use crate::{
     raft::{
         Unavailable,
         adapter::types::TypeConfig,
         background::blocking,
-        membership::MembershipManager,
+        membership::{MembershipManager, failover},
         peer_status::PeerStatus,
         pipeline::{proposals::Proposals, reads::Reads},
         recovery::{
@@ -21,7 +21,10 @@ use crate::{
     storage::identity::Identity,
 };
 use bytes::Bytes;
-use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
+use openraft::{
+    raft::VoteRequest,
+    type_config::alias::{SnapshotMetaOf, SnapshotOf},
+};
 use ringfence_core::command::Request;
 use std::{fmt::Display, io, path::PathBuf, sync::Arc};
 use tokio::sync::Mutex;
@@ -120,7 +123,11 @@ impl PeerService for Service {
                 to_response(raft.vote(rpc.into()).await.map(Into::into), RaftResponse::Vote)
             }
             RaftRequest::PreVote(rpc) => {
-                to_response(raft.pre_vote(rpc.into()).await.map(Into::into), RaftResponse::Vote)
+                let request = VoteRequest::<TypeConfig>::from(rpc);
+                if request.leadership_transfer {
+                    return RaftResponse::Vote(failover::confirm_crash(&self.shared, &request).into());
+                }
+                to_response(raft.pre_vote(request).await.map(Into::into), RaftResponse::Vote)
             }
             RaftRequest::TransferLeader(rpc) => to_response(
                 raft.handle_transfer_leader(rpc.into()).await.map(|result| result.map_err(Into::into)),
@@ -143,26 +150,36 @@ impl PeerService for Service {
         }
     }
 
+    fn disconnected(&self, node: u64) {
+        if self.shared.leadership().leader == Some(node) {
+            self.shared.crash.connection_closed();
+        }
+    }
+
+    fn propose(&self, request: Request, response: ResponseSlot) {
+        // Internal commands, such as ticks and genesis, originate on the leader.
+        let may_be_forwarded = matches!(
+            request,
+            Request::Client(_)
+                | Request::ClientWithLookup(..)
+                | Request::Attend(_)
+                | Request::Absent(_)
+                | Request::Denied(_)
+                | Request::DeniedApproval(..)
+        );
+        if may_be_forwarded {
+            // Never forward a second time: a node that is not the leader returns an error.
+            self.proposals.propose_for_peer(request, response);
+        } else {
+            response.send(Err(Unavailable::NoLeader));
+        }
+    }
+
     async fn forward(&self, call: ForwardRequest) -> ForwardResponse {
         match call {
-            // Only client and waiter requests may be forwarded. Internal commands, such as ticks and genesis,
-            // originate on the leader.
-            ForwardRequest::Propose(request)
-                if !matches!(
-                    *request,
-                    Request::Client(_)
-                        | Request::ClientWithLookup(..)
-                        | Request::Attend(_)
-                        | Request::Absent(_)
-                        | Request::Denied(_)
-                        | Request::DeniedApproval(..)
-                ) =>
-            {
+            // The listener passes these to `propose`.
+            ForwardRequest::Propose(_) | ForwardRequest::ProposeAndReport(_) => {
                 ForwardResponse::Proposed(Box::new(Err(Unavailable::NoLeader)))
-            }
-            // Never forward a second time: a node that is not the leader returns an error.
-            ForwardRequest::Propose(request) => {
-                ForwardResponse::Proposed(Box::new(self.proposals.propose(*request).await))
             }
             ForwardRequest::ReadPoint => ForwardResponse::ReadPoint(self.reads.confirm().await),
             ForwardRequest::Describe => {

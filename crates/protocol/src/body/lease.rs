@@ -102,41 +102,101 @@ pub struct WriteSetEntry {
     pub actions: Actions,
 }
 
-/// Request body of `POST /v1/leases`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct AcquireLease {
-    /// The run that will hold the lease. Optional with a run credential.
-    #[serde(default)]
-    pub run: Option<RunId>,
-    /// 1 to 256 non-overlapping entries, granted atomically.
-    pub write_set: Vec<WriteSetEntry>,
-    /// Time to live without a renewal, in milliseconds (1,000 to 3,600,000). Default: 10,000.
-    #[serde(default)]
-    pub ttl_ms: Option<u64>,
-    /// Maximum time to wait in the queue, in milliseconds (0 to 300,000). Default: 0 (do not wait).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub wait_ms: Option<u64>,
-    /// Maximum time the lease can be held, including renewals, in milliseconds (at least 1,000). Default:
-    /// unlimited.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_hold_ms: Option<u64>,
-    /// Time after which the lease ends unless a renewal reports progress, in milliseconds (1,000 to
-    /// 3,600,000). Default: no progress is required.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stall_ms: Option<u64>,
-    /// Time for which other runs cannot acquire a conflicting lease after any end except a release, in
-    /// milliseconds (0 to 60,000). Use it for targets that cannot check fences. Default: 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lock_delay_ms: Option<u64>,
-    /// Purpose of the lease, shown to clients that conflict with it.
-    #[serde(default)]
-    pub purpose: Option<Reason>,
-    /// Emergency override that ends all conflicting leases. Requires the `admin` role. If `run` is omitted, a
-    /// run is created.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub break_glass: Option<BreakGlass>,
+/// Defines a request body as in 0.1.0, whose users build it with a struct literal, and again with `grant`.
+macro_rules! with_optional_grant {
+    (#[doc = $doc:tt] $name:ident, $v2:ident { $($fields:tt)* }) => {
+        #[doc = $doc]
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+        #[serde(deny_unknown_fields)]
+        pub struct $name { $($fields)* }
+
+        #[doc = $doc]
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = $name))]
+        #[serde(deny_unknown_fields)]
+        #[non_exhaustive]
+        pub struct $v2 {
+            $($fields)*
+            /// Whether to return a signed grant. Set it to `false` to save the signature if no target checks
+            /// grants. Default: `true`.
+            #[serde(default = "grant_by_default", skip_serializing_if = "is_grant_default")]
+            pub grant: bool,
+        }
+    };
+}
+
+const fn grant_by_default() -> bool {
+    true
+}
+
+/// Omitting the default keeps the request valid for a 0.1.0 node.
+const fn is_grant_default(grant: &bool) -> bool {
+    *grant
+}
+
+with_optional_grant! {
+    /// Request body of `POST /v1/leases`.
+    AcquireLease, AcquireLeaseV2 {
+        /// The run that will hold the lease. Optional with a run credential.
+        #[serde(default)]
+        pub run: Option<RunId>,
+        /// 1 to 256 non-overlapping entries, granted atomically.
+        pub write_set: Vec<WriteSetEntry>,
+        /// Time to live without a renewal, in milliseconds (1,000 to 3,600,000). Default: 10,000.
+        #[serde(default)]
+        pub ttl_ms: Option<u64>,
+        /// Maximum time to wait in the queue, in milliseconds (0 to 300,000). Default: 0 (do not wait).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub wait_ms: Option<u64>,
+        /// Maximum time the lease can be held, including renewals, in milliseconds (at least 1,000). Default:
+        /// unlimited.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub max_hold_ms: Option<u64>,
+        /// Time after which the lease ends unless a renewal reports progress, in milliseconds (1,000 to
+        /// 3,600,000). Default: no progress is required.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub stall_ms: Option<u64>,
+        /// Time for which other runs cannot acquire a conflicting lease after any end except a release, in
+        /// milliseconds (0 to 60,000). Use it for targets that cannot check fences. Default: 0.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub lock_delay_ms: Option<u64>,
+        /// Purpose of the lease, shown to clients that conflict with it.
+        #[serde(default)]
+        pub purpose: Option<Reason>,
+        /// Emergency override that ends all conflicting leases. Requires the `admin` role. If `run` is omitted, a
+        /// run is created.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub break_glass: Option<BreakGlass>,
+    }
+}
+
+impl From<AcquireLease> for AcquireLeaseV2 {
+    fn from(request: AcquireLease) -> Self {
+        let AcquireLease {
+            run,
+            write_set,
+            ttl_ms,
+            wait_ms,
+            max_hold_ms,
+            stall_ms,
+            lock_delay_ms,
+            purpose,
+            break_glass,
+        } = request;
+        Self {
+            run,
+            write_set,
+            ttl_ms,
+            wait_ms,
+            max_hold_ms,
+            stall_ms,
+            lock_delay_ms,
+            purpose,
+            break_glass,
+            grant: true,
+        }
+    }
 }
 
 /// An emergency override that ends conflicting leases.
@@ -148,14 +208,26 @@ pub struct BreakGlass {
     pub reason: Reason,
 }
 
-/// Request body of `POST /v1/leases/{lease}/renew`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct RenewLease {
-    /// An increasing progress counter. Required for a lease with `stall_ms`, and ignored otherwise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub progress: Option<u64>,
+with_optional_grant! {
+    /// Request body of `POST /v1/leases/{lease}/renew`.
+    RenewLease, RenewLeaseV2 {
+        /// An increasing progress counter. Required for a lease with `stall_ms`, and ignored otherwise.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub progress: Option<u64>,
+    }
+}
+
+#[expect(clippy::derivable_impls, reason = "the macro gives both versions the same derives")]
+impl Default for RenewLease {
+    fn default() -> Self {
+        Self { progress: None }
+    }
+}
+
+impl From<RenewLease> for RenewLeaseV2 {
+    fn from(RenewLease { progress }: RenewLease) -> Self {
+        Self { progress, grant: true }
+    }
 }
 
 /// Request body of `POST /v1/leases/{lease}/revoke`.

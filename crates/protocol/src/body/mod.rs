@@ -39,9 +39,10 @@ pub use health::{ClusterHealth, DiskStatus, NodeHealth, TableUsage};
 #[cfg(feature = "json")]
 pub use json::Json;
 pub use lease::{
-    AcquireLease, Actions, BreakGlass, CancelLease, Cancellation, CancelledLease, Conflict, EndedLease,
-    Heartbeat, Heartbeats, Lease, LeaseState, MAX_ACTIONS, MAX_RENEWALS, MAX_WRITE_SET, Previous, RenewLease,
-    RenewLeases, Renewal, RenewalResult, RenewedLease, RenewedLeases, RevokeLease, WriteSetEntry,
+    AcquireLease, AcquireLeaseV2, Actions, BreakGlass, CancelLease, Cancellation, CancelledLease, Conflict,
+    EndedLease, Heartbeat, Heartbeats, Lease, LeaseState, MAX_ACTIONS, MAX_RENEWALS, MAX_WRITE_SET, Previous,
+    RenewLease, RenewLeaseV2, RenewLeases, Renewal, RenewalResult, RenewedLease, RenewedLeases, RevokeLease,
+    WriteSetEntry,
 };
 #[cfg(feature = "json")]
 pub use operation::{

@@ -3,7 +3,7 @@ mod constraints;
 
 use crate::http::{
     app::App,
-    response::with_body,
+    response::{ApiError, with_body},
     routes::{Access, BODY_ERRORS, COMMON_ERRORS, KEY_ERRORS, ROUTES, Route, WRITE_ERRORS},
 };
 use axum::{extract::State, http::StatusCode, response::Response};
@@ -29,16 +29,21 @@ const PROBLEM_TYPE: &str = "application/problem+json";
 /// Get the OpenAPI 3.1 document for this API.
 #[utoipa::path(get, path = "/openapi.json", operation_id = "get_openapi", tag = "node",
     responses((status = 200, body = serde_json::Value, description = "This document.")))]
-pub(crate) async fn show(State(app): State<Arc<App>>) -> Response {
-    with_body(StatusCode::OK, "application/json", app.document.clone())
+pub(crate) async fn show(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
+    let generate = async || {
+        let generated = tokio::task::spawn_blocking(document).await.map_err(std::io::Error::other)?;
+        std::io::Result::Ok(generated?.into())
+    };
+    let document = app.document.get_or_try_init(generate).await;
+    let document =
+        document.map_err(|error| ApiError::internal("failed to generate the OpenAPI document", error))?;
+    Ok(with_body(StatusCode::OK, "application/json", document.clone()))
 }
 
 /// Generates the OpenAPI document.
 pub(crate) fn document() -> Result<String, serde_json::Error> {
-    let mut api = crate::http::api_handlers()
-        .into_iter()
-        .fold(OpenApiRouter::new(), OpenApiRouter::routes)
-        .into_openapi();
+    let mut api =
+        crate::http::api_handlers().fold(OpenApiRouter::new(), OpenApiRouter::routes).into_openapi();
     api.info = InfoBuilder::new()
         .title("ringfence")
         .version(env!("CARGO_PKG_VERSION"))

@@ -46,6 +46,10 @@ impl PeerService for AcceptAll {
         RaftResponse::Failed(part.len().to_string())
     }
 
+    fn disconnected(&self, _: u64) {}
+
+    fn propose(&self, _: ringfence_core::Request, _: server::ResponseSlot) {}
+
     async fn forward(&self, _: ForwardRequest) -> ForwardResponse {
         ForwardResponse::ReadPoint(Err(Unavailable::NoLeader))
     }
