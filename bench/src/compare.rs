@@ -8,7 +8,7 @@ use crate::{
     plan::Plan,
     print_progress,
     report::{self, RunMetadata},
-    results::{Load, Results, SystemInfo},
+    results::{Load, Placement, Results, SystemInfo},
     soak,
     systems::{self, Peer, System, Workload},
 };
@@ -16,10 +16,17 @@ use anyhow::Result;
 use futures_util::future::try_join_all;
 use std::{path::PathBuf, time::Duration};
 
+/// Round-trip time between nodes for [`Placement::Delayed`].
+const PEER_DELAY: Duration = Duration::from_millis(2);
+/// Time that the systems stay idle before their memory is read.
+const IDLE_TIME: Duration = Duration::from_secs(3);
+
 /// The systems to compare and the paths to use.
 #[derive(Debug)]
 pub(crate) struct BenchConfig {
     pub(crate) program: PathBuf,
+    /// Another build of ringfence to compare with.
+    pub(crate) against: Option<PathBuf>,
     pub(crate) peers: Vec<Peer>,
     /// Directory for server data.
     pub(crate) folder: PathBuf,
@@ -31,28 +38,23 @@ pub(crate) struct BenchConfig {
 /// the others.
 pub(crate) async fn compare(plan: &Plan, place: &BenchConfig) -> Result<PathBuf> {
     let machine = Machine::inspect(&place.folder)?;
-    let mut systems = systems::start(&place.program, &place.peers, &place.folder).await?;
+    let mut systems = systems::start(place, &place.peers, "loads", Duration::ZERO).await?;
+    tokio::time::sleep(IDLE_TIME).await;
     let mut results = Results::default();
-    for system in &systems {
-        results.contestants.push(SystemInfo::of(&**system, &plan.loads));
-        print_progress(&format!("{} {}: warming up", system.name(), system.about()));
-        let load = Load { work: Workload::Cycle, clients: 64 };
-        if let Err(error) = sample(&**system, load, system.warm_up()).await {
-            print_progress(&format!("  {error:#}"));
-        }
-    }
-    if !plan.loads.is_empty() {
-        for round in 1..=plan.rounds {
-            print_progress(&format!("round {round} of {}", plan.rounds));
-            run_round(&mut results, plan, &systems).await;
-            results.busy.push(cpu::load_average());
-        }
-    }
+    results.contestants.extend(systems.iter().map(|system| SystemInfo::of(&**system, &plan.loads)));
+    let (delayed, direct): (Vec<_>, Vec<_>) =
+        plan.loads.iter().partition(|load| load.placement == Placement::Delayed);
+    results.busy = run_loads(&mut results, plan, &direct, &systems).await;
     for round in 1..=plan.kills {
         print_progress(&format!("failover {round} of {}", plan.kills));
         kill_leaders(&mut results, &mut systems).await;
     }
     stop(systems).await;
+    if !delayed.is_empty() {
+        let systems = systems::start(place, &only_etcd(place), "delayed", PEER_DELAY).await?;
+        run_loads(&mut results, plan, &delayed, &systems).await;
+        stop(systems).await;
+    }
     if plan.hoard > 0
         && let Err(error) = run_mass_expiry(&mut results, plan.hoard, place).await
     {
@@ -74,12 +76,41 @@ pub(crate) async fn compare(plan: &Plan, place: &BenchConfig) -> Result<PathBuf>
     report::write(&place.out, &RunMetadata { day, window: plan.window, machine }, &results)
 }
 
-async fn run_round(results: &mut Results, plan: &Plan, systems: &[Box<dyn System>]) {
-    for load in &plan.loads {
-        print_progress(&format!("  {:?}, {} clients", load.work, load.clients));
-        for system in systems.iter().filter(|system| system.describe_workload(load.work).is_some()) {
+fn only_etcd(place: &BenchConfig) -> Vec<Peer> {
+    place.peers.iter().copied().filter(|peer| *peer == Peer::Etcd).collect()
+}
+
+/// Warms the systems up and measures the loads. Returns the load average after each round.
+async fn run_loads(
+    results: &mut Results,
+    plan: &Plan,
+    loads: &[Load],
+    systems: &[Box<dyn System>],
+) -> Vec<f64> {
+    let mut busy = Vec::new();
+    let Some(first) = loads.first() else { return busy };
+    for system in systems {
+        print_progress(&format!("{} {}: warming up", system.name(), system.about()));
+        let load = Load { work: Workload::Cycle, clients: 64, ..*first };
+        if let Err(error) = sample(&**system, load, system.warm_up()).await {
+            print_progress(&format!("  {error:#}"));
+        }
+    }
+    for round in 1..=plan.rounds {
+        print_progress(&format!("round {round} of {}", plan.rounds));
+        run_round(results, loads, plan.window, systems).await;
+        busy.push(cpu::load_average());
+    }
+    busy
+}
+
+async fn run_round(results: &mut Results, loads: &[Load], window: Duration, systems: &[Box<dyn System>]) {
+    for load in loads {
+        print_progress(&format!("  {:?}, {} clients, {}", load.work, load.clients, load.placement.label()));
+        let able = systems.iter().filter(|system| system.describe_workload(load.work).is_some());
+        for system in able.filter(|system| load.placement == Placement::Leader || system.can_spread()) {
             let before = system.stage_metrics().await;
-            let sample = sample(&**system, *load, plan.window).await;
+            let sample = sample(&**system, *load, window).await;
             if let (Ok(Some(before)), Ok(Some(after))) = (before, system.stage_metrics().await) {
                 results.accounts.push((*load, before, after));
             }
@@ -120,10 +151,7 @@ async fn stop(systems: Vec<Box<dyn System>>) {
 
 /// Runs the mass-expiry benchmark on fresh servers, so that earlier loads do not affect memory or disk usage.
 async fn run_mass_expiry(results: &mut Results, leases: usize, place: &BenchConfig) -> Result<()> {
-    let folder = place.folder.join("hoard");
-    std::fs::create_dir(&folder)?;
-    let peers: Vec<_> = place.peers.iter().copied().filter(|peer| *peer == Peer::Etcd).collect();
-    let systems = systems::start(&place.program, &peers, &folder).await?;
+    let systems = systems::start(place, &only_etcd(place), "expiry", Duration::ZERO).await?;
     for system in &systems {
         print_progress(&format!("{}: {leases} live leases", system.name()));
         results.add_mass_expiry(system.name(), mass_expiry::measure(&**system, leases).await);
@@ -133,10 +161,8 @@ async fn run_mass_expiry(results: &mut Results, leases: usize, place: &BenchConf
 }
 
 async fn run_soak(results: &mut Results, time: Duration, place: &BenchConfig) -> Result<()> {
-    let folder = place.folder.join("endurance");
-    std::fs::create_dir(&folder)?;
-    let systems = systems::start(&place.program, &[], &folder).await?;
-    for system in &systems {
+    let systems = systems::start(place, &[], "soak", Duration::ZERO).await?;
+    if let Some(system) = systems.first() {
         print_progress(&format!("{}: full load for {time:?}", system.name()));
         results.endurance = soak::measure(&**system, time).await?;
     }
@@ -146,8 +172,8 @@ async fn run_soak(results: &mut Results, time: Duration, place: &BenchConfig) ->
 
 /// Measures one load with newly connected clients.
 pub(crate) async fn sample(system: &dyn System, load: Load, window: Duration) -> Result<Sample> {
-    let Load { work, clients } = load;
-    let parts = work.resources(clients).into_iter();
-    let clients = try_join_all(parts.map(|resources| system.connect(work, resources))).await?;
+    let Load { work, clients, placement } = load;
+    let connect = |(client, resources)| system.connect(work, resources, placement.node_of(client));
+    let clients = try_join_all(work.resources(clients).into_iter().enumerate().map(connect)).await?;
     measure(clients, window, &system.servers()).await
 }

@@ -26,7 +26,7 @@ pub(crate) async fn round(system: &mut dyn System) -> Result<Option<Outage>> {
         return Ok(None);
     }
     let resources = Workload::Failover.resources(CLIENTS).into_iter();
-    let clients = try_join_all(resources.map(|own| system.connect(Workload::Failover, own))).await?;
+    let clients = try_join_all(resources.map(|own| system.connect(Workload::Failover, own, 0))).await?;
     let (killed, when) = watch::channel(None);
     let mut tasks: JoinSet<Result<Instant>> = JoinSet::new();
     for client in clients {

@@ -5,6 +5,7 @@
 //! including ringfence, is driven through its client library.
 mod compare;
 mod cpu;
+mod delay;
 mod failover;
 mod goals;
 mod soak;
@@ -48,7 +49,7 @@ enum Command {
     /// Start every system on loopback, measure each load and write a report. Install the other systems with
     /// `bench/peers`.
     Compare {
-        /// Run fewer loads, for 1 s each. Takes about 4 minutes instead of 30.
+        /// Run only the loads that have goals, for 1 s each, and failover.
         #[arg(long)]
         quick: bool,
         /// Comma-separated systems to compare with. `shared` is ringfence with all clients on one connection.
@@ -57,12 +58,19 @@ enum Command {
         /// Comma-separated benchmarks to run. Default: all.
         #[arg(long, value_delimiter = ',')]
         only: Vec<Part>,
-        /// Run only these comma-separated loads, each written as `WORKLOAD:CLIENTS`, such as `cycle:64`.
+        /// Run only these comma-separated loads, each written as `WORKLOAD:CLIENTS[:PLACEMENT]`, such as
+        /// `cycle:64:spread`.
         #[arg(long, value_delimiter = ',', conflicts_with_all = ["quick", "only"])]
         loads: Vec<Load>,
         /// Measurement time for each of `--loads`, in seconds.
         #[arg(long, default_value_t = 10, requires = "loads")]
         seconds: u64,
+        /// Number of rounds for `--loads`.
+        #[arg(long, default_value_t = 1, requires = "loads")]
+        rounds: usize,
+        /// Path of another `ringfence` binary to measure in the same rounds, to see the effect of a change.
+        #[arg(long)]
+        against: Option<PathBuf>,
         /// Benchmark only ringfence.
         #[arg(long, conflicts_with = "peers")]
         alone: bool,
@@ -98,15 +106,18 @@ async fn main() -> ExitCode {
 }
 
 async fn run(command: Command) -> Result<()> {
-    let Command::Compare { quick, peers, only, loads, seconds, alone, program, out, data } = command;
+    let Command::Compare { quick, peers, only, loads, seconds, rounds, against, alone, program, out, data } =
+        command;
     let peers = if alone { Vec::new() } else { peers };
     let plan = if quick { Plan::quick() } else { Plan::full() };
     let plan = if only.is_empty() { plan } else { plan.only(&only) };
-    let plan = if loads.is_empty() { plan } else { Plan::for_loads(loads, Duration::from_secs(seconds)) };
+    let plan =
+        if loads.is_empty() { plan } else { Plan::for_loads(loads, Duration::from_secs(seconds), rounds) };
     let data = tempfile::Builder::new().prefix("ringfence-bench-").tempdir_in(data)?;
     // PostgreSQL may run as another user, which needs access to its data directory.
     std::fs::set_permissions(data.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
-    let place = BenchConfig { program: find(program)?, peers, folder: data.path().to_owned(), out };
+    let against = against.map(|path| find(Some(path))).transpose()?;
+    let place = BenchConfig { program: find(program)?, against, peers, folder: data.path().to_owned(), out };
     let mut terminated = signal(SignalKind::terminate())?;
     let report = tokio::select! {
         report = compare::compare(&plan, &place) => report?,

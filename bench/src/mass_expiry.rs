@@ -3,7 +3,7 @@
 use crate::{
     compare::sample,
     load::{Pending, Sample},
-    results::Load,
+    results::{Load, Placement},
     systems::{System, Workload},
 };
 use anyhow::{Context, Result, ensure};
@@ -31,7 +31,7 @@ pub(crate) trait MassExpiryClient: Send {
     /// Acquires one more lease.
     fn acquire_next(&mut self, ttl: Duration) -> Pending<'_, ()>;
 
-    /// Returns whether all leases have expired.
+    /// Returns whether the leases of all clients have expired.
     fn all_expired(&mut self) -> Pending<'_, bool>;
 }
 
@@ -61,7 +61,7 @@ pub(crate) async fn measure(system: &dyn System, leases: usize) -> Result<Option
         return Ok(None);
     };
     let hoarders = try_join_all(hoarders).await?;
-    let load = Load { work: Workload::Cycle, clients: CLIENTS };
+    let load = Load { work: Workload::Cycle, clients: CLIENTS, placement: Placement::Leader };
     let cycles_before = sample(system, load, WINDOW).await?;
     let bytes_before = memory(&system.servers())?;
 
@@ -79,7 +79,7 @@ pub(crate) async fn measure(system: &dyn System, leases: usize) -> Result<Option
     let leases = made.iter().map(|(_, made)| made).sum();
     let end = start + EXPIRE_AFTER;
     tokio::time::sleep_until(end.into()).await;
-    for (mut hoarder, _) in made {
+    if let Some((mut hoarder, _)) = made.into_iter().next() {
         while !hoarder.all_expired().await? {
             ensure!(
                 end.elapsed() < EXPIRY_TIMEOUT,
@@ -105,7 +105,7 @@ async fn acquire_leases(
 }
 
 /// Returns the total resident memory of the processes, in bytes (`VmRSS` in `proc(5)`).
-fn memory(servers: &[u32]) -> Result<u64> {
+pub(crate) fn memory(servers: &[u32]) -> Result<u64> {
     let of_one = |pid: &u32| {
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         resident(&status).context("the process status has no VmRSS field")
@@ -124,43 +124,15 @@ impl MassExpiryResult {
     pub(crate) fn per_second(&self) -> f64 {
         self.leases as f64 / self.took.as_secs_f64()
     }
-
-    /// Returns the memory growth per lease, summed over all nodes.
-    #[expect(clippy::cast_precision_loss, reason = "far fewer than 2^52 bytes")]
-    pub(crate) fn bytes_per_lease(&self) -> f64 {
-        self.bytes[1].saturating_sub(self.bytes[0]) as f64 / self.leases as f64
-    }
-
-    /// Returns the ratio of cycle throughput with and without the live leases.
-    pub(crate) fn throughput_ratio(&self) -> f64 {
-        self.cycles[1].per_second() / self.cycles[0].per_second()
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::results::tests::sample;
 
     #[test]
     fn resident_memory_is_in_kibibytes() {
         assert_eq!(resident("Name:\ta\nVmRSS:\t    2048 kB\nThreads:\t1\n"), Some(2 << 20));
         assert_eq!(resident("Name:\ta\n"), None);
-    }
-
-    #[test]
-    fn mass_expiry_metrics_are_per_lease() {
-        let hoard = MassExpiryResult {
-            leases: 1_000,
-            took: Duration::from_millis(500),
-            bytes: [1_000_000, 3_000_000],
-            late: Duration::ZERO,
-            cycles: [sample(1_000), sample(900)],
-            plan: None,
-        };
-        assert_eq!(
-            (hoard.per_second(), hoard.bytes_per_lease(), hoard.throughput_ratio()),
-            (2_000.0, 2_000.0, 0.9)
-        );
     }
 }

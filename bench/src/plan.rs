@@ -1,5 +1,8 @@
 //! Selection and duration of the benchmarks.
-use crate::{results::Load, systems::Workload};
+use crate::{
+    results::{Load, Placement},
+    systems::Workload,
+};
 use std::time::Duration;
 
 /// The benchmarks in a comparison.
@@ -36,42 +39,59 @@ pub(crate) struct Plan {
 impl Plan {
     /// Selects all benchmarks, which take about 30 minutes.
     pub(crate) fn full() -> Self {
-        let cycles = [1, 16, 64, 256].map(|clients| Load { work: Workload::Cycle, clients });
-        let more = [
-            Load { work: Workload::CycleOfNewLease, clients: 64 },
-            Load { work: Workload::HandOff, clients: 32 },
-            Load { work: Workload::Owner, clients: 64 },
-            Load { work: Workload::Renew { live: 1_000 }, clients: 64 },
-            Load { work: Workload::Renew { live: 10_000 }, clients: 64 },
-            Load { work: Workload::RenewTogether { live: 1_000 }, clients: 64 },
-            Load { work: Workload::RenewTogether { live: 10_000 }, clients: 64 },
+        let live = 1_000;
+        let everywhere = [
+            (Workload::Cycle, 1),
+            (Workload::Cycle, 64),
+            (Workload::HandOff, 32),
+            (Workload::Owner, 64),
+            (Workload::Renew { live }, 64),
+            (Workload::RenewUnsigned { live }, 64),
+            (Workload::Verify, 64),
+            (Workload::Operation, 64),
         ];
+        let without_delay = [
+            (Workload::Cycle, 16),
+            (Workload::Cycle, 256),
+            (Workload::CycleOfNewLease, 64),
+            (Workload::RenewTogether { live }, 64),
+        ];
+        let place = |(work, clients), placement| Load { work, clients, placement };
+        let both = |load| [place(load, Placement::Leader), place(load, Placement::Spread)];
+        let mut loads: Vec<_> = everywhere.into_iter().chain(without_delay).flat_map(both).collect();
+        loads.extend(everywhere.map(|load| place(load, Placement::Delayed)));
         Self {
-            loads: [&cycles[..], &more].concat(),
-            rounds: 5,
+            loads,
+            rounds: 3,
             window: Duration::from_millis(1_500),
-            kills: 10,
+            kills: 5,
             hoard: 100_000,
             endurance: Duration::from_secs(600),
             guard: true,
         }
     }
 
-    /// Selects the most informative benchmarks, which take about 4 minutes.
+    /// Selects the loads that have goals, and failover.
     pub(crate) fn quick() -> Self {
-        let tells = |load: &Load| match load.work {
-            Workload::Cycle => matches!(load.clients, 1 | 64),
-            Workload::Renew { live } | Workload::RenewTogether { live } => live == 1_000,
-            Workload::CycleOfNewLease | Workload::Failover => false,
-            Workload::HandOff | Workload::Owner => true,
+        let has_goal = |load: &Load| match load.work {
+            Workload::Cycle => load.clients == 64,
+            Workload::HandOff | Workload::Owner | Workload::Renew { .. } | Workload::RenewUnsigned { .. } => {
+                true
+            }
+            Workload::CycleOfNewLease
+            | Workload::RenewTogether { .. }
+            | Workload::Verify
+            | Workload::Operation
+            | Workload::Failover => false,
         };
-        let loads = Self::full().loads.into_iter().filter(tells).collect();
+        let loads = Self::full().loads.into_iter();
+        let loads = loads.filter(|load| load.placement == Placement::Spread && has_goal(load)).collect();
         Self { loads, rounds: 3, window: Duration::from_secs(1), kills: 3, ..Self::empty() }
     }
 
-    /// Selects one round of the given loads, each measured for `window`. Intended for profiling.
-    pub(crate) fn for_loads(loads: Vec<Load>, window: Duration) -> Self {
-        Self { loads, rounds: 1, window, ..Self::empty() }
+    /// Selects the given loads, each measured for `window` in every round.
+    pub(crate) fn for_loads(loads: Vec<Load>, window: Duration, rounds: usize) -> Self {
+        Self { loads, rounds, window, ..Self::empty() }
     }
 
     const fn empty() -> Self {

@@ -1,16 +1,16 @@
 //! Writes the Markdown report and its throughput and latency plots.
 use crate::{
     goals,
-    guard::Cost,
+    guard::{Cost, PostgresCosts},
     load::Sample,
     machine::Machine,
     mass_expiry::JOBS,
     plot::{self, Series},
-    results::{Load, Metric, Results},
+    results::{Load, Metric, Placement, Results},
     soak::SoakResult,
     stages::STAGES,
     statistics::Spread,
-    systems::Workload,
+    systems::{RINGFENCE, Workload},
 };
 use anyhow::Result;
 use std::{
@@ -23,19 +23,19 @@ use std::{
 /// Conditions of a benchmark run.
 #[derive(Debug)]
 pub(crate) struct RunMetadata {
-    /// Date of the run, such as `2026-01-31`. Also used as the report's file name.
+    /// Date of the run, such as `2026-01-31`.
     pub(crate) day: String,
     pub(crate) window: Duration,
     pub(crate) machine: Machine,
 }
 
-/// Writes the report into `folder` and returns its path. Replaces a report with the same date.
+/// Writes the report into `folder` and returns its path. Replaces an earlier report.
 pub(crate) fn write(folder: &Path, terms: &RunMetadata, results: &Results) -> Result<PathBuf> {
     fs::create_dir_all(folder)?;
-    let picture = |kind: &str| folder.join(format!("{}-{kind}.svg", terms.day));
-    fs::write(picture("throughput"), throughput(results))?;
-    fs::write(picture("latency"), latency(results))?;
-    let path = folder.join(format!("{}.md", terms.day));
+    fs::write(folder.join("ratios.svg"), ratios(results))?;
+    fs::write(folder.join("throughput.svg"), throughput(results))?;
+    fs::write(folder.join("latency.svg"), latency(results))?;
+    let path = folder.join("README.md");
     fs::write(&path, markdown(terms, results)?)?;
     Ok(path)
 }
@@ -43,7 +43,7 @@ pub(crate) fn write(folder: &Path, terms: &RunMetadata, results: &Results) -> Re
 fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error> {
     let mut out = String::new();
     let RunMetadata { day, window, machine } = terms;
-    writeln!(out, "# ringfence benchmark, {day}\n")?;
+    writeln!(out, "# Benchmark report\n\nWritten by `ringfence-bench compare` on {day}.\n")?;
     writeln!(
         out,
         "{} CPUs ({}), Linux {}, {}. Appending and syncing 4 KiB takes {}. The servers and the \
@@ -68,13 +68,17 @@ fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error
     for contestant in &results.contestants {
         writeln!(out, "- **{}**: {}", contestant.name, contestant.about)?;
     }
-    goals_table(&mut out, results, machine.sync)?;
-    writeln!(out, "\n![throughput]({day}-throughput.svg)\n![latency]({day}-latency.svg)")?;
+    goals_table(&mut out, results)?;
+    writeln!(
+        out,
+        "\n![Throughput relative to etcd](ratios.svg)\n![Cycle throughput](throughput.svg)\n![Cycle latency](latency.svg)"
+    )?;
     writeln!(
         out,
         "\nValues are medians over the rounds, with the range in parentheses. CPU time is in \
          seconds per 1,000 operations.\nThe load generator has one thread: at a client utilization \
-         of 1.0, it limits throughput before the server does."
+         of 1.0, it limits throughput before the server does.\n\nClients connect to the *leader* or are *spread* \
+         evenly over all nodes; a single spread client uses a follower. *2 ms* is a round trip added between nodes."
     )?;
     let mut works: Vec<_> = results.loads().iter().map(|load| load.work).collect();
     works.dedup();
@@ -91,10 +95,13 @@ fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error
     Ok(out)
 }
 
-fn goals_table(out: &mut String, results: &Results, sync: Duration) -> fmt::Result {
-    writeln!(out, "\n## Goals\n\nRatios are computed per round, and their median is reported.\n")?;
+fn goals_table(out: &mut String, results: &Results) -> fmt::Result {
+    writeln!(
+        out,
+        "\n## Goals\n\nClients are spread over all nodes. Ratios are computed per round, and their median is reported.\n"
+    )?;
     writeln!(out, "| metric | goal | measured | met |\n| --- | --- | --- | --- |")?;
-    for goals::GoalResult { what, asked, seen, reached } in goals::evaluate(results, sync) {
+    for goals::GoalResult { what, asked, seen, reached } in goals::evaluate(results) {
         writeln!(out, "| {what} | {asked} | {seen} | {reached} |")?;
     }
     Ok(())
@@ -113,12 +120,22 @@ fn title(work: Workload) -> (String, &'static str) {
              own lease.",
         ),
         Workload::HandOff => (
-            "Hand-offs".to_owned(),
+            "Handoffs".to_owned(),
             "All clients contend for one resource: each waits, acquires and releases.",
         ),
         Workload::Owner => ("Owner reads".to_owned(), "Linearizable reads of the holder of a resource."),
         Workload::Renew { live } => {
             (format!("Single renewals of {live} live leases"), "One request per renewal.")
+        }
+        Workload::RenewUnsigned { live } => (
+            format!("Unsigned renewals of {live} live leases"),
+            "One request per renewal, without a new grant.",
+        ),
+        Workload::Verify => {
+            ("Grant verification".to_owned(), "Each client has the cluster verify the same grant repeatedly.")
+        }
+        Workload::Operation => {
+            ("Operations".to_owned(), "Each client claims, starts and completes operations under one lease.")
         }
         Workload::Failover => (
             "Leader failover".to_owned(),
@@ -150,9 +167,9 @@ fn work_table(out: &mut String, results: &Results, work: Workload) -> fmt::Resul
     heading(out, results, work)?;
     writeln!(
         out,
-        "\n| clients | system | per second | p50 | p99 | server CPU | client CPU | client utilization |"
+        "\n| clients | placement | system | per second | p50 | p99 | server CPU | client CPU | client utilization |"
     )?;
-    writeln!(out, "| --- | --- | --- | --- | --- | --- | --- | --- |")?;
+    writeln!(out, "|{}", " --- |".repeat(9))?;
     for load in results.loads().into_iter().filter(|load| load.work == work) {
         for contestant in &results.contestants {
             row(out, results, load, contestant.name)?;
@@ -174,7 +191,7 @@ fn stage_table(out: &mut String, results: &Results) -> fmt::Result {
     let names: Vec<_> = STAGES.iter().map(|(stage, _)| *stage).collect();
     writeln!(out, "| work | clients | {} |", names.join(" | "))?;
     writeln!(out, "| --- | --- |{}", " --- |".repeat(names.len()))?;
-    results.loads().into_iter().try_for_each(|load| {
+    results.loads().into_iter().filter(|load| load.placement == Placement::Leader).try_for_each(|load| {
         let micros = |seconds: f64| format!("{:.0} µs", seconds * 1e6);
         let each = names.iter().map(|stage| results.stage(load, stage).map_or("–".to_owned(), micros));
         let each = each.collect::<Vec<_>>().join(" | ");
@@ -264,9 +281,10 @@ fn guard_tables(out: &mut String, results: &Results) -> fmt::Result {
             "\n| versioned `UPDATE` on PostgreSQL, connections: {connections} (round trips) | p5 | \
              p50 |\n| --- | --- | --- |"
         )?;
-        for Cost { of, twentieth, half } in costs {
+        let PostgresCosts { baseline, .. } = costs;
+        for Cost { of, twentieth, half } in costs.all() {
             let times = |time: &Duration, first: Duration| time.as_secs_f64() / first.as_secs_f64();
-            let (least, usual) = (times(twentieth, costs[0].twentieth), times(half, costs[0].half));
+            let (least, usual) = (times(twentieth, baseline.twentieth), times(half, baseline.half));
             writeln!(out, "| {of} | {twentieth:.2?}, {least:.2} × | {half:.2?}, {usual:.2} × |")?;
         }
     }
@@ -279,8 +297,9 @@ fn row(out: &mut String, results: &Results, load: Load, system: &str) -> fmt::Re
     let Some(Spread { lowest, median: rate, highest }) = spread(Sample::per_second) else { return Ok(()) };
     writeln!(
         out,
-        "| {} | {system} | {} ({}–{}) | {} | {} | {:.3} | {:.3} | {:.1} |",
+        "| {} | {} | {system} | {} ({}–{}) | {} | {} | {:.3} | {:.3} | {:.1} |",
         load.clients,
+        load.placement.label(),
         format_integer(rate),
         format_integer(lowest),
         format_integer(highest),
@@ -310,27 +329,58 @@ fn milliseconds(seconds: f64) -> String {
     if value < 10.0 { format!("{value:.2} ms") } else { format!("{value:.0} ms") }
 }
 
-fn lines(results: &Results, figure: Metric, dashed: bool, suffix: &str) -> Vec<Series> {
-    let loads: Vec<_> = results.loads().into_iter().filter(|load| load.work == Workload::Cycle).collect();
-    let named = results.contestants.iter().enumerate();
-    let series = named.map(|(colour, contestant)| {
-        let points = loads.iter().filter_map(|load| {
-            let clients = f64::from(u32::try_from(load.clients).ok()?);
-            Some((clients, results.spread(*load, contestant.name, figure)?.median))
-        });
-        Series { name: format!("{}{suffix}", contestant.name), colour, dashed, points: points.collect() }
+/// Returns the lease cycles of each system, spread over all nodes if it has several.
+fn lines(results: &Results, figure: Metric) -> Vec<Series> {
+    let line = |name, placement| {
+        let loads = results
+            .loads()
+            .into_iter()
+            .filter(|load| (load.work, load.placement) == (Workload::Cycle, placement));
+        let point = |load: Load| {
+            Some((f64::from(u32::try_from(load.clients).ok()?), results.spread(load, name, figure)?.median))
+        };
+        loads.filter_map(point).collect::<Vec<_>>()
+    };
+    let series = results.contestants.iter().enumerate().map(|(colour, system)| {
+        let spread = line(system.name, Placement::Spread);
+        let dashed = spread.is_empty();
+        let points = if dashed { line(system.name, Placement::Leader) } else { spread };
+        Series { name: system.name.to_owned(), colour, dashed, points }
     });
     series.collect()
 }
 
+const CLIENTS_AXIS: &str = "clients (solid: spread over three nodes; dashed: connected to one node)";
+
 fn throughput(results: &Results) -> String {
-    plot::svg("Lease cycles per second", "clients", &lines(results, Sample::per_second, false, ""))
+    plot::lines("Lease cycles per second", CLIENTS_AXIS, &lines(results, Sample::per_second))
 }
 
 fn latency(results: &Results) -> String {
-    let half = lines(results, |sample| sample.p50.as_secs_f64() * 1_000.0, false, " p50");
-    let most = lines(results, |sample| sample.p99.as_secs_f64() * 1_000.0, true, " p99");
-    plot::svg("Lease cycle latency (ms)", "clients", &[half, most].concat())
+    let p99 = lines(results, |sample| sample.p99.as_secs_f64() * 1_000.0);
+    plot::lines("p99 latency of a lease cycle (ms)", CLIENTS_AXIS, &p99)
+}
+
+fn ratios(results: &Results) -> String {
+    let live = 1_000;
+    let loads = [
+        ("Handoffs", Workload::HandOff, 32),
+        ("Lease cycles", Workload::Cycle, 64),
+        ("Signed renewals", Workload::Renew { live }, 64),
+        ("Unsigned renewals", Workload::RenewUnsigned { live }, 64),
+        ("Owner reads", Workload::Owner, 64),
+    ];
+    let placements = [Placement::Leader, Placement::Spread, Placement::Delayed];
+    let groups = loads.map(|(name, work, clients)| {
+        let ratio =
+            |placement| goals::ratio_to_etcd(results, Load { work, clients, placement }, Sample::per_second);
+        (name, placements.map(ratio).to_vec())
+    });
+    plot::bars(
+        &format!("Throughput of {RINGFENCE} relative to etcd"),
+        &placements.map(Placement::label),
+        &groups,
+    )
 }
 
 #[cfg(test)]
@@ -355,7 +405,7 @@ mod tests {
         let mut results = Results::default();
         for name in ["ringfence", "etcd"] {
             let ways = vec![(Workload::Cycle, "somehow")];
-            results.contestants.push(SystemInfo { name, about: "1.0".to_owned(), ways });
+            results.contestants.push(SystemInfo { name, about: "1.0".to_owned(), ways, idle_mib: 30.0 });
         }
         for round in [8_000, 7_000, 9_000] {
             results.add(CYCLES, "ringfence", Ok(sample(round)));
@@ -373,9 +423,9 @@ mod tests {
         let terms = RunMetadata { day: "2026-01-31".to_owned(), window: Duration::from_secs(1), machine };
         let report = markdown(&terms, &results).unwrap();
         for line in [
-            "| 64 | ringfence | 8,000 (7,000–9,000) | 2.00 ms | 4.00 ms | 0.062 | 0.031 | 0.2 |",
-            "| lease cycles per second, 64 clients | ≥ 4 × etcd | 8.00 | yes |",
-            "- etcd, Cycle, 64 clients: no answer",
+            "| 64 | spread | ringfence | 8,000 (7,000–9,000) | 2.00 ms | 4.00 ms | 0.062 | 0.031 | 0.2 |",
+            "| Lease cycles per second, 64 clients | ≥ 3 × etcd | 8.00 | yes |",
+            "- etcd, Cycle, 64 clients, spread: no answer",
         ] {
             assert!(report.contains(line), "{line}\n\n{report}");
         }

@@ -1,8 +1,8 @@
 //! Per-round benchmark results and ratios between systems.
 use crate::{
-    guard::Cost,
+    guard::{Cost, PostgresCosts},
     load::Sample,
-    mass_expiry::MassExpiryResult,
+    mass_expiry::{self, MassExpiryResult},
     soak::SoakResult,
     stages::StageMetrics,
     statistics::Spread,
@@ -11,29 +11,68 @@ use crate::{
 use anyhow::{Context, bail};
 use std::{collections::BTreeMap, str::FromStr, time::Duration};
 
-/// A workload and a number of concurrent clients.
+/// The nodes that clients connect to, and the network between the nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub(crate) enum Placement {
+    /// All clients connect to the leader, or to the only node.
+    Leader,
+    /// Clients are spread evenly over all nodes, as behind a load balancer.
+    Spread,
+    /// Like `Spread`, with a round trip of 2 ms between nodes.
+    Delayed,
+}
+
+impl Placement {
+    pub(crate) const fn label(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Spread => "spread",
+            Self::Delayed => "spread, 2 ms",
+        }
+    }
+
+    /// Returns the node of a client, counting from the leader. A single client gets a follower, as two of three do.
+    pub(crate) const fn node_of(self, client: usize) -> usize {
+        match self {
+            Self::Leader => 0,
+            Self::Spread | Self::Delayed => (client + 1) % 3,
+        }
+    }
+}
+
+/// A workload, a number of concurrent clients and their placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Load {
     pub(crate) work: Workload,
     pub(crate) clients: usize,
+    pub(crate) placement: Placement,
 }
 
 impl FromStr for Load {
     type Err = anyhow::Error;
 
-    /// Parses `WORKLOAD:CLIENTS`, such as `cycle:64`.
+    /// Parses `WORKLOAD:CLIENTS[:PLACEMENT]`, such as `cycle:64:spread`.
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let (work, clients) =
-            text.split_once(':').context("expected WORKLOAD:CLIENTS, such as `cycle:64`")?;
+        let (work, rest) = text.split_once(':').context("expected WORKLOAD:CLIENTS, such as `cycle:64`")?;
+        let (clients, placement) = rest.split_once(':').unwrap_or((rest, "leader"));
         let work = match work {
             "cycle" => Workload::Cycle,
             "hand-off" => Workload::HandOff,
             "owner" => Workload::Owner,
             "renew" => Workload::Renew { live: 1_000 },
+            "renew-unsigned" => Workload::RenewUnsigned { live: 1_000 },
             "renew-together" => Workload::RenewTogether { live: 1_000 },
-            _ => bail!("unknown workload; use `cycle`, `hand-off`, `owner`, `renew` or `renew-together`"),
+            "verify" => Workload::Verify,
+            "operation" => Workload::Operation,
+            _ => bail!(
+                "unknown workload; use `cycle`, `hand-off`, `owner`, `renew`, `renew-unsigned`, `renew-together`, \
+                 `verify` or `operation`"
+            ),
         };
-        Ok(Self { work, clients: clients.parse()? })
+        let Ok(placement) = clap::ValueEnum::from_str(placement, false) else {
+            bail!("unknown placement; use `leader`, `spread` or `delayed`");
+        };
+        Ok(Self { work, clients: clients.parse()?, placement })
     }
 }
 
@@ -47,16 +86,22 @@ pub(crate) struct SystemInfo {
     pub(crate) about: String,
     /// Description of how the system implements each workload.
     pub(crate) ways: Vec<(Workload, &'static str)>,
+    /// Resident memory of the largest node before the first load, in MiB.
+    pub(crate) idle_mib: f64,
 }
 
 impl SystemInfo {
     pub(crate) fn of(system: &dyn System, loads: &[Load]) -> Self {
         let mut works: Vec<_> = loads.iter().map(|load| load.work).collect();
+        works.sort();
         works.dedup();
         works.push(Workload::Failover);
         let ways =
             works.into_iter().filter_map(|work| Some((work, system.describe_workload(work)?))).collect();
-        Self { name: system.name(), about: system.about(), ways }
+        let idle = system.servers().into_iter().filter_map(|node| mass_expiry::memory(&[node]).ok()).max();
+        let idle_kib = idle.and_then(|bytes| u32::try_from(bytes >> 10).ok());
+        let idle_mib = idle_kib.map_or(f64::NAN, |kib| f64::from(kib) / 1024.0);
+        Self { name: system.name(), about: system.about(), ways, idle_mib }
     }
 }
 
@@ -81,7 +126,7 @@ pub(crate) struct Results {
     pub(crate) endurance: Option<SoakResult>,
     /// Guard overhead in memory. `guarded` holds the overhead on PostgreSQL, by connection count.
     pub(crate) guard: Vec<Cost>,
-    pub(crate) guarded: Vec<(i64, [Cost; 5])>,
+    pub(crate) guarded: Vec<(i64, PostgresCosts)>,
     /// Stage metrics reported by ringfence before and after each load of each round.
     pub(crate) accounts: Vec<(Load, StageMetrics, StageMetrics)>,
     pub(crate) failures: Vec<String>,
@@ -92,8 +137,9 @@ pub(crate) struct Results {
 impl Results {
     pub(crate) fn add(&mut self, load: Load, system: &'static str, sample: anyhow::Result<Sample>) {
         if let Err(error) = &sample {
-            let Load { work, clients } = load;
-            self.failures.push(format!("{system}, {work:?}, {clients} clients: {error:#}"));
+            let Load { work, clients, placement } = load;
+            self.failures
+                .push(format!("{system}, {work:?}, {clients} clients, {}: {error:#}", placement.label()));
         }
         self.samples.entry((load, system)).or_default().push(sample.ok());
     }
@@ -158,7 +204,7 @@ impl Results {
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) const CYCLES: Load = Load { work: Workload::Cycle, clients: 64 };
+    pub(crate) const CYCLES: Load = Load { work: Workload::Cycle, clients: 64, placement: Placement::Spread };
 
     pub(crate) fn sample(operations: u64) -> Sample {
         let took = |milliseconds| Duration::from_millis(milliseconds);
@@ -191,7 +237,7 @@ pub(crate) mod tests {
         results.add(CYCLES, "a", Ok(sample(100)));
         results.add(CYCLES, "b", Ok(sample(1)));
         results.add(CYCLES, "b", Ok(sample(50)));
-        assert_eq!(results.failures, ["a, Cycle, 64 clients: no answer"]);
+        assert_eq!(results.failures, ["a, Cycle, 64 clients, spread: no answer"]);
         assert_eq!(results.spread(CYCLES, "a", Sample::per_second).unwrap().lowest, 100.0);
         assert_eq!(results.ratio((CYCLES, "a"), (CYCLES, "b"), Sample::per_second), Some(2.0));
     }

@@ -29,14 +29,6 @@ pub(crate) struct SoakResult {
     pub(crate) p99: [Option<Duration>; 2],
 }
 
-impl SoakResult {
-    /// Returns the factor by which a snapshot increases p99 latency.
-    pub(crate) fn snapshot_slowdown(&self) -> Option<f64> {
-        let [without, with] = self.p99;
-        Some(with?.as_secs_f64() / without?.as_secs_f64())
-    }
-}
-
 /// A start time and a duration.
 type TimeSpan = (Instant, Duration);
 
@@ -45,7 +37,7 @@ pub(crate) async fn measure(system: &dyn System, time: Duration) -> Result<Optio
     let Some(term) = system.term().await? else { return Ok(None) };
     fill(system).await?;
     let resources = Workload::Cycle.resources(CLIENTS).into_iter();
-    let clients = try_join_all(resources.map(|own| system.connect(Workload::Cycle, own))).await?;
+    let clients = try_join_all(resources.map(|own| system.connect(Workload::Cycle, own, 0))).await?;
     let start = Instant::now();
     let mut tasks: JoinSet<Result<Vec<TimeSpan>>> = JoinSet::new();
     for client in clients {

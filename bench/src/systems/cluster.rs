@@ -60,6 +60,13 @@ impl Cluster {
         [&self.addresses[led], before, after].concat()
     }
 
+    /// Returns the node addresses, starting with `node`, which counts from the leader.
+    pub(super) fn addresses_from(&self, node: usize) -> Vec<String> {
+        let mut addresses = self.addresses();
+        addresses.rotate_left(node);
+        addresses
+    }
+
     pub(super) fn pids(&self) -> Vec<u32> {
         self.servers.iter().map(Server::pid).collect()
     }

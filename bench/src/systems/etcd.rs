@@ -4,17 +4,20 @@ use super::{
     cluster::{Cluster, agreed_leader},
 };
 use crate::{
+    delay::delayed,
     load::{Client, Pending},
     mass_expiry::MassExpiryClient,
     server::{Server, free_port, version},
 };
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use etcd_client::{
     Client as Api, Compare, CompareOp, ConnectOptions, GetOptions, LeaseKeepAliveStream, LeaseKeeper,
     LockOptions, PutOptions, Txn, TxnOp,
 };
 use std::{fs, path::Path, process::Command, time::Duration};
 
+/// Report name.
+pub(crate) const ETCD: &str = "etcd";
 const PROGRAM: &str = "/usr/bin/etcd";
 /// Request timeout during failover. A leaderless node holds a request for 7 s even if an election completes
 /// after 1 s, so the client retries earlier.
@@ -27,13 +30,14 @@ pub(super) struct Etcd {
 }
 
 impl Etcd {
-    pub(super) async fn start(folder: &Path) -> Result<Self> {
+    pub(super) async fn start(folder: &Path, delay: Duration) -> Result<Self> {
         let folder = folder.join("etcd");
         fs::create_dir(&folder)?;
         let ports = (1..=3).map(|_| Ok((free_port()?, free_port()?))).collect::<Result<Vec<_>>>()?;
         let urls: Vec<_> = ports.iter().map(|(api, _)| format!("http://127.0.0.1:{api}")).collect();
-        let members: Vec<_> =
-            (1..).zip(&ports).map(|(id, (_, peer))| format!("node-{id}=http://127.0.0.1:{peer}")).collect();
+        let advertise = |(_, peer): &(u16, u16)| Ok(format!("http://127.0.0.1:{}", delayed(*peer, delay)?));
+        let advertised = ports.iter().map(advertise).collect::<Result<Vec<_>>>()?;
+        let members: Vec<_> = (1..).zip(&advertised).map(|(id, url)| format!("node-{id}={url}")).collect();
         let mut servers = Vec::new();
         for (id, (url, (_, peer))) in (1..).zip(urls.iter().zip(&ports)) {
             let name = format!("node-{id}");
@@ -42,15 +46,15 @@ impl Etcd {
             command.args(["--name", &name, "--initial-cluster", &members.join(","), "--log-level", "warn"]);
             command.arg("--data-dir").arg(folder.join(&name));
             command.args(["--listen-client-urls", url, "--advertise-client-urls", url]);
-            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &advertised[id - 1]]);
             servers.push(Server::start(command, folder.join(format!("{name}.log")))?);
         }
         let cluster = Cluster::settle(servers, urls, |urls| Box::pin(leader(urls))).await?;
         Ok(Self { version: version(Path::new(PROGRAM), "--version")?, cluster })
     }
 
-    async fn client(&self, work: Workload, resources: Vec<String>) -> Result<Box<dyn Client>> {
-        let (mut nodes, mut options) = (self.cluster.addresses(), ConnectOptions::new());
+    async fn client(&self, work: Workload, resources: Vec<String>, node: usize) -> Result<Box<dyn Client>> {
+        let (mut nodes, mut options) = (self.cluster.addresses_from(node), ConnectOptions::new());
         if work == Workload::Failover {
             options = options.with_timeout(FAILOVER_REQUEST_TIMEOUT);
         } else {
@@ -63,6 +67,9 @@ impl Etcd {
         let job = match work {
             Workload::Cycle | Workload::Failover => Job::Cycle { keys: keys(), next: 0, session },
             Workload::CycleOfNewLease => Job::CycleOfNewLease { key },
+            Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
+                bail!("unsupported workload")
+            }
             Workload::HandOff => Job::HandOff { key, session },
             Workload::Owner => {
                 api.put(key.clone(), "owner", Some(PutOptions::new().with_lease(session))).await?;
@@ -100,7 +107,7 @@ async fn grant(api: &mut Api, ttl: Duration) -> Result<i64> {
 
 impl System for Etcd {
     fn name(&self) -> &'static str {
-        "etcd"
+        ETCD
     }
 
     fn about(&self) -> String {
@@ -121,7 +128,10 @@ impl System for Etcd {
             Workload::Failover => {
                 Some("the client connects to all nodes and retries with a timeout of 0.5 s")
             }
-            Workload::RenewTogether { .. } => None,
+            Workload::RenewTogether { .. }
+            | Workload::RenewUnsigned { .. }
+            | Workload::Verify
+            | Workload::Operation => None,
         }
     }
 
@@ -133,8 +143,8 @@ impl System for Etcd {
         Some(&mut self.cluster)
     }
 
-    fn connect(&self, work: Workload, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
-        Box::pin(self.client(work, resources))
+    fn connect(&self, work: Workload, resources: Vec<String>, node: usize) -> Pending<'_, Box<dyn Client>> {
+        Box::pin(self.client(work, resources, node))
     }
 
     fn mass_expiry_client(&self, resources: Vec<String>) -> Option<Pending<'_, Box<dyn MassExpiryClient>>> {

@@ -1,7 +1,7 @@
 //! Drivers that start each system and implement the workloads on it.
 //!
-//! Systems run on loopback with their default durability. Each client has its own connection, to the leader
-//! if there is one. ringfence is also measured with all clients sharing one connection.
+//! Systems run on loopback with their default durability. Each client has its own connection.
+//! ringfence is also measured with all clients sharing one connection.
 mod cluster;
 mod etcd;
 mod postgres;
@@ -10,6 +10,7 @@ mod ringfence;
 mod zookeeper;
 
 use crate::{
+    compare::BenchConfig,
     load::{Client, Pending},
     mass_expiry::MassExpiryClient,
     server::Server,
@@ -17,12 +18,12 @@ use crate::{
 };
 use anyhow::Result;
 pub(crate) use cluster::Cluster;
+pub(crate) use etcd::ETCD;
 use rand::RngExt;
 use redis::Fsync;
-use ringfence::{Connections, Ringfence};
-pub(crate) use ringfence::{ON_ONE_CONNECTION, RINGFENCE};
+pub(crate) use ringfence::RINGFENCE;
+use ringfence::{Ringfence, Variant};
 use std::{
-    path::Path,
     sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
@@ -51,8 +52,14 @@ pub(crate) enum Workload {
     Owner,
     /// Renews one lease per request. The `live` leases are divided among the clients.
     Renew { live: usize },
+    /// Like [`Renew`](Self::Renew), without a new grant.
+    RenewUnsigned { live: usize },
     /// Renews all of the client's leases in one request.
     RenewTogether { live: usize },
+    /// Has the cluster verify a grant, as a target without the guard does for each write.
+    Verify,
+    /// Claims, starts and completes an operation under a lease.
+    Operation,
     /// Runs [`Cycle`](Self::Cycle) against any available node while the leader is killed.
     Failover,
 }
@@ -66,8 +73,10 @@ impl Workload {
         let own = |one: usize| format!("bench/own-{load}-{one}");
         let of_client = |nth: usize| match self {
             Self::HandOff => vec!["bench/contended".to_owned()],
-            Self::Cycle | Self::CycleOfNewLease | Self::Owner => vec![own(nth)],
-            Self::Renew { live } | Self::RenewTogether { live } => {
+            Self::Cycle | Self::CycleOfNewLease | Self::Owner | Self::Verify | Self::Operation => {
+                vec![own(nth)]
+            }
+            Self::Renew { live } | Self::RenewUnsigned { live } | Self::RenewTogether { live } => {
                 (live * nth / clients..live * (nth + 1) / clients).map(own).collect()
             }
             Self::Failover => (nth * FAILOVER_RESOURCES..(nth + 1) * FAILOVER_RESOURCES).map(own).collect(),
@@ -93,8 +102,13 @@ pub(crate) trait System {
         None
     }
 
-    /// Connects a client and prepares it to run `work` on `resources`.
-    fn connect(&self, work: Workload, resources: Vec<String>) -> Pending<'_, Box<dyn Client>>;
+    /// Returns whether clients can connect to different nodes.
+    fn can_spread(&self) -> bool {
+        self.servers().len() > 1
+    }
+
+    /// Connects a client to a node, counting from the leader, and prepares it to run `work` on `resources`.
+    fn connect(&self, work: Workload, resources: Vec<String>, node: usize) -> Pending<'_, Box<dyn Client>>;
 
     /// Connects a mass-expiry client, if the system has individually expiring leases.
     fn mass_expiry_client(&self, _: Vec<String>) -> Option<Pending<'_, Box<dyn MassExpiryClient>>> {
@@ -143,16 +157,26 @@ pub(crate) enum Peer {
     Redis,
 }
 
-/// Starts ringfence and `peers`, each in its own subdirectory of `folder`.
-pub(crate) async fn start(program: &Path, peers: &[Peer], folder: &Path) -> Result<Vec<Box<dyn System>>> {
+/// Starts ringfence and `peers` in the new directory `name`. `delay` is added to each round trip between the
+/// nodes of ringfence and etcd.
+pub(crate) async fn start(
+    config: &BenchConfig,
+    peers: &[Peer],
+    name: &str,
+    delay: Duration,
+) -> Result<Vec<Box<dyn System>>> {
+    let folder = &config.folder.join(name);
+    std::fs::create_dir(folder)?;
+    let ringfence = |program, variant| Ringfence::start(program, folder, variant, delay);
     let mut systems: Vec<Box<dyn System>> =
-        vec![Box::new(Ringfence::start(program, folder, Connections::OneEach).await?)];
+        vec![Box::new(ringfence(&config.program, Variant::Standard).await?)];
+    if let Some(program) = &config.against {
+        systems.push(Box::new(ringfence(program, Variant::OtherBuild).await?));
+    }
     for peer in peers {
         match peer {
-            Peer::Shared => {
-                systems.push(Box::new(Ringfence::start(program, folder, Connections::Shared).await?));
-            }
-            Peer::Etcd => systems.push(Box::new(etcd::Etcd::start(folder).await?)),
+            Peer::Shared => systems.push(Box::new(ringfence(&config.program, Variant::Multiplexed).await?)),
+            Peer::Etcd => systems.push(Box::new(etcd::Etcd::start(folder, delay).await?)),
             Peer::ZooKeeper => systems.push(Box::new(zookeeper::ZooKeeper::start(folder).await?)),
             Peer::Postgres => systems.push(Box::new(postgres::Postgres::start(folder).await?)),
             Peer::Redis => {

@@ -5,7 +5,7 @@ use crate::{
     load::{Client, Pending},
     server::{Server, free_port, version},
 };
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use std::{
     fs,
     os::unix::{
@@ -86,6 +86,9 @@ impl Postgres {
         };
         match work {
             Workload::Cycle | Workload::CycleOfNewLease | Workload::HandOff | Workload::Failover => {}
+            Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
+                bail!("unsupported workload")
+            }
             Workload::Owner => drop(session.acquire(LONG_TTL).await?),
             Workload::Renew { .. } | Workload::RenewTogether { .. } => {
                 for _ in 0..session.resources.len() {
@@ -159,7 +162,11 @@ impl System for Postgres {
             Workload::Owner => Some("`SELECT`"),
             Workload::Renew { .. } => Some("`UPDATE` of one row"),
             Workload::RenewTogether { .. } => Some("`UPDATE` of many rows"),
-            Workload::CycleOfNewLease | Workload::Failover => None,
+            Workload::CycleOfNewLease
+            | Workload::Failover
+            | Workload::RenewUnsigned { .. }
+            | Workload::Verify
+            | Workload::Operation => None,
         }
     }
 
@@ -167,7 +174,7 @@ impl System for Postgres {
         vec![self.server.pid()]
     }
 
-    fn connect(&self, work: Workload, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
+    fn connect(&self, work: Workload, resources: Vec<String>, _: usize) -> Pending<'_, Box<dyn Client>> {
         Box::pin(self.client(work, resources))
     }
 
@@ -208,6 +215,9 @@ impl Session {
     async fn work(&mut self) -> Result<u32> {
         let client = &self.connection.client;
         match self.work {
+            Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
+                bail!("unsupported workload")
+            }
             Workload::Cycle | Workload::CycleOfNewLease | Workload::HandOff | Workload::Failover => {
                 let fence = loop {
                     match self.acquire(TTL).await? {

@@ -4,7 +4,7 @@ use crate::{
     load::{Client, Pending},
     server::{Server, free_port, version},
 };
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use redis::{Client as Address, Script, aio::MultiplexedConnection};
 use std::{fs, path::Path, process::Command, time::Duration};
 
@@ -65,6 +65,9 @@ impl Redis {
         };
         match work {
             Workload::Cycle | Workload::CycleOfNewLease | Workload::HandOff | Workload::Failover => {}
+            Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
+                bail!("unsupported workload")
+            }
             Workload::Owner => drop(session.acquire(LONG_TTL).await?),
             Workload::Renew { .. } | Workload::RenewTogether { .. } => {
                 for _ in 0..session.resources.len() {
@@ -102,7 +105,12 @@ impl System for Redis {
             Workload::HandOff => Some("as for lease cycles, polling every 5 ms, in no guaranteed order"),
             Workload::Owner => Some("`GET`"),
             Workload::Renew { .. } => Some("a script with `PEXPIRE` if the owner matches"),
-            Workload::CycleOfNewLease | Workload::RenewTogether { .. } | Workload::Failover => None,
+            Workload::CycleOfNewLease
+            | Workload::RenewTogether { .. }
+            | Workload::Failover
+            | Workload::RenewUnsigned { .. }
+            | Workload::Verify
+            | Workload::Operation => None,
         }
     }
 
@@ -110,7 +118,7 @@ impl System for Redis {
         vec![self.server.pid()]
     }
 
-    fn connect(&self, work: Workload, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
+    fn connect(&self, work: Workload, resources: Vec<String>, _: usize) -> Pending<'_, Box<dyn Client>> {
         Box::pin(self.client(work, resources))
     }
 
@@ -149,6 +157,9 @@ impl Session {
 
     async fn work(&mut self) -> Result<u32> {
         match self.work {
+            Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
+                bail!("unsupported workload")
+            }
             Workload::Cycle | Workload::CycleOfNewLease | Workload::HandOff | Workload::Failover => {
                 while self.acquire(TTL).await?.is_none() {
                     pause().await;

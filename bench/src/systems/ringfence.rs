@@ -4,16 +4,20 @@ use super::{
     cluster::{Cluster, agreed_leader},
 };
 use crate::{
+    delay::delayed,
     load::{Client, Pending},
     mass_expiry::MassExpiryClient,
     server::{Server, free_port, version},
     stages::StageMetrics,
 };
 use anyhow::{Context, Result, bail, ensure};
-use ringfence_client::{Call, Client as Api};
+use ringfence_client::{Call, Client as Api, fresh_key};
 use ringfence_protocol::{
     LeaseId, ResourceId,
-    body::{AcquireLease, RenewLease, RenewLeases, Renewal},
+    body::{
+        AcquireLease, CompleteOperation, CreateOperation, RenewLease, RenewLeaseV2, RenewLeases, Renewal,
+        Verify,
+    },
 };
 use serde_json::{from_value, json};
 use std::{
@@ -29,26 +33,28 @@ const PLANS: usize = 5;
 /// Maximum time a client waits in the queue.
 const WAIT: Duration = Duration::from_secs(15);
 
-/// Report name of the variant with one connection per client.
+/// Report name of [`Variant::Standard`].
 pub(crate) const RINGFENCE: &str = "ringfence";
-/// Report name of the variant with one shared connection.
-pub(crate) const ON_ONE_CONNECTION: &str = "ringfence, one connection";
 
-/// Client connection mode.
+/// The build and the client connection mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Connections {
+pub(super) enum Variant {
     /// One HTTP connection per client.
-    OneEach,
+    Standard,
     /// One multiplexed connection for all clients.
-    Shared,
+    Multiplexed,
+    /// Like `Standard`, with the binary of `--against`.
+    OtherBuild,
 }
 
 #[derive(Debug)]
 pub(super) struct Ringfence {
     version: String,
-    connections: Connections,
+    variant: Variant,
     cluster: Cluster,
     orchestrator: Api,
+    /// The token that verifies grants.
+    target: String,
     /// Snapshot directory of each node.
     snapshots: Vec<PathBuf>,
     /// The multiplexed client shared by all agents.
@@ -56,11 +62,13 @@ pub(super) struct Ringfence {
 }
 
 impl Ringfence {
-    pub(super) async fn start(program: &Path, folder: &Path, connections: Connections) -> Result<Self> {
-        let folder = folder.join(match connections {
-            Connections::OneEach => "ringfence",
-            Connections::Shared => "ringfence-shared",
-        });
+    pub(super) async fn start(
+        program: &Path,
+        folder: &Path,
+        variant: Variant,
+        delay: Duration,
+    ) -> Result<Self> {
+        let folder = folder.join(format!("ringfence-{variant:?}"));
         fs::create_dir(&folder)?;
         let made =
             Command::new(program).args(["cluster", "keygen"]).arg(folder.join("signing.pem")).output()?;
@@ -72,11 +80,12 @@ impl Ringfence {
         fs::write(folder.join("operator.token"), OPERATOR)?;
 
         let ports = (1..=3).map(|_| Ok((free_port()?, free_port()?))).collect::<Result<Vec<_>>>()?;
+        let advertised = ports.iter().map(|(_, peer)| delayed(*peer, delay)).collect::<Result<Vec<_>>>()?;
         let initial: Vec<_> =
-            (1..).zip(&ports).map(|(id, (_, peer))| format!("\"{id}=127.0.0.1:{peer}\"")).collect();
+            (1..).zip(&advertised).map(|(id, port)| format!("\"{id}=127.0.0.1:{port}\"")).collect();
         let mut servers = Vec::new();
-        for (id, (api, peer)) in (1..).zip(&ports) {
-            let config = configure(&folder, id, *api, *peer, &initial.join(", "))?;
+        for (id, ((api, peer), advertised)) in (1..).zip(ports.iter().zip(advertised)) {
+            let config = configure(&folder, id, [*api, *peer, advertised], &initial.join(", "))?;
             let mut command = Command::new(program);
             command.arg("serve").arg("--config").arg(config);
             if id == 1 {
@@ -87,28 +96,30 @@ impl Ringfence {
         let urls: Vec<_> = ports.iter().map(|(api, _)| format!("http://127.0.0.1:{api}")).collect();
         let cluster = Cluster::settle(servers, urls, |urls| Box::pin(leader(urls))).await?;
         let operator = Api::new(cluster.addresses(), OPERATOR)?;
-        let token = from_value(json!({"name": "bench", "role": "orchestrator", "tenant": "default"}))?;
-        let token = operator.create_token(&token, None).await?.body.secret;
-        let orchestrator =
-            operator.with_token(&token.context("the token creation response has no secret")?)?;
+        let orchestrator = operator.with_token(&create_token(&operator, "orchestrator").await?)?;
+        let target = create_token(&operator, "target").await?;
         let shared = Api::builder().nodes(cluster.addresses()).multiplexed().build()?;
         let snapshots = (1..=3).map(|id| folder.join(format!("node-{id}/snapshots"))).collect();
         let version = version(program, "--version")?;
-        Ok(Self { version, connections, cluster, orchestrator, snapshots, shared })
+        Ok(Self { version, variant, cluster, orchestrator, target, snapshots, shared })
     }
 
-    /// Creates a run and returns a client with its credential.
-    async fn agent(&self) -> Result<Api> {
-        let run = self.orchestrator.create_run(&from_value(json!({"name": "bench"}))?, None).await?.body;
-        let token = run.token.context("the run creation response has no credential")?;
-        Ok(match self.connections {
-            Connections::OneEach => Api::new(self.cluster.addresses(), &token)?,
-            Connections::Shared => self.shared.with_token(&token)?,
+    /// Returns a client for a node, counting from the leader.
+    fn api(&self, token: &str, node: usize) -> Result<Api> {
+        Ok(match self.variant {
+            Variant::Standard | Variant::OtherBuild => Api::new(self.cluster.addresses_from(node), token)?,
+            Variant::Multiplexed => self.shared.with_token(token)?,
         })
     }
 
-    async fn client(&self, work: Workload, resources: Vec<String>) -> Result<Box<dyn Client>> {
-        let api = self.agent().await?;
+    /// Creates a run and returns a client with its credential.
+    async fn agent(&self, node: usize) -> Result<Api> {
+        let run = self.orchestrator.create_run(&from_value(json!({"name": "bench"}))?, None).await?.body;
+        self.api(&run.token.context("the run creation response has no credential")?, node)
+    }
+
+    async fn client(&self, work: Workload, resources: Vec<String>, node: usize) -> Result<Box<dyn Client>> {
+        let mut api = self.agent(node).await?;
         let job = match work {
             Workload::Cycle | Workload::Failover => Job::Cycle(lease_request(&resources[0], TTL, None)?),
             Workload::HandOff => Job::Cycle(lease_request(&resources[0], TTL, Some(WAIT))?),
@@ -116,7 +127,23 @@ impl Ringfence {
                 api.acquire(&lease_request(&resources[0], LONG_TTL, None)?, None).await?;
                 Job::Owner(resources[0].parse()?)
             }
-            Workload::Renew { .. } => Job::Renew { leases: acquire_all(&api, &resources).await?, next: 0 },
+            Workload::Renew { .. } | Workload::RenewUnsigned { .. } => {
+                let mut body = RenewLeaseV2::from(RenewLease::default());
+                body.grant = matches!(work, Workload::Renew { .. });
+                Job::Renew { leases: acquire_all(&api, &resources).await?, next: 0, body }
+            }
+            Workload::Verify => {
+                let grant =
+                    api.acquire(&lease_request(&resources[0], LONG_TTL, None)?, None).await?.body.grant;
+                api = self.api(&self.target, node)?;
+                Job::Verify(from_value(json!({"grant": grant, "resource": resources[0], "action": "write"}))?)
+            }
+            Workload::Operation => {
+                let lease = acquire_all(&api, &resources).await?[0];
+                let claim = json!({"resource": resources[0], "action": "write", "command": {"title": "bench"}, "lease": lease});
+                let result = json!({"state": "succeeded", "result": {"status": 201, "reference": "item-1"}});
+                Job::Operation { lease, claim: Box::new(from_value(claim)?), result: from_value(result)? }
+            }
             Workload::RenewTogether { .. } => {
                 let leases = acquire_all(&api, &resources).await?;
                 let leases = leases.into_iter().map(|lease| Renewal { lease, progress: None }).collect();
@@ -130,11 +157,21 @@ impl Ringfence {
     }
 }
 
-fn configure(folder: &Path, id: u32, api: u16, peer: u16, initial: &str) -> Result<PathBuf> {
+async fn create_token(operator: &Api, role: &str) -> Result<String> {
+    let token = from_value(json!({"name": "bench", "role": role, "tenant": "default"}))?;
+    operator
+        .create_token(&token, None)
+        .await?
+        .body
+        .secret
+        .context("the token creation response has no secret")
+}
+
+fn configure(folder: &Path, id: u32, [api, peer, advertised]: [u16; 3], initial: &str) -> Result<PathBuf> {
     let config = folder.join(format!("node-{id}.toml"));
     let text = format!(
         "node = {{ id = {id}, data_dir = \"{}\" }}\napi.listen = \"127.0.0.1:{api}\"\n\
-         peer = {{ listen = \"127.0.0.1:{peer}\", advertise = \"127.0.0.1:{peer}\" }}\n\
+         peer = {{ listen = \"127.0.0.1:{peer}\", advertise = \"127.0.0.1:{advertised}\" }}\n\
          cluster.initial = [{initial}]\nauth.operator_token_file = \"operator.token\"\n\
          signing.key_files = [\"signing.pem\"]\n",
         folder.join(format!("node-{id}")).display()
@@ -169,16 +206,17 @@ fn lease_request(resource: &str, ttl: Duration, wait: Option<Duration>) -> Resul
 
 impl System for Ringfence {
     fn name(&self) -> &'static str {
-        match self.connections {
-            Connections::OneEach => RINGFENCE,
-            Connections::Shared => ON_ONE_CONNECTION,
+        match self.variant {
+            Variant::Standard => RINGFENCE,
+            Variant::Multiplexed => "ringfence, one connection",
+            Variant::OtherBuild => "ringfence, other build",
         }
     }
 
     fn about(&self) -> String {
-        let connected = match self.connections {
-            Connections::OneEach => "",
-            Connections::Shared => "; all clients share one connection of `ClientBuilder::multiplexed`",
+        let connected = match self.variant {
+            Variant::Standard | Variant::OtherBuild => "",
+            Variant::Multiplexed => "; all clients share one connection of `ClientBuilder::multiplexed`",
         };
         format!(
             "{}; 3 nodes, default settings, every change synced to disk by a majority{connected}",
@@ -187,7 +225,7 @@ impl System for Ringfence {
     }
 
     fn describe_workload(&self, work: Workload) -> Option<&'static str> {
-        if self.connections == Connections::Shared {
+        if self.variant == Variant::Multiplexed {
             let is_told = matches!(work, Workload::Failover | Workload::CycleOfNewLease);
             return (!is_told).then_some("the same requests as ringfence");
         }
@@ -198,6 +236,11 @@ impl System for Ringfence {
             Workload::HandOff => Some("as for lease cycles, with `wait_ms`, in FIFO order"),
             Workload::Owner => Some("`GET /v1/resources/…`, linearizable"),
             Workload::Renew { .. } => Some("`POST /v1/leases/…/renew`: replicated, with a new grant"),
+            Workload::RenewUnsigned { .. } => {
+                Some("`POST /v1/leases/…/renew` with `\"grant\": false`: replicated")
+            }
+            Workload::Verify => Some("`POST /v1/verify`, linearizable"),
+            Workload::Operation => Some("`POST /v1/operations`, `…/start` and `…/complete`, each replicated"),
             Workload::RenewTogether { .. } => Some("`POST /v1/leases/renew` without grants: replicated"),
             Workload::Failover => {
                 Some("the client retries on the other nodes with the same `Idempotency-Key`")
@@ -210,24 +253,28 @@ impl System for Ringfence {
         self.cluster.pids()
     }
 
-    fn cluster(&mut self) -> Option<&mut Cluster> {
-        (self.connections == Connections::OneEach).then_some(&mut self.cluster)
+    fn can_spread(&self) -> bool {
+        self.variant != Variant::Multiplexed
     }
 
-    fn connect(&self, work: Workload, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
-        Box::pin(self.client(work, resources))
+    fn cluster(&mut self) -> Option<&mut Cluster> {
+        (self.variant != Variant::Multiplexed).then_some(&mut self.cluster)
+    }
+
+    fn connect(&self, work: Workload, resources: Vec<String>, node: usize) -> Pending<'_, Box<dyn Client>> {
+        Box::pin(self.client(work, resources, node))
     }
 
     fn mass_expiry_client(&self, resources: Vec<String>) -> Option<Pending<'_, Box<dyn MassExpiryClient>>> {
         Some(Box::pin(async {
-            let api = self.agent().await?;
+            let api = self.agent(0).await?;
             Ok(Box::new(Holder { api, resources }) as Box<dyn MassExpiryClient>)
         }))
     }
 
     fn stage_metrics(&self) -> Pending<'_, Option<StageMetrics>> {
         Box::pin(async {
-            if self.connections == Connections::Shared {
+            if self.variant != Variant::Standard {
                 return Ok(None);
             }
             // These are the leader's metrics, because the client tries the leader first.
@@ -306,8 +353,10 @@ struct Agent {
 enum Job {
     Cycle(AcquireLease),
     Owner(ResourceId),
-    Renew { leases: Vec<LeaseId>, next: usize },
+    Renew { leases: Vec<LeaseId>, next: usize, body: RenewLeaseV2 },
     RenewTogether(RenewLeases),
+    Verify(Verify),
+    Operation { lease: LeaseId, claim: Box<CreateOperation>, result: CompleteOperation },
 }
 
 impl Agent {
@@ -321,9 +370,15 @@ impl Agent {
                 let found = self.api.resource(resource).await?.body;
                 ensure!(!found.holders.is_empty(), "a lease ended unexpectedly");
             }
-            Job::Renew { leases, next } => {
-                self.api.renew(leases[*next], &RenewLease::default()).await?;
+            Job::Renew { leases, next, body } => {
+                self.api.renew_v2(leases[*next], body).await?;
                 *next = (*next + 1) % leases.len();
+            }
+            Job::Verify(request) => drop(self.api.verify(request).await?),
+            Job::Operation { lease, claim, result } => {
+                let operation = self.api.create_operation(claim, fresh_key()).await?.body.id;
+                self.api.start_operation(operation, Some(*lease), None).await?;
+                self.api.complete_operation(operation, result).await?;
             }
             Job::RenewTogether(leases) => {
                 let renewed = self.api.renew_many(leases).await?.body;

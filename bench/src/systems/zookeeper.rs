@@ -63,8 +63,8 @@ impl ZooKeeper {
         Ok(Self { version, cluster })
     }
 
-    async fn client(&self, work: Workload, resources: Vec<String>) -> Result<Box<dyn Client>> {
-        let mut nodes = self.cluster.addresses();
+    async fn client(&self, work: Workload, resources: Vec<String>, node: usize) -> Result<Box<dyn Client>> {
+        let mut nodes = self.cluster.addresses_from(node);
         if work != Workload::Failover {
             nodes.truncate(1);
         }
@@ -120,7 +120,11 @@ impl System for ZooKeeper {
                 Some("a small read that, like a ping, renews the session and its ephemeral znodes in memory")
             }
             Workload::Failover => Some("the client uses all nodes and retries until it succeeds"),
-            Workload::CycleOfNewLease | Workload::RenewTogether { .. } => None,
+            Workload::CycleOfNewLease
+            | Workload::RenewTogether { .. }
+            | Workload::RenewUnsigned { .. }
+            | Workload::Verify
+            | Workload::Operation => None,
         }
     }
 
@@ -137,8 +141,8 @@ impl System for ZooKeeper {
         Some(&mut self.cluster)
     }
 
-    fn connect(&self, work: Workload, resources: Vec<String>) -> Pending<'_, Box<dyn Client>> {
-        Box::pin(self.client(work, resources))
+    fn connect(&self, work: Workload, resources: Vec<String>, node: usize) -> Pending<'_, Box<dyn Client>> {
+        Box::pin(self.client(work, resources, node))
     }
 
     fn stop(self: Box<Self>) -> Pending<'static, ()> {
@@ -157,6 +161,9 @@ impl Session {
     async fn work(&mut self) -> Result<u32> {
         let path = &self.paths[self.next];
         match self.work {
+            Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
+                bail!("unsupported workload")
+            }
             Workload::Cycle | Workload::CycleOfNewLease | Workload::Failover => {
                 self.api.create(path, b"owner", &EPHEMERAL).await?;
                 self.api.delete(path, None).await?;

@@ -1,6 +1,6 @@
 //! Benchmark of the guard's overhead.
 //!
-//! Run `cargo bench -p ringfence-guard --all-features`. Results are in `docs/internals/performance.md`.
+//! Run `cargo bench -p ringfence-guard --all-features`. Results are in `bench/results/README.md`.
 #![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
 use ringfence_testkit::guard_cost as measured;
 
@@ -15,11 +15,11 @@ fn main() {
             let times = |time: std::time::Duration, first: std::time::Duration| {
                 time.as_secs_f64() / first.as_secs_f64()
             };
-            for cost in &costs {
+            for cost in costs.all() {
                 let (twentieth, half) =
-                    (times(cost.twentieth, costs[0].twentieth), times(cost.half, costs[0].half));
+                    (times(cost.twentieth, costs.baseline.twentieth), times(cost.half, costs.baseline.half));
                 println!(
-                    "  {:<54} p5 {:>9.2?} {twentieth:.2} x, p50 {:>9.2?} {half:.2} x",
+                    "  {:<64} p5 {:>9.2?} {twentieth:.2} x, p50 {:>9.2?} {half:.2} x",
                     cost.of, cost.twentieth, cost.half
                 );
             }

@@ -1,5 +1,5 @@
-//! Measures the guard's overhead in memory, and on PostgreSQL against the same unguarded `UPDATE` in the same
-//! run.
+//! Measures the guard's overhead in memory, and on PostgreSQL against an unguarded transaction that makes the same
+//! `UPDATE` and inserts an idempotency record.
 #![expect(clippy::unwrap_used, reason = "a panic fails the benchmark and reports the cause")]
 use crate::issuer as cluster;
 use crate::postgres as server;
@@ -22,6 +22,12 @@ use tokio_postgres::{Client, Config, Row};
 const UPDATE: &str =
     "UPDATE docs SET version = version + 1 WHERE id = $1 AND version = ANY ($2) RETURNING version";
 const VERSION: &str = "SELECT version FROM docs WHERE id = $1";
+/// The idempotency record that any service needs to make retries safe.
+const CREATE_RECORDS: &str =
+    "CREATE TABLE records (principal text, key text, fingerprint text NOT NULL, status integer,
+    headers jsonb, body bytea, created timestamptz NOT NULL DEFAULT now(), PRIMARY KEY (principal, key));
+    CREATE INDEX ON records (created)";
+const INSERT_RECORD: &str = "INSERT INTO records VALUES ('orchestrator:planner', $1, $2, 204, '[]', '')";
 /// Measured writes per connection: enough for a stable median in a short run.
 const WRITES: usize = 200;
 /// Unmeasured warm-up writes. PostgreSQL caches plans per connection, and pools reuse connections.
@@ -117,6 +123,8 @@ enum Kind {
     Bare,
     /// The statement in an explicit transaction, without the guard.
     Unguarded,
+    /// Like `Unguarded`, with an idempotency record.
+    Baseline,
     /// The check is sent with the update, and the record with the commit.
     AtOnce,
     /// The check is sent with `BEGIN`, and the record with the commit.
@@ -127,8 +135,10 @@ enum Kind {
 
 async fn unguarded(db: &mut Client, id: i64, kind: Kind, all_warm: &Barrier) -> Vec<Duration> {
     let update = db.prepare(UPDATE).await.unwrap();
+    let (insert, fingerprint) = (db.prepare(INSERT_RECORD).await.unwrap(), format!("sha256:{id:064}"));
     let mut times = Vec::new();
     for version in 1..=WARM + WRITES {
+        let key = format!("{id}-{version}");
         if times.len() == WARM {
             all_warm.wait().await;
         }
@@ -138,6 +148,9 @@ async fn unguarded(db: &mut Client, id: i64, kind: Kind, all_warm: &Barrier) -> 
             db.query_one(&update, &[&id, &expected.as_slice()]).await.unwrap();
         } else {
             let transaction = db.transaction().await.unwrap();
+            if matches!(kind, Kind::Baseline) {
+                transaction.execute(&insert, &[&key, &fingerprint]).await.unwrap();
+            }
             transaction.query_one(&update, &[&id, &expected.as_slice()]).await.unwrap();
             transaction.commit().await.unwrap();
         }
@@ -180,7 +193,7 @@ async fn guarded(
             Kind::Guarded => {
                 write!(prepared.begin(db));
             }
-            Kind::Bare | Kind::Unguarded | Kind::AtOnce => {
+            Kind::Bare | Kind::Unguarded | Kind::Baseline | Kind::AtOnce => {
                 let change = FencedUpdate {
                     expected: &expected,
                     statement: &update,
@@ -201,7 +214,7 @@ async fn guarded(
 async fn round(config: &Config, connections: i64, kind: Kind) -> Vec<Duration> {
     let mut db = server::connect(config).await.unwrap();
     db.batch_execute(
-        "TRUNCATE docs, ringfence.operations; INSERT INTO docs SELECT id, 1 FROM generate_series(1, 64) id",
+        "TRUNCATE docs, records, ringfence.operations; INSERT INTO docs SELECT id, 1 FROM generate_series(1, 64) id",
     )
     .await
     .unwrap();
@@ -221,7 +234,7 @@ async fn round(config: &Config, connections: i64, kind: Kind) -> Vec<Duration> {
             let (guard, attempts) = (cluster.guard().0, attempts(&cluster, id, WARM + WRITES));
             ready.wait().await;
             let mut times = match kind {
-                Kind::Bare | Kind::Unguarded => unguarded(&mut db, id, kind, &ready).await,
+                Kind::Bare | Kind::Unguarded | Kind::Baseline => unguarded(&mut db, id, kind, &ready).await,
                 Kind::AtOnce | Kind::Guarded | Kind::Within => {
                     guarded(&mut db, (&guard, &attempts), id, kind, &ready).await
                 }
@@ -232,8 +245,23 @@ async fn round(config: &Config, connections: i64, kind: Kind) -> Vec<Duration> {
     clients.join_all().await.concat()
 }
 
-/// Measures a version-checked single-row `UPDATE` without the guard (first result) and with it.
-pub async fn on_postgres(connections: i64) -> [Cost; 5] {
+/// Latencies of a version-checked single-row `UPDATE`.
+#[derive(Debug, Clone)]
+pub struct PostgresCosts {
+    /// An unguarded transaction that also inserts an idempotency record.
+    pub baseline: Cost,
+    pub fenced_update: Cost,
+    pub others: Vec<Cost>,
+}
+
+impl PostgresCosts {
+    pub fn all(&self) -> impl Iterator<Item = &Cost> {
+        [&self.baseline, &self.fenced_update].into_iter().chain(&self.others)
+    }
+}
+
+/// Measures the `UPDATE` with and without the guard.
+pub async fn on_postgres(connections: i64) -> PostgresCosts {
     let config = server::fresh_database().await;
     let mut db = server::connect(&config).await.unwrap();
     // The test server disables fsync, but a production server does not.
@@ -241,19 +269,23 @@ pub async fn on_postgres(connections: i64) -> [Cost; 5] {
     db.batch_execute("SELECT pg_reload_conf()").await.unwrap();
     migrate(&mut db).await.unwrap();
     db.batch_execute("CREATE TABLE docs (id bigint PRIMARY KEY, version bigint NOT NULL)").await.unwrap();
+    db.batch_execute(CREATE_RECORDS).await.unwrap();
     let kinds = [
-        (Kind::Unguarded, "without the guard, in a transaction (3 round trips)"),
+        (Kind::Baseline, "baseline: unguarded, with an idempotency record (4 round trips)"),
         (Kind::AtOnce, "`Prepared::fenced_update` (3)"),
         (Kind::Guarded, "`Prepared::begin` (3)"),
         (Kind::Within, "in a transaction that the service begins (5)"),
+        (Kind::Unguarded, "unguarded, without an idempotency record (3)"),
         (Kind::Bare, "the `UPDATE` alone, without a transaction (1)"),
     ];
-    let mut all = [const { Vec::new() }; 5];
+    let mut all = [const { Vec::new() }; 6];
     for _ in 0..ROUNDS {
         for ((kind, _), times) in kinds.into_iter().zip(&mut all) {
             times.extend(round(&config, connections, kind).await);
         }
     }
     let mut of = kinds.into_iter();
-    all.map(|mut times| Cost::new(of.next().unwrap().1, &mut times))
+    let [baseline, fenced_update, others @ ..] =
+        all.map(|mut times| Cost::new(of.next().unwrap().1, &mut times));
+    PostgresCosts { baseline, fenced_update, others: others.into() }
 }
