@@ -142,7 +142,14 @@ impl DiskHealth {
     /// Returns the state of the disk, once it has been measured.
     pub(crate) fn status(&self) -> Option<DiskStatus> {
         let measured = *self.status.lock().unwrap_or_else(PoisonError::into_inner);
-        measured.map(|status| DiskStatus { low: self.is_low(), slow: self.is_slow(), ..status })
+        // The first measurement can precede the first sync.
+        let since_start = || mean_ms(self.wal.sync_time(), self.wal.syncs());
+        measured.map(|status| DiskStatus {
+            low: self.is_low(),
+            slow: self.is_slow(),
+            fsync_ms: status.fsync_ms.or_else(since_start),
+            ..status
+        })
     }
 
     /// Records a measurement. `fsync_ms` is the mean latency since the previous one, if the log was synced.
@@ -157,6 +164,11 @@ impl DiskHealth {
         let limit = if self.scarce.load(Ordering::Relaxed) { RECOVERED_SPACE_BYTES } else { LOW_SPACE_BYTES };
         self.scarce.store(bytes < limit, Ordering::Relaxed);
     }
+}
+
+/// Returns the mean duration of `count` syncs in milliseconds, or `None` if there were none.
+fn mean_ms(total: Duration, count: u64) -> Option<f64> {
+    Some(total.checked_div(u32::try_from(count).ok()?)?.as_secs_f64() * 1000.0)
 }
 
 /// Writes a snapshot, retrying while the disk is full. Returning the error would stop Raft and the node,
@@ -216,6 +228,18 @@ mod tests {
             health.is_low()
         });
         assert_eq!(seen, [false, true, true, false, false]);
+    }
+
+    #[test]
+    fn fsync_latency_is_known_from_the_first_sync() {
+        let directory = tempfile::tempdir().unwrap();
+        let health = health(directory.path());
+        health.record_status(1, 1, None);
+        assert_eq!(health.status().unwrap().fsync_ms, None);
+        health.wal.count_sync(1, Duration::from_secs(2));
+        assert_eq!(health.status().unwrap().fsync_ms, Some(2000.0));
+        health.record_status(1, 1, Some(5.0));
+        assert_eq!(health.status().unwrap().fsync_ms, Some(5.0));
     }
 
     #[test]

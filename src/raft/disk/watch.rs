@@ -91,8 +91,7 @@ impl DiskMonitor {
     fn recent_fsync_ms(&mut self) -> Option<f64> {
         let now = (self.disk().wal.syncs(), self.disk().wal.sync_time());
         let (count, time) = std::mem::replace(&mut self.synced, now);
-        let mean = now.1.saturating_sub(time).checked_div(u32::try_from(now.0 - count).ok()?)?;
-        Some(mean.as_secs_f64() * 1000.0)
+        super::mean_ms(now.1.saturating_sub(time), now.0 - count)
     }
 
     async fn compact(&self) {

@@ -82,7 +82,7 @@ impl WalStats {
         self.records.fetch_add(records as u64, Ordering::Relaxed);
     }
 
-    pub(super) fn count_sync(&self, bytes: usize, took: Duration) {
+    pub(crate) fn count_sync(&self, bytes: usize, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.syncs.fetch_add(1, Ordering::Relaxed);
