@@ -4,10 +4,11 @@ use crate::{
     clock,
     raft::{Consensus, ReadPoint, Unavailable, shared::Shared},
 };
+use futures_util::future::join_all;
 use openraft::raft::ReadPolicy;
 use std::{sync::Arc, time::Duration};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{Mutex, mpsc, oneshot},
     time::timeout,
 };
 
@@ -16,6 +17,9 @@ const QUEUE_CAPACITY: usize = 8192;
 /// Number of reads released before yielding. Releasing all at once would delay the first response on a shared
 /// connection until the last is ready, leaving the clients and this node idle in turn.
 const READS_PER_YIELD: usize = 16;
+/// Number of requests for a read point that a follower has in flight. With one, a read that just misses a batch waits
+/// for two round trips to the leader. More than two only make the batches smaller.
+const FORWARDED_IN_FLIGHT: usize = 2;
 const LEADER_READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for one leadership confirmation, after which the waiting reads fail with a no-leader error.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,25 +52,37 @@ impl Reads {
 
 /// Confirms batches of reads as the leader until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>, waiting: mpsc::Receiver<Waiter>) {
-    serve(waiting, || confirm(&shared)).await;
+    serve(waiting, 1, || confirm(&shared)).await;
 }
 
 /// Has the leader confirm batches of reads until the node stops.
 pub(crate) async fn forward(consensus: Consensus, waiting: mpsc::Receiver<Waiter>) {
-    serve(waiting, || consensus.forward_read()).await;
+    serve(waiting, FORWARDED_IN_FLIGHT, || consensus.forward_read()).await;
 }
 
-/// Calls `confirm` once for each batch, after its last read has arrived.
+/// Calls `confirm` once for each batch, after its last read has arrived, for up to `in_flight` batches at a time.
 async fn serve<F: Future<Output = Result<ReadPoint, Unavailable>>>(
-    mut waiting: mpsc::Receiver<Waiter>,
+    waiting: mpsc::Receiver<Waiter>,
+    in_flight: usize,
     confirm: impl Fn() -> F,
 ) {
-    let mut batch = Vec::new();
-    while waiting.recv_many(&mut batch, QUEUE_CAPACITY).await > 0 {
-        gather(&mut waiting, &mut batch, QUEUE_CAPACITY).await;
-        let point = timeout(CONFIRM_TIMEOUT, confirm()).await.unwrap_or(Err(Unavailable::NoLeader));
-        notify_readers(&mut batch, point).await;
-    }
+    let waiting = Mutex::new(waiting);
+    let worker = || async {
+        let mut batch = Vec::new();
+        while fill(&waiting, &mut batch).await {
+            let point = timeout(CONFIRM_TIMEOUT, confirm()).await.unwrap_or(Err(Unavailable::NoLeader));
+            notify_readers(&mut batch, point).await;
+        }
+    };
+    join_all(std::iter::repeat_with(worker).take(in_flight)).await;
+}
+
+/// Waits for the next batch. Returns `false` once the queue is closed.
+async fn fill(waiting: &Mutex<mpsc::Receiver<Waiter>>, batch: &mut Vec<Waiter>) -> bool {
+    let mut waiting = waiting.lock().await;
+    let is_open = waiting.recv_many(batch, QUEUE_CAPACITY).await > 0;
+    gather(&mut waiting, batch, QUEUE_CAPACITY).await;
+    is_open
 }
 
 async fn notify_readers(batch: &mut Vec<Waiter>, point: Result<ReadPoint, Unavailable>) {
@@ -113,7 +129,25 @@ mod tests {
             points = async { tokio::join!(reads.confirm(), reads.confirm(), late) } => {
                 assert_eq!(<[_; 3]>::from(points).map(|point| point.unwrap().index), [1, 1, 2]);
             }
-            () = serve(waiting, confirm) => unreachable!("the queue is open"),
+            () = serve(waiting, 1, confirm) => unreachable!("the queue is open"),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_confirmations_are_limited_and_start_after_their_reads() {
+        let ((reads, waiting), start) = (Reads::channel(), tokio::time::Instant::now());
+        let confirm = || async {
+            let log_ms = u64::try_from(start.elapsed().as_millis()).unwrap();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            Ok(ReadPoint { index: 1, log_ms })
+        };
+        let started_at = [0, 10, 20, 30].map(|ms| (ms, &reads)).map(|(ms, reads)| async move {
+            tokio::time::sleep(Duration::from_millis(ms)).await;
+            reads.confirm().await.unwrap().log_ms
+        });
+        tokio::select! {
+            times = join_all(started_at) => assert_eq!(times, [0, 10, 100, 100]),
+            () = serve(waiting, 2, confirm) => unreachable!("the queue is open"),
         }
     }
 
