@@ -201,8 +201,8 @@ fn the_same_seed_gives_the_same_run() {
 fn planted_bugs_are_found() {
     use ringfence_protocol::planted::{Bug, VARIABLE};
     let hunts = [
-        // The loss of an acknowledged entry can first show in openraft, or when a client renews the lost lease.
-        (Bug::AckBeforeFsync, &["is lost", "not whole", "log reversion", "is not renewed: NotFound"][..]),
+        // Lost entries can first show in openraft, in a renewal, or in the order of fencing tokens.
+        (Bug::AckBeforeFsync, &["is lost", "not whole", "log reversion", "NotFound(Lease)", "between"][..]),
         (Bug::FenceFromRows, &["fence"]),
         (Bug::ExpiryByWallClock, &["ended early", "is lost", "is not renewed"]),
         (Bug::UnconfirmedReads, &["does not see"]),
