@@ -2,8 +2,10 @@
 
 import { ActionButton, ConfirmDialog } from "../components/dialog.js";
 import { DefinitionList } from "../components/layout.js";
-import { RunLink } from "../components/links.js";
+import { ResourceLink, RunLink } from "../components/links.js";
 import { Text } from "../components/text.js";
+import { gatewayCall } from "../gateway/call.js";
+import { GatewayEffect, GatewayRequest, RawCommand } from "../gateway/request.js";
 import { write } from "../lib/api.js";
 import { hasRole } from "../lib/session.js";
 import { html } from "../lib/ui.js";
@@ -44,6 +46,23 @@ export function Outcome({ approval }) {
   }
 }
 
+/** @param {{approval: any, inFull: boolean}} props */
+function Subject({ approval, inFull }) {
+  const { command, steps, fingerprint, requested_by_run: runId } = approval;
+  const effect = approval.effect ?? `${approval.action} ${approval.resource}`;
+  const run = ["Run", runId && html`<${RunLink} id=${runId} />`];
+  const call = gatewayCall(command);
+  if (call) {
+    return html`<${GatewayEffect} call=${call} effect=${effect} />
+      ${inFull && html`<${GatewayRequest} call=${call} />`}
+      <${DefinitionList} items=${[run, ["Resource", html`<${ResourceLink} resource=${approval.resource} />`]]} />
+      <${RawCommand} call=${call} fingerprint=${fingerprint} />`;
+  }
+  return html`<p class="effect"><${Text} value=${effect} /></p>
+    <${DefinitionList} items=${[run, ["Fingerprint", html`<span class="mono">${fingerprint}</span>`]]} />
+    ${inFull && html`<${Command} command=${command} steps=${steps} />`}`;
+}
+
 /** @param {{decision: Decision, isPending: boolean, onClose: () => void}} props */
 export function DecisionDialog({ decision: { verb, approval }, isPending, onClose }) {
   const subject = isAdmission(approval) ? "run" : "operation";
@@ -68,12 +87,7 @@ export function DecisionDialog({ decision: { verb, approval }, isPending, onClos
         };
   return html`<${ConfirmDialog} ...${options} onClose=${onClose}
     blocked=${!isPending && "This approval is no longer pending."}>
-    <p class="effect"><${Text} value=${approval.effect ?? `${approval.action} ${approval.resource}`} /></p>
-    <${DefinitionList} items=${[
-      ["Run", approval.requested_by_run && html`<${RunLink} id=${approval.requested_by_run} />`],
-      ["Fingerprint", html`<span class="mono">${approval.fingerprint}</span>`],
-    ]} />
-    ${verb === "approve" && html`<${Command} command=${approval.command} steps=${approval.steps} />`}
+    <${Subject} approval=${approval} inFull=${verb === "approve"} />
     ${verb === "approve" && approval.reversible === false && html`<p class="irreversible">This action cannot be undone.</p>`}
   <//>`;
 }

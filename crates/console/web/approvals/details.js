@@ -5,9 +5,11 @@ import { DefinitionList } from "../components/layout.js";
 import { LeaseLink, ResourceLink, RunLink } from "../components/links.js";
 import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
+import { gatewayCall } from "../gateway/call.js";
+import { GatewayEffect, GatewayRequest, RawCommand } from "../gateway/request.js";
 import { formatActions } from "../lib/format.js";
 import { html } from "../lib/ui.js";
-import { Command, gatewayRequest } from "../operations/command.js";
+import { Command } from "../operations/command.js";
 
 /**
  * An agent can name any action `admit`, but only the cluster can give an operation the ID of its run.
@@ -79,11 +81,9 @@ function facts(approval) {
       ["If denied", "The run is revoked"],
     ];
   }
-  const request = gatewayRequest(command);
   return [
     ["Resource", html`<${ResourceLink} resource=${approval.resource} />`],
     ["Action", html`<${Text} mono value=${approval.action} />`],
-    ["Request", request && html`<${Text} mono value=${request} />`],
     ["Reversibility", html`<${Reversibility} value=${approval.reversible} />`],
     [
       "Expected version",
@@ -104,18 +104,32 @@ const Allowance = ({ allowance }) =>
   ]} />`;
 
 /** @param {{approval: any}} props */
+function Facts({ approval }) {
+  const run = approval.requested_by_run;
+  return html`<${DefinitionList} items=${[
+    ["Run", run && html`<${RunLink} id=${run} />`],
+    ["Requested by", html`<${Text} value=${approval.requested_by} />`],
+    ["Requested at", html`<${Time} value=${approval.requested_at} />`],
+    ...facts(approval),
+  ]} />`;
+}
+
+/** @param {{approval: any, call: import("../gateway/call.js").Call}} props */
+const GatewayApproval = ({ approval, call }) => html`<div class="stack">
+  <${GatewayEffect} call=${call} effect=${approval.effect} />
+  <div class="review"><${GatewayRequest} call=${call} /><${Facts} approval=${approval} /></div>
+  <${RawCommand} call=${call} fingerprint=${approval.fingerprint} />
+</div>`;
+
+/** @param {{approval: any}} props */
 export function ApprovalDetails({ approval }) {
   if (approval.allowance) return html`<${Allowance} allowance=${approval.allowance} />`;
-  const run = approval.requested_by_run;
+  const call = gatewayCall(approval.command);
+  if (call) return html`<${GatewayApproval} approval=${approval} call=${call} />`;
   return html`<div class="stack">
     ${approval.effect && html`<p class="effect"><span class="label">Effect</span><${Text} value=${approval.effect} /></p>`}
     <div class="review">
-      <${DefinitionList} items=${[
-        ["Run", run && html`<${RunLink} id=${run} />`],
-        ["Requested by", html`<${Text} value=${approval.requested_by} />`],
-        ["Requested at", html`<${Time} value=${approval.requested_at} />`],
-        ...facts(approval),
-      ]} />
+      <${Facts} approval=${approval} />
       <div>
         <p class="label">Exact command</p>
         <${Command} command=${approval.command} steps=${approval.steps} />

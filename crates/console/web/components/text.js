@@ -1,16 +1,25 @@
 // Untrusted text and commands.
 
 import { ExactNumber } from "../lib/json.js";
-import { splitEscapes } from "../lib/text.js";
+import { splitEscapes, splitRightToLeft } from "../lib/text.js";
 import { html } from "../lib/ui.js";
+
+/** @param {string} text */
+const isolateWords = (text) =>
+  splitRightToLeft(text).map((part, at) => (at % 2 ? html`<bdi>${part}</bdi>` : part));
 
 /**
  * Text from an agent: isolated from the text around it, with invisible characters highlighted as escapes.
- * @param {{value: unknown, mono?: boolean}} props
+ * With `ordered`, right-to-left words cannot swap places with their neighbours, as two arguments of `mv` would.
+ * @param {{value: unknown, mono?: boolean, ordered?: boolean}} props
  */
-export function Text({ value, mono = false }) {
+export function Text({ value, mono = false, ordered = false }) {
   const parts = splitEscapes(String(value ?? "")).map((part, at) =>
-    at % 2 ? html`<span class="escape" title="Invisible character">${part}</span>` : part,
+    at % 2
+      ? html`<span class="escape" title="Invisible character">${part}</span>`
+      : ordered
+        ? isolateWords(part)
+        : part,
   );
   return html`<bdi dir="ltr" class=${mono ? "text mono" : "text"}>${parts}</bdi>`;
 }

@@ -3,6 +3,9 @@
 const INVISIBLE =
   /([\p{Cc}\p{Cf}\p{Cs}\p{Co}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}\p{Noncharacter_Code_Point}\u2800\ufffc\u{1d159}]|(?! )\p{Zs})/gu;
 
+// The blocks that Unicode sets aside for right-to-left scripts.
+const RIGHT_TO_LEFT = /([\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefe\u{10800}-\u{10fff}\u{1e800}-\u{1efff}]+)/gu;
+
 /** @param {string} character */
 const escape = (character) => `\\u{${character.codePointAt(0)?.toString(16)}}`;
 
@@ -17,3 +20,9 @@ export const visible = (text) => text.replace(INVISIBLE, escape);
  * @param {string} text
  */
 export const splitEscapes = (text) => text.split(INVISIBLE).map((part, at) => (at % 2 ? escape(part) : part));
+
+/**
+ * Splits text into other parts (even indexes) and right-to-left words (odd indexes).
+ * @param {string} text
+ */
+export const splitRightToLeft = (text) => text.split(RIGHT_TO_LEFT);

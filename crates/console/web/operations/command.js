@@ -2,16 +2,9 @@
 
 import { ResourceLink } from "../components/links.js";
 import { JsonView, Text } from "../components/text.js";
+import { gatewayCall } from "../gateway/call.js";
+import { GatewayEffect, GatewayRequest, RawCommand } from "../gateway/request.js";
 import { html } from "../lib/ui.js";
-
-/**
- * Returns the request line of a gateway operation's command, or `undefined`.
- * @param {any} command
- */
-export function gatewayRequest(command) {
-  const request = command?.$gateway?.request;
-  return typeof request === "string" ? request : undefined;
-}
 
 /** @param {{step: any, number: number}} props */
 const Step = ({ step, number }) => html`<li class="stack tight">
@@ -31,13 +24,16 @@ export function Command({ command, steps }) {
       ${steps.map((step, at) => html`<${Step} step=${step} number=${at + 1} />`)}
     </ol>`;
   }
-  return html`<div class="stack tight">
-    <${JsonView} value=${command} />
-    ${
-      gatewayRequest(command) &&
-      html`<p class="hint">
-      The gateway records the body's digest and only the fields that its route shows. The body may have other fields.
-    </p>`
-    }
+  return html`<${JsonView} value=${command} />`;
+}
+
+/** @param {{operation: any}} props */
+export function OperationCommand({ operation: { command, steps, approval, fingerprint } }) {
+  const call = gatewayCall(command);
+  if (!call) return html`<${Command} command=${command} steps=${steps} />`;
+  return html`<div class="stack">
+    <${GatewayEffect} call=${call} needsApproval=${approval != null} />
+    <${GatewayRequest} call=${call} />
+    <${RawCommand} call=${call} fingerprint=${fingerprint} />
   </div>`;
 }

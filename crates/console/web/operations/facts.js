@@ -4,8 +4,8 @@ import { DefinitionList } from "../components/layout.js";
 import { ApprovalLink, LeaseLink, OperationLink, ResourceLink, RunLink } from "../components/links.js";
 import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
+import { gatewayCall, unconfirmedResponse } from "../gateway/call.js";
 import { html } from "../lib/ui.js";
-import { gatewayRequest } from "./command.js";
 
 /** @param {unknown} value */
 const code = (value) => value != null && html`<${Text} mono value=${value} />`;
@@ -18,13 +18,13 @@ const time = (value) => value && html`<${Time} value=${value} />`;
  */
 export function OperationFacts({ operation, brief = false }) {
   const { run, lease } = operation.executor ?? operation;
+  const reference = operation.result?.reference;
   const identifying = [
     ["Run", run && html`<${RunLink} id=${run} />`],
     ["Resource", html`<${ResourceLink} resource=${operation.resource} />`],
-    ["Request", code(gatewayRequest(operation.command))],
     ["Idempotency key", code(operation.key)],
     ["Business key", code(operation.business_key)],
-    ["Reference", code(operation.result?.reference)],
+    ["Reference", reference !== unconfirmedResponse(operation)?.location && code(reference)],
     ["Started", time(operation.started_at)],
     ["Detail", operation.detail && html`<${Text} value=${operation.detail} />`],
   ];
@@ -36,7 +36,7 @@ export function OperationFacts({ operation, brief = false }) {
     ["Lease", lease && html`<${LeaseLink} id=${lease} />`],
     ["Approval", operation.approval && html`<${ApprovalLink} id=${operation.approval} />`],
     ["Rolls back", operation.undoes && html`<${OperationLink} id=${operation.undoes} />`],
-    ["Fingerprint", code(operation.fingerprint)],
+    ["Fingerprint", !gatewayCall(operation.command) && code(operation.fingerprint)],
   ];
   return html`<${DefinitionList} items=${brief ? [["Operation", code(operation.id)], ...identifying] : [...identifying, ...further]} />`;
 }

@@ -3,6 +3,9 @@
 import { ConfirmDialog } from "../components/dialog.js";
 import { Notice } from "../components/states.js";
 import { Text } from "../components/text.js";
+import { unconfirmedResponse } from "../gateway/call.js";
+import { Part } from "../gateway/parts.js";
+import { UNCONFIRMED_TITLE, UnconfirmedResponse } from "../gateway/response.js";
 import { write } from "../lib/api.js";
 import { hasRole } from "../lib/session.js";
 import { html } from "../lib/ui.js";
@@ -24,6 +27,7 @@ export function ResolveDialog({ operation, isUnknown, onClose }) {
     const body = { state, evidence, result: reference ? { reference } : undefined };
     return write("POST", `/v1/operations/${operation.id}/resolve`, body);
   }
+  const response = unconfirmedResponse(operation);
   return html`<${ConfirmDialog} title="Resolve the unknown outcome" confirmLabel="Resolve operation" tone="primary"
     reason=${false} blocked=${!isUnknown && "The outcome of this operation is no longer unknown."}
     onConfirm=${resolve} onClose=${onClose}>
@@ -34,6 +38,7 @@ export function ResolveDialog({ operation, isUnknown, onClose }) {
       First make sure that the write can no longer take effect, then check the target. A wrong or early resolution
       allows a duplicate or out-of-order write.
     <//>
+    ${response && html`<${Part} label=${UNCONFIRMED_TITLE}><${UnconfirmedResponse} response=${response} /><//>`}
     <fieldset class="field">
       <legend>Outcome</legend>
       ${OUTCOMES.map(

@@ -8,12 +8,12 @@ import { EmptyState, Loaded, Notice } from "../components/states.js";
 import { Pager, usePager } from "../components/table.js";
 import { Text } from "../components/text.js";
 import { Countdown } from "../components/time.js";
+import { gatewayCall } from "../gateway/call.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
 import { useStableList } from "../lib/stable-list.js";
 import { html, useLayoutEffect, useRef, useState } from "../lib/ui.js";
-import { gatewayRequest } from "../operations/command.js";
 
 /** @typedef {import("../approvals/decision.js").Decision} Decision */
 
@@ -33,7 +33,7 @@ function ApprovalCard({ approval, gone, query, onChoose }) {
     <div class="card-header">
       <div class="row">
         <h2 id=${approval.id}><a href=${urls.approval(approval.id)}><${Text} value=${approvalTitle(approval)} /></a></h2>
-        ${gatewayRequest(approval.command) && html`<${Badge}>Gateway call<//>`}
+        ${gatewayCall(approval.command) && html`<${Badge}>Gateway call<//>`}
       </div>
       <div class="approval-status">
         ${

@@ -5,12 +5,14 @@ import { ActionButton } from "../components/dialog.js";
 import { DefinitionList, PageHeader, Section } from "../components/layout.js";
 import { Loaded, Notice } from "../components/states.js";
 import { JsonView, Text } from "../components/text.js";
+import { unconfirmedResponse } from "../gateway/call.js";
+import { UNCONFIRMED_TITLE, UnconfirmedResponse } from "../gateway/response.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
 import { html, useState } from "../lib/ui.js";
 import { Blocked, useQueued } from "../operations/blocked.js";
-import { Command } from "../operations/command.js";
+import { OperationCommand } from "../operations/command.js";
 import { OperationFacts } from "../operations/facts.js";
 import { ResolveDialog, canResolve } from "../operations/resolve.js";
 
@@ -21,7 +23,18 @@ const showEvidence = (evidence) =>
     : html`<${JsonView} value=${evidence} />`;
 
 /** @param {{operation: any}} props */
-function Result({ operation: { result, evidence, resolved_by: resolver } }) {
+function Unconfirmed({ operation }) {
+  const response = unconfirmedResponse(operation);
+  return (
+    response &&
+    html`<${Section} title=${UNCONFIRMED_TITLE}><${UnconfirmedResponse} response=${response} /><//>`
+  );
+}
+
+/** @param {{operation: any}} props */
+function Result({ operation }) {
+  const { evidence, resolved_by: resolver } = operation;
+  const result = unconfirmedResponse(operation) ? null : operation.result;
   const items = [
     ["Status", result?.status],
     ["Resolved by", resolver && html`<${Text} value=${resolver} />`],
@@ -69,8 +82,9 @@ export function OperationPage({ id }) {
       <div class="columns">
         <div class="stack">
           <${Section} title=${operation.started_at ? "What was sent" : "Command"}>
-            <${Command} command=${operation.command} steps=${operation.steps} />
+            <${OperationCommand} operation=${operation} />
           <//>
+          <${Unconfirmed} operation=${operation} />
           ${isUnknown && html`<${Section} title="What it blocks"><${Blocked} operation=${operation} queued=${queued} /><//>`}
           <${Result} operation=${operation} />
         </div>

@@ -7,15 +7,26 @@ import { EmptyState, Loaded } from "../components/states.js";
 import { Pager, usePager } from "../components/table.js";
 import { Text } from "../components/text.js";
 import { Ago } from "../components/time.js";
+import { unconfirmedResponse } from "../gateway/call.js";
+import { Part } from "../gateway/parts.js";
+import { UNCONFIRMED_TITLE, UnconfirmedResponse } from "../gateway/response.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { html, useState } from "../lib/ui.js";
 import { Blocked, useQueued } from "../operations/blocked.js";
-import { Command } from "../operations/command.js";
+import { OperationCommand } from "../operations/command.js";
 import { OperationFacts } from "../operations/facts.js";
 import { ResolveDialog, canResolve } from "../operations/resolve.js";
 
 const PAGE_SIZE = 20;
+
+/** @param {{operation: any}} props */
+function Unconfirmed({ operation }) {
+  const response = unconfirmedResponse(operation);
+  return (
+    response && html`<${Part} label=${UNCONFIRMED_TITLE}><${UnconfirmedResponse} response=${response} /><//>`
+  );
+}
 
 /** @param {{operation: any, queued: import("../lib/poll.js").Query<any>, stale: boolean, onResolve: () => void}} props */
 const UnknownCard = ({
@@ -31,9 +42,12 @@ const UnknownCard = ({
     <${Badge} tone="warning">Started <${Ago} value=${operation.started_at ?? operation.created_at} /><//>
   </div>
   <div class="card-body review">
-    <${OperationFacts} brief operation=${operation} />
     <div class="stack">
-      <div><p class="label">What was sent</p><${Command} command=${operation.command} steps=${operation.steps} /></div>
+      <${OperationFacts} brief operation=${operation} />
+      <${Unconfirmed} operation=${operation} />
+    </div>
+    <div class="stack">
+      <div><p class="label">What was sent</p><${OperationCommand} operation=${operation} /></div>
       <div><p class="label">What it blocks</p><${Blocked} operation=${operation} queued=${queued} /></div>
     </div>
   </div>
