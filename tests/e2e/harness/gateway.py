@@ -1,5 +1,6 @@
 """A `ringfence gateway` process, and a mock upstream to put behind it."""
 
+import http.client
 import json
 import re
 import socket
@@ -105,6 +106,22 @@ class Gateway:
         target = {"target": path.encode()}
         return self.client.request(method, self.url, headers=headers, extensions=target, **payload)
 
+    def send_raw(self, run: Api, method: str, path: str, *headers: str, body: bytes = b"") -> httpx.Response:
+        """Send header lines and a body exactly as given. Only the host, credential and a key are added."""
+        url = httpx.URL(self.url)
+        lines = [
+            f"{method} {path} HTTP/1.1",
+            f"Host: {url.netloc.decode()}",
+            f"Authorization: Bearer {run.token}",
+            f"Idempotency-Key: {uuid.uuid4()}",
+            *headers,
+        ]
+        with socket.create_connection((url.host, url.port), timeout=30) as connection:
+            connection.sendall("\r\n".join(lines).encode() + b"\r\n\r\n" + body)
+            with http.client.HTTPResponse(connection, method=method) as response:
+                response.begin()
+                return httpx.Response(response.status, headers=response.getheaders(), content=response.read())
+
 
 @dataclass(frozen=True)
 class Received:
@@ -125,6 +142,7 @@ class Reply:
     """A response of the mock. A `bytes` body is sent as is, any other as JSON; `chunks` replaces it.
 
     It waits for the event `after`. With `truncated`, the connection closes before the final chunk.
+    `raw` replaces the whole response, including its status line, and the connection then closes.
     """
 
     status: int | None = 200
@@ -133,6 +151,7 @@ class Reply:
     chunks: Iterable[bytes] | None = None
     truncated: bool = False
     after: threading.Event | None = None
+    raw: Iterable[bytes] | None = None
 
 
 # Closes the connection without a response.
@@ -223,6 +242,11 @@ class _Handler(BaseHTTPRequestHandler):
         reply = self.server.mock._receive(self)
         if reply.after:
             reply.after.wait()
+        if reply.raw is not None:
+            self.close_connection = True
+            for piece in reply.raw:
+                self.wfile.write(piece)
+            return
         self.close_connection = reply.status is None or reply.truncated
         if reply.status is None:
             return
