@@ -1,4 +1,4 @@
-"""The HTTP API stays compatible with release 0.1.0. Injected changes test the comparison itself."""
+"""The HTTP API stays compatible with each release. Injected changes test the comparison itself."""
 
 import json
 from fnmatch import fnmatchcase
@@ -7,16 +7,15 @@ from pathlib import Path
 
 import pytest
 
+from compat.releases import RELEASES
 from harness.api import HTTP
 from openapi_compat import breaking_changes
-
-BASELINE = Path(__file__).parents[1] / "fixtures/0.1.0/openapi.json"
 
 # Old clients tolerate unknown event types. New error codes are checked per route instead.
 EXTENSIBLE = {"WatchEvent", "ErrorCode"}
 
-# Reported changes that cannot reach an old client, as {glob pattern: reason}.
-ACCEPTED = {
+# Reported changes that cannot reach a client of 0.1.0, as {glob pattern: reason}.
+ACCEPTED_0_1_0 = {
     "* /v1/policies 200 * .operation_retention_days: added to a closed object": "Sent only if it is set.",
     "* /v1/policies 200 * .approve_within_ms: maximum changed*": "Old clients decode any 64-bit integer.",
     "POST /v1/[lo][ep]*s 409*approval_pending*": "Only for a run that a policy holds for admission.",
@@ -27,10 +26,11 @@ ACCEPTED = {
         "The response repeats the request's rules, and omits the field unless the request set it."
     ),
 }
+ACCEPTED = {"0.1.0": ACCEPTED_0_1_0, "0.1.1": {}}
 
 
 def baseline():
-    return json.loads(BASELINE.read_bytes())
+    return RELEASES[0].read_json("openapi.json")
 
 
 def corrected_baseline():
@@ -50,10 +50,12 @@ def corrected_baseline():
     return document
 
 
-def test_a_running_node_is_compatible_with_the_release(make_cluster):
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_a_running_node_is_compatible_with_the_release(make_cluster, release):
     current = make_cluster(1).leader().get("/openapi.json").raise_for_status().json()
-    changes = breaking_changes(corrected_baseline(), current, EXTENSIBLE)
-    unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in ACCEPTED)]
+    old = corrected_baseline() if release.version == "0.1.0" else release.read_json("openapi.json")
+    changes, accepted = breaking_changes(old, current, EXTENSIBLE), ACCEPTED[release.version]
+    unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in accepted)]
     assert not unexpected, "\n".join(unexpected)
 
 

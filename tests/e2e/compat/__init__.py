@@ -1,1 +1,1 @@
-"""Compatibility with release 0.1.0. See docs/reference/formats.md."""
+"""Compatibility with earlier releases. See docs/reference/formats.md."""

@@ -2,7 +2,7 @@
 
 from harness import Cluster, wait_until
 
-OLD_LEVEL = 3
+NEWEST_LEVEL = 9
 HOLD = "cluster.max_feature_level"
 
 
@@ -11,4 +11,4 @@ def levels(cluster: Cluster) -> set[float]:
 
 
 def wait_level_raised(cluster: Cluster) -> None:
-    wait_until("the feature level has risen on all nodes", lambda: min(levels(cluster)) > OLD_LEVEL)
+    wait_until(f"all nodes are at level {NEWEST_LEVEL}", lambda: levels(cluster) == {NEWEST_LEVEL})

@@ -15,14 +15,17 @@ from .workload import Json, lease_request, operation_request
 class Mcp:
     """One server process with a run's credential."""
 
-    def __init__(self, binaries: Binaries, run: Api, notebook: Path) -> None:
+    def __init__(self, binaries: Binaries, run: Api, notebook: Path, gateway_url: str | None = None) -> None:
+        env = {"RINGFENCE_URL": ",".join(run.urls), "RINGFENCE_TOKEN": run.token}
+        if gateway_url:
+            env["RINGFENCE_GATEWAY_URL"] = gateway_url
         self._ids = itertools.count(1)
         self._server = subprocess.Popen(
             [binaries.ringfence, "mcp", "--notebook", notebook],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
-            env=environment({"RINGFENCE_URL": ",".join(run.urls), "RINGFENCE_TOKEN": run.token}),
+            env=environment(env),
         )
         client = {"name": "compat", "version": "1"}
         self._request("initialize", protocolVersion="2025-06-18", capabilities={}, clientInfo=client)
@@ -58,6 +61,16 @@ class Mcp:
         held, rejected = (self.tool("retry", key=responses[name]["key"]) for name in ("held", "rejected"))
         assert held["lease"]["id"] == responses["held"]["lease"]["id"], held
         assert rejected["outcome"] == "refused", rejected
+
+    def write_through_gateway(self) -> list[Any]:
+        """Send the same two writes at each call, and return the results."""
+        bodies = {"object": {"b": [1.5, "größer"], "a": 8.0}, "text": '{"price": 10.10}'}
+        return [
+            self.tool(
+                "http_request", method="POST", path=f"/shop/orders/mcp-{slot}?b=1&a=2", slot=slot, body=body
+            )
+            for slot, body in bodies.items()
+        ]
 
     def _send(self, **message: Any) -> None:
         print(json.dumps({"jsonrpc": "2.0", **message}), file=self._server.stdin, flush=True)

@@ -1,4 +1,4 @@
-"""Splits recorded peer connections into frames of peer protocol 9."""
+"""Splits recorded peer connections into frames of the peer protocol."""
 
 from collections.abc import Iterator
 from io import BytesIO

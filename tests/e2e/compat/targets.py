@@ -1,11 +1,12 @@
-"""Writes to the example services that cover the guard's SQLite and PostgreSQL stores."""
+"""Writes to the example services that cover the guard's stores."""
 
 import uuid
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from pathlib import Path
 
 import httpx
 
-from harness import Api, Service
+from harness import Api, Cluster, Process, Service, wait_until
 
 from .workload import HOUR_MS, Json
 
@@ -55,8 +56,26 @@ TARGETS = {
     ),
     "postgres": Target("releases", "release/staging", "/v1/releases/staging", {"artifact": "1.4.2"}),
 }
+SLED = replace(TARGETS["sqlite"], resource="notification-policy/sled", path="/v1/notification-policies/sled")
 # The workload's policies require an approval for this resource.
 APPROVED = Target("releases", "release/approved", "/v1/releases/approved", {"artifact": "1.4.2"})
+
+
+class SledService(Service):
+    """The target that is built into `ringfence demo`, on a sled database."""
+
+    def __init__(self, cluster: Cluster, db: Path, token: str) -> None:
+        super().__init__("demo-target", db.parent, cluster.binaries, cluster.urls, db)
+        self.env = cluster.cli_env(token)
+
+    def start(self, *args: str) -> "SledService":
+        options = ["--listen", self.url.removeprefix("http://"), "--db", self.db, *args]
+        process = self.process = Process(
+            [self.binaries.ringfence, self.name, *options], self._output, self.env
+        )
+        wait_until(f"{self.name} listens", lambda: process.stdout or not process.running)
+        assert process.running, f"{self.name} exited: {process.stderr}"
+        return self
 
 
 def approve_release(run: Api, approver: Api) -> Json:

@@ -1,4 +1,4 @@
-"""The current build reads the guard databases, intent stores, signed tokens and client frames of 0.1.0."""
+"""The current build reads each release's guard databases, intent stores, signed tokens and client frames."""
 
 import json
 import sqlite3
@@ -8,13 +8,15 @@ from contextlib import closing
 import jwt
 import pytest
 
-from harness import Api, wait_until
+from harness import REPOSITORY, Api, wait_until
 
 from . import client_frames
-from .files import read_bytes, read_json, unpack
+from .clock import SOON_AFTER_S, backdated
 from .mcp import Mcp
+from .releases import since
+from .sdks import SDKS, run_agent
 from .state import assert_preserved, stable
-from .targets import APPROVED, TARGETS, assert_statement_admits_write
+from .targets import APPROVED, SLED, TARGETS, SledService, assert_statement_admits_write
 
 
 @pytest.fixture
@@ -22,28 +24,30 @@ def cluster(stored):
     return stored.start()
 
 
-def unexpired(cluster, token):
+def unexpired(cluster, token, now=None):
     """Sign the same claims with current times: a guard checks them against its own clock."""
-    claims, now = jwt.decode(token, options={"verify_signature": False}), int(time.time())
+    claims, now = jwt.decode(token, options={"verify_signature": False}), now or int(time.time())
     claims |= {name: value for name, value in {"iat": now, "exp": now + 600}.items() if name in claims}
     key = (cluster.directory / "signing.pem").read_text()
     return jwt.encode(claims, key, "EdDSA", jwt.get_unverified_header(token))
 
 
 @pytest.mark.parametrize("store", TARGETS)
-def test_a_guard_keeps_its_fences_and_keys(store, cluster, expected, make_service, postgres, tmp_path):
+def test_a_guard_keeps_its_fences_and_keys(
+    store, cluster, expected, make_service, postgres, tmp_path, release
+):
     # A guard replays a response only within its retention period.
     make_recent = f"SET ended_unix_ms = {int(time.time() * 1000)}"
     if store == "sqlite":
         db = tmp_path / "guard.sqlite"
-        db.write_bytes(read_bytes("guard.sqlite.xz"))
+        db.write_bytes(release.read_bytes("guard.sqlite.xz"))
         with closing(sqlite3.connect(db)) as connection:
             connection.executescript(f"UPDATE ringfence_operations {make_recent}")
     else:
         db = postgres.create_database()
-        postgres.sql(db, read_bytes("guard.sql.xz").decode())
+        postgres.sql(db, release.read_bytes("guard.sql.xz").decode())
         postgres.sql(db, f"UPDATE ringfence.operations {make_recent}")
-    target, writes = TARGETS[store], read_json("guard-writes.json")[store]
+    target, writes = TARGETS[store], release.read_json("guard-writes.json")[store]
     stale, current = (unexpired(cluster, writes[name]["lease"]["grant"]) for name in ("stale", "current"))
     service = make_service(target.example, cluster, db=db)
 
@@ -55,11 +59,32 @@ def test_a_guard_keeps_its_fences_and_keys(store, cluster, expected, make_servic
     target.assert_stale(service, current)
 
 
-def test_receipts_in_an_old_outbox_are_delivered(cluster, make_service, postgres):
+@since("0.1.1")
+def test_a_sled_guard_keeps_its_fences_and_keys(stored, expected, release, cleanup, tmp_path):
+    stored.nodes[0].env |= backdated(SOON_AFTER_S)
+    cluster = stored.start()
+    db, tokens = release.unpack("guard.sled.tar.xz", tmp_path) / "sled", expected["tokens"]["default"]
+    writes = release.read_json("guard-writes.json")["sled"]
+    stale, current = (
+        unexpired(cluster, writes[name]["lease"]["grant"], SOON_AFTER_S) for name in ("stale", "current")
+    )
+    service = SledService(cluster, db, tokens["target"])
+    service.env |= cluster.nodes[0].env
+    cleanup.callback(service.kill)
+    assert service.start().get(SLED.path).headers["etag"] == writes["current"]["etag"]
+
+    SLED.assert_stale(service, stale)
+    SLED.assert_replayed(service, current, writes["current"])
+    assert SLED.write(service, current).is_success
+    SLED.write_under_new_lease(service, Api(cluster.urls, tokens["holder"]), writes["current"])
+    SLED.assert_stale(service, current)
+
+
+def test_receipts_in_an_old_outbox_are_delivered(cluster, make_service, postgres, release):
     target, db, auditor = TARGETS["postgres"], postgres.create_database(), cluster.role("auditor")
-    postgres.sql(db, read_bytes("guard.sql.xz").decode())
+    postgres.sql(db, release.read_bytes("guard.sql.xz").decode())
     make_service(target.example, cluster, "--token", cluster.role("target").token, db=db)
-    written = {write["etag"] for write in read_json("guard-writes.json")["postgres"].values()}
+    written = {write["etag"] for write in release.read_json("guard-writes.json")["postgres"].values()}
 
     def delivered():
         records = auditor.call("GET", f"/v1/audit?resource={target.resource}")["items"]
@@ -68,8 +93,8 @@ def test_receipts_in_an_old_outbox_are_delivered(cluster, make_service, postgres
     wait_until("the audit journal has the receipts", delivered)
 
 
-def test_credentials_grants_and_statements_are_accepted(cluster, make_service, postgres):
-    signed = read_json("signed-tokens.json")
+def test_credentials_grants_and_statements_are_accepted(cluster, make_service, postgres, release):
+    signed = release.read_json("signed-tokens.json")
     Api(cluster.urls, signed["credential"]).acquire("app/new")
     question = {"grant": signed["grant"], "resource": APPROVED.resource, "action": "deploy"}
     assert cluster.role("target").call("POST", "/v1/verify", question)["allowed"]
@@ -78,15 +103,28 @@ def test_credentials_grants_and_statements_are_accepted(cluster, make_service, p
     assert_statement_admits_write(service, signed["key"], grant, statement)
 
 
-def test_mcp_resumes_from_its_intent_store(cluster, expected, binaries, tmp_path):
-    responses = json.loads((unpack("notebook.tar.xz", tmp_path) / "responses.json").read_text())
+def test_mcp_resumes_from_its_intent_store(cluster, expected, binaries, tmp_path, release):
+    responses = json.loads((release.unpack("notebook.tar.xz", tmp_path) / "responses.json").read_text())
     run = Api(cluster.urls, expected["tokens"]["default"]["holder"])
     with closing(Mcp(binaries, run, tmp_path / "notebook")) as mcp:
         mcp.assert_resumes(responses)
 
 
-def test_client_frames_get_the_same_responses(cluster):
-    exchanges = read_json("client-frames.json")
+@since("0.1.1")
+@pytest.mark.parametrize("sdk", SDKS)
+def test_an_sdk_resumes_from_its_intent_store(sdk, cluster, expected, release, tmp_path):
+    release.unpack(f"{sdk}-intents.tar.xz", tmp_path)
+    first = json.loads((tmp_path / "results.json").read_text())
+    orchestrator = Api(cluster.urls, expected["tokens"]["default"]["orchestrator"])
+    assert first["executed"] == ["größer", "large", "failed", "crashed"]
+    assert run_agent(sdk, REPOSITORY, orchestrator, tmp_path / "store") == {
+        "outcomes": first["outcomes"] | {"failed": "Failed", "crashed": "OutcomeUnknown"},
+        "executed": [],
+    }
+
+
+def test_client_frames_get_the_same_responses(cluster, release):
+    exchanges = release.read_json("client-frames.json")
     new = client_frames.exchange(cluster.urls[0], [bytes.fromhex(each["sent"]) for each in exchanges])
     old = [bytes.fromhex(each["response"]) for each in exchanges]
     decode = client_frames.decode_response

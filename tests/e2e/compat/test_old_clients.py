@@ -1,4 +1,4 @@
-"""The 0.1.0 CLI, MCP server and guard work against a current cluster at its highest feature level."""
+"""Each release's CLI, MCP server and guard work against a current cluster at its highest feature level."""
 
 import json
 from contextlib import closing

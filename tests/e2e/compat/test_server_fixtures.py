@@ -1,17 +1,21 @@
-"""The current server and CLI read the files that 0.1.0 wrote."""
+"""The current server and CLI read the files that each release wrote."""
 
 import json
 import re
 import shutil
+from contextlib import closing
 
 import pytest
 
 from harness import Api, reserve_port, wait_until
+from harness.gateway import MockUpstream
 
-from .files import FIXTURES, read_json, unpack
-from .levels import HOLD, OLD_LEVEL, levels, wait_level_raised
+from .clock import SOON_AFTER_S, backdated
+from .levels import HOLD, levels, wait_level_raised
+from .releases import since
 from .replication import append_entries, snapshots
 from .state import assert_preserved, replay, visible_state
+from .webhooks import send_webhooks
 
 
 def assert_same_state(cluster, expected):
@@ -19,23 +23,34 @@ def assert_same_state(cluster, expected):
         assert_preserved(expected["state"][tenant], visible_state(cluster.urls, tokens), tenant)
 
 
-def assert_retries_replay(cluster):
-    for request in read_json("keyed-requests.json.xz"):
+def assert_retries_replay(cluster, release):
+    for request in release.read_json("keyed-requests.json.xz"):
         if request["body"].get("resource") == "deploy/eu/superseded":
             del request["retry"]["body"]["approval"]  # This retry requests a new approval, with a random ID.
         assert_preserved(request["retry"], replay(cluster.urls, request), request["path"])
 
 
-def test_the_log_replays_to_the_same_state_at_the_old_level(stored, expected):
-    stored.nodes[0].config[HOLD] = OLD_LEVEL
+def assert_export_is_readable(binaries, directory):
+    export = directory / "export.jsonl"
+    binaries.cli(
+        "audit", "verify", export, "--keys", directory / "jwks.json", "--head", directory / "head.json"
+    )
+    new = binaries.cli("audit", "decrypt", export, "--key-file", directory / "audit.key").stdout.splitlines()
+    old = (directory / "decrypted.jsonl").read_text().splitlines()
+    assert old
+    assert_preserved([json.loads(line) for line in old], [json.loads(line) for line in new])
+
+
+def test_the_log_replays_to_the_same_state_at_the_old_level(stored, expected, release):
+    stored.nodes[0].config[HOLD] = release.level
     stored.start()
     assert_same_state(stored, expected)
     assert_preserved(expected["metrics"], stored.nodes[0].metrics())
-    assert_retries_replay(stored)
-    assert levels(stored) == {OLD_LEVEL}
+    assert_retries_replay(stored, release)
+    assert levels(stored) == {release.level}
 
 
-def test_the_state_survives_a_snapshot_at_the_new_level(stored, expected):
+def test_the_state_survives_a_snapshot_at_the_new_level(stored, expected, release):
     node = stored.start().nodes[0]
     wait_level_raised(stored)
     node.stop()
@@ -48,19 +63,19 @@ def test_the_state_survives_a_snapshot_at_the_new_level(stored, expected):
     node.kill()
     node.start().wait_ready()
     assert_same_state(stored, expected)
-    assert_retries_replay(stored)
+    assert_retries_replay(stored, release)
 
 
-def test_the_keyed_requests_cover_every_route_that_takes_a_key():
+def test_the_keyed_requests_cover_every_route_that_takes_a_key(release):
     def route(path):
         return tuple(part for part in path.split("/") if part.isalnum())
 
     keyed = {
         route(path)
-        for path, item in read_json("openapi.json")["paths"].items()
+        for path, item in release.read_json("openapi.json")["paths"].items()
         if any(p.get("name") == "Idempotency-Key" for p in item.get("post", {}).get("parameters", []))
     }
-    assert {route(request["path"]) for request in read_json("keyed-requests.json.xz")} == keyed
+    assert {route(request["path"]) for request in release.read_json("keyed-requests.json.xz")} == keyed
 
 
 def test_the_audit_journal_continues_the_old_chain(stored, expected, tmp_path):
@@ -73,22 +88,40 @@ def test_the_audit_journal_continues_the_old_chain(stored, expected, tmp_path):
     stored.cli("audit", "verify", export, "--head", head)
 
 
-def test_an_audit_export_verifies_and_decrypts(binaries, tmp_path):
-    export = unpack("audit-export.tar.xz", tmp_path) / "export.jsonl"
-    binaries.cli(
-        "audit", "verify", export, "--keys", tmp_path / "jwks.json", "--head", tmp_path / "head.json"
-    )
-    new = binaries.cli("audit", "decrypt", export, "--key-file", tmp_path / "audit.key").stdout.splitlines()
-    old = (tmp_path / "decrypted.jsonl").read_text().splitlines()
-    assert old
-    assert_preserved([json.loads(line) for line in old], [json.loads(line) for line in new])
+@since("0.1.1")
+def test_sessions_freezes_and_held_runs_are_kept(stored, release):
+    stored.nodes[0].env |= backdated(SOON_AFTER_S)
+    wait_level_raised(stored.start())
+    for read in release.read_json("feature-reads.json.xz"):
+        response = Api(stored.urls, read["token"]).send("GET", read["path"])
+        assert response.status_code == read["status"], response.text
+        assert_preserved(read["body"], response.json(), read["path"])
+
+
+@since("0.1.1")
+def test_a_webhook_continues_after_its_last_event(stored, cleanup):
+    receiver = cleanup.enter_context(closing(MockUpstream()))
+    send_webhooks(stored.nodes[0], receiver)
+    admin = stored.start().role("admin", tenant="new")
+    admin.call("POST", "/v1/gateway/freeze", {"frozen": True, "reason": "test"})
+    assert receiver.wait_for(1).json()["data"]["tenant"] == "new"
+
+
+def test_an_audit_export_verifies_and_decrypts(binaries, tmp_path, release):
+    assert_export_is_readable(binaries, release.unpack("audit-export.tar.xz", tmp_path))
+
+
+@since("0.1.1")
+def test_a_redacted_audit_export_verifies_and_decrypts(binaries, tmp_path, release):
+    assert_export_is_readable(binaries, release.unpack("audit-export-redacted.tar.xz", tmp_path))
+    assert "redactions" in json.loads((tmp_path / "export.jsonl").read_text().splitlines()[-1])
 
 
 @pytest.mark.parametrize("source", ["backup", "data-directory"])
-def test_a_cluster_is_restored_from(source, stored, expected, tmp_path):
+def test_a_cluster_is_restored_from(source, stored, expected, tmp_path, release):
     node = stored.nodes[0]
     survivor = shutil.move(node.data_dir, tmp_path / "survivor")
-    args = [FIXTURES / "cluster.backup"] if source == "backup" else ["--from-data-dir", survivor]
+    args = [release.path("cluster.backup")] if source == "backup" else ["--from-data-dir", survivor]
     stored.binaries.cli("cluster", "restore", *args, "--config", node.write_config(), "--keep-tokens")
     node.start().wait_ready()
 
@@ -101,8 +134,8 @@ def test_a_cluster_is_restored_from(source, stored, expected, tmp_path):
     assert stored.run().acquire("app/new")["fence"] > expected["metrics"]["ringfence_fence"]
 
 
-def test_up_resumes_its_cluster(binaries, spawn, tmp_path):
-    directory = unpack("up.tar.xz", tmp_path / "up")
+def test_up_resumes_its_cluster(binaries, spawn, tmp_path, release):
+    directory = release.unpack("up.tar.xz", tmp_path / "up")
     # The fixture's ports may be in use on this machine.
     [node] = json.loads((directory / "up.json").read_text())["nodes"]
     ports = {str(node[name]): str(reserve_port()) for name in ("api", "peer")}

@@ -1,26 +1,26 @@
-"""Rolling upgrade and rollback between the real 0.1.0 and the current build, under load."""
+"""Rolling upgrade and rollback between the real build of each release and the current build, under load."""
 
 import pytest
 
 from harness import Api, holds_for, wait_until
 
-from .levels import HOLD, OLD_LEVEL, levels, wait_level_raised
+from .levels import HOLD, levels, wait_level_raised
 from .load import FencingLoad
 from .peer_traffic import received_snapshot, recorded_frames, start_recording
+from .releases import RELEASES
 from .replication import CONFIG, ENTRIES_UNTIL_PURGE, append_entries, snapshots, transfer_leadership
 from .state import assert_preserved, replay, visible_state
 from .targets import TARGETS
 from .workload import Workload
 
-OLD_PEER_VERSION = 9
 # Nodes poll each other's feature levels and state digests once a second.
 SEVERAL_POLLS_S = 4
 
 
 @pytest.fixture
-def cluster(make_cluster, old):
+def cluster(make_cluster, old, release):
     cluster = make_cluster(binaries=old, config=CONFIG, proxied=True)
-    wait_until("0.1.0 has reached its feature level", lambda: levels(cluster) == {OLD_LEVEL})
+    wait_until(f"{release} has reached its feature level", lambda: levels(cluster) == {release.level})
     return cluster
 
 
@@ -32,13 +32,13 @@ def load(cluster, make_service, old):
     load.close()
 
 
-def restart(cluster, node, binaries, hold=False):
+def restart(cluster, node, binaries, hold=None):
     if node.running:
         assert node.stop() == 0, node.log
     node.binaries = binaries
     node.config.pop(HOLD, None)
     if hold:
-        node.config[HOLD] = OLD_LEVEL
+        node.config[HOLD] = hold
     start_recording(node)
     cluster.wait_caught_up(node.start().wait_ready())
 
@@ -88,7 +88,7 @@ def assert_consistent(cluster, workloads):
     holds_for("all nodes agree", agree, SEVERAL_POLLS_S)
 
 
-def test_a_cluster_upgrades_node_by_node(cluster, load, binaries):
+def test_a_cluster_upgrades_node_by_node(cluster, load, binaries, release):
     first, second, last = cluster.nodes
     workloads = [Workload(cluster.operator, "before").run()]
     restart(cluster, first, binaries)
@@ -107,7 +107,7 @@ def test_a_cluster_upgrades_node_by_node(cluster, load, binaries):
         transfer_leadership(cluster, leader)
         load.wait_progress()
     restart(cluster, first, binaries)
-    holds_for("the old node holds the level", lambda: levels(cluster) == {OLD_LEVEL}, SEVERAL_POLLS_S)
+    holds_for("the old node holds the level", lambda: levels(cluster) == {release.level}, SEVERAL_POLLS_S)
 
     restart(cluster, last, binaries)
     wait_level_raised(cluster)
@@ -116,34 +116,36 @@ def test_a_cluster_upgrades_node_by_node(cluster, load, binaries):
     assert_consistent(cluster, workloads)
 
 
-def test_all_nodes_roll_back_while_one_holds_the_level(cluster, load, old, binaries):
+def test_all_nodes_roll_back_while_one_holds_the_level(cluster, load, old, binaries, release):
     for node in cluster.nodes:
-        restart(cluster, node, binaries, hold=node.id == 1)
+        restart(cluster, node, binaries, hold=release.level if node.id == 1 else None)
     transfer_leadership(cluster, cluster.nodes[1])
     workloads = [Workload(cluster.operator, "snapshot").run()]
     write_snapshots(cluster)
     workloads.append(Workload(cluster.operator, "log").run())
-    assert levels(cluster) == {OLD_LEVEL}
-    assert all(peer_versions(node) == {OLD_PEER_VERSION} for node in cluster.nodes)
+    assert levels(cluster) == {release.level}
+    assert all(peer_versions(node) == {release.peer_version} for node in cluster.nodes)
 
     cluster.nodes[0].kill()
     for node in cluster.nodes:
         restart(cluster, node, old)
         load.wait_progress()
-    assert levels(cluster) == {OLD_LEVEL}
+    assert levels(cluster) == {release.level}
     assert_consistent(cluster, workloads)
 
 
 @pytest.mark.parametrize("raised_in", ["log", "snapshot"])
-def test_the_old_release_refuses_to_start_once_the_hold_is_lifted(raised_in, cluster, load, old, binaries):
+def test_the_old_release_refuses_to_start_once_the_hold_is_lifted(
+    raised_in, cluster, load, old, binaries, release
+):
     for node in cluster.nodes:
         node.config["raft.snapshot_every"] = 100 if raised_in == "snapshot" else 200_000
-        restart(cluster, node, binaries, hold=node.id == 1)
-    holds_for("the level is held", lambda: levels(cluster) == {OLD_LEVEL}, SEVERAL_POLLS_S)
+        restart(cluster, node, binaries, hold=release.level if node.id == 1 else None)
+    holds_for("the level is held", lambda: levels(cluster) == {release.level}, SEVERAL_POLLS_S)
     restart(cluster, cluster.nodes[0], binaries)
     wait_level_raised(cluster)
     # Nodes learn which peer version to offer at their next status poll.
-    holds_for("the level stays raised", lambda: min(levels(cluster)) > OLD_LEVEL, SEVERAL_POLLS_S)
+    holds_for("the level stays raised", lambda: min(levels(cluster)) > release.level, SEVERAL_POLLS_S)
     load.wait_progress()
     if raised_in == "snapshot":
         write_snapshots(cluster)
@@ -158,12 +160,12 @@ def test_the_old_release_refuses_to_start_once_the_hold_is_lifted(raised_in, clu
 
     restart(cluster, node, binaries)
     load.wait_progress()
-    assert max(peer_versions(node)) > OLD_PEER_VERSION
+    assert max(peer_versions(node)) >= RELEASES[-1].peer_version
     assert_consistent(cluster, [])
 
 
-def test_the_old_release_restores_a_backup_taken_under_the_hold(make_cluster, old, tmp_path):
-    held = make_cluster(1, config={HOLD: OLD_LEVEL})
+def test_the_old_release_restores_a_backup_taken_under_the_hold(make_cluster, old, tmp_path, release):
+    held = make_cluster(1, config={HOLD: release.level})
     admin = Workload(held.operator, "default").run().api("admin")
     policies = admin.call("GET", "/v1/policies")
     held.cli("cluster", "backup", tmp_path / "backup")
@@ -174,9 +176,11 @@ def test_the_old_release_restores_a_backup_taken_under_the_hold(make_cluster, ol
     assert_preserved(Api([node.url], admin.token).call("GET", "/v1/policies"), policies)
 
 
-def test_up_rolls_back_under_the_hold(old, binaries, spawn, tmp_path):
+def test_up_rolls_back_under_the_hold(old, binaries, spawn, tmp_path, release):
     directory = tmp_path / "up"
-    for runs, (build, *args) in enumerate([(old,), (binaries, "--max-feature-level", OLD_LEVEL), (old,)], 1):
+    for runs, (build, *args) in enumerate(
+        [(old,), (binaries, "--max-feature-level", release.level), (old,)], 1
+    ):
         up = spawn(build.ringfence, "up", "--dir", directory, "--port", 0, *args)
         wait_until("up is ready or exits", lambda up=up: "ready" in up.stdout or not up.running)
         assert up.running, up.stderr

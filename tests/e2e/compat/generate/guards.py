@@ -8,17 +8,21 @@ from pathlib import Path
 
 from harness import Cluster, Postgres, Service
 
-from ..files import write_bytes, write_json
-from ..targets import TARGETS, Target
+from ..targets import SLED, TARGETS, SledService, Target
 from ..workload import Json, Workload
+from .files import pack, write_bytes, write_json
 
 # Lines that only some versions of PostgreSQL accept, and the versions of this installation.
 UNPORTABLE = re.compile(rb"^(\\(un)?restrict |SET transaction_timeout|-- Dumped ).*\n", re.MULTILINE)
 
 
 def write(cluster: Cluster, workload: Workload, output: Path) -> None:
-    def populate(target: Target, db: str | Path, *args: str) -> Json:
-        service = Service(target.example, cluster.directory, cluster.binaries, cluster.urls, db).start(*args)
+    def start(store: str, db: str | Path, *args: str) -> Service:
+        return Service(TARGETS[store].example, cluster.directory, cluster.binaries, cluster.urls, db).start(
+            *args
+        )
+
+    def populate(target: Target, service: Service) -> Json:
         try:
             run = workload.api("holder")
             stale = target.write_under_new_lease(service, run)
@@ -27,15 +31,23 @@ def write(cluster: Cluster, workload: Workload, output: Path) -> None:
             service.kill()
 
     file = cluster.directory / "guard.sqlite"
-    writes = {"sqlite": populate(TARGETS["sqlite"], file)}
+    writes = {"sqlite": populate(TARGETS["sqlite"], start("sqlite", file))}
     with closing(sqlite3.connect(file)) as db:
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     write_bytes(output / "guard.sqlite.xz", file.read_bytes())
 
     with closing(Postgres()) as postgres:
         dsn = postgres.create_database()
-        # The cluster rejects this token, so the signed receipts stay in the outbox.
-        writes["postgres"] = populate(TARGETS["postgres"], dsn, "--token", "rft_" + "A" * 43)
+        admin = workload.api("admin")
+        token = admin.call("POST", "/v1/tokens", {"name": "releases", "role": "target"})
+        service = start("postgres", dsn, "--token", token["secret"])
+        # With its token revoked, the service leaves the signed receipts in the outbox.
+        admin.call("DELETE", f"/v1/tokens/{token['id']}")
+        writes["postgres"] = populate(TARGETS["postgres"], service)
         dump = subprocess.check_output([postgres.bin_dir / "pg_dump", "--no-owner", dsn])
     write_bytes(output / "guard.sql.xz", UNPORTABLE.sub(b"", dump))
+
+    sled = SledService(cluster, cluster.directory / "sled", workload.tokens["target"])
+    writes["sled"] = populate(SLED, sled.start())
+    pack(output / "guard.sled.tar.xz", [Path(sled.db)])
     write_json(output / "guard-writes.json", writes)

@@ -1,34 +1,51 @@
 """Writes a single node's data directory and all fixtures that refer to its state."""
 
 import json
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
-from harness import Api, Binaries, Cluster, Node, wait_until
+from harness import Api, Cluster, Node, wait_until
+from harness.gateway import MockUpstream
 
 from .. import client_frames
-from ..files import SECRETS, pack, write_json
 from ..framing import frame, varint
 from ..mcp import Mcp
 from ..replication import CONFIG, snapshots
+from ..sdks import SDKS, run_agent
 from ..state import replay, visible_state
 from ..targets import approve_release
+from ..webhooks import send_webhooks
 from ..workload import Workload
-from . import guards
+from . import features, guards
+from .build import Build
+from .files import SECRETS, pack, write_json
+from .gateway import GatewayFixtures
 
 # A finished operation moves to the archive once this many others have finished after it.
 RECENT_OPERATIONS = 1000
 
 
-def write(binaries: Binaries, scratch: Path, output: Path) -> None:
-    with closing(Cluster(scratch, binaries, 1, CONFIG)) as cluster:
-        node = cluster.start().nodes[0]
+def write(build: Build, scratch: Path, output: Path) -> None:
+    with ExitStack() as stack:
+        cluster = stack.enter_context(closing(Cluster(scratch, build.binaries, 1, CONFIG)))
+        receiver = stack.enter_context(closing(MockUpstream()))
+        gateways = GatewayFixtures(cluster, stack)
+        node = cluster.nodes[0]
+        send_webhooks(node, receiver)
+        cluster.start()
+        (output / "openapi.json").write_bytes(node.get("/openapi.json").content)
         # The workload runs three times, so that its results are in the archive, the snapshot and the log.
         archived = Workload(cluster.operator, "archived").run()
-        _write_audit_export(cluster, archived.api("auditor"), output)
+        gateways.run("archived", archived)
+        _write_audit_export(cluster, archived.api("auditor"), output / "audit-export.tar.xz")
         filler = cluster.role("orchestrator", tenant="filler")
+        # With a second tenant, an export hides the records of the other one.
+        redacted = output / "audit-export-redacted.tar.xz"
+        _write_audit_export(cluster, cluster.role("auditor", tenant="filler"), redacted)
         _finish_operations(filler, RECENT_OPERATIONS - 100)
         in_snapshot = Workload(cluster.operator, "snapshot").run()
+        gateways.run("snapshot", in_snapshot)
+        reads = features.use(cluster, "snapshot")
         _finish_operations(filler, 100)
         node.stop()
         before = snapshots(node)
@@ -39,7 +56,13 @@ def write(binaries: Binaries, scratch: Path, output: Path) -> None:
         member.kill()
         in_log = Workload(cluster.operator, "default").run()
         _write_client_files(cluster, in_log, output)
+        _write_sdk_stores(build, cluster, in_log, output)
+        gateways.run("default", in_log)
+        gateways.write("default", in_log, output)
         guards.write(cluster, in_log, output)
+        reads += features.use(cluster, "log")
+        write_json(output / "feature-reads.json.xz", reads)
+        features.wait_delivered(receiver)
 
         workloads = {"archived": archived, "snapshot": in_snapshot, "default": in_log}
         _write_expected_state(cluster, workloads, output)
@@ -65,15 +88,16 @@ def _wait_signed(node: Node) -> None:
     wait_until("all audit records are signed", lambda: node.metric("ringfence_audit_unsigned_records") == 0)
 
 
-def _write_audit_export(cluster: Cluster, auditor: Api, output: Path) -> None:
+def _write_audit_export(cluster: Cluster, auditor: Api, archive: Path) -> None:
     _wait_signed(cluster.nodes[0])
     names = ("export.jsonl", "audit.key", "head.json", "jwks.json", "decrypted.jsonl")
     export, key, head, jwks, decrypted = files = [cluster.directory / name for name in names]
+    export.unlink(missing_ok=True)
     head.write_text(cluster.cli("audit", "head", "--output", "json", token=auditor.token).stdout)
     cluster.cli("audit", "export", export, token=auditor.token)
     jwks.write_text(cluster.nodes[0].get("/.well-known/jwks.json").text)
     decrypted.write_text(cluster.cli("audit", "decrypt", export, "--key-file", key).stdout)
-    pack(output / "audit-export.tar.xz", files)
+    pack(archive, files)
 
 
 def _write_client_files(cluster: Cluster, workload: Workload, output: Path) -> None:
@@ -84,6 +108,14 @@ def _write_client_files(cluster: Cluster, workload: Workload, output: Path) -> N
     pack(output / "notebook.tar.xz", [notebook, responses])
     signed = {"credential": run.token, **approve_release(run, workload.api("approver"))}
     write_json(output / "signed-tokens.json", signed)
+
+
+def _write_sdk_stores(build: Build, cluster: Cluster, workload: Workload, output: Path) -> None:
+    for sdk in SDKS:
+        store, results = cluster.directory / f"{sdk}/store", cluster.directory / f"{sdk}/results.json"
+        results.parent.mkdir()
+        write_json(results, run_agent(sdk, build.source, workload.api("orchestrator"), store))
+        pack(output / f"{sdk}-intents.tar.xz", [store, results])
 
 
 def _write_expected_state(cluster: Cluster, workloads: dict[str, Workload], output: Path) -> None:

@@ -5,12 +5,13 @@ from contextlib import closing
 from io import BytesIO
 from pathlib import Path
 
-from harness import Binaries, Cluster
+from harness import Cluster
 
 from ..framing import read_varint
 from ..peer_traffic import recorded_frames, start_recording
 from ..replication import CONFIG, ENTRIES_UNTIL_PURGE, append_entries, transfer_leadership
 from ..workload import Workload
+from .build import Build
 
 MAX_FILE_BYTES = 400_000
 # Hexadecimal digits kept per message variant, beyond its first frame.
@@ -26,8 +27,8 @@ VARIANTS = {
 APPEND_CONFLICT = "raft-response 0002"
 
 
-def write(binaries: Binaries, scratch: Path, output: Path) -> None:
-    with closing(Cluster(scratch, binaries, config=CONFIG, proxied=True)) as cluster:
+def write(build: Build, scratch: Path, output: Path) -> None:
+    with closing(Cluster(scratch, build.binaries, config=CONFIG, proxied=True)) as cluster:
         for node in cluster.nodes:
             start_recording(node)
         _exercise(cluster.start())

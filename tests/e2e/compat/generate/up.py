@@ -2,17 +2,18 @@
 
 from pathlib import Path
 
-from harness import Binaries, Process, wait_until
+from harness import Process, wait_until
 
-from ..files import pack
+from .build import Build
+from .files import pack
 
 
-def write(binaries: Binaries, scratch: Path, output: Path) -> None:
+def write(build: Build, scratch: Path, output: Path) -> None:
     # One node, because the test needs the same ports to be free.
-    up = Process([binaries.ringfence, "up", "--nodes", 1, "--port", 0, "--dir", scratch], scratch)
+    up = Process([build.binaries.ringfence, "up", "--nodes", 1, "--port", 0, "--dir", scratch], scratch)
     try:
         wait_until("up is ready", lambda: "ready" in up.stdout)
-        binaries.cli("run", "create", "before-upgrade", "--cluster-dir", scratch)
+        build.binaries.cli("run", "create", "before-upgrade", "--cluster-dir", scratch)
     finally:
         up.stop()
     file = scratch / "cluster.json"

@@ -1,4 +1,4 @@
-"""Reads and writes fixture files."""
+"""Writes fixture files."""
 
 import json
 import lzma
@@ -7,19 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from harness import REPOSITORY
-
-FIXTURES = REPOSITORY / "tests/fixtures/0.1.0"
 SECRETS = ("signing.pem", "audit.key", "operator.token")
-
-
-def read_bytes(name: str) -> bytes:
-    data = (FIXTURES / name).read_bytes()
-    return lzma.decompress(data) if name.endswith(".xz") else data
-
-
-def read_json(name: str) -> Any:
-    return json.loads(read_bytes(name))
 
 
 def write_bytes(file: Path, data: bytes) -> None:
@@ -41,10 +29,3 @@ def pack(file: Path, paths: Iterable[Path]) -> None:
     with tarfile.open(file, "w:xz") as archive:
         for path in sorted(paths):
             archive.add(path, path.name, filter=anonymise)
-
-
-def unpack(name: str, directory: Path) -> Path:
-    with tarfile.open(FIXTURES / name) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Absent before Python 3.11.4.
-        archive.extractall(directory)
-    return directory

@@ -1,0 +1,15 @@
+# shellcheck shell=bash
+# The earlier releases, from tests/fixtures/releases. Source it from the repository root, after env.sh.
+
+release_commits() { awk '!/^#/ { print $2 }' tests/fixtures/releases; }
+
+# release_version COMMIT
+release_version() { awk -v commit="$1" '$2 == commit { print $1 }' tests/fixtures/releases; }
+
+# extract_release COMMIT DIRECTORY: replaces the directory. The files get the current time, so that cargo rebuilds them.
+extract_release() {
+  git cat-file -e "$1" 2>/dev/null || die "commit $1 is missing; run git fetch --unshallow"
+  rm -rf "$2"
+  mkdir -p "$2"
+  git archive "$1" | tar -xm -C "$2"
+}

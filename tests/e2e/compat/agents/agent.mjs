@@ -1,0 +1,25 @@
+// Calls a run-once function for each kind of ending, and prints the outcomes and the executed slots.
+import { pathToFileURL } from "node:url";
+
+const [store, sdk] = process.argv.slice(2);
+const { Client, Failed, IntentStore } = await import(pathToFileURL(sdk));
+
+// The cluster does not store the large result, so only the intent store can return it.
+const results = { größer: { id: 9, notes: [null, 0.25] }, large: "x".repeat(200_000) };
+const executed = [];
+const outcomes = { key: await new IntentStore(store).key("key only") };
+const client = new Client();
+const deploy = client.once(
+  { resource: ({ number }) => `app/typescript/${number}`, action: "deploy", slot: ({ slot }) => slot, store },
+  ({ slot }) => {
+    executed.push(slot);
+    if (slot === "failed") throw new Failed("rejected by the target");
+    if (slot === "crashed") throw new RangeError("lost the response");
+    return results[slot];
+  },
+);
+
+for (const [number, slot] of [...Object.keys(results), "failed", "crashed"].entries())
+  outcomes[slot] = await deploy({ number, slot }).catch((error) => error.name);
+await client.close();
+console.log(JSON.stringify({ outcomes, executed }));

@@ -1,0 +1,56 @@
+"""The earlier releases and their fixtures."""
+
+import json
+import lzma
+import tarfile
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from harness import REPOSITORY
+
+FIXTURES = REPOSITORY / "tests/fixtures"
+
+
+@dataclass(frozen=True)
+class Release:
+    version: str
+    commit: str
+    level: int
+    peer_version: int
+
+    def __str__(self) -> str:
+        return self.version
+
+    def path(self, name: str) -> Path:
+        return FIXTURES / self.version / name
+
+    def read_bytes(self, name: str) -> bytes:
+        data = self.path(name).read_bytes()
+        return lzma.decompress(data) if name.endswith(".xz") else data
+
+    def read_json(self, name: str) -> Any:
+        return json.loads(self.read_bytes(name))
+
+    def unpack(self, name: str, directory: Path) -> Path:
+        with tarfile.open(self.path(name)) as archive:
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Absent before Python 3.11.4.
+            archive.extractall(directory)
+        return directory
+
+
+def _read_releases() -> list[Release]:
+    rows = (line.split() for line in (FIXTURES / "releases").read_text().splitlines() if line[0] != "#")
+    return [Release(version, commit, int(level), int(peer)) for version, commit, level, peer in rows]
+
+
+# Oldest first.
+RELEASES = _read_releases()
+
+
+def since(version: str) -> pytest.MarkDecorator:
+    """Limit a test's `release` fixture to this release and the later ones."""
+    first = [release.version for release in RELEASES].index(version)
+    return pytest.mark.parametrize("release", RELEASES[first:], ids=str)

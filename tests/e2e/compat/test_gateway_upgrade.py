@@ -1,0 +1,105 @@
+"""A three-node cluster and its two gateway replicas upgrade in place, under write load."""
+
+import pytest
+
+from harness import holds_for, reserve_port, wait_until
+from harness.gateway import Gateway
+
+from .gateway_load import GatewayLoad
+from .levels import levels, wait_level_raised
+from .releases import since
+from .replication import CONFIG
+from .shop import SCOPE, SECRETS, assert_replays, summary
+from .unfinished import Parties
+from .workload import HOUR_MS
+
+# Nodes poll each other's feature levels and state digests once a second.
+SEVERAL_POLLS_S = 3
+
+
+@pytest.fixture
+def cluster(make_cluster, old, release):
+    cluster = make_cluster(binaries=old, config=CONFIG)
+    wait_until(f"{release} has reached its feature level", lambda: levels(cluster) == {release.level})
+    return cluster
+
+
+@pytest.fixture
+def replicas(cluster, shop, cleanup, tmp_path):
+    def start(name):
+        # A replica keeps its address when it restarts.
+        config = f'listen = "127.0.0.1:{reserve_port()}"\n{shop.config}'
+        gateway = Gateway(tmp_path / name, cluster, config, SECRETS)
+        cleanup.callback(gateway.kill)
+        return gateway.start()
+
+    return [start("first"), start("second")]
+
+
+def upgrade_node(cluster, node, binaries):
+    assert node.stop() == 0, node.log
+    node.binaries = binaries
+    cluster.wait_caught_up(node.start().wait_ready())
+
+
+def upgrade_replica(gateway, binaries):
+    assert gateway.process.stop() == 0, gateway.log
+    gateway.binaries = binaries
+    gateway.start()
+
+
+@since("0.1.1")
+@pytest.mark.parametrize("first", ["nodes", "gateways"])
+def test_every_key_replays_after_an_upgrade_under_load(
+    first, cluster, replicas, shop, binaries, release, cleanup
+):
+    run = cluster.run()
+    run.acquire(SCOPE, ttl_ms=HOUR_MS)
+    parties = Parties(shop, run, cluster.role("approver"))
+    # One set is finished while both versions of the gateway serve, and one after the upgrade.
+    early, late = (parties.leave_unfinished(replicas[1], prefix) for prefix in ("early", "late"))
+    load = GatewayLoad(replicas, run)
+    cleanup.callback(load.stop)
+    load.wait_progress()
+
+    def upgrade_nodes():
+        for node in [*cluster.followers(), cluster.leader()]:
+            assert levels(cluster) == {release.level}
+            upgrade_node(cluster, node, binaries)
+            load.wait_progress()
+        wait_level_raised(cluster)
+        load.wait_progress()
+
+    def upgrade_gateways():
+        upgrade_replica(replicas[0], binaries)
+        load.wait_progress()
+        for each in early:
+            parties.finish(replicas[0], each)
+        upgrade_replica(replicas[1], binaries)
+        load.wait_progress()
+
+    for step in (upgrade_nodes, upgrade_gateways)[:: 1 if first == "nodes" else -1]:
+        step()
+    for each in late:
+        parties.finish(replicas[1], each)
+    load.stop()
+
+    for number, (write, response) in enumerate(load.acknowledged):
+        assert_replays(write.send(replicas[number % 2], run), response, write)
+        if "/refunds/" in write.path:
+            assert_replays(write.with_new_key().send(replicas[number % 2], run), response, write)
+    for each in early + late:
+        one, other = (each.write.send(gateway, run) for gateway in replicas)
+        assert one.headers["ringfence-operation"] == each.operation
+        assert summary(one) == summary(other)
+
+    writes = [write for write, _ in load.acknowledged] + [each.write for each in early + late]
+    assert shop.effects == {write.effect: 1 for write in writes}
+    operations = parties.approver.items("/v1/operations", limit=1000)
+    assert [operation["state"] for operation in operations] == ["succeeded"] * len(writes)
+    # `metric` fails if a node has exited, which it does when its state digest differs.
+    holds_for(
+        "all nodes agree",
+        lambda: not any(node.metric("ringfence_audit_differs") for node in cluster.nodes),
+        SEVERAL_POLLS_S,
+    )

@@ -1,0 +1,93 @@
+"""The SDKs' public APIs stay compatible with each release. Injected changes test the comparisons."""
+
+import shutil
+from fnmatch import fnmatchcase
+
+import pytest
+
+from harness import REPOSITORY
+
+from .releases import RELEASES, since
+from .sdk_api import python_changes, typescript_api, typescript_changes
+
+# Reported changes that break no caller, as {glob pattern: reason}.
+ACCEPTED = {}
+
+
+def assert_accepted(changes):
+    unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in ACCEPTED)]
+    assert not unexpected, "\n".join(unexpected)
+
+
+def inject(package, copy, edits):
+    shutil.copytree(package, copy)
+    for name, before, after, _ in edits:
+        text = (copy / name).read_text()
+        assert before in text, f"{name} has no {before}"
+        (copy / name).write_text(text.replace(before, after, 1))
+    return copy
+
+
+def assert_exactly_reported(changes, edits):
+    """An edit that expects `None` is compatible."""
+    expected = [pattern for *_, pattern in edits if pattern]
+    assert [glob for glob in expected if not any(fnmatchcase(change, glob) for change in changes)] == [], (
+        changes
+    )
+    assert [change for change in changes if not any(fnmatchcase(change, glob) for glob in expected)] == []
+
+
+@pytest.fixture
+def baseline(release, tmp_path):
+    return release.unpack("sdk-api.tar.xz", tmp_path / "baseline")
+
+
+@since("0.1.1")
+def test_the_python_api_is_compatible(baseline):
+    assert_accepted(python_changes(baseline / "python", REPOSITORY / "sdk/python/src"))
+
+
+@since("0.1.1")
+def test_the_typescript_api_is_compatible(baseline, tmp_path):
+    old = typescript_api(baseline / "typescript", tmp_path / "old")
+    assert_accepted(typescript_changes(old, typescript_api(REPOSITORY / "sdk/typescript", tmp_path / "new")))
+
+
+@pytest.mark.parametrize("release", RELEASES[1:2], ids=str)
+def test_changes_to_the_python_api_are_reported(baseline, tmp_path):
+    edits = [
+        ("ringfence/__init__.py", "from ._jobs import Job\n", "", "ringfence.Job: *removed"),
+        ("ringfence/_store.py", "def key(self, slot", "def key(self, name", "*IntentStore.key: Parameter*"),
+        ("ringfence/_once.py", "idempotent: bool = False", "idempotent: bool", "*.once: *now required"),
+        ("ringfence/_once.py", "ttl: Duration = 10", "ttl: Duration = 5", "*.once: *default*"),
+        ("ringfence/guard/_migrations.py", "def migrate(", "def migrate(new, ", "*.migrate: *"),
+        ("ringfence/_store.py", "directory: File)", "directory: File, new: int = 0)", None),
+        ("ringfence/_store.py", "def _file(", "def _renamed(", None),
+    ]
+    changed = inject(baseline / "python", tmp_path / "changed", edits)
+    assert_exactly_reported(python_changes(baseline / "python", changed), edits)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES[1:2], ids=str)
+def test_changes_to_the_typescript_api_are_reported(baseline, tmp_path):
+    edits = [
+        ("dist/index.d.ts", "canonicalJson, ", "", "*: removed or changed: *canonicalJson*"),
+        ("dist/guard/index.d.ts", 'export { migrate } from "./migrate.js";', "", "*: removed*migrate*"),
+        ("dist/once/store.d.ts", "key(slot: string)", "key(slot: number)", "IntentStore: removed*key(*"),
+        ("dist/once/once.d.ts", "idempotent?: boolean;", "", "OnceOptions: removed*idempotent*"),
+        (
+            "dist/once/once.d.ts",
+            "action: string;",
+            "action: string; id: 1;",
+            "OnceOptions: now required: id*",
+        ),
+        ("dist/once/once.d.ts", "action: string;", "action: string; added?: 1;", None),
+        ("dist/client.d.ts", "close(): ", "added(): void; close(): ", None),
+    ]
+    changed = inject(baseline / "typescript", tmp_path / "changed", edits)
+    old, new = (
+        typescript_api(baseline / "typescript", tmp_path / "old"),
+        typescript_api(changed, tmp_path / "new"),
+    )
+    assert_exactly_reported(typescript_changes(old, new), edits)
