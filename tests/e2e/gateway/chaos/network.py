@@ -1,6 +1,8 @@
-"""HTTP proxies on a replica's connections, which can hold or drop one chosen message."""
+"""HTTP proxies on a replica's connections, which can hold, drop or leave unfinished one chosen message."""
 
 import threading
+from collections import Counter
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 
@@ -9,7 +11,19 @@ import httpx
 from harness.api import HTTP
 from harness.gateway import DROP, MockUpstream, Received, Reply
 
-POINTS = [f"{when} {step}" for step in ("claim", "start", "send", "report") for when in ("before", "after")]
+from .ledger import KEYED, LOOKUP, RESOURCES, VERSIONED
+
+STEPS: dict[str, tuple[str, ...]] = dict.fromkeys(("claim", "start", "send", "report"), RESOURCES)
+STEPS |= {"resend": (KEYED, VERSIONED), "lookup": (LOOKUP,)}
+# Each point, with each resource whose writes can reach it.
+POINTS = [
+    (f"{when} {step}", resource)
+    for step, resources in STEPS.items()
+    for resource in resources
+    for when in ("before", "after")
+]
+# A replica reaches a recovery step only after a loss at this point.
+LOSS_BEFORE = {"resend": "before send", "lookup": "after send"}
 HOP_HEADERS = {"connection", "content-length", "host", "transfer-encoding"}
 
 
@@ -24,40 +38,71 @@ class Breakpoint:
     released: threading.Event = field(default_factory=threading.Event)
 
 
+@dataclass
+class Unfinished:
+    """Responds to the next write of a resource with 201 and one chunk, then stalls or cuts the connection.
+
+    When it is reached, `attempt` is set, and `apply` delivers the write.
+    """
+
+    resource: str
+    stalls: bool
+    applies_first: bool
+    attempt: int | None = None
+    apply: Callable[[], object] | None = None
+    released: threading.Event = field(default_factory=threading.Event)
+
+    def chunks(self) -> Iterator[bytes]:
+        yield b'{"key":'
+        if self.stalls:
+            self.released.wait()
+
+
 def end_to_end(headers: httpx.Headers) -> dict[str, str]:
     return {name: value for name, value in headers.items() if name not in HOP_HEADERS}
+
+
+def deliver(url: str, request: Received) -> httpx.Response:
+    headers = end_to_end(request.headers)
+    return HTTP.request(request.method, url + request.path, headers=headers, content=request.body)
 
 
 class Network:
     def __init__(self, cleanup: ExitStack) -> None:
         self.breakpoint: Breakpoint | None = None
-        self.resends = False
+        self.unfinished: Unfinished | None = None
+        # The attempts for which a replica has reported an outcome.
+        self.reported: set[int | None] = set()
+        self.events: Counter[str] = Counter()
+        # Tests set these to inject a bug.
+        self.resends = self.finishes_responses = False
         self._cleanup = cleanup
         self._resources: dict[str, str] = {}
+        self._attempts: dict[str, int] = {}
+        self._sent: set[str] = set()
         self._lock = threading.Lock()
 
-    def proxy(self, replica: int, url: str) -> str:
-        """Return the URL through which a replica reaches a node or the upstream."""
+    def proxy(self, replica: int, url: str) -> MockUpstream:
+        """Return the server through which a replica reaches a node or the upstream."""
         server = self._cleanup.enter_context(closing(MockUpstream()))
         server.default = lambda request: self._forward(replica, url, request)
-        return server.url
+        return server
 
     def _forward(self, replica: int, url: str, request: Received) -> Reply:
         if len(request.body) < int(request.headers.get("content-length", 0)):
             return DROP
         step, resource = self._classify(request)
+        if step == "send" and (reply := self._leave_unfinished(url, request, resource)):
+            return reply
         if not self._passes(replica, f"before {step}", resource):
             return DROP
         try:
-            headers = end_to_end(request.headers)
-            response = HTTP.request(request.method, url + request.path, headers=headers, content=request.body)
+            response = deliver(url, request)
         except httpx.TransportError:
             return DROP
-        if response.is_success:
-            if step == "claim":
-                self._resources[response.json()["operation"]["id"]] = resource
-            if not self._passes(replica, f"after {step}", resource):
-                return self._forward(replica, url, request) if self.resends else DROP
+        self._observe(step, resource, request, response)
+        if response.is_success and not self._passes(replica, f"after {step}", resource):
+            return self._forward(replica, url, request) if self.resends else DROP
         return Reply(response.status_code, response.content, end_to_end(response.headers))
 
     def _classify(self, request: Received) -> tuple[str, str]:
@@ -69,13 +114,46 @@ class Network:
                 return "start", self._resources[request.json()["request"]["operation"]]
             case "/v1/gateway/report":
                 return "report", request.json()["resource"]
-        return "send", request.path[1:]
+        if request.path.startswith(f"/{LOOKUP}?"):
+            return "lookup", LOOKUP
+        if not (operation := request.headers.get("ringfence-operation")):
+            return "other", ""
+        step = "resend" if operation in self._sent else "send"
+        self._sent.add(operation)
+        return step, request.path[1:]
+
+    def _observe(self, step: str, resource: str, request: Received, response: httpx.Response) -> None:
+        if (step, resource) == ("resend", VERSIONED):
+            self.events[f"version resend {'accepted' if response.is_success else 'rejected'}"] += 1
+        elif step == "claim" and response.is_success:
+            self._resources[response.json()["operation"]["id"]] = resource
+        elif step == "start" and response.is_success:
+            start = request.json()["request"]
+            self._attempts[start["operation"]] = start["attempt"]
+        elif step == "report" and response.is_success:
+            attempt = request.json().get("attempt")
+            self.reported.add(attempt)
+            self.events["lookup settled a write"] += attempt is None
+
+    def _leave_unfinished(self, url: str, request: Received, resource: str) -> Reply | None:
+        with self._lock:
+            unfinished = self.unfinished
+            if unfinished is None or unfinished.resource != resource:
+                return None
+            self.unfinished = None
+        if unfinished.applies_first:
+            deliver(url, request)
+        unfinished.attempt = self._attempts[request.headers["ringfence-operation"]]
+        unfinished.apply = lambda: deliver(url, request)
+        return Reply(201, chunks=unfinished.chunks(), truncated=not self.finishes_responses)
 
     def _passes(self, replica: int, point: str, resource: str) -> bool:
         with self._lock:
             stop = self.breakpoint
-            if stop is None or (stop.point, stop.resource) != (point, resource):
+            if stop is None or stop.resource != resource:
                 return True
+            if stop.point != point:
+                return point != LOSS_BEFORE.get(stop.point.split()[1])
             self.breakpoint, stop.replica = None, replica
         stop.released.wait()
         return not stop.drops

@@ -1,58 +1,52 @@
 """Two replicas under load, the faults, and the operator who resolves unknown writes."""
 
 import os
+import shutil
 import signal
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Any
 
 from approvals.tenant import Tenant
-from harness import reserve_port, wait_until
+from gateway.real.sshd import Sshd
+from harness import Proxy, wait_until
 from harness.gateway import Gateway, MockUpstream, Received, Reply
 
 from .checker import violations
-from .ledger import KEYED, PLAIN, Ledger
-from .network import Breakpoint, Network
+from .gateway_config import gateway_config
+from .ledger import KEYED, LOOKUP, RESOURCES, SSH, VERSIONED, Ledger
+from .network import Breakpoint, Network, Unfinished
 from .workload import Workload
 
-CONFIG = """
-listen = "127.0.0.1:{port}"
-limits.wait_ms = 200
-
-[upstreams.api]
-url = "{url}"
-
-[[upstreams.api.routes]]
-method = "POST"
-path = "/ledger/plain"
-resource = "ledger/plain"
-action = "append"
-
-[[upstreams.api.routes]]
-method = "POST"
-path = "/ledger/keyed"
-resource = "ledger/keyed"
-action = "append"
-idempotency = {{ header = "Idempotency-Key", retention_ms = 3600000 }}
-"""
+# When the upstream applies a write whose response is unfinished.
+APPLIED = ("first", "later", "never")
 
 
 class Scenario:
     def __init__(
-        self, tenant: Tenant, upstream: MockUpstream, make_gateway: Callable[..., Gateway], cleanup: ExitStack
+        self,
+        tenant: Tenant,
+        upstream: MockUpstream,
+        sshd: Sshd,
+        make_gateway: Callable[..., Gateway],
+        cleanup: ExitStack,
     ) -> None:
         self.tenant, self.ledger, self.network = tenant, Ledger(), Network(cleanup)
         self.took_effect: Callable[[str], bool] = self.ledger.find_or_abort
         self.events: Counter[str] = Counter()
-        self.replicas = [
-            make_gateway(
-                CONFIG.format(port=reserve_port(), url=self.network.proxy(index, upstream.url)),
-                env={
-                    "RINGFENCE_URL": ",".join(self.network.proxy(index, url) for url in tenant.cluster.urls)
-                },
-            )
-            for index in range(2)
-        ]
+        shutil.copyfile(Path(__file__).with_name("append.sh"), sshd.home / "append.sh")
+        (sshd.home / "append.sh").chmod(0o644)
+        self._ssh_link = cleanup.enter_context(closing(Proxy(sshd.port)))
+
+        def start_replica(index: int) -> Gateway:
+            ledger = self.network.proxy(index, upstream.url)
+            config = gateway_config(ledger, self._ssh_link.address, sshd.host_keys[0].public)
+            nodes = ",".join(self.network.proxy(index, url).url for url in tenant.cluster.urls)
+            return make_gateway(config, {"host.key": sshd.client_key.private}, env={"RINGFENCE_URL": nodes})
+
+        self.replicas = [start_replica(index) for index in range(2)]
         upstream.default = self.ledger.respond
         self.workload = cleanup.enter_context(closing(Workload(tenant, [each.url for each in self.replicas])))
         upstream.default = self._count_late_writes
@@ -71,14 +65,22 @@ class Scenario:
 
     def drop(self, point: str, resource: str) -> None:
         with self.held(point, resource, drops=True):
-            pass
+            if resource == SSH and point.endswith(" send"):
+                self._ssh_link.cut()
+                self._ssh_link.heal()
+
+    def stall_response(self, applied: str, resource: str) -> None:
+        self._leave_unfinished(applied, resource, stalls=True)
+
+    def cut_response(self, applied: str, resource: str) -> None:
+        self._leave_unfinished(applied, resource, stalls=False)
 
     def change_leader(self, point: str, resource: str) -> None:
-        """Transfer leadership for one resource, and crash the leader for the other."""
+        """Transfer leadership for every other resource, and crash the leader for the rest."""
         cluster = self.tenant.cluster
         with self.held(point, resource):
             old = cluster.leader()
-            if resource == KEYED:
+            if RESOURCES.index(resource) % 2:
                 transfer = ("cluster", "leader", next(node.id for node in cluster.nodes if node is not old))
                 wait_until("leadership moves", lambda: cluster.cli(*transfer, check=False).returncode == 0)
             else:
@@ -89,6 +91,7 @@ class Scenario:
     @contextmanager
     def held(self, point: str, resource: str, drops: bool = False) -> Iterator[Gateway]:
         """Hold one message during the block, then wait until the resource is writable again."""
+        self.workload.focus = resource
         stop = self.network.breakpoint = Breakpoint(point, resource, drops)
         try:
             self._resolve_until(f"{resource} is at `{point}`", lambda: stop.replica is not None)
@@ -99,6 +102,7 @@ class Scenario:
         self.await_write(resource)
 
     def await_write(self, resource: str) -> None:
+        self.workload.focus = resource
         fence = self.workload.granted[resource]
         self._resolve_until(f"{resource} is written again", lambda: self.workload.written[resource] > fence)
 
@@ -108,8 +112,35 @@ class Scenario:
         self._resolve_until("all writes have finished", self.workload.finished)
         for replica in self.replicas:
             assert replica.process.stop() == 0, replica.log
-        self.events += self.workload.events + Counter(deduplicated=self.ledger.deduplicated)
-        return dict(violations(self.ledger.history, self.workload.acknowledged))
+        self.events += self.workload.events + self.ledger.events + self.network.events
+        return dict(violations(self.ledger.history, self.workload.acknowledged, dict(self._states())))
+
+    def _states(self) -> Iterator[tuple[str, str]]:
+        path, query = "/v1/operations?limit=200", ""
+        while True:
+            page = self.tenant.auditor.call("GET", path + query)
+            yield from ((operation["id"], operation["state"]) for operation in page["items"])
+            if not page.get("next_cursor"):
+                return
+            query = f"&cursor={page['next_cursor']}"
+
+    def _leave_unfinished(self, applied: str, resource: str, stalls: bool) -> None:
+        """A late write is applied once the replica has given up and the next holder has tried to write."""
+        self.workload.focus = resource
+        unfinished = self.network.unfinished = Unfinished(resource, stalls, applied == "first")
+        try:
+            self._resolve_until(f"{resource} is sent a write", lambda: unfinished.apply is not None)
+            assert unfinished.apply
+            wait_until("the replica gives up", lambda: unfinished.attempt in self.network.reported)
+            self._await_successor(resource)
+            if applied == "later":
+                unfinished.apply()
+        finally:
+            unfinished.released.set()
+        if resource != SSH:
+            self.events[f"unfinished response {'stalled' if stalls else 'cut'}"] += 1
+            self.events["unfinished write applied later"] += applied == "later"
+        self.await_write(resource)
 
     @contextmanager
     def _without(self, replica: Gateway) -> Iterator[None]:
@@ -124,27 +155,36 @@ class Scenario:
         )
 
     def _count_late_writes(self, request: Received) -> Reply:
-        self.events["late"] += (
-            int(request.headers["ringfence-fence"]) < self.workload.granted[request.path[1:]]
-        )
+        if fence := request.headers.get("ringfence-fence"):
+            self.events["late"] += int(fence) < self.workload.granted[request.path[1:]]
         return self.ledger.respond(request)
 
     def _resolve_until(self, description: str, condition: Callable[[], bool]) -> None:
-        """Resolve writes to the plain route while waiting. Those to the keyed route must settle unaided."""
-        approver = self.tenant.approver
         sightings: Counter[str] = Counter()
 
         def poll() -> bool:
             if self.workload.finished() or condition():
                 return True
-            for operation in approver.call("GET", "/v1/operations?state=unknown")["items"]:
+            for operation in self.tenant.approver.call("GET", "/v1/operations?state=unknown")["items"]:
                 # The delay gives a late write, or a wrong resend, time to reach the upstream.
                 sightings[operation["id"]] += 1
-                if operation["resource"] == PLAIN and sightings[operation["id"]] > 3:
-                    state = "succeeded" if self.took_effect(operation["id"]) else "failed"
-                    body = {"state": state, "evidence": "the ledger"}
-                    resolved = approver.send("POST", f"/v1/operations/{operation['id']}/resolve", body)
-                    self.events[f"resolved {state}"] += resolved.is_success
+                if sightings[operation["id"]] > 3 and self._needs_operator(operation):
+                    self._resolve(operation)
             return False
 
         wait_until(description, poll)
+
+    def _needs_operator(self, operation: Any) -> bool:
+        """A write that a resend or a lookup can settle must settle unaided."""
+        if operation["resource"] == LOOKUP:
+            return not self.ledger.find_or_abort(operation["id"])
+        if operation["resource"] == VERSIONED:
+            return int(operation["expected_version"]) != self.ledger.version
+        return bool(operation["resource"] != KEYED)
+
+    def _resolve(self, operation: Any) -> None:
+        state = "succeeded" if self.took_effect(operation["id"]) else "failed"
+        body = {"state": state, "evidence": "the ledger"}
+        if self.tenant.approver.send("POST", f"/v1/operations/{operation['id']}/resolve", body).is_success:
+            self.events[f"resolved {state}"] += 1
+            self.events["SSH command resolved"] += operation["resource"] == SSH

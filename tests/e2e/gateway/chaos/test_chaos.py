@@ -6,12 +6,13 @@ from contextlib import closing
 
 import pytest
 
+from gateway.real.sshd import Sshd
 from harness import Cluster
 
-from .checker import unexercised
-from .ledger import KEYED, PLAIN, RESOURCES
+from .checker import FAULT_EVENTS, unexercised
+from .ledger import KEYED, LOOKUP, PLAIN, RESOURCES, SSH, VERSIONED
 from .network import POINTS
-from .scenario import Scenario
+from .scenario import APPLIED, Scenario
 
 pytestmark = pytest.mark.long
 
@@ -23,13 +24,21 @@ def cluster(tmp_path_factory, binaries):
 
 
 @pytest.fixture
-def scenario(tenant, upstream, make_gateway, cleanup):
-    return Scenario(tenant, upstream, make_gateway, cleanup)
+def sshd(tmp_path):
+    with closing(Sshd(tmp_path / "sshd")) as server:
+        yield server.start()
 
 
+@pytest.fixture
+def scenario(tenant, upstream, sshd, make_gateway, cleanup):
+    return Scenario(tenant, upstream, sshd, make_gateway, cleanup)
+
+
+@pytest.mark.timeout(2400)
 def test_writes_take_effect_once_and_in_fence_order(scenario):
     faults = [scenario.kill, scenario.pause, scenario.drop, scenario.change_leader]
-    schedule = list(itertools.product(faults, POINTS, RESOURCES))
+    schedule = [(fault, point, resource) for fault in faults for point, resource in POINTS]
+    schedule += itertools.product([scenario.stall_response, scenario.cut_response], APPLIED, RESOURCES)
     random.shuffle(schedule)
     for fault, point, resource in schedule:
         print(fault.__name__, point, resource)
@@ -39,10 +48,16 @@ def test_writes_take_effect_once_and_in_fence_order(scenario):
     assert unexercised(scenario.events) == []
 
 
+@pytest.mark.parametrize("fault", [Scenario.stall_response, Scenario.cut_response])
+def test_no_write_overtakes_an_unfinished_one(scenario, fault):
+    fault(scenario, "later", PLAIN)
+    assert scenario.finish() == {}
+
+
 def test_run_without_faults_is_rejected(scenario):
     scenario.await_write(PLAIN)
     assert scenario.finish() == {}
-    assert unexercised(scenario.events)
+    assert set(FAULT_EVENTS) <= set(unexercised(scenario.events))
 
 
 def test_proxy_that_resends_is_detected(scenario):
@@ -62,11 +77,36 @@ def test_false_idempotency_declaration_is_detected(scenario):
 def test_wrong_resolve_is_detected(scenario, point, violation):
     scenario.took_effect = lambda operation: not scenario.ledger.find_or_abort(operation)
     scenario.drop(point, PLAIN)
-    assert violation in scenario.finish()
+    assert {violation, "misrecorded"} <= scenario.finish().keys()
 
 
 def test_resolve_of_a_write_in_flight_is_detected(scenario):
     scenario.took_effect = lambda operation: False
     with scenario.held("before send", PLAIN):
         scenario.await_write(PLAIN)
+    assert "reordered" in scenario.finish()
+
+
+def test_proxy_that_finishes_a_cut_response_is_detected(scenario):
+    scenario.network.finishes_responses = True
+    scenario.cut_response("later", PLAIN)
+    assert "reordered" in scenario.finish()
+
+
+def test_false_unique_version_declaration_is_detected(scenario):
+    scenario.ledger.checks_versions = False
+    scenario.drop("after send", VERSIONED)
+    assert "duplicate" in scenario.finish()
+
+
+def test_lookup_that_confirms_any_write_is_detected(scenario):
+    scenario.ledger.looks_up = False
+    scenario.drop("before send", LOOKUP)
+    assert {"lost", "misrecorded"} <= scenario.finish().keys()
+
+
+def test_ssh_command_that_continues_in_the_background_is_detected(scenario, sshd):
+    (sshd.home / "detach").touch()
+    with scenario.held("before send", SSH):
+        scenario.await_write(SSH)
     assert "reordered" in scenario.finish()
