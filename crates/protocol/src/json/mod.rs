@@ -90,6 +90,12 @@ mod tests {
     }
 
     #[test]
+    fn a_member_cannot_stand_in_for_its_object() {
+        let body = br#"{"$serde_json::private::RawValue": "{\"amount\": 1}", "amount": 999}"#;
+        assert_eq!(value_from_slice(body).unwrap_err().error, ErrorCode::MalformedJson);
+    }
+
+    #[test]
     fn excessive_nesting_is_rejected() {
         let nested = |levels: usize| alloc::format!("{}{}", "[".repeat(levels), "]".repeat(levels));
         assert!(is_strict_json(nested(64).as_bytes()));

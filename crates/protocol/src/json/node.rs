@@ -40,6 +40,9 @@ pub(super) enum ParseError {
 /// limit, one item could make a whole list unreadable.
 pub(super) const MAX_DEPTH: usize = 64;
 
+/// `serde_json::Value` reads an object with such a member as something else, and ignores its other members.
+const RESERVED_PREFIX: &str = "$serde_json::private::";
+
 /// Reads one value.
 pub(super) fn read<'de, R: serde_json::de::Read<'de>>(
     reader: &mut serde_json::Deserializer<R>,
@@ -157,7 +160,12 @@ impl<'de> Visitor<'de> for NodeVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Node, A::Error> {
         let mut members = Vec::new();
-        while let Some(member) = access.next_entry()? {
+        while let Some(member) = access.next_entry::<String, Node>()? {
+            if member.0.starts_with(RESERVED_PREFIX) {
+                return Err(de::Error::custom(format!(
+                    "member names that start with `{RESERVED_PREFIX}` are reserved"
+                )));
+            }
             members.push(member);
         }
         Ok(Node::Object(members))
