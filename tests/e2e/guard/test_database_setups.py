@@ -69,3 +69,24 @@ def test_three_services_share_a_transaction_pool(cluster, dsn, start_releases, l
 
     with ThreadPoolExecutor(3) as pool:
         list(pool.map(write_and_read, range(3)))
+
+
+def add_fence_holders(postgres, dsn, first, last, lease="lse_1", tenant="default"):
+    values = f"'cls_1', '{tenant}', fence, '{lease}' FROM generate_series({first}, {last}) AS fence"
+    postgres.sql(dsn, f"INSERT INTO ringfence.fence_holders SELECT {values}")
+
+
+def test_only_the_newest_fence_holders_are_kept(postgres, dsn):
+    def kept():
+        query = "SELECT tenant, min(fence), count(*) FROM ringfence.fence_holders GROUP BY 1 ORDER BY 1"
+        with psycopg.connect(dsn) as database:
+            return database.execute(query).fetchall()
+
+    postgres.sql(dsn, migrations("000[1-8]*"))
+    add_fence_holders(postgres, dsn, 1, 2, tenant="quiet")
+    add_fence_holders(postgres, dsn, 1, 100_500)
+    postgres.sql(dsn, migrations("0009*"))
+    assert kept() == [("default", 501, 100_000), ("quiet", 1, 2)]
+    add_fence_holders(postgres, dsn, 100_501, 100_999)
+    add_fence_holders(postgres, dsn, 101_000, 101_000, lease="lse_100")
+    assert kept() == [("default", 1001, 100_000), ("quiet", 1, 2)]

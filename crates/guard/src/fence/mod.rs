@@ -2,6 +2,7 @@
 //!
 //! The decision is pure: it does no I/O, reads no clock and verifies no signature. Its inputs must be read in
 //! the transaction that performs the write.
+pub(crate) mod bindings;
 pub(crate) mod events;
 pub(crate) mod high_water_marks;
 

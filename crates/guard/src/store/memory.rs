@@ -5,6 +5,7 @@ use crate::{
     effects::outbox::{OutboxMessage, PendingMessage},
     error::GuardError,
     fence::{
+        bindings,
         events::learn,
         high_water_marks::{
             HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm, observe_grant,
@@ -45,7 +46,7 @@ struct Rows {
     realms: BTreeMap<Realm, BTreeMap<Box<str>, ModeMarks>>,
     lives: BTreeMap<ClusterId, KnownIncarnation>,
     withdrawals: BTreeMap<(ClusterId, ApprovalId), u64>,
-    fence_holders: BTreeMap<(Realm, Fence), LeaseId>,
+    fence_holders: BTreeMap<Realm, BTreeMap<Fence, LeaseId>>,
     ends: BTreeMap<(ClusterId, LeaseId), LeaseTombstone>,
     records: BTreeMap<RecordId, Record>,
     outbox: BTreeMap<u64, (Realm, OutboxMessage)>,
@@ -243,7 +244,13 @@ impl HighWaterMarks for Rows {
 
     fn bind_fence(&mut self, grant: &GrantClaims) -> Result<bool, Infallible> {
         let realm = Realm { cluster: grant.iss, tenant: grant.tenant.clone() };
-        Ok(*self.fence_holders.entry((realm, grant.fence)).or_insert(grant.lease) == grant.lease)
+        let bound = self.fence_holders.entry(realm).or_default();
+        if bindings::is_pruning_due(grant.lease) && !bound.contains_key(&grant.fence) {
+            while bound.len() >= bindings::RETAINED {
+                bound.pop_first();
+            }
+        }
+        Ok(*bound.entry(grant.fence).or_insert(grant.lease) == grant.lease)
     }
 
     fn record_lease_end(
@@ -376,5 +383,13 @@ impl Records for Rows {
             }
         }
         Ok(retired)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn bindings_are_limited() {
+        crate::fence::bindings::tests::only_the_highest_tokens_stay_bound(&mut super::Rows::default());
     }
 }

@@ -1,6 +1,9 @@
 //! High-water marks in sled.
 use super::rows::{Rows, key, realm_key};
-use crate::fence::high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm};
+use crate::fence::{
+    bindings,
+    high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm},
+};
 use ringfence_protocol::{ApprovalId, Fence, LeaseId, Scope, claims::GrantClaims, id::ClusterId};
 
 /// Has no terminator, so that it also serves as a prefix.
@@ -14,6 +17,20 @@ const fn marks([exclusive, shared, optimistic]: [Option<Fence>; 3]) -> ModeMarks
 
 pub(super) fn withdrawal_key(cluster: ClusterId, approval: ApprovalId) -> String {
     key("withdrawals", &[&cluster, &approval])
+}
+
+impl Rows {
+    /// Makes room for one more binding of a fencing token.
+    fn prune_bindings(&mut self, grant: &GrantClaims) -> sled::Result<()> {
+        let prefix = key("holders", &[&grant.iss, &grant.tenant]);
+        let rows = self.pending.scan_prefix(&self.tree, prefix.as_bytes());
+        let mut keys = rows.map(|row| Ok(row?.0)).collect::<sled::Result<Vec<_>>>()?;
+        // The tokens are not padded, so a shorter key has a lower one.
+        keys.sort_by_key(|key| key.len());
+        keys.truncate(keys.len().saturating_sub(bindings::RETAINED - 1));
+        keys.iter().for_each(|key| self.remove(&String::from_utf8_lossy(key)));
+        Ok(())
+    }
 }
 
 impl HighWaterMarks for Rows {
@@ -58,7 +75,12 @@ impl HighWaterMarks for Rows {
         let key = key("holders", &[&grant.iss, &grant.tenant, &grant.fence]);
         match self.get::<LeaseId>(&key)? {
             Some(lease) => Ok(lease == grant.lease),
-            None => self.put(&key, &grant.lease).map(|()| true),
+            None => {
+                if bindings::is_pruning_due(grant.lease) {
+                    self.prune_bindings(grant)?;
+                }
+                self.put(&key, &grant.lease).map(|()| true)
+            }
         }
     }
 
@@ -77,5 +99,18 @@ impl HighWaterMarks for Rows {
 
     fn evict_lease_ends(&mut self, now_unix_ms: u64) -> sled::Result<()> {
         self.evict_expired(now_unix_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn bindings_are_limited() {
+        let database = sled::Config::new().temporary(true).open().unwrap();
+        let mut rows = super::Rows {
+            tree: database.open_tree("guard").unwrap(),
+            pending: super::super::Trees::default(),
+        };
+        crate::fence::bindings::tests::only_the_highest_tokens_stay_bound(&mut rows);
     }
 }

@@ -1,6 +1,9 @@
 //! SQLite queries for high-water marks.
 use super::rows::{Rows, corrupt_column, fence, number, time};
-use crate::fence::high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm};
+use crate::fence::{
+    bindings,
+    high_water_marks::{HighWaterMarks, KnownIncarnation, LeaseTombstone, ModeMarks, Realm},
+};
 use ringfence_protocol::{
     ApprovalId, Fence, LeaseId, Mode, Scope,
     claims::GrantClaims,
@@ -42,6 +45,10 @@ const HOLDER: &str =
     "SELECT lease = ?4 FROM ringfence_fence_holders WHERE cluster = ?1 AND tenant = ?2 AND fence = ?3";
 const BIND: &str =
     "INSERT INTO ringfence_fence_holders (cluster, tenant, fence, lease) VALUES (?1, ?2, ?3, ?4)";
+const PRUNE_BINDINGS: &str = "
+    DELETE FROM ringfence_fence_holders WHERE cluster = ?1 AND tenant = ?2 AND fence <= (
+        SELECT fence FROM ringfence_fence_holders WHERE cluster = ?1 AND tenant = ?2
+        ORDER BY fence DESC LIMIT 1 OFFSET ?3)";
 const WITHDRAWN: &str = "SELECT 1 FROM ringfence_withdrawals WHERE cluster = ?1 AND approval = ?2";
 pub(super) const WITHDRAW: &str = "INSERT OR REPLACE INTO ringfence_withdrawals VALUES (?1, ?2, ?3)";
 pub(super) const EVICT_WITHDRAWALS: &str = "DELETE FROM ringfence_withdrawals WHERE until_unix_ms <= ?1";
@@ -99,7 +106,16 @@ impl HighWaterMarks for Rows<'_> {
             (&grant.iss.to_string(), grant.tenant.as_str(), number(grant.fence), &grant.lease.to_string());
         match self.0.prepare_cached(HOLDER)?.query_row(row, |found| found.get(0)).optional()? {
             Some(is_holder) => Ok(is_holder),
-            None => self.0.prepare_cached(BIND)?.execute(row).map(|_| true),
+            None => {
+                if bindings::is_pruning_due(grant.lease) {
+                    self.0.prepare_cached(PRUNE_BINDINGS)?.execute((
+                        row.0,
+                        row.1,
+                        bindings::RETAINED as i64 - 1,
+                    ))?;
+                }
+                self.0.prepare_cached(BIND)?.execute(row).map(|_| true)
+            }
         }
     }
 
@@ -153,4 +169,13 @@ fn read_incarnation(row: &Row<'_>) -> rusqlite::Result<KnownIncarnation> {
     let incarnation: Incarnation =
         row.get::<_, String>(0)?.parse().map_err(|error| corrupt_column(0, error))?;
     Ok(KnownIncarnation { incarnation, witness: fence(row.get(1)?, 1)? })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn bindings_are_limited() {
+        let connection = crate::store::sqlite::open(":memory:").unwrap();
+        crate::fence::bindings::tests::only_the_highest_tokens_stay_bound(&mut super::Rows(&connection));
+    }
 }
