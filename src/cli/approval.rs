@@ -3,12 +3,14 @@ use super::{
     connection::ConnectionArgs,
     failure::Failure,
     options::{Key, Paging},
+    output::escape,
     show::{Output, Rows, optional, show, step_and_compensation},
 };
 use clap::Subcommand;
 use ringfence_protocol::{
     Action, ApprovalId, Fingerprint, Reason, Role, RunId, Scope,
     body::{Actions, Approval, ApprovalState, ApproveOperation, ApproveRun, LastWrite, StepStatement},
+    gateway::RequestView,
 };
 use std::process::ExitCode;
 
@@ -104,13 +106,14 @@ impl Rows for Approval {
             let scopes: Vec<_> = allowance.scopes.iter().map(ToString::to_string).collect();
             format!("{} may start {} more on {}", allowance.run, allowance.left, scopes.join(" "))
         });
+        let summary = RequestView::of(self.command.as_ref()).map(|view| view.summary);
         vec![vec![
             self.id.to_string(),
             self.state.to_string(),
             optional(self.requested_by.as_ref()),
             self.expires_in_ms.to_string(),
             self.reversible.map_or("-", |reversible| if reversible { "yes" } else { "no" }).to_owned(),
-            optional(self.effect.as_ref().or(allowance.as_ref())),
+            optional(summary.as_ref().or(self.effect.as_ref()).or(allowance.as_ref())),
         ]]
     }
 
@@ -124,7 +127,12 @@ impl Rows for Approval {
         let mut lines = Vec::new();
         let mut line =
             |name: &str, value: Option<String>| lines.extend(value.map(|value| format!("{name}: {value}")));
-        line("command", self.command.as_ref().map(|command| command.as_str().to_owned()));
+        if let Some(view) = RequestView::of(self.command.as_ref()) {
+            line("action", self.effect.as_deref().map(escape));
+            view.rows().into_iter().for_each(|(label, value)| line(label, Some(escape(&value))));
+        } else {
+            line("command", self.command.as_ref().map(|command| command.as_str().to_owned()));
+        }
         for step in &self.steps {
             let [step, back] = step_and_compensation(step);
             line("step", Some(step));

@@ -141,10 +141,14 @@ async fn serve(file: &Path, mut connection: ConnectionArgs) -> Result<(), Failur
 
 fn check(file: &Path, args: CheckArgs, how: Output) -> Result<(), Failure> {
     let config = Config::load(file).map_err(Failure::Usage)?;
+    let warnings = config.warnings();
+    warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
     let (Some(method), Some(path)) = (args.method, args.path) else {
-        return print_result(how, &serde_json::json!({"valid": true}), || {
-            format!("{} is valid", file.display())
-        });
+        let mut result = serde_json::json!({"valid": true});
+        if !warnings.is_empty() {
+            result["warnings"] = warnings.into();
+        }
+        return print_result(how, &result, || format!("{} is valid", file.display()));
     };
     let request = http::Request::builder()
         .method(method.to_uppercase().as_str())

@@ -285,6 +285,14 @@ impl Rows for Operation {
             line("step", Some(format!("{step} (key {})", keys.key)));
             line("undone by", Some(format!("{back} (key {})", keys.compensation_key)));
         }
+        let view = ringfence_protocol::gateway::RequestView::of(self.command.as_ref());
+        // Without an approval, the body is not recorded by design.
+        for (label, value) in view.iter().flat_map(|view| view.rows()) {
+            line(
+                label,
+                (self.approval.is_some() || label != "warning").then(|| super::output::escape(&value)),
+            );
+        }
         line("fingerprint", Some(self.fingerprint.to_string()));
         line("approval", self.approval.map(|approval| approval.to_string()));
         line(

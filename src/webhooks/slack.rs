@@ -1,6 +1,7 @@
 //! The Slack format. Text from agents appears only in `plain_text` objects, in which Slack interprets no markup.
 use super::message::EventData;
 use crate::{config::WebhookEvent, text::escape};
+use ringfence_protocol::gateway::RequestView;
 use serde_json::{Value, json};
 
 /// Maximum escaped size of a value, in bytes. Slack rejects a section of more than 3,000 characters.
@@ -16,20 +17,31 @@ pub(super) fn render(event: WebhookEvent, data: &EventData) -> Value {
     };
     let link = format!("<{}|Open in the ringfence console>", data.url);
     let resources = data.resources.iter().map(|scope| scope.as_str()).collect::<Vec<_>>().join(", ");
-    let fields = [
+    let view = RequestView::of(data.command.as_ref());
+    let effect = view.as_ref().map(|view| ("Effect", Some(view.summary.clone())));
+    let context = [
         ("Tenant", text(data.tenant.as_ref())),
         ("Run", text(data.run_name.as_ref()).or_else(|| text(data.run.as_ref()))),
         ("Principal", text(data.principal.as_ref())),
         ("Resource", Some(resources)),
         ("Action", text(data.action.as_ref())),
         ("Reason", data.reason.clone()),
-        ("Effect", data.effect.clone()),
-        ("Command", data.command.as_ref().map(|command| command.as_str().to_owned())),
+    ];
+    let command = view.as_ref().map_or_else(
+        || {
+            vec![
+                ("Effect", data.effect.clone()),
+                ("Command", data.command.as_ref().map(|command| command.as_str().to_owned())),
+            ]
+        },
+        request_sections,
+    );
+    let last = [
         ("Steps", serde_json::to_string(&data.steps).ok().filter(|_| !data.steps.is_empty())),
         ("Decide by", text(data.expires_at.as_ref())),
     ];
     let mut blocks = vec![json!({"type": "header", "text": {"type": "plain_text", "text": headline}})];
-    for (label, value) in fields {
+    for (label, value) in effect.into_iter().chain(context).chain(command).chain(last) {
         if let Some(value) = value.filter(|value| !value.is_empty()) {
             let text = format!("{label}: {}", visible(&value));
             blocks.push(
@@ -39,6 +51,30 @@ pub(super) fn render(event: WebhookEvent, data: &EventData) -> Value {
     }
     blocks.push(json!({"type": "section", "text": {"type": "mrkdwn", "text": link}}));
     json!({"text": format!("{headline}: {link}"), "blocks": blocks, "unfurl_links": false})
+}
+
+/// Joins the rows of one kind, because Slack accepts at most 50 blocks.
+fn request_sections(view: &RequestView) -> Vec<(&'static str, Option<String>)> {
+    const LABELS: [(&str, &str); 11] = [
+        ("warning", "Warning"),
+        ("missing fields", "Missing fields"),
+        ("hidden fields", "Hidden fields"),
+        ("request", "Request"),
+        ("host", "Host"),
+        ("account", "Account"),
+        ("command line", "Command line"),
+        ("header", "Headers"),
+        ("body", "Body"),
+        ("field", "Fields"),
+        ("text", "Text"),
+    ];
+    let rows = view.rows();
+    let section = |(kind, label)| {
+        let values: Vec<_> =
+            rows.iter().filter(|(own, _)| *own == kind).map(|(_, value)| value.as_str()).collect();
+        (label, Some(values.join(" • ")))
+    };
+    LABELS.map(section).into()
 }
 
 fn text(value: Option<&impl ToString>) -> Option<String> {

@@ -3,7 +3,7 @@ use crate::cluster::{Cluster, acquire, until};
 use ringfence_core::level;
 use ringfence_protocol::body::{LeaseState, RenewLease};
 
-const BEFORE: u64 = level::CONSOLE as u64;
+const BEFORE: u64 = level::FIDELITY as u64;
 const AFTER: u64 = BEFORE + 1;
 
 /// Returns a node's feature level, or `None` if it does not respond.

@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = CONSOLE;
+const MAX_SUPPORTED: u32 = FIDELITY;
 
 /// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
@@ -35,4 +35,8 @@ pub const GATEWAY: u32 = 6;
 pub const ARCHIVE: u32 = 7;
 
 /// Sessions, webhook cursors, the health query and grant reports between peers, and recognition of a retried freeze.
+/// The level of release 0.1.1.
 pub const CONSOLE: u32 = 8;
+
+/// A wait queue that a former holder cannot bypass, further keys of gateway operations, and more of their responses.
+pub const FIDELITY: u32 = 9;

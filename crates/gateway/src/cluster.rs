@@ -1,8 +1,8 @@
 //! The gateway's requests to the cluster.
-use ringfence_client::{Call, Client, Error};
+use ringfence_client::{Call, Client, Error, OperationFilter};
 use ringfence_protocol::{
     ErrorCode, LeaseId, Problem,
-    body::LeaseState,
+    body::{LeaseState, Operation},
     gateway::{ForRun, GatewayReport, GatewayStatus},
     problem::Applied,
 };
@@ -66,22 +66,30 @@ impl Cluster<'_> {
         }
     }
 
-    /// Returns once the lease has ended, or can no longer be confirmed to be held.
+    /// Returns once the cluster reports that the lease has ended. A check that may be retried proves nothing.
     pub(crate) async fn lease_ended(&self, lease: LeaseId) {
         let Ok(client) = self.client.with_token(self.credential) else { return };
-        let mut held_until = tokio::time::Instant::now();
         loop {
             tokio::time::sleep(LEASE_POLL).await;
             match client.lease(lease).await {
-                Ok(found) if found.body.state == LeaseState::Held => {
-                    held_until =
-                        tokio::time::Instant::now() + Duration::from_millis(found.body.expires_in_ms);
-                }
+                Ok(found) if found.body.state == LeaseState::Held => {}
                 Err(error)
-                    if error.problem().is_none_or(|problem| problem.retryable)
-                        && tokio::time::Instant::now() < held_until => {}
+                    if error.problem().is_none_or(|problem| problem.retryable || problem.status >= 500) => {}
                 Ok(_) | Err(_) => return,
             }
+        }
+    }
+
+    /// Returns the operations that the run can see on a resource, with an idempotency key or business key.
+    pub(crate) async fn operations(&self, filter: &OperationFilter) -> Result<Vec<Operation>, Problem> {
+        let Ok(client) = self.client.with_token(self.credential) else { return Ok(Vec::new()) };
+        match client.operations(filter).await {
+            Ok(page) => Ok(page.body.items),
+            // The claim that follows reports a rejected credential.
+            Err(error) if error.problem().is_some_and(|problem| matches!(problem.status, 401 | 403)) => {
+                Ok(Vec::new())
+            }
+            Err(error) => Err(rejection(&error)),
         }
     }
 }

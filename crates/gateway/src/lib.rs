@@ -5,11 +5,15 @@
 mod cluster;
 mod config;
 mod draft;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod mask;
 mod read;
 mod request;
 mod response;
 mod server;
+#[cfg(test)]
+mod testing;
 mod upstream;
 mod write;
 

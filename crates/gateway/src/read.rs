@@ -1,25 +1,83 @@
 //! Reads: authorized and audited by the cluster, then streamed.
 use crate::{
     cluster::{Cluster, rejection},
-    config::{Config, VersionSource},
+    config::{Config, Limits, VersionSource},
     mask::{Secrets, StreamMask},
     request::Call,
-    response::{sanitize, set, unavailable},
-    upstream::http::{Http, is_encoded},
+    response::{MASKED_HEADER, is_encoded, sanitize, set, set_etag, unavailable},
+    upstream::http::Http,
 };
 use axum::{
-    Json,
+    BoxError, Json,
     body::Body,
     response::{IntoResponse, Response},
 };
+use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt;
+use hyper::body::{Body as _, Incoming};
 use ringfence_protocol::{ErrorCode, Problem, Reason, Scope, gateway::GatewayRead};
 use serde_json::json;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// How long a body without a length is held back, in total and during a pause. It may be an event stream.
+const STREAM_HOLD: Duration = Duration::from_secs(1);
+const STREAM_PAUSE: Duration = Duration::from_millis(250);
+
+/// The body of a read, masked as it arrives.
+struct MaskedBody {
+    body: Incoming,
+    mask: StreamMask,
+    has_ended: bool,
+}
+
+impl MaskedBody {
+    /// Returns the next bytes. Cancel safe.
+    async fn next(&mut self) -> hyper::Result<Vec<u8>> {
+        let frame = self.body.frame().await.transpose()?;
+        self.has_ended = frame.is_none();
+        let chunk = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+        Ok(self.mask.scan(&chunk, self.has_ended))
+    }
+
+    /// Collects the beginning, and usually the whole, so that the headers can say whether it was masked.
+    async fn hold_back(&mut self, max_bytes: usize, timeout: Duration) -> (Vec<u8>, Option<hyper::Error>) {
+        let is_sized = self.body.size_hint().exact().is_some();
+        let (total, pause) = if is_sized { (timeout, timeout) } else { (STREAM_HOLD, STREAM_PAUSE) };
+        let (deadline, mut held) = (Instant::now() + total, Vec::new());
+        while !self.has_ended && held.len() <= max_bytes {
+            match timeout_at(deadline.min(Instant::now() + pause), self.next()).await {
+                Ok(Ok(chunk)) => held.extend(chunk),
+                Ok(Err(error)) => return (held, Some(error)),
+                Err(_) => break,
+            }
+        }
+        (held, None)
+    }
+
+    /// An error aborts the connection, so that the agent cannot take a partial or altered body for the original.
+    fn into_stream(self, is_marked: bool) -> impl stream::Stream<Item = Result<Vec<u8>, BoxError>> {
+        stream::try_unfold(self, move |mut body| async move {
+            if body.has_ended {
+                return Ok(None);
+            }
+            let chunk = body.next().await?;
+            if body.mask.has_masked() && !is_marked {
+                const PROBLEM: &str =
+                    "aborted a read: it contains the upstream's secret, and its headers were already sent";
+                tracing::warn!("{PROBLEM}");
+                return Err(PROBLEM.into());
+            }
+            Ok(Some((chunk, body)))
+        })
+    }
+}
 
 pub(crate) async fn read(
     cluster: &Cluster<'_>,
     http: &Http,
     secrets: &Secrets,
+    limits: Limits,
     call: &Call<'_>,
     despite_unknown: bool,
 ) -> Result<Response, Problem> {
@@ -36,6 +94,12 @@ pub(crate) async fn read(
         }
         problem
     })?;
+    if call.version.as_ref().is_some_and(|expected| status.version.as_deref() != Some(expected.as_str())) {
+        return Err(Problem::new(
+            ErrorCode::StaleVersion,
+            "the resource has changed since the version in If-Match; read it without that header",
+        ));
+    }
     let (head, body) = http
         .fetch(call, call.method.clone(), &call.target, call.headers.clone(), secrets)
         .await?
@@ -51,17 +115,19 @@ pub(crate) async fn read(
         call.route.version_source() == VersionSource::Gateway
             && (head.status.is_success() || head.status == 404)
     }) {
-        set(&mut headers, "etag", &format!("\"{version}\""));
+        set_etag(&mut headers, &version);
     }
-    // An upstream error aborts the connection, so that the agent cannot take a partial body for a whole one.
-    let chunks = futures_util::stream::try_unfold(Some((body, StreamMask::new(mask))), |state| async move {
-        let Some((mut body, mut mask)) = state else { return hyper::Result::Ok(None) };
-        Ok(Some(match body.frame().await.transpose()? {
-            Some(frame) => (mask.push(&frame.into_data().unwrap_or_default()), Some((body, mask))),
-            None => (mask.finish(), None),
-        }))
-    });
-    Ok((head.status, headers, Body::from_stream(chunks)).into_response())
+    let mut body = MaskedBody { body, mask: StreamMask::new(mask), has_ended: false };
+    let (held, error) =
+        body.hold_back(limits.response_bytes, Duration::from_millis(call.route.timeout_ms())).await;
+    if body.mask.has_masked() {
+        set(&mut headers, MASKED_HEADER, &true);
+    }
+    let rest = match error {
+        Some(error) => stream::iter([Err(error.into())]).left_stream(),
+        None => body.into_stream(headers.contains_key(MASKED_HEADER)).right_stream(),
+    };
+    Ok((head.status, headers, Body::from_stream(stream::iter([Ok(held)]).chain(rest))).into_response())
 }
 
 /// Lists the routes that the run's `allow` list can reach.

@@ -17,8 +17,8 @@ use ringfence_core::{Actor, GatewayRequest, OperationReply, Reply, RequestKind, 
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Reason, RunId,
     gateway::{
-        ForRun, GatewayClaim, GatewayFreeze, GatewayRead, GatewayReport, GatewayStart, GatewayStatement,
-        GatewayStatus, MARKER,
+        DETAILS, ForRun, GatewayClaim, GatewayFreeze, GatewayRead, GatewayReport, GatewayStart,
+        GatewayStatement, GatewayStatus, MARKER,
     },
     idempotency::IdempotencyKey,
 };
@@ -31,13 +31,23 @@ pub(crate) async fn claim(
     call: Call,
     Json(body): Json<ForRun<GatewayClaim>>,
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
-    let (run, claim) = (run_of(&call, &body.credential).await?, body.request);
+    let (run, mut claim) = (run_of(&call, &body.credential).await?, body.request);
     IdempotencyKey::from_text(&claim.key)
         .map_err(|error| ApiError::new(ErrorCode::IdempotencyKeyInvalid, error.to_string()))?;
     // The shown fields are left out, so that a retry still matches after they are reconfigured.
-    let identity = serde_json::json!({MARKER: claim.command.value()[MARKER]});
-    let fingerprint = Fingerprint::of(&call.tenant().await?, &claim.resource, &claim.action, &identity)
-        .ok_or_else(inexact)?;
+    let (mut command, tenant) = (claim.command.value(), call.tenant().await?);
+    let identity = serde_json::json!({MARKER: command[MARKER]});
+    let fingerprint =
+        Fingerprint::of(&tenant, &claim.resource, &claim.action, &identity).ok_or_else(inexact)?;
+    // The view repeats the body, which enters the log only if a person has to read it.
+    let details = command.get_mut(DETAILS).and_then(|details| details.as_object_mut());
+    if details.and_then(|details| details.remove("view")).is_some() {
+        let needs_approval =
+            call.read(Consistency::Stale, |state, _, _| Ok(state.needs_approval(&tenant, &claim)));
+        if !needs_approval.await?.0 {
+            claim.command = (&command).into();
+        }
+    }
     let ids = (OperationId::from_bits(ids::ulid_bits()), ApprovalId::from_bits(ids::ulid_bits()));
     let mut response = write(&call, GatewayRequest::Claim(run, claim, fingerprint, ids)).await?;
     // A business key can lead to the operation of another principal.

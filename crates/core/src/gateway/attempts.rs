@@ -144,7 +144,10 @@ impl State {
         let resource = operation.resource.clone();
         operation.detail = None;
         match report.outcome {
-            AttemptOutcome::Succeeded => self.end_operation(operation, Succeeded, Some(report.result), apply),
+            AttemptOutcome::Succeeded => {
+                self.end_operation(operation, Succeeded, Some(report.result), apply);
+                self.store_version(id);
+            }
             AttemptOutcome::Failed if is_only => {
                 self.end_operation(operation, Failed, Some(report.result), apply);
             }
@@ -154,6 +157,7 @@ impl State {
                     || "the upstream did not respond".into(),
                     |status| format!("the upstream responded with status {status}"),
                 );
+                self.keep_unconfirmed(&mut operation, report.result);
                 self.store_operation(
                     Operation { state: Unknown, detail: reason(&detail), ..operation },
                     apply,

@@ -1,5 +1,5 @@
 //! Claims of gateway operations, and the lease that covers them.
-use super::reply;
+use super::{keys::has_same_details, reply};
 use crate::{
     auth::{RequestContext, Subject, owner_of},
     command::RequestKey,
@@ -10,12 +10,33 @@ use crate::{
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
-    Action, ApprovalId, Fingerprint, LeaseId, Mode, OperationId, ResourceId,
-    body::{ApprovalRule, Authority, CreateOperation, RunState},
-    gateway::GatewayClaim,
+    Action, ApprovalId, Fingerprint, LeaseId, Mode, OperationId, ResourceId, Tenant,
+    body::{ApprovalRule, Authority, ClaimOutcome, CreateOperation, Json, Operation, RunState},
+    gateway::{DETAILS, GatewayClaim},
 };
 
+fn operation_request(claim: GatewayClaim) -> CreateOperation {
+    let GatewayClaim { resource, action, command, expected_version, business_key, .. } = claim;
+    CreateOperation {
+        resource,
+        action,
+        command: Some(command),
+        expected_version,
+        business_key,
+        lease: None,
+        steps: Vec::new(),
+        undoes: None,
+    }
+}
+
 impl State {
+    /// Whether a new operation for this claim would need approval under the current policy.
+    #[must_use]
+    pub fn needs_approval(&self, tenant: &Tenant, claim: &GatewayClaim) -> bool {
+        let requirements = || self.requirements_for(tenant, &operation_request(claim.clone()));
+        claim.needs_approval || requirements().is_ok_and(|requirements| !requirements.needs_no_approval())
+    }
+
     pub(super) fn claim_call(
         &mut self,
         mut context: RequestContext,
@@ -24,27 +45,9 @@ impl State {
         (id, approval): (OperationId, ApprovalId),
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        let GatewayClaim {
-            key,
-            resource,
-            action,
-            command,
-            expected_version,
-            business_key,
-            needs_approval,
-            needs_subtree,
-        } = claim;
-        let request = CreateOperation {
-            resource,
-            action,
-            command: Some(command),
-            expected_version,
-            business_key,
-            lease: None,
-            steps: Vec::new(),
-            undoes: None,
-        };
-        let claim = Claim { id, approval, fingerprint, spec: request };
+        let (key, needs_approval, needs_subtree) =
+            (claim.key.clone(), claim.needs_approval, claim.needs_subtree);
+        let claim = Claim { id, approval, fingerprint, spec: operation_request(claim) };
         self.check_allowed(&context.subject, &claim.spec.resource, &[])?;
         if self.tables.operation(id).is_some() {
             return Err(Refusal::IdTaken);
@@ -52,19 +55,28 @@ impl State {
         let owner = owner_of(&context.subject);
         let key_id = KeyId::new(&owner, &key);
         // A replay needs no lease.
-        if !self.is_operation_key(&owner, key_id) {
+        let bound = self.bound_operation(key_id, &claim);
+        if bound.is_none() && !self.is_operation_key(&owner, key_id) {
             self.covering_lease(&context.subject, &claim.spec.resource, &claim.spec.action, needs_subtree)?;
             self.release_business_key(&context.subject, &claim, apply)?;
         }
-        let known = self.tables.keys.get(&key_id).and_then(|known| self.tables.operation(*known));
+        let known =
+            self.tables.keys.get(&key_id).copied().or(bound).and_then(|known| self.tables.operation(known));
         let known = known.filter(|known| known.fingerprint == fingerprint && self.is_gateway_call(known.id));
+        let known = known.map(|known| known.id);
         // `claim` reads this record to find the requirements.
-        self.extensions.calls.update(known.map_or(id, |known| known.id), |call| {
+        self.extensions.calls.update(known.unwrap_or(id), |call| {
             call.needs_approval |= needs_approval;
             call.needs_subtree |= needs_subtree;
         });
         context.key = Some(RequestKey { key, fingerprint: [0; 32] });
-        let claimed = self.claim(&context, &claim, apply);
+        let claimed = match bound {
+            None => self.claim(&context, &claim, apply),
+            Some(bound) if self.tables.operation(bound).is_some() => {
+                self.claim_again(&context, bound, &claim, apply)
+            }
+            Some(bound) => self.claimed_archived(bound, ClaimOutcome::Replayed),
+        };
         if self.tables.operation(id).is_none() {
             self.extensions.calls.remove(id);
         }
@@ -72,12 +84,38 @@ impl State {
         if let Reply::Intent(found) = &claimed.reply
             && let OperationReply::Operation(operation) = &**found
         {
+            if operation.outcome == Some(ClaimOutcome::Reused) {
+                self.bind_key(&context, key_id, &claim, operation)?;
+            } else if operation.outcome == Some(ClaimOutcome::Replayed) {
+                self.add_view(operation, &claim);
+            }
             return Ok(Success {
                 replayed: claimed.replayed,
                 ..reply(self.call_status(operation, apply.wall))
             });
         }
         Ok(claimed)
+    }
+
+    /// Adds the view to an operation that has none, because 0.1.1 claimed it or it needed no approval then.
+    fn add_view(&mut self, operation: &Operation, claim: &Claim) {
+        if self.level < crate::level::FIDELITY || !operation.has_not_begun() {
+            return;
+        }
+        let [Some(mut stored), Some(claimed)] =
+            [&operation.command, &claim.spec.command].map(|command| command.as_ref().map(Json::value))
+        else {
+            return;
+        };
+        let has_view = |command: &serde_json::Value| !command[DETAILS]["view"].is_null();
+        if has_view(&claimed) && !has_view(&stored) && has_same_details(operation, claim) {
+            stored[DETAILS] = claimed[DETAILS].clone();
+            self.tables.put(Operation {
+                command: Some((&stored).into()),
+                outcome: None,
+                ..operation.clone()
+            });
+        }
     }
 
     /// Cancels an operation that holds the business key but has not started, unless its run is waiting for approval.

@@ -4,7 +4,9 @@
 //! overlapping operation is running or unknown.
 mod attempts;
 mod claim;
+mod keys;
 mod ordering;
+mod results;
 
 use crate::{
     auth::{RequestContext, Subject, done, tokens::TokenRequest},

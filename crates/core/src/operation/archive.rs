@@ -109,7 +109,11 @@ impl State {
 
     /// Builds the response to a duplicate claim. If the details are lost, rejects the claim so that it is not
     /// executed again.
-    fn claimed_archived(&self, operation: OperationId, outcome: ClaimOutcome) -> Result<Success, Refusal> {
+    pub(crate) fn claimed_archived(
+        &self,
+        operation: OperationId,
+        outcome: ClaimOutcome,
+    ) -> Result<Success, Refusal> {
         let reply =
             self.archived_reply(operation, Some(outcome)).map_err(|_| OperationRefusal::KeyRetired)?;
         Ok(Success { reply, replayed: outcome == ClaimOutcome::Replayed })

@@ -69,7 +69,7 @@ impl State {
     }
 
     /// Handles a retried claim. A changed expected version requires a new approval.
-    fn claim_again(
+    pub(crate) fn claim_again(
         &mut self,
         context: &RequestContext,
         known: OperationId,

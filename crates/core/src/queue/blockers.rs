@@ -73,10 +73,13 @@ impl State {
 
     /// Returns whether a new request may bypass a waiter.
     ///
-    /// A run can immediately reacquire the scopes of its expired lease, because waiters blocked by its lock
-    /// delay could not proceed anyway. This does not apply to other scopes or other end reasons, or while the
+    /// Only below [`FIDELITY`](crate::level::FIDELITY), because a holder that keeps expiring starves the waiter:
+    /// a run can then reacquire the scopes of its expired lease during its own lock delay. This does not apply to other scopes or other end reasons, or while the
     /// run is itself waiting, which could create an undetected deadlock.
     fn may_bypass(&self, request: LeaseRequestRef<'_>, obstacle: &Blocker<'_>) -> bool {
+        if self.level >= crate::level::FIDELITY {
+            return false;
+        }
         let Some(tenant) = self.tenants.get(request.tenant).filter(|tenant| !tenant.delays.is_empty()) else {
             return false;
         };

@@ -1,6 +1,6 @@
 //! Random interleavings of gateway attempts, reports, duplicate messages and expiring leases.
 use proptest::{collection::vec, prelude::*, sample::select, test_runner::TestRunner};
-use ringfence_core::{Actor, GatewayRequest, Reply, Request, RequestKind, Restore, State};
+use ringfence_core::{Actor, GatewayRequest, Reply, Request, RequestKind, Restore, State, level};
 use ringfence_protocol::{
     ApprovalId, OperationId, RunId, Timestamp, TokenId,
     body::OperationResult,
@@ -39,7 +39,12 @@ fn resource(key: usize) -> &'static str {
 
 impl Model {
     fn new() -> Self {
+        Self::at_level(level::FIDELITY)
+    }
+
+    fn at_level(level: u32) -> Self {
         let (mut world, token) = (World::new(), TokenId::from_bits(999));
+        world.apply(Request::RaiseLevel(level)).reply.unwrap();
         let create = GatewayRequest::CreateToken(token, "t".parse().ok(), "g".parse().unwrap(), [9; 32]);
         world.ask(Actor::Operator, None, RequestKind::Gateway(Box::new(create))).reply.unwrap();
         let planner = world.token("t", "orchestrator", "planner");
@@ -185,4 +190,28 @@ fn a_version_that_passed_before_a_restore_is_stale_after_it() {
     assert_eq!(model.write(0), None);
     model.read(0);
     model.write(4).unwrap();
+}
+
+#[test]
+fn a_key_that_reaches_an_operation_by_its_business_key_is_bound_to_it_from_level_9() {
+    for (level, is_bound) in [(level::CONSOLE, false), (level::FIDELITY, true)] {
+        let mut model = Model::at_level(level);
+        model.world.exclusive(model.run, "a/b", 60_000).unwrap();
+        let mut claim = |key: &str, order: u8| {
+            let claim = json!({
+                "key": key, "resource": "a/b", "action": "refund", "command": {"$gateway": order},
+                "business_key": order.to_string(), "needs_approval": false, "needs_subtree": false,
+            });
+            let (id, fingerprint) = (model.world.id(), format!("sha256:{order:064}").parse().unwrap());
+            let ids = (OperationId::from_bits(id), ApprovalId::from_bits(id));
+            let request =
+                GatewayRequest::Claim(model.run, serde_json::from_value(claim).unwrap(), fingerprint, ids);
+            let status = model.call(request);
+            model.world.state.check_invariants().unwrap();
+            status.map(|status| status.operation.unwrap().id)
+        };
+        let first = claim("k1", 1);
+        assert_eq!([claim("k2", 1), claim("k2", 1)], [first; 2]);
+        assert_eq!(claim("k2", 2).is_none(), is_bound);
+    }
 }

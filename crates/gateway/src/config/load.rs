@@ -20,17 +20,20 @@ impl Config {
 
     fn parse(file: &Path) -> Result<Self, String> {
         let text = read_config(file).map_err(|error| error.to_string())?;
+        Self::from_toml(&text, file.parent().unwrap_or(Path::new("")))
+    }
+
+    pub(crate) fn from_toml(text: &str, directory: &Path) -> Result<Self, String> {
         // The line itself is not quoted, in case someone wrote a secret into it.
         let line = |error: &toml::de::Error| {
             text.bytes().take(error.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count()
                 + 1
         };
         let mut config: Self =
-            toml::from_str(&text).map_err(|error| format!("line {}: {}", line(&error), error.message()))?;
+            toml::from_str(text).map_err(|error| format!("line {}: {}", line(&error), error.message()))?;
         config.listen = config.listen.replace("localhost:", "127.0.0.1:");
         for path in config.files() {
-            *path =
-                resolve(file.parent().unwrap_or(Path::new("")), path).map_err(|error| error.to_string())?;
+            *path = resolve(directory, path).map_err(|error| error.to_string())?;
         }
         validate::listener(&config)?;
         for (name, upstream) in &mut config.upstreams {
@@ -50,6 +53,12 @@ impl Config {
 }
 
 impl Auth {
+    /// Returns the files whose content must not reach an agent. An AWS access key ID is public.
+    pub(crate) fn secret_files(&self) -> Vec<PathBuf> {
+        let is_key_id = |file: &PathBuf| matches!(self, Self::AwsSigv4 { access_key_id_file, secret_file, .. } if file == access_key_id_file && file != secret_file);
+        self.clone().files().into_iter().map(|file| file.clone()).filter(|file| !is_key_id(file)).collect()
+    }
+
     pub(crate) fn files(&mut self) -> Vec<&mut PathBuf> {
         match self {
             Self::Bearer { secret_file }
@@ -103,6 +112,7 @@ impl Upstream {
             route.method.make_ascii_uppercase();
             route.query.extend_from_slice(&self.query);
             route.headers.extend_from_slice(&self.headers);
+            route.hide.extend_from_slice(&self.hide);
             route.headers.iter_mut().for_each(|name| name.make_ascii_lowercase());
             route.version = route.version.take().or_else(|| self.version.clone());
             route.idempotency = route.idempotency.take().or_else(|| self.idempotency.clone());
@@ -111,7 +121,7 @@ impl Upstream {
                 route.action = "read".parse().ok();
             }
             if route.exec.is_some() {
-                route.show = route.params.keys().map(|name| format!("/{name}")).collect();
+                route.show = Some(route.params.keys().map(|name| format!("/{name}")).collect());
             }
         }
     }

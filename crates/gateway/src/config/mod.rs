@@ -1,6 +1,7 @@
 //! The keys of `gateway.toml`. Paths are relative to the file.
 mod load;
 mod validate;
+mod warnings;
 
 use ringfence_protocol::Action;
 use serde::{Deserialize, Serialize};
@@ -85,6 +86,9 @@ pub(crate) struct Upstream {
     /// Request headers forwarded on every route.
     #[serde(default)]
     pub(crate) headers: Vec<String>,
+    /// Body fields hidden from approvers on every route.
+    #[serde(default)]
+    pub(crate) hide: Vec<String>,
     /// Default for the routes.
     pub(crate) version: Option<Versioning>,
     /// Default for the routes.
@@ -166,7 +170,7 @@ pub(crate) struct Route {
     pub(crate) params: BTreeMap<String, Parameter>,
     /// Allowed query parameters, or `*`.
     pub(crate) query: Vec<String>,
-    /// Forwarded request headers, besides `Accept` and `Content-Type`.
+    /// Forwarded request headers, besides `Accept` and `Content-Type`. A name may end with `*`.
     pub(crate) headers: Vec<String>,
     /// Where the version lives.
     pub(crate) version: Option<Versioning>,
@@ -176,8 +180,10 @@ pub(crate) struct Route {
     pub(crate) key_optional: bool,
     /// Template of the business key.
     pub(crate) business_key: Option<String>,
-    /// JSON pointers to the fields that approvers and policy see.
-    pub(crate) show: Vec<String>,
+    /// JSON pointers to the fields that policy sees, and the only ones that approvers see.
+    pub(crate) show: Option<Vec<String>>,
+    /// JSON pointers to the fields that approvers do not see. `*` matches one segment.
+    pub(crate) hide: Vec<String>,
     /// Overrides the meaning of status codes.
     pub(crate) status: Statuses,
     /// Time limit of one attempt.
@@ -298,6 +304,15 @@ pub(crate) struct Lookup {
     pub(crate) expect: BTreeMap<String, String>,
     /// JSON pointer at which the operation ID is added to the body of the write.
     pub(crate) insert_at: Option<String>,
+}
+
+impl Upstream {
+    /// Returns the account and the host on which an SSH route runs its command.
+    pub(crate) fn ssh_destination(&self, route: &Route) -> Option<(String, String)> {
+        let (exec, (_, authority)) = route.exec.as_ref().zip(self.url.split_once("://"))?;
+        let (user, host) = authority.split_once('@')?;
+        Some((exec.user.as_deref().unwrap_or(user).to_owned(), host.to_owned()))
+    }
 }
 
 impl Route {

@@ -1,17 +1,16 @@
 //! Checks of the configuration that its types cannot express.
 use super::{Auth, Config, Route, Upstream, VersionSource};
 use crate::{
-    request::{path::parameter_name, template::expand},
+    request::{
+        headers::{RESERVED, is_listed},
+        path::parameter_name,
+        template::expand,
+    },
     upstream::{self, auth::read_secret},
 };
 use http::{HeaderName, Method, Uri};
 use ringfence_protocol::ResourceId;
 use std::{collections::BTreeSet, net::SocketAddr};
-
-/// Headers that carry credentials or framing, override the method, or would let a secret pass the mask in pieces.
-const RESERVED_HEADERS: &str = "accept-encoding authorization connection content-encoding content-length cookie expect host \
-    idempotency-key if-match proxy-authorization range te transfer-encoding upgrade x-amz-security-token x-api-key \
-    x-http-method-override";
 
 fn ensure(condition: bool, message: &str) -> Result<(), String> {
     if condition { Ok(()) } else { Err(message.to_owned()) }
@@ -165,9 +164,7 @@ fn options(route: &Route) -> Result<(), String> {
     ensure((100..=3_600_000).contains(&route.timeout_ms()), "`timeout_ms` must be from 100 to 3600000")?;
     for name in &route.headers {
         ensure(
-            name.parse::<HeaderName>().is_ok()
-                && !name.starts_with("ringfence-")
-                && !RESERVED_HEADERS.split(' ').any(|reserved| reserved == name),
+            name.parse::<HeaderName>().is_ok() && !is_listed(RESERVED, name),
             &format!("the header `{name}` cannot be forwarded; remove it from `headers`"),
         )?;
     }
@@ -185,12 +182,21 @@ fn options(route: &Route) -> Result<(), String> {
         "`version.unique` describes the upstream's versions; set `version.source`",
     )?;
     let of_lookup = route.lookup.iter().flat_map(|lookup| lookup.expect.keys().chain(&lookup.insert_at));
-    for pointer in route.show.iter().chain(&version.pointer).chain(of_lookup) {
+    for pointer in route.show.iter().flatten().chain(&route.hide).chain(&version.pointer).chain(of_lookup) {
         ensure(
             pointer.starts_with('/') && pointer.as_str() >= "/%",
             &format!("`{pointer}` is not a JSON pointer to a field, such as `/title`"),
         )?;
     }
+    // The fields in `show` are stored for policies, where approvers can read them.
+    let overlap = |shown: &String, hidden: &String| {
+        let mut pairs = shown.split('/').zip(hidden.split('/'));
+        pairs.all(|(shown, hidden)| hidden == "*" || hidden.eq_ignore_ascii_case(shown))
+    };
+    ensure(
+        !route.show.iter().flatten().any(|shown| route.hide.iter().any(|hidden| overlap(shown, hidden))),
+        "`hide` overlaps `show` or an argument of an SSH command, which are always shown; remove the entry",
+    )?;
     let codes =
         [&route.status.succeeded[..], &route.status.failed, &route.status.no_effect, &route.status.unknown]
             .concat();

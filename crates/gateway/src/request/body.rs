@@ -1,19 +1,69 @@
 //! Request bodies, identified by their content rather than their formatting.
+use super::{json, names};
 use bytes::Bytes;
-use ringfence_protocol::{ErrorCode, Problem, body::Json, json};
+use ringfence_protocol::{ErrorCode, Problem, body::Json, json::value_from_slice};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
 /// Two different numbers with more digits than this can parse to the same double.
 const EXACT_DIGITS: usize = 15;
+/// Charsets that read ASCII as UTF-8 does. Java's HTTP clients label forms with the first.
+const ASCII_SUPERSETS: [&str; 4] = ["iso-8859-1", "latin1", "us-ascii", "windows-1252"];
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    Json,
+    Form,
+    /// Any other body, or none.
+    Opaque,
+}
+
+#[derive(Clone)]
 pub(crate) struct Body {
     pub(crate) bytes: Bytes,
-    /// The members of a JSON or form body, otherwise null.
+    pub(crate) format: Format,
+    pub(super) content_type: String,
+    /// The members of a JSON or form body, otherwise null. Its numbers may be rounded.
     pub(crate) fields: Value,
-    /// Whether it is JSON that can be serialized again without changing a number.
-    pub(crate) is_json: bool,
+    /// Whether different values always differ in `fields`.
+    pub(crate) is_exact: bool,
+    pub(super) has_float: bool,
+    /// Whether templates read numbers as doubles, as they did in 0.1.1.
+    pub(super) rounds_numbers: bool,
+    /// Part of the fingerprint, so its computation never changes.
     pub(super) digest: String,
+}
+
+/// Returns the value of every parameter that a server could take for the charset, such as `charset*0`.
+fn charsets(content_type: &str) -> impl Iterator<Item = String> {
+    content_type.split([';', ',']).filter_map(|parameter| {
+        let (name, value) = parameter.split_once('=')?;
+        let value = value.trim().trim_matches('"').to_ascii_lowercase();
+        name.trim().to_ascii_lowercase().starts_with("charset").then_some(value)
+    })
+}
+
+fn is_utf8_label(charset: &str) -> bool {
+    matches!(charset, "utf-8" | "utf8")
+}
+
+/// Whether a content type names no charset other than UTF-8.
+pub(super) fn is_utf8(content_type: &str) -> bool {
+    charsets(content_type).all(|charset| is_utf8_label(&charset))
+}
+
+/// Whether the upstream decodes the bytes to the same text as the gateway.
+fn reads_as_utf8(content_type: &str, bytes: &[u8], format: Format) -> bool {
+    let is_ascii = || match format {
+        Format::Form => percent_encoding::percent_decode(bytes).all(|byte| byte.is_ascii()),
+        Format::Json | Format::Opaque => bytes.is_ascii(),
+    };
+    charsets(content_type)
+        .all(|charset| is_utf8_label(&charset) || (ASCII_SUPERSETS.contains(&&*charset) && is_ascii()))
+}
+
+fn media_type(content_type: &str) -> String {
+    content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
@@ -36,23 +86,35 @@ fn has_float(value: &Value) -> bool {
 
 impl Body {
     pub(super) fn parse(content_type: &str, bytes: Bytes) -> Result<Self, Problem> {
-        let media_type = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-        let is_json =
-            !bytes.is_empty() && (media_type == "application/json" || media_type.ends_with("+json"));
-        let (fields, is_exact) = if is_json {
-            let fields = json::value_from_slice(&bytes)?;
-            let is_exact = !has_float(&fields)
-                || bytes
-                    .split(|byte| !byte.is_ascii_digit() && *byte != b'.')
-                    .all(|digits| digits.len() <= EXACT_DIGITS);
-            (fields, is_exact)
-        // curl labels any `-d` body as a form, and some upstreams parse it as JSON anyway.
-        } else if media_type == "application/x-www-form-urlencoded"
-            && !matches!(bytes.trim_ascii_start().first(), None | Some(b'{' | b'['))
-        {
-            form(&bytes)
-        } else {
-            (Value::Null, false)
+        let media_type = media_type(content_type);
+        let format =
+            if !bytes.is_empty() && (media_type == "application/json" || media_type.ends_with("+json")) {
+                Format::Json
+            // curl labels any `-d` body as a form, and some upstreams parse it as JSON anyway.
+            } else if media_type == "application/x-www-form-urlencoded"
+                && !matches!(bytes.trim_ascii_start().first(), None | Some(b'{' | b'['))
+            {
+                Format::Form
+            } else {
+                Format::Opaque
+            };
+        if format != Format::Opaque && !reads_as_utf8(content_type, &bytes, format) {
+            return Err(Problem::new(
+                ErrorCode::UnsupportedMediaType,
+                "the charset in Content-Type is not UTF-8; send JSON and forms in UTF-8",
+            ));
+        }
+        let (fields, is_exact) = match format {
+            Format::Json => {
+                let fields = value_from_slice(&bytes)?;
+                let is_exact = !has_float(&fields)
+                    || bytes
+                        .split(|byte| !byte.is_ascii_digit() && *byte != b'.')
+                        .all(|digits| digits.len() <= EXACT_DIGITS);
+                (fields, is_exact)
+            }
+            Format::Form => form(&bytes),
+            Format::Opaque => (Value::Null, false),
         };
         let digest = match (bytes.is_empty(), is_exact) {
             (true, _) => Sha256::new(),
@@ -60,10 +122,34 @@ impl Body {
                 .chain_update(Json::from(&fields).as_str()),
             (false, false) => Sha256::new_with_prefix(format!("bytes {content_type}\n")).chain_update(&bytes),
         };
-        Ok(Self { bytes, fields, is_json: is_json && is_exact, digest: hex(&digest.finalize()) })
+        Ok(Self {
+            bytes,
+            format,
+            content_type: content_type.to_owned(),
+            has_float: has_float(&fields),
+            fields,
+            is_exact,
+            rounds_numbers: false,
+            digest: hex(&digest.finalize()),
+        })
     }
 
-    /// Returns a field that a decision depends on.
+    /// Returns the body if it is text that the upstream reads as UTF-8.
+    pub(crate) fn text(&self) -> Option<&str> {
+        let text = str::from_utf8(&self.bytes).ok().filter(|text| !text.contains('\0'))?;
+        reads_as_utf8(&self.content_type, &self.bytes, self.format).then_some(text)
+    }
+
+    /// Returns the content type without the differences that cannot change the meaning.
+    pub(super) fn normalized_type(&self) -> String {
+        let parameters = self.content_type.split(';').skip(1).map(str::trim);
+        let is_implied =
+            |parameter: &str| self.format != Format::Opaque && charsets(parameter).next().is_some();
+        let parameters = parameters.filter(|parameter| !parameter.is_empty() && !is_implied(parameter));
+        parameters.fold(media_type(&self.content_type), |text, parameter| format!("{text};{parameter}"))
+    }
+
+    /// Returns a field that a decision depends on. In a form, `/a/b` also finds `a[b]`.
     pub(super) fn field(&self, pointer: &str) -> Result<Option<&Value>, Problem> {
         if self.fields.is_null() && !self.bytes.is_empty() {
             return Err(Problem::new(
@@ -71,21 +157,35 @@ impl Body {
                 "this route reads fields of the body; send JSON or a form, with its Content-Type",
             ));
         }
-        // Go and .NET match member names in any case, so `Amount` could override the `amount` that was approved.
-        let fold = |name: &str| name.to_uppercase().to_lowercase();
-        for (end, _) in pointer.match_indices('/') {
-            let name = pointer[end + 1..].split('/').next().unwrap_or_default();
-            let mut members = self
-                .fields
-                .pointer(&pointer[..end])
-                .and_then(Value::as_object)
-                .into_iter()
-                .flat_map(Map::keys);
-            if let Some(other) = members.find(|other| *other != name && fold(other) == fold(name)) {
+        let mut path = names::of_pointer(pointer);
+        if self.format == Format::Form && self.fields.pointer(pointer).is_none() {
+            path = vec![names::to_form_field(&path)];
+        }
+        // An upstream that ignores case could let `Amount` override the `amount` that was approved.
+        for (depth, name) in path.iter().enumerate() {
+            let parent = self.fields.pointer(&names::to_pointer(&path[..depth]));
+            let mut members = parent.and_then(Value::as_object).into_iter().flat_map(Map::keys);
+            if let Some(other) =
+                members.find(|other| *other != name && names::fold(other) == names::fold(name))
+            {
                 return Err(Problem::invalid_field(pointer, format!("write `{other}` as `{name}`")));
             }
         }
-        Ok(self.fields.pointer(pointer))
+        Ok(self.fields.pointer(&names::to_pointer(&path)))
+    }
+
+    /// Returns a string, number or boolean for a template. Equal numbers give the same text, and no others do.
+    pub(super) fn scalar(&self, pointer: &str) -> Result<Option<String>, Problem> {
+        let value = self.field(pointer)?;
+        Ok(match value.and_then(|value| self.float_text(pointer, value)) {
+            Some(text) => json::scalar(text),
+            None => value.and_then(scalar),
+        })
+    }
+
+    /// Returns a value as it was written, if it is a number that `fields` may have changed.
+    pub(super) fn float_text(&self, pointer: &str, value: &Value) -> Option<&str> {
+        json::find((value.is_f64() && !self.rounds_numbers).then(|| self.text())??, pointer)
     }
 }
 
@@ -106,7 +206,7 @@ fn form(bytes: &[u8]) -> (Value, bool) {
 }
 
 /// Returns a string, number or boolean as text.
-pub(crate) fn scalar(value: &Value) -> Option<String> {
+pub(super) fn scalar(value: &Value) -> Option<String> {
     value
         .as_str()
         .map(str::to_owned)
@@ -114,9 +214,8 @@ pub(crate) fn scalar(value: &Value) -> Option<String> {
 }
 
 /// Sets the member at a JSON pointer, creating its parents. Returns `None` if one is not an object.
-pub(crate) fn insert(root: &mut Value, pointer: &str, value: Value) -> Option<()> {
-    let mut names = pointer.split('/').skip(1).map(|name| name.replace("~1", "/").replace("~0", "~"));
-    *names.try_fold(root, |parent, name| {
+pub(super) fn insert(root: &mut Value, pointer: &str, value: Value) -> Option<()> {
+    *names::of_pointer(pointer).into_iter().try_fold(root, |parent, name| {
         Some(parent.as_object_mut()?.entry(name).or_insert_with(|| Map::new().into()))
     })? = value;
     Some(())

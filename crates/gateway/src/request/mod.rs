@@ -1,25 +1,40 @@
 //! Turns an agent's request into a checked call. Nothing here does I/O.
 pub(crate) mod body;
+pub(crate) mod claim;
+pub(crate) mod headers;
+pub(crate) mod json;
+mod multipart;
+mod names;
 pub(crate) mod path;
+mod query;
 pub(crate) mod template;
+#[cfg(test)]
+mod tests;
+mod view;
 
-use crate::config::{Approval, Config, Route, Upstream, VersionSource};
+use crate::{
+    config::{Approval, Config, Route, Upstream, VersionSource},
+    mask::{MARKER, contains_mask},
+};
 use body::{Body, scalar};
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request, request::Parts};
-use ringfence_protocol::{
-    ErrorCode, Problem, ResourceId,
-    gateway::{GatewayClaim, MARKER},
-    name::Version,
-};
+use headers::{Selection, single as header};
+use http::{HeaderMap, HeaderValue, Method, Request, request::Parts};
+use ringfence_protocol::{Action, ErrorCode, Problem, ResourceId, name::Version};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-const MAX_COMMAND_BYTES: usize = 32 << 10;
 /// Resend period for an upstream whose versions never recur.
 const VERSIONED_RESEND_MS: u64 = 86_400_000;
 
+const ONE_ETAG: &str = "send the one ETag of your last read in If-Match";
+
+fn opaque_tag(tag: &str) -> &str {
+    tag.trim_start_matches("W/").trim_matches('"')
+}
+
 /// A request that matches a route.
+#[derive(Clone)]
 pub(crate) struct Call<'a> {
     pub(crate) name: &'a str,
     pub(crate) upstream: &'a Upstream,
@@ -29,22 +44,16 @@ pub(crate) struct Call<'a> {
     pub(crate) target: String,
     /// The headers to forward.
     pub(crate) headers: HeaderMap,
+    /// Sorted names of the headers that are neither forwarded nor used by the gateway.
+    pub(crate) dropped_headers: Vec<String>,
     pub(crate) body: Body,
     pub(crate) version: Option<Version>,
     /// Whether the write could overwrite a change by another lease holder.
     pub(crate) needs_exclusive: bool,
     params: BTreeMap<String, String>,
+    /// Path and query as the fingerprint has them.
     canonical: String,
-}
-
-pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
-    let mut values = headers.get_all(name).iter();
-    let value = values.next().map(|value| value.to_str().ok().filter(|_| values.next().is_none()));
-    value
-        .map(|value| {
-            value.ok_or_else(|| Problem::invalid_field(name, format!("send one `{name}` header, in ASCII")))
-        })
-        .transpose()
+    spelled_path: String,
 }
 
 impl<'a> Call<'a> {
@@ -53,44 +62,19 @@ impl<'a> Call<'a> {
         let (name, rest) = full.find('/').map_or((full, "/"), |slash| full.split_at(slash));
         let (name, upstream) = config.upstreams.get_key_value(name).ok_or_else(path::no_route)?;
         let matched = path::find(&upstream.routes, &head.method, rest)?;
-        let (route, query) = (matched.route, query(matched.route, head.uri.query().unwrap_or_default())?);
-        // Dropping one of these would change what the request means.
-        for name in [
-            "ringfence-preview",
-            "content-encoding",
-            "content-range",
-            "range",
-            "if-unmodified-since",
-            "x-http-method-override",
-        ] {
-            if head.headers.contains_key(name) && !route.headers.iter().any(|allowed| allowed == name) {
-                return Err(Problem::invalid_field(
-                    name,
-                    format!("this route does not support the `{name}` header; remove it"),
-                ));
-            }
-        }
+        let route = matched.route;
+        let sorted_query = query::check(route, head.uri.query().unwrap_or_default())?;
+        let Selection { forwarded: mut headers, dropped } = headers::select(upstream, route, &head.headers)?;
+        headers::check_payload(&head.headers, &bytes)?;
         if route.is_read() && !bytes.is_empty() {
             return Err(Problem::invalid_field("body", "a read cannot have a body"));
         }
-        let is_conditional = !route.is_read() || route.version_source() != VersionSource::Gateway;
-        let is_forwarded = |name: &str| {
-            matches!(name, "accept" | "content-type")
-                || (name == "if-none-match" && is_conditional)
-                || route.headers.iter().any(|allowed| allowed == name)
-        };
-        let mut headers: HeaderMap = head
-            .headers
-            .iter()
-            .filter(|(name, _)| is_forwarded(name.as_str()))
-            .map(|(name, value)| (name.clone(), value.clone()))
-            .collect();
         // Some clients send JSON without a type. Adding it makes the upstream read the body as the gateway does.
         let is_untyped_json = !headers.contains_key("content-type")
             && bytes.starts_with(b"{")
             && ringfence_protocol::json::is_strict_json(&bytes);
         if is_untyped_json {
-            crate::response::set(&mut headers, "content-type", "application/json");
+            headers.insert("content-type", HeaderValue::from_static("application/json"));
         }
         let content_type = if route.exec.is_some() || is_untyped_json {
             "application/json"
@@ -102,24 +86,56 @@ impl<'a> Call<'a> {
             upstream,
             route,
             method: head.method.clone(),
-            target: matched.path + &query,
-            canonical: matched.canonical + &query,
+            target: matched.path + &head.uri.query().map(|query| format!("?{query}")).unwrap_or_default(),
+            canonical: matched.canonical + &sorted_query,
+            spelled_path: matched.spelled,
             headers,
+            dropped_headers: dropped,
             body: Body::parse(content_type, bytes)?,
             version: None,
             needs_exclusive: false,
             params: matched.params,
         };
-        if route.exec.is_some() {
-            call.read_arguments()?;
-        }
-        if !route.is_read() {
+        call.read_arguments()?;
+        if route.is_read() {
+            call.read_condition(&head.headers)?;
+        } else {
             call.read_version(&head.headers)?;
+            call.check_unmasked()?;
         }
         Ok(call)
     }
 
+    /// Whether the upstream would receive this text.
+    pub(crate) fn contains(&self, text: &str) -> bool {
+        let finder = memchr::memmem::Finder::new(text);
+        self.forwarded().chain([self.canonical.as_bytes()]).any(|bytes| finder.find(bytes).is_some())
+    }
+
+    fn forwarded(&self) -> impl Iterator<Item = &[u8]> {
+        self.headers.values().map(HeaderValue::as_bytes).chain([self.target.as_bytes(), &self.body.bytes])
+    }
+
+    /// Rejects a write of data in which the gateway has masked a secret.
+    fn check_unmasked(&self) -> Result<(), Problem> {
+        if !self.forwarded().any(contains_mask) {
+            return Ok(());
+        }
+        // The marker is not quoted whole, so that this error can itself be written to a ticket.
+        let detail = format!(
+            "the request contains a mask (`{}` between asterisks) that the gateway put in place of a secret, and \
+             storing it would corrupt the data; leave that value out, or give the gateway a credential that the \
+             data does not contain",
+            MARKER.trim_matches('*')
+        );
+        Err(Problem::invalid_field("body", detail))
+    }
+
+    /// Reads the arguments of an SSH command.
     fn read_arguments(&mut self) -> Result<(), Problem> {
+        if self.route.exec.is_none() {
+            return Ok(());
+        }
         if let Some((name, _)) = self
             .body
             .fields
@@ -134,8 +150,13 @@ impl<'a> Call<'a> {
             ));
         }
         for (name, kind) in &self.route.params {
-            let text =
-                scalar(&self.body.fields[name]).filter(|text| !text.contains('\0')).ok_or_else(|| {
+            let value = &self.body.fields[name];
+            let written = self.body.float_text(&names::to_pointer(std::slice::from_ref(name)), value);
+            let text = written
+                .map(str::to_owned)
+                .or_else(|| scalar(value))
+                .filter(|text| !text.contains('\0'))
+                .ok_or_else(|| {
                     Problem::invalid_field(
                         name,
                         format!("send the argument `{name}` as a JSON string or number, without NUL"),
@@ -152,11 +173,23 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
+    /// Handles `If-Match` on a read: the party that issued the version compares it.
+    fn read_condition(&mut self, headers: &HeaderMap) -> Result<(), Problem> {
+        let Some(tag) = header(headers, "if-match")? else { return Ok(()) };
+        if tag == "*" || self.route.version_source() != VersionSource::Gateway {
+            self.headers.insert("if-match", headers["if-match"].clone());
+            return Ok(());
+        }
+        let version = opaque_tag(tag).parse().ok().filter(|_| !tag.contains(','));
+        self.version = Some(version.ok_or_else(|| Problem::new(ErrorCode::InvalidPrecondition, ONE_ETAG))?);
+        Ok(())
+    }
+
     fn read_version(&mut self, headers: &HeaderMap) -> Result<(), Problem> {
         let (rule, tag) = (self.route.version.clone().unwrap_or_default(), header(headers, "if-match")?);
         let invalid = |detail: &str| Problem::new(ErrorCode::InvalidPrecondition, detail);
         if tag.is_some_and(|tag| tag.contains(',') || (tag == "*" && rule.source != VersionSource::Header)) {
-            return Err(invalid("send the one ETag of your last read in If-Match"));
+            return Err(invalid(ONE_ETAG));
         }
         let version = match &rule.pointer {
             Some(pointer) if tag.is_some() => {
@@ -169,9 +202,7 @@ impl<'a> Call<'a> {
                 .field(pointer)?
                 .and_then(scalar)
                 .filter(|version| !version.trim_start_matches('0').is_empty()),
-            None => tag
-                .filter(|tag| *tag != "*")
-                .map(|tag| tag.trim_start_matches("W/").trim_matches('"').to_owned()),
+            None => tag.filter(|tag| *tag != "*").map(|tag| opaque_tag(tag).to_owned()),
         };
         if rule.source == VersionSource::Header
             && let Some(tag) = headers.get("if-match")
@@ -209,11 +240,8 @@ impl<'a> Call<'a> {
 
     /// Returns the value of a placeholder.
     pub(crate) fn value(&self, name: &str) -> Result<String, Problem> {
-        let value = if name.starts_with('/') {
-            self.body.field(name)?.and_then(scalar)
-        } else {
-            self.params.get(name).cloned()
-        };
+        let value =
+            if name.starts_with('/') { self.body.scalar(name)? } else { self.params.get(name).cloned() };
         value.ok_or_else(|| {
             Problem::invalid_field(name, format!("this route requires a string or number at `{name}`"))
         })
@@ -247,69 +275,22 @@ impl<'a> Call<'a> {
         }
     }
 
-    pub(crate) fn claim(&self, key: &str) -> Result<GatewayClaim, Problem> {
-        let mut command = json!({MARKER: {"request": format!("{} /{}{}", self.method, self.name, self.canonical), "body_sha256": self.body.digest}});
-        let key_header = self.route.idempotency.as_ref().map_or("", |keys| &keys.header);
-        for name in self.headers.keys().map(http::HeaderName::as_str).filter(|name| {
-            !matches!(*name, "accept" | "content-type" | "if-match") && !name.eq_ignore_ascii_case(key_header)
-        }) {
-            command[MARKER]["headers"][name] = header(&self.headers, name)?.into();
-        }
-        for pointer in &self.route.show {
-            if let Some(value) = self.body.field(pointer)? {
-                body::insert(&mut command, pointer, value.clone());
-            }
-        }
-        let command = ringfence_protocol::body::Json::from(&command);
-        if command.as_str().len() > MAX_COMMAND_BYTES {
-            return Err(Problem::new(
-                ErrorCode::BodyTooLarge,
-                "the URL, headers and fields shown to approvers exceed 32 KiB",
-            ));
-        }
-        let business_key = self.route.business_key.as_ref().map(|key| {
-            template::expand(key, |name| self.value(name))?.parse().map_err(|_| {
-                Problem::invalid_field(key, "a business key must have 1 to 256 bytes on one line")
-            })
-        });
-        Ok(GatewayClaim {
-            key: key.to_owned(),
-            resource: self.resource()?,
-            action: self.route.action.clone().expect("validated with the configuration"),
-            command,
-            expected_version: self.version.clone(),
-            business_key: business_key.transpose()?,
-            needs_approval: self.upstream.approval != Approval::Policy,
-            needs_subtree: self.route.is_free_form(),
-        })
+    pub(crate) const fn action(&self) -> &Action {
+        self.route.action.as_ref().expect("validated with the configuration")
     }
-}
 
-/// Returns the checked query with its `?`, sorted by name.
-fn query(route: &Route, text: &str) -> Result<String, Problem> {
-    let mut pairs: Vec<_> = form_urlencoded::parse(text.as_bytes()).collect();
-    pairs.sort_by(|left, right| left.0.cmp(&right.0));
-    let mut query = String::new();
-    for (name, value) in pairs {
-        if !route.query.iter().any(|allowed| allowed == "*" || *allowed == name) {
-            return Err(Problem::invalid_field(
-                &*name,
-                format!(
-                    "this route does not allow the query parameter `{name}`; remove it, or add it to the route's `query`"
-                ),
-            ));
-        }
-        if value.contains(char::REPLACEMENT_CHARACTER) {
-            return Err(Problem::invalid_field(&*name, "the query must be UTF-8"));
-        }
-        query += &format!(
-            "{}{}={}",
-            if query.is_empty() { '?' } else { '&' },
-            path::encode(&name),
-            path::encode(&value)
-        );
+    /// Returns the SSH command with every word quoted.
+    pub(crate) fn command_line(&self) -> Result<String, Problem> {
+        let words: Vec<String> = match self.route.exec.as_ref().and_then(|exec| exec.argv.as_ref()) {
+            Some(argv) => argv
+                .iter()
+                .map(|word| template::expand(word, |name| self.value(name)))
+                .collect::<Result<_, _>>()?,
+            None => vec!["sh".into(), "-c".into(), self.value("command")?],
+        };
+        shlex::try_join(words.iter().map(String::as_str))
+            .map_err(|error| Problem::invalid_field("command", error.to_string()))
     }
-    Ok(query)
 }
 
 /// Describes how the gateway would handle a request, without sending anything.
@@ -338,7 +319,10 @@ pub fn explain(config: &Config, request: Request<Bytes>) -> Result<Value, Proble
         }
     }
     if call.route.exec.is_some() {
-        plan["remote_command"] = crate::upstream::ssh::command_line(&call)?.into();
+        plan["remote_command"] = call.command_line()?.into();
+    }
+    if !call.dropped_headers.is_empty() {
+        plan["dropped_headers"] = call.dropped_headers.join(", ").into();
     }
     Ok(plan)
 }

@@ -1,7 +1,7 @@
-//! Route matching. The upstream path is rebuilt from decoded segments, so that both sides read it the same way.
+//! Route matching. The path is sent as it arrived, so one that servers read in different ways is rejected.
 use crate::config::{Parameter, ParameterType, Route};
 use http::Method;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode};
 use ringfence_protocol::{ErrorCode, Problem};
 use std::collections::BTreeMap;
 
@@ -9,6 +9,20 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 
 pub(crate) fn encode(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
+}
+
+/// Decodes the escapes of unreserved characters and uppercases the others, which RFC 3986 defines as equivalent.
+pub(super) fn normalize_escapes(text: &str) -> String {
+    let escapes = text.split('%').skip(1).map(|piece| {
+        let digits = piece.get(..2).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
+        let byte = u8::from_str_radix(digits, 16).ok()?;
+        Some(format!("{}{}", percent_encode(&[byte], RESERVED), &piece[2..]))
+    });
+    // Servers disagree about a stray `%`, so such text is equal only to itself.
+    escapes.collect::<Option<String>>().map_or_else(
+        || text.to_owned(),
+        |rest| format!("{}{rest}", text.split('%').next().unwrap_or_default()),
+    )
 }
 
 pub(crate) fn parameter_name(segment: &str) -> Option<&str> {
@@ -21,6 +35,8 @@ pub(super) struct Matched<'a> {
     pub(super) params: BTreeMap<String, String>,
     /// The path to send.
     pub(super) path: String,
+    /// The path with normalized values, in which an escaped reserved character differs from a literal one.
+    pub(super) spelled: String,
     /// The path with normalized values, for the fingerprint.
     pub(super) canonical: String,
 }
@@ -50,7 +66,8 @@ fn fits(route: &Route, segments: &[String]) -> bool {
 }
 
 pub(super) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Result<Matched<'a>, Problem> {
-    let segments: Vec<_> = path.split('/').map(decode).collect::<Result<_, _>>()?;
+    let raw: Vec<_> = path.split('/').collect();
+    let segments: Vec<_> = raw.iter().copied().map(decode).collect::<Result<_, _>>()?;
     let candidates = routes.iter().filter(|route| {
         (route.method == method.as_str() || (route.method == "GET" && method == Method::HEAD))
             && fits(route, &segments)
@@ -61,13 +78,23 @@ pub(super) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Resu
     };
     let route = candidates.min_by_key(rank).ok_or_else(no_route)?;
     let (mut params, mut sent, mut canonical) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut spelled = Vec::new();
     for (index, part) in route.path.split('/').enumerate() {
+        let range = index..if part.starts_with("{*") { raw.len() } else { index + 1 };
+        let (mut written, taken) = (raw[range.clone()].join("/"), &segments[range]);
         let Some(name) = parameter_name(part) else {
-            sent.push(part.to_owned());
+            spelled.push(normalize_escapes(&written));
+            sent.push(written);
             canonical.push(part.to_owned());
             continue;
         };
-        let taken = if part.starts_with("{*") { &segments[index..] } else { &segments[index..=index] };
+        // Servlet containers ignore the rest of the segment, and would write to another object than the leased one.
+        if written.contains(';') {
+            return Err(Problem::invalid_field(
+                name,
+                format!("`{name}` contains a literal `;`; write it as %3B"),
+            ));
+        }
         let (kind, text) = (route.params.get(name), taken.join("/"));
         let allows_slash = matches!(kind, Some(Parameter::Typed(ParameterType::Path)));
         if text.split('/').any(str::is_empty)
@@ -81,10 +108,12 @@ pub(super) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Resu
         let value = normalize(name, kind, &text)?;
         // An upstream might read `010` as octal.
         if matches!(kind, Some(Parameter::Typed(ParameterType::Integer))) {
-            sent.push(value.clone());
-        } else {
-            sent.extend(taken.iter().map(|segment| encode(segment)));
+            written.clone_from(&value);
         }
+        let ignores_case = matches!(kind, Some(Parameter::Typed(ParameterType::Lowercase)));
+        let normalized = normalize_escapes(&written);
+        spelled.push(if ignores_case { normalized.to_ascii_lowercase() } else { normalized });
+        sent.push(written);
         canonical.push(if allows_slash {
             encode(&value)
         } else {
@@ -92,7 +121,13 @@ pub(super) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Resu
         });
         params.insert(name.to_owned(), value);
     }
-    Ok(Matched { route, params, path: sent.join("/"), canonical: canonical.join("/") })
+    Ok(Matched {
+        route,
+        params,
+        path: sent.join("/"),
+        spelled: spelled.join("/"),
+        canonical: canonical.join("/"),
+    })
 }
 
 pub(super) fn no_route() -> Problem {

@@ -4,7 +4,7 @@ use crate::{
     cluster::{Cluster, rejection},
     config::{Auth, Upstream},
     read,
-    request::{Call, header},
+    request::{Call, headers::single as header},
     response,
     upstream::Backend,
     write::Write,
@@ -83,19 +83,8 @@ async fn proxy(
     if head.uri.path() == "/_ringfence/routes" {
         return read::list_routes(&cluster, config).await;
     }
-    let mut call = Call::parse(config, &head, read_body(body, config.limits.request_bytes).await?)?;
-    if let Some(Auth::Header { name, .. }) = &call.upstream.auth {
-        call.headers.remove(name);
-    }
-    let contains_credential =
-        |bytes: &[u8]| credential.starts_with("eyJ") && String::from_utf8_lossy(bytes).contains(&credential);
-    if call
-        .headers
-        .values()
-        .map(http::HeaderValue::as_bytes)
-        .chain([call.target.as_bytes(), &call.body.bytes])
-        .any(contains_credential)
-    {
+    let call = Call::parse(config, &head, read_body(body, config.limits.request_bytes).await?)?;
+    if credential.starts_with("eyJ") && call.contains(&credential) {
         return Err(Problem::invalid_field(
             "credential",
             "the run credential would be forwarded to the upstream; send it only as the API token",
@@ -106,27 +95,25 @@ async fn proxy(
         .public_url
         .clone()
         .unwrap_or_else(|| format!("{}://{host}", if active.tls.is_some() { "https" } else { "http" }));
-    let mut response = match &active.backends[call.name] {
+    let secrets = &active.secrets[call.name];
+    let result = match &active.backends[call.name] {
         Backend::Http(http) if !call.is_operation() => {
             let anyway = header(&head.headers, "ringfence-read-anyway")?
                 .is_some_and(|value| value.eq_ignore_ascii_case("true"));
-            read::read(&cluster, http, &shared.secrets, &call, anyway).await?
+            read::read(&cluster, http, secrets, config.limits, &call, anyway).await
         }
         backend @ (Backend::Http(_) | Backend::Ssh(_)) => {
-            let key = key(&head.headers, &call)?;
-            Box::pin(
-                Write {
-                    cluster: &cluster,
-                    backend,
-                    secrets: &shared.secrets,
-                    limits: config.limits,
-                    call: &call,
-                }
-                .run(key.as_str()),
-            )
-            .await?
+            let write = Write { cluster: &cluster, backend, secrets, limits: config.limits, call: &call };
+            Box::pin(write.run(&key(&head.headers, &call)?)).await
         }
     };
+    let mut response = match result {
+        Ok(response) => response,
+        // A caller without a credential must not fill the log.
+        Err(problem) if problem.status == 401 => return Err(problem),
+        Err(problem) => response::problem(&problem),
+    };
+    shared.dropped_headers.report(&call, response.headers_mut());
     response::rewrite_links(
         response.headers_mut(),
         &call.upstream.url,
@@ -182,6 +169,12 @@ async fn read_body(body: Incoming, limit: usize) -> Result<Bytes, Problem> {
         return Err(too_large());
     }
     match timeout(CLIENT_TIMEOUT, Limited::new(body, limit).collect()).await {
+        Ok(Ok(body)) if body.trailers().is_some_and(|trailers| !trailers.is_empty()) => {
+            Err(Problem::invalid_field(
+                "trailer",
+                "the gateway does not forward a trailer; remove it, or send it as a header",
+            ))
+        }
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         Ok(Err(_)) | Err(_) => Err(Problem::invalid_field(

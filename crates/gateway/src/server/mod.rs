@@ -1,8 +1,9 @@
 //! The listener, with connection limits and a draining shutdown.
+mod dropped_headers;
 mod handler;
 pub(crate) mod reload;
 
-use crate::mask::Secrets;
+use dropped_headers::DroppedHeaderLog;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
@@ -28,7 +29,7 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 struct Shared {
     client: Client,
     active: watch::Sender<Arc<Active>>,
-    secrets: Secrets,
+    dropped_headers: DroppedHeaderLog,
     metrics: PrometheusHandle,
     tasks: TaskTracker,
     draining: CancellationToken,
@@ -48,8 +49,7 @@ impl Server {
     /// # Errors
     /// If the configuration is invalid or the address is taken.
     pub async fn bind(file: &Path, client: Client) -> Result<Self, String> {
-        let secrets = Secrets::default();
-        let active = Active::load(file, &secrets)?;
+        let active = Active::load(file, None)?;
         let failed = |error| format!("failed to listen on {}: {error}", active.config.listen);
         let listener = TcpListener::bind(&active.config.listen).await.map_err(failed)?;
         let url = format!(
@@ -76,7 +76,7 @@ impl Server {
         let shared = Shared {
             client,
             active: watch::Sender::new(Arc::new(active)),
-            secrets,
+            dropped_headers: DroppedHeaderLog::default(),
             metrics,
             tasks: TaskTracker::new(),
             draining: CancellationToken::new(),
@@ -101,7 +101,7 @@ impl Server {
         };
         stop.run_until_cancelled(futures_util::future::join3(
             accept(listener, &shared),
-            reload::follow(&file, &shared.active, &shared.secrets),
+            reload::follow(&file, &shared.active),
             upkeep,
         ))
         .await;

@@ -1,7 +1,7 @@
 //! The active configuration, reloaded when one of its files changes. An invalid change keeps the previous one.
 use crate::{
     config::{Auth, Config, Tls},
-    mask::{MIN_SECRET_BYTES, Secrets},
+    mask::Secrets,
     upstream::{Backend, auth::read_secret},
 };
 use ringfence_input::file::{read_config, read_pem};
@@ -25,6 +25,8 @@ const POLL: Duration = Duration::from_secs(1);
 pub(super) struct Active {
     pub(super) config: Config,
     pub(super) backends: BTreeMap<String, Backend>,
+    /// The secrets of each upstream. They outlive a reload, so that a rotated one stays masked.
+    pub(super) secrets: BTreeMap<String, Arc<Secrets>>,
     pub(super) tls: Option<TlsAcceptor>,
     files: Vec<(PathBuf, Option<String>)>,
 }
@@ -45,34 +47,31 @@ pub(crate) fn acceptor(tls: &Tls) -> Result<TlsAcceptor, String> {
 }
 
 impl Active {
-    pub(super) fn load(file: &Path, secrets: &Secrets) -> Result<Self, String> {
+    pub(super) fn load(file: &Path, previous: Option<&Self>) -> Result<Self, String> {
         // Contents are recorded before they are used, so that a change in between causes another reload.
         let mut files = vec![(file.to_owned(), read_config(file).ok())];
         let mut config = Config::load(file)?;
         files.extend(config.files().map(|file| (file.clone(), read_config(file).ok())));
-        for file in
-            config.upstreams.values_mut().flat_map(|upstream| &mut upstream.auth).flat_map(Auth::files)
-        {
-            let secret = read_secret(file)?;
-            if secret.len() < MIN_SECRET_BYTES {
-                tracing::warn!(file = %file.display(), "the secret is too short to be masked in responses");
+        let mut secrets = BTreeMap::new();
+        for (name, upstream) in &config.upstreams {
+            let own: Arc<Secrets> =
+                previous.and_then(|active| active.secrets.get(name)).cloned().unwrap_or_default();
+            for file in upstream.auth.iter().flat_map(Auth::secret_files) {
+                own.add(&read_secret(&file)?);
             }
-            secrets.add(&secret);
+            secrets.insert(name.clone(), own);
         }
+        config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         let backends = config
             .upstreams
             .iter()
             .map(|(name, upstream)| Ok((name.clone(), Backend::new(upstream)?)))
             .collect::<Result<_, String>>()?;
-        Ok(Self { tls: config.tls.as_ref().map(acceptor).transpose()?, config, backends, files })
+        Ok(Self { tls: config.tls.as_ref().map(acceptor).transpose()?, config, backends, secrets, files })
     }
 }
 
-pub(super) async fn follow(
-    file: &Path,
-    active: &watch::Sender<Arc<Active>>,
-    secrets: &Secrets,
-) -> Infallible {
+pub(super) async fn follow(file: &Path, active: &watch::Sender<Arc<Active>>) -> Infallible {
     let mut last_error = None;
     loop {
         metrics::gauge!("ringfence_gateway_config_valid").set(u8::from(last_error.is_none()));
@@ -82,7 +81,7 @@ pub(super) async fn follow(
             last_error = None;
             continue;
         }
-        let loaded = Active::load(file, secrets).and_then(|new| {
+        let loaded = Active::load(file, Some(&current)).and_then(|new| {
             if (&new.config.listen, new.tls.is_some()) == (&current.config.listen, current.tls.is_some()) {
                 Ok(new)
             } else {

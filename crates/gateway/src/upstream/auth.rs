@@ -1,6 +1,6 @@
 //! Upstream credentials. They come only from the configured files, which are read on each use.
 use super::http::Pool;
-use crate::{config::Auth, mask::Secrets};
+use crate::{config::Auth, mask::Secrets, request::path::encode};
 use aws_sigv4::{
     http_request::{
         PayloadChecksumKind, PercentEncodingMode, SignableBody, SignableRequest, SigningSettings,
@@ -11,11 +11,12 @@ use aws_sigv4::{
 use axum::BoxError;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Request};
+use http::{HeaderName, HeaderValue, Request, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use oauth2::{
     AuthType, ClientId, ClientSecret, RequestTokenError, Scope, TokenResponse, TokenUrl, basic::BasicClient,
 };
+use percent_encoding::percent_decode_str;
 use std::{
     io,
     path::Path,
@@ -73,7 +74,7 @@ impl Credential {
             }
             Some(Auth::AwsSigv4 { region, service, access_key_id_file, secret_file, session_token_file }) => {
                 let keys = aws_credential_types::Credentials::new(
-                    read(access_key_id_file)?,
+                    read_secret(access_key_id_file)?,
                     read(secret_file)?,
                     session_token_file.as_deref().map(read).transpose()?,
                     None,
@@ -156,9 +157,11 @@ impl Credential {
                     .headers()
                     .iter()
                     .filter_map(|(name, value)| Some((name.as_str(), value.to_str().ok()?)));
+                let uri =
+                    if service == "s3" { s3_canonical_uri(request.uri()) } else { request.uri().to_string() };
                 let signable = SignableRequest::new(
                     request.method().as_str(),
-                    request.uri().to_string(),
+                    uri,
                     headers,
                     SignableBody::Bytes(request.body()),
                 )?;
@@ -172,6 +175,14 @@ impl Credential {
         }
         Ok(())
     }
+}
+
+/// S3 signs each segment in one encoding, however the request spells it.
+fn s3_canonical_uri(uri: &Uri) -> String {
+    let segments =
+        uri.path().split('/').map(|segment| encode(&percent_decode_str(segment).decode_utf8_lossy()));
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    format!("{}{query}", segments.collect::<Vec<_>>().join("/"))
 }
 
 struct TokenEndpoint(Pool);

@@ -5,24 +5,20 @@
 use super::{
     Attempt, Sent,
     auth::{Credential, TokenCache},
+    outcome::{Preview, classify, classify_preview},
     reach,
 };
 use crate::{
-    config::{Statuses, Upstream, VersionSource},
-    mask::Secrets,
-    request::{
-        Call,
-        body::{insert, scalar},
-        path::encode,
-        template::expand,
-    },
-    response::{Buffered, sanitize, set},
+    config::{Upstream, VersionSource},
+    mask::{Mask, Secrets},
+    request::{Call, body::Format, json, path::encode, template::expand},
+    response::{Buffered, MASKED_HEADER, is_encoded, sanitize, set},
     write::Write,
 };
 use axum::BoxError;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full};
 use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::{
     client::legacy::Client,
@@ -30,11 +26,11 @@ use hyper_util::{
 };
 use ringfence_connect::Connector;
 use ringfence_protocol::{
-    APPROVAL_HEADER, ErrorCode, GRANT_HEADER, OperationId, PREVIEW_HEADER, Problem,
+    APPROVAL_HEADER, GRANT_HEADER, OperationId, PREVIEW_HEADER, Problem,
     gateway::{AttemptOutcome, GatewayStatement},
+    json::is_strict_json,
 };
-use serde_json::Value;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout_at},
@@ -49,24 +45,20 @@ pub(crate) struct Http {
     tokens: TokenCache,
 }
 
-pub(crate) fn is_encoded(headers: &HeaderMap) -> bool {
-    headers.get_all("content-encoding").iter().any(|encoding| encoding != "identity")
-}
-
 /// Returns the body to send, with the operation ID added if a lookup needs it.
-pub(super) fn body_of(call: &Call<'_>, operation: OperationId) -> Result<Bytes, Problem> {
+pub(crate) fn body_of(call: &Call<'_>, operation: OperationId) -> Result<Bytes, Problem> {
     let Some(pointer) = call.route.lookup.as_ref().and_then(|lookup| lookup.insert_at.as_ref()) else {
         return Ok(call.body.bytes.clone());
     };
-    let mut fields = call.body.fields.clone();
-    let is_free = call.body.is_json && fields.pointer(pointer).is_none();
-    insert(&mut fields, pointer, operation.to_string().into()).filter(|()| is_free).ok_or_else(|| {
-        Problem::invalid_field(
-            pointer,
-            format!("send a JSON object without {pointer}, which the gateway sets, and with long decimals as strings"),
-        )
-    })?;
-    Ok(fields.to_string().into())
+    let text = call.body.text().filter(|_| call.body.format == Format::Json);
+    text.and_then(|text| json::insert(text, pointer, &operation.to_string())).map(Bytes::from).ok_or_else(
+        || {
+            Problem::invalid_field(
+                pointer,
+                format!("send a JSON object without {pointer}, which the gateway sets"),
+            )
+        },
+    )
 }
 
 fn build(
@@ -90,25 +82,38 @@ fn build(
     ringfence_trace::inject(&mut headers);
     *request.headers_mut() = headers;
     credential.apply(&mut request)?;
+    // After signing, because later proxies append to it.
+    request.headers_mut().append("via", http::HeaderValue::from_static("1.1 ringfence"));
     Ok(request.map(Full::new))
 }
 
-async fn buffer(write: &Write<'_>, response: Response<Incoming>, deadline: Instant) -> Buffered {
-    let ((head, body), mask) = (response.into_parts(), write.secrets.mask());
-    let body = timeout_at(deadline, Limited::new(body, write.limits.response_bytes).collect())
-        .await
-        .ok()
-        .and_then(Result::ok)
-        .filter(|_| !is_encoded(&head.headers));
-    let mut headers = sanitize(&head.headers, &mask);
-    if write.call.route.version_source() == VersionSource::Gateway {
-        headers.remove("etag");
-    }
-    Buffered { status: head.status, headers, body: body.map(|body| mask.apply(&body.to_bytes())) }
+/// Reads a response to its end, even if the body is discarded: until then, the upstream may still be working.
+async fn receive(write: &Write<'_>, response: Response<Incoming>, deadline: Instant) -> Buffered {
+    let (head, mut incoming) = response.into_parts();
+    let mut body = (!is_encoded(&head.headers)).then(Vec::new);
+    let read_all = async {
+        while let Some(frame) = incoming.frame().await {
+            let chunk = frame.ok()?.into_data().unwrap_or_default();
+            body.take_if(|body| body.len() + chunk.len() > write.limits.response_bytes);
+            body.iter_mut().for_each(|body| body.extend_from_slice(&chunk));
+        }
+        Some(())
+    };
+    let is_complete = timeout_at(deadline, read_all).await.is_ok_and(|end| end.is_some());
+    Buffered { is_complete, ..Buffered::new(head.status, head.headers, body.filter(|_| is_complete)) }
 }
 
-fn json_of(response: &Buffered) -> Value {
-    response.body.as_ref().and_then(|body| serde_json::from_slice(body).ok()).unwrap_or_default()
+/// Makes a response fit to be stored and returned.
+fn masked(call: &Call<'_>, mask: &Arc<Mask>, mut response: Buffered) -> Buffered {
+    response.headers = sanitize(&response.headers, mask);
+    if call.route.version_source() == VersionSource::Gateway {
+        response.headers.remove("etag");
+    }
+    if let Some(body) = response.body.as_deref().and_then(|body| mask.apply(body)) {
+        response.body = Some(body);
+        set(&mut response.headers, MASKED_HEADER, &true);
+    }
+    response
 }
 
 impl Http {
@@ -178,13 +183,19 @@ impl Http {
             .filter(|target| !target.contains("/.."))?;
         let response = self.fetch(call, Method::GET, &target, HeaderMap::new(), write.secrets).await.ok()?;
         let response =
-            buffer(write, response, Instant::now() + Duration::from_millis(call.route.timeout_ms())).await;
-        let found = json_of(&response);
+            receive(write, response, Instant::now() + Duration::from_millis(call.route.timeout_ms())).await;
+        let found = response.body.as_deref().filter(|body| is_strict_json(body))?;
+        let found = str::from_utf8(found).ok()?;
         let is_proof = lookup.expect.iter().all(|(pointer, expected)| {
-            expand(expected, value)
-                .is_ok_and(|expected| found.pointer(pointer).and_then(scalar) == Some(expected))
+            let actual = json::find(found, pointer);
+            // A literal such as `10.0` in the configuration matches the number that is written in the same way.
+            expand(expected, value).is_ok_and(|expected| {
+                actual.is_some_and(|actual| {
+                    json::scalar(actual).is_some_and(|scalar| scalar == expected || actual == expected)
+                })
+            })
         });
-        (response.status == StatusCode::OK && is_proof).then_some(response)
+        (response.status == StatusCode::OK && is_proof).then(|| masked(call, &write.secrets.mask(), response))
     }
 }
 
@@ -199,108 +210,93 @@ pub(crate) struct Prepared<'a> {
 
 impl Prepared<'_> {
     pub(super) async fn send(mut self, write: &Write<'_>, attempt: &Attempt) -> Sent {
-        let mut may_have_written = false;
-        let Ok(Ok(request)) =
-            timeout_at(attempt.deadline, self.request(write, attempt, &mut may_have_written)).await
-        else {
-            return if may_have_written { Sent::NO_RESPONSE } else { Sent::NOTHING };
-        };
-        let tokens = [GRANT_HEADER, APPROVAL_HEADER].map(|name| request.headers().get(name).cloned());
+        let call = write.call;
+        let Ok(mut headers) = write_headers(call, attempt) else { return Sent::NOTHING };
+        let mut statement = None;
+        if call.upstream.guarded && attempt.is_approved {
+            match self.statement(write, attempt, headers.clone()).await {
+                Ok(token) => set(&mut headers, APPROVAL_HEADER, statement.insert(token)),
+                Err(sent) => return sent,
+            }
+        }
+        let Ok(mut request) = self.build(call, headers) else { return Sent::NOTHING };
+        *request.uri_mut() = request.uri().path_and_query().cloned().map(Into::into).unwrap_or_default();
         let response = match timeout_at(attempt.deadline, self.sender.try_send_request(request)).await {
-            Ok(Ok(response)) => response,
+            Ok(Ok(response)) => receive(write, response, attempt.deadline).await,
             Ok(Err(mut error)) => {
-                return if error.take_message().is_some() && !may_have_written {
-                    Sent::NOTHING
-                } else {
-                    Sent::NO_RESPONSE
-                };
+                return if error.take_message().is_some() { Sent::NOTHING } else { Sent::NO_RESPONSE };
             }
             Err(_) => return Sent::NO_RESPONSE,
         };
-        let mut response = buffer(write, response, attempt.deadline).await;
-        tokens.iter().flatten().for_each(|token| response.hide(token.as_bytes()));
         if response.status == StatusCode::UNAUTHORIZED {
             self.http.tokens.clear().await;
         }
-        let mut outcome = classify(&write.call.route.status, response.status.as_u16());
-        if write.call.upstream.guarded && outcome == AttemptOutcome::Failed {
-            match json_of(&response)["error"].as_str().and_then(|code| code.parse().ok()) {
-                Some(
-                    ErrorCode::OutcomeUnknown | ErrorCode::OperationInProgress | ErrorCode::AnswerTooLarge,
-                ) => outcome = AttemptOutcome::Unknown,
-                Some(ErrorCode::GrantExpired | ErrorCode::StaleFence) => outcome = AttemptOutcome::NoEffect,
-                _ => {}
-            }
-        }
-        if may_have_written && outcome != AttemptOutcome::Succeeded {
-            outcome = AttemptOutcome::Unknown;
-        }
-        Sent { outcome, response: Some(response) }
+        let outcome = classify(&call.route.status, call.upstream.guarded, &response);
+        sent(write, attempt, statement.as_deref(), outcome, response)
     }
 
-    async fn request(
+    fn build(&self, call: &Call<'_>, headers: HeaderMap) -> Result<Request<Full<Bytes>>, BoxError> {
+        build(call, call.method.clone(), &call.target, headers, self.body.clone(), &self.credential)
+    }
+
+    /// Obtains the approval statement, which must name the command as the guard derives it.
+    ///
+    /// An error is the result of the attempt. The write must not follow, because the preview may have executed it.
+    async fn statement(
         &self,
         write: &Write<'_>,
         attempt: &Attempt,
-        may_have_written: &mut bool,
-    ) -> Result<Request<Full<Bytes>>, BoxError> {
-        let (call, mut headers) = (write.call, write.call.headers.clone());
-        let build = |headers| {
-            build(call, call.method.clone(), &call.target, headers, self.body.clone(), &self.credential)
+        mut headers: HeaderMap,
+    ) -> Result<String, Sent> {
+        let call = write.call;
+        set(&mut headers, PREVIEW_HEADER, "true");
+        let request = self.build(call, headers).map_err(|_| Sent::NOTHING)?;
+        let response = match timeout_at(attempt.deadline, self.http.pool.request(request)).await {
+            Ok(Ok(response)) => receive(write, response, attempt.deadline).await,
+            Ok(Err(error)) if error.is_connect() => return Err(Sent::NOTHING),
+            Ok(Err(_)) | Err(_) => return Err(Sent::NO_RESPONSE),
         };
-        set(&mut headers, "ringfence-operation", &attempt.operation);
-        set(&mut headers, "ringfence-fence", &attempt.fence);
-        if let Some(keys) = &call.route.idempotency {
-            headers.insert(keys.header.parse::<HeaderName>()?, attempt.operation.to_string().parse()?);
-        }
-        if call.upstream.guarded {
-            set(&mut headers, GRANT_HEADER, attempt.grant.as_ref().ok_or("the lease has ended")?);
-        }
-        if call.upstream.guarded && attempt.is_approved {
-            // The statement must name the command as the guard derives it. Without previews, that is the body.
-            let mut preview = headers.clone();
-            set(&mut preview, PREVIEW_HEADER, "true");
-            let preview = build(preview)?;
-            // A service that ignores the header performs the write.
-            *may_have_written = true;
-            let preview = self
-                .http
-                .pool
-                .request(preview)
-                .await
-                .inspect_err(|error| *may_have_written = !error.is_connect())?;
-            let is_rejected = preview.status().is_client_error();
-            let preview = json_of(&buffer(write, preview, attempt.deadline).await);
-            *may_have_written = !is_rejected && preview.get("command").is_none();
-            let request = GatewayStatement {
-                operation: attempt.operation,
-                command: preview.get("command").unwrap_or(&call.body.fields).into(),
-            };
-            let statement =
-                write.cluster.call("statement", &request).await?.token.ok_or("the approval was withdrawn")?;
-            set(&mut headers, APPROVAL_HEADER, &statement);
-        }
-        let mut request = build(headers)?;
-        *request.uri_mut() = request.uri().path_and_query().cloned().map(Into::into).unwrap_or_default();
-        Ok(request)
+        let command = match classify_preview(&call.route.status, &response) {
+            Preview::Command(command) => command,
+            Preview::Rejected => call.body.fields.clone(),
+            Preview::Lost => return Err(sent(write, attempt, None, AttemptOutcome::Unknown, response)),
+            Preview::Executed(outcome) => {
+                tracing::warn!(
+                    upstream = call.name,
+                    route = call.route.path,
+                    "the route ignored `Ringfence-Preview`; add the guard to it, or remove `guarded`"
+                );
+                let forbids_resend = outcome == AttemptOutcome::Unknown;
+                return Err(sent(write, attempt, None, outcome, Buffered { forbids_resend, ..response }));
+            }
+        };
+        let request = GatewayStatement { operation: attempt.operation, command: (&command).into() };
+        let status = timeout_at(attempt.deadline, write.cluster.call("statement", &request)).await;
+        status.ok().and_then(Result::ok).and_then(|status| status.token).ok_or(Sent::NOTHING)
     }
 }
 
-fn classify(declared: &Statuses, status: u16) -> AttemptOutcome {
-    use AttemptOutcome::{Failed, NoEffect, Succeeded, Unknown};
-    let lists = [
-        (&declared.succeeded, Succeeded),
-        (&declared.failed, Failed),
-        (&declared.no_effect, NoEffect),
-        (&declared.unknown, Unknown),
-    ];
-    // A proxy in front of the upstream can send 408 or 499 after it has forwarded the request.
-    let default = match status {
-        202 | 408 | 499 => Unknown,
-        401 | 425 | 429 => NoEffect,
-        200..300 => Succeeded,
-        400..500 => Failed,
-        _ => Unknown,
-    };
-    lists.into_iter().find(|(codes, _)| codes.contains(&status)).map_or(default, |(_, outcome)| outcome)
+fn write_headers(call: &Call<'_>, attempt: &Attempt) -> Result<HeaderMap, BoxError> {
+    let mut headers = call.headers.clone();
+    set(&mut headers, "ringfence-operation", &attempt.operation);
+    set(&mut headers, "ringfence-fence", &attempt.fence);
+    if let Some(keys) = &call.route.idempotency {
+        headers.insert(keys.header.parse::<HeaderName>()?, attempt.operation.to_string().parse()?);
+    }
+    if call.upstream.guarded {
+        set(&mut headers, GRANT_HEADER, attempt.grant.as_ref().ok_or("the lease has ended")?);
+    }
+    Ok(headers)
+}
+
+/// Masks the upstream's secrets, and the tokens that only this request carried.
+fn sent(
+    write: &Write<'_>,
+    attempt: &Attempt,
+    statement: Option<&str>,
+    outcome: AttemptOutcome,
+    response: Buffered,
+) -> Sent {
+    let tokens: Vec<_> = attempt.grant.as_deref().into_iter().chain(statement).collect();
+    Sent { outcome, response: Some(masked(write.call, &write.secrets.mask_with(&tokens), response)) }
 }

@@ -1,6 +1,7 @@
 //! Connections to upstreams. Connecting is separate from sending, because a failure before `start` costs nothing.
 pub(crate) mod auth;
 pub(crate) mod http;
+mod outcome;
 pub(crate) mod ssh;
 
 use crate::{
@@ -69,14 +70,11 @@ impl Backend {
             )
             .await
             .map(Connection::Http),
-            Self::Ssh(ssh) => reach(
-                call.name,
-                secrets,
-                CONNECT_TIMEOUT,
-                Box::pin(ssh.connect(write, ssh::command_line(call)?)),
-            )
-            .await
-            .map(Connection::Ssh),
+            Self::Ssh(ssh) => {
+                reach(call.name, secrets, CONNECT_TIMEOUT, Box::pin(ssh.connect(write, call.command_line()?)))
+                    .await
+                    .map(Connection::Ssh)
+            }
         }
     }
 }

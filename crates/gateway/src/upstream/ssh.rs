@@ -2,13 +2,12 @@
 use super::{Attempt, Sent, auth::read_secret};
 use crate::{
     config::Upstream,
-    request::{Call, template::expand},
-    response::{Buffered, set},
+    response::{Buffered, MASKED_HEADER, set},
     write::Write,
 };
 use axum::BoxError;
 use http::{HeaderMap, StatusCode, Uri};
-use ringfence_protocol::{Problem, gateway::AttemptOutcome};
+use ringfence_protocol::gateway::AttemptOutcome;
 use russh::{
     Channel, ChannelMsg, Sig,
     client::{self, Handle, Msg},
@@ -27,7 +26,6 @@ const EXIT_GRACE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Ssh {
     address: String,
-    user: String,
     host_key: PublicKey,
     key_file: PathBuf,
 }
@@ -47,18 +45,6 @@ impl client::Handler for PinnedKey {
     }
 }
 
-/// Returns the command with every word quoted.
-pub(crate) fn command_line(call: &Call<'_>) -> Result<String, Problem> {
-    let words: Vec<String> = match call.route.exec.as_ref().and_then(|exec| exec.argv.as_ref()) {
-        Some(argv) => {
-            argv.iter().map(|word| expand(word, |name| call.value(name))).collect::<Result<_, _>>()?
-        }
-        None => vec!["sh".into(), "-c".into(), call.value("command")?],
-    };
-    shlex::try_join(words.iter().map(String::as_str))
-        .map_err(|error| Problem::invalid_field("command", error.to_string()))
-}
-
 fn private_key(text: &str) -> Result<PrivateKey, &'static str> {
     decode_secret_key(text, None)
         .ok()
@@ -69,8 +55,7 @@ fn private_key(text: &str) -> Result<PrivateKey, &'static str> {
 impl Ssh {
     pub(super) fn new(upstream: &Upstream, key_file: &Path) -> Result<Self, String> {
         let url: Uri = upstream.url.parse().map_err(|_| "`url` is not a valid URL")?;
-        let (user, _) = url
-            .authority()
+        url.authority()
             .and_then(|authority| authority.as_str().split_once('@'))
             .filter(|(user, _)| !user.contains(':'))
             .ok_or("write `url` as ssh://user@host[:port]")?;
@@ -86,7 +71,6 @@ impl Ssh {
         private_key(&read_secret(key_file)?)?;
         Ok(Self {
             address: format!("{}:{}", url.host().unwrap_or_default(), url.port_u16().unwrap_or(22)),
-            user: user.to_owned(),
             host_key,
             key_file: key_file.to_owned(),
         })
@@ -106,7 +90,7 @@ impl Ssh {
         config.preferred.key.to_mut().sort_by_key(|algorithm| *algorithm != self.host_key.algorithm());
         let mut handle =
             client::connect(Arc::new(config), self.address.clone(), PinnedKey(self.host_key.clone())).await?;
-        let user = write.call.route.exec.as_ref().and_then(|exec| exec.user.as_ref()).unwrap_or(&self.user);
+        let (user, _) = write.call.upstream.ssh_destination(write.call.route).ok_or("the URL has no user")?;
         if !handle.authenticate_publickey(user.clone(), key).await?.success() {
             return Err(format!("the host rejected the key for user `{user}`").into());
         }
@@ -166,23 +150,19 @@ impl Session {
         }
         // While the output is still open, a child of the command may still be writing.
         let Some(exit) = exit.filter(|_| is_complete) else { return Sent::NO_RESPONSE };
-        let [stdout, stderr] =
-            output.map(|bytes| String::from_utf8_lossy(&write.secrets.mask().apply(&bytes)).into_owned());
+        let (mask, mut headers) = (write.secrets.mask(), HeaderMap::new());
+        let [stdout, stderr] = output.map(|bytes| {
+            let masked = mask.apply(&bytes).inspect(|_| set(&mut headers, MASKED_HEADER, &true));
+            String::from_utf8_lossy(&masked.unwrap_or(bytes)).into_owned()
+        });
         let body = serde_json::json!({"exit_status": exit, "stdout": stdout, "stderr": stderr});
         let (outcome, status) = if exit == 0 {
             (AttemptOutcome::Succeeded, StatusCode::OK)
         } else {
             (AttemptOutcome::Failed, StatusCode::UNPROCESSABLE_ENTITY)
         };
-        let mut headers = HeaderMap::new();
         set(&mut headers, "content-type", "application/json");
-        Sent {
-            outcome,
-            response: Some(Buffered {
-                status,
-                headers,
-                body: (bytes <= write.limits.response_bytes).then(|| body.to_string().into()),
-            }),
-        }
+        let body = (bytes <= write.limits.response_bytes).then(|| body.to_string().into());
+        Sent { outcome, response: Some(Buffered::new(status, headers, body)) }
     }
 }

@@ -63,17 +63,43 @@ impl Gateway {
             .collect()
             .await
             .map_err(|_| "the body exceeds 1 MiB or is incomplete; request a smaller page");
-        let decode = |bytes: &[u8]| {
-            serde_json::from_slice(bytes)
-                .or_else(|_| str::from_utf8(bytes).map(Value::from))
-                .unwrap_or_else(|_| json!({"base64": BASE64_STANDARD.encode(bytes)}))
-        };
         Some(Reply {
             status: head.status,
             headers: head.headers,
             body: body.map(|body| decode(&body.to_bytes())),
         })
     }
+}
+
+/// Whether a host would change a number in this JSON text by parsing it as a double.
+fn has_long_number(text: &str) -> bool {
+    /// A double holds every decimal with this many significant digits.
+    const EXACT_DIGITS: usize = 15;
+    let without_escapes = text.replace("\\\\", "").replace("\\\"", "");
+    let outside_strings = without_escapes.split('"').step_by(2);
+    outside_strings.flat_map(|part| part.split(|letter: char| !letter.is_ascii_digit() && letter != '.')).any(
+        |number| {
+            number.parse::<u64>().map_or_else(
+                |_| {
+                    number.replace('.', "").trim_start_matches('0').len() > EXACT_DIGITS
+                        && !is_shortest_double(number)
+                },
+                |integer| integer >= 1 << f64::MANTISSA_DIGITS,
+            )
+        },
+    )
+}
+
+/// Whether a fraction is written as a double would be printed, such as `0.30000000000000004`.
+fn is_shortest_double(number: &str) -> bool {
+    number.contains('.') && number.parse::<f64>().is_ok_and(|double| double.to_string() == number)
+}
+
+/// Returns JSON as a value if that changes nothing, and anything else as text or base64.
+fn decode(bytes: &[u8]) -> Value {
+    let Ok(text) = str::from_utf8(bytes) else { return json!({"base64": BASE64_STANDARD.encode(bytes)}) };
+    let value = ringfence_protocol::json::value_from_slice(bytes).ok();
+    value.filter(|_| !has_long_number(text)).unwrap_or_else(|| text.into())
 }
 
 pub(super) const UNKNOWN: (&str, &str) = (
@@ -96,6 +122,11 @@ impl Reply {
 
     fn outcome(&self, is_write: bool) -> (&'static str, &'static str) {
         match (self.header("ringfence-state"), self.header("ringfence-error")) {
+            (Some("succeeded"), _) if self.header("ringfence-request-differs").is_some() => (
+                "replayed",
+                "Your request was not sent. An earlier write has the same business key, but its content differs from \
+                 yours; this is its result. Read the resource to see what was written.",
+            ),
             (Some("succeeded"), _) if self.header("idempotency-replayed") == Some("true") => {
                 ("replayed", "This was done earlier. Use the result, and do not repeat it.")
             }
@@ -117,6 +148,13 @@ impl Reply {
             (_, Some(_)) => DENIED,
             // Not from the gateway, but from a proxy in front of it.
             (None, None) if is_write => UNKNOWN,
+            (None, None) if self.body.is_err() => {
+                ("failed", "The read did not return its data; see `reason`.")
+            }
+            (None, None) if !self.status.is_success() && !matches!(self.status.as_u16(), 304 | 404) => (
+                "failed",
+                "The upstream did not return the data; see `status` and `body`. A read is safe to retry.",
+            ),
             (None, None) => ("read", "To edit what you read, pass its `etag` as `if_match`."),
         }
     }
@@ -124,19 +162,52 @@ impl Reply {
     pub(super) fn describe(&self, is_write: bool) -> Value {
         let (outcome, next) = self.outcome(is_write);
         let mut result = json!({"outcome": outcome, "next": next, "status": self.status.as_u16()});
-        for name in ["etag", "link", "location", "ringfence-operation", "ringfence-error"] {
+        let member = |header: &str| header.trim_start_matches("ringfence-").replace('-', "_");
+        for name in [
+            "etag",
+            "link",
+            "location",
+            "ringfence-operation",
+            "ringfence-error",
+            "ringfence-dropped-headers",
+        ] {
             if let Some(value) = self.header(name) {
-                result[name.trim_start_matches("ringfence-")] = value.into();
+                result[member(name)] = value.into();
+            }
+        }
+        for flag in ["ringfence-masked", "ringfence-request-differs"] {
+            if self.header(flag).is_some() {
+                result[member(flag)] = true.into();
             }
         }
         match &self.body {
             Ok(problem) if self.header("ringfence-error").is_some() => {
                 result["reason"] = problem["detail"].clone();
                 result["operation"] = problem["operation"].clone();
+                if let Some(upstream) = problem.get("upstream") {
+                    result["upstream"] = upstream.clone();
+                }
             }
             Ok(body) => result["body"] = body.clone(),
             Err(reason) => result["reason"] = (*reason).into(),
         }
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_with_a_number_that_would_be_rounded_stays_text() {
+        for text in
+            [r#"{"id":9007199254740993}"#, "[123456789012345678901]", r#"["\\",0.10000000000000000001]"#]
+        {
+            assert_eq!(decode(text.as_bytes()), text);
+        }
+        for text in [r#"{"id":"\"123456789012345678901"}"#, "[9007199254740991,10.5,0.30000000000000004]"] {
+            assert!(!decode(text.as_bytes()).is_string(), "{text}");
+        }
     }
 }

@@ -157,6 +157,14 @@ impl Tools {
 
     async fn exchange(&self, args: HttpArgs, context: &RequestContext<RoleServer>) -> Result<Value, Value> {
         let gateway = self.gateway.as_ref().ok_or_else(|| outcome(DENIED, "no gateway is configured"))?;
+        // The host or the parser may have rounded it already.
+        if let Some(number) = args.body.as_ref().and_then(ringfence_protocol::fingerprint::inexact_number) {
+            let advice = "write the number, or the whole JSON body, as a string";
+            return Err(outcome(
+                DENIED,
+                &format!("`{number}` is too large to be passed on exactly; {advice}"),
+            ));
+        }
         let mut request = args.request(gateway).map_err(|error| outcome(DENIED, &error))?;
         let is_write = !request.method().is_safe();
         if let Some(slot) = args.slot {

@@ -1,9 +1,24 @@
-//! Lock delay and reacquisition by the previous holder.
+//! Lock delay and reacquisition by the previous holder, which bypasses waiters only below feature level 9.
 use super::*;
 use ringfence_core::limits;
 
 const fn delayed(ttl_ms: u64, lock_delay_ms: u64) -> Terms {
     Terms { lock_delay_ms, ..Terms::ttl(ttl_ms) }
+}
+
+#[test]
+fn a_holder_that_keeps_expiring_does_not_starve_a_waiter() {
+    let mut stage = stage(2);
+    stage.world.apply(Request::RaiseLevel(ringfence_core::level::FIDELITY)).reply.unwrap();
+    stage.holds(0, &["svc/orders"], delayed(1000, 3000));
+    stage.pass(1000, &[]);
+    // With no waiter, its own lock delay does not hold it back.
+    stage.holds(0, &["svc/orders"], delayed(1000, 3000));
+    let waiter = stage.waits(1, &["svc/orders"], 60_000);
+    stage.pass(1000, &[waiter]);
+    assert!(matches!(stage.refused(0, &["svc/orders"], delayed(1000, 3000)), Refusal::Conflict { .. }));
+    let former = stage.waits(0, &["svc/orders"], 60_000);
+    assert_eq!(grants_at(&stage.pass(3000, &[waiter, former])), [(5000, waiter)]);
 }
 
 #[test]

@@ -1,6 +1,10 @@
 //! Messages between the gateway and the cluster.
 //!
 //! The Rust types are internal. The requests are stored in the Raft log, so their layout is fixed.
+mod view;
+
+pub use view::RequestView;
+
 use crate::{
     Action, Fence, OperationId, Reason, ResourceId, Scope,
     body::{Json, Operation, OperationResult},
@@ -11,6 +15,13 @@ use serde::{Deserialize, Serialize};
 
 /// The reserved member that describes the request in the command of a gateway operation.
 pub const MARKER: &str = "$gateway";
+/// The member beside [`MARKER`] with the `digest` of the rest of the request, and its `view`. Not part of the fingerprint.
+pub const DETAILS: &str = "$request";
+/// The member of a stored response that the cluster replaces with the new version, if the gateway sends it as `null`.
+pub const STORED_VERSION: &str = "version";
+/// The member of an operation's result that wraps a response which did not settle it. The wrapper keeps gateways from
+/// replaying that response after `resolve`.
+pub const UNCONFIRMED: &str = "unconfirmed";
 /// The resource below which policy controls the admission of runs.
 pub const ADMISSION_PREFIX: &str = "ringfence/runs/";
 
@@ -18,6 +29,12 @@ pub const ADMISSION_PREFIX: &str = "ringfence/runs/";
 #[must_use]
 pub fn is_gateway_command(command: Option<&Json>) -> bool {
     command.is_some_and(|command| command.as_str().starts_with("{\"$gateway\":"))
+}
+
+/// Returns the digest in the command of a gateway operation. Claims of 0.1.1 have none.
+#[must_use]
+pub fn request_digest(command: &Json) -> Option<String> {
+    command.value()[DETAILS]["digest"].as_str().map(String::from)
 }
 
 /// A request on behalf of a run.

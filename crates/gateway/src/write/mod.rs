@@ -1,20 +1,25 @@
 //! Writes: claim, connect, start, send once, report.
+mod responses;
+
 use crate::{
     cluster::{Cluster, rejection},
     config::{Limits, VersionSource},
     mask::Secrets,
-    request::Call,
-    response::{self, Buffered, set},
+    request::{
+        Call,
+        claim::{is_reconfigured, is_same_request},
+    },
+    response::{self, Buffered, set, set_etag},
     upstream::{Attempt, Backend, Sent},
 };
-use axum::{
-    Json,
-    response::{IntoResponse, Response},
-};
+use axum::response::Response;
+use responses::{about, labelled, replay, unknown, without_body};
+use ringfence_client::OperationFilter;
 use ringfence_protocol::{
     ErrorCode, OperationState, Problem, REPLAYED_HEADER,
     body::{ClaimOutcome, Operation},
     gateway::{AttemptOutcome, GatewayClaim, GatewayReport, GatewayStart, GatewayStatus, MARKER},
+    idempotency::IdempotencyKey,
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -34,68 +39,10 @@ pub(crate) struct Write<'a> {
     pub(crate) call: &'a Call<'a>,
 }
 
-fn about(operation: &Operation, code: ErrorCode, detail: &str) -> Problem {
-    let mut problem =
-        Problem::new(code, format!("{} {detail}", operation.id)).with_resource(operation.resource.as_str());
-    (problem.operation, problem.state) = (Some(operation.id), Some(operation.state));
-    problem
-}
-
-fn unknown(operation: &Operation) -> Problem {
-    let mut problem = about(
-        operation,
-        ErrorCode::OutcomeUnknown,
-        "may have taken effect; retry with the same key, or check the upstream and run `ringfence op resolve`",
-    );
-    problem.state = Some(OperationState::Unknown);
-    problem
-}
-
-fn labelled(
-    mut response: Response,
-    operation: &Operation,
-    state: OperationState,
-    replayed: bool,
-) -> Response {
-    set(response.headers_mut(), "ringfence-operation", &operation.id);
-    set(response.headers_mut(), "ringfence-state", &state);
-    set(response.headers_mut(), REPLAYED_HEADER, &replayed);
-    response
-}
-
-fn without_body(operation: &Operation) -> Response {
-    response::problem(&about(
-        operation,
-        ErrorCode::AnswerTooLarge,
-        &format!(
-            "is {}, but its response was too large or incomplete; read the resource instead",
-            operation.state
-        ),
-    ))
-}
-
-fn replay(operation: &Operation) -> Response {
-    let stored = operation.result.as_ref().and_then(Buffered::from_result).and_then(Buffered::into_response);
-    let response = stored.unwrap_or_else(|| {
-        match (operation.resolved_by.is_some() || operation.result.is_none(), operation.state) {
-            (true, OperationState::Succeeded) => {
-                Json(serde_json::json!({"operation": operation.id, "state": operation.state})).into_response()
-            }
-            (true, _) => response::problem(&about(
-                operation,
-                ErrorCode::InvalidTransition,
-                "was resolved as failed; use a new key to try again",
-            )),
-            (false, _) => without_body(operation),
-        }
-    });
-    labelled(response, operation, operation.state, true)
-}
-
 impl Write<'_> {
     /// Runs a write to its end. Not cancel safe: the caller must keep polling even if the agent disconnects.
-    pub(crate) async fn run(&self, key: &str) -> Result<Response, Problem> {
-        let claim = self.call.claim(key)?;
+    pub(crate) async fn run(&self, key: &IdempotencyKey) -> Result<Response, Problem> {
+        let claim = self.claim(key).await?;
         let (deadline, mut pause) =
             (Instant::now() + Duration::from_millis(self.limits.wait_ms), FIRST_PAUSE);
         loop {
@@ -126,29 +73,58 @@ impl Write<'_> {
         }
     }
 
+    /// Builds the claim. If 0.1.1 recorded the same write under a rounded number, the claim must use that number too.
+    async fn claim(&self, key: &IdempotencyKey) -> Result<GatewayClaim, Problem> {
+        let exact = self.call.claim(key.as_str())?;
+        let Some(rounded) = self.call.rounded_claim(&exact) else { return Ok(exact) };
+        let filter =
+            OperationFilter { resource: Some(rounded.resource.clone()), ..OperationFilter::default() };
+        let by_key =
+            self.cluster.operations(&OperationFilter { key: Some(key.clone()), ..filter.clone() }).await?;
+        let mut is_recorded = by_key.iter().any(|operation| operation.business_key == rounded.business_key);
+        if !is_recorded && rounded.business_key.is_some() {
+            let filter = OperationFilter { business_key: rounded.business_key.clone(), ..filter };
+            is_recorded = self.cluster.operations(&filter).await?.iter().any(|operation| {
+                operation.action == rounded.action
+                    && !matches!(operation.state, OperationState::Failed | OperationState::Canceled)
+                    // Rounding can give different numbers the same business key.
+                    && (self.call.body.is_exact || is_same_request(operation, &rounded))
+            });
+        }
+        Ok(if is_recorded { rounded } else { exact })
+    }
+
+    fn has_gateway_version(&self) -> bool {
+        self.call.route.version_source() == VersionSource::Gateway
+    }
+
     async fn advance(&self, claim: &GatewayClaim) -> Result<Response, Problem> {
         let mut status = self.cluster.call("claim", claim).await.map_err(|error| rejection(&error))?;
         let operation = status
             .operation
             .take()
             .ok_or_else(|| Problem::new(ErrorCode::Internal, "the cluster returned no operation"))?;
-        // Found by its business key, it may be another request, and this body must not be sent under its approval.
-        let is_other = operation.outcome == Some(ClaimOutcome::Reused)
-            && operation
-                .command
-                .as_ref()
-                .is_none_or(|command| command.value()[MARKER] != claim.command.value()[MARKER]);
+        let is_same = is_same_request(&operation, claim);
+        if !is_same && operation.outcome != Some(ClaimOutcome::Reused) {
+            let detail = "has this key, but its headers, URL or body differ; send that request unchanged, or use a new key";
+            return Err(about(&operation, ErrorCode::FingerprintConflict, detail));
+        }
+        // Found by its business key, it may be another request or another principal's, whose command is redacted.
+        // This request must not be sent under its approval.
+        let is_other =
+            !is_same || operation.command.as_ref().is_none_or(|command| command.value()[MARKER].is_null());
         match operation.state {
+            OperationState::Succeeded | OperationState::Failed if !is_same => {
+                Ok(responses::replay_of_other_request(&operation, self.has_gateway_version()))
+            }
             OperationState::Succeeded | OperationState::Failed => Ok(replay(&operation)),
-            OperationState::Canceled => {
-                let why = operation.detail.as_ref().map_or("", |detail| detail.as_str());
-                // Stored details never change their wording, because old logs must replay identically.
-                let (code, why) = match why.strip_prefix("its approval ") {
-                    Some("ran out") => (ErrorCode::ApprovalExpired, "its approval expired or was voided"),
-                    Some(_) => (ErrorCode::ApprovalDenied, why),
-                    None => (ErrorCode::Canceled, why),
-                };
-                Err(about(&operation, code, &format!("was not sent ({why}); a new request needs a new key")))
+            OperationState::Canceled => Err(responses::canceled(&operation)),
+            OperationState::Queued | OperationState::AwaitingApproval
+                if !is_other && is_reconfigured(&operation, claim) =>
+            {
+                let detail =
+                    "was claimed for another account or command line than is configured now; use a new key";
+                Err(about(&operation, ErrorCode::FingerprintConflict, detail))
             }
             OperationState::AwaitingApproval => Err(about(
                 &operation,
@@ -202,12 +178,25 @@ impl Write<'_> {
         let has_succeeded = |status: &GatewayStatus| {
             status.operation.as_ref().is_some_and(|operation| operation.state == OperationState::Succeeded)
         };
-        let mut lacks_lease = false;
-        for round in 1..MAX_SENDS {
-            if !status.may_resend {
+        let mut informative = operation.result.as_ref().and_then(Buffered::unconfirmed);
+        let (mut lacks_lease, mut wait_left) = (false, Duration::from_millis(self.limits.wait_ms));
+        for round in 1..=MAX_SENDS {
+            // An accepted request says more about the write than a later error.
+            if informative.as_ref().is_none_or(|earlier| earlier.status.as_u16() >= 400)
+                || last.as_ref().is_some_and(|last| last.status.as_u16() < 400)
+            {
+                informative = last.clone().or(informative);
+            }
+            let requested = last.as_ref().and_then(Buffered::retry_after).unwrap_or_default();
+            if round == MAX_SENDS
+                || !status.may_resend
+                || requested > wait_left
+                || informative.as_ref().is_some_and(|response| response.forbids_resend)
+            {
                 break;
             }
-            sleep(FIRST_PAUSE * 5 * round).await;
+            wait_left -= requested;
+            sleep(requested.max(FIRST_PAUSE * 5 * round)).await;
             let Ok((sent, after)) = self
                 .attempt(operation, status.starts)
                 .await
@@ -237,8 +226,12 @@ impl Write<'_> {
         }
         // A client would take a 2xx or 3xx for success, and a 4xx for a definite failure.
         let upstream_error =
-            last.filter(|response| response.status.is_server_error()).and_then(Buffered::into_response);
-        let mut response = upstream_error.unwrap_or_else(|| response::problem(&unknown(operation)));
+            last.clone().filter(|last| last.status.is_server_error()).and_then(Buffered::into_response);
+        let mut response =
+            upstream_error.unwrap_or_else(|| responses::unsettled(operation, informative.as_ref()));
+        if let Some(wait) = last.as_ref().and_then(|last| last.headers.get("retry-after")) {
+            response.headers_mut().insert("retry-after", wait.clone());
+        }
         // As with `out_of_scope`, this header asks the agent for a lease.
         if lacks_lease {
             set(response.headers_mut(), "ringfence-action", &operation.action);
@@ -254,11 +247,13 @@ impl Write<'_> {
                 response::problem(&response::unavailable("the request was not sent; retry with the same key"))
             }
         };
-        if let Some(version) = status.version.filter(|_| {
-            operation.state == OperationState::Succeeded
-                && self.call.route.version_source() == VersionSource::Gateway
-        }) {
-            set(response.headers_mut(), "etag", &format!("\"{version}\""));
+        // The status has no version if the report was retried.
+        let stored = || operation.result.as_ref().and_then(Buffered::from_result)?.headers.remove("etag");
+        if operation.state == OperationState::Succeeded && self.has_gateway_version() {
+            match &status.version {
+                Some(version) => set_etag(response.headers_mut(), version),
+                None => response.headers_mut().extend(stored().map(|tag| (http::header::ETAG, tag))),
+            }
         }
         labelled(response, operation, operation.state, false)
     }
@@ -274,7 +269,7 @@ impl Write<'_> {
             timeout_ms: timeout_ms + REPORT_MARGIN_MS,
             resend_within_ms: call.resend_within_ms(),
             expected_version: call.version.clone(),
-            checks_version: call.route.version_source() == VersionSource::Gateway,
+            checks_version: self.has_gateway_version(),
             needs_exclusive: call.needs_exclusive,
             needs_grant: call.upstream.guarded,
         };
@@ -325,12 +320,17 @@ impl Write<'_> {
             AttemptOutcome::Unknown => "unknown",
         };
         metrics::counter!("ringfence_gateway_attempts_total", "upstream" => self.call.name.to_owned(), "outcome" => outcome).increment(1);
+        let needs_version = sent.outcome == AttemptOutcome::Succeeded && self.has_gateway_version();
         let report = GatewayReport {
             operation: operation.id,
             resource: operation.resource.clone(),
             attempt,
             outcome: sent.outcome,
-            result: sent.response.as_ref().map(Buffered::to_result).unwrap_or_default(),
+            result: sent
+                .response
+                .as_ref()
+                .map(|response| response.to_result(needs_version))
+                .unwrap_or_default(),
         };
         self.cluster.report(report).await.inspect_err(|error| tracing::warn!(operation = %operation.id, outcome, %error, "failed to report an outcome")).unwrap_or_default()
     }

@@ -1,0 +1,53 @@
+//! Settings that are valid, but probably not what the operator wants.
+use super::{Auth, Config};
+use crate::{mask::MIN_SECRET_BYTES, upstream::auth::read_secret};
+use std::collections::BTreeSet;
+
+const MIN_RANDOM_BYTES: usize = 12;
+/// A word or a number needs more characters than mixed text.
+const MIN_UNIFORM_BYTES: usize = 20;
+const MIN_DISTINCT_BYTES: usize = 6;
+
+fn is_guessable(secret: &str, auth: &Auth) -> bool {
+    let stem = secret.trim_end_matches(|letter: char| !letter.is_ascii_alphabetic());
+    let is_word = stem.bytes().skip(1).all(|byte| byte.is_ascii_lowercase() || b"-_ ".contains(&byte));
+    secret.len() < MIN_RANDOM_BYTES
+        || (is_word && secret.len() < MIN_UNIFORM_BYTES)
+        || BTreeSet::from_iter(secret.bytes()).len() < MIN_DISTINCT_BYTES
+        || matches!(auth, Auth::Basic { username: name, .. } | Auth::Oauth2 { client_id: name, .. } if name == secret)
+}
+
+impl Config {
+    /// Returns one sentence for each doubtful setting. None of them quotes a secret.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (name, upstream) in &self.upstreams {
+            let files = upstream
+                .auth
+                .iter()
+                .flat_map(|auth| auth.secret_files().into_iter().map(move |file| (auth, file)));
+            for (auth, file) in files {
+                let problem = match read_secret(&file) {
+                    Ok(secret) if secret.len() < MIN_SECRET_BYTES => {
+                        "guessable, and too short to be masked in responses"
+                    }
+                    Ok(secret) if is_guessable(&secret, auth) => {
+                        "guessable: ordinary data that contains it is masked, which also reveals it"
+                    }
+                    Ok(_) | Err(_) => continue,
+                };
+                warnings.push(format!(
+                    "upstreams.{name}: the secret in {} is {problem}; replace it with a long random one",
+                    file.display()
+                ));
+            }
+            if upstream.routes.iter().any(|route| route.headers.iter().any(|header| header == "*")) {
+                warnings.push(format!(
+                    "upstreams.{name}: `*` alone in `headers` forwards nothing; list names, or prefixes such as `x-amz-*`"
+                ));
+            }
+        }
+        warnings
+    }
+}

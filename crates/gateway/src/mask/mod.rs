@@ -1,0 +1,159 @@
+//! Masking of secrets that an upstream echoes.
+//!
+//! A match is overwritten with as many bytes, so lengths stay valid. The replacement starts with [`MARKER`], by which
+//! a write that would store it is recognized. This covers accidental echoes, not an upstream that transforms a secret
+//! on request.
+mod pattern;
+mod spelling;
+#[cfg(test)]
+mod tests;
+
+use pattern::{Pattern, WRAPPED_LINE_BYTES};
+use spelling::Input;
+use std::{
+    collections::VecDeque,
+    sync::{Arc, LazyLock, Mutex, PoisonError},
+};
+
+/// The start of every mask. It needs no escaping in JSON, XML, URLs or headers.
+pub(crate) const MARKER: &str = "*rfmk*";
+/// Shorter secrets would match ordinary content, and leave no room for the marker.
+pub(crate) const MIN_SECRET_BYTES: usize = MARKER.len();
+/// Secrets of one upstream that stay masked, including rotated ones.
+const MAX_SECRETS: usize = 64;
+
+/// The most recently used secrets of one upstream.
+#[derive(Default)]
+pub(crate) struct Secrets(Mutex<(VecDeque<String>, Option<Arc<Mask>>)>);
+
+impl Secrets {
+    pub(crate) fn add(&self, secret: &str) {
+        let (known, mask) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match known.iter().position(|known| known == secret) {
+            Some(index) => drop(known.remove(index)),
+            None => *mask = None,
+        }
+        known.push_front(secret.to_owned());
+        known.truncate(MAX_SECRETS);
+    }
+
+    pub(crate) fn mask(&self) -> Arc<Mask> {
+        self.mask_with(&[])
+    }
+
+    /// Returns a mask that also covers the tokens of a single request.
+    pub(crate) fn mask_with(&self, tokens: &[&str]) -> Arc<Mask> {
+        let (known, mask) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let build = || Arc::new(Mask::new(known.iter().map(String::as_str).chain(tokens.iter().copied())));
+        if tokens.is_empty() { Arc::clone(mask.get_or_insert_with(build)) } else { build() }
+    }
+}
+
+/// Whether the bytes contain a mask, in any spelling.
+pub(crate) fn contains_mask(bytes: &[u8]) -> bool {
+    static MASKS: LazyLock<Mask> = LazyLock::new(|| Mask::new([MARKER]));
+    MASKS.finds(bytes)
+}
+
+/// The patterns of a set of secrets.
+pub(crate) struct Mask {
+    patterns: Vec<Pattern>,
+    /// For each byte, the bytes that can follow it at the start of a match. This rules out most positions.
+    successors: Vec<Option<Box<[bool; 256]>>>,
+}
+
+impl Mask {
+    pub(crate) fn new<'a>(secrets: impl IntoIterator<Item = &'a str>) -> Self {
+        let secrets = secrets.into_iter().filter(|secret| secret.len() >= MIN_SECRET_BYTES);
+        let patterns: Vec<_> = secrets.flat_map(Pattern::all).collect();
+        let mut successors = vec![None; 256];
+        for pattern in &patterns {
+            for first in pattern.literals(0) {
+                let row = successors[usize::from(first)].get_or_insert_with(|| Box::new([false; 256]));
+                for second in pattern.literals(1).into_iter().chain(spelling::INTRODUCERS).chain(*b"\r\n") {
+                    row[usize::from(second)] = true;
+                }
+            }
+            for introducer in spelling::INTRODUCERS {
+                successors[usize::from(introducer)] = Some(Box::new([true; 256]));
+            }
+        }
+        Self { patterns, successors }
+    }
+
+    /// Returns the end and the pattern of the longest match that starts at `start`.
+    fn match_at(&self, input: &Input<'_>, start: usize) -> Option<(usize, &Pattern)> {
+        let successors = self.successors[usize::from(input.bytes[start])].as_ref()?;
+        if input.bytes.get(start + 1).is_some_and(|next| !successors[usize::from(*next)]) {
+            return None;
+        }
+        let first = input.readings(start);
+        let candidates = self.patterns.iter().filter(|pattern| pattern.may_start_with(&first));
+        candidates
+            .filter_map(|pattern| Some((pattern.match_at(input, start)?, pattern)))
+            .max_by_key(|(end, _)| *end)
+    }
+
+    pub(crate) fn finds(&self, bytes: &[u8]) -> bool {
+        let input = Input::new(bytes);
+        (0..bytes.len()).any(|start| self.match_at(&input, start).is_some())
+    }
+
+    /// Returns the masked bytes, or `None` if they contain no secret.
+    pub(crate) fn apply(self: &Arc<Self>, bytes: &[u8]) -> Option<Vec<u8>> {
+        self.finds(bytes).then(|| StreamMask::new(Arc::clone(self)).scan(bytes, true))
+    }
+
+    pub(crate) fn text(self: &Arc<Self>, text: &str) -> String {
+        String::from_utf8_lossy(self.apply(text.as_bytes()).as_deref().unwrap_or(text.as_bytes()))
+            .into_owned()
+    }
+}
+
+/// Masks a stream. Holds back only bytes that could begin a secret, so that event streams are not delayed.
+pub(crate) struct StreamMask {
+    mask: Arc<Mask>,
+    /// The end of the input that was returned, which a match may look back at, and then the bytes held back.
+    input: Vec<u8>,
+    returned: usize,
+    /// The rest of a mask whose beginning was returned.
+    replacement: VecDeque<u8>,
+    has_masked: bool,
+}
+
+impl StreamMask {
+    pub(crate) const fn new(mask: Arc<Mask>) -> Self {
+        Self { mask, input: Vec::new(), returned: 0, replacement: VecDeque::new(), has_masked: false }
+    }
+
+    pub(crate) const fn has_masked(&self) -> bool {
+        self.has_masked
+    }
+
+    /// Takes a chunk and returns the bytes that are now decided.
+    pub(crate) fn scan(&mut self, chunk: &[u8], is_last: bool) -> Vec<u8> {
+        self.input.extend_from_slice(chunk);
+        let input = Input::new(&self.input);
+        let mut output = Vec::with_capacity(self.input.len() - self.returned);
+        for (start, byte) in self.input.iter().enumerate().skip(self.returned) {
+            let found = self.mask.match_at(&input, start);
+            if input.was_exhausted() && !is_last {
+                break;
+            }
+            match found {
+                Some((end, pattern)) if self.replacement.is_empty() => {
+                    self.replacement = pattern.replacement(end - start).into();
+                    self.has_masked = true;
+                }
+                // An overlapping match must not overwrite the marker.
+                Some((end, _)) => self.replacement.resize(self.replacement.len().max(end - start), b'*'),
+                None => {}
+            }
+            output.push(self.replacement.pop_front().unwrap_or(*byte));
+        }
+        let returned = self.returned + output.len();
+        self.returned = returned.min(WRAPPED_LINE_BYTES);
+        self.input.drain(..returned - self.returned);
+        output
+    }
+}

@@ -1,0 +1,131 @@
+//! The fate of each request header: forwarded, consumed by the gateway, rejected, or dropped and reported.
+use super::body::hex;
+use crate::config::{Auth, Route, Upstream, VersionSource};
+use http::HeaderMap;
+use ringfence_protocol::Problem;
+use sha2::{Digest, Sha256};
+
+/// Headers that `headers` cannot list. They carry credentials or framing, override the method, or would let a secret
+/// pass the mask in pieces.
+pub(crate) const RESERVED: &str = "accept-encoding authorization connection content-encoding content-length cookie expect \
+    host idempotency-key if-match proxy-authorization range ringfence-* te transfer-encoding upgrade x-amz-security-token \
+    x-api-key x-http-method-override";
+/// Headers that the gateway acts on or replaces.
+const CONSUMED: &str = "accept-encoding authorization connection content-length expect host idempotency-key if-match \
+    keep-alive proxy-connection ringfence-read-anyway te traceparent tracestate transfer-encoding user-agent \
+    x-amz-content-sha256 x-amz-date x-amz-security-token x-api-key";
+/// Headers that change what a request does, whose it is, or whether it is valid.
+const SIGNIFICANT: &str = "*api-version *dry-run *dryrun *on-behalf-of accept-profile as-user content-* depth destination \
+    digest if if-range if-unmodified-since impersonate-* lock-token notion-version overwrite prefer range repr-digest \
+    ringfence-if-version ringfence-preview stripe-* sudo x-amz-* x-goog-* x-http-method* x-method-override x-ms-*";
+/// S3 stores these with an object. Elsewhere, they only address caches.
+const STORED_BY_S3: &str = "cache-control expires";
+/// The exceptions to `SIGNIFICANT` and to wildcards: telemetry, and credentials that the gateway replaces.
+const INSIGNIFICANT: &str = "x-amz-checksum-mode x-amz-user-agent x-goog-api-client x-goog-api-key x-goog-gcs-idempotency-token \
+    x-ms-client-request-id x-ms-date x-ms-return-client-request-id x-ms-useragent";
+
+/// Whether a name is in a space-separated list. An entry may start or end with `*`.
+pub(crate) fn is_listed(list: &str, name: &str) -> bool {
+    list.split(' ').any(|entry| match (entry.strip_prefix('*'), entry.strip_suffix('*')) {
+        (Some(suffix), _) => name.ends_with(suffix),
+        (_, Some(prefix)) => name.starts_with(prefix),
+        _ => entry == name,
+    })
+}
+
+/// Returns the value of a header that may occur once.
+pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
+    let mut values = headers.get_all(name).iter();
+    let value = values.next().map(|value| value.to_str().ok().filter(|_| values.next().is_none()));
+    value
+        .map(|value| {
+            value.ok_or_else(|| Problem::invalid_field(name, format!("send one `{name}` header, in ASCII")))
+        })
+        .transpose()
+}
+
+/// Returns the members of a comma-separated header, in lowercase.
+pub(crate) fn tokens(headers: &HeaderMap, name: &str) -> Vec<String> {
+    let members = headers.get_all(name).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    let members = members.map(|member| String::from_utf8_lossy(member.trim_ascii()).to_ascii_lowercase());
+    members.filter(|member| !member.is_empty()).collect()
+}
+
+#[derive(Default)]
+pub(super) struct Selection {
+    pub(super) forwarded: HeaderMap,
+    /// Sorted names.
+    pub(super) dropped: Vec<String>,
+}
+
+fn is_declared(route: &Route, name: &str) -> bool {
+    let is_excluded = || [RESERVED, CONSUMED, INSIGNIFICANT].iter().any(|list| is_listed(list, name));
+    route.headers.iter().any(|entry| match entry.strip_suffix('*') {
+        Some(prefix) => !prefix.is_empty() && name.starts_with(prefix) && !is_excluded(),
+        None => entry == name,
+    })
+}
+
+fn unsupported(name: &str, what: &str) -> Problem {
+    Problem::invalid_field(name, format!("the gateway does not support {what}; remove it"))
+}
+
+pub(super) fn select(upstream: &Upstream, route: &Route, headers: &HeaderMap) -> Result<Selection, Problem> {
+    let is_s3_write =
+        !route.is_read() && matches!(&upstream.auth, Some(Auth::AwsSigv4 { service, .. }) if service == "s3");
+    let is_conditional = !route.is_read() || route.version_source() != VersionSource::Gateway;
+    let (hop_by_hop, mut selection) = (tokens(headers, "connection"), Selection::default());
+    for header in headers.keys() {
+        let name = header.as_str();
+        if matches!(&upstream.auth, Some(Auth::Header { name: own, .. }) if own.eq_ignore_ascii_case(name)) {
+            continue;
+        }
+        let is_key = route.idempotency.as_ref().is_some_and(|keys| keys.header.eq_ignore_ascii_case(name));
+        if matches!(name, "accept" | "content-type")
+            || (name == "if-none-match" && is_conditional)
+            || is_declared(route, name)
+        {
+            if hop_by_hop.iter().any(|option| option == name) {
+                return Err(unsupported(name, &format!("`{name}` as an option in `Connection`")));
+            }
+            for value in headers.get_all(header) {
+                selection.forwarded.append(header, value.clone());
+            }
+        } else if is_key || is_listed(CONSUMED, name) {
+        } else if is_listed(INSIGNIFICANT, name)
+            || !(is_listed(SIGNIFICANT, name) || (is_s3_write && is_listed(STORED_BY_S3, name)))
+        {
+            selection.dropped.push(name.to_owned());
+        } else if is_listed(RESERVED, name) {
+            return Err(unsupported(name, &format!("the `{name}` header")));
+        } else {
+            let detail = format!(
+                "the `{name}` header changes the meaning of the request, and this route does not forward it; \
+                 remove it, or add it to `headers` in the gateway's configuration"
+            );
+            return Err(Problem::invalid_field(name, detail));
+        }
+    }
+    selection.dropped.sort_unstable();
+    Ok(selection)
+}
+
+/// Rejects a body that still has a framing of its own, or that differs from the digest that the gateway replaces.
+pub(super) fn check_payload(headers: &HeaderMap, body: &[u8]) -> Result<(), Problem> {
+    const DIGEST: &str = "x-amz-content-sha256";
+    if !matches!(&tokens(headers, "transfer-encoding").join(",")[..], "" | "chunked") {
+        return Err(unsupported("transfer-encoding", "a `Transfer-Encoding` other than `chunked`"));
+    }
+    match single(headers, DIGEST)? {
+        Some(value) if value.starts_with("STREAMING-") => {
+            Err(unsupported(DIGEST, "the `aws-chunked` encoding of the body"))
+        }
+        Some(value) if value.len() == 64 && !value.eq_ignore_ascii_case(&hex(&Sha256::digest(body))) => {
+            Err(Problem::invalid_field(
+                DIGEST,
+                format!("the body does not match `{DIGEST}`; send the request again"),
+            ))
+        }
+        Some(_) | None => Ok(()),
+    }
+}

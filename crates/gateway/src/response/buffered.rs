@@ -1,0 +1,167 @@
+//! An upstream's response to a write, and the form in which it is stored for replay.
+use axum::{
+    body::Body,
+    response::{IntoResponse, Response},
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use ringfence_protocol::{
+    body::OperationResult,
+    gateway::{STORED_VERSION, UNCONFIRMED},
+};
+use serde_json::{Map, Value, json};
+use std::time::{Duration, SystemTime};
+
+/// Maximum size of a stored body. A larger one is returned once, and cannot be replayed.
+const MAX_STORED_BYTES: usize = 96 << 10;
+
+/// A buffered and masked upstream response.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Buffered {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    /// `None` if it was too large, compressed or incomplete.
+    pub(crate) body: Option<Vec<u8>>,
+    /// Whether the end of the response arrived.
+    pub(crate) is_complete: bool,
+    /// Whether it shows that the upstream does not deduplicate, although the configuration says so.
+    pub(crate) forbids_resend: bool,
+}
+
+/// Maps each byte to one character, because a header value need not be UTF-8.
+fn to_latin1(value: &HeaderValue) -> Value {
+    value.as_bytes().iter().copied().map(char::from).collect::<String>().into()
+}
+
+fn from_latin1(value: &Value) -> Option<HeaderValue> {
+    let bytes: Option<Vec<u8>> = value.as_str()?.chars().map(|letter| letter.try_into().ok()).collect();
+    HeaderValue::from_bytes(&bytes?).ok()
+}
+
+impl Buffered {
+    pub(crate) const fn new(status: StatusCode, headers: HeaderMap, body: Option<Vec<u8>>) -> Self {
+        Self { status, headers, body, is_complete: true, forbids_resend: false }
+    }
+
+    /// Returns how long the upstream asked its clients to wait.
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        let text = |name: &str| self.headers.get(name)?.to_str().ok();
+        let value = text("retry-after")?;
+        if let Ok(seconds) = value.parse() {
+            return Some(Duration::from_secs(seconds));
+        }
+        // The upstream's own clock avoids skew.
+        #[expect(clippy::disallowed_methods, reason = "the header contains a wall time")]
+        let now = text("date")
+            .and_then(|date| httpdate::parse_http_date(date).ok())
+            .unwrap_or_else(SystemTime::now);
+        httpdate::parse_http_date(value).ok()?.duration_since(now).ok()
+    }
+
+    /// Returns the headers and the body as JSON.
+    pub(crate) fn to_json(&self) -> Value {
+        let names = self.headers.keys().filter(|name| !matches!(name.as_str(), "content-length" | "date"));
+        let headers = names.map(|name| {
+            let mut values: Vec<_> = self.headers.get_all(name).iter().map(to_latin1).collect();
+            (name.to_string(), if values.len() == 1 { values.remove(0) } else { values.into() })
+        });
+        let mut stored = json!({"headers": headers.collect::<Map<_, _>>()});
+        if let Some(body) = self.body.as_deref().filter(|body| body.len() <= MAX_STORED_BYTES) {
+            match str::from_utf8(body) {
+                Ok(text) => stored["text"] = text.into(),
+                Err(_) => stored["base64"] = BASE64_STANDARD.encode(body).into(),
+            }
+        }
+        for (flag, is_set) in [("incomplete", !self.is_complete), ("forbids_resend", self.forbids_resend)] {
+            if is_set {
+                stored[flag] = true.into();
+            }
+        }
+        stored
+    }
+
+    /// With `needs_version`, the cluster adds the version that the write creates.
+    pub(crate) fn to_result(&self, needs_version: bool) -> OperationResult {
+        let mut stored = self.to_json();
+        if needs_version {
+            stored[STORED_VERSION] = Value::Null;
+        }
+        OperationResult {
+            status: Some(self.status.as_u16()),
+            body: Some((&stored).into()),
+            reference: self.headers.get("location").and_then(|location| location.to_str().ok()?.parse().ok()),
+        }
+    }
+
+    /// Returns the response that settled a write, with the gateway's version as its `ETag`.
+    pub(crate) fn from_result(result: &OperationResult) -> Option<Self> {
+        let stored = result.body.as_ref()?.value();
+        let mut response = Self::from_json(result.status?, &stored)?;
+        if let Some(version) = stored[STORED_VERSION].as_str() {
+            super::set_etag(&mut response.headers, version);
+        }
+        Some(response)
+    }
+
+    /// Returns the response that left a write unknown.
+    pub(crate) fn unconfirmed(result: &OperationResult) -> Option<Self> {
+        Self::from_json(result.status?, result.body.as_ref()?.value().get(UNCONFIRMED)?)
+    }
+
+    fn from_json(status: u16, stored: &Value) -> Option<Self> {
+        let body = stored["text"]
+            .as_str()
+            .map(Into::into)
+            .or_else(|| BASE64_STANDARD.decode(stored["base64"].as_str()?).ok());
+        let mut headers = HeaderMap::new();
+        for (name, values) in stored["headers"].as_object().into_iter().flatten() {
+            let values = values.as_array().map_or(std::slice::from_ref(values), Vec::as_slice);
+            for value in values {
+                headers.try_append(name.parse::<HeaderName>().ok()?, from_latin1(value)?).ok()?;
+            }
+        }
+        Some(Self {
+            status: StatusCode::from_u16(status).ok()?,
+            headers,
+            body,
+            is_complete: stored["incomplete"] != true,
+            forbids_resend: stored["forbids_resend"] == true,
+        })
+    }
+
+    pub(crate) fn into_response(mut self) -> Option<Response> {
+        self.headers.remove("content-length");
+        Some((self.status, self.headers, Body::from(self.body?)).into_response())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::check;
+    use proptest::{collection::vec, prelude::*, sample::select};
+
+    #[test]
+    fn a_stored_response_equals_the_first_one() {
+        let header = (select(&["link", "etag", "x-request-id"][..]), vec(0x20..=0xff_u8, 0..8));
+        check((vec(header, 0..6), vec(any::<u8>(), 0..8)), |(headers, body)| {
+            let headers = headers.into_iter().filter_map(|(name, value)| {
+                Some((HeaderName::from_static(name), HeaderValue::from_bytes(&value).ok()?))
+            });
+            let first = Buffered::new(StatusCode::CREATED, headers.collect(), Some(body));
+            assert_eq!(Buffered::from_result(&first.to_result(true)), Some(first));
+        });
+    }
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        for (value, seconds) in [("7", Some(7)), ("Mon, 01 Jan 2024 00:01:00 GMT", Some(60)), ("soon", None)]
+        {
+            let mut headers = HeaderMap::new();
+            headers.insert("date", HeaderValue::from_static("Mon, 01 Jan 2024 00:00:00 GMT"));
+            headers.insert("retry-after", HeaderValue::from_static(value));
+            let response = Buffered::new(StatusCode::SERVICE_UNAVAILABLE, headers, None);
+            assert_eq!(response.retry_after(), seconds.map(Duration::from_secs));
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Responses to agents: the gateway's errors, and the headers of an upstream that are passed on.
+mod buffered;
+
+pub(crate) use buffered::Buffered;
+
+use crate::{
+    mask::Mask,
+    request::headers::{is_listed, tokens},
+};
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, HeaderValue, StatusCode};
+use ringfence_protocol::{ErrorCode, Problem, problem::Applied};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// Marks a response in which a secret was replaced.
+pub(crate) const MASKED_HEADER: &str = "ringfence-masked";
+const DROPPED_HEADERS: &str = "accept-ranges alt-svc authentication-info authorization connection idempotency-replayed \
+    keep-alive proxy-* set-cookie set-cookie2 strict-transport-security te trailer transfer-encoding upgrade \
+    www-authenticate";
+
+pub(crate) fn set_etag(headers: &mut HeaderMap, version: &str) {
+    set(headers, "etag", &format!("\"{version}\""));
+}
+
+pub(crate) fn set(headers: &mut HeaderMap, name: &'static str, value: &(impl ToString + ?Sized)) {
+    if let Ok(value) = HeaderValue::try_from(value.to_string()) {
+        headers.insert(name, value);
+    }
+}
+
+pub(crate) fn unavailable(detail: impl Into<String>) -> Problem {
+    let mut problem = Problem::new(ErrorCode::Busy, detail).with_applied(Applied::No);
+    problem.title = "The upstream is unavailable".into();
+    problem
+}
+
+pub(crate) fn problem(problem: &Problem) -> Response {
+    problem_with(problem, [])
+}
+
+/// `Ringfence-Error` distinguishes the gateway's errors from the upstream's. Many clients print only `message`.
+pub(crate) fn problem_with<const N: usize>(problem: &Problem, members: [(&str, Value); N]) -> Response {
+    let mut body = json!(problem);
+    members.into_iter().for_each(|(name, value)| body[name] = value);
+    body["message"] = problem.detail.clone().into();
+    let mut response = (
+        StatusCode::from_u16(problem.status).unwrap_or(StatusCode::BAD_GATEWAY),
+        [("content-type", "application/problem+json"), ("ringfence-error", problem.error.as_str())],
+        body.to_string(),
+    )
+        .into_response();
+    if let Some(wait_ms) = problem.retry_after_ms {
+        set(response.headers_mut(), "retry-after", &wait_ms.div_ceil(1000));
+    }
+    if problem.status == 401 {
+        set(
+            response.headers_mut(),
+            "www-authenticate",
+            "Basic realm=\"ringfence\", Bearer realm=\"ringfence\"",
+        );
+    }
+    response
+}
+
+/// Whether a body is compressed, so that the mask cannot search it. The HTTP client removes only `chunked`.
+pub(crate) fn is_encoded(headers: &HeaderMap) -> bool {
+    let mut transfer = tokens(headers, "transfer-encoding");
+    transfer.pop_if(|last| last == "chunked");
+    transfer.iter().chain(&tokens(headers, "content-encoding")).any(|encoding| encoding != "identity")
+}
+
+/// Drops cookies and hop-by-hop headers, and masks the others.
+pub(crate) fn sanitize(headers: &HeaderMap, mask: &Arc<Mask>) -> HeaderMap {
+    let mut hop_by_hop = tokens(headers, "connection");
+    // `Transfer-Encoding` overrides a length (RFC 9112, section 6.3).
+    hop_by_hop.extend(headers.contains_key("transfer-encoding").then(|| "content-length".to_owned()));
+    let (mut kept, mut is_masked) = (HeaderMap::new(), false);
+    for (header, value) in headers {
+        let name = header.as_str();
+        if is_listed(DROPPED_HEADERS, name)
+            || hop_by_hop.iter().any(|option| option == name)
+            || (name.starts_with("ringfence-") && name != "ringfence-version")
+        {
+            continue;
+        }
+        let (masked, names_secret) = (mask.apply(value.as_bytes()), mask.finds(name.as_bytes()));
+        is_masked |= masked.is_some() || names_secret;
+        let value = masked.map_or(Ok(value.clone()), |masked| HeaderValue::from_bytes(&masked));
+        if let (Ok(value), false) = (value, names_secret) {
+            kept.append(header, value);
+        }
+    }
+    if is_masked {
+        set(&mut kept, MASKED_HEADER, &true);
+    }
+    kept
+}
+
+/// Points links to the upstream at the gateway instead.
+pub(crate) fn rewrite_links(headers: &mut HeaderMap, upstream: &str, gateway: &str) {
+    let base_path = upstream.match_indices('/').nth(2).map_or("", |(start, _)| &upstream[start..]);
+    let rewrite = |link: &str| {
+        let rest = link.strip_prefix(upstream).or_else(|| {
+            link.strip_prefix(base_path).filter(|_| link.starts_with('/') && !link.starts_with("//"))
+        });
+        rest.filter(|rest| rest.is_empty() || rest.starts_with(['/', '?', '#']))
+            .map_or_else(|| link.to_owned(), |rest| format!("{gateway}{rest}"))
+    };
+    for (name, value) in headers.iter_mut() {
+        let rewritten = match (name.as_str(), value.to_str()) {
+            ("location" | "content-location", Ok(link)) => rewrite(link),
+            ("link", Ok(links)) => map_link_targets(links, rewrite),
+            _ => continue,
+        };
+        *value = rewritten.parse().unwrap_or_else(|_| value.clone());
+    }
+}
+
+/// Changes the URLs in a `Link` header, but not the text of quoted parameters.
+fn map_link_targets(mut rest: &str, change: impl Fn(&str) -> String) -> String {
+    let (mut output, mut is_quoted) = (String::new(), false);
+    while let Some(letter) = rest.chars().next() {
+        let length = if is_quoted && letter == '\\' { rest.len().min(2) } else { 1 };
+        output.push_str(&rest[..length]);
+        rest = &rest[length..];
+        is_quoted ^= letter == '"';
+        if let Some(end) = (letter == '<' && !is_quoted).then(|| rest.find('>')).flatten() {
+            output.push_str(&change(&rest[..end]));
+            rest = &rest[end..];
+        }
+    }
+    output
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_targets_of_links_are_rewritten() {
+        let mut headers = HeaderMap::new();
+        set(&mut headers, "link", r#"</a>; title="x \" </b>", <http://up/c#d>, <http://upper/e>"#);
+        rewrite_links(&mut headers, "http://up", "http://gw/api");
+        assert_eq!(
+            headers["link"],
+            r#"<http://gw/api/a>; title="x \" </b>", <http://gw/api/c#d>, <http://upper/e>"#
+        );
+    }
+}

@@ -1,0 +1,120 @@
+//! The responses to a write, for each state of its operation.
+use crate::response::{self, Buffered, set};
+use axum::{
+    Json,
+    response::{IntoResponse, Response},
+};
+use ringfence_protocol::{ErrorCode, OperationState, Problem, REPLAYED_HEADER, body::Operation};
+use serde_json::{Value, json};
+
+pub(super) fn about(operation: &Operation, code: ErrorCode, detail: &str) -> Problem {
+    let mut problem =
+        Problem::new(code, format!("{} {detail}", operation.id)).with_resource(operation.resource.as_str());
+    (problem.operation, problem.state) = (Some(operation.id), Some(operation.state));
+    problem
+}
+
+pub(super) fn unknown(operation: &Operation) -> Problem {
+    let mut problem = about(
+        operation,
+        ErrorCode::OutcomeUnknown,
+        "may have taken effect; retry with the same key, or check the upstream and run `ringfence op resolve`",
+    );
+    problem.state = Some(OperationState::Unknown);
+    problem
+}
+
+pub(super) fn canceled(operation: &Operation) -> Problem {
+    let why = operation.detail.as_ref().map_or("", |detail| detail.as_str());
+    // Stored details never change their wording, because old logs must replay identically.
+    let (code, why) = match why.strip_prefix("its approval ") {
+        Some("ran out") => (ErrorCode::ApprovalExpired, "its approval expired or was voided"),
+        Some(_) => (ErrorCode::ApprovalDenied, why),
+        None => (ErrorCode::Canceled, why),
+    };
+    about(operation, code, &format!("was not sent ({why}); a new request needs a new key"))
+}
+
+pub(super) fn labelled(
+    mut response: Response,
+    operation: &Operation,
+    state: OperationState,
+    replayed: bool,
+) -> Response {
+    set(response.headers_mut(), "ringfence-operation", &operation.id);
+    set(response.headers_mut(), "ringfence-state", &state);
+    set(response.headers_mut(), REPLAYED_HEADER, &replayed);
+    response
+}
+
+pub(super) fn without_body(operation: &Operation) -> Response {
+    response::problem(&about(
+        operation,
+        ErrorCode::AnswerTooLarge,
+        &format!(
+            "is {}, but its response was too large or compressed; read the resource instead",
+            operation.state
+        ),
+    ))
+}
+
+/// Describes a response that did not settle the write, such as a 202 with the ID of a job.
+fn describe(upstream: &Buffered) -> Value {
+    let mut description = upstream.to_json();
+    description["status"] = upstream.status.as_u16().into();
+    description
+}
+
+fn with_headers_of(mut response: Response, upstream: &Buffered) -> Response {
+    for name in ["location", "retry-after", response::MASKED_HEADER] {
+        if let Some(value) = upstream.headers.get(name) {
+            response.headers_mut().insert(name, value.clone());
+        }
+    }
+    response
+}
+
+/// Returns the response for an unknown outcome, given the upstream's latest or stored one.
+pub(super) fn unsettled(operation: &Operation, upstream: Option<&Buffered>) -> Response {
+    let problem = unknown(operation);
+    match upstream {
+        Some(upstream) => {
+            with_headers_of(response::problem_with(&problem, [("upstream", describe(upstream))]), upstream)
+        }
+        None => response::problem(&problem),
+    }
+}
+
+pub(super) fn replay(operation: &Operation) -> Response {
+    let result = operation.result.as_ref();
+    let stored = result.and_then(Buffered::from_result).and_then(Buffered::into_response);
+    let response = stored.unwrap_or_else(|| {
+        match (operation.resolved_by.is_some() || result.is_none(), operation.state) {
+            (true, OperationState::Succeeded) => {
+                let mut body = json!({"operation": operation.id, "state": operation.state});
+                if let Some(upstream) = result.and_then(Buffered::unconfirmed) {
+                    body["upstream"] = describe(&upstream);
+                }
+                Json(body).into_response()
+            }
+            (true, _) => response::problem(&about(
+                operation,
+                ErrorCode::InvalidTransition,
+                "was resolved as failed; use a new key to try again",
+            )),
+            (false, _) => without_body(operation),
+        }
+    });
+    labelled(response, operation, operation.state, true)
+}
+
+/// Returns the response of an operation that has the request's business key, but was claimed for another request.
+pub(super) fn replay_of_other_request(operation: &Operation, has_gateway_version: bool) -> Response {
+    let mut response = replay(operation);
+    set(response.headers_mut(), "ringfence-request-differs", &true);
+    // The client has not seen the content that this version stands for.
+    if has_gateway_version {
+        response.headers_mut().remove("etag");
+    }
+    response
+}
