@@ -6,7 +6,10 @@
 //!
 //! ```text
 //! magic 8 · CRC of the rest u32 (little-endian) · journal origin, log index and journal position (postcard)
+//! · first segment (postcard)
 //! ```
+//!
+//! Earlier releases ignore the first segment and omit it when they save, so it is never outdated after a rollback.
 use crate::storage::{
     durable,
     journal::{JournalError, JournalPosition},
@@ -28,12 +31,15 @@ pub(crate) struct JournalCheckpoint {
     pub(crate) log_index: u64,
     /// The end of the records, or `None` if there are none.
     pub(crate) place: Option<JournalPosition>,
+    /// The oldest segment that must exist. Without it, a lost segment would look like an expired one.
+    #[serde(skip)]
+    pub(crate) first_segment: Option<u64>,
 }
 
 impl JournalCheckpoint {
     /// Returns the checkpoint of an empty journal at `log_index`.
     pub(crate) const fn empty(origin: Origin, log_index: u64) -> Self {
-        Self { origin, log_index, place: None }
+        Self { origin, log_index, place: None, first_segment: None }
     }
 
     /// Loads the checkpoint. Returns `None` if there is none.
@@ -64,14 +70,16 @@ impl JournalCheckpoint {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let body = postcard::to_allocvec(self).expect("a checkpoint is always serializable");
+        let body =
+            postcard::to_allocvec(&(self, self.first_segment)).expect("a checkpoint is always serializable");
         [&MAGIC, &crc32c::crc32c(&body).to_le_bytes()[..], &body].concat()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (header, body) = bytes.split_at_checked(HEADER)?;
         let is_whole = header[..8] == MAGIC && header[8..] == crc32c::crc32c(body).to_le_bytes();
-        postcard::from_bytes(body).ok().filter(|_| is_whole)
+        let (point, rest) = postcard::take_from_bytes::<Self>(body).ok().filter(|_| is_whole)?;
+        Some(Self { first_segment: postcard::from_bytes(rest).ok().flatten(), ..point })
     }
 }
 
@@ -87,6 +95,7 @@ mod tests {
         let origin = Origin { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
         let point = JournalCheckpoint {
             log_index: 7,
+            first_segment: Some(2),
             place: Some(JournalPosition { segment: 3, offset: 512 }),
             ..JournalCheckpoint::empty(origin, 0)
         };

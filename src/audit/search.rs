@@ -316,12 +316,12 @@ impl Search {
         let find = |keys| SegmentIndex::find_saved(reader.directory(), number, keys);
         let is_current = || !by_key || find(&[INDEXES_KEYS]).is_some_and(|hits| !hits.is_empty());
         let saved = || find(keys).filter(|_| is_current());
-        self.load_or_rebuild(saved, || Ok(self.rebuild_index(number)?.find(keys)))
+        self.load_or_rebuild(saved, || Ok(self.rebuild_index(at)?.find(keys)))
     }
 
-    fn rebuild_index(&self, segment: u64) -> Result<SegmentIndex, JournalError> {
-        let View { reader, sealer, .. } = &self.view;
-        let lookup = build_index(&reader.read(segment)?, sealer);
+    fn rebuild_index(&self, at: usize) -> Result<SegmentIndex, JournalError> {
+        let View { reader, sealer, segments, .. } = &self.view;
+        let (segment, lookup) = (segments[at].number, build_index(&self.view.read_segment(at)?, sealer));
         if let Err(error) = lookup.save(reader.directory(), segment) {
             tracing::warn!(%error, segment, "failed to save a journal index; the next query will rebuild it");
         }

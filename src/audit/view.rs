@@ -110,21 +110,32 @@ impl View {
         };
         let numbers = reader.segments()?;
         if let Some(gap) = numbers.windows(2).find(|pair| pair[1] != pair[0] + 1) {
-            return Err(JournalError::inconsistent(
-                reader.directory(),
-                gap[1],
-                "the previous segment is missing",
-            ));
+            return Err(JournalError::missing(reader.directory(), gap[0] + 1));
         }
         numbers.into_iter().filter(|number| *number <= last).map(start).collect()
     }
 
     /// Reads the visible records of the segment at zero-based position `at`.
     pub(super) fn read_segment(&self, at: usize) -> Result<Segment, JournalError> {
-        match self.end.filter(|_| at + 1 == self.segments.len()) {
+        let SegmentStart { number, before, .. } = self.segments[at];
+        let segment = match self.end.filter(|_| at + 1 == self.segments.len()) {
             Some(end) => self.reader.read_to(end),
-            None => self.reader.read(self.segments[at].number),
+            None => self.reader.read(number),
+        }?;
+        let last = segment.records.last().map_or(before, |record| record.seq);
+        if self.segments.get(at + 1).is_some_and(|next| next.before != last) {
+            return Err(JournalError::inconsistent(
+                self.reader.directory(),
+                number,
+                "its last records are missing",
+            ));
         }
+        Ok(segment)
+    }
+
+    /// Whether the records from sequence number `first` on have not been removed.
+    pub(super) fn reaches_back_to(&self, first: u64) -> bool {
+        self.segments.first().is_none_or(|oldest| oldest.before < first)
     }
 
     /// Returns the next chunk for a peer: records after sequence number `after`, up to log index `through`.

@@ -21,17 +21,26 @@ const BATCH_RECORDS: u64 = limits::MAX_CACHED_OPERATIONS as u64 / 4;
 /// Interval between compactions, and between attempts to open the index.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 
+/// After a restart, the state retains expired records until it has replayed their expiry.
+const ATTEMPTS_BEFORE_REPORT: u64 = 20;
+
 /// Maximum number of queued lookups. Further requests wait.
 const QUEUE_CAPACITY: usize = 1024;
 
+type FirstRetained<'a> = dyn Fn() -> u64 + Sync + 'a;
 /// Keys, and the channel for the sequence numbers found.
 type Query = (Vec<LookupKey>, oneshot::Sender<Vec<u64>>);
 /// The queue of the open index, and the sequence number up to which the index is complete.
 pub(super) type KeyIndex = watch::Sender<Option<(mpsc::Sender<Query>, u64)>>;
 
 impl Archive {
-    /// Finds the entries for `keys` among all records below sequence number `end`, and possibly later ones.
-    pub(crate) async fn lookup(&self, keys: Vec<LookupKey>, end: u64) -> Result<ArchiveLookup, FindError> {
+    /// Finds the entries for `keys` among the records with these sequence numbers, and possibly others.
+    pub(crate) async fn lookup(
+        &self,
+        keys: Vec<LookupKey>,
+        numbers: Range<u64>,
+    ) -> Result<ArchiveLookup, FindError> {
+        let Range { start, end } = numbers;
         let mut index = self.keys.subscribe();
         let ready = index.wait_for(|index| index.as_ref().is_some_and(|(_, through)| through + 1 >= end));
         let ready = timeout(WRITE_TIMEOUT, ready).await.ok().and_then(|index| index.ok()?.clone());
@@ -42,6 +51,10 @@ impl Archive {
         let mut found = Vec::new();
         for number in numbers {
             found.extend(self.entries(number..number + 1, u64::MAX).await?);
+        }
+        // Checked last, because a segment may be removed meanwhile. Its keys would look unused.
+        if start < end && !self.journal.view().is_some_and(|view| view.reaches_back_to(start)) {
+            return Err(FindError::Incomplete);
         }
         found.dedup();
         Ok(ArchiveLookup { keys, through, found })
@@ -64,11 +77,12 @@ impl Archive {
         .await
     }
 
-    /// Maintains the index in `directory` until the future is dropped.
-    pub(crate) async fn maintain_index(self, directory: PathBuf) {
+    /// Maintains the index in `directory` until the future is dropped. `first_retained` returns the lowest sequence
+    /// number that the replicated state retains.
+    pub(crate) async fn maintain_index(self, directory: PathBuf, first_retained: impl Fn() -> u64 + Sync) {
         let (mut is_corrupt, mut reported) = (false, None);
         loop {
-            let Err(error) = self.follow(&directory, &mut is_corrupt).await;
+            let Err(error) = self.follow(&directory, &mut is_corrupt, &first_retained).await;
             if reported.replace(error.kind()) != Some(error.kind()) {
                 tracing::error!(%error, directory = %directory.display(), "the archive index failed; reopening it");
             }
@@ -78,8 +92,13 @@ impl Archive {
         }
     }
 
-    async fn follow(&self, directory: &Path, is_corrupt: &mut bool) -> io::Result<Infallible> {
-        let archive = self.next_batch(0).await?.origin.file_id();
+    async fn follow(
+        &self,
+        directory: &Path,
+        is_corrupt: &mut bool,
+        first_retained: &FirstRetained<'_>,
+    ) -> io::Result<Infallible> {
+        let archive = self.next_batch(0, first_retained).await?.origin.file_id();
         let (directory, discard) = (directory.to_owned(), *is_corrupt);
         let open = move || {
             KeyTree::open(&directory, archive, discard)
@@ -90,34 +109,60 @@ impl Archive {
         let (queue, queries) = mpsc::channel(QUEUE_CAPACITY);
         self.keys.send_replace(Some((queue, through)));
         tokio::select! {
-            failed = self.add_records(&tree, through) => failed,
-            failed = self.compact(&tree) => failed,
+            failed = self.add_records(&tree, through, first_retained) => failed,
+            failed = self.compact(&tree, first_retained) => failed,
             failed = serve(&tree, queries) => failed,
         }
     }
 
-    async fn next_batch(&self, through: u64) -> io::Result<View> {
+    /// Waits for records to index. While retained ones are missing, the index would skip them for good.
+    async fn next_batch(&self, through: u64, first_retained: &FirstRetained<'_>) -> io::Result<View> {
         let mut progress = self.journal.progress();
         progress
             .wait_for(|progress| progress.size >= through + BATCH_RECORDS)
             .await
             .map_err(io::Error::other)?;
-        self.journal.view().ok_or_else(|| io::Error::other("the archive is not open"))
+        let mut attempts = 0_u64;
+        loop {
+            let view = self.journal.view().ok_or_else(|| io::Error::other("the archive is not open"))?;
+            if view.reaches_back_to(first_retained()) {
+                return Ok(view);
+            }
+            attempts += 1;
+            if attempts == ATTEMPTS_BEFORE_REPORT {
+                tracing::error!(
+                    directory = %view.reader.directory().display(),
+                    "the oldest segments of the archive are missing, so this node rejects requests with idempotency \
+                     keys; stop it, and put the files back or move the directory aside to fetch it from a peer"
+                );
+            }
+            sleep(MAINTENANCE_INTERVAL).await;
+        }
     }
 
-    async fn add_records(&self, tree: &Arc<KeyTree>, mut through: u64) -> io::Result<Infallible> {
+    async fn add_records(
+        &self,
+        tree: &Arc<KeyTree>,
+        mut through: u64,
+        first_retained: &FirstRetained<'_>,
+    ) -> io::Result<Infallible> {
         loop {
-            let (view, tree) = (self.next_batch(through).await?, Arc::clone(tree));
+            let (view, tree) = (self.next_batch(through, first_retained).await?, Arc::clone(tree));
             through = spawn_blocking(move || index_segment(&view, &tree, through)).await??;
             self.keys.send_modify(|index| index.iter_mut().for_each(|(_, position)| *position = through));
         }
     }
 
-    async fn compact(&self, tree: &Arc<KeyTree>) -> io::Result<Infallible> {
+    async fn compact(
+        &self,
+        tree: &Arc<KeyTree>,
+        first_retained: &FirstRetained<'_>,
+    ) -> io::Result<Infallible> {
         loop {
             let removed = self.journal.view().and_then(|view| Some(view.segments.first()?.before));
-            let tree = Arc::clone(tree);
-            spawn_blocking(move || tree.compact(removed.unwrap_or(0))).await??;
+            let (tree, removed) =
+                (Arc::clone(tree), removed.unwrap_or(0).min(first_retained().saturating_sub(1)));
+            spawn_blocking(move || tree.compact(removed)).await??;
             sleep(MAINTENANCE_INTERVAL).await;
         }
     }

@@ -143,6 +143,9 @@ impl Archive {
             return Ok(Vec::new());
         }
         let view = self.view(wanted.numbers.end - 1).await?;
+        if !view.reaches_back_to(wanted.numbers.start) {
+            return Err(FindError::Incomplete);
+        }
         let index = Arc::clone(&self.index);
         view.search(move |search| find(search, &index, wanted)).await
     }

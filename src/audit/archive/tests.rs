@@ -281,6 +281,6 @@ async fn the_cutoff_divides_entries_to_expire_from_operations_to_list() {
         assert!(listed.iter().map(|id| id.bits()).eq(u128::from(cutoff_ms)..101));
     }
     // Without its index, the archive must not report a key as unused.
-    let lookup = archive.lookup(vec![OperationId::from_bits(1).into()], 2).await;
+    let lookup = archive.lookup(vec![OperationId::from_bits(1).into()], 1..2).await;
     assert!(matches!(lookup, Err(FindError::Rebuilding)));
 }

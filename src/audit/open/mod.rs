@@ -79,7 +79,7 @@ impl OpenJournal {
         config: &JournalConfig,
         point: JournalCheckpoint,
     ) -> Result<Self, JournalError> {
-        let JournalCheckpoint { origin, log_index, place } = point;
+        let JournalCheckpoint { origin, log_index, place, first_segment } = point;
         let files = Appender::open(directory, origin.file_id(), place)?;
         let mut open = Self {
             folder: directory.clone(),
@@ -102,6 +102,9 @@ impl OpenJournal {
             recorded: AuditCounters::default(),
         };
         if let Some(place) = place {
+            let (reader, numbers) = (open.files.reader(), open.segments.iter().map(|segment| segment.number));
+            let first = first_segment.into_iter().chain(numbers).min().unwrap_or(place.segment);
+            (first..place.segment).try_for_each(|number| reader.check_full(number))?;
             open.replay(place)?;
         }
         Ok(open)
@@ -303,12 +306,11 @@ impl OpenJournal {
     /// to `log_index`.
     pub(super) fn checkpoint(&mut self, shared: &Shared, log_index: u64) -> Result<(), JournalError> {
         self.files.sync()?;
-        let point = JournalCheckpoint { log_index, place: self.whole, origin: self.origin() };
-        if point != self.settled {
-            self.save(shared, point)?;
-        }
+        self.save_position(shared, log_index)?;
         self.expire_segments();
         self.expire_archived();
+        // A restart must not look for the segments that are deleted next.
+        self.save_position(shared, log_index)?;
         Ok(())
     }
 
@@ -322,6 +324,12 @@ impl OpenJournal {
     /// restart.
     fn is_unneeded_for_recovery(&self, number: u64) -> bool {
         number + 1 < self.marked[0] && self.settled.place.is_some_and(|place| number < place.segment)
+    }
+
+    fn save_position(&mut self, shared: &Shared, log_index: u64) -> Result<(), JournalError> {
+        let first_segment = self.whole.and(self.segments.first().map(|segment| segment.number));
+        let point = JournalCheckpoint { origin: self.origin(), log_index, place: self.whole, first_segment };
+        if point == self.settled { Ok(()) } else { self.save(shared, point) }
     }
 
     fn save(&mut self, shared: &Shared, point: JournalCheckpoint) -> Result<(), JournalError> {

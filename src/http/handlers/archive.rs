@@ -43,7 +43,7 @@ pub(crate) async fn read_state<T>(
     match attempt.await? {
         (ControlFlow::Break(value), index) => Ok((value, index)),
         (ControlFlow::Continue((key, mut state, subject, now)), index) => {
-            let lookup = call.app.consensus.archive().lookup(vec![key], state.uncached_numbers().end).await?;
+            let lookup = call.app.consensus.archive().lookup(vec![key], state.uncached_numbers()).await?;
             let value = state.with_lookup(&[key], lookup, |state| read(state, &subject, now));
             Ok((value.map_err(|refusal| ApiError::refused(refusal).at(index))?, index))
         }

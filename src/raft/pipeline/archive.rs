@@ -44,7 +44,7 @@ impl Consensus {
         let Some(client) = request.client() else { return Ok(()) };
         let (keys, numbers) = self.read(|state, _| (state.lookups_for(client), state.uncached_numbers()));
         if !keys.is_empty() {
-            let lookup = Box::pin(self.archive().lookup(keys, numbers.end)).await?;
+            let lookup = Box::pin(self.archive().lookup(keys, numbers)).await?;
             *request = Request::ClientWithLookup(client.clone(), Box::new(lookup));
         }
         Ok(())

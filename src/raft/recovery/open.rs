@@ -65,8 +65,9 @@ pub enum StartError {
     /// The log was purged beyond the latest snapshot.
     #[error(
         "the log in {} starts after entry {purged}, but the newest snapshot ends at {snapshot}: a \
-         snapshot is missing; {RECOVERY_ADVICE}",
-        folder.display()
+         snapshot is missing in {}; {RECOVERY_ADVICE}",
+        folder.display(),
+        folder.join("snapshots").display()
     )]
     SnapshotMissing {
         /// The data directory.

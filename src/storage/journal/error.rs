@@ -39,6 +39,11 @@ impl JournalError {
         Self::corrupt(&segment::path(directory, segment), 0, CorruptionKind::Contradiction(what))
     }
 
+    /// Returns the error for a segment that must exist.
+    pub fn missing(directory: &Path, segment: u64) -> Self {
+        Self::corrupt(&segment::path(directory, segment), 0, CorruptionKind::SegmentMissing)
+    }
+
     /// Returns the error for a corrupt or missing auxiliary file.
     pub(crate) fn unreadable(file: &Path) -> Self {
         Self::corrupt(file, 0, CorruptionKind::Contradiction("the contents are missing or cannot be decoded"))

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::{JournalError, JournalPosition};
-use crate::storage::log::record::{Codec, Kind, RECORD_HEADER};
+use crate::storage::log::record::{Codec, Kind, RECORD_HEADER, encoded_len};
 use crate::storage::log::scan::{SegmentImage, Step};
 use crate::storage::log::segment::{self, SEGMENT_HEADER};
 use crate::storage::log::{CorruptionKind, WalError};
@@ -114,12 +114,31 @@ impl Reader {
         Ok(segment)
     }
 
+    /// Checks that a full segment exists, has its size and has records up to its end, without reading all of it.
+    ///
+    /// # Errors
+    /// [`JournalError::Damaged`]
+    pub fn check_full(&self, number: u64) -> Result<(), JournalError> {
+        // A segment is full once the first record of the next one does not fit, so less than that is unused.
+        let next = self.preamble(number + 1).and_then(|preamble| {
+            let offset = (SEGMENT_HEADER + encoded_len(preamble.len())) as u64;
+            self.record_at(JournalPosition { segment: number + 1, offset })
+        });
+        let window = next.ok().map(|record| encoded_len(record.payload.len()) + segment::SECTOR);
+        let tail = segment::read_tail(&self.folder, number, self.id, window.unwrap_or(0)).map_err(missing)?;
+        if window.is_some() && tail.iter().all(|byte| *byte == 0) {
+            return Err(JournalError::inconsistent(&self.folder, number, "its last records are missing"));
+        }
+        Ok(())
+    }
+
     /// Reads a segment's preamble.
     ///
     /// # Errors
     /// [`JournalError::Damaged`]
     pub fn preamble(&self, number: u64) -> Result<Vec<u8>, JournalError> {
         let place = JournalPosition { segment: number, offset: SEGMENT_HEADER as u64 };
+        segment::read_tail(&self.folder, number, self.id, 0).map_err(missing)?;
         self.read_one(place, Kind::Checkpoint).map(|record| record.payload)
     }
 

@@ -131,14 +131,41 @@ pub(in crate::storage) fn remove(directory: &Path, number: u64) -> Result<(), Wa
 pub(in crate::storage) fn read(directory: &Path, number: u64, log_id: u64) -> Result<Vec<u8>, WalError> {
     let path = path(directory, number);
     let bytes = read_sparse(&path).map_err(|error| WalError::io("read", &path, error))?;
-    let damaged = |reason| WalError::corrupt(&path, 0, reason);
+    check_header(&path, &bytes, bytes.len() as u64, number, log_id)?;
+    Ok(bytes)
+}
+
+/// Checks a segment's header and size, and returns its last `length` bytes.
+pub(in crate::storage) fn read_tail(
+    directory: &Path,
+    number: u64,
+    log_id: u64,
+    length: usize,
+) -> Result<Vec<u8>, WalError> {
+    let path = path(directory, number);
+    let read = || -> io::Result<_> {
+        let file = File::open(&path)?;
+        let size = file.metadata()?.len();
+        let at_most = |length: usize| vec![0; length.min(usize::try_from(size).unwrap_or(usize::MAX))];
+        let (mut header, mut tail) = (at_most(SEGMENT_HEADER), at_most(length));
+        let start = size - tail.len() as u64;
+        file.read_exact_at(&mut header, 0)?;
+        file.read_exact_at(&mut tail, start)?;
+        Ok((header, size, tail))
+    };
+    let (header, size, tail) = read().map_err(|error| WalError::io("read", &path, error))?;
+    check_header(&path, &header, size, number, log_id).map(|()| tail)
+}
+
+fn check_header(path: &Path, bytes: &[u8], size: u64, number: u64, log_id: u64) -> Result<(), WalError> {
+    let damaged = |reason| WalError::corrupt(path, 0, reason);
     let header = bytes.get(..SEGMENT_HEADER).ok_or_else(|| damaged(CorruptionKind::SegmentHeader))?;
     if header[..8] != MAGIC || crc32c::crc32c(&header[..CRC_AT]) != u32_at(header, CRC_AT) {
         return Err(damaged(CorruptionKind::SegmentHeader));
     }
     let found = u32_at(header, 8);
     if found != FORMAT {
-        return Err(WalError::UnknownFormat { file: path, found, known: FORMAT });
+        return Err(WalError::UnknownFormat { file: path.to_owned(), found, known: FORMAT });
     }
     if u64_at(header, 32) != log_id {
         return Err(damaged(CorruptionKind::ForeignSegment));
@@ -147,10 +174,10 @@ pub(in crate::storage) fn read(directory: &Path, number: u64, log_id: u64) -> Re
         return Err(damaged(CorruptionKind::SegmentName { found: u64_at(header, 16) }));
     }
     let expected = u64_at(header, 24);
-    if expected != bytes.len() as u64 {
-        return Err(damaged(CorruptionKind::SegmentSize { expected, found: bytes.len() as u64 }));
+    if expected != size {
+        return Err(damaged(CorruptionKind::SegmentSize { expected, found: size }));
     }
-    Ok(bytes)
+    Ok(())
 }
 
 fn header(number: u64, size: usize, log_id: u64) -> [u8; SEGMENT_HEADER] {
