@@ -169,6 +169,7 @@ impl Consensus {
             truncated: Mutex::new(truncated),
             survey: PeerStatusTracker::new(config.kids.clone(), config.retention, config.max_level()),
             leader_heard: Mutex::default(),
+            transfer: watch::Sender::default(),
             crash: failover::CrashDetector::default(),
             silence_limit: Duration::from_millis(config.election_max_ms()) * QUORUM_TIMEOUT_FACTOR,
             disk,
@@ -233,7 +234,13 @@ impl Consensus {
             tasks.spawn(name, ExitPolicy::StopsNode, fetch);
         }
         let index = self.data_dir().join(journal_transfer::ARCHIVE_INDEX);
-        tasks.spawn("archive index", ExitPolicy::StopsNode, self.archive().clone().maintain_index(index));
+        let replica = Arc::clone(&self.inner.shared.replica);
+        let first_retained = move || replica.read(|state, _| state.archived_numbers().start);
+        tasks.spawn(
+            "archive index",
+            ExitPolicy::StopsNode,
+            self.archive().clone().maintain_index(index, first_retained),
+        );
         tasks.spawn("archive expiry", ExitPolicy::StopsNode, super::pipeline::archive::expire(self.clone()));
         let waits = Arc::clone(&self.inner.shared.replica.feed().waits);
         tasks.spawn("waits", ExitPolicy::StopsNode, waiters::report_waiters(self.clone(), waits));
@@ -243,6 +250,7 @@ impl Consensus {
             ExitPolicy::StopsNode,
             membership::finish_joint_changes(self.inner.changes.clone()),
         );
+        tasks.spawn("transfers", ExitPolicy::StopsNode, leader_transfer::recover_failed_transfers(shared()));
         tasks.spawn("removal", ExitPolicy::StopsNode, membership::watch_removal(shared()));
     }
 

@@ -49,6 +49,8 @@ pub(crate) struct Shared {
     /// When this node last received an append request or heartbeat from a leader.
     pub(crate) leader_heard: Mutex<Option<Instant>>,
     pub(crate) crash: CrashDetector,
+    /// The term and the successor of the latest leadership transfer that this node began.
+    pub(crate) transfer: watch::Sender<Option<(u64, u64)>>,
     /// Time without a quorum acknowledgement after which a leader rejects requests.
     pub(crate) silence_limit: Duration,
     /// The health of the local disk.

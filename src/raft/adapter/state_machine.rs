@@ -70,6 +70,8 @@ pub(crate) struct Replica {
     feed: Feed,
     position: watch::Sender<Position>,
     compared: ComparisonSlot,
+    /// Set only for openraft's storage test suite, which applies entries with gaps.
+    allows_gaps: bool,
 }
 
 impl Replica {
@@ -79,6 +81,7 @@ impl Replica {
             feed: Feed::default(),
             position: watch::Sender::default(),
             compared: ComparisonSlot::default(),
+            allows_gaps: false,
         }
     }
 
@@ -137,6 +140,17 @@ impl Replica {
     fn apply(&self, entry: Entry) -> io::Result<Applied> {
         let log_id = entry.log_id;
         let mut content = self.content.write().unwrap_or_else(PoisonError::into_inner);
+        match content.last_applied.map(|last| last.index) {
+            // After a snapshot that applying had overtaken, openraft may continue from the snapshot.
+            Some(last) if log_id.index <= last => return Ok(Applied { index: log_id.index, reply: None }),
+            Some(last) if log_id.index > last + 1 && !self.allows_gaps => {
+                return Err(io::Error::other(format!(
+                    "entry {} cannot be applied after entry {last}",
+                    log_id.index
+                )));
+            }
+            Some(_) | None => {}
+        }
         let term = *log_id.committed_leader_id();
         let term: u64 = term.term;
         content.state.begin_term(term);
@@ -266,6 +280,12 @@ impl StateMachine {
             replica.replace(decode(&meta, &data)?);
         }
         Ok(Self { replica, snapshots })
+    }
+
+    /// Creates an empty state machine that accepts gaps between entries.
+    #[cfg(test)]
+    pub(super) fn allowing_gaps(snapshots: Arc<SnapshotStore>) -> Self {
+        Self { replica: Arc::new(Replica { allows_gaps: true, ..Replica::new() }), snapshots }
     }
 
     /// Returns the origin and index that the journals must cover, or `None` before genesis.
@@ -444,14 +464,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         };
         let (encoded, content) = in_background("snapshot", read).await??;
         self.snapshots.set_installing(true);
-        if let (Some(journals), Some(origin)) = (self.journals(), origin_of(&content.state)) {
+        // openraft can apply later entries while the install waits in its queue. The state must not go back.
+        let is_overtaken = self.replica.content().last_applied >= last_applied;
+        if is_overtaken {
+            durable(self.journals().map(Journals::request_sync)).await?;
+        } else if let (Some(journals), Some(origin)) = (self.journals(), origin_of(&content.state)) {
             durable(Some(journals.replaced(origin, position_of(&content).index))).await?;
         }
         // Persist first: the log that the snapshot replaces is purged after this returns.
         retry_while_disk_full(&self.snapshots, move |snapshots| encoded.store(snapshots)).await?;
         self.snapshots.set_installing(false);
         let replica = Arc::clone(&self.replica);
-        blocking(move || drop(replica.replace(content))).await
+        blocking(move || drop(if is_overtaken { content } else { replica.replace(content) })).await
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<TypeConfig, Bytes>>, io::Error> {
@@ -495,6 +519,34 @@ mod tests {
         assert_eq!(made.snapshot, then.state.to_bytes());
         let reopened = self::machine(&directory);
         assert_eq!(reopened.replica().read(|state, index| (state.term(), index)), (3, 3));
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_that_applying_overtook_does_not_rewind_the_state() {
+        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (mut leader, mut follower) = (machine(&from), machine(&to));
+        apply(&mut leader, 1..=3).await;
+        let made = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        apply(&mut follower, 1..=6).await;
+        follower.install_snapshot(&made.meta, made.snapshot).await.unwrap();
+        let applied = |machine: &StateMachine| machine.replica().read(|state, index| (state.term(), index));
+
+        assert_eq!(applied(&follower), (6, 6));
+        assert_eq!(
+            applied(&machine(&to)),
+            (3, 3),
+            "the snapshot must be stored, because the log is purged next"
+        );
+        apply(&mut follower, 4..=5).await;
+        assert_eq!(applied(&follower), (6, 6));
+    }
+
+    #[tokio::test]
+    async fn an_entry_after_a_gap_is_not_applied() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut machine = machine(&directory);
+        apply(&mut machine, 1..=3).await;
+        assert!(machine.replica.apply(Entry::new_blank(log_id::<TypeConfig>(3, 1, 5))).is_err());
     }
 
     #[tokio::test]

@@ -38,8 +38,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that one request waits for a new node to fetch the journals. The client retries if that takes longer.
 const JOURNAL_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Timeout for a leadership transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) type Metrics = RaftMetrics<TypeConfig>;
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
@@ -282,7 +280,7 @@ impl MembershipManager {
         let fit = leader_transfer::healthy_successor(&self.shared).await;
         let fit = fit.filter(|fit| can_lead(&self.metrics(), *fit, started));
         if let Some(successor) = fit.or_else(|| able(&self.metrics())) {
-            self.transfer_leadership(successor).await;
+            leader_transfer::transfer_leadership(&self.shared, successor).await;
         }
         Err(Unavailable::NoLeader.into())
     }
@@ -302,22 +300,9 @@ impl MembershipManager {
         if !is_able || leader_transfer::is_healthy(&self.shared, id).await == Some(false) {
             return Err(MembersError::NotReadyToLead(id));
         }
-        self.transfer_leadership(id).await;
+        leader_transfer::transfer_leadership(&self.shared, id).await;
         // The caller retries, and the new leader confirms the transfer.
         Err(Unavailable::NoLeader.into())
-    }
-
-    /// Transfers leadership and waits until this node steps down. If the successor does not take over in
-    /// time, an election follows.
-    async fn transfer_leadership(&self, successor: u64) {
-        tracing::info!(successor, "transferring leadership");
-        let mut leadership = self.shared.leadership.subscribe();
-        if self.shared.raft.trigger().transfer_leader(successor).await.is_ok() {
-            let deposed = leadership.wait_for(|leadership| !leadership.mine);
-            if timeout(TRANSFER_TIMEOUT, deposed).await.is_err() {
-                tracing::warn!(successor, "leadership transfer timed out");
-            }
-        }
     }
 
     async fn retire(&self, id: u64) -> Result<(), MembersError> {

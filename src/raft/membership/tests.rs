@@ -38,6 +38,24 @@ async fn one_node(directory: &std::path::Path, tasks: &Tasks) -> Consensus {
 }
 
 #[tokio::test]
+async fn writes_resume_after_a_transfer_that_no_voter_completes() {
+    let (directory, tasks) = (tempfile::tempdir().unwrap(), Tasks::new(CancellationToken::new()));
+    let consensus = one_node(directory.path(), &tasks).await;
+    consensus.read_point().await.unwrap();
+    let (shared, term) = (consensus.shared(), consensus.shared().leadership().term);
+    assert!(!super::leader_transfer::transfer_leadership(shared, 2).await);
+
+    let mut leadership = shared.leadership.subscribe();
+    let leads_again = leadership.wait_for(|leadership| leadership.mine && leadership.term > term);
+    tokio::time::timeout(Duration::from_secs(30), leads_again).await.unwrap().unwrap();
+    consensus.read_point().await.unwrap();
+    tasks.expect_exits();
+    consensus.stop().await;
+    tasks.stop().cancel();
+    tasks.join().await;
+}
+
+#[tokio::test]
 async fn change_interrupted_in_joint_consensus_is_completed() {
     let (directory, tasks) = (tempfile::tempdir().unwrap(), Tasks::new(CancellationToken::new()));
     let consensus = one_node(directory.path(), &tasks).await;

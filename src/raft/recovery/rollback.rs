@@ -65,13 +65,11 @@ impl Rollbacks {
         self.local.load(Ordering::Relaxed)
     }
 
-    /// Takes this node out of Raft. Returns `false` if it already was.
-    pub(crate) fn quarantine(&self) -> bool {
-        let is_new = !self.local.swap(true, Ordering::Relaxed);
-        if is_new {
+    /// Takes this node out of Raft.
+    pub(crate) fn quarantine(&self) {
+        if !self.local.swap(true, Ordering::Relaxed) {
             tracing::error!("{ROLLED_BACK}");
         }
-        is_new
     }
 }
 

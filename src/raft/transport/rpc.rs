@@ -18,6 +18,17 @@ pub(crate) struct AppendRequest {
     leader_commit: Option<LogId>,
 }
 
+impl AppendRequest {
+    /// Whether the entries follow `prev_log_id` without a gap. openraft checks this only in debug builds.
+    pub(crate) fn is_contiguous(&self) -> bool {
+        let first = self.prev_log_id.map_or(0, |previous| previous.index.saturating_add(1));
+        self.entries
+            .iter()
+            .zip(0..)
+            .all(|(entry, offset)| first.checked_add(offset) == Some(entry.log_id.index))
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum AppendResponse {
     Success,

@@ -45,13 +45,13 @@ fn to_response<T, E: Display>(result: Result<T, E>, wrap: impl FnOnce(T) -> Raft
 }
 
 impl Service {
-    async fn quarantine(&self, acknowledged: u64) -> RaftResponse {
-        if self.shared.myself.rollbacks.quarantine() {
-            let data_dir = self.data_dir.clone();
-            if let Err(error) = blocking(move || rollback::mark(&data_dir, acknowledged)).await.flatten() {
-                tracing::error!(%error, "failed to mark the data directory as rolled back; do not restart this node");
-            }
+    fn quarantine(&self, acknowledged: u64) -> RaftResponse {
+        // Marked first, so that a node that is seen to be quarantined stays so after a crash. This blocks the thread
+        // once, and no request can slip in between.
+        if let Err(error) = rollback::mark(&self.data_dir, acknowledged) {
+            tracing::error!(%error, "failed to mark the data directory as rolled back; do not restart this node");
         }
+        self.shared.myself.rollbacks.quarantine();
         RaftResponse::Failed(ROLLED_BACK.to_owned())
     }
 
@@ -116,6 +116,9 @@ impl PeerService for Service {
 
         match call {
             RaftRequest::MayLead => RaftResponse::MayLead(self.shared.disk.is_healthy()),
+            RaftRequest::Append(rpc) if !rpc.is_contiguous() => {
+                RaftResponse::Failed("the entries do not follow the previous log ID without a gap".to_owned())
+            }
             RaftRequest::Append(rpc) => {
                 to_response(raft.append_entries(rpc.into()).await.map(Into::into), RaftResponse::Append)
             }
@@ -133,7 +136,7 @@ impl PeerService for Service {
                 raft.handle_transfer_leader(rpc.into()).await.map(|result| result.map_err(Into::into)),
                 RaftResponse::TransferLeader,
             ),
-            RaftRequest::RolledBack { acknowledged } => self.quarantine(acknowledged).await,
+            RaftRequest::RolledBack { acknowledged } => self.quarantine(acknowledged),
             RaftRequest::SnapshotPart(part) => {
                 parts.extend_from_slice(&part);
                 RaftResponse::PartTaken
