@@ -6,6 +6,7 @@
 //!
 //! After a revocation, or if this process is killed, the grace period is at most 500 ms. If this process is
 //! suspended (SIGSTOP), only fencing at the target rejects late writes.
+mod approval_warning;
 mod grant_file;
 mod process_tree;
 pub(super) mod supervisor;
@@ -61,6 +62,9 @@ const RUN_LIFETIME_MS: u64 = 30 * 24 * 3_600_000;
 /// The command's environment has RINGFENCE_FENCE, RINGFENCE_LEASE, RINGFENCE_GRANT and RINGFENCE_GRANT_FILE;
 /// the file contains the latest grant. With --stall-ms, the command must write an increasing number to
 /// RINGFENCE_PROGRESS_FILE.
+///
+/// This takes a lease, and does not ask for approval. If policy requires approval for a leased action, a
+/// warning is printed and the command still runs; only a guarded service or the gateway enforces that rule.
 ///
 /// If the lease is lost, the command and its child processes are stopped before the lease expires, and the
 /// exit code is 3. Otherwise the exit code is the command's. Remaining child processes are stopped when the
@@ -235,6 +239,7 @@ async fn run_under(
     let is_lost = |lost| Failure::Lost { lease: lease.id(), lost };
     let authority = lease.check().map_err(is_lost)?;
     super::lease::note_grant_size(&authority.grant);
+    approval_warning::print(&authority.grant);
     let file = GrantFile::create(&authority.grant)
         .map_err(|error| Failure::local("failed to create the grant file", error))?;
     variables.extend(lease_variables(&authority, &file, &args.terms));

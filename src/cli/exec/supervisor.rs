@@ -55,6 +55,20 @@ pub(crate) async fn run(args: SuperviseArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Starts the command. As in a shell, an executable text file without `#!` is run by `/bin/sh`.
+fn spawn(args: &SuperviseArgs) -> io::Result<std::process::Child> {
+    let (program, arguments) = (&args.command[0], &args.command[1..]);
+    match Command::new(program).args(arguments).process_group(args.group).spawn() {
+        // The shell repeats the search of `PATH`, and refuses a binary file.
+        Err(error) if error.raw_os_error() == Some(Errno::NOEXEC.raw_os_error()) => Command::new("/bin/sh")
+            .args(["-c", r#"exec "$0" "$@""#])
+            .args(&args.command)
+            .process_group(args.group)
+            .spawn(),
+        started => started,
+    }
+}
+
 /// Returns `Ok` once no descendant is left.
 async fn supervise(
     args: &SuperviseArgs,
@@ -64,13 +78,12 @@ async fn supervise(
     descendants: &mut Descendants,
 ) -> io::Result<()> {
     let (parent, mut exits) = (getppid(), signal(SignalKind::child())?);
-    let command =
-        match Command::new(&args.command[0]).args(&args.command[1..]).process_group(args.group).spawn() {
-            Ok(child) => child.id().cast_signed(),
-            Err(error) => {
-                return socket.write_i32(-error.raw_os_error().unwrap_or(Errno::INVAL.raw_os_error())).await;
-            }
-        };
+    let command = match spawn(args) {
+        Ok(child) => child.id().cast_signed(),
+        Err(error) => {
+            return socket.write_i32(-error.raw_os_error().unwrap_or(Errno::INVAL.raw_os_error())).await;
+        }
+    };
     *descendants = Descendants::new((args.group == 0).then_some(command));
     socket.write_i32(command).await?;
     loop {

@@ -79,7 +79,7 @@ fn normalize(field: &str, value: &mut Value) -> Result<(), String> {
         ("show" | "immutable" | "exact", Value::String(text)) if !text.contains(',') => {
             *value = [value.take()].into();
         }
-        ("expected_version" | "business_key", Value::Number(number)) if number.is_u64() => {
+        ("expected_version" | "business_key" | "name", Value::Number(number)) if number.is_u64() => {
             *value = number.to_string().into();
         }
         (_, Value::String(text)) if field.ends_with("_ms") => {
@@ -148,7 +148,7 @@ mod tests {
             ("jobs: []\njobs: []\n", "duplicate"),
             ("jobs: []\nagainst_life: true\n", "against_life: unknown field"),
             ("jobs: []\nagainst_live: yes please\n", "against_live: "),
-            ("jobs:\n- name: 118\n  write_set: []\n", "jobs[0].name: "),
+            ("jobs:\n- name: 1.5\n  write_set: []\n", "jobs[0].name: "),
             ("jobs: [", "line 1"),
         ] {
             let refused = parsed(yaml).unwrap_err();

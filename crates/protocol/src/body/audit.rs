@@ -175,7 +175,8 @@ pub struct AuditReceipt {
     #[serde(default)]
     pub precondition: Option<Reason>,
     /// The changed fields.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::null_as_default")]
+    #[cfg_attr(feature = "openapi", schema(nullable))]
     pub changed_fields: Vec<Reason>,
     /// The target's ID for the effect.
     #[serde(default)]

@@ -289,7 +289,8 @@ pub struct RenewLeases {
     /// The leases to renew: at most 10,000, without duplicates.
     pub leases: Vec<Renewal>,
     /// Whether to return a new signed grant for each lease. Default: `false`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::null_as_default")]
+    #[cfg_attr(feature = "openapi", schema(nullable))]
     pub grants: bool,
 }
 
@@ -338,10 +339,12 @@ pub struct RenewalResult {
 #[serde(deny_unknown_fields)]
 pub struct Heartbeat {
     /// Progress counters by lease. Required for leases with `stall_ms`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::null_as_default")]
+    #[cfg_attr(feature = "openapi", schema(nullable))]
     pub progress: BTreeMap<LeaseId, u64>,
     /// Whether to return a new signed grant for each renewed lease. Default: `false`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::null_as_default")]
+    #[cfg_attr(feature = "openapi", schema(nullable))]
     pub grants: bool,
 }
 

@@ -92,3 +92,15 @@ pub struct Page<T> {
 pub const MAX_PAGE: usize = 1000;
 /// Default number of items per page.
 pub const DEFAULT_PAGE: usize = 100;
+
+/// Reads `null` as an absent member, as generated clients write it. Not for members whose default grants something:
+/// there, `null` from an unset variable must stay an error.
+fn null_as_default<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    // Binary formats have no `null`, and their layouts are frozen.
+    if !deserializer.is_human_readable() {
+        return T::deserialize(deserializer);
+    }
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}

@@ -34,7 +34,8 @@ pub struct CreateOperation {
     #[serde(default)]
     pub lease: Option<LeaseId>,
     /// Steps of a multi-resource operation, in execution order. At most 32.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::null_as_default")]
+    #[cfg_attr(feature = "openapi", schema(nullable))]
     pub steps: Vec<Step>,
     /// The operation that this one rolls back.
     #[serde(default)]

@@ -26,7 +26,8 @@ pub struct CreateRun {
     /// Display name of the run.
     pub name: Reason,
     /// Labels for display and search. At most 32.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::null_as_default")]
+    #[cfg_attr(feature = "openapi", schema(nullable))]
     pub labels: BTreeMap<LabelKey, Reason>,
     /// Scopes within which the run can acquire leases, use operations and call the gateway. Default:
     /// restricted only by policy.
