@@ -58,7 +58,7 @@ def test_every_key_replays_after_an_upgrade_under_load(
     parties = Parties(shop, run, cluster.role("approver"))
     # One set is finished while both versions of the gateway serve, and one after the upgrade.
     early, late = (parties.leave_unfinished(replicas[1], prefix) for prefix in ("early", "late"))
-    load = GatewayLoad(replicas, run)
+    load = GatewayLoad(replicas, run, cluster.binaries if release.version == "0.1.1" else None)
     cleanup.callback(load.stop)
     load.wait_progress()
 
