@@ -1,5 +1,7 @@
 """A ticket API on the mock upstream, with a gateway and a run that holds a lease on it."""
 
+import hashlib
+import json
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -7,7 +9,7 @@ import httpx
 
 from approvals.tenant import Run, Tenant
 from harness import wait_until
-from harness.gateway import Gateway
+from harness.gateway import Gateway, Reply
 
 SECRET = "canary/7Qx+Zp9&k=Lm4?Vw~2Rt"
 TICKETS = "/tracker/projects/ops/tickets"
@@ -21,6 +23,22 @@ APPROVAL = 'approval = "writes"'
 UNKNOWN = (409, "outcome_unknown")
 PENDING = (409, "approval_pending")
 IN_PROGRESS = (409, "operation_in_progress")
+INVALID = (400, "invalid_field")
+CONFLICT = (422, "fingerprint_conflict")
+UNSUPPORTED = (415, "unsupported_media_type")
+LOOKUP = """
+    lookup.path = "/projects/{project}/tickets?marker={operation}"
+    lookup.expect = { "/marker" = "{operation}", "/state" = "done" }
+    lookup.insert_at = "/marker"
+"""
+MASK = "*rfmk*"
+AWS_FILES = {"id": "AKIDEXAMPLE0ACCESSKEY"}
+
+
+def aws_auth(service: str = "s3") -> str:
+    """Return an `auth` value that needs AWS_FILES."""
+    files = 'access_key_id_file = "id", secret_file = "secret"'
+    return f'{{ type = "aws_sigv4", region = "eu-west-1", service = "{service}", {files} }}'
 
 
 def tracker_config(url: str, options: str = "", create: str = "", top: str = "", auth: str = BEARER) -> str:
@@ -67,6 +85,26 @@ def result(response: httpx.Response) -> int | tuple[int, str]:
     return (response.status_code, error) if error else response.status_code
 
 
+def rejected_field(response: httpx.Response) -> str | int | tuple[int, str]:
+    """Return the field that an `invalid_field` error names, or the result of any other response."""
+    return str(response.json()["field"]) if result(response) == INVALID else result(response)
+
+
+def masked(text: str) -> str:
+    """Return the mask that replaces a text."""
+    return MASK.ljust(len(text.encode()), "*")
+
+
+def raw_reply(status: int, *headers: str, body: bytes = b"") -> Reply:
+    """Return a response with exactly these header lines and bytes, after which the connection closes."""
+    return Reply(raw=["\r\n".join([f"HTTP/1.1 {status} Status", *headers, "", ""]).encode() + body])
+
+
+def chunked(*chunks: bytes) -> bytes:
+    """Encode chunks. An empty one ends the body."""
+    return b"".join(b"%x\r\n%b\r\n" % (len(chunk), chunk) for chunk in chunks)
+
+
 def is_replay(response: httpx.Response) -> bool:
     return bool(response.headers.get("idempotency-replayed") == "true")
 
@@ -102,6 +140,9 @@ class Agent:
     ) -> httpx.Response:
         return self.send("PUT", path, body, key=key, headers={"If-Match": etag} if etag else {})
 
+    def send_raw(self, method: str, path: str, *headers: str, body: bytes = b"") -> httpx.Response:
+        return self.gateway.send_raw(self.run.api, method, path, *headers, body=body)
+
     def release(self) -> None:
         self.run.api.call("DELETE", f"/v1/leases/{self.run.lease['id']}")
 
@@ -120,6 +161,14 @@ class Agent:
             f"an operation is {state}", lambda: [each for each in self.operations() if each["state"] == state]
         )[0]
 
+    def approval(self, response: httpx.Response) -> Any:
+        """Return the approval that a write waits for, as an approver reads it."""
+        assert result(response) == PENDING, response.text
+        return self.tenant.approver.call("GET", f"/v1/approvals/{self.operation(response)['approval']}")
+
+    def view(self, response: httpx.Response) -> Any:
+        return self.approval(response)["command"]["$request"]["view"]
+
     def approve(self, response: httpx.Response) -> None:
         assert result(response) == PENDING, response.text
         self.tenant.approve(self.operation(response))
@@ -134,3 +183,19 @@ class Agent:
             return [record for record in records if record["event"] == event]
 
         return wait_until(f"{event} is audited", find)[0]
+
+
+def claim_without_digest(agent: Agent, key: str) -> Any:
+    """Claim `agent.create` for approval as a 0.1.1 gateway does, and return the operation."""
+    content = "content application/json\n" + json.dumps(BODY, separators=(",", ":"))
+    marker = {"request": f"POST {TICKETS}", "body_sha256": hashlib.sha256(content.encode()).hexdigest()}
+    claim = {
+        "key": key,
+        "resource": "tickets/ops",
+        "action": "create",
+        "command": {"$gateway": marker},
+        "needs_approval": True,
+        "needs_subtree": False,
+    }
+    body = {"credential": agent.run.api.token, "request": claim}
+    return agent.gateway.api.call("POST", "/v1/gateway/claim", body)["operation"]

@@ -2,7 +2,7 @@
 
 import base64
 from contextlib import closing
-from urllib.parse import parse_qs, unquote_plus
+from urllib.parse import parse_qs, parse_qsl, quote, unquote, unquote_plus
 
 import pytest
 from botocore.auth import S3SigV4Auth, SigV4Auth
@@ -13,7 +13,7 @@ from harness import wait_until
 from harness.api import HTTP
 from harness.gateway import MockUpstream, Reply
 
-from .http_support import SECRET, TICKET, TICKETS, result
+from .http_support import SECRET, TICKET, TICKETS, masked, result
 
 
 def basic(pair):
@@ -42,7 +42,7 @@ def test_the_current_secret_replaces_the_run_credential(make_agent, upstream, au
         lambda: agent.create().is_success and upstream.requests[-1].headers[name] == encode("rotated-secret"),
     )
     upstream.script(Reply(200, [SECRET, "rotated-secret"]))
-    assert set("".join(agent.read().json())) == {"*"}
+    assert agent.read().json() == [masked(SECRET), masked("rotated-secret")]
 
 
 def test_a_missing_secret_costs_nothing(make_agent, upstream):
@@ -131,7 +131,10 @@ def test_sigv4_signatures_match_botocore(make_agent, upstream, service, signer_t
     for sent in upstream.requests:
         fields = dict(field.rstrip(",").split("=") for field in sent.headers["authorization"].split()[1:])
         headers = {name: sent.headers[name] for name in fields["SignedHeaders"].split(";")}
-        request = AWSRequest(sent.method, upstream.url + sent.path, headers, sent.body)
+        # botocore signs a URL as it is spelled, but a server first decodes the query, and S3 also the path.
+        path, _, query = sent.path.partition("?")
+        url = upstream.url + (quote(unquote(path)) if service == "s3" else path)
+        request = AWSRequest(sent.method, url, headers, sent.body, parse_qsl(query, keep_blank_values=True))
         request.context["timestamp"] = headers["x-amz-date"]
         text = signer.string_to_sign(request, signer.canonical_request(request))
         assert (fields["Credential"], fields["Signature"]) == (

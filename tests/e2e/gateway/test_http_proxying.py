@@ -29,7 +29,8 @@ def test_only_allowed_headers_reach_the_upstream(make_agent, upstream):
     agent = make_agent('headers = ["X-Version"]')
     token = agent.run.api.token
     headers = dict.fromkeys(
-        ["Cookie", "X-Api-Key", "Sudo", "Proxy-Authorization", "Ringfence-Fence", "Ringfence-Grant"], token
+        ["Cookie", "X-Api-Key", "X-Session", "Proxy-Authorization", "Ringfence-Fence", "Ringfence-Grant"],
+        token,
     )
     for send in (agent.read, agent.create):
         assert send(headers=headers | {"X-Version": "2"}).is_success
@@ -104,18 +105,22 @@ def test_a_read_is_streamed_beyond_the_response_limit(make_agent, upstream):
         assert len(next(lines)) == 200_000
 
 
-def test_a_partial_response_is_an_error(make_agent, upstream):
-    agent, broken = make_agent(top="limits.response_bytes = 1000"), Reply(chunks=[b"part"], truncated=True)
-    upstream.script(broken, broken, Reply(201, b"." * 1001))
+def test_a_streamed_read_that_is_cut_short_is_aborted(make_agent, upstream):
+    upstream.script(Reply(chunks=[b"." * 2000], truncated=True))
     with pytest.raises(httpx.TransportError):
-        agent.read()
-    for key in ("broken", "broken", "large", "large"):
-        response = agent.create(key)
+        make_agent(top="limits.response_bytes = 1000").read()
+
+
+def test_a_response_beyond_the_limit_is_an_error_with_an_outcome(make_agent, upstream):
+    agent = make_agent(top="limits.response_bytes = 1000")
+    upstream.script(Reply(201, b"." * 1001))
+    for _ in range(2):
+        response = agent.create("k")
         assert (result(response), agent.operation(response)["state"]) == (
             (422, "answer_too_large"),
             "succeeded",
         )
-    assert len(upstream.writes) == 2
+    assert len(upstream.writes) == 1
 
 
 def test_a_response_too_large_to_store_is_returned_once(make_agent, upstream):

@@ -4,14 +4,9 @@ import pytest
 
 from harness.gateway import DROP, Reply
 
-from .http_support import BODY, JSON, KEYS, TICKETS, UNKNOWN, is_replay, operation_id, result
+from .http_support import BODY, KEYS, LOOKUP, TICKETS, UNKNOWN, is_replay, operation_id, result
 
 UNIQUE = 'version = { source = "header", unique = true, required = false }'
-LOOKUP = """
-    lookup.path = "/projects/{project}/tickets?marker={operation}"
-    lookup.expect = { "/marker" = "{operation}", "/state" = "done" }
-    lookup.insert_at = "/marker"
-"""
 
 
 @pytest.mark.parametrize("options", [KEYS, UNIQUE], ids=["keys", "unique versions"])
@@ -113,11 +108,6 @@ def test_a_lookup_settles_a_write_only_on_proof(make_agent, upstream):
     assert upstream.requests[-1].path == f"/projects/ops/tickets?marker={marker}"
     assert result(agent.create(body=proof)) == (400, "invalid_field")
     assert [request.json() for request in upstream.writes] == [BODY | {"marker": marker}]
-
-
-def test_adding_the_lookup_marker_never_rounds_a_number(make_agent, upstream):
-    response = make_agent(create=LOOKUP).create(body=b'{"amount":1.234567890123456789}', headers=JSON)
-    assert response.is_client_error or b"1.234567890123456789" in upstream.writes[0].body
 
 
 @pytest.mark.parametrize("state", ["succeeded", "failed"])

@@ -11,7 +11,7 @@ from approvals.tenant import Tenant
 from audit.exports import export, records
 from harness.gateway import MockUpstream, Reply
 
-from .http_support import SECRET
+from .http_support import SECRET, masked
 
 TRACE = {"RINGFENCE_LOG": "trace"}
 SESSION = "canary-session/9Hd+3Fs"
@@ -44,7 +44,9 @@ def test_a_secret_is_masked_across_chunks(make_agent, upstream):
     for size in (1, 7, 50):
         upstream.default = Reply(chunks=[text[start : start + size] for start in range(0, len(text), size)])
         for response in (agent.read(), agent.create()):
-            assert response.text.startswith("<*") and response.text.endswith(f"> {SECRET[:5]}")
+            assert response.text.startswith(f"<{masked(SECRET)} ") and response.text.endswith(
+                f"> {SECRET[:5]}"
+            )
             assert_absent(SECRET, "the response", response.content)
 
 

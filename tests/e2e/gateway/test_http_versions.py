@@ -116,3 +116,18 @@ def test_a_direct_operation_does_not_start_during_a_gateway_write(make_agent, up
     gate.set()
     assert (early.status_code, result(running.result())) == (409, 201)
     assert agent.run.api.call(*start)["state"] == "running"
+
+
+def test_the_gateway_checks_if_match_on_a_read(make_agent, upstream):
+    agent = make_agent()
+    headers = {"If-Match": agent.read().headers["etag"]}
+    assert result(agent.read(headers=headers)) == 200
+    assert "if-match" not in upstream.requests[-1].headers
+    agent.update()
+    assert result(agent.read(headers=headers)) == STALE
+
+
+def test_if_match_on_a_read_is_forwarded_with_header_versions(make_agent, upstream):
+    upstream.script(Reply(412))
+    assert result(make_agent('version.source = "header"').read(headers={"If-Match": '"7"'})) == 412
+    assert upstream.requests[0].headers.get("if-match") == '"7"'

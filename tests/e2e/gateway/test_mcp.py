@@ -3,6 +3,7 @@
 import base64
 import json
 import re
+import time
 from contextlib import closing
 
 import pytest
@@ -12,6 +13,7 @@ from harness import holds_for, wait_until
 from harness.gateway import DROP, Reply
 from holders.mcp_host import McpHost
 
+from .http_support import masked
 from .real.sshd import Sshd
 
 SECRET = "canary-5d1c9e7b40"
@@ -29,6 +31,13 @@ method = "POST"
 path = "/tickets/{project}"
 resource = "tickets/{project}"
 action = "create"
+
+[[upstreams.tracker.routes]]
+method = "PATCH"
+path = "/tickets/{project}"
+resource = "tickets/{project}"
+action = "bill"
+business_key = "{/invoice}"
 
 [[upstreams.tracker.routes]]
 method = "PUT"
@@ -119,7 +128,7 @@ def test_tools_are_offered_only_with_a_gateway(mcp, cluster, run):
 
 def test_routes_outside_the_allow_list_are_not_listed(mcp):
     routes = [(route["method"], route["path"]) for route in mcp.call("list_routes")["routes"]]
-    assert routes == [(method, "/tracker/tickets/{project}") for method in ("GET", "POST", "PUT")]
+    assert routes == [(method, "/tracker/tickets/{project}") for method in ("GET", "POST", "PATCH", "PUT")]
 
 
 def test_write_takes_and_releases_a_lease_and_is_replayed(mcp, tenant, upstream):
@@ -222,7 +231,7 @@ def test_text_binary_and_oversized_bodies(mcp, upstream):
     assert mcp.http(as_text, "created")["body"] == "text"
     assert upstream.writes[0].body == b'{"a":  1}'
     assert base64.b64decode(mcp.http(READ, "read")["body"]["base64"]) == b"\xff"
-    oversized = mcp.http(READ, "read")
+    oversized = mcp.http(READ, "failed")
     assert "body" not in oversized and "1 MiB" in oversized["reason"]
 
 
@@ -310,8 +319,75 @@ def test_write_of_a_killed_gateway_is_resent_under_a_new_lease(mcp, tenant, run,
 def test_echoed_secret_is_masked(mcp, upstream):
     upstream.default = lambda request: Reply(200, dict(request.headers), {"Location": f"/{SECRET}"})
     for arguments, expected in [(READ, "read"), (ticket(), "created"), (ticket(), "replayed")]:
-        assert mcp.http(arguments, expected)["body"]["authorization"] == "Bearer " + "*" * len(SECRET)
+        result = mcp.http(arguments, expected)
+        assert (result["body"]["authorization"], result.get("masked")) == (f"Bearer {masked(SECRET)}", True)
     assert upstream.writes[0].headers["authorization"] == f"Bearer {SECRET}"
+    assert mcp.http(ticket("step-2/copy", body=result["body"]), "denied")["error"] == "invalid_field"
+
+
+def test_read_fails_unless_the_upstream_returns_content_or_its_absence(mcp, upstream):
+    failed = dict.fromkeys((500, 503, 302, 400, 401, 403, 429), "failed")
+    for status, expected in (failed | dict.fromkeys((200, 204, 304, 404), "read")).items():
+        body = b"" if status in (204, 304) else b"explanation"
+        upstream.script(Reply(status, body))
+        result = mcp.http(READ, expected)
+        assert (result["status"], result["body"]) == (status, body.decode())
+
+
+@pytest.mark.parametrize("pause_s", [0, 0.6], ids=["held back", "streamed"])
+def test_read_with_an_incomplete_body_fails(mcp, upstream, pause_s):
+    def interrupted():
+        yield b"part"
+        time.sleep(pause_s)
+
+    upstream.script(Reply(chunks=interrupted(), truncated=True))
+    assert "body" not in mcp.http(READ, "failed")
+
+
+def test_json_with_long_numbers_is_returned_as_text(mcp, upstream):
+    for text in ('{"id": 123456789012345678901}', "[9007199254740993]", "[0.12345678901234567890123]"):
+        upstream.default = Reply(200, text.encode(), {"Content-Type": "application/json"})
+        assert mcp.http(READ, "read")["body"] == text
+        assert mcp.http(ticket(f"step-{len(text)}/open"), "created")["body"] == text
+    exact = {"id": 9007199254740991, "price": 10.1, "text": "123456789012345678901"}
+    upstream.script(Reply(200, exact))
+    assert mcp.http(READ, "read")["body"] == exact
+
+
+def test_long_number_in_a_body_must_be_passed_as_text(mcp, upstream):
+    body = {"ids": [123456789012345678901]}
+    assert "string" in mcp.rejection("http_request", **ticket(body=body))
+    assert upstream.requests == []
+    mcp.http(ticket(body=json.dumps(body)), "created")
+    assert upstream.writes[0].json() == body
+
+
+def test_dropped_headers_are_reported(mcp):
+    headers = {"X-Zone": "eu", "X-Client": "7"}
+    for arguments, expected in [(READ, "read"), (ticket(), "created")]:
+        dropped = mcp.http(arguments | {"headers": headers}, expected).get("dropped_headers")
+        assert re.findall(r"[\w-]+", str(dropped)) == ["x-client", "x-zone"]
+    assert not mcp.http(READ, "read").keys() & {"dropped_headers", "masked", "request_differs"}
+    assert "`headers`" in mcp.http(READ | {"headers": {"Sudo": "root"}}, "denied")["reason"]
+
+
+def test_known_business_key_with_another_request_is_reported(mcp, upstream):
+    def bill(slot, amount, expected):
+        return mcp.http(ticket(slot, method="PATCH", body={"invoice": 7, "amount": amount}), expected)
+
+    bill("step-1/bill", 1, "created")
+    same, other = bill("step-2/bill", 1, "replayed"), bill("step-3/bill", 999, "replayed")
+    assert (same.get("request_differs"), other.get("request_differs")) == (None, True)
+    assert "differ" in other["next"] and "differ" not in same["next"]
+    assert len(upstream.writes) == 1
+
+
+def test_unconfirmed_response_reaches_the_model(mcp, gateway, upstream):
+    upstream.script(Reply(202, {"job": "export-7"}, {"Location": "/tickets/ops?page=7"}))
+    for _ in range(2):
+        result = mcp.http(ticket(), "unknown")
+        assert result.get("location") == f"{gateway.url}/tracker/tickets/ops?page=7"
+        assert "export-7" in json.dumps(result)
 
 
 class TestGuarded:

@@ -1,13 +1,17 @@
 """SSH exec against OpenSSH."""
 
+import threading
 from contextlib import closing
 
+import httpx
 import pytest
 
 from harness import Proxy, holds_for, wait_until
+from harness.gateway import Reply
 
+from ..http_support import masked
 from .sshd import KeyPair, Sshd
-from .support import holder, resolve, result
+from .support import holder, relay, resolve, result
 
 COMMANDS = """
 [upstreams.web.commands.print]
@@ -176,6 +180,60 @@ def test_lease_end_sends_term_and_the_next_holder_waits(sshd, gateway, tenant, r
     (sshd.home / "running").unlink()
     assert call.result().json()["exit_status"] == 7
     assert result(gateway.request(successor.api, *SCALE, key="next")) == 200
+
+
+@pytest.mark.parametrize(
+    ("status", "error", "failures"),
+    # The gateway's client retries a 503 for 10 s before the check fails.
+    [(429, "rate_limited", 3), pytest.param(503, "no_leader", 30, marks=pytest.mark.long)],
+)
+def test_failed_lease_check_does_not_stop_the_command(
+    sshd, make_gateway, cluster, upstream, run, background, cleanup, status, error, failures
+):
+    forward = relay(cleanup.enter_context(httpx.Client(base_url=cluster.urls[0], trust_env=False)))
+    problem = run.api.send("GET", "/v1/unknown").json() | {
+        "status": status,
+        "error": error,
+        "retryable": True,
+    }
+    failed, recovered, terminated = [], threading.Event(), sshd.home / "terminated"
+
+    def fail_lease_checks(request):
+        if recovered.is_set() or not request.path.startswith("/v1/leases/"):
+            return forward(request)
+        failed.append(request)
+        return Reply(status, problem, {"Content-Type": "application/problem+json"})
+
+    upstream.default = fail_lease_checks
+    files, env = {"web.key": sshd.client_key.private}, {"RINGFENCE_URL": upstream.url}
+    gateway = make_gateway(config(sshd, timeout_ms=120_000), files, env=env)
+    gateway.client = cleanup.enter_context(httpx.Client(timeout=120, trust_env=False))
+    call = background.submit(shell, gateway, run, f"trap 'touch terminated' TERM; {BLOCK}; exit 7")
+    wait_for_file(sshd.home / "running")
+    wait_until("the checks fail", lambda: len(failed) >= failures or terminated.exists())
+    assert not terminated.exists()
+
+    recovered.set()
+    run.api.call("DELETE", f"/v1/leases/{run.lease['id']}")
+    wait_for_file(terminated)
+    (sshd.home / "running").unlink()
+    assert call.result().json()["exit_status"] == 7
+
+
+def test_revoked_run_stops_the_command(sshd, gateway, tenant, run, background):
+    background.submit(shell, gateway, run, f"trap 'touch terminated; exit' TERM; {BLOCK}")
+    wait_for_file(sshd.home / "running")
+    tenant.admin.call("POST", f"/v1/runs/{run.id}/revoke", {"reason": "test"})
+    wait_until("the command gets TERM before its timeout", (sshd.home / "terminated").exists, 20)
+
+
+def test_private_key_in_the_output_is_masked_and_cannot_be_sent_back(sshd, gateway, run):
+    line = sshd.client_key.private.splitlines()[3]
+    (sshd.home / "leak").write_text(line)
+    for _ in range(2):
+        response = shell(gateway, run, "cat leak", "same")
+        assert (response.json()["stdout"], response.headers.get("ringfence-masked")) == (masked(line), "true")
+    assert result(shell(gateway, run, f"echo '{masked(line)}' >leak")) == "invalid_field"
 
 
 def test_command_that_outlives_its_timeout_is_unknown(sshd, connect, run):
