@@ -3,7 +3,9 @@
 import os
 import re
 import shutil
+import subprocess
 from collections.abc import Callable
+from pathlib import Path
 
 import httpx
 
@@ -66,3 +68,18 @@ def resolve(tenant: Tenant, unknown: httpx.Response) -> None:
     """Record that the operation of a response succeeded."""
     path = f"/v1/operations/{unknown.headers['ringfence-operation']}/resolve"
     tenant.approver.call("POST", path, {"state": "succeeded", "evidence": "checked at the upstream"})
+
+
+def run_client(home: Path, *command: object, **env: str) -> subprocess.CompletedProcess[str]:
+    """Run a third-party client in `home`, with none of the developer's settings or credentials."""
+    home.mkdir(exist_ok=True)
+    return subprocess.run(
+        [str(part) for part in command],
+        cwd=home,
+        env={"HOME": str(home), "PATH": os.defpath, **env},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )

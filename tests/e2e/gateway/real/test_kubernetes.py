@@ -1,5 +1,6 @@
-"""The Kubernetes recipe, with kube-apiserver and the official Python client."""
+"""The Kubernetes recipe, with kube-apiserver, the official Python client and kubectl."""
 
+import json
 import ssl
 import uuid
 from contextlib import ExitStack
@@ -12,7 +13,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from harness import Process, reserve_port
 from harness.gateway import DROP
 
-from .support import holder, program, recipe, relay, wait_ready
+from ..test_http_process import certificate
+from .support import holder, program, recipe, relay, run_client, wait_ready
 
 pytestmark = pytest.mark.long
 
@@ -213,3 +215,59 @@ def test_only_a_successful_resend_settles_an_update(
     with rejected("outcome_unknown"):
         replace(core, updated, "response lost")
     assert stored()["data"] == {"mode": "response lost"}
+
+
+@pytest.fixture
+def connect_kubectl(apiserver, directory, make_gateway, tenant, namespace, tmp_path):
+    """Return kubectl, which sends no key or version, needs discovery, and sends a token only over TLS."""
+    (cert, tls_key), run = certificate(tmp_path, "gateway"), holder(tenant, f"kubernetes/{namespace}/**")
+    routes = "".join(
+        f"""
+        [[upstreams.kubernetes.routes]]
+        method = "{method}"
+        path = "{path}"
+        resource = "kubernetes/{resource}"
+        action = "{method.lower()}"
+        key_optional = true"""
+        for method, path, resource in [
+            *(("GET", path, "discovery") for path in ("/api", "/api/v1", "/apis")),
+            ("DELETE", "/api/v1/namespaces/{namespace}/configmaps/{name}", "{namespace}/configmaps/{name}"),
+        ]
+    )
+
+    def start(*headers):
+        config = f"""
+            tls = {{ cert_file = "{cert}", key_file = "{tls_key}" }}
+            [upstreams.kubernetes]
+            url = "{apiserver.base_url}"
+            ca_file = "{directory / "apiserver.crt"}"
+            auth = {{ type = "bearer", secret_file = "token" }}
+            query = ["timeout"]
+            headers = {json.dumps(headers)}
+            {routes}"""
+        gateway = make_gateway(config, {"token": TOKEN})
+        flags = f"""--server={gateway.url}/kubernetes --certificate-authority={cert}
+            --token={run.api.token} --namespace={namespace}"""
+        return lambda *args: run_client(tmp_path, program("kubectl", "kubernetes"), *flags.split(), *args)
+
+    return start
+
+
+def test_kubectl_impersonation_is_rejected_or_applied(apiserver, connect_kubectl, namespace, stored):
+    apiserver.post(f"/api/v1/namespaces/{namespace}/configmaps", json=SETTINGS).raise_for_status()
+    undeclared, declared = connect_kubectl(), connect_kubectl("Impersonate-*")
+    delete = ("delete", "configmap", "settings", "--wait=false")
+    # With discovery in its cache, kubectl gets as far as the DELETE.
+    assert "NotFound" in undeclared("delete", "configmap", "absent").stderr
+    for kubectl, message in ((undeclared, "Error from server"), (declared, 'User "nobody" cannot delete')):
+        refused = kubectl("--as=nobody", *delete)
+        assert stored().get("data") == SETTINGS["data"]
+        assert refused.returncode != 0 and message in refused.stderr, refused.stderr
+    assert undeclared(*delete).returncode == 0
+    assert stored()["reason"] == "NotFound"
+
+
+def test_kubectl_prints_the_header_and_the_setting(connect_kubectl, namespace):
+    path = f"/kubernetes/api/v1/namespaces/{namespace}/configmaps/settings"
+    rejected = connect_kubectl()("--as=nobody", "delete", "--raw", path)
+    assert "impersonate-user" in rejected.stderr and "`headers`" in rejected.stderr, rejected.stderr
