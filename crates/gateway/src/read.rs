@@ -124,7 +124,12 @@ pub(crate) async fn read(
         set(&mut headers, MASKED_HEADER, &true);
     }
     let rest = match error {
-        Some(error) => stream::iter([Err(error.into())]).left_stream(),
+        Some(error) => stream::once(async {
+            // Lets the headers go out first, as they would have without the gateway.
+            tokio::task::yield_now().await;
+            Err(error.into())
+        })
+        .left_stream(),
         None => body.into_stream(headers.contains_key(MASKED_HEADER)).right_stream(),
     };
     Ok((head.status, headers, Body::from_stream(stream::iter([Ok(held)]).chain(rest))).into_response())

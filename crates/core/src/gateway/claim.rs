@@ -10,7 +10,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 use ringfence_protocol::{
-    Action, ApprovalId, Fingerprint, LeaseId, Mode, OperationId, ResourceId, Tenant,
+    Action, ApprovalId, Fingerprint, LeaseId, Mode, OperationId, OperationState, ResourceId, Tenant,
     body::{ApprovalRule, Authority, ClaimOutcome, CreateOperation, Json, Operation, RunState},
     gateway::{DETAILS, GatewayClaim},
 };
@@ -97,9 +97,9 @@ impl State {
         Ok(claimed)
     }
 
-    /// Adds the view to an operation that has none, because 0.1.1 claimed it or it needed no approval then.
+    /// Adds the view to an undecided operation that has none, because 0.1.1 claimed it or it needed no approval then.
     fn add_view(&mut self, operation: &Operation, claim: &Claim) {
-        if self.level < crate::level::FIDELITY || !operation.has_not_begun() {
+        if self.level < crate::level::FIDELITY || operation.state != OperationState::AwaitingApproval {
             return;
         }
         let [Some(mut stored), Some(claimed)] =

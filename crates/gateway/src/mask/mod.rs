@@ -142,7 +142,7 @@ impl StreamMask {
             }
             match found {
                 Some((end, pattern)) if self.replacement.is_empty() => {
-                    self.replacement = pattern.replacement(end - start).into();
+                    self.replacement = pattern.replacement(&self.input[start..end]).into();
                     self.has_masked = true;
                 }
                 // An overlapping match must not overwrite the marker.

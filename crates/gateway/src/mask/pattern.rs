@@ -109,21 +109,41 @@ impl Pattern {
             })
         };
         matches!(self.encoding, Encoding::Base64(_))
-            && matches!(unit, Unit::Byte(b'\r' | b'\n') | Unit::Char('\r' | '\n'))
+            && is_line_break(unit)
             && (breaks > 0 || !input.bytes[at].is_ascii_whitespace() || follows_full_line())
     }
 
     /// Returns a mask in the pattern's encoding, so that the marker survives when a client decodes it.
-    pub(super) fn replacement(&self, length: usize) -> Vec<u8> {
-        let plain = format!("{MARKER}{}", "*".repeat(length));
-        let text = match self.encoding {
+    pub(super) fn replacement(&self, matched: &[u8]) -> Vec<u8> {
+        let plain = format!("{MARKER}{}", "*".repeat(matched.len()));
+        let mut mask = match self.encoding {
+            Encoding::Hex if matched.iter().any(u8::is_ascii_uppercase) => {
+                hex(plain.as_bytes()).to_uppercase()
+            }
             Encoding::Hex => hex(plain.as_bytes()),
             Encoding::Base64(offset) if self.text.len() >= MIN_BASE64_MARKER_BYTES => {
-                let padded = "*".repeat(offset + 1) + &plain;
-                BASE64_STANDARD_NO_PAD.encode(padded).split_off(first_stable(offset))
+                let encoded = BASE64_STANDARD_NO_PAD.encode("*".repeat(offset + 1) + &plain);
+                return keep_line_breaks(matched, encoded.bytes().skip(first_stable(offset)));
             }
             Encoding::Plain | Encoding::Base64(_) => plain,
         };
-        text.as_bytes()[..length].to_vec()
+        mask.truncate(matched.len());
+        mask.into_bytes()
     }
+}
+
+fn is_line_break(unit: Unit) -> bool {
+    matches!(unit, Unit::Byte(b'\r' | b'\n') | Unit::Char('\r' | '\n'))
+}
+
+/// Overwrites wrapped base64. Replacing a line break would shift the bits of everything after it.
+fn keep_line_breaks(matched: &[u8], mut mask: impl Iterator<Item = u8>) -> Vec<u8> {
+    let (input, mut output) = (Input::new(matched), Vec::new());
+    while output.len() < matched.len() {
+        match input.readings(output.len()).into_iter().flatten().find(|(unit, _)| is_line_break(*unit)) {
+            Some((_, end)) => output.extend_from_slice(&matched[output.len()..end]),
+            None => output.push(mask.next().unwrap_or(b'*')),
+        }
+    }
+    output
 }

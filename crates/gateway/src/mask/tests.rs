@@ -60,7 +60,7 @@ fn the_marker_survives_decoding() {
         assert!(contains_mask(output.as_bytes()), "{output}");
         assert!(contains_mask(&BASE64_STANDARD.decode(output).unwrap()));
     }
-    assert_eq!(masked(secret, &hex(secret.as_bytes()).to_uppercase()), hex(b"*rfmk***"));
+    assert_eq!(masked(secret, &hex(secret.as_bytes()).to_uppercase()), hex(b"*rfmk***").to_uppercase());
 }
 
 #[test]

@@ -18,6 +18,8 @@ const CONSUMED: &str = "accept-encoding authorization connection content-length 
 const SIGNIFICANT: &str = "*api-version *dry-run *dryrun *on-behalf-of accept-profile as-user content-* depth destination \
     digest if if-range if-unmodified-since impersonate-* lock-token notion-version overwrite prefer range repr-digest \
     ringfence-if-version ringfence-preview stripe-* sudo x-amz-* x-goog-* x-http-method* x-method-override x-ms-*";
+/// These could turn a read into a write, so only their exact names forward them.
+const METHOD_OVERRIDES: &str = "x-http-method x-method-override";
 /// S3 stores these with an object. Elsewhere, they only address caches.
 const STORED_BY_S3: &str = "cache-control expires";
 /// The exceptions to `SIGNIFICANT` and to wildcards: telemetry, and credentials that the gateway replaces.
@@ -59,7 +61,8 @@ pub(super) struct Selection {
 }
 
 fn is_declared(route: &Route, name: &str) -> bool {
-    let is_excluded = || [RESERVED, CONSUMED, INSIGNIFICANT].iter().any(|list| is_listed(list, name));
+    let is_excluded =
+        || [RESERVED, CONSUMED, INSIGNIFICANT, METHOD_OVERRIDES].iter().any(|list| is_listed(list, name));
     route.headers.iter().any(|entry| match entry.strip_suffix('*') {
         Some(prefix) => !prefix.is_empty() && name.starts_with(prefix) && !is_excluded(),
         None => entry == name,

@@ -15,6 +15,7 @@ const SUMMARY_VALUE_BYTES: usize = 48;
 const SUMMARY_COMMAND_BYTES: usize = 240;
 /// The quotes, comma and share of brackets around a string.
 const STRING_OVERHEAD: usize = 4;
+const SHORTENED: &str = "Text that ends in … was shortened to fit 16 KiB. The rest is sent too.";
 
 fn json_bytes(letter: char) -> usize {
     match letter {
@@ -83,7 +84,11 @@ impl Fields {
                 .iter()
                 .any(|path| selects(pointer, path, |own, name| own == "*" || own == names::fold(name)))
         });
-        let name = shortened(&name(), MAX_NAME_BYTES);
+        let whole = name();
+        let name = shortened(&whole, MAX_NAME_BYTES);
+        if name != whole && !self.view.warnings.iter().any(|warning| warning == SHORTENED) {
+            self.view.warnings.push(SHORTENED.into());
+        }
         if is_shown && !is_hidden {
             self.view.fields.push((name, value.to_owned()));
         } else {
@@ -158,8 +163,8 @@ fn fit(view: &mut RequestView, mut omitted: usize) {
     for value in values(view).filter(|value| prefix(value, limit).0.len() < value.len()) {
         (*value, is_shortened) = (shortened(value, limit), true);
     }
-    if is_shortened {
-        view.warnings.push("Values that end in … were shortened to fit 16 KiB. The rest is sent too.".into());
+    if is_shortened && !view.warnings.iter().any(|warning| warning == SHORTENED) {
+        view.warnings.push(SHORTENED.into());
     }
     if omitted > 0 {
         view.warnings

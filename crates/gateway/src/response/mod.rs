@@ -1,7 +1,9 @@
 //! Responses to agents: the gateway's errors, and the headers of an upstream that are passed on.
 mod buffered;
+mod client_format;
 
 pub(crate) use buffered::Buffered;
+pub(crate) use client_format::ClientFormat;
 
 use crate::{
     mask::Mask,
@@ -40,7 +42,10 @@ pub(crate) fn problem(problem: &Problem) -> Response {
 }
 
 /// `Ringfence-Error` distinguishes the gateway's errors from the upstream's. Many clients print only `message`.
-pub(crate) fn problem_with<const N: usize>(problem: &Problem, members: [(&str, Value); N]) -> Response {
+pub(crate) fn problem_with(
+    problem: &Problem,
+    members: impl IntoIterator<Item = (&'static str, Value)>,
+) -> Response {
     let mut body = json!(problem);
     members.into_iter().for_each(|(name, value)| body[name] = value);
     body["message"] = problem.detail.clone().into();
@@ -50,6 +55,7 @@ pub(crate) fn problem_with<const N: usize>(problem: &Problem, members: [(&str, V
         body.to_string(),
     )
         .into_response();
+    response.extensions_mut().insert(problem.clone());
     if let Some(wait_ms) = problem.retry_after_ms {
         set(response.headers_mut(), "retry-after", &wait_ms.div_ceil(1000));
     }

@@ -26,6 +26,7 @@ pub(super) async fn handle(shared: Arc<Shared>, request: Request<Incoming>) -> R
     let (active, started) = (Arc::clone(&shared.active.borrow()), Instant::now());
     let upstream =
         request.uri().path().split('/').nth(1).and_then(|name| active.config.upstreams.get_key_value(name));
+    let format = response::ClientFormat::of(request.headers());
     let result = match request.uri().path() {
         "/healthz" => Ok("ok\n".into_response()),
         "/metrics" => Ok(shared.metrics.render().into_response()),
@@ -41,7 +42,8 @@ pub(super) async fn handle(shared: Arc<Shared>, request: Request<Incoming>) -> R
             result
         }
     };
-    let response = result.unwrap_or_else(|problem| response::problem(&problem));
+    let mut response = result.unwrap_or_else(|problem| response::problem(&problem));
+    format.into_iter().for_each(|format| format.apply(&mut response));
     if let Some((name, _)) = upstream {
         metrics::histogram!("ringfence_gateway_request_seconds", "upstream" => name.clone(), "status" => response.status().as_str().to_owned()).record(started.elapsed());
     }

@@ -89,19 +89,22 @@ pub(super) fn replay(operation: &Operation) -> Response {
     let result = operation.result.as_ref();
     let stored = result.and_then(Buffered::from_result).and_then(Buffered::into_response);
     let response = stored.unwrap_or_else(|| {
+        let upstream =
+            result.and_then(Buffered::unconfirmed).map(|upstream| ("upstream", describe(&upstream)));
         match (operation.resolved_by.is_some() || result.is_none(), operation.state) {
             (true, OperationState::Succeeded) => {
                 let mut body = json!({"operation": operation.id, "state": operation.state});
-                if let Some(upstream) = result.and_then(Buffered::unconfirmed) {
-                    body["upstream"] = describe(&upstream);
-                }
+                upstream.into_iter().for_each(|(name, value)| body[name] = value);
                 Json(body).into_response()
             }
-            (true, _) => response::problem(&about(
-                operation,
-                ErrorCode::InvalidTransition,
-                "was resolved as failed; use a new key to try again",
-            )),
+            (true, _) => response::problem_with(
+                &about(
+                    operation,
+                    ErrorCode::InvalidTransition,
+                    "was resolved as failed; use a new key to try again",
+                ),
+                upstream,
+            ),
             (false, _) => without_body(operation),
         }
     });
