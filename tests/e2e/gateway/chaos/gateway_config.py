@@ -1,19 +1,18 @@
 """The configuration of a replica: one route for each way in which an unknown write is settled."""
 
 from harness import reserve_port
-from harness.gateway import MockUpstream
 
 # Longer than the lease, so that a stalled response outlasts it.
 TIMEOUT_MS = 3000
 
 
-def gateway_config(ledger: MockUpstream, ssh_address: str, host_key: str) -> str:
+def gateway_config(ledger_url: str, ssh_address: str, host_key: str, command_port: int) -> str:
     return f"""
         listen = "127.0.0.1:{reserve_port()}"
         limits.wait_ms = 200
 
         [upstreams.api]
-        url = "{ledger.url}"
+        url = "{ledger_url}"
         timeout_ms = {TIMEOUT_MS}
 
         [[upstreams.api.routes]]
@@ -58,7 +57,7 @@ def gateway_config(ledger: MockUpstream, ssh_address: str, host_key: str) -> str
         timeout_ms = {TIMEOUT_MS}
 
         [upstreams.host.commands.append]
-        argv = ["bash", "append.sh", "{ledger.port}", "{{key}}"]
+        argv = ["bash", "append.sh", "{command_port}", "{{key}}"]
         params.key = "string"
         resource = "ledger/ssh"
     """

@@ -79,6 +79,7 @@ class Network:
         self._cleanup = cleanup
         self._resources: dict[str, str] = {}
         self._attempts: dict[str, int] = {}
+        self._starters: dict[str, int] = {}
         self._sent: set[str] = set()
         self._lock = threading.Lock()
 
@@ -86,6 +87,14 @@ class Network:
         """Return the server through which a replica reaches a node or the upstream."""
         server = self._cleanup.enter_context(closing(MockUpstream()))
         server.default = lambda request: self._forward(replica, url, request)
+        return server
+
+    def command_proxy(self, url: str) -> MockUpstream:
+        """Return the server through which SSH commands reach the upstream, whichever replica started them."""
+        server = self._cleanup.enter_context(closing(MockUpstream()))
+        server.default = lambda request: self._forward(
+            self._starters[request.headers["ringfence-operation"]], url, request
+        )
         return server
 
     def _forward(self, replica: int, url: str, request: Received) -> Reply:
@@ -100,7 +109,7 @@ class Network:
             response = deliver(url, request)
         except httpx.TransportError:
             return DROP
-        self._observe(step, resource, request, response)
+        self._observe(replica, step, resource, request, response)
         if response.is_success and not self._passes(replica, f"after {step}", resource):
             return self._forward(replica, url, request) if self.resends else DROP
         return Reply(response.status_code, response.content, end_to_end(response.headers))
@@ -122,7 +131,9 @@ class Network:
         self._sent.add(operation)
         return step, request.path[1:]
 
-    def _observe(self, step: str, resource: str, request: Received, response: httpx.Response) -> None:
+    def _observe(
+        self, replica: int, step: str, resource: str, request: Received, response: httpx.Response
+    ) -> None:
         if (step, resource) == ("resend", VERSIONED):
             self.events[f"version resend {'accepted' if response.is_success else 'rejected'}"] += 1
         elif step == "claim" and response.is_success:
@@ -130,6 +141,7 @@ class Network:
         elif step == "start" and response.is_success:
             start = request.json()["request"]
             self._attempts[start["operation"]] = start["attempt"]
+            self._starters[start["operation"]] = replica
         elif step == "report" and response.is_success:
             attempt = request.json().get("attempt")
             self.reported.add(attempt)

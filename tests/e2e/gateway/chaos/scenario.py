@@ -39,10 +39,11 @@ class Scenario:
         shutil.copyfile(Path(__file__).with_name("append.sh"), sshd.home / "append.sh")
         (sshd.home / "append.sh").chmod(0o644)
         self._ssh_link = cleanup.enter_context(closing(Proxy(sshd.port)))
+        command_port = self.network.command_proxy(upstream.url).port
 
         def start_replica(index: int) -> Gateway:
-            ledger = self.network.proxy(index, upstream.url)
-            config = gateway_config(ledger, self._ssh_link.address, sshd.host_keys[0].public)
+            ledger = self.network.proxy(index, upstream.url).url
+            config = gateway_config(ledger, self._ssh_link.address, sshd.host_keys[0].public, command_port)
             nodes = ",".join(self.network.proxy(index, url).url for url in tenant.cluster.urls)
             return make_gateway(config, {"host.key": sshd.client_key.private}, env={"RINGFENCE_URL": nodes})
 
