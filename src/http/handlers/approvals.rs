@@ -140,7 +140,12 @@ pub(crate) async fn pending_details(app: &App, actor: &Actor, approval: Approval
     let wall = clock::wall();
     let (found, index) = app.consensus.read(|state, index| {
         let now = Now { log_ms: state.log_ms(), wall };
-        (state.subject(actor).and_then(|subject| state.read_approval(&subject, approval, now)), index)
+        let read = |subject| {
+            let mut found = state.read_approval(&subject, approval, now)?;
+            archive::redact_approval(&subject, &mut found);
+            Ok(found)
+        };
+        (state.subject(actor).and_then(read), index)
     });
     let mut found = found.ok().filter(|approval| approval.state == ApprovalState::Pending)?;
     // Wait for a journal that lags briefly, but not for one that is being fetched or is out of disk space.

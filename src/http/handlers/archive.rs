@@ -80,12 +80,17 @@ pub(crate) async fn complete_approval(call: &Call, approval: &mut Approval) -> R
         let operation = load_operation(call, found.await?.0).await?;
         fill_operation_details(approval, &operation);
     }
-    if is_gateway_command(approval.command.as_ref())
-        && !subject(call).await?.may_inspect(approval.requested_by.as_ref())
-    {
-        (approval.command, approval.effect) = (Some(redacted_command()), None);
+    if is_gateway_command(approval.command.as_ref()) {
+        redact_approval(&subject(call).await?, approval);
     }
     Ok(())
+}
+
+/// Hides the request of a gateway operation from all but its owner, approvers and auditors.
+pub(crate) fn redact_approval(reader: &Subject, approval: &mut Approval) {
+    if is_gateway_command(approval.command.as_ref()) && !reader.may_inspect(approval.requested_by.as_ref()) {
+        (approval.command, approval.effect) = (Some(redacted_command()), None);
+    }
 }
 
 /// Merges archived operations into a page of in-memory operations.

@@ -185,9 +185,9 @@ class Agent:
         return wait_until(f"{event} is audited", find)[0]
 
 
-def claim_without_digest(agent: Agent, key: str) -> Any:
+def claim_without_digest(agent: Agent, key: str, content: str | None = None) -> Any:
     """Claim `agent.create` for approval as a 0.1.1 gateway does, and return the operation."""
-    content = "content application/json\n" + json.dumps(BODY, separators=(",", ":"))
+    content = content or "content application/json\n" + json.dumps(BODY, separators=(",", ":"))
     marker = {"request": f"POST {TICKETS}", "body_sha256": hashlib.sha256(content.encode()).hexdigest()}
     claim = {
         "key": key,

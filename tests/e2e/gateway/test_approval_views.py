@@ -6,6 +6,7 @@ from urllib.parse import urlencode
 
 import pytest
 
+from harness.api import HTTP
 from harness.gateway import Reply
 
 from .http_support import APPROVAL, BODY, CONFLICT, FORM, JSON, SECRET, TICKETS, claim_without_digest, result
@@ -67,7 +68,7 @@ def test_json_fields_are_exact_and_in_the_order_sent(make_agent):
 def test_a_write_that_needs_no_approval_stores_no_view(make_agent):
     agent = make_agent()
     command = agent.operation(agent.create())["command"]
-    assert command["$request"].keys() == {"digest"} and BODY["title"] not in json.dumps(command)
+    assert command["$request"].keys() == {"digest", "destination"} and BODY["title"] not in json.dumps(command)
 
 
 @pytest.mark.parametrize("rule", ["route", "policy"])
@@ -251,3 +252,17 @@ def test_the_cli_warns_if_the_body_was_not_recorded(make_agent, cli):
     operation = claim_without_digest(make_agent(APPROVAL), "k")
     for shown in (cli("approval", "show", operation["approval"]), cli("approval", "list")):
         assert f"POST {TICKETS}" in shown and "not recorded" in shown
+
+
+def test_the_watch_stream_shows_a_request_only_to_those_who_may_inspect_it(
+    make_agent, cluster, tenant, cleanup
+):
+    def watch(reader):
+        stream = HTTP.stream("GET", f"{reader.urls[0]}/v1/watch", headers=reader.headers)
+        return cleanup.enter_context(stream).raise_for_status().iter_lines()
+
+    agent = make_agent(APPROVAL)
+    streams = watch(tenant.approver), watch(cluster.role("orchestrator", "stranger", tenant.name))
+    agent.create(body=PAYOUT)
+    events = [next(line for line in lines if "$gateway" in line) for lines in streams]
+    assert [PAYOUT["destination"]["iban"] in event for event in events] == [True, False]

@@ -38,7 +38,7 @@ def test_a_guessable_secret_causes_a_warning_that_does_not_reveal_it(check, secr
 
 @pytest.mark.parametrize(
     ("secret", "auth"),
-    [(SECRET, BASIC), ("9f86d081884c7d659a2feaa0c55ad015a3bf4f1b", BASIC), (SECRET, aws_auth())],
+    [(SECRET, BASIC), ("9f86d081884c7d659a2feaa0c55ad015a3bf4f1b", BASIC), (SECRET, aws_auth().replace('"s3"', '"sqs"'))],
     ids=["mixed", "hex", "aws"],
 )
 def test_a_random_secret_causes_no_warning(check, secret, auth):
@@ -54,3 +54,7 @@ def test_the_explanation_of_a_request_has_the_warning_too(check):
 def test_a_field_cannot_be_both_shown_and_hidden(check):
     rejected = check(SECRET, route='show = ["/cards"]\nhide = ["/cards/*/pin"]', check=False)
     assert rejected.returncode != 0 and "`hide` overlaps `show`" in rejected.stderr
+
+
+def test_gateway_versions_on_s3_cause_a_warning(check):
+    assert "version.source" in check(SECRET, auth=aws_auth()).stderr

@@ -3,6 +3,8 @@
 import hashlib
 import json
 
+from dataclasses import replace
+
 import pytest
 
 from .http_support import (
@@ -147,3 +149,34 @@ def test_a_finished_operation_without_a_digest_is_compared_by_its_marker(make_ag
         assert (result(replay), replay.text, replay.headers["content-type"]) == (201, "done", "text/plain")
     assert result(agent.create("k", {"title": "other"})) == CONFLICT
     assert upstream.requests == []
+
+
+def test_a_multipart_upload_is_retried_with_another_boundary(make_agent, upstream):
+    def upload(boundary, content):
+        head = 'Content-Disposition: form-data; name="f"; filename="a.txt"'
+        body = f"--{boundary}\r\n{head}\r\n\r\n{content}\r\n--{boundary}--\r\n".encode()
+        return agent.create("k", body, headers={"Content-Type": f"multipart/form-data; boundary={boundary}"})
+
+    agent = make_agent('approval = "writes"')
+    agent.approve(upload("first", "hello"))
+    assert result(upload("second", "changed")) == CONFLICT
+    assert result(upload("third", "hello")) == 201
+    assert is_replay(upload("fourth", "hello"))
+    assert len(upstream.requests) == 1
+
+
+def test_an_approved_write_is_not_sent_to_another_url(make_agent, upstream):
+    agent = make_agent('approval = "writes"')
+    agent.approve(agent.create("k"))
+    moved = replace(agent, gateway=make_agent('approval = "writes"', url=f"{upstream.url}/prod").gateway)
+    assert (result(moved.create("k")), upstream.requests) == (CONFLICT, [])
+    assert result(agent.create("k")) == 201
+    assert is_replay(moved.create("k"))
+
+
+def test_a_multipart_upload_that_was_claimed_with_its_boundary_can_be_sent(make_agent, upstream):
+    agent, content_type = make_agent(APPROVAL), "multipart/form-data; boundary=b"
+    body = '--b\r\nContent-Disposition: form-data; name="a"\r\n\r\n1\r\n--b--\r\n'
+    agent.tenant.approve(claim_without_digest(agent, "k", f"bytes {content_type}\n{body}"))
+    responses = [agent.create("k", body.encode(), headers={"Content-Type": content_type}) for _ in range(2)]
+    assert ([result(response) for response in responses], len(upstream.requests)) == ([201, 201], 1)

@@ -307,6 +307,10 @@ pub(crate) struct Lookup {
 }
 
 impl Upstream {
+    pub(crate) fn is_s3(&self) -> bool {
+        matches!(&self.auth, Some(Auth::AwsSigv4 { service, .. }) if service == "s3")
+    }
+
     /// Returns the account and the host on which an SSH route runs its command.
     pub(crate) fn ssh_destination(&self, route: &Route) -> Option<(String, String)> {
         let (exec, (_, authority)) = route.exec.as_ref().zip(self.url.split_once("://"))?;

@@ -1,5 +1,5 @@
 //! Settings that are valid, but probably not what the operator wants.
-use super::{Auth, Config};
+use super::{Auth, Config, VersionSource};
 use crate::{mask::MIN_SECRET_BYTES, upstream::auth::read_secret};
 use std::collections::BTreeSet;
 
@@ -40,6 +40,14 @@ impl Config {
                 warnings.push(format!(
                     "upstreams.{name}: the secret in {} is {problem}; replace it with a long random one",
                     file.display()
+                ));
+            }
+            if upstream.is_s3()
+                && upstream.routes.iter().any(|route| route.version_source() == VersionSource::Gateway)
+            {
+                warnings.push(format!(
+                    "upstreams.{name}: the gateway replaces the ETags of S3, which breaks multipart uploads; set \
+                     `version.source = \"header\"`"
                 ));
             }
             if upstream.routes.iter().any(|route| route.headers.iter().any(|header| header == "*")) {

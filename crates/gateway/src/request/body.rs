@@ -1,5 +1,5 @@
 //! Request bodies, identified by their content rather than their formatting.
-use super::{json, names};
+use super::{json, multipart, names};
 use bytes::Bytes;
 use ringfence_protocol::{ErrorCode, Problem, body::Json, json::value_from_slice};
 use serde_json::{Map, Value};
@@ -27,11 +27,12 @@ pub(crate) struct Body {
     pub(crate) fields: Value,
     /// Whether different values always differ in `fields`.
     pub(crate) is_exact: bool,
-    pub(super) has_float: bool,
-    /// Whether templates read numbers as doubles, as they did in 0.1.1.
-    pub(super) rounds_numbers: bool,
-    /// Part of the fingerprint, so its computation never changes.
-    pub(super) digest: String,
+    /// Whether to read the body as 0.1.1 did: with rounded numbers in templates, and a boundary in the fingerprint.
+    pub(super) is_legacy: bool,
+    /// The digest as 0.1.1 computed it.
+    digest: String,
+    /// The digest of the parts of a multipart body.
+    pub(super) parts_digest: Option<String>,
 }
 
 /// Returns the value of every parameter that a server could take for the charset, such as `charset*0`.
@@ -122,16 +123,33 @@ impl Body {
                 .chain_update(Json::from(&fields).as_str()),
             (false, false) => Sha256::new_with_prefix(format!("bytes {content_type}\n")).chain_update(&bytes),
         };
+        let parts_digest = multipart::sections(content_type, &bytes).map(|sections| {
+            let hash = Sha256::new_with_prefix("multipart\n");
+            hex(&sections
+                .iter()
+                .fold(hash, |hash, section| hash.chain_update(Sha256::digest(section)))
+                .finalize())
+        });
         Ok(Self {
+            parts_digest,
             bytes,
             format,
             content_type: content_type.to_owned(),
-            has_float: has_float(&fields),
             fields,
             is_exact,
-            rounds_numbers: false,
+            is_legacy: false,
             digest: hex(&digest.finalize()),
         })
+    }
+
+    /// Returns the body's share of the fingerprint.
+    pub(super) fn digest(&self) -> &str {
+        self.parts_digest.as_deref().filter(|_| !self.is_legacy).unwrap_or(&self.digest)
+    }
+
+    /// Whether `is_legacy` can make a difference.
+    pub(super) fn has_legacy_reading(&self) -> bool {
+        self.parts_digest.is_some() || has_float(&self.fields)
     }
 
     /// Returns the body if it is text that the upstream reads as UTF-8.
@@ -143,8 +161,10 @@ impl Body {
     /// Returns the content type without the differences that cannot change the meaning.
     pub(super) fn normalized_type(&self) -> String {
         let parameters = self.content_type.split(';').skip(1).map(str::trim);
-        let is_implied =
-            |parameter: &str| self.format != Format::Opaque && charsets(parameter).next().is_some();
+        let is_implied = |parameter: &str| {
+            self.parts_digest.is_some()
+                || (self.format != Format::Opaque && charsets(parameter).next().is_some())
+        };
         let parameters = parameters.filter(|parameter| !parameter.is_empty() && !is_implied(parameter));
         parameters.fold(media_type(&self.content_type), |text, parameter| format!("{text};{parameter}"))
     }
@@ -185,7 +205,7 @@ impl Body {
 
     /// Returns a value as it was written, if it is a number that `fields` may have changed.
     pub(super) fn float_text(&self, pointer: &str, value: &Value) -> Option<&str> {
-        json::find((value.is_f64() && !self.rounds_numbers).then(|| self.text())??, pointer)
+        json::find((value.is_f64() && !self.is_legacy).then(|| self.text())??, pointer)
     }
 }
 

@@ -31,10 +31,11 @@ pub(crate) fn is_same_request(operation: &Operation, claim: &GatewayClaim) -> bo
         && stored.is_none_or(|stored| Some(stored) == request_digest(&claim.command))
 }
 
-/// Whether the configuration now maps an SSH request to another account or command line than when it was claimed.
-pub(crate) fn is_reconfigured(operation: &Operation, claim: &GatewayClaim) -> bool {
-    let stored = operation.command.as_ref().map(|command| command.value()[DETAILS]["exec_digest"].clone());
-    stored.is_some_and(|stored| !stored.is_null() && stored != claim.command.value()[DETAILS]["exec_digest"])
+/// Whether the configuration now sends a request to another URL, account or command line than its approver saw.
+pub(crate) fn is_redirected(operation: &Operation, claim: &GatewayClaim) -> bool {
+    let destination = |command: &Json| command.value()[DETAILS]["destination"].as_str().map(str::to_owned);
+    let approved = operation.approval.and(operation.command.as_ref()).and_then(destination);
+    approved.is_some_and(|approved| Some(approved) != destination(&claim.command))
 }
 
 impl Call<'_> {
@@ -51,10 +52,10 @@ impl Call<'_> {
                 "the URL, headers and fields in `show` exceed 32 KiB; send a smaller request",
             ));
         }
-        command[DETAILS] = json!({"digest": self.digest(), "view": self.view()?});
-        if let Some((account, _)) = self.upstream.ssh_destination(self.route) {
-            command[DETAILS]["exec_digest"] = digest(&json!([account, self.command_line()?])).into();
-        }
+        let exec =
+            self.upstream.ssh_destination(self.route).map(|ssh| self.command_line().map(|line| (ssh, line)));
+        let destination = digest(&json!([self.upstream.url, exec.transpose()?]));
+        command[DETAILS] = json!({"digest": self.digest(), "destination": destination, "view": self.view()?});
         let business_key = self.route.business_key.as_ref().map(|key| {
             super::template::expand(key, |name| self.value(name))?.parse().map_err(|_| {
                 Problem::invalid_field(key, "a business key must have 1 to 256 bytes on one line")
@@ -72,18 +73,20 @@ impl Call<'_> {
         })
     }
 
-    /// Returns the claim that 0.1.1 made for this request, if its rounding gave another resource or business key.
-    pub(crate) fn rounded_claim(&self, exact: &GatewayClaim) -> Option<GatewayClaim> {
-        let mut call = self.body.has_float.then(|| self.clone())?;
-        call.body.rounds_numbers = true;
+    /// Returns the claim that 0.1.1 made for this request, if it has another resource, business key or fingerprint.
+    pub(crate) fn legacy_claim(&self, current: &GatewayClaim) -> Option<GatewayClaim> {
+        let mut call = self.body.has_legacy_reading().then(|| self.clone())?;
+        call.body.is_legacy = true;
         call.read_arguments().ok()?;
-        let rounded = GatewayClaim { command: exact.command.clone(), ..call.claim(&exact.key).ok()? };
-        (rounded != *exact).then_some(rounded)
+        let mut command = current.command.value();
+        command[MARKER] = call.fingerprint_input().ok()?;
+        let legacy = GatewayClaim { command: Json::from(&command), ..call.claim(&current.key).ok()? };
+        (legacy != *current).then_some(legacy)
     }
 
     fn fingerprint_input(&self) -> Result<Value, Problem> {
         let request = format!("{} /{}{}", self.method, self.name, self.canonical);
-        let mut input = json!({"request": request, "body_sha256": self.body.digest});
+        let mut input = json!({"request": request, "body_sha256": self.body.digest()});
         let key_header = self.route.idempotency.as_ref().map_or("", |keys| &keys.header);
         for name in self.headers.keys().map(http::HeaderName::as_str).filter(|name| {
             !matches!(*name, "accept" | "content-type" | "if-match") && !name.eq_ignore_ascii_case(key_header)
@@ -101,14 +104,17 @@ impl Call<'_> {
             (Format::Json, Some(text)) => super::json::normalize(text, &mut content),
             // In a form, unlike in a query, `+` always means a space.
             (Format::Form, Some(text)) => content = query::normalize(&text.replace('+', "%20")),
-            _ => content = hex(&Sha256::digest(&self.body.bytes)),
+            _ => {
+                content =
+                    self.body.parts_digest.clone().unwrap_or_else(|| hex(&Sha256::digest(&self.body.bytes)))
+            }
         }
         digest(&json!([
             self.spelled_path,
             self.target.split_once('?').map(|(_, text)| query::normalize(text)),
             accept.iter().map(|value| hex(value.as_bytes())).collect::<Vec<_>>(),
             self.headers.get("if-match").is_some_and(|tag| tag == "*"),
-            self.body.normalized_type(),
+            self.headers.contains_key("content-type").then(|| self.body.normalized_type()),
             content,
         ]))
     }

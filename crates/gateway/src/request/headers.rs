@@ -74,8 +74,7 @@ fn unsupported(name: &str, what: &str) -> Problem {
 }
 
 pub(super) fn select(upstream: &Upstream, route: &Route, headers: &HeaderMap) -> Result<Selection, Problem> {
-    let is_s3_write =
-        !route.is_read() && matches!(&upstream.auth, Some(Auth::AwsSigv4 { service, .. }) if service == "s3");
+    let (is_s3_write, mut undeclared) = (!route.is_read() && upstream.is_s3(), Vec::new());
     let is_conditional = !route.is_read() || route.version_source() != VersionSource::Gateway;
     let (hop_by_hop, mut selection) = (tokens(headers, "connection"), Selection::default());
     for header in headers.keys() {
@@ -102,12 +101,16 @@ pub(super) fn select(upstream: &Upstream, route: &Route, headers: &HeaderMap) ->
         } else if is_listed(RESERVED, name) {
             return Err(unsupported(name, &format!("the `{name}` header")));
         } else {
-            let detail = format!(
-                "the `{name}` header changes the meaning of the request, and this route does not forward it; \
-                 remove it, or add it to `headers` in the gateway's configuration"
-            );
-            return Err(Problem::invalid_field(name, detail));
+            undeclared.push(name);
         }
+    }
+    if let Some(first) = undeclared.first() {
+        let detail = format!(
+            "this route does not forward `{}`, which changes the meaning of the request; remove it, or add it to \
+             `headers` in the gateway's configuration",
+            undeclared.join("` and `")
+        );
+        return Err(Problem::invalid_field(*first, detail));
     }
     selection.dropped.sort_unstable();
     Ok(selection)

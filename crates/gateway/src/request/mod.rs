@@ -73,7 +73,8 @@ impl<'a> Call<'a> {
         let is_untyped_json = !headers.contains_key("content-type")
             && bytes.starts_with(b"{")
             && ringfence_protocol::json::is_strict_json(&bytes);
-        if is_untyped_json {
+        // S3 does not read the body, but would store the type.
+        if is_untyped_json && !upstream.is_s3() {
             headers.insert("content-type", HeaderValue::from_static("application/json"));
         }
         let content_type = if route.exec.is_some() || is_untyped_json {

@@ -1,4 +1,4 @@
-//! The parts of a `multipart/form-data` body, for display only.
+//! The parts of a `multipart/form-data` body.
 use memchr::memmem;
 
 pub(super) struct Part {
@@ -9,14 +9,15 @@ pub(super) struct Part {
     pub(super) is_shown: bool,
 }
 
+/// Returns the headers and content of each part, without the boundary that a client picks for every attempt.
+///
 /// Returns `None` unless the body is so regular that every parser finds the same parts.
-pub(super) fn parts(content_type: &str, body: &[u8]) -> Option<Vec<Part>> {
+pub(super) fn sections<'a>(content_type: &str, body: &'a [u8]) -> Option<Vec<&'a [u8]>> {
     let (media_type, parameter) = content_type.split_once(';')?;
-    let boundary = parameter.trim().strip_prefix("boundary=")?.trim_matches('"');
-    if !media_type.eq_ignore_ascii_case("multipart/form-data")
-        || boundary.is_empty()
-        || boundary.contains([';', '"'])
-    {
+    let value = parameter.trim().strip_prefix("boundary=")?;
+    let boundary = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(value);
+    let is_plain = boundary.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    if !media_type.eq_ignore_ascii_case("multipart/form-data") || boundary.is_empty() || !is_plain {
         return None;
     }
     let delimiter = format!("--{boundary}");
@@ -24,11 +25,18 @@ pub(super) fn parts(content_type: &str, body: &[u8]) -> Option<Vec<Part>> {
     if starts.first() != Some(&0) || body[starts.last()? + delimiter.len()..].trim_ascii_end() != b"--" {
         return None;
     }
-    starts.windows(2).map(|pair| part(&body[pair[0] + delimiter.len()..pair[1]])).collect()
+    let section = |pair: &[usize]| {
+        body[pair[0] + delimiter.len()..pair[1]].strip_prefix(b"\r\n")?.strip_suffix(b"\r\n")
+    };
+    starts.windows(2).map(section).collect()
+}
+
+/// Returns the parts for display.
+pub(super) fn parts(content_type: &str, body: &[u8]) -> Option<Vec<Part>> {
+    sections(content_type, body)?.into_iter().map(part).collect()
 }
 
 fn part(bytes: &[u8]) -> Option<Part> {
-    let bytes = bytes.strip_prefix(b"\r\n")?.strip_suffix(b"\r\n")?;
     let end = memmem::find(bytes, b"\r\n\r\n")?;
     let (head, content) = (str::from_utf8(&bytes[..end]).ok()?, &bytes[end + 4..]);
     let (name, rest) = head.strip_prefix("Content-Disposition: form-data; name=\"")?.split_once('"')?;

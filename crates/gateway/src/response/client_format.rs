@@ -9,6 +9,7 @@ use serde_json::json;
 pub(crate) enum ClientFormat {
     Kubernetes,
     S3,
+    Stripe,
 }
 
 impl ClientFormat {
@@ -18,6 +19,9 @@ impl ClientFormat {
         let authorization = text("authorization");
         if authorization.starts_with("AWS4-") && authorization.contains("/s3/aws4_request") {
             return Some(Self::S3);
+        }
+        if text("user-agent").starts_with("Stripe/v") {
+            return Some(Self::Stripe);
         }
         // client-go appends this to the name of its program.
         text("user-agent").contains(") kubernetes/").then_some(Self::Kubernetes)
@@ -30,6 +34,11 @@ impl ClientFormat {
             Self::Kubernetes => {
                 let message = format!("{error}: {detail}");
                 let body = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "message": message, "code": status});
+                ("application/json", body.to_string())
+            }
+            Self::Stripe => {
+                let body =
+                    json!({"error": {"type": "invalid_request_error", "code": error, "message": detail}});
                 ("application/json", body.to_string())
             }
             Self::S3 => {
@@ -46,5 +55,33 @@ impl ClientFormat {
         };
         set(response.headers_mut(), "content-type", content_type);
         *response.body_mut() = Body::from(body);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::BodyExt;
+
+    #[tokio::test]
+    async fn each_client_gets_the_detail_in_its_own_format() {
+        for (name, value, expected) in [
+            ("user-agent", "Stripe/v1 PythonBindings/12.0.0", r#"{"error":{"#),
+            ("user-agent", "kubectl/v1.34.0 (linux/amd64) kubernetes/f28b4c9", r#""kind":"Status""#),
+            (
+                "authorization",
+                "AWS4-HMAC-SHA256 Credential=a/20240101/eu/s3/aws4_request",
+                "advice &lt;</Message>",
+            ),
+            ("user-agent", "curl/8.0", r#""detail":"advice <""#),
+        ] {
+            let mut request = HeaderMap::new();
+            set(&mut request, name, value);
+            let mut response = crate::response::problem(&Problem::invalid_field("field", "advice <"));
+            ClientFormat::of(&request).into_iter().for_each(|format| format.apply(&mut response));
+            let body =
+                String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into()).unwrap();
+            assert!(body.contains(expected) && body.contains("advice"), "{body}");
+        }
     }
 }

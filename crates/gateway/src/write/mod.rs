@@ -7,7 +7,7 @@ use crate::{
     mask::Secrets,
     request::{
         Call,
-        claim::{is_reconfigured, is_same_request},
+        claim::{is_redirected, is_same_request},
     },
     response::{self, Buffered, set, set_etag},
     upstream::{Attempt, Backend, Sent},
@@ -73,25 +73,27 @@ impl Write<'_> {
         }
     }
 
-    /// Builds the claim. If 0.1.1 recorded the same write under a rounded number, the claim must use that number too.
+    /// Builds the claim. If 0.1.1 recorded the same write in another form, the claim must have that form too.
     async fn claim(&self, key: &IdempotencyKey) -> Result<GatewayClaim, Problem> {
-        let exact = self.call.claim(key.as_str())?;
-        let Some(rounded) = self.call.rounded_claim(&exact) else { return Ok(exact) };
+        let current = self.call.claim(key.as_str())?;
+        let Some(legacy) = self.call.legacy_claim(&current) else { return Ok(current) };
         let filter =
-            OperationFilter { resource: Some(rounded.resource.clone()), ..OperationFilter::default() };
+            OperationFilter { resource: Some(legacy.resource.clone()), ..OperationFilter::default() };
         let by_key =
             self.cluster.operations(&OperationFilter { key: Some(key.clone()), ..filter.clone() }).await?;
-        let mut is_recorded = by_key.iter().any(|operation| operation.business_key == rounded.business_key);
-        if !is_recorded && rounded.business_key.is_some() {
-            let filter = OperationFilter { business_key: rounded.business_key.clone(), ..filter };
+        let mut is_recorded = by_key.iter().any(|operation| {
+            operation.business_key == legacy.business_key && is_same_request(operation, &legacy)
+        });
+        if !is_recorded && legacy.business_key.is_some() {
+            let filter = OperationFilter { business_key: legacy.business_key.clone(), ..filter };
             is_recorded = self.cluster.operations(&filter).await?.iter().any(|operation| {
-                operation.action == rounded.action
+                operation.action == legacy.action
                     && !matches!(operation.state, OperationState::Failed | OperationState::Canceled)
                     // Rounding can give different numbers the same business key.
-                    && (self.call.body.is_exact || is_same_request(operation, &rounded))
+                    && (self.call.body.is_exact || is_same_request(operation, &legacy))
             });
         }
-        Ok(if is_recorded { rounded } else { exact })
+        Ok(if is_recorded { legacy } else { current })
     }
 
     fn has_gateway_version(&self) -> bool {
@@ -120,11 +122,13 @@ impl Write<'_> {
             OperationState::Succeeded | OperationState::Failed => Ok(replay(&operation)),
             OperationState::Canceled => Err(responses::canceled(&operation)),
             OperationState::Queued | OperationState::AwaitingApproval
-                if !is_other && is_reconfigured(&operation, claim) =>
+                if !is_other && is_redirected(&operation, claim) =>
             {
-                let detail =
-                    "was claimed for another account or command line than is configured now; use a new key";
+                let detail = "was shown to its approver with another URL, account or command line than is configured now; use a new key";
                 Err(about(&operation, ErrorCode::FingerprintConflict, detail))
+            }
+            OperationState::Queued | OperationState::AwaitingApproval if !is_same => {
+                Err(responses::holds_business_key(&operation))
             }
             OperationState::AwaitingApproval => Err(about(
                 &operation,
@@ -141,7 +145,9 @@ impl Write<'_> {
                 ),
             )),
             OperationState::Queued if !is_other => self.execute(&operation, status).await,
-            OperationState::Unknown if !is_other => Ok(self.recover(&operation, status, None).await),
+            OperationState::Unknown if !is_other && !is_redirected(&operation, claim) => {
+                Ok(self.recover(&operation, status, None).await)
+            }
             OperationState::Unknown => Err(unknown(&operation)),
             OperationState::Queued | OperationState::Running | _ => Err(about(
                 &operation,

@@ -24,6 +24,20 @@ pub(super) fn unknown(operation: &Operation) -> Problem {
     problem
 }
 
+/// The error for a request whose business key belongs to a different one that has not been sent.
+pub(super) fn holds_business_key(operation: &Operation) -> Problem {
+    let is_pending = operation.state == OperationState::AwaitingApproval;
+    about(
+        operation,
+        if is_pending { ErrorCode::ApprovalPending } else { ErrorCode::OperationInProgress },
+        &format!(
+            "is {} and has this business key, but its content differs from this request; retry once it has ended, \
+             or cancel it with `ringfence op cancel`",
+            operation.state
+        ),
+    )
+}
+
 pub(super) fn canceled(operation: &Operation) -> Problem {
     let why = operation.detail.as_ref().map_or("", |detail| detail.as_str());
     // Stored details never change their wording, because old logs must replay identically.
@@ -76,9 +90,15 @@ fn with_headers_of(mut response: Response, upstream: &Buffered) -> Response {
 
 /// Returns the response for an unknown outcome, given the upstream's latest or stored one.
 pub(super) fn unsettled(operation: &Operation, upstream: Option<&Buffered>) -> Response {
-    let problem = unknown(operation);
+    let mut problem = unknown(operation);
     match upstream {
         Some(upstream) => {
+            let status = upstream.status.as_u16();
+            if upstream.is_complete && !upstream.forbids_resend && status < 400 {
+                problem.detail += &format!(
+                    ". The upstream responded with {status}; if that means success, set `status.succeeded = [{status}]` on the route"
+                );
+            }
             with_headers_of(response::problem_with(&problem, [("upstream", describe(upstream))]), upstream)
         }
         None => response::problem(&problem),

@@ -1,4 +1,4 @@
-//! Compatibility with bytes written by release 0.1.0.
+//! Compatibility with bytes written by earlier releases.
 use crate::raft::transport::{
     connection::Connection,
     frame,
@@ -14,8 +14,13 @@ use std::{
 };
 use tokio::{io::AsyncWriteExt, net::TcpListener};
 
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.1.0").join(name)
+/// Returns the file with this name of each release.
+fn fixtures(name: &str) -> Vec<PathBuf> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let entries = std::fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
+    let files: Vec<_> = entries.filter(|path| path.is_dir()).map(|release| release.join(name)).collect();
+    assert!(files.len() >= 2);
+    files
 }
 
 fn reencode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> postcard::Result<Vec<u8>> {
@@ -24,7 +29,10 @@ fn reencode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> postcard::Result<V
 
 #[test]
 fn captured_frames_reencode_to_the_same_bytes() {
-    let text = std::fs::read_to_string(fixture("peer-frames.txt")).unwrap();
+    let text = fixtures("peer-frames.txt")
+        .iter()
+        .map(|file| std::fs::read_to_string(file).unwrap())
+        .collect::<String>();
     let mut kinds = BTreeSet::new();
     for line in text.lines() {
         let (kind, hex) = line.split_once(' ').unwrap();
@@ -47,8 +55,10 @@ fn captured_frames_reencode_to_the_same_bytes() {
 
 #[test]
 fn a_state_reencodes_to_the_same_bytes() {
-    let (_, bytes) = crate::storage::backup::read(&fixture("cluster.backup")).unwrap();
-    assert!(ringfence_core::State::from_bytes(&bytes).unwrap().to_bytes() == bytes);
+    for file in fixtures("cluster.backup") {
+        let (_, bytes) = crate::storage::backup::read(&file).unwrap();
+        assert!(ringfence_core::State::from_bytes(&bytes).unwrap().to_bytes() == bytes, "{}", file.display());
+    }
 }
 
 #[tokio::test]
