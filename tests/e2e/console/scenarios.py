@@ -43,6 +43,14 @@ def button(scope: Page | Locator, name: str) -> Locator:
     return scope.get_by_role("button", name=name, exact=True)
 
 
+def part(scope: Page | Locator, label: str) -> Locator:
+    return scope.get_by_role("group", name=label, exact=True)
+
+
+def definition(scope: Page | Locator, label: str) -> Locator:
+    return scope.locator(f"dt:text-is('{label}') + dd")
+
+
 def approve(page: Page) -> None:
     button(page, "Approve").click()
     button(page, "Approve operation").click()

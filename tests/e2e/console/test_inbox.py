@@ -8,7 +8,7 @@ from approvals.tenant import RELEASE, Run, outcome
 from gateway.http_support import APPROVAL, PENDING, result
 
 from .browser import PHONE
-from .scenarios import ADMISSION, approval_page, approve, button, pending, supersede
+from .scenarios import ADMISSION, approval_page, approve, button, definition, pending, supersede
 
 
 def test_an_approved_gateway_call_is_written_once(open_console, make_agent, upstream):
@@ -18,8 +18,8 @@ def test_an_approved_gateway_call_is_written_once(open_console, make_agent, upst
 
     assert result(agent.create("k")) == PENDING
     card = page.get_by_role("article")
-    expect(card).to_contain_text("POST /tracker/projects/ops/tickets")
-    expect(card).to_contain_text('"title": "disk full"')
+    expect(card.locator(".effect")).to_contain_text("POST /tracker/projects/ops/tickets")
+    expect(card.get_by_role("row", name='/title "disk full"')).to_be_visible()
     expect(page).to_have_title("(1 pending) Inbox · ringfence")
     expect(page.get_by_role("link", name="Inbox 1")).to_be_visible()
     assert upstream.requests == []
@@ -78,7 +78,7 @@ def test_the_inbox_shows_what_a_decision_needs(open_console, tenant):
         "Expected version": "41",
         "Conflicts": re.compile("hotfix.*patch the config"),
     }.items():
-        expect(card.locator(f"dt:text-is('{label}') + dd")).to_contain_text(value)
+        expect(definition(card, label)).to_contain_text(value)
     expect(card.locator(".effect")).to_contain_text('artifact: "1.2.3"')
     expect(card).to_contain_text(operation["fingerprint"])
     countdown = card.locator(".countdown")

@@ -1,11 +1,13 @@
 """An approver resolves an unknown outcome, which unblocks its resource."""
 
+import pytest
 from playwright.sync_api import expect
 
 from gateway.http_support import UNKNOWN, result
-from harness.gateway import DROP
+from harness.gateway import DROP, Reply
 
-from .scenarios import button, unknown
+from .browser import check_appearance
+from .scenarios import button, definition, part, unknown
 
 
 def test_resolving_a_write_unblocks_the_next(open_console, make_agent, upstream):
@@ -18,7 +20,10 @@ def test_resolving_a_write_unblocks_the_next(open_console, make_agent, upstream)
     assert agent.update("next").is_client_error
 
     card = page.get_by_role("article")
-    expect(card).to_contain_text('"title": "disk full"')
+    expect(part(card, "Fields that the route selects")).to_contain_text('"title": "disk full"')
+    expect(
+        card.get_by_text("The body was not recorded, because this write needed no approval")
+    ).to_be_visible()
     expect(card).to_contain_text("update tickets/ops/1")
     expect(page).to_have_title("(1 unknown) Unknown outcomes · ringfence")
     card.get_by_role("link", name="create tickets/ops").click()
@@ -48,3 +53,43 @@ def test_an_operation_can_be_resolved_as_failed_from_the_list(open_console, tena
     button(page, "Resolve operation").click()
     expect(page.get_by_text("Every outcome is known")).to_be_visible()
     assert tenant.state(operation) == "failed"
+
+
+def test_the_resolver_sees_the_unconfirmed_response(open_console, make_agent, upstream):
+    agent = make_agent()
+    upstream.script(
+        Reply(202, b"<b>queued</b>\n" + b"as job 7\n" * 50, {"Location": f"{upstream.url}/jobs/7"})
+    )
+    operation = agent.operation(agent.create())
+    page = open_console("/ui/unknown", "approver")
+
+    def expect_response(scope):
+        expect(definition(scope, "Status")).to_have_text("202")
+        expect(definition(scope, "Location")).to_contain_text("/jobs/7")
+        expect(part(scope, "Response body")).to_contain_text("<b>queued</b>")
+        expect(scope.get_by_role("link")).to_have_count(0)
+
+    expect_response(part(page, "Unconfirmed response"))
+    check_appearance(page, "gateway-unknown")
+    page.goto(f"/ui/operations/{operation['id']}")
+    expect_response(page.get_by_role("region", name="Unconfirmed response"))
+    expect(page.get_by_role("region", name="Result")).to_have_count(0)
+    button(page, "Resolve").click()
+    expect_response(part(page.get_by_role("dialog"), "Unconfirmed response"))
+
+
+@pytest.mark.parametrize(
+    ("reply", "description"),
+    [
+        (Reply(202, b"\xff" * 10), "Binary, 10 bytes"),
+        (Reply(200, chunks=[b"{"], truncated=True), "Did not arrive completely"),
+    ],
+    ids=["binary", "incomplete"],
+)
+def test_a_response_body_that_is_not_text_is_described(
+    open_console, make_agent, upstream, reply, description
+):
+    upstream.script(reply)
+    assert result(make_agent().create()) == UNKNOWN
+    response = part(open_console("/ui/unknown", "approver"), "Unconfirmed response")
+    expect(definition(response, "Body")).to_contain_text(description)

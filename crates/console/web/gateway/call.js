@@ -91,7 +91,15 @@ export function hasUnlistedSelection({ selected, view }) {
   return Object.keys(selected).length > 0 && !leaves(selected, "").every(isListed);
 }
 
-/** @typedef {{status: number, location?: string, headers: Pair[], text?: string, base64?: string}} Unconfirmed */
+/**
+ * @typedef {object} Unconfirmed
+ * @property {number} status
+ * @property {string} [location]
+ * @property {Pair[]} headers
+ * @property {string} [text]
+ * @property {string} [base64]
+ * @property {boolean} [incomplete] Whether the response stopped before its end.
+ */
 
 /**
  * Returns the upstream's response that left a gateway operation unknown, if one was recorded.
@@ -106,5 +114,5 @@ export function unconfirmedResponse({ command, result }) {
     [values].flat().map((value) => /** @type {Pair} */ ([name, value])),
   );
   const location = headers.find(([name]) => name === "location")?.[1] ?? result.reference;
-  return { status: result.status, location, headers, text: stored.text, base64: stored.base64 };
+  return { ...stored, status: result.status, location, headers };
 }

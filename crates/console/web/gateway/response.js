@@ -11,7 +11,8 @@ import { Folded, Line, Lines, Pairs } from "./parts.js";
 export const UNCONFIRMED_TITLE = "Unconfirmed response";
 
 /** @param {Unconfirmed} response */
-function describeBody({ text, base64 }) {
+function describeBody({ text, base64, incomplete }) {
+  if (incomplete) return "Did not arrive completely, so the upstream may still be working on the write";
   if (base64) return `Binary, ${plural(Math.floor((base64.replaceAll("=", "").length * 3) / 4), "byte")}`;
   if (text === undefined) return "Not recorded";
   return text === "" && "Empty";
