@@ -106,7 +106,7 @@ impl Call<'_> {
             (Format::Form, Some(text)) => content = query::normalize(&text.replace('+', "%20")),
             _ => {
                 content =
-                    self.body.parts_digest.clone().unwrap_or_else(|| hex(&Sha256::digest(&self.body.bytes)))
+                    self.body.parts_digest.clone().unwrap_or_else(|| hex(&Sha256::digest(&self.body.bytes)));
             }
         }
         digest(&json!([

@@ -164,7 +164,7 @@ impl Write<'_> {
             (AttemptOutcome::Succeeded, Some(OperationState::Succeeded))
             | (AttemptOutcome::Failed, Some(OperationState::Failed))
             | (AttemptOutcome::NoEffect, Some(OperationState::Queued | OperationState::Canceled)) => {
-                Ok(self.settled(operation, sent, status))
+                Ok(self.settled(operation, sent, &status))
             }
             _ => {
                 let mut response = self.recover(operation, status, sent.response).await;
@@ -211,7 +211,7 @@ impl Write<'_> {
                 break;
             };
             if sent.outcome == AttemptOutcome::Succeeded && has_succeeded(&after) {
-                return self.settled(operation, sent, after);
+                return self.settled(operation, sent, &after);
             }
             status = GatewayStatus {
                 may_resend: after.may_resend && sent.outcome != AttemptOutcome::Failed,
@@ -245,7 +245,7 @@ impl Write<'_> {
         labelled(response, operation, OperationState::Unknown, false)
     }
 
-    fn settled(&self, claimed: &Operation, sent: Sent, status: GatewayStatus) -> Response {
+    fn settled(&self, claimed: &Operation, sent: Sent, status: &GatewayStatus) -> Response {
         let operation = status.operation.as_ref().unwrap_or(claimed);
         let mut response = match sent.response {
             Some(response) => response.into_response().unwrap_or_else(|| without_body(operation)),
