@@ -68,7 +68,9 @@ def test_json_fields_are_exact_and_in_the_order_sent(make_agent):
 def test_a_write_that_needs_no_approval_stores_no_view(make_agent):
     agent = make_agent()
     command = agent.operation(agent.create())["command"]
-    assert command["$request"].keys() == {"digest", "destination"} and BODY["title"] not in json.dumps(command)
+    assert command["$request"].keys() == {"digest", "destination"} and BODY["title"] not in json.dumps(
+        command
+    )
 
 
 @pytest.mark.parametrize("rule", ["route", "policy"])

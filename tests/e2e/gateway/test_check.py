@@ -38,7 +38,11 @@ def test_a_guessable_secret_causes_a_warning_that_does_not_reveal_it(check, secr
 
 @pytest.mark.parametrize(
     ("secret", "auth"),
-    [(SECRET, BASIC), ("9f86d081884c7d659a2feaa0c55ad015a3bf4f1b", BASIC), (SECRET, aws_auth().replace('"s3"', '"sqs"'))],
+    [
+        (SECRET, BASIC),
+        ("9f86d081884c7d659a2feaa0c55ad015a3bf4f1b", BASIC),
+        (SECRET, aws_auth().replace('"s3"', '"sqs"')),
+    ],
     ids=["mixed", "hex", "aws"],
 )
 def test_a_random_secret_causes_no_warning(check, secret, auth):
