@@ -16,10 +16,12 @@ QUICKSTARTS = ["guides/python.md", "../README.md", "../sdk/python/README.md"]
 
 
 def build_wheel(source):
-    """Build the sdist, and the wheel from the sdist."""
-    output = source.parent / "dist"
-    run(sys.executable, "-m", "build", "--no-isolation", "--outdir", output, "sdk/python", cwd=source)
+    """Build the sdist from a copy of `sdk/python` alone, and the wheel from the sdist."""
+    alone, output = source.parent / "alone", source.parent / "dist"
+    shutil.move(source / "sdk/python", alone)
     shutil.rmtree(source)
+    run(sys.executable, "-m", "build", "--no-isolation", "--outdir", output, cwd=alone)
+    shutil.rmtree(alone)
     [wheel] = output.glob("*-py3-none-any.whl")
     return wheel
 
@@ -50,8 +52,23 @@ def check(python, directory, cluster_dir, pages=QUICKSTARTS[:1]):
     assert_has_migrations(package)
 
 
-def test_wheel(source, tmp_path, cluster_dir):
-    check(install(tmp_path, build_wheel(source)), tmp_path, cluster_dir, QUICKSTARTS)
+def test_sources_have_a_copy_of_the_migrations_and_no_symlink():
+    """After adding a migration, run `cp crates/guard/sql/* sdk/python/src/ringfence/guard/sql/`."""
+    package = REPOSITORY / "sdk/python"
+    assert [path for path in package.rglob("*") if path.is_symlink()] == []
+    assert_has_migrations(package / "src")
+
+
+def test_wheel(source, tmp_path, cluster_dir, postgres):
+    python = install(tmp_path, f"{build_wheel(source)}[postgres]")
+    check(python, tmp_path, cluster_dir, QUICKSTARTS)
+    migrate = (
+        "import sys, psycopg, ringfence.guard\n"
+        "ringfence.guard.migrate(sys.argv[1])\n"
+        "print(*psycopg.connect(sys.argv[1]).execute('SELECT max(step) FROM ringfence.migrations').fetchone())"
+    )
+    newest = max(int(file.name[:4]) for file in (REPOSITORY / "crates/guard/sql").iterdir())
+    assert int(run(python, "-c", migrate, postgres.create_database(), cwd=tmp_path)) == newest
 
 
 def test_git_url(source, tmp_path, cluster_dir):
@@ -68,7 +85,7 @@ def test_python_3_10(source, tmp_path, cluster_dir, binaries):
     """With the newest dependencies, every module imports, and the fixtures and the client's tests pass."""
     assert shutil.which("python3.10"), "run `scripts/setup python310` and `source scripts/lib/env.sh`"
     wheel = f"{build_wheel(source)}[django,fastapi,postgres,requests,sqlalchemy]"
-    python = install(tmp_path, wheel, "pytest", "pytest-timeout", interpreter="python3.10")
+    python = install(tmp_path, wheel, "httpx2", "pytest", "pytest-timeout", interpreter="python3.10")
     check(python, tmp_path, cluster_dir)
     import_all = (
         "import pkgutil, ringfence\n"
