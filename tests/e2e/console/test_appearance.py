@@ -38,6 +38,7 @@ def test_inbox(open_console, tenant):
     check_appearance(page, "approve")
 
 
+@pytest.mark.long
 def test_unknown_outcomes(open_console, tenant):
     operation = unknown(tenant, business_key="order-7")
     Run(tenant, name="refunds").acquire("orders/7").claim(resource="orders/7", action="refund")
@@ -51,6 +52,7 @@ def test_unknown_outcomes(open_console, tenant):
     check_appearance(page, "resolve")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["cluster", "policies"])
 def test_reference_pages(open_console, tenant, name):
     limits = {"scope": "orders/**", "max_ttl_ms": 60_000, "one_at_a_time": True, "exact": ["/amount"]}
@@ -60,6 +62,7 @@ def test_reference_pages(open_console, tenant, name):
     check_appearance(page, name)
 
 
+@pytest.mark.long
 def test_sign_in(new_page, cluster):
     page = new_page()
     page.goto(f"{cluster.urls[0]}/ui/sign-in?error=no_role")

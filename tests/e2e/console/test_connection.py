@@ -11,6 +11,7 @@ from .browser import check_appearance
 from .scenarios import approval_page, approve, button, pending
 
 
+@pytest.mark.long
 def test_pages_recover_from_a_leader_kill(make_cluster, open_console):
     cluster = make_cluster()
     tenant, leader, follower = Tenant(cluster), cluster.leader(), cluster.followers()[0]
@@ -35,6 +36,7 @@ def test_pages_recover_from_a_leader_kill(make_cluster, open_console):
     expect(on_follower.get_by_text("Out of date")).to_have_count(0)
 
 
+@pytest.mark.long
 def test_a_lost_quorum_is_visible_and_keeps_typed_text(make_cluster, open_console):
     cluster = make_cluster()
     tenant, leader, followers = Tenant(cluster), cluster.leader(), cluster.followers()

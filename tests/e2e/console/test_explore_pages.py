@@ -77,8 +77,8 @@ def test_another_tenant_sees_nothing(cluster, tenant, open_console, cleanup):
     ("role", "actions"),
     [
         ("auditor", {}),
-        ("approver", {"leases": {"Freeze gateway"}}),
-        (
+        pytest.param("approver", {"leases": {"Freeze gateway"}}, marks=pytest.mark.long),
+        pytest.param(
             "admin",
             {
                 "leases": {"Freeze gateway", "Revoke", "Break glass"},
@@ -86,6 +86,7 @@ def test_another_tenant_sees_nothing(cluster, tenant, open_console, cleanup):
                 "resource": {"Revoke", "Break glass"},
                 "run": {"Revoke run"},
             },
+            marks=pytest.mark.long,
         ),
     ],
 )

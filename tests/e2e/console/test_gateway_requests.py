@@ -114,6 +114,7 @@ def test_a_shortened_request_has_a_warning_and_keeps_the_selected_fields(review,
     assert_no_overflow(card.page)
 
 
+@pytest.mark.long
 def test_an_upload_shows_its_size_and_type(review, make_agent):
     upload = ("PUT", "/tracker/projects/ops/files/logs.zip", b"\xff" * 300_000)
     card = review(make_agent(APPROVAL).send(*upload, headers={"Content-Type": "application/zip"}))
@@ -124,6 +125,7 @@ def test_an_upload_shows_its_size_and_type(review, make_agent):
     expect(warnings(card.page.get_by_role("dialog"))).to_contain_text("not shown")
 
 
+@pytest.mark.long
 def test_a_text_body_keeps_its_lines(review, make_agent):
     body = f"first\n{MARKUP}{INVISIBLE}"
     card = review(make_agent(APPROVAL).create(body=body.encode(), headers={"Content-Type": "text/plain"}))
@@ -221,6 +223,7 @@ def test_a_claim_by_release_0_1_1_warns_that_the_body_was_not_recorded(open_cons
     expect_warning(page)
 
 
+@pytest.mark.long
 def test_a_role_that_may_not_read_the_request_is_told_so(open_console, make_agent):
     make_agent(APPROVAL).create()
     card = open_console("/ui", "admin").get_by_role("article")

@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import RELEASE, Run, outcome
@@ -30,6 +31,7 @@ def test_an_approved_gateway_call_is_written_once(open_console, make_agent, upst
     assert len(upstream.writes) == 1
 
 
+@pytest.mark.long
 def test_the_reason_for_a_denial_reaches_the_agent(open_console, make_agent, upstream):
     agent = make_agent(APPROVAL)
     agent.create("k")
@@ -45,6 +47,7 @@ def test_the_reason_for_a_denial_reaches_the_agent(open_console, make_agent, ups
     assert upstream.requests == []
 
 
+@pytest.mark.long
 def test_an_admitted_run_can_acquire_leases(open_console, tenant):
     tenant.set_rules(ADMISSION)
     run = Run(tenant, name="triage", allow=["tickets/ops/**"])

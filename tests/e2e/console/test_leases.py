@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Run, Tenant
@@ -21,6 +22,7 @@ def confirm(page, button, reason):
     expect(dialog).to_have_count(0)
 
 
+@pytest.mark.long
 def test_tree_expands_by_keyboard_searches_and_pages(tenant, open_console):
     bulk = Run(tenant, name="importer")
     write_set = [{"scope": f"orders/eu/{number:03}", "mode": "shared"} for number in range(120)]
@@ -62,6 +64,7 @@ def test_tree_expands_by_keyboard_searches_and_pages(tenant, open_console):
     assert [url for url in requests if "/v1/leases" in url] == []
 
 
+@pytest.mark.long
 def test_root_blocker_is_the_holder_that_waits_for_nothing(tenant, open_console, cleanup):
     deployer = holder(tenant, "deployer", RELEASE)
     for name in ("hotfix", "canary"):
@@ -137,6 +140,7 @@ def test_break_glass_names_the_holders_and_can_be_released(tenant, open_console)
     assert read_lease(tenant, {"id": record["lease"]})["reason"] == "released"
 
 
+@pytest.mark.long
 def test_freeze_and_unfreeze_record_their_reasons(tenant, open_console):
     page = open_console("/ui/leases", "approver")
     for action, reason, frozen in (("Freeze", "incident 42", True), ("Unfreeze", "run revoked", False)):
@@ -146,6 +150,7 @@ def test_freeze_and_unfreeze_record_their_reasons(tenant, open_console):
         assert (tenant.admin.call("GET", "/v1/summary")["freeze_reason"] is not None) == frozen
 
 
+@pytest.mark.long
 def test_unavailable_lease_points_to_the_journal(cluster, open_console):
     lease = holder(Tenant(cluster), "stranger", RELEASE).lease
     page = open_console(f"/ui/leases/{lease['id']}", "auditor")

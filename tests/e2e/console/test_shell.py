@@ -2,6 +2,7 @@
 
 from urllib.parse import urlencode
 
+import pytest
 from playwright.sync_api import expect
 
 from .browser import PHONE, sign_in_code
@@ -63,6 +64,7 @@ def test_revoking_the_token_ends_the_session(open_console, tenant):
     expect(page.get_by_role("article")).to_have_count(0)
 
 
+@pytest.mark.long
 def test_the_theme_is_kept(open_console):
     page = open_console("/ui", "auditor", color_scheme="light")
     page.get_by_label("Theme").select_option("dark")
@@ -71,6 +73,7 @@ def test_the_theme_is_kept(open_console):
     expect(page.locator("body")).to_have_css("background-color", "rgb(14, 17, 22)")
 
 
+@pytest.mark.long
 def test_a_freeze_is_shown_on_every_page(open_console, tenant):
     page = open_console("/ui/nowhere", "auditor", viewport=PHONE)
     expect(page.get_by_role("heading", name="Page not found")).to_be_visible()

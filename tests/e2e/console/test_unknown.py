@@ -44,6 +44,7 @@ def test_resolving_a_write_unblocks_the_next(open_console, make_agent, upstream)
     assert result(agent.update("next")) == 200
 
 
+@pytest.mark.long
 def test_an_operation_can_be_resolved_as_failed_from_the_list(open_console, tenant):
     operation = unknown(tenant)
     page = open_console("/ui/unknown", "approver")
@@ -55,6 +56,7 @@ def test_an_operation_can_be_resolved_as_failed_from_the_list(open_console, tena
     assert tenant.state(operation) == "failed"
 
 
+@pytest.mark.long
 def test_the_resolver_sees_the_unconfirmed_response(open_console, make_agent, upstream):
     agent = make_agent()
     upstream.script(
@@ -82,7 +84,9 @@ def test_the_resolver_sees_the_unconfirmed_response(open_console, make_agent, up
     ("reply", "description"),
     [
         (Reply(202, b"\xff" * 10), "Binary, 10 bytes"),
-        (Reply(200, chunks=[b"{"], truncated=True), "Did not arrive completely"),
+        pytest.param(
+            Reply(200, chunks=[b"{"], truncated=True), "Did not arrive completely", marks=pytest.mark.long
+        ),
     ],
     ids=["binary", "incomplete"],
 )

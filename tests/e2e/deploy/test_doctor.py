@@ -3,6 +3,8 @@
 import json
 import re
 
+import pytest
+
 from harness import wait_until
 
 CHECKS = {
@@ -46,6 +48,7 @@ def test_a_healthy_cluster(deployment, profile):
     assert set(re.findall(r"(?m)^(?:OK|WARN) +(\w+)", text)) == CHECKS
 
 
+@pytest.mark.long
 def test_a_node_down_and_then_no_quorum(make_deployment):
     deployment = make_deployment().start()
     _, second, third = deployment.nodes
@@ -65,6 +68,7 @@ def test_a_node_down_and_then_no_quorum(make_deployment):
     assert problems(deployment)["reachability"]["status"] == "fail"
 
 
+@pytest.mark.long
 def test_a_sole_voter_with_an_expiring_certificate_and_a_held_level(make_deployment):
     deployment = make_deployment("--days", 10, size=1).start({"RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL": "3"})
     found = problems(deployment)

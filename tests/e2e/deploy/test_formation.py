@@ -22,9 +22,8 @@ def assert_stays_unready(*nodes):
 @pytest.mark.parametrize(
     "order",
     [
-        "123",
         "321",
-        *(pytest.param(order, marks=pytest.mark.long) for order in ["132", "213", "231", "312"]),
+        *(pytest.param(order, marks=pytest.mark.long) for order in ["123", "132", "213", "231", "312"]),
     ],
 )
 def test_moved_directories_form_a_cluster_in_any_order(make_deployment, tmp_path, order):
@@ -142,6 +141,7 @@ def test_an_expired_certificate_stops_the_start_until_it_is_renewed(make_deploym
     deployment.start()
 
 
+@pytest.mark.long
 def test_a_node_from_another_init_is_reported(make_deployment):
     deployment, other = make_deployment(size=2), make_deployment(size=2)
     first, second = deployment.nodes

@@ -23,12 +23,12 @@ def flip_middle_bytes(file):
     ("corrupt", "pattern"),
     [
         pytest.param(flip_middle_bytes, "log/*1.wal", id="log"),
-        pytest.param(flip_middle_bytes, "snapshots/*", id="snapshot"),
-        pytest.param(flip_middle_bytes, "node.json", id="identity"),
-        pytest.param(flip_middle_bytes, "audit/*.wal", id="journal"),
-        pytest.param(shutil.rmtree, "log", id="missing-log"),
+        pytest.param(flip_middle_bytes, "snapshots/*", id="snapshot", marks=pytest.mark.long),
+        pytest.param(flip_middle_bytes, "node.json", id="identity", marks=pytest.mark.long),
+        pytest.param(flip_middle_bytes, "audit/*.wal", id="journal", marks=pytest.mark.long),
+        pytest.param(shutil.rmtree, "log", id="missing-log", marks=pytest.mark.long),
         pytest.param(shutil.rmtree, "audit", id="missing-journal"),
-        pytest.param(lambda file: file.unlink(), "node.json", id="missing-identity"),
+        pytest.param(lambda file: file.unlink(), "node.json", id="missing-identity", marks=pytest.mark.long),
     ],
 )
 def test_corrupt_node_is_told_to_keep_its_data(make_cluster, corrupt, pattern):

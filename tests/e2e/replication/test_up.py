@@ -66,7 +66,9 @@ def local(tmp_path, binaries, spawn):
     return cluster
 
 
-@pytest.mark.parametrize("reuse_ports", [False, True], ids=["new-ports", "reused-ports"])
+@pytest.mark.parametrize(
+    "reuse_ports", [False, pytest.param(True, marks=pytest.mark.long)], ids=["new-ports", "reused-ports"]
+)
 def test_up_starts_a_replacement_node(local, reuse_ports):
     local.replace_node_3_and_stop("node-4.toml", reuse_ports)
 
@@ -78,7 +80,7 @@ def test_up_starts_a_replacement_node(local, reuse_ports):
         assert local.up.stop() == 0
 
 
-@pytest.mark.parametrize("resolution", ["started", "removed"])
+@pytest.mark.parametrize("resolution", ["started", pytest.param("removed", marks=pytest.mark.long)])
 def test_up_waits_for_a_member_that_it_cannot_start(local, resolution):
     url = local.replace_node_3_and_stop("elsewhere.toml")
 
