@@ -1,12 +1,14 @@
 """Run-once functions, across errors, races and crashes."""
 
+import hashlib
+import json
 import signal
 from unittest.mock import Mock
 
 import pytest
 import ringfence
 
-from harness import wait_until
+from harness import REPOSITORY, wait_until
 from harness.gateway import DROP, Reply
 
 from .support import GATED, SCOPE, approve, pending
@@ -28,7 +30,7 @@ def effect():
 @pytest.fixture
 def define(client, effect, tmp_path):
     def make(owner=client, store="intents", slot="{ticket}", **options):
-        @owner.once(SCOPE, "add", slot=slot, store=tmp_path / store, **options)
+        @owner.once(SCOPE, "add", slot=slot, store=store and tmp_path / store, **options)
         def add(ticket, member="bob"):
             return effect(ringfence.current_attempt().key)
 
@@ -51,10 +53,46 @@ def test_slot_runs_once_and_rejects_other_arguments(client, define, effect):
 
 
 @pytest.mark.parametrize("owner", ["client", "run", "lease"])
-def test_concurrent_calls_run_once(client, run, define, effect, pool, owner):
-    add = define({"client": client, "run": run}.get(owner) or run.lease(SCOPE).acquire())
+@pytest.mark.parametrize("store", ["intents", None])
+def test_concurrent_calls_run_once(client, run, define, effect, pool, owner, store):
+    add = define({"client": client, "run": run}.get(owner) or run.lease(SCOPE).acquire(), store)
     assert list(pool.map(add, ["T-1"] * 4)) == ["added"] * 4
     assert effect.call_count == 1
+
+
+def test_without_a_store_the_key_comes_from_the_action_and_slot(client, connect):
+    for case in json.loads((REPOSITORY / "sdk/vectors/once-keys.json").read_text())["cases"]:
+        first, second = (
+            owner.once(SCOPE, case["action"], slot=lambda slot: slot) for owner in (client, connect())
+        )
+        assert first(lambda slot: ringfence.current_attempt().key)(case["slot"]) == case["key"]
+        assert second(lambda slot: "repeated")(case["slot"]) == case["key"]
+
+
+def test_results_of_the_typescript_sdk_are_understood(client, run, define):
+    omitted = {"reference": "the result is only in the executor's intent store"}
+    endings = [("failed", {"body": {"error": "no such user"}}), ("succeeded", omitted)]
+    expected = [(ringfence.Failed, "failed: no such user"), (ringfence.Gone, "was not stored")]
+    with run.lease(SCOPE) as lease:
+        for (state, result), (kind, message) in zip(endings, expected, strict=True):
+            key = "once-" + hashlib.sha256(f'["add","{state}"]'.encode()).hexdigest()
+            operation = run.create_operation(SCOPE, "add", {"ticket": state, "member": "bob"}, key=key)
+            run.start_operation(operation["id"], lease.id)
+            run.complete_operation(operation["id"], state, result)
+            with pytest.raises(kind, match=message):
+                define(store=None)(state)
+
+
+def test_without_a_store_the_report_is_retried(client, connect, define, effect, relay):
+    failures = iter([Reply(500)] * 2)
+    relay.before = lambda request: next(failures, None) if request.path.endswith("/complete") else None
+    assert define(connect(url=relay.url), None)("T-1") == "added" and states(client) == ["succeeded"]
+
+    failures = iter([Reply(500)])
+    add = define(connect(url=relay.url), None, wait=0)
+    assert add("T-2") == "added" and states(client) == ["succeeded", "unknown"]
+    assert add("T-2") == "added" and states(client) == ["succeeded"] * 2
+    assert effect.call_count == 2
 
 
 def test_business_key_deduplicates_across_stores(define, effect):
@@ -153,18 +191,26 @@ def test_store_prevents_a_repeat_that_the_cluster_would_allow(cluster, tenant, d
 
 
 def test_result_that_the_cluster_cannot_store_still_succeeds(client, define, effect):
-    effect.side_effect = ["x" * 300_000, 2**70, object()]
+    opaque = object()
+    effect.side_effect = ["x" * 300_000, 2**70, opaque, "x" * 300_000]
     for _ in range(2):
         assert len(define()("large")) == 300_000 and define()("inexact") == 2**70
+    assert define()("opaque") is opaque and len(define(store=None)("large")) == 300_000
+    for store, slot in [("intents", "opaque"), (None, "large")]:
         with pytest.raises(ringfence.Gone, match="succeeded, but"):
-            define()("opaque")
-    assert states(client) == ["succeeded"] * 3
+            define(store=store)(slot)
+    assert states(client) == ["succeeded"] * 4
 
 
 def test_bad_slot_command_or_store_runs_nothing(define, effect, tmp_path):
     for slot, ticket in [("{typo}", "T-1"), ("{ticket}", None), ("{ticket}", ""), ("a", object())]:
         with pytest.raises(ringfence.InvalidRequest):
             define(slot=slot)(ticket)
+    for slot, ticket in [("{ticket[id]}", {"id": None}), ("{ticket}", object()), ("{ticket}", {"a", "b"})]:
+        with pytest.raises(ringfence.InvalidRequest, match="failed to fill in"):
+            define(slot=slot, command=lambda **_: {})(ticket)
+    assert not (tmp_path / "intents").exists()
+    ringfence.IntentStore(tmp_path / "intents").key("add/a")
     [key] = tmp_path.glob("intents/*.key")
     key.write_text("{")
     for store in ("intents", key):

@@ -34,6 +34,11 @@ async def wait_for_approval(session: Session, approval: str, timeout: Duration |
         delay_s = min(delay_s * 2, 1)
 
 
+def _or_new(key: str | None) -> str:
+    # An empty key is a mistake to reject. Replacing it would make the caller's retry a new request.
+    return new_key() if key is None else key
+
+
 async def plan(session: Session, jobs: Mapping[str, WriteSet], against_live: bool) -> Plan:
     listed = [{"name": name, "write_set": entries(write_set)} for name, write_set in jobs.items()]
     call = Call("POST", "/v1/plan", {"jobs": listed, "against_live": against_live}, read_only=True)
@@ -138,7 +143,7 @@ class Api(ABC):
     ) -> Operation:
         """Become the operation's only executor. `key` identifies this start, not the operation."""
         return await self._post(
-            Operation, "/v1/operations/{}/start", operation, key=key or new_key(), lease=lease
+            Operation, "/v1/operations/{}/start", operation, key=_or_new(key), lease=lease
         )
 
     @dual
@@ -154,6 +159,24 @@ class Api(ABC):
     async def cancel_operation(self, operation: str) -> Operation:
         """Cancel an operation that has not started."""
         return await self._post(Operation, "/v1/operations/{}/cancel", operation)
+
+    @dual
+    async def requeue_operation(self, operation: str, lease: str, *, key: str | None = None) -> Operation:
+        """Declare as the executor that the attempt under `lease` had no effect and can be repeated."""
+        path = "/v1/operations/{}/requeue"
+        return await self._post(Operation, path, operation, key=_or_new(key), lease=lease)
+
+    @dual
+    async def resume_operation(self, operation: str, lease: str, *, key: str | None = None) -> Operation:
+        """Become the executor of an unknown operation, to resend it to a target that deduplicates by key."""
+        path = "/v1/operations/{}/resume"
+        return await self._post(Operation, path, operation, key=_or_new(key), lease=lease)
+
+    @dual
+    async def preempt_operation(self, operation: str, lease: str, *, key: str | None = None) -> Operation:
+        """Cancel any principal's queued operation to free its business key, under an exclusive `lease`."""
+        path = "/v1/operations/{}/preempt"
+        return await self._post(Operation, path, operation, key=_or_new(key), lease=lease)
 
     @dual
     async def mark_unknown(self, operation: str, detail: str | None = None) -> Operation:
@@ -209,7 +232,7 @@ class Api(ABC):
     ) -> Approval:
         """Approve `count` operations of a run in advance."""
         body: Json = {"scopes": strings(scopes), "actions": strings(actions), **millis(valid_for=valid_for)}
-        return await self._post(Approval, "/v1/approvals", key=key or new_key(), run=run, count=count, **body)
+        return await self._post(Approval, "/v1/approvals", key=_or_new(key), run=run, count=count, **body)
 
     @dual_iterator
     def audit(self, /, **filters: str | int) -> AsyncIterator[Json]:

@@ -14,10 +14,13 @@ class Attempt:
     """A started operation, with the lease and approval statement that authorize its write."""
 
     operation: Operation = field(repr=False)
+    """The operation, as of the start of this attempt."""
     lease: LeaseView
+    """The lease under which the function runs."""
     lost: Any = field(repr=False)
     """`Lease.lost`, or in an `async` function, `AsyncLease.lost`."""
     statement: str | None = field(default=None, repr=False)
+    """The signed approval statement, if the operation needed approval."""
 
     @property
     def key(self) -> str:

@@ -1,31 +1,27 @@
-"""One call of a run-once function.
+"""One call of a run-once function, which continues from whatever state its operation is in."""
 
-The cluster lets only one executor start an operation. The store has up to three records for it, each durable
-before the next step: the key before the claim, `started` before the function, and `ending` before the report.
-"""
-
-import json
-import os
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+import math
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
 from ._api import wait_for_approval
-from ._attempt import CURRENT, Attempt
-from ._hold import AsyncLostEvent
+from ._claim import WITHOUT_EFFECT, Claim, business_key_holder, claim, follow, has_successor
+from ._executor import Executor, report, warn_unreported
+from ._intent import Intent, derive_key, error_about, unknown
 from ._lease import RETRY_S, LeaseState
-from ._run import RunState, run_of
-from ._session import Call, Session, encode, log, new_key
-from ._store import IntentStore
-from ._time import Duration, now
-from ._types import Approval, Json, Operation, Scope, entries
-from ._view import LeaseView
-from .errors import Busy, Conflict, Error, Failed, Gone, InvalidRequest, OutcomeUnknown
+from ._records import History, Records
+from ._results import Unreadable, failure_of, value_of
+from ._run import RunState
+from ._session import Session, log, new_key
+from ._time import now
+from ._types import Json, Scope, entries
+from .errors import Busy, Conflict, Error, Failed, Gone, OutcomeUnknown, Stale
 
 # A run that the SDK creates must outlast any function. Its lease still expires if the process dies.
 RUN_LIFETIME_MS = 86_400_000
-NOT_STORED = "result not stored"
+NOT_STARTED = ("awaiting_approval", "queued", "canceled")
 
 
 @dataclass(frozen=True)
@@ -38,215 +34,226 @@ class Owner:
 
 
 @dataclass(frozen=True)
-class Options:
-    store: IntentStore
-    lease_fields: Json
-    wait_s: float
-    approval_wait: Duration | None
-    on_approval: Callable[[Approval], object] | None
-    idempotent: bool
+class _Done:
+    value: Any
 
 
 class Execution:
-    _operation: Operation
+    _claim: Claim
+    _records: Records | None = None
 
-    def __init__(
-        self, owner: Owner, options: Options, slot: str, claim: Json, function: Callable[[], Any]
-    ) -> None:
-        self._owner, self._options, self._store = owner, options, options.store
-        self._slot, self._claim, self._function = slot, claim, function
+    def __init__(self, owner: Owner, intent: Intent) -> None:
+        self._owner, self._intent, self._options = owner, intent, intent.options
         self._session = self._session_of(owner.run) if owner.run else owner.session
         self._io = self._session.io
+        self._key = derive_key(intent.request["action"], intent.slot)
+        self._deadline = now() + self._options.wait_s
+        self._preempt_at = math.inf
 
     def _session_of(self, run: RunState) -> Session:
         return replace(run.session, blocking=self._owner.session.blocking)
 
     @property
-    def _path(self) -> str:
-        return f"/v1/operations/{self._operation['id']}"
+    def _operation(self) -> Json:
+        return self._claim.operation
 
     async def result(self) -> Any:
-        await self._send_claim()
-        # An operation that was found by its business key is executed by its own requester.
-        is_own = self._operation.get("outcome") != "reused"
-        deadline = now() + self._options.wait_s
-        while True:
-            state = self._operation["state"]
-            ending = await self._stored_ending() if is_own else None
-            if state in ("succeeded", "failed"):
-                return self._unwrap(ending if ending and ending["state"] == state else dict(self._operation))
-            if state == "canceled":
-                await self._await_approval()
-                raise self._error(Conflict, "was canceled; use a new slot", "canceled")
-            if state == "awaiting_approval":
-                await self._await_approval()
-                deadline = now() + self._options.wait_s
-            elif ending and state != "queued":
-                await self._report(self._session, ending)
-                return self._unwrap(ending)
-            elif state == "unknown" and not (is_own and self._options.idempotent):
-                raise self._unknown()
-            elif is_own and state != "running":
-                async with self._leased(max(deadline - now(), 0)) as lease:
-                    if ending := await self._execute(lease):
-                        return self._unwrap(ending)
-            elif now() >= deadline:
-                raise self._error(Busy, f"is {state} elsewhere; call again later", "operation_in_progress")
-            else:
-                await self._io.sleep(RETRY_S)
-            await self._refresh()
+        if store := self._options.store:
+            cluster = (await self._session.get("/.well-known/jwks.json"))["cluster"]
+            self._records = records = await self._io.disk(Records, store, self._intent, cluster)
+            self._key = records.key
+        try:
+            await self._send_claim()
+        except Error as error:
+            # The store keeps a result for longer than the cluster does.
+            if error.code == "key_retired" and self._records:
+                history = await self._io.disk(self._records.history, None)
+                if history.ending and history.is_bound:
+                    return self._unwrap({"id": f"of slot {self._intent.name!r}"}, history.ending)
+            raise
+        while not (done := await self._advance()):
+            pass
+        return done.value
 
     async def _send_claim(self) -> None:
-        key = await self._io.disk(self._store.key, self._slot)
-        try:
-            self._operation = await self._session.post("/v1/operations", self._claim, key)
-        except Conflict as error:
-            if error.code != "fingerprint_conflict":
-                raise
-            message = f"slot {self._slot!r} was used with other arguments; repeat them, or use a new slot"
-            raise Conflict(f"{error.code}: {message}", problem=error.problem) from None
+        self._claim, self._preempt_at = await claim(self._session, self._intent, self._key), math.inf
 
     async def _refresh(self) -> str:
-        self._operation = await self._session.get(self._path)
+        self._claim.operation = await self._session.get(f"/v1/operations/{self._operation['id']}")
         return str(self._operation["state"])
 
-    async def _stored_ending(self) -> Json | None:
-        ending: Json | None = await self._io.disk(self._store.read, self._slot, "ending")
-        return ending
+    async def _advance(self) -> _Done | None:
+        """Take one step. Unless the call is done, the operation is up to date afterwards."""
+        history = await self._history()
+        state, ending = self._operation["state"], history.ending
+        if state in WITHOUT_EFFECT and not self._claim.is_own:
+            await self._raise_refusal(only_denial=True)
+            await self._send_claim()
+        elif state in ("succeeded", "failed"):
+            return await self._replay(history)
+        elif ending and state not in ("awaiting_approval", "queued"):
+            if state != "canceled" and (error := await self._report(ending)):
+                warn_unreported(self._operation, ending, error)
+            return _Done(self._unwrap(self._operation, ending))
+        elif state == "canceled":
+            await self._leave_canceled(history)
+        elif state == "unknown" and not (self._claim.may_execute and self._options.idempotent):
+            raise unknown(self._operation)
+        elif state == "running" or not self._claim.may_execute:
+            await self._wait_for_other()
+        elif state == "awaiting_approval":
+            await self._await_approval()
+        else:
+            return await self._execute()
+        return None
+
+    async def _history(self) -> History:
+        if not self._claim.may_execute:
+            return History()
+        history = History()
+        if self._records:
+            history = await self._io.disk(self._records.history, self._operation["tenant"])
+            is_created = self._operation.get("outcome") == "created"
+            if not history.is_bound and self._operation["state"] in NOT_STARTED:
+                await self._check_unbound(self._records, is_created)
+        if ending := self._options.unreported.get(self._operation["id"]):
+            return History(True, ending)
+        return history
+
+    async def _check_unbound(self, records: Records, is_created: bool) -> None:
+        """Trust a record without a binding only if the cluster knows that its operation has started."""
+        if await self._refresh() not in NOT_STARTED:
+            return
+        if is_created:
+            # Otherwise it would hold the business key, and release 0.1.1 would report the record for it.
+            with suppress(Error):
+                await self._session.post(f"/v1/operations/{self._operation['id']}/cancel", {})
+        raise records.unbound()
+
+    async def _replay(self, history: History) -> _Done:
+        operation, ending = self._operation, history.ending
+        self._options.unreported.pop(operation["id"], None)
+        if not ending and history.started and self._records:
+            # The operation was resolved. With its ending, the slot can outlast the retention and be pruned.
+            with suppress(Error):
+                resolved = {"state": operation["state"], "result": operation.get("result")}
+                await self._io.disk(self._records.end, operation, resolved)
+        return _Done(
+            self._unwrap(operation, ending if ending and ending["state"] == operation["state"] else operation)
+        )
+
+    async def _report(self, ending: Json) -> Error | None:
+        return await report(self._intent, self._operation, ending, self._session, self._owner.session)
+
+    async def _leave_canceled(self, history: History) -> None:
+        """Follow the operation that took over the business key, or raise why the slot has ended."""
+        if history.started:
+            # A restore cancels operations that were approved at the backup, and may have run since.
+            message = "was canceled, but the store shows that the function ran; check the target"
+            raise error_about(self._operation, OutcomeUnknown, message)
+        await self._raise_refusal()
+        if await has_successor(self._session, self._operation):
+            raise self._intent.conflict({"operation": self._operation["id"]})
+        if not (holder := await business_key_holder(self._session, self._intent)):
+            raise error_about(self._operation, Conflict, "was canceled; use a new slot", "canceled")
+        self._claim = await follow(self._session, self._intent, holder, may_preempt=False)
+
+    async def _raise_refusal(self, only_denial: bool = False) -> None:
+        if approval := self._operation.get("approval"):
+            state = (await self._session.get(f"/v1/approvals/{approval}"))["state"]
+            if state == "denied" or (state == "expired" and not only_denial):
+                await wait_for_approval(self._session, approval, 0)
 
     async def _await_approval(self) -> None:
-        if not (approval := self._operation.get("approval")):
-            return
+        approval = self._operation["approval"]
         current = await self._session.get(f"/v1/approvals/{approval}")
-        if current["state"] == "superseded" and self._operation["state"] == "canceled":
-            return
         if current["state"] == "pending":
             if self._options.on_approval:
                 await self._io.call(self._options.on_approval, current)
             else:
                 log.warning("waiting for an approver; see `ringfence approval show %s`", approval)
-        await wait_for_approval(self._session, approval, self._options.approval_wait)
+        try:
+            await wait_for_approval(self._session, approval, self._options.approval_wait)
+        except Stale:
+            if await self._refresh() != "canceled":
+                raise
+        else:
+            await self._refresh()
+        self._deadline = now() + self._options.wait_s
+
+    async def _wait_for_other(self) -> None:
+        state = self._operation["state"]
+        if state != "queued" or not self._claim.may_preempt:
+            self._preempt_at = math.inf
+        elif self._preempt_at == math.inf:
+            # By then, an owner that is alive holds the lease or waits for it.
+            self._preempt_at = now() + self._options.lease_fields["ttl_ms"] / 1000
+        elif now() >= self._preempt_at:
+            return await self._preempt()
+        if now() >= self._deadline:
+            raise self._busy()
+        await self._io.sleep(RETRY_S)
+        await self._refresh()
+
+    def _busy(self) -> Error:
+        message = f"is {self._operation['state']} elsewhere; call again later"
+        return error_about(self._operation, Busy, message, "operation_in_progress")
+
+    async def _preempt(self) -> None:
+        """Free the business key of an abandoned operation, and claim it."""
+        self._preempt_at = math.inf
+        try:
+            async with self._leased() as lease:
+                path, body = f"/v1/operations/{self._operation['id']}/preempt", {"lease": lease.hold.id}
+                await self._session_of(lease.run).post(path, body, new_key())
+                # The owner may be waiting for this lease, and will then look for the key's new holder.
+                await self._send_claim()
+        except Error as error:
+            # The operation has moved on, the lease is taken, or the cluster lacks the route.
+            if error.status != 404 and error.code not in (
+                "invalid_transition",
+                "write_set_conflict",
+                "already_held",
+            ):
+                raise
+            await self._refresh()
+
+    async def _execute(self) -> _Done | None:
+        async with self._leased() as lease:
+            session = self._session_of(lease.run)
+            executor = Executor(
+                self._intent, self._records, self._operation, lease, session, self._owner.session
+            )
+            ending = await executor.execute()
+        if ending:
+            return _Done(executor.value if executor.has_returned else self._unwrap(self._operation, ending))
+        await self._refresh()
+        return None
 
     @asynccontextmanager
-    async def _leased(self, wait_s: float) -> AsyncIterator[LeaseState]:
+    async def _leased(self) -> AsyncIterator[LeaseState]:
         session, run, lease = self._owner.session, self._owner.run, self._owner.lease
+        request = self._intent.request
         async with AsyncExitStack() as stack:
             if not run:
-                run = RunState(session, {"name": self._claim["action"], "lifetime_ms": RUN_LIFETIME_MS})
+                run = RunState(session, {"name": request["action"], "lifetime_ms": RUN_LIFETIME_MS})
                 stack.push_async_callback(run.end)
                 await run.start()
             if not lease:
-                write_set = entries(Scope(self._claim["resource"], actions=[self._claim["action"]]))
+                write_set = entries(Scope(request["resource"], actions=[request["action"]]))
                 lease = LeaseState(
                     run, {"write_set": write_set, **self._options.lease_fields}, session.blocking
                 )
                 stack.push_async_callback(lease.release)
-                await lease.acquire(wait_s, wait_for_own_run=True)
+                await lease.acquire(max(self._deadline - now(), 0), wait_for_own_run=True)
             yield lease
 
-    async def _execute(self, lease: LeaseState) -> Json | None:
-        """Run the function and report its ending. Return `None` if another executor was first."""
-        session, pid = self._session_of(lease.run), os.getpid()
-        is_retry = self._operation["state"] == "unknown"
-        lease.grant()
-        if not (await self._refresh() == "unknown" if is_retry else await self._start(session, lease)):
-            return None
-        try:
-            # After a restore, or for another principal, the cluster does not know what the store does.
-            is_retry |= not await self._io.disk(self._store.create, self._slot, "started", True)
-            ending = await self._stored_ending() or await self._call(session, lease, is_retry)
-        except BaseException as error:
-            if os.getpid() == pid and not isinstance(error, GeneratorExit):
-                detail = {"detail": f"the executor raised {type(error).__name__}"}
-                await session.clean_up(Call("POST", f"{self._path}/unknown", detail))
-            raise
-        await self._report(session, ending)
-        return ending
-
-    async def _start(self, session: Session, lease: LeaseState) -> bool:
-        try:
-            self._operation = await session.post(f"{self._path}/start", {"lease": lease.hold.id}, new_key())
-        except Error as error:
-            if error.status == 409 and await self._refresh() not in ("queued", "awaiting_approval"):
-                return False
-            raise
-        return bool(self._operation["state"] == "running")
-
-    async def _call(self, session: Session, lease: LeaseState, is_retry: bool) -> Json:
-        if is_retry and not self._options.idempotent:
-            raise self._unknown()
-        approval = self._operation.get("approval")
-        statement = (await session.get(f"/v1/approvals/{approval}")).get("statement") if approval else None
-        lease.grant()
-        lost = lease.hold.lost if session.blocking else AsyncLostEvent(lease.hold)
-        token = CURRENT.set(Attempt(self._operation, LeaseView(lease), lost, statement))
-        try:
-            ending = {"state": "succeeded", "result": _result_of(await self._io.call(self._function))}
-        except Failed as error:
-            # A rejected retry says nothing about the first attempt, nor a nested operation about this one.
-            if is_retry or "operation" in error.problem:
-                raise self._unknown() from error
-            ending = {"state": "failed", "result": {"body": str(error)}}
-        finally:
-            CURRENT.reset(token)
-        try:
-            await self._io.disk(self._store.create, self._slot, "ending", ending)
-        except Error as error:
-            log.warning("the result of %s is recorded only in the cluster: %s", self._operation["id"], error)
-        return ending
-
-    async def _report(self, session: Session, ending: Json) -> None:
-        try:
-            try:
-                await self._settle(session, ending)
-            except InvalidRequest:
-                await self._settle(session, {**ending, "result": {"reference": NOT_STORED}})
-        except Error as error:
-            # The outcome is known, and an exception would suggest that the function had no effect.
-            message = "failed to report that %s %s; call the function again or resolve the operation: %s"
-            log.warning(message, self._operation["id"], ending["state"], error)
-
-    async def _settle(self, session: Session, ending: Json) -> None:
-        creator, executor = self._owner.session, self._operation.get("executor") or {}
-        if run_of(session.token) == executor.get("run"):
-            try:
-                await session.post(f"{self._path}/complete", ending)
-                return
-            except Error as error:
-                if error.status != 401 and error.code != "run_ended":
-                    raise
-        # The executor's credential is gone, so its creator reports instead.
-        try:
-            await creator.post(f"{self._path}/complete", ending)
-        except Error as error:
-            if error.code != "forbidden":
-                raise
-            evidence = {"source": "the result of the run-once function"}
-            await creator.post(f"{self._path}/resolve", {**ending, "evidence": evidence})
-
-    def _unwrap(self, ending: Json) -> Any:
+    def _unwrap(self, operation: Json, ending: Json) -> Any:
         result = ending.get("result") or {}
         if ending["state"] == "failed":
-            raise self._error(Failed, f"failed: {result.get('body') or 'no reason was recorded'}")
-        if result.get("reference") == NOT_STORED:
-            cause = result.get("body") or "too large, or an inexact number"
-            message = f"succeeded, but its result was not stored ({cause}); read the resource"
-            raise self._error(Gone, message, "result_unavailable")
-        return result.get("body")
-
-    def _unknown(self) -> Error:
-        return self._error(OutcomeUnknown, "may have taken effect; check the target, then resolve it")
-
-    def _error(self, kind: type[Error], message: str, code: str | None = None) -> Error:
-        id_ = self._operation["id"]
-        error = kind(f"operation {id_} {message}", code=code, problem={"operation": id_})
-        error.key = self._operation.get("key")
-        return error
-
-
-def _result_of(value: Any) -> Json:
-    """Convert through JSON, so that the first call returns the same value as a replay."""
-    try:
-        return {"body": json.loads(encode(value))}
-    except InvalidRequest as error:
-        return {"reference": NOT_STORED, "body": str(error)}
+            raise error_about(operation, Failed, f"failed: {failure_of(result)}")
+        try:
+            return value_of(result, self._intent.result_hint)
+        except Unreadable as error:
+            message = f"succeeded, but its result {error}; read the resource"
+            raise error_about(operation, Gone, message, "result_unavailable") from None

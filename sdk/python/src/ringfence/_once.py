@@ -2,6 +2,7 @@
 
 import functools
 import inspect
+import string
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import replace
@@ -9,11 +10,13 @@ from typing import Any, TypeVar, cast
 
 from ._config import File
 from ._dual import block
-from ._execution import Execution, Options, Owner
+from ._execution import Execution, Owner
+from ._intent import Intent, Options
+from ._signature import Signature
 from ._store import IntentStore
 from ._time import Duration, millis, seconds
 from ._types import Approval, Json, present
-from .errors import InvalidRequest
+from .errors import InvalidRequest, NoEffect
 
 F = TypeVar("F", bound=Callable[..., Any])
 Template = str | Callable[..., str | None]
@@ -29,11 +32,12 @@ class RunsOnce(ABC):
         action: str,
         *,
         slot: Template,
-        store: File | IntentStore,
+        store: File | IntentStore | None = None,
         command: Callable[..., Any] | None = None,
         expected_version: Template | None = None,
         business_key: Template | None = None,
         idempotent: bool = False,
+        no_effect: type[BaseException] | tuple[type[BaseException], ...] = (),
         ttl: Duration = 10,
         max_hold: Duration | None = None,
         stall: Duration | None = None,
@@ -41,60 +45,132 @@ class RunsOnce(ABC):
         approval_wait: Duration | None = None,
         on_approval: Callable[[Approval], object] | None = None,
     ) -> Callable[[F], F]:
-        """Make a function run at most once per `slot`, under a lease and after any required approval.
+        """Make a function take effect at most once per `slot`, under a lease and after any required approval.
 
-        Later calls return the first call's JSON result. If the function crashed or raised anything but
-        `Failed`, they raise `OutcomeUnknown`, or with `idempotent`, run it again under the same key.
-        A template is a format string over the arguments, or a function that receives them by name.
+        Later calls return the first call's result, as the type that the function is annotated to return.
+        The function can be `async`, and keeps its signature. A template is a format string over the
+        arguments, or a function that receives all of them by name.
+
+        Args:
+            resource: A template for the resource to lease.
+            action: The action on the resource.
+            slot: A template that names one intended effect of this action, such as an order ID. It must be
+                the same after a restart.
+            store: A directory for keys and results, which must survive restarts. Adding or removing it
+                starts every slot afresh. Default: the cluster is the only record.
+            command: A function that receives all arguments by name, and returns what identifies the effect
+                and what approvers see. For an approved write, it must equal the target's command.
+                Default: the arguments and a digest of `self`, without framework contexts.
+            expected_version: A template for the version that the write is based on.
+            business_key: A template for an ID that deduplicates across principals, slots and stores.
+            idempotent: Whether the target deduplicates by the attempt's key, so that an unknown outcome
+                can be retried.
+            no_effect: Exceptions that the function raises only before it has had any effect. They leave the
+                slot open, as `NoEffect`, LangGraph's interrupts and pydantic-ai's `ModelRetry`,
+                `ApprovalRequired` and `CallDeferred` always do.
+            ttl: The lease's time to live. Also the time after which a queued operation that holds
+                `business_key` counts as abandoned.
+            max_hold: The longest time for which the lease is renewed. Default: no limit.
+            stall: The time without progress after which the lease ends. Default: no limit.
+            wait: The time to wait for the lease or for another executor, and to retry reporting a result
+                that no store holds.
+            approval_wait: The time to wait for a decision. Default: until the approval expires.
+            on_approval: A function that receives the pending approval. Default: log a warning.
+
+        Raises:
+            InvalidRequest: An option or the return annotation is unusable. A call raises it if an argument
+                has no faithful JSON form.
+            OutcomeUnknown: From a call, if an earlier one died or raised an undeclared exception.
+            Conflict: From a call, if the slot was used with other arguments, or was denied or canceled.
+            Failed: From a call, if the function raised `Failed` in this or an earlier one.
+            Gone: From a call, if the effect has happened but its result cannot be replayed.
         """
-        intents = store if isinstance(store, IntentStore) else IntentStore(store)
-        lease_fields = millis(ttl=ttl, max_hold=max_hold, stall=stall)
+        if store == "":
+            raise InvalidRequest("store is empty; pass a directory, or leave the argument out")
         options = Options(
-            intents, lease_fields, seconds("wait", wait), approval_wait, on_approval, idempotent
+            store=store if store is None or isinstance(store, IntentStore) else IntentStore(store),
+            lease_fields=millis(ttl=seconds("ttl", ttl), max_hold=max_hold, stall=stall),
+            wait_s=seconds("wait", wait),
+            approval_wait=None if approval_wait is None else seconds("approval_wait", approval_wait),
+            on_approval=on_approval,
+            idempotent=idempotent,
+            no_effect=(NoEffect, *_exception_classes(no_effect)),
         )
 
         def decorate(function: F) -> F:
-            if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-                raise InvalidRequest("a generator cannot run once; return a list instead")
-            signature, blocking = inspect.signature(function), not inspect.iscoroutinefunction(function)
+            signature = Signature(function, _local_classes())
 
             async def call(*args: Any, **kwargs: Any) -> Any:
-                bound = signature.bind(*args, **kwargs)
-                bound.apply_defaults()
-                named = bound.arguments
+                named = signature.arguments(args, kwargs)
                 if not (name := _fill(slot, named)):
                     raise InvalidRequest(
                         "slot is empty; name the intended effect, for example by its order ID"
                     )
-                claim = present(
+                request = present(
                     resource=_fill(resource, named),
                     action=action,
                     expected_version=_fill(expected_version, named),
                     business_key=_fill(business_key, named),
                 )
-                claim["command"] = (
-                    command(**named) if command else {k: v for k, v in named.items() if k != "self"}
-                )
-                owner = self._owner()
-                owner = replace(owner, session=replace(owner.session, blocking=blocking))
+                if "resource" not in request:
+                    raise InvalidRequest("resource is empty; name the resource that the function changes")
+                request["command"] = signature.command(named, command)
                 work = functools.partial(function, *args, **kwargs)
-                return await Execution(owner, options, f"{action}/{name}", claim, work).result()
+                intent = Intent(options, name, request, work, signature.result_hint())
+                owner = self._owner()
+                owner = replace(owner, session=replace(owner.session, blocking=not signature.is_async))
+                return await Execution(owner, intent).result()
 
             def call_blocking(*args: Any, **kwargs: Any) -> Any:
                 return block(call(*args, **kwargs))
 
-            return cast(F, functools.wraps(function)(call_blocking if blocking else call))
+            return cast(F, functools.wraps(function)(call if signature.is_async else call_blocking))
 
         return decorate
 
 
+def _exception_classes(given: Any) -> tuple[type[BaseException], ...]:
+    classes = tuple(given) if isinstance(given, tuple | list) else (given,)
+    if not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
+        raise InvalidRequest(f"no_effect must be an exception class or a tuple of them, not {given!r}")
+    return classes
+
+
+def _local_classes() -> Json:
+    """Return the classes that are local to the code that applies the decorator, for string annotations."""
+    frame = inspect.currentframe()
+    caller = frame and frame.f_back and frame.f_back.f_back
+    if not caller or caller.f_locals is caller.f_globals:
+        return {}
+    return {name: value for name, value in caller.f_locals.items() if isinstance(value, type)}
+
+
+class _Formatter(string.Formatter):
+    def convert_field(self, value: Any, conversion: str | None) -> Any:
+        return super().convert_field(_stable(value), conversion)
+
+
+def _stable(value: Any) -> Any:
+    """Reject a value whose text would join unrelated calls, or differ in the next process."""
+    if value is None:
+        raise ValueError("a value is None")
+    kind: Any = type(value)
+    is_address = kind.__repr__ is object.__repr__ and kind.__str__ is object.__str__
+    if isinstance(value, set | frozenset) or (is_address and kind.__format__ is object.__format__):
+        raise ValueError(
+            f"the text of a {kind.__qualname__} differs between processes, so use one of its IDs"
+        )
+    return value
+
+
 def _fill(template: Template | None, arguments: Json) -> str | None:
-    if not isinstance(template, str):
-        return template(**arguments) if template else None
-    # "None" as a slot or business key would make unrelated calls duplicates of each other.
-    usable = {name: value for name, value in arguments.items() if value is not None}
+    if template is None:
+        return None
+    filled = None if isinstance(template, str) else template(**arguments)
     try:
-        return template.format_map(usable)
-    except (LookupError, AttributeError, ValueError) as error:
-        message = f"failed to fill in {template!r}: {error!r}; the arguments that are set are {list(usable)}"
+        if isinstance(template, str):
+            return _Formatter().vformat(template, (), arguments)
+        return None if filled is None else f"{_stable(filled)}"
+    except (LookupError, AttributeError, TypeError, ValueError) as error:
+        message = f"failed to fill in {template!r}: {error!r}; the arguments are {list(arguments)}"
         raise InvalidRequest(message) from None

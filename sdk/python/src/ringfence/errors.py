@@ -1,13 +1,37 @@
 """The exceptions of the SDK."""
 
+import math
 from collections.abc import Mapping
 from typing import Any
+
+__all__ = [
+    "ApprovalDenied",
+    "ApprovalPending",
+    "Busy",
+    "ConfigurationError",
+    "Conflict",
+    "Error",
+    "Failed",
+    "Forbidden",
+    "Gone",
+    "InvalidRequest",
+    "JobsFailed",
+    "LeaseLost",
+    "NoEffect",
+    "NotFound",
+    "OutcomeUnknown",
+    "Stale",
+    "Unauthorized",
+    "Unavailable",
+    "from_problem",
+]
 
 
 class Error(Exception):
     """The base of all exceptions. Match on the class or on `code`, not on the message."""
 
     code: str = "internal"
+    """The machine-readable cause, such as `write_set_conflict`."""
     key: str | None = None
     """The idempotency key of the request, if it had one."""
     in_doubt: bool = False
@@ -18,8 +42,10 @@ class Error(Exception):
     ) -> None:
         super().__init__(message)
         self.problem = dict(problem or {})
+        """The cluster's error response, or the IDs of the objects concerned."""
         self.code = code or self.problem.get("error", self.code)
         self.status: int | None = self.problem.get("status")
+        """The HTTP status, if the error is a response."""
 
 
 class ConfigurationError(Error):
@@ -82,6 +108,7 @@ class LeaseLost(Gone):
 
     @property
     def reason(self) -> str | None:
+        """The cause of the loss, such as `expired` or `revoked`."""
         return self.problem.get("reason")
 
 
@@ -103,12 +130,31 @@ class Failed(Error):
     code = "operation_failed"
 
 
+class NoEffect(Error):
+    """A run-once function had no effect. Raise it there to keep the slot and approval for a later call."""
+
+    code = "no_effect"
+    # When it last left a run-once function, which shows an enclosing one that it is not its own.
+    _seen_at = -math.inf
+
+    def __init__(
+        self,
+        message: str = "the function had no effect; call it again",
+        *,
+        code: str | None = None,
+        problem: Mapping[str, Any] | None = None,
+    ) -> None:
+        super().__init__(message, code=code, problem=problem)
+
+
 class JobsFailed(Error):
     """At least one job raised an exception. `errors` and `results` are by job name."""
 
     code = "jobs_failed"
     errors: dict[str, Exception]
+    """The exception of each job that failed."""
     results: dict[str, Any]
+    """The result of each job that succeeded."""
 
 
 _BY_CODE: dict[str, type[Error]] = {

@@ -5,6 +5,8 @@ from typing import Any
 
 import rfc8785
 
+__all__ = ["InexactNumberError", "fingerprint"]
+
 _MAX_EXACT = 2**53 - 1
 
 

@@ -1,0 +1,99 @@
+"""Finds the operation that stands for a slot.
+
+A slot is a chain of operations. If one is canceled, a call with another command continues under a key derived
+from it. Every process therefore reaches the same operation, and only the last can have an effect.
+"""
+
+from dataclasses import dataclass
+
+from ._intent import Intent, derive_key
+from ._session import Session
+from ._types import Json
+from .errors import Conflict, Error
+
+WITHOUT_EFFECT = ("failed", "canceled")
+
+
+@dataclass
+class Claim:
+    operation: Json
+    is_own: bool = True
+    """Whether the operation is the slot's, rather than one that holds the call's business key."""
+    may_execute: bool = True
+    may_preempt: bool = False
+
+
+async def claim(session: Session, intent: Intent, key: str) -> Claim:
+    """Claim the slot whose first key is `key`."""
+    while True:
+        try:
+            operation = await session.post("/v1/operations", intent.request, key)
+        except Conflict as error:
+            if error.code != "fingerprint_conflict":
+                raise
+            if not await _make_way(session, intent, error.problem.get("operation")):
+                raise intent.conflict(error.problem) from None
+            key = derive_key(key, error.problem["operation"])
+            continue
+        if operation["outcome"] == "reused":
+            return await follow(session, intent, operation, may_preempt=True)
+        return Claim(operation)
+
+
+async def _make_way(session: Session, intent: Intent, operation_id: str | None) -> bool:
+    """Cancel the slot's operation for another command if it is queued. Return whether it is canceled."""
+    if not operation_id:
+        return False
+    path = f"/v1/operations/{operation_id}"
+    operation = await session.get(path)
+    # With the same command, only the business key differs, and that must not undo a denial.
+    if intent.is_command_of(operation):
+        return False
+    if operation["state"] == "queued":
+        try:
+            operation = await session.post(f"{path}/cancel", {})
+        except Error as error:
+            if error.status not in (403, 409):
+                raise
+    return bool(operation["state"] == "canceled")
+
+
+async def follow(session: Session, intent: Intent, operation: Json, may_preempt: bool) -> Claim:
+    """Return the claim on an operation that holds the business key. The same request can execute it."""
+    is_same = (
+        intent.is_command_of(operation)
+        and operation.get("expected_version") == intent.request.get("expected_version")
+        # A key finds only operations of the caller's principal.
+        and (await find(session, operation["key"]) or {}).get("id") == operation["id"]
+    )
+    if is_same and operation["state"] in ("awaiting_approval", "queued"):
+        # This requests a new approval if the first one can no longer be used.
+        operation = await session.post("/v1/operations", intent.request, operation["key"])
+    return Claim(operation, is_own=False, may_execute=is_same, may_preempt=may_preempt and not is_same)
+
+
+async def find(session: Session, key: str) -> Json | None:
+    """Return the caller's operation with a key."""
+    found = [operation async for operation in session.pages("/v1/operations", key=key)]
+    return found[0] if found else None
+
+
+async def has_successor(session: Session, canceled: Json) -> bool:
+    return await find(session, derive_key(canceled["key"], canceled["id"])) is not None
+
+
+async def business_key_holder(session: Session, intent: Intent) -> Json | None:
+    """Return the operation that holds the call's business key, without claiming it."""
+    request = intent.request
+    if "business_key" not in request:
+        return None
+    listed = session.pages(
+        "/v1/operations", business_key=request["business_key"], resource=request["resource"]
+    )
+    holders = [
+        operation
+        async for operation in listed
+        if (operation["resource"], operation["action"]) == (request["resource"], request["action"])
+        and operation["state"] not in WITHOUT_EFFECT
+    ]
+    return holders[0] if holders else None

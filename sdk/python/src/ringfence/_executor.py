@@ -1,0 +1,274 @@
+"""One attempt at a run-once function, from the start of its operation to the report of what happened."""
+
+import asyncio
+import os
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, TypeVar, cast
+
+from ._attempt import CURRENT, Attempt
+from ._frameworks import means_no_effect
+from ._hold import AsyncLostEvent
+from ._intent import Intent, unknown
+from ._lease import RETRY_S, LeaseState
+from ._records import History, Records
+from ._results import NOT_STORED, result_of
+from ._run import run_of
+from ._session import Call, Session, is_transient, log, new_key
+from ._time import now
+from ._types import Json, Operation
+from ._view import LeaseView
+from .errors import Error, Failed, InvalidRequest, NoEffect
+
+T = TypeVar("T")
+
+
+class Executor:
+    """`session` has the credential of the lease's run, and `creator` that of the client."""
+
+    value: Any = None
+    """What the function returned, in the form in which a replay returns it."""
+    has_returned = False
+
+    def __init__(
+        self,
+        intent: Intent,
+        records: Records | None,
+        operation: Json,
+        lease: LeaseState,
+        session: Session,
+        creator: Session,
+    ) -> None:
+        self._intent, self._options, self._records = intent, intent.options, records
+        self._operation, self._lease, self._session, self._creator = operation, lease, session, creator
+        self._path = f"/v1/operations/{operation['id']}"
+        self._key = new_key()
+        self._is_resumed = self._is_retry = operation["state"] == "unknown"
+        self._has_started = self._may_have_effect = False
+
+    async def execute(self) -> Json | None:
+        """Run the function and report its ending. Return `None` if another executor was first."""
+        pid = os.getpid()
+        self._lease.grant()
+        try:
+            if not await (self._resume() if self._is_resumed else self._start(self._session)):
+                return None
+            ending = await self._call()
+        except BaseException as error:
+            if os.getpid() == pid and not isinstance(error, GeneratorExit):
+                detail = f"the executor raised {type(error).__name__}"
+                await _uninterrupted(self._session, lambda session: self._give_up(session, detail))
+            raise
+        if os.getpid() == pid:
+            await self._finish(ending)
+        return ending
+
+    async def _start(self, session: Session) -> bool:
+        try:
+            self._operation = await session.post(
+                f"{self._path}/start", {"lease": self._lease.hold.id}, self._key
+            )
+        except Error as error:
+            if error.code == "operation_in_progress":
+                return False
+            if error.status == 409 and await self._state(session) not in ("queued", "awaiting_approval"):
+                return False
+            raise
+        # The state is `unknown` if the lease ended before a lost response was replayed.
+        self._has_started = self._operation["state"] in ("running", "unknown")
+        if self._operation["state"] == "unknown":
+            raise self._lease.lost(self._lease.hold.reason or "expired")
+        return self._has_started
+
+    async def _state(self, session: Session) -> str:
+        return str((await session.get(self._path))["state"])
+
+    async def _resume(self) -> bool:
+        """Become the executor of an unknown operation, which gives access to its approval statement."""
+        try:
+            body = {"lease": self._lease.hold.id}
+            self._operation = await self._session.post(f"{self._path}/resume", body, self._key)
+        except Error as error:
+            if error.status not in (403, 404, 409) or error.code == "lease_ended":
+                raise
+            if await self._state(self._session) != "unknown":
+                return False
+            # A cluster without this route leaves the executor unchanged, and the creator then resolves.
+            if error.status != 404 and error.code != "invalid_transition":
+                raise unknown(self._operation) from error
+        return bool(self._operation["state"] == "unknown")
+
+    async def _call(self) -> Json:
+        session, lease, history = self._session, self._lease, History()
+        approval = self._operation.get("approval")
+        statement = (await session.get(f"/v1/approvals/{approval}")).get("statement") if approval else None
+        if self._records:
+            history = await _uninterrupted(session, self._begin)
+            if not (history.is_bound or self._is_resumed):
+                raise self._records.unbound()
+        # After a restore, or for another principal, the cluster does not know what the store does.
+        self._is_retry |= history.started
+        if history.ending:
+            return history.ending
+        if self._is_retry and not self._options.idempotent:
+            self._may_have_effect = True
+            raise unknown(self._operation)
+        lease.grant()
+        lost = lease.hold.lost if session.blocking else AsyncLostEvent(lease.hold)
+        token = CURRENT.set(Attempt(cast(Operation, self._operation), LeaseView(lease), lost, statement))
+        called_at = now()
+        try:
+            self._may_have_effect = True
+            value = await session.io.call(self._intent.function)
+        except BaseException as error:
+            return self._ending_of(error, called_at)
+        finally:
+            CURRENT.reset(token)
+        result, self.value = result_of(value, self._intent.result_hint)
+        self.has_returned = True
+        if result.get("reference") == NOT_STORED:
+            log.warning("the result of %s cannot be replayed: %s", self._operation["id"], result["body"])
+        return {"state": "succeeded", "result": result}
+
+    async def _begin(self, _: Session) -> History:
+        assert self._records
+        return self._records.begin(self._operation, self._key)
+
+    def _ending_of(self, error: BaseException, called_at: float) -> Json:
+        """Return the ending that an exception of the function declares, or raise."""
+        if isinstance(error, Failed | NoEffect):
+            is_nested = (
+                error._seen_at >= called_at if isinstance(error, NoEffect) else "operation" in error.problem
+            )
+            # A rejected retry says nothing about the first attempt, nor a nested operation about this one.
+            if self._is_retry or is_nested:
+                raise unknown(self._operation) from error
+            if isinstance(error, Failed):
+                return {"state": "failed", "result": {"body": str(error)}}
+            error._seen_at = now()
+        if isinstance(error, self._options.no_effect) or means_no_effect(error):
+            self._may_have_effect = self._is_retry
+        raise error
+
+    async def _give_up(self, session: Session, detail: str) -> None:
+        """Return the operation to the queue if this attempt had no effect, and otherwise mark it unknown."""
+        if self._is_resumed:
+            return
+        if not self._may_have_effect:
+            try:
+                return await self._requeue(session)
+            except Error as error:
+                log.warning("%s had no effect, but could not be requeued: %s", self._operation["id"], error)
+        # Callers can share a lease, so an operation that runs under it may be another caller's.
+        if self._has_started:
+            await session.clean_up(Call("POST", f"{self._path}/unknown", {"detail": detail}))
+
+    async def _requeue(self, session: Session) -> None:
+        if not self._has_started:
+            # The start may be on its way. Sending it again with its key settles whether it applied.
+            try:
+                await self._start(session)
+            except Error as error:
+                if error.in_doubt or is_transient(error):
+                    raise
+            if not self._has_started:
+                return
+        # The next executor can start as soon as the operation is queued, so the record goes first.
+        retracted = self._records and self._records.retract(self._key)
+        try:
+            await session.post(f"{self._path}/requeue", {"lease": self._lease.hold.id}, new_key())
+        except Error as error:
+            # Another executor may have resumed the operation and relied on the record.
+            if self._records and retracted and not error.in_doubt:
+                with suppress(Error):
+                    self._records.begin(self._operation, self._key)
+            raise
+
+    async def _finish(self, ending: Json) -> None:
+        operation, deadline = self._operation, now() + self._options.wait_s
+        is_stored = False
+
+        async def record(session: Session) -> Error | None:
+            nonlocal is_stored
+            if self._records and not is_stored:
+                try:
+                    self._records.end(operation, ending)
+                    is_stored = True
+                except Error as error:
+                    log.warning(
+                        "the result of %s is recorded only in the cluster: %s", operation["id"], error
+                    )
+            if not is_stored:
+                self._options.unreported[operation["id"]] = ending
+            creator = replace(self._creator, blocking=session.blocking)
+            return await report(self._intent, operation, ending, session, creator)
+
+        while error := await _uninterrupted(self._session, record):
+            if is_stored or now() >= deadline or not (error.in_doubt or is_transient(error)):
+                return warn_unreported(operation, ending, error)
+            await self._session.io.sleep(RETRY_S)
+
+
+async def report(
+    intent: Intent, operation: Json, ending: Json, session: Session, creator: Session
+) -> Error | None:
+    """Report an ending. An error is returned, because raising it would suggest that nothing happened."""
+    try:
+        try:
+            await _settle(operation, ending, session, creator)
+        except InvalidRequest:
+            await _settle(operation, {**ending, "result": {"reference": NOT_STORED}}, session, creator)
+    except Error as error:
+        return error
+    intent.options.unreported.pop(operation["id"], None)
+    return None
+
+
+def warn_unreported(operation: Json, ending: Json, error: Error) -> None:
+    message = "failed to report that %s %s; call the function again or resolve the operation: %s"
+    log.warning(message, operation["id"], ending["state"], error)
+
+
+async def _settle(operation: Json, ending: Json, session: Session, creator: Session) -> None:
+    path = f"/v1/operations/{operation['id']}"
+    if run_of(session.token) == (operation.get("executor") or {}).get("run"):
+        try:
+            await session.post(f"{path}/complete", ending)
+            return
+        except Error as error:
+            if error.status != 401 and error.code not in ("run_ended", "forbidden"):
+                raise
+    # The run has ended or is no longer the executor, so its creator reports instead.
+    try:
+        await creator.post(f"{path}/complete", ending)
+    except Error as error:
+        if error.code != "forbidden":
+            raise
+        evidence = {"source": "the result of the run-once function"}
+        await creator.post(f"{path}/resolve", {**ending, "evidence": evidence})
+
+
+async def _uninterrupted(session: Session, work: Callable[[Session], Coroutine[Any, Any, T]]) -> T:
+    """Run `work` with a blocking session, and hold back any cancellation until it has finished.
+
+    A shielded task would not do: its caller would go on to end the run whose credential the work needs.
+    """
+    if session.blocking:
+        return await work(session)
+    blocking, results = replace(session, blocking=True), []
+
+    async def keep_result() -> None:
+        results.append(await work(blocking))
+
+    future = asyncio.wrap_future(blocking.io.spawn(keep_result()))
+    cancellation = None
+    while not future.done():
+        try:
+            await asyncio.wait([future])
+        except asyncio.CancelledError as error:
+            cancellation = error
+    if cancellation:
+        raise cancellation from future.exception()
+    future.result()
+    return results[0]

@@ -1,0 +1,133 @@
+"""Derives the default command and the result type of a run-once function from its signature."""
+
+import functools
+import inspect
+from collections.abc import Callable
+from types import GenericAlias
+from typing import Any
+
+from ._decoding import undecodable
+from ._encoding import Encoder, Unencodable, digest, name_of
+from ._frameworks import declares_context, is_context, is_injected
+from ._hints import resolve
+from ._types import Json
+from .errors import InvalidRequest
+
+_ADVICE = "pass `command=` with a function that returns the values that define the effect"
+
+
+class Signature:
+    """`scope` has the local names that the function's annotations can use."""
+
+    def __init__(self, function: Callable[..., Any], scope: Json) -> None:
+        self._signature = inspect.signature(function)
+        self._scope = scope
+        # Arguments that are bound already do not appear in the signature, but they affect the call.
+        self._bound: tuple[Any, ...] = ()
+        self._instances: tuple[Any, ...] = ()
+        inner: Any = function
+        while not inspect.isfunction(inner := _unwrap(inner)) and not isinstance(inner, type):
+            if isinstance(inner, functools.partial):
+                inner, self._bound = inner.func, (*inner.args, *self._bound)
+            elif inspect.ismethod(inner):
+                inner, self._instances = inner.__func__, (inner.__self__,)
+            elif inspect.isfunction(type(inner).__call__):
+                inner, self._instances = type(inner).__call__, (inner,)
+            else:
+                break
+        self._inner = inner
+        self.name: str = getattr(inner, "__qualname__", "the function")
+        self.is_async = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(
+            type(function).__call__
+        )
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise InvalidRequest("a generator cannot run once; return a list instead")
+        self.result_hint()
+
+    def _resolve(self, annotation: Any) -> Any:
+        return resolve(annotation, getattr(self._inner, "__globals__", {}), self._scope)
+
+    def result_hint(self) -> Any:
+        """Return the return annotation. It can name a class that is defined after the function."""
+        hint = self._resolve(self._signature.return_annotation)
+        if kind := undecodable(hint):
+            raise InvalidRequest(
+                f"the result of {self.name} cannot be replayed, because its annotation includes "
+                f"{kind.__qualname__}; return JSON, a dataclass or a pydantic model with plain fields"
+            )
+        return hint
+
+    def arguments(self, args: tuple[Any, ...], kwargs: Json) -> Json:
+        """Return a call's arguments by name, with the defaults."""
+        bound = self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        return bound.arguments
+
+    def command(self, arguments: Json, custom: Callable[..., Any] | None) -> Any:
+        """Return the command of a call, or raise `InvalidRequest`."""
+        try:
+            if custom:
+                # The target fingerprints the same JSON, so it has no tags.
+                return Encoder(tags=False).encode(custom(**arguments), Any, "the command")
+            return self._default_command(arguments)
+        except Unencodable as error:
+            advice = "make `command` return JSON" if custom else _ADVICE
+            raise InvalidRequest(f"cannot identify this call of {self.name}: {error}; {advice}") from None
+
+    def _default_command(self, arguments: Json) -> Json:
+        command: Json = {}
+        instances = list(self._instances)
+        for index, (name, value) in enumerate(arguments.items()):
+            if name == "self" or (index == 0 and isinstance(value, type) and name == "cls"):
+                instances.append(value)
+            else:
+                command |= self._argument(self._signature.parameters[name], value)
+        state = [
+            self._state(each) for each in instances if not (is_context(each) or self._is_stateless(each))
+        ]
+        state += [Encoder().encode(each, Any, "an argument of `partial`") for each in self._bound]
+        if state:
+            # Approvers and auditors read the command, and an instance often holds credentials.
+            command["self"] = digest(state)
+        return command
+
+    def _argument(self, parameter: inspect.Parameter, value: Any) -> Json:
+        hint = self._resolve(parameter.annotation)
+        if is_context(value) or declares_context(parameter.annotation, hint):
+            return {}
+        if parameter.kind is parameter.VAR_POSITIONAL:
+            value, hint = [each for each in value if not is_context(each)], GenericAlias(list, hint)
+        elif parameter.kind is parameter.VAR_KEYWORD:
+            value = {name: each for name, each in value.items() if not is_context(each)}
+            hint = GenericAlias(dict, (str, hint))
+        try:
+            return {parameter.name: Encoder().encode(value, hint, f"the argument {parameter.name}")}
+        except Unencodable:
+            if is_injected(hint):
+                return {}
+            raise
+
+    def _is_stateless(self, instance: Any) -> bool:
+        """Return whether a method's instance or class is the same as any other that could call it."""
+        kind = instance if isinstance(instance, type) else type(instance)
+        if kind.__qualname__ != self.name.rpartition(".")[0]:
+            return False
+        return instance is kind or _is_empty(instance)
+
+    def _state(self, instance: Any) -> Any:
+        if isinstance(instance, type) or _is_empty(instance):
+            return name_of(instance if isinstance(instance, type) else type(instance))
+        if isinstance(instance, dict | list | tuple) and getattr(instance, "__dict__", None):
+            raise Unencodable(f"self is a {type(instance).__qualname__} with attributes")
+        return Encoder().encode(instance, Any, "self")
+
+
+def _unwrap(function: Any) -> Any:
+    # A bound method forwards `__wrapped__` to its function, which would skip the instance.
+    return inspect.unwrap(function, stop=inspect.ismethod)
+
+
+def _is_empty(instance: Any) -> bool:
+    kind: Any = type(instance)
+    has_slots = any(getattr(base, "__slots__", ()) for base in kind.__mro__)
+    return kind.__new__ is object.__new__ and not has_slots and not getattr(instance, "__dict__", None)
