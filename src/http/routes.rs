@@ -245,6 +245,9 @@ pub(crate) static ROUTES: &[Route] = &[
     write("POST", "/v1/operations/{operation}/unknown", Permission::Operate)
         .keyed()
         .errors(TRANSITION_ERRORS),
+    write("POST", "/v1/operations/{operation}/requeue", Permission::Operate).keyed().errors(RECOVERY_ERRORS),
+    write("POST", "/v1/operations/{operation}/resume", Permission::Operate).keyed().errors(RECOVERY_ERRORS),
+    write("POST", "/v1/operations/{operation}/preempt", Permission::Operate).keyed().errors(RECOVERY_ERRORS),
     write("POST", "/v1/operations/{operation}/resolve", Permission::Resolve)
         .for_sessions()
         .keyed()
@@ -367,6 +370,21 @@ pub(crate) const COMMON_ERRORS: &[ErrorCode] = &[
     ErrorCode::Overloaded,
     ErrorCode::RateLimited,
     ErrorCode::ShuttingDown,
+];
+
+const RECOVERY_ERRORS: &[ErrorCode] = &[
+    ActionNotPermitted,
+    ErrorCode::ApprovalRequired,
+    FingerprintConflict,
+    ErrorCode::IdempotencyKeyMissing,
+    IndexRebuilding,
+    InvalidTransition,
+    LeaseEnded,
+    ErrorCode::MutableReference,
+    NotFound,
+    OutOfScope,
+    OutsideAllowance,
+    ErrorCode::ScopeUnknown,
 ];
 
 /// Error codes for requests with a body.

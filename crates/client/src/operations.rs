@@ -14,8 +14,8 @@ use ringfence_protocol::{
     ApprovalId, LeaseId, OperationId, OperationState, Reason, ResourceId, RunId,
     body::{
         Approval, ApprovalState, ApproveOperation, ApproveRun, CompleteOperation, CreateOperation,
-        DenyApproval, DoubtOperation, Nothing, Operation, Page, Policies, PoliciesV2, ResolveOperation,
-        StartOperation,
+        DenyApproval, DoubtOperation, Nothing, Operation, Page, Policies, PoliciesV2, RecoverOperation,
+        ResolveOperation, StartOperation,
     },
     idempotency::IdempotencyKey,
     name::BusinessKey,
@@ -102,6 +102,21 @@ impl Client {
         self.post_transition(operation, "unknown", doubt).await
     }
 
+    /// Returns an operation to the queue, because the attempt that was started under `lease` had no effect.
+    pub async fn requeue_operation(&self, operation: OperationId, lease: LeaseId) -> Result<Operation> {
+        self.recover(operation, "requeue", lease).await
+    }
+
+    /// Becomes the executor of an `unknown` operation, to resend it to a target that deduplicates by its key.
+    pub async fn resume_operation(&self, operation: OperationId, lease: LeaseId) -> Result<Operation> {
+        self.recover(operation, "resume", lease).await
+    }
+
+    /// Cancels an abandoned `queued` operation, to free its business key. `lease` must be exclusive.
+    pub async fn preempt_operation(&self, operation: OperationId, lease: LeaseId) -> Result<Operation> {
+        self.recover(operation, "preempt", lease).await
+    }
+
     /// Resolves an `unknown` operation, with evidence of its outcome.
     pub async fn resolve_operation(
         &self,
@@ -109,6 +124,11 @@ impl Client {
         resolution: &ResolveOperation,
     ) -> Result<Operation> {
         self.post_transition(operation, "resolve", resolution).await
+    }
+
+    async fn recover(&self, operation: OperationId, transition: &str, lease: LeaseId) -> Result<Operation> {
+        let path = format!("/v1/operations/{operation}/{transition}");
+        self.ask(Call::post(path, &RecoverOperation::new(lease)).key(fresh_key())).await
     }
 
     /// Sends a state transition. These are idempotent and need no key.

@@ -38,5 +38,6 @@ pub const ARCHIVE: u32 = 7;
 /// The level of release 0.1.1.
 pub const CONSOLE: u32 = 8;
 
-/// A wait queue that a former holder cannot bypass, further keys of gateway operations, and more of their responses.
+/// A wait queue that a former holder cannot bypass, further keys of gateway operations, more of their responses,
+/// and the recovery of direct operations.
 pub const FIDELITY: u32 = 9;

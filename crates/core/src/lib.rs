@@ -61,7 +61,10 @@ pub use command::{
     Actor, BreakGlassRequest, ClientRequest, Command, Denial, Genesis, Request, RequestKey, RequestKind,
     Terms,
 };
-pub use command::{operation::OperationRequest, retention::Retention};
+pub use command::{
+    operation::{OperationRequest, Recovery},
+    retention::Retention,
+};
 pub use operation::lookup::OperationRef;
 pub use operation::read::{OperationFilter, OperationListing, StoredOperation, fill_operation_details};
 pub use outcome::operation::ApprovalRefusal;

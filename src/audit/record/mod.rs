@@ -7,8 +7,8 @@ pub(super) mod keys;
 
 use ringfence_audit::{RecordCipher, hex};
 use ringfence_core::{
-    Actor, Command, Denial, Event, GrantedLease, Identity, OperationReply, OperationRequest, Refusal, Reply,
-    Request, RequestKey, RequestKind, RetentionClasses, SessionRequest, Success, WaitEnd,
+    Actor, Command, Denial, Event, GrantedLease, Identity, OperationReply, OperationRequest, Recovery,
+    Refusal, Reply, Request, RequestKey, RequestKind, RetentionClasses, SessionRequest, Success, WaitEnd,
 };
 use ringfence_protocol::{
     Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Problem, Reason, ResourceId,
@@ -424,6 +424,15 @@ fn http_record(at: Timestamp, event: &str, method: &str, route: &str) -> AuditRe
     AuditRecord { method, route, ..blank(at, Stage::Accepted, event) }
 }
 
+/// Returns the event and the route of a recovery.
+const fn recovery_names(recovery: Recovery) -> (&'static str, &'static str) {
+    match recovery {
+        Recovery::Requeue => ("operation.requeue", "/v1/operations/{operation}/requeue"),
+        Recovery::Resume => ("operation.resume", "/v1/operations/{operation}/resume"),
+        Recovery::Preempt => ("operation.preempt", "/v1/operations/{operation}/preempt"),
+    }
+}
+
 /// Builds the record for an operation, approval or policy request. The command is never recorded.
 fn of_intent(at: Timestamp, intent: OperationRequest) -> AuditRecord {
     let about = |event, route, operation| AuditRecord {
@@ -457,6 +466,10 @@ fn of_intent(at: Timestamp, intent: OperationRequest) -> AuditRecord {
             provider_reference: doubt.reference,
             ..about("operation.unknown", "/v1/operations/{operation}/unknown", operation)
         },
+        OperationRequest::Recover { operation, lease, recovery } => {
+            let (event, route) = recovery_names(recovery);
+            AuditRecord { lease: Some(lease), ..about(event, route, operation) }
+        }
         OperationRequest::Resolve { operation, resolution } => {
             let route = "/v1/operations/{operation}/resolve";
             let record = with_result(about("operation.resolve", route, operation), resolution.result);

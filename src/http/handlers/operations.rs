@@ -11,7 +11,9 @@ use crate::{
     },
     ids,
 };
-use ringfence_core::{OperationFilter, OperationRef, OperationReply, OperationRequest, Reply, RequestKind};
+use ringfence_core::{
+    OperationFilter, OperationRef, OperationReply, OperationRequest, Recovery, Reply, RequestKind,
+};
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Problem, RunId, Tenant,
     body::{
@@ -226,6 +228,56 @@ pub(crate) async fn resolve(
     Json(body): Json<ResolveOperation>,
 ) -> Result<ApiResponse<body::Operation>, ApiError> {
     write(&call, OperationRequest::Resolve { operation, resolution: Box::new(body) }).await
+}
+
+/// Return an operation to the queue, because its attempt had no effect.
+///
+/// Only the run that started the operation can do this, naming the same lease. The operation keeps its key and its
+/// approval. Requires `Idempotency-Key`.
+#[utoipa::path(post, path = "/v1/operations/{operation}/requeue", operation_id = "requeue_operation",
+    tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
+    request_body = body::RecoverOperation,
+    responses((status = 200, body = body::Operation, description = "The operation can be started again.")))]
+pub(crate) async fn requeue(
+    call: Call,
+    path::Id(operation): path::Id<OperationId>,
+    Json(body): Json<body::RecoverOperation>,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    write(&call, OperationRequest::Recover { operation, lease: body.lease, recovery: Recovery::Requeue })
+        .await
+}
+
+/// Become the executor of an `unknown` operation, to send its write again.
+///
+/// Use this only if the target deduplicates by the operation's key. The caller's run can then read the approval
+/// statement and complete the operation. Requires `Idempotency-Key`.
+#[utoipa::path(post, path = "/v1/operations/{operation}/resume", operation_id = "resume_operation",
+    tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
+    request_body = body::RecoverOperation,
+    responses((status = 200, body = body::Operation, description = "The operation is still `unknown`, with the caller as its executor.")))]
+pub(crate) async fn resume(
+    call: Call,
+    path::Id(operation): path::Id<OperationId>,
+    Json(body): Json<body::RecoverOperation>,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    write(&call, OperationRequest::Recover { operation, lease: body.lease, recovery: Recovery::Resume }).await
+}
+
+/// Cancel an abandoned operation, to free its business key.
+///
+/// The operation must be `queued`, and can belong to any principal. The lease must be exclusive. Requires
+/// `Idempotency-Key`.
+#[utoipa::path(post, path = "/v1/operations/{operation}/preempt", operation_id = "preempt_operation",
+    tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
+    request_body = body::RecoverOperation,
+    responses((status = 200, body = body::Operation, description = "The operation is canceled.")))]
+pub(crate) async fn preempt(
+    call: Call,
+    path::Id(operation): path::Id<OperationId>,
+    Json(body): Json<body::RecoverOperation>,
+) -> Result<ApiResponse<body::Operation>, ApiError> {
+    write(&call, OperationRequest::Recover { operation, lease: body.lease, recovery: Recovery::Preempt })
+        .await
 }
 
 async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<body::Operation>, ApiError> {

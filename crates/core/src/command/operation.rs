@@ -114,6 +114,26 @@ pub enum OperationRequest {
         /// Retention of the tenant's finished operations, in days.
         retention_days: u16,
     },
+    /// Lets an interrupted or abandoned operation proceed.
+    Recover {
+        /// The operation to recover.
+        operation: OperationId,
+        /// The caller's lease.
+        lease: LeaseId,
+        /// The transition.
+        recovery: Recovery,
+    },
+}
+
+/// A transition of [`OperationRequest::Recover`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Recovery {
+    /// Returns the operation to the queue, because its only attempt had no effect.
+    Requeue,
+    /// Makes the caller the executor of an operation of unknown outcome.
+    Resume,
+    /// Cancels a queued operation, to free its business key.
+    Preempt,
 }
 
 impl OperationRequest {
@@ -133,6 +153,9 @@ impl OperationRequest {
     }
 
     pub(crate) fn level(&self) -> u32 {
+        if matches!(self, Self::Recover { .. }) {
+            return level::FIDELITY;
+        }
         if matches!(self, Self::PutPoliciesV3 { .. }) {
             return level::ARCHIVE;
         }
@@ -146,9 +169,11 @@ impl OperationRequest {
 
     pub(crate) const fn required_permission(&self) -> Permission {
         match self {
-            Self::Claim { .. } | Self::Start { .. } | Self::Complete { .. } | Self::Doubt { .. } => {
-                Permission::Operate
-            }
+            Self::Claim { .. }
+            | Self::Start { .. }
+            | Self::Complete { .. }
+            | Self::Doubt { .. }
+            | Self::Recover { .. } => Permission::Operate,
             Self::Cancel { .. } => Permission::CancelOperation,
             Self::Resolve { .. } => Permission::Resolve,
             Self::PutPolicies { .. } | Self::PutPoliciesV2 { .. } | Self::PutPoliciesV3 { .. } => {

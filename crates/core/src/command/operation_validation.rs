@@ -40,6 +40,7 @@ impl OperationRequest {
             | Self::Complete { .. }
             | Self::Cancel { .. }
             | Self::Doubt { .. }
+            | Self::Recover { .. }
             | Self::Deny { .. } => Ok(()),
         }
     }

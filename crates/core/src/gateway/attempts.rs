@@ -5,14 +5,14 @@ use crate::{
     auth::RequestContext,
     limits,
     outcome::{Refusal, Success, operation::OperationRefusal},
-    state::{ApplyContext, State, operation_tables::ApprovalRecord},
+    state::{ApplyContext, State},
 };
 use alloc::format;
 use ringfence_protocol::{
     Mode, OperationId,
     OperationState::{self, Failed, Queued, Running, Succeeded, Unknown},
     Timestamp,
-    body::{ApprovalState, Executor, Operation},
+    body::{Executor, Operation},
     gateway::{AttemptOutcome, GatewayReport, GatewayStart, GatewayStatus},
 };
 
@@ -173,27 +173,13 @@ impl State {
 
     /// Returns an operation that had no effect to the queue, with its approval and its version still valid.
     fn requeue(&mut self, operation: Operation, apply: &mut ApplyContext) {
-        self.store_operation(
-            Operation { state: Queued, executor: None, started_at: None, ..operation.clone() },
-            apply,
-        );
-        let version = self.extensions.versions.sample(&operation.tenant, &operation.resource);
-        self.extensions.calls.update(operation.id, |call| {
+        let Operation { id, tenant, resource, expected_version, .. } = operation.clone();
+        self.return_to_queue(operation, apply);
+        let version = self.extensions.versions.sample(&tenant, &resource);
+        self.extensions.calls.update(id, |call| {
             call.attempts.clear();
-            call.checked = operation.expected_version.map(|tag| (tag, version));
+            call.checked = expected_version.map(|tag| (tag, version));
         });
-        if let Some(id) = operation.approval
-            && let Some(record) = self.tables.approvals.get(&id)
-        {
-            self.store_approval(
-                id,
-                ApprovalRecord { state: ApprovalState::Approved, ..record.as_ref().clone() },
-                apply,
-            );
-            if self.freeze_reason(&operation.tenant).is_some() {
-                self.expire_approval(id, apply);
-            }
-        }
     }
 
     /// Updates versions and deadlines when an operation changes state, whatever caused it.

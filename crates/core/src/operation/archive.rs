@@ -141,9 +141,9 @@ impl State {
         let by = context.subject.principal.as_ref();
         let end = |result: Option<&OperationResult>| outcome_digest(by, result, None);
         let (id, said) = match intent {
-            OperationRequest::Start { operation, .. } | OperationRequest::Doubt { operation, .. } => {
-                (*operation, None)
-            }
+            OperationRequest::Start { operation, .. }
+            | OperationRequest::Doubt { operation, .. }
+            | OperationRequest::Recover { operation, .. } => (*operation, None),
             OperationRequest::Cancel { operation } => {
                 (*operation, Some((OperationState::Canceled, end(None))))
             }

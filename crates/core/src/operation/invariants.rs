@@ -62,6 +62,11 @@ impl State {
     }
 
     fn check_operations(&self) -> Result<(), String> {
+        for id in &self.extensions.resumed {
+            if self.tables.operation(*id).is_none_or(|operation| operation.state != OperationState::Unknown) {
+                return Err(format!("{id} is recorded as resumed, but its outcome is not unknown"));
+            }
+        }
         for (id, operation) in &self.tables.operations {
             if self.tables.keys.get(&key_of(operation)) != Some(id) {
                 return Err(format!("the key of {id} does not map to that operation"));

@@ -44,6 +44,7 @@ impl State {
             });
             if operation.state.is_terminal() {
                 self.tables.ended.insert((self.log_ms, operation.id));
+                self.extensions.resumed.remove(&operation.id);
                 if let Some(approval) = operation.approval {
                     self.withdraw(approval, apply);
                 }
@@ -112,7 +113,11 @@ impl State {
     }
 
     /// Looks up an operation started by the caller or by a run that the caller created.
-    fn started_operation(&self, context: &RequestContext, id: OperationId) -> Result<Operation, Refusal> {
+    pub(crate) fn started_operation(
+        &self,
+        context: &RequestContext,
+        id: OperationId,
+    ) -> Result<Operation, Refusal> {
         let operation = self.own_operation(context, id)?;
         self.check_direct(id)?;
         let Some(executor) = operation.executor else {

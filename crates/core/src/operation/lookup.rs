@@ -54,6 +54,7 @@ fn references(request: &ClientRequest) -> Option<(Actor, [Option<OperationRef<'_
         | OperationRequest::Complete { operation, .. }
         | OperationRequest::Cancel { operation }
         | OperationRequest::Doubt { operation, .. }
+        | OperationRequest::Recover { operation, .. }
         | OperationRequest::Resolve { operation, .. } => (Some(Id(*operation)), None),
         OperationRequest::Approve { approval, .. } | OperationRequest::Deny { approval, .. } => {
             (Some(Approval(*approval)), None)

@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //! - An idempotency key identifies one operation.
-//! - An operation has one executor.
+//! - An operation has one executor at a time.
 //! - A running operation becomes `unknown` in the log entry that ends its executor's lease.
 //! - An approval is used once, and only for the operation shown to the approver.
 mod archive;
@@ -16,6 +16,7 @@ mod invariants;
 mod lifecycle;
 pub(crate) mod lookup;
 pub(crate) mod read;
+mod recovery;
 mod restore;
 mod retention;
 
@@ -62,6 +63,7 @@ impl State {
             | OperationRequest::Cancel { .. }
             | OperationRequest::Doubt { .. }
             | OperationRequest::Resolve { .. }
+            | OperationRequest::Recover { .. }
             | OperationRequest::Approve { .. }
             | OperationRequest::Deny { .. }
             | OperationRequest::Allow { .. }) => self.apply_transition(context, other, apply),
@@ -87,8 +89,9 @@ impl State {
             return Ok(Success { reply, replayed: true });
         }
         // Every transition emits an event, so no event means a replay. Marking an operation unknown again can
-        // still add details.
-        let (told, may_add) = (apply.events.len(), matches!(intent, OperationRequest::Doubt { .. }));
+        // still add details, and resuming it changes only the executor.
+        let told = apply.events.len();
+        let may_add = matches!(intent, OperationRequest::Doubt { .. } | OperationRequest::Recover { .. });
         let made = match intent {
             OperationRequest::Start { operation, lease } => {
                 self.check_direct(operation)?;
@@ -105,6 +108,9 @@ impl State {
             }
             OperationRequest::Resolve { operation, resolution } => {
                 RecordedResult::Operation(self.resolve_operation(context, operation, *resolution, apply)?)
+            }
+            OperationRequest::Recover { operation, lease, recovery } => {
+                RecordedResult::Operation(self.recover_operation(context, operation, lease, recovery, apply)?)
             }
             OperationRequest::Approve { approval, fingerprint, valid_for_ms } => {
                 RecordedResult::Approval(self.approve(context, approval, fingerprint, valid_for_ms, apply)?)

@@ -187,7 +187,7 @@ impl OperationRefusal {
         match self {
             Self::KeyMissing => text(
                 ErrorCode::IdempotencyKeyMissing,
-                "creating an operation requires an Idempotency-Key header; use one key per action \
+                "this request requires an Idempotency-Key header; use one key per action \
                  and reuse it on every retry",
             ),
             Self::KeyRetired => text(

@@ -74,6 +74,8 @@ extensions! {
     14 => sessions: Sessions,
     /// For each webhook, the audit record up to which it has nothing left to deliver.
     15 => webhook_cursors: OrdMap<Name, u64>,
+    /// Operations of unknown outcome that have had more than one attempt.
+    16 => resumed: OrdSet<OperationId>,
 }
 
 #[cfg(test)]

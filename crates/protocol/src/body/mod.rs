@@ -47,7 +47,8 @@ pub use lease::{
 #[cfg(feature = "json")]
 pub use operation::{
     ClaimOutcome, Compensation, CompleteOperation, CreateOperation, DoubtOperation, Ending, Executor,
-    MAX_STEPS, Operation, OperationResult, ResolveOperation, StartOperation, Step, StepKeys,
+    MAX_STEPS, Operation, OperationResult, RecoverOperation, ResolveOperation, StartOperation, Step,
+    StepKeys,
 };
 pub use overview::{QueuedLease, ScopeEntry, TenantSummary};
 pub use plan::{

@@ -145,6 +145,24 @@ pub struct StartOperation {
     pub lease: Option<LeaseId>,
 }
 
+/// Request body of `POST /v1/operations/{operation}/requeue`, `/resume` and `/preempt`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RecoverOperation {
+    /// The caller's lease, which must cover the operation.
+    pub lease: LeaseId,
+}
+
+impl RecoverOperation {
+    /// Creates a request under `lease`.
+    #[must_use]
+    pub const fn new(lease: LeaseId) -> Self {
+        Self { lease }
+    }
+}
+
 /// Final outcome of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -4,6 +4,7 @@ mod approvals;
 mod archive;
 mod lifecycle;
 mod policies;
+mod recovery;
 mod sequences;
 mod superseded;
 mod uncached;
