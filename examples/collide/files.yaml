@@ -6,3 +6,4 @@ writes:
     method: PUT
     path: /v1/files/{id}.md
     body: { text: '{value}' }
+    variants: [{ query: force=true }]

@@ -6,8 +6,10 @@ writes:
     method: PUT
     path: /v1/groups/{id}/members
     body: { members: [owner, '{value}'] }
+    variants: [{ query: force=true }]
   - name: add
     method: POST
     path: /v1/groups/{id}/members
     expect: none
     body: { member: '{value}' }
+    variants: [{ query: force=true }]

@@ -6,10 +6,12 @@ writes:
     method: PUT
     path: /v1/notification-policies/{id}
     body: { destinations: ['mail:{value}'], severity: high }
+    variants: [{ query: force=true }]
   - name: change
     method: PATCH
     path: /v1/notification-policies/{id}
     body: { severity: '{value}' }
+    variants: [{ query: force=true }]
   - name: delete
     action: delete
     method: DELETE

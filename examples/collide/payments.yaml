@@ -10,3 +10,4 @@ writes:
     path: /v1/payments/{id}/refunds
     expect: none
     body: { instruction: '{value}', amount_minor: '{number}' }
+    variants: [{ query: force=true }]

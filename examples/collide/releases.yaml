@@ -7,3 +7,4 @@ writes:
     method: PUT
     path: /v1/releases/{id}
     body: { artifact: '1.0.{number}' }
+    variants: [{ query: force=true }]

@@ -7,3 +7,4 @@ writes:
     path: /v1/queues/{id}/tickets
     expect: none
     body: { source: collide, source_event_id: '{value}', title: disk full }
+    variants: [{ query: force=true }]

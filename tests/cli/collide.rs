@@ -17,7 +17,7 @@ use std::{
 
 const ROUTES: &str = "notification-policy";
 /// Scenarios that do not apply to a delete.
-const NOT_FOR_DELETE: [&str; 3] = ["first-test", "race", "altered"];
+const NOT_FOR_DELETE: [&str; 4] = ["first-test", "race", "altered", "variant"];
 
 fn verdicts(done: &Output) -> Vec<(String, String, String)> {
     let report: Value = serde_json::from_slice(&done.stdout).unwrap_or_else(|_| panic!("{}", stderr(done)));
@@ -27,9 +27,11 @@ fn verdicts(done: &Output) -> Vec<(String, String, String)> {
 }
 
 /// Returns whether a scenario runs. This cluster has no approval policies, so approvals are tested separately
-/// below.
+/// below. The conformance suite has the faults.
 fn is_played(write: &str, scene: &str) -> bool {
-    scene != "other-approval" && (write != "delete" || !NOT_FOR_DELETE.contains(&scene))
+    !["other-approval", "fault"].contains(&scene)
+        && (scene != "create-race" || write == "replace")
+        && (write != "delete" || !NOT_FOR_DELETE.contains(&scene))
 }
 
 #[test]

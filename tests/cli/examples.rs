@@ -51,8 +51,14 @@ impl<'a> Agent<'a> {
 }
 
 /// Scenarios in which a write's outcome is uncertain. Every service must pass them all.
-const DISPUTED: [Scenario; 5] =
-    [Scenario::LostAnswer, Scenario::Copies, Scenario::Restart, Scenario::Altered, Scenario::WorkerKilled];
+const DISPUTED: [Scenario; 6] = [
+    Scenario::Variant,
+    Scenario::LostAnswer,
+    Scenario::Copies,
+    Scenario::Restart,
+    Scenario::Altered,
+    Scenario::WorkerKilled,
+];
 
 fn plays_safe(local: &Local, service: &Service, name: &str) {
     let done = service.collide(local, &service.routes(name), &[]).output().unwrap();

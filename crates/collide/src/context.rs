@@ -8,6 +8,7 @@ use crate::{
     report::Finding,
     routes::{Expect, VersionAt, Write, substitute_id},
     transcript::{RecordedExchange, RecordedResponse},
+    variation::Variation,
     wire::TargetResponse,
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -92,8 +93,12 @@ pub(crate) struct ScenarioContext<'a> {
 
 impl<'a> ScenarioContext<'a> {
     pub(crate) fn new(kit: &'a Kit, write: &'a Write) -> Self {
-        let id = format!("collide-{}", kit.mark().0);
-        Self { kit, write, id, shown: Vec::new(), findings: Vec::new(), leases: Vec::new() }
+        Self { kit, write, id: new_id(kit), shown: Vec::new(), findings: Vec::new(), leases: Vec::new() }
+    }
+
+    /// Continues with a new resource, if the routes have `{id}`.
+    pub(crate) fn change_resource(&mut self) {
+        self.id = new_id(self.kit);
     }
 
     /// Acquires a lease on the resource for a run.
@@ -256,6 +261,12 @@ impl<'a> ScenarioContext<'a> {
         Draft::new(self.write, &self.id, self.kit.mark(), grant, seen)
     }
 
+    /// Returns a write with a variation applied.
+    pub(crate) fn vary(&self, mut draft: Draft, variation: &Variation) -> Draft {
+        draft.vary(variation, &self.id);
+        draft
+    }
+
     /// Performs a competing write. Aborts the scenario if it is rejected.
     pub(crate) async fn competing_write(&mut self, who: Actor, grant: &Grant) -> Result<Draft, Abort> {
         let seen = self.read(who.name).await?;
@@ -278,12 +289,13 @@ impl<'a> ScenarioContext<'a> {
         &mut self,
         who: &'static str,
         draft: &Draft,
-    ) -> Result<(), Abort> {
+    ) -> Result<TargetResponse, Abort> {
         let response = self.exchange(who, draft, true).await?;
         self.require(
             response.status < 300,
             &format!("{who}'s valid write was rejected: {}", format_status(&response)),
-        )
+        )?;
+        Ok(response)
     }
 
     async fn exchange(
@@ -363,6 +375,10 @@ impl<'a> ScenarioContext<'a> {
             sleep(POLL).await;
         }
     }
+}
+
+fn new_id(kit: &Kit) -> String {
+    format!("collide-{}", kit.mark().0)
 }
 
 /// Formats the version for the report.

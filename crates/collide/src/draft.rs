@@ -3,6 +3,7 @@ use crate::{
     context::{Grant, ResourceSnapshot},
     routes::{EditMarker, Expect, Write, render_body, substitute_id},
     transcript::RecordedExchange,
+    variation::Variation,
 };
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, Request, header::CONTENT_TYPE};
@@ -22,6 +23,7 @@ pub(crate) struct Draft {
     path: String,
     headers: Vec<(String, String)>,
     body: Option<Value>,
+    is_form: bool,
     grant: Option<Grant>,
     key: Option<IdempotencyKey>,
     approval: Option<String>,
@@ -51,6 +53,7 @@ impl Draft {
             path: substitute_id(&write.path, id),
             headers: headers.collect(),
             body: write.body.as_ref().map(|body| render_body(body, id, mark)),
+            is_form: write.form,
             grant: Some(grant.clone()),
             key: Some(fresh_key()),
             approval: None,
@@ -73,6 +76,20 @@ impl Draft {
         let body = self.body.get_or_insert_with(|| Value::Object(Map::new()));
         if let Some((members, name)) = parent_and_member(body, pointer) {
             members.insert(name.to_owned(), value);
+        }
+    }
+
+    /// Applies a variation. The idempotency key stays the same.
+    pub(crate) fn vary(&mut self, variation: &Variation, id: &str) {
+        if let Some(query) = &variation.query {
+            self.path = format!("{}?{query}", self.path.split('?').next().unwrap_or_default());
+        }
+        for (name, value) in &variation.headers {
+            self.headers.retain(|(other, _)| !other.eq_ignore_ascii_case(name));
+            self.headers.push((name.clone(), substitute_id(value, id)));
+        }
+        for (name, value) in &variation.body {
+            self.body.get_or_insert_default()[name] = render_body(value, id, self.mark);
         }
     }
 
@@ -120,10 +137,15 @@ impl Draft {
     /// # Errors
     /// Fails if the routes file contains an invalid header.
     pub(crate) fn request(&self) -> Result<Request<Bytes>, http::Error> {
-        let body = self.body.as_ref().map(|body| Bytes::from(body.to_string()));
+        let (media_type, encode): (_, fn(&Value) -> String) = if self.is_form {
+            ("application/x-www-form-urlencoded", encode_form)
+        } else {
+            ("application/json", Value::to_string)
+        };
+        let body = self.body.as_ref().map(|body| Bytes::from(encode(body)));
         let mut request = Request::builder().method(&self.method).uri(&self.path);
         if body.is_some() {
-            request = request.header(CONTENT_TYPE, "application/json");
+            request = request.header(CONTENT_TYPE, media_type);
         }
         for (name, value) in self.headers.iter().chain(&self.expects) {
             // A JSON pointer is listed only for the report; its value is in the body.
@@ -156,6 +178,15 @@ impl Draft {
         shown.body.clone_from(&self.body);
         shown
     }
+}
+
+/// Encodes the members of an object as form fields. `null`, the version of a missing resource, is left out.
+fn encode_form(body: &Value) -> String {
+    let mut form = form_urlencoded::Serializer::new(String::new());
+    for (name, value) in body.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null()) {
+        form.append_pair(name, &value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+    }
+    form.finish()
 }
 
 /// Resolves a JSON pointer to its parent object and member name.

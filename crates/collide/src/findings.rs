@@ -73,6 +73,25 @@ impl ScenarioContext<'_> {
         }
     }
 
+    /// Checks that a retry was replayed, with the content of the first response.
+    pub(crate) fn expect_same_response(
+        &mut self,
+        what: &str,
+        first: &TargetResponse,
+        retry: &TargetResponse,
+    ) {
+        self.expect_replayed(what, retry);
+        let differences = [
+            ("status", first.status != retry.status),
+            ("body", first.body != retry.body),
+            ("ETag", first.header("etag") != retry.header("etag")),
+            ("Location", first.header("location") != retry.header("location")),
+        ];
+        for (part, _) in differences.iter().filter(|(_, differs)| *differs && is_replay(retry)) {
+            self.unclear(format!("{what} returned a different {part} than the first attempt"));
+        }
+    }
+
     /// Reads the resource again and checks that it is unchanged.
     pub(crate) async fn expect_unchanged(&mut self, seen: &ResourceSnapshot) -> Result<(), Abort> {
         let now = self.read("anybody").await?;

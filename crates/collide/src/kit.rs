@@ -91,7 +91,7 @@ impl Kit {
     }
 
     async fn run_scenario(&self, scene: Scenario, write: &Write) -> Result<Outcome, Error> {
-        if let Some(why) = scene.skip_reason(write) {
+        if let Some(why) = scene.skip_reason(write, &self.routes) {
             return Ok(Outcome::skipped(scene, write, why.to_owned()));
         }
         let mut play = ScenarioContext::new(self, write);

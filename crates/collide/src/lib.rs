@@ -36,8 +36,8 @@ mod kit;
 mod report;
 mod routes;
 mod scenario;
-
 mod transcript;
+mod variation;
 mod wire;
 
 pub use adoption::{Adoption, AdoptionError, CoverageStatus, PublishedWrite};
@@ -47,4 +47,5 @@ pub use report::{Finding, Outcome, Report, Verdict};
 pub use routes::{Expect, Read, Routes, RoutesError, VersionAt, Worker, Write};
 pub use scenario::Scenario;
 pub use transcript::{RecordedExchange, RecordedResponse};
+pub use variation::Variation;
 pub use wire::{Target, TargetError};

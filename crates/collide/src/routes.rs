@@ -1,4 +1,5 @@
 //! The routes file, which describes how to read and write the resource under test.
+use crate::variation::Variation;
 use http::Method;
 use ringfence_protocol::{Action, ResourceId};
 use serde::{Deserialize, Deserializer, de};
@@ -72,6 +73,15 @@ pub struct Write {
     /// write takes no version. Default: `If-Match`.
     #[serde(default)]
     pub expect: Expect,
+    /// Whether to send the body as a URL-encoded form. Default: JSON.
+    #[serde(default)]
+    pub form: bool,
+    /// Changes that give the write a different effect, so that they must not share its idempotency key.
+    #[serde(default)]
+    pub variants: Vec<Variation>,
+    /// Changes that make the handler fail after the guard has admitted the write.
+    #[serde(default)]
+    pub faults: Vec<Variation>,
 }
 
 /// Commands that control the service's process.
@@ -172,6 +182,14 @@ pub enum RoutesError {
          `{{id}}`"
     )]
     Path(String),
+    /// A write has an invalid form, variant or fault.
+    #[error("invalid write {write:?}: {problem}")]
+    Write {
+        /// The name of the write.
+        write: String,
+        /// The problem and its remedy.
+        problem: String,
+    },
 }
 
 impl FromStr for Routes {
@@ -195,6 +213,11 @@ impl Routes {
                 return Err(RoutesError::SameName(write.name.clone()));
             }
         }
+        for write in self.writes.iter().chain(&self.create) {
+            if let Some(problem) = write.problem() {
+                return Err(RoutesError::Write { write: write.name.clone(), problem });
+            }
+        }
         let writes = self.writes.iter().chain(&self.create).map(|write| &write.path);
         for path in writes.chain([&self.read.path]) {
             let filled = path.replace(ID, "x");
@@ -206,6 +229,12 @@ impl Routes {
         resource.map(drop).map_err(|error| RoutesError::Resource(error.to_string()))
     }
 
+    /// Returns whether `write` alone creates the resource.
+    pub(crate) fn is_created_by(&self, write: &Write) -> bool {
+        let steps = if self.create.is_empty() { &self.writes[..1] } else { &self.create };
+        matches!(steps, [step] if (&step.method, &step.path) == (&write.method, &write.path))
+    }
+
     /// Returns whether each scenario uses a separate resource.
     #[must_use]
     pub fn has_own_resources(&self) -> bool {
@@ -214,6 +243,23 @@ impl Routes {
 }
 
 impl Write {
+    fn problem(&self) -> Option<String> {
+        let members = self.body.as_ref().and_then(Value::as_object);
+        let changed = self.variants.iter().chain(&self.faults).map(|variation| &variation.body);
+        let mut values = members.into_iter().chain(changed).flat_map(serde_json::Map::values);
+        let is_field = |value: &Value| value.is_string() || value.is_number() || value.is_boolean();
+        if self.form && !(members.is_some() && values.all(is_field)) {
+            return Some("a form needs a `body` whose members are strings, numbers or booleans".into());
+        }
+        let mut lists = [("variants", &self.variants), ("faults", &self.faults)].into_iter();
+        lists.find_map(|(key, list)| {
+            list.iter().zip(1..).find_map(|(variation, number)| {
+                let problem = variation.problem(self.body.as_ref(), key == "faults")?;
+                Some(format!("entry {number} of `{key}` {problem}"))
+            })
+        })
+    }
+
     /// Returns whether the body has a placeholder that makes each write unique.
     #[must_use]
     pub fn varies(&self) -> bool {
@@ -300,6 +346,15 @@ writes:
             ("{value}", "always the same", "{value}"),
             ("name: drop", "name: pause", "\"pause\""),
             ("method: DELETE", "method: GET", "POST, PUT, PATCH or DELETE"),
+            ("name: drop", "name: drop, form: true", "a form needs"),
+            ("name: drop", "name: drop, variants: [{}]", "entry 1 of `variants` changes nothing"),
+            ("name: drop", "name: drop, variants: [{ query: '?a=1' }]", "leave out the `?`"),
+            ("name: drop", "name: drop, variants: [{ query: a, status: 409 }]", "only a fault"),
+            (
+                "name: drop",
+                "name: drop, faults: [{ query: a }, { query: b, status: 200 }]",
+                "entry 2 of `faults`",
+            ),
         ] {
             let changed = GOOD.replacen(from, to, 1);
             assert_ne!(changed, GOOD);

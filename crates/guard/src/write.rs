@@ -111,7 +111,8 @@ impl<S: Transaction> Write<S> {
     ///
     /// On success, the write and its record commit together. On [`GuardError::Final`], the write is rolled
     /// back and the rejection is stored. On any other error, the write is rolled back and the idempotency key
-    /// stays unused, but the high-water marks stay raised.
+    /// stays unused, but the high-water marks stay raised. The same holds for a response with a status of 400 or
+    /// more, because clients take it to mean that nothing was written.
     ///
     /// # Errors
     /// Returns the error in `outcome` unless it is final. Returns [`GuardError::Busy`] or
@@ -130,6 +131,7 @@ impl<S: Transaction> Write<S> {
             return preview::build_result(&self.attempt, self.seen, refused);
         }
         match outcome {
+            Ok(response) if response.status >= 400 => self.decline(response).await,
             Ok(response) => self.commit_outcome(OperationState::Succeeded, response).await,
             Err(GuardError::Final(mut problem)) => {
                 problem.resource.get_or_insert_with(|| self.record.request.resource.to_string());
@@ -177,6 +179,16 @@ impl<S: Transaction> Write<S> {
         self.transaction.conclude(&self.record, &self.letters).await?;
         #[cfg(feature = "tracing")]
         receipt.emit_event();
+        Ok(done)
+    }
+
+    async fn decline(mut self, answer: WriteResponse) -> Result<Done, GuardError<S::Error>> {
+        self.transaction.undo().await?;
+        self.transaction.free(&self.record).await?;
+        let done = Done { outcome: Outcome::Created, state: OperationState::Failed, answer };
+        let mut receipt = Receipt::of(&self.attempt, Stage::Rejected, self.guard.now_unix_ms());
+        receipt.status = Some(done.answer.status);
+        self.guard.commit(self.transaction, &receipt).await?;
         Ok(done)
     }
 

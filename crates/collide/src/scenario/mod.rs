@@ -1,12 +1,13 @@
 //! Test scenarios, covering version preconditions, retries, authorization and service crashes.
 mod authority;
 mod crash;
+mod faults;
 mod retries;
 mod versions;
 
 use crate::{
     context::{Abort, ScenarioContext},
-    routes::{Expect, Write},
+    routes::{Expect, Routes, Write},
 };
 use serde::{Serialize, Serializer};
 use std::{fmt, str::FromStr};
@@ -76,6 +77,12 @@ scenes! {
     WorkerKilled = "worker-killed", "the worker is killed after accepting the write", crash::worker_killed;
     /// A dry run, which must not write.
     Preview = "preview", "a write with Ringfence-Preview: true", authority::preview;
+    /// Concurrent writers that create one resource.
+    CreateRace = "create-race", "concurrent writers create the same resource", versions::create_race;
+    /// An idempotency key reused with another query, header or member.
+    Variant = "variant", "an idempotency key is reused with another query, header or member", retries::variants;
+    /// A handler that fails after the guard has admitted its write.
+    Fault = "fault", "the handler fails after the write was admitted", faults::faults;
 }
 
 impl Scenario {
@@ -83,12 +90,24 @@ impl Scenario {
     pub const GATE: &'static [Self] = &[Self::Proper, Self::FirstTest];
 
     /// Returns the reason this scenario does not apply to `write`, if any.
-    pub(crate) fn skip_reason(self, write: &Write) -> Option<&'static str> {
-        let of_versions = matches!(self, Self::FirstTest | Self::Paused | Self::Race | Self::Unconditional);
+    pub(crate) fn skip_reason(self, write: &Write, routes: &Routes) -> Option<&'static str> {
+        if self == Self::Variant && write.variants.is_empty() {
+            return Some("list the other inputs that change this write's effect in `variants`");
+        }
+        if self == Self::Fault && write.faults.is_empty() {
+            return Some("list the requests that make this write's handler fail in `faults`");
+        }
+        if self == Self::CreateRace && !(routes.has_own_resources() && routes.is_created_by(write)) {
+            return Some("this write does not create a new resource");
+        }
+        let of_versions = matches!(
+            self,
+            Self::FirstTest | Self::Paused | Self::Race | Self::CreateRace | Self::Unconditional
+        );
         if of_versions && write.expect == Expect::None {
             return Some("this write takes no version (`expect: none`)");
         }
-        let of_values = matches!(self, Self::FirstTest | Self::Race | Self::Altered);
+        let of_values = matches!(self, Self::FirstTest | Self::Race | Self::CreateRace | Self::Altered);
         (of_values && !write.varies())
             .then_some("the body has no placeholder that distinguishes one write from another")
     }

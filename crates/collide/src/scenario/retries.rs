@@ -15,11 +15,11 @@ pub(super) async fn lost_response(play: &mut ScenarioContext<'_>) -> Result<(), 
     play.prepare(&a).await?;
     let seen = play.read("A").await?;
     let draft = play.draft(&a, &seen);
-    play.send_and_drop_response("A", &draft).await?;
+    let first = play.send_and_drop_response("A", &draft).await?;
     play.competing_write(play.kit.b, &b).await?;
     let theirs = play.read("B").await?;
     let again = play.send("A", &draft).await?;
-    play.expect_replayed("A's retry", &again);
+    play.expect_same_response("A's retry", &first, &again);
     play.expect_unchanged(&theirs).await
 }
 
@@ -99,6 +99,30 @@ pub(super) async fn altered(play: &mut ScenarioContext<'_>) -> Result<(), Abort>
     let response = play.send("A", &other).await?;
     play.expect_rejected("a different payload with the same key", &response, ErrorCode::FingerprintConflict);
     play.expect_unchanged(&seen).await
+}
+
+/// An input that is missing from the fingerprint is also missing from what an approver approves.
+pub(super) async fn variants(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let grant = context.grant(context.kit.a, Mode::Optimistic).await?;
+    context.prepare(&grant).await?;
+    let seen = context.read("A").await?;
+    let first = context.draft(&grant, &seen);
+    let response = context.send("A", &first).await?;
+    context.require(
+        response.status < 300,
+        &format!("A's valid write was rejected: {}", format_status(&response)),
+    )?;
+    let seen = context.read("A").await?;
+    for variant in &context.write.variants {
+        let response = context.send("A", &context.vary(first.clone(), variant)).await?;
+        let what = format!("the same key with {variant}");
+        if response.status == 400 {
+            context.expect(true, format!("{what} was rejected: {}", format_status(&response)));
+        } else {
+            context.expect_rejected(&what, &response, ErrorCode::FingerprintConflict);
+        }
+    }
+    context.expect_unchanged(&seen).await
 }
 
 pub(super) async fn no_key(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {

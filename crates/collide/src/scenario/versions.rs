@@ -73,14 +73,25 @@ pub(super) async fn race(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let a = play.grant(play.kit.a, Mode::Optimistic).await?;
     let b = play.grant(play.kit.b, Mode::Optimistic).await?;
     play.prepare(&a).await?;
-    play.rounds(ROUNDS, async |play| {
-        let seen = play.read("all").await?;
-        let of = |play: &ScenarioContext<'_>, who, grant| (who, play.draft(grant, &seen));
-        let drafts: Vec<_> =
-            (0..WRITERS).map(|n| if n % 2 == 0 { of(play, "A", &a) } else { of(play, "B", &b) }).collect();
-        one_wins(play, &drafts).await
-    })
-    .await
+    play.rounds(ROUNDS, async |play| race_once(play, &a, &b).await).await
+}
+
+/// A resource that does not exist has no row to lock, so a check that protects updates can still fail here.
+pub(super) async fn create_race(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let round = async |context: &mut ScenarioContext<'_>| {
+        context.change_resource();
+        let a = context.grant(context.kit.a, Mode::Optimistic).await?;
+        let b = context.grant(context.kit.b, Mode::Optimistic).await?;
+        race_once(context, &a, &b).await
+    };
+    context.rounds(ROUNDS, round).await
+}
+
+async fn race_once(context: &mut ScenarioContext<'_>, a: &Grant, b: &Grant) -> Result<(), Abort> {
+    let seen = context.read("all").await?;
+    let writers = [("A", a), ("B", b)].into_iter().cycle().take(WRITERS);
+    let drafts: Vec<_> = writers.map(|(name, grant)| (name, context.draft(grant, &seen))).collect();
+    one_wins(context, &drafts).await
 }
 
 /// Sends concurrent writes from one version, and checks that exactly one is accepted and stored.

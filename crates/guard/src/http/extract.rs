@@ -1,6 +1,7 @@
 //! Request extractors for guarded handlers.
 use super::{
     headers::{Credentials, GuardHeaders},
+    query::Query,
     response::{Rejection, internal},
 };
 use crate::{
@@ -50,13 +51,14 @@ struct AttemptParts {
     approval: Option<VerifiedApproval>,
     preview: bool,
     command_headers: Vec<(&'static str, Option<String>)>,
+    query: Query,
     trace: Trace,
 }
 
 impl AttemptParts {
     fn attempt(&self, grant: &VerifiedGrant, expected: Option<&Expected>, command: Command) -> Attempt {
-        let headers = self.command_headers.iter().map(|(name, value)| (*name, value.as_deref()));
-        let mut attempt = Attempt::new(grant.clone(), self.key.clone(), command.with_headers(headers));
+        let command = command.with_inputs(&self.command_headers, &self.query);
+        let mut attempt = Attempt::new(grant.clone(), self.key.clone(), command);
         if let Some(expected) = expected {
             attempt = attempt.expecting(expected.clone());
         }
@@ -69,7 +71,7 @@ impl AttemptParts {
 }
 
 impl GuardedWrite {
-    /// Builds an attempt for `command`.
+    /// Builds an attempt for `command`, adding the route's command headers and any query parameter that it lacks.
     #[must_use]
     pub fn attempt(&self, command: Command) -> Attempt {
         self.base.attempt(&self.grant, Some(&self.expected), command)
@@ -142,6 +144,7 @@ impl GuardHeaders {
             approval: self.approval.clone(),
             preview: self.preview,
             command_headers: self.command_headers.clone(),
+            query: self.query.clone(),
             trace,
         }
     }

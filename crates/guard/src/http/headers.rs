@@ -1,4 +1,5 @@
 //! Parses the guard's headers once per request.
+use super::query::Query;
 use crate::{
     guard::Guard,
     precondition::{Expected, MissingVersion, Preconditions},
@@ -24,6 +25,8 @@ pub(super) struct GuardHeaders {
     pub(super) preview: bool,
     /// The headers that the route includes in the command.
     pub(super) command_headers: Vec<(&'static str, Option<String>)>,
+    /// The query parameters that the route does not exempt.
+    pub(super) query: Query,
 }
 
 /// The grant and idempotency key that every write requires.
@@ -58,7 +61,7 @@ impl GuardHeaders {
         let sent = |name| joined(headers, name).map(|value| String::from_utf8_lossy(&value).into_owned());
         let command_headers = command_headers.iter().map(|name| (*name, sent(*name))).collect();
         let preconditions = preconditions(headers)?;
-        Ok(Self { grant, key, approval, preconditions, preview, command_headers })
+        Ok(Self { grant, key, approval, preconditions, preview, command_headers, query: Query::default() })
     }
 
     /// Requires a grant, an idempotency key and a version, in that order. A missing grant and version are

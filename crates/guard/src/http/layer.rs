@@ -1,6 +1,7 @@
 //! Middleware that rejects writes without the required grant, idempotency key or version.
 use super::{
     headers::{GuardHeaders, is_write},
+    query::Query,
     response::{RETRY_HEADER, Rejection, apply_resolver},
     route::{Conflicts, Route, Routes},
 };
@@ -153,7 +154,9 @@ impl GuardLayer {
             let refusal = Reason::KeyNoIdentity(warning).into();
             return Err(refused(request, inspected.grant.as_ref(), refusal));
         }
-        request.extensions_mut().insert(inspected);
+        let exempt = route.map(Route::exempt_parameters).unwrap_or_default();
+        let query = Query::parse(request.uri().query().unwrap_or_default(), exempt);
+        request.extensions_mut().insert(GuardHeaders { query, ..inspected });
         Ok(warning)
     }
 }

@@ -12,6 +12,7 @@
 mod extract;
 mod headers;
 mod layer;
+pub(crate) mod query;
 mod response;
 mod route;
 mod task;

@@ -42,6 +42,7 @@ pub struct Route {
     conflicts: Conflicts,
     retry_for_ms: Option<u64>,
     headers: Vec<&'static str>,
+    exempt_query: Vec<&'static str>,
 }
 
 impl Route {
@@ -50,7 +51,15 @@ impl Route {
     /// By default, a person resolves conflicts and no retry window is advertised.
     #[must_use]
     pub const fn new(method: Method, path: &'static str, resource: &'static str) -> Self {
-        Self { method, path, resource, conflicts: Conflicts::Human, retry_for_ms: None, headers: Vec::new() }
+        Self {
+            method,
+            path,
+            resource,
+            conflicts: Conflicts::Human,
+            retry_for_ms: None,
+            headers: Vec::new(),
+            exempt_query: Vec::new(),
+        }
     }
 
     /// Sets the party that resolves conflicts.
@@ -72,6 +81,20 @@ impl Route {
     pub fn command_headers(mut self, headers: &[&'static str]) -> Self {
         self.headers.extend(headers);
         self
+    }
+
+    /// Names query parameters that have no effect, or that the handler puts in the command under another name.
+    ///
+    /// Any other parameter that the command lacks is added to it, so that an approval or a stored response for one
+    /// query does not apply to another.
+    #[must_use]
+    pub fn exempt_query(mut self, names: &[&'static str]) -> Self {
+        self.exempt_query.extend(names);
+        self
+    }
+
+    pub(super) fn exempt_parameters(&self) -> &[&'static str] {
+        &self.exempt_query
     }
 
     pub(super) fn headers(&self) -> &[&'static str] {

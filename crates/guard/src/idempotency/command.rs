@@ -112,6 +112,24 @@ impl Command {
         self
     }
 
+    /// Includes the declared headers, and the query parameters that the command does not contain already.
+    #[cfg(feature = "axum")]
+    pub(crate) fn with_inputs(
+        self,
+        headers: &[(&str, Option<String>)],
+        query: &crate::http::query::Query,
+    ) -> Self {
+        let query = query.missing_from(&self.form);
+        let mut command = self.with_headers(headers.iter().map(|(name, value)| (*name, value.as_deref())));
+        if !query.is_empty() {
+            if headers.is_empty() {
+                command.form = json!({"body": command.form});
+            }
+            command.form["query"] = query.into();
+        }
+        command
+    }
+
     /// Sets the business key, an external ID such as an alert or invoice number.
     ///
     /// A later operation with the same resource, action and business key changes nothing and returns the

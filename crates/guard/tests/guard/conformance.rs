@@ -288,6 +288,7 @@ on_every_store!(
     rejected_request_still_raises_high_water_marks,
     restored_store_rejects_grants_issued_before_seeding,
     failed_write_persists_only_its_high_water_marks,
+    error_status_rolls_back_and_frees_the_key,
     panicking_write_is_rolled_back,
     stale_version_error_lists_subsequent_changes,
     tenants_and_clusters_do_not_share_high_water_marks,
@@ -422,6 +423,17 @@ fn failed_write_persists_only_its_high_water_marks<S: Bench>() {
     assert_eq!(problem.resource.as_deref(), Some("a/b"));
     assert_eq!(stage.store.value(), 0);
     assert_eq!(stage.write(&older, "a/b", 1), Err(ErrorCode::StaleFence));
+}
+
+fn error_status_rolls_back_and_frees_the_key<S: Bench>() {
+    let mut stage = Stage::<S>::new();
+    let [older, newer] = [5, 6].map(|fence| stage.grant(fence, &[("a/b", Mode::Exclusive)]));
+    let nine = attempt(&newer, "a/b", 9);
+    let done = play(&stage.guard, &mut stage.store, &nine, 9, Ok(WriteResponse::new(409))).unwrap();
+    assert_eq!((done.answer.status, stage.store.value()), (409, 0));
+    assert_eq!(stage.write(&older, "a/b", 1), Err(ErrorCode::StaleFence));
+    let done = play(&stage.guard, &mut stage.store, &nine, 9, Ok(WriteResponse::new(303))).unwrap();
+    assert_eq!((done.answer.status, stage.store.value()), (303, 9));
 }
 
 fn stale_version_error_lists_subsequent_changes<S: Bench>() {

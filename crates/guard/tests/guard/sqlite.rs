@@ -426,3 +426,25 @@ async fn a_claim_is_followed_by_a_synced_commit_unless_the_connection_syncs() {
         assert_eq!(db.pragma_query_value(None, "synchronous", |row| row.get(0)), Ok(synchronous));
     }
 }
+
+#[test]
+fn failed_commit_keeps_the_high_water_marks() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut db = prepared(&directory.path().join("db"));
+    let links =
+        "PRAGMA foreign_keys = ON; CREATE TABLE links (doc REFERENCES docs DEFERRABLE INITIALLY DEFERRED)";
+    db.execute_batch(links).unwrap();
+    let cluster = Cluster::new();
+    let (guard, _clock) = cluster.guard();
+    let [older, newer] = [4, 5].map(|fence| cluster.verified(fence, &[("docs/a", Mode::Exclusive)]));
+    let linking = attempt(&newer, "docs/a", 0);
+    for _ in 0..2 {
+        let failed = guard.write(sqlite::begin(&mut db).unwrap(), &linking, |tx| {
+            tx.execute("INSERT INTO links VALUES ('missing')", [])?;
+            Ok(WriteResponse::new(200))
+        });
+        assert_eq!(failed.unwrap_err().code(), ErrorCode::Internal);
+    }
+    assert_eq!(db.query_row("SELECT count(*) FROM links", [], |row| row.get(0)), Ok(0));
+    assert_eq!(touch(&guard, &mut db, &older, "docs/a").unwrap_err().code(), ErrorCode::StaleFence);
+}

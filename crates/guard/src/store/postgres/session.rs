@@ -11,6 +11,7 @@ use crate::{
     idempotency::{Record, RecordId},
     precondition::etag::Version,
     store::Transaction,
+    verify::VerifiedGrant,
 };
 use ringfence_protocol::{
     ErrorCode, Problem, ResourceId,
@@ -45,6 +46,10 @@ pub trait Session: Sized + Send {
         statements: Vec<Statement>,
     ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;
 
+    /// Notes the grant whose high-water marks a failed commit would lose. Only a driver that keeps its connection
+    /// after a commit can raise them again.
+    fn note_grant(&mut self, _grant: &VerifiedGrant) {}
+
     /// Returns the handle through which the service writes.
     fn target(&self) -> &Self::Target;
 
@@ -74,6 +79,7 @@ impl<S: Session> Transaction for S {
     type Target = S::Target;
 
     async fn judge(&mut self, admission: &Admission<'_>) -> Result<Verdict, GuardError<S::Error>> {
+        self.note_grant(&admission.attempt.grant);
         let told = self
             .send(vec![fast_path::admit_statement(admission, S::SENDS_WITH_BEGIN), SAVEPOINT])
             .await?

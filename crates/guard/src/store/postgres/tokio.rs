@@ -5,7 +5,7 @@ use super::{
     session::Session,
     statement::{Statement, Value},
 };
-use crate::error::GuardError;
+use crate::{error::GuardError, verify::VerifiedGrant};
 use futures_util::future::join_all;
 use serde_json::Value as Json;
 use std::{
@@ -147,6 +147,7 @@ pub struct Transaction<'c> {
     pub(super) client: &'c Client,
     pub(super) prepared: Option<&'c Prepared>,
     is_open: bool,
+    grant: Option<VerifiedGrant>,
 }
 
 /// Creates a transaction for [`Guard::admit`](crate::Guard::admit). `BEGIN` is deferred until the first
@@ -158,7 +159,13 @@ pub const fn begin(client: &mut Client) -> Transaction<'_> {
 
 impl<'c> Transaction<'c> {
     pub(super) const fn on(client: &'c Client, prepared: Option<&'c Prepared>) -> Self {
-        Self { client, prepared, is_open: false }
+        Self { client, prepared, is_open: false, grant: None }
+    }
+
+    async fn raise_marks(mut self, grant: &VerifiedGrant) -> Result<(), GuardError<Error>> {
+        crate::store::Transaction::observe(&mut self, grant.claims()).await?;
+        self.is_open = false;
+        Ok(send(self.client, None, &[COMMIT]).await.map(drop)?)
     }
 
     /// Prepends `BEGIN` if it has not been sent, and marks the transaction as open.
@@ -192,7 +199,16 @@ impl<'c> Session for Transaction<'c> {
         statements.push(COMMIT);
         let sent = send(self.client, self.prepared, &statements);
         self.is_open = false;
-        sent.await.map(drop).map_err(commit_error)
+        let ended = sent.await.map(drop).map_err(commit_error);
+        if let (Err(_), Some(grant)) = (&ended, self.grant.take()) {
+            // The caller needs the first error, whether or not this succeeds.
+            Self::on(self.client, self.prepared).raise_marks(&grant).await.ok();
+        }
+        ended
+    }
+
+    fn note_grant(&mut self, grant: &VerifiedGrant) {
+        self.grant = Some(grant.clone());
     }
 
     /// # Panics

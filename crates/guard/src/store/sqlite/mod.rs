@@ -201,7 +201,13 @@ impl super::Transaction for Transaction<'_> {
     }
 
     async fn commit(self) -> Result<(), GuardError<rusqlite::Error>> {
-        run(self.connection, "COMMIT")?;
+        if let Err(error) = run(self.connection, "COMMIT") {
+            // A deferred foreign key leaves the transaction open, so the high-water marks can still be saved.
+            if error.sqlite_error_code() == Some(ErrorCode::ConstraintViolation) {
+                run(self.connection, UNDO).and_then(|()| run(self.connection, "COMMIT")).ok();
+            }
+            return Err(error.into());
+        }
         if self.has_claim {
             flush(self.connection).map_err(GuardError::Uncertain)?;
         }

@@ -65,7 +65,7 @@ async fn close(State(tickets): State<Tickets>, write: GuardedWrite) -> Result<Do
 async fn served(cluster: &Cluster) -> (Served, Tickets) {
     let (guard, _clock) = cluster.guard();
     let published = Route::new(Method::POST, "/tickets", "tickets/ops").command_headers(&["accept-language"]);
-    let routes = Routes::new(&guard, [published]).unwrap();
+    let routes = Routes::new(&guard, [published.exempt_query(&["trace"])]).unwrap();
     let tickets = Tickets { guard: guard.clone(), store: Arc::new(Mutex::new(MemoryStore::new(Vec::new()))) };
     let router = Router::new()
         .route("/tickets", post(open).delete(close))
@@ -171,6 +171,20 @@ async fn only_headers_declared_by_the_route_are_part_of_the_command() {
     }
     let traced = [base[0], base[1], base[2], ("accept-language", "de"), ("traceparent", "00-1-2-01")];
     assert_eq!(served.send("POST", "/tickets", &traced, DISK).await.header("idempotency-replayed"), "true");
+}
+
+#[tokio::test]
+async fn query_is_part_of_the_command_unless_the_route_exempts_it() {
+    let cluster = Cluster::new();
+    let (served, _) = served(&cluster).await;
+    let grant = cluster.token(5, &[("tickets/ops", Mode::Optimistic)]);
+    let headers = [JSON, ("ringfence-grant", &*grant), ("idempotency-key", "one")];
+    for (query, status) in
+        [("?priority=1", 201), ("?priority=2", 422), ("", 422), ("?trace=7&priority=1", 201)]
+    {
+        let response = served.send("POST", &format!("/tickets{query}"), &headers, DISK).await;
+        assert_eq!(response.status, status, "{query}");
+    }
 }
 
 #[tokio::test]

@@ -1,0 +1,1 @@
+"""One black-box suite that every guard adapter passes, in Rust, Python and TypeScript."""

@@ -1,0 +1,188 @@
+//! The conformance suite's service, on axum and tokio-postgres. `../README.md` describes its routes.
+use axum::{
+    Json, Router,
+    extract::{Path, State},
+    http::{Method, StatusCode},
+    response::{IntoResponse, Response},
+    routing::{get, post},
+};
+use ringfence_guard::{
+    Admitted, Attempt, Claimed, Command, Done, EffectOutcome, Expected, ExternalEffect, Guard, GuardError,
+    Verifier, Version, WriteResponse, cluster,
+    http::{
+        GuardLayer, GuardedAction, GuardedWrite, Rejection, Route, Routes, StrictJson, Versioned,
+        run_detached,
+    },
+    postgres,
+    protocol::Problem,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::{env, sync::Arc, time::Duration};
+use tokio_postgres::{Client, Config, Error, NoTls};
+
+const TABLES: &str = "
+    CREATE TABLE IF NOT EXISTS notes (id text PRIMARY KEY, version bigint NOT NULL, text text NOT NULL);
+    CREATE TABLE IF NOT EXISTS edits (note text NOT NULL);
+    CREATE TABLE IF NOT EXISTS links (note text REFERENCES notes DEFERRABLE INITIALLY DEFERRED);
+    CREATE TABLE IF NOT EXISTS charges (number serial, key text, note text, reference text)";
+const READ: &str = "SELECT version, text, count FROM (SELECT count(*) FROM edits WHERE note = $1) AS edits
+    LEFT JOIN notes ON id = $1";
+const VERSION: &str = "SELECT version FROM notes WHERE id = $1";
+const CREATE: &str =
+    "INSERT INTO notes SELECT $1, 1, $2 WHERE $3 = '{}'::bigint[] ON CONFLICT DO NOTHING RETURNING version";
+const UPDATE: &str = "UPDATE notes SET version = version + 1, text = $2 WHERE id = $1 AND version = ANY ($3) RETURNING version";
+
+type Failure = GuardError<Error>;
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Note {
+    text: String,
+    remark: Option<String>,
+    fault: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Charge {
+    reference: String,
+}
+
+#[derive(Clone)]
+struct Service {
+    guard: Guard,
+    database: Config,
+}
+
+impl Service {
+    /// Each request has its own connection, so that concurrent requests really race.
+    async fn connect(&self) -> Result<Client, Failure> {
+        let (client, connection) = self.database.connect(NoTls).await?;
+        tokio::spawn(connection);
+        Ok(client)
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let nodes = env::var("RINGFENCE_URL")?;
+    let keys = cluster::keys(cluster::Client::builder().nodes(nodes.split(',')).build()?).await?;
+    let guard = Guard::new(Verifier::new(Arc::new(keys), "default".parse()?));
+    let service = Service { guard: guard.clone(), database: env::var("DATABASE_DSN")?.parse()? };
+    let mut db = service.connect().await?;
+    postgres::migrate(&mut db).await?;
+    db.batch_execute(TABLES).await?;
+    let route = |method, path| Route::new(method, path, "note/{id}").command_headers(&["X-Mode"]);
+    let routes = [route(Method::PUT, "/v1/notes/{id}"), route(Method::POST, "/v1/notes/{id}/form")];
+    let router = Router::new()
+        .route("/v1/notes/{id}", get(read).put(put))
+        .route("/v1/notes/{id}/form", post(submit))
+        .route("/v1/notes/{id}/charges", get(list_charges).post(charge))
+        .route_layer(GuardLayer::new(guard.clone()).with_routes(Routes::new(&guard, routes)?));
+    example_common::serve(([127, 0, 0, 1], env::var("PORT")?.parse()?).into(), router.with_state(service))
+        .await
+}
+
+async fn read(service: State<Service>, Path(id): Path<String>) -> Result<Response, Rejection> {
+    let row = service.connect().await?.query_one(READ, &[&id]).await.map_err(Failure::from)?;
+    let (version, text, edits): (Option<Version>, Option<String>, i64) = (row.get(0), row.get(1), row.get(2));
+    let body = Json(json!({"text": text, "edits": edits}));
+    Ok(match version {
+        Some(version) => Versioned(version, body).into_response(),
+        None if edits > 0 => body.into_response(),
+        None => StatusCode::NOT_FOUND.into_response(),
+    })
+}
+
+async fn put(
+    service: State<Service>,
+    Path(id): Path<String>,
+    write: GuardedWrite,
+    StrictJson(note): StrictJson<Note>,
+) -> Result<Done, Rejection> {
+    edit(&service, &id, write, note).await
+}
+
+async fn submit(
+    service: State<Service>,
+    Path(id): Path<String>,
+    write: GuardedWrite,
+    form: String,
+) -> Result<Done, Rejection> {
+    let fields: Value = form_urlencoded::parse(form.as_bytes()).collect();
+    let note =
+        serde_json::from_value(fields).map_err(|error| Problem::invalid_field("text", error.to_string()))?;
+    edit(&service, &id, write, note).await
+}
+
+async fn edit(service: &Service, id: &str, write: GuardedWrite, note: Note) -> Result<Done, Rejection> {
+    let attempt = write.attempt(Command::new(&format!("note/{id}"), "edit", &note)?);
+    let (expected, mut db) = (write.expected, service.connect().await?);
+    let mut write = match service.guard.admit(postgres::begin(&mut db), &attempt).await? {
+        Admitted::Write(write) => write,
+        Admitted::Done(done) => return Ok(done),
+    };
+    let (sql, status) = if expected == Expected::Absent { (CREATE, 201) } else { (UPDATE, 200) };
+    let outcome = async {
+        let row = write.fenced_update(&expected, sql, &[&id, &note.text, &expected], VERSION, &[&id]).await?;
+        write.execute("INSERT INTO edits VALUES ($1)", &[&id]).await?;
+        let status = inject_fault(&write, note.fault.as_deref()).await?.unwrap_or(status);
+        let response = WriteResponse::json(status, &json!({"text": note.text}))?;
+        Ok(response.with_header("location", format!("/v1/notes/{id}")).at(row.get(0)))
+    };
+    let outcome = outcome.await;
+    Ok(write.finish(outcome).await?)
+}
+
+/// Returns the status that replaces the success, if any.
+async fn inject_fault(db: &Client, fault: Option<&str>) -> Result<Option<u16>, Failure> {
+    match fault {
+        None => {}
+        Some("reject") => Failure::unless(false, "the note is rejected")?,
+        Some("status") => return Ok(Some(409)),
+        Some("swallow") => drop(db.batch_execute("SELECT 1 / 0").await),
+        Some("deferred") => db.batch_execute("INSERT INTO links VALUES ('missing')").await?,
+        // The handle has no method that commits, rolls back, nests or responds, so these faults only fail.
+        Some(_) => db.batch_execute("SELECT 1 / 0").await?,
+    }
+    Ok(None)
+}
+
+async fn list_charges(service: State<Service>, Path(id): Path<String>) -> Result<Json<Value>, Rejection> {
+    let sql = "SELECT reference FROM charges WHERE note = $1 ORDER BY number";
+    let rows = service.connect().await?.query(sql, &[&id]).await.map_err(Failure::from)?;
+    Ok(Json(json!({"charges": rows.iter().map(|row| row.get(0)).collect::<Vec<String>>()})))
+}
+
+async fn charge(
+    State(service): State<Service>,
+    Path(id): Path<String>,
+    action: GuardedAction,
+    StrictJson(charge): StrictJson<Charge>,
+) -> Result<Done, Rejection> {
+    let attempt = action.attempt(Command::new(&format!("note/{id}"), "charge", &charge)?)?;
+    run_detached(async move { charge_once(&service, &attempt, &id, &charge).await }).await
+}
+
+async fn charge_once(
+    service: &Service,
+    attempt: &Attempt,
+    id: &str,
+    charge: &Charge,
+) -> Result<Done, Failure> {
+    let (mut db, provider) = (service.connect().await?, service.connect().await?);
+    let effect = ExternalEffect::within_ms(2000).with_lookup();
+    let claim = match service.guard.claim(postgres::begin(&mut db), attempt, effect).await? {
+        Claimed::Done(done) => return Ok(done),
+        Claimed::Begun(claim) | Claimed::InDoubt(claim) => claim,
+    };
+    let key = claim.stable_key();
+    if provider.query("SELECT FROM charges WHERE key = $1", &[&key]).await?.is_empty() {
+        let sql = "INSERT INTO charges (key, note, reference) VALUES ($1, $2, $3)";
+        provider.execute(sql, &[&key, &id, &charge.reference]).await?;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let outcome = EffectOutcome::Done(WriteResponse::json(201, charge)?);
+    service.guard.settle(postgres::begin(&mut db), claim, outcome).await
+}

@@ -1,0 +1,53 @@
+"""The services under test, as processes."""
+
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from guard.examples import database_url
+from harness import REPOSITORY, Binaries, Process, reserve_port, wait_until
+from harness.api import HTTP
+
+FILES = {
+    f"{language}/{file.stem}": file
+    for language, files in {
+        "python": (Path(__file__).parent / "python").glob("*.py"),
+        "typescript": (REPOSITORY / "sdk/typescript/test/conformance").glob("*.js"),
+    }.items()
+    for file in sorted(files)
+    if not file.name.startswith("_")
+}
+SERVICES = ("rust/axum", *FILES)
+# The long suite runs the others.
+IN_CI = ("rust/axum",)
+
+
+class Service:
+    """Keeps its port across restarts."""
+
+    process: Process
+
+    def __init__(self, name: str, directory: Path, dsn: str, nodes: Sequence[str]) -> None:
+        port = reserve_port()
+        self.url = f"http://127.0.0.1:{port}"
+        self._name, self._output = name, directory / "service"
+        self._env = {
+            "PORT": str(port),
+            "DATABASE_URL": database_url(dsn),
+            "DATABASE_DSN": dsn,
+            "RINGFENCE_URL": ",".join(nodes),
+        }
+
+    def start(self) -> None:
+        process = self.process = Process(self._command(), self._output, self._env)
+        try:
+            wait_until(f"{self._name} responds", lambda: not process.running or HTTP.get(self.url), 120)
+            assert process.running, process.stderr
+        except BaseException:
+            process.kill()
+            raise
+
+    def _command(self) -> list[object]:
+        if not (file := FILES.get(self._name)):
+            return [Binaries.from_environment().example("conformance")]
+        return [sys.executable if file.suffix == ".py" else "node", file]
