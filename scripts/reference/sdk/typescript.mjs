@@ -35,8 +35,11 @@ const isHidden = (node) =>
   has(node, ts.ModifierFlags.NonPublicAccessibilityModifier) ||
   (node.name && ts.isPrivateIdentifier(node.name)) ||
   ts.getJSDocTags(node).some((tag) => tag.tagName.text === "internal");
+// The compiler qualifies a name that is not in scope with the absolute path of its file.
 const typeName = (type, node, flags = 0) =>
-  checker.typeToString(type, node, ts.TypeFormatFlags.NoTruncation | flags);
+  checker
+    .typeToString(type, node, ts.TypeFormatFlags.NoTruncation | flags)
+    .replace(/import\(".*?"[^)]*\)\./g, "");
 const typeOf = (node) => (node.type ? line(node.type) : typeName(checker.getTypeAtLocation(node), node));
 const generics = (node) => (node.typeParameters ? `<${node.typeParameters.map(line).join(", ")}>` : "");
 
@@ -126,18 +129,38 @@ function member(symbol, owner) {
   // An override without a comment inherits one, and a parameter property can have a `@param` tag.
   const text = ts.displayPartsToString(symbol.getDocumentationComment(checker)).replace(/^- /, "");
   if (item.comments.length === 0) item.comments = [{ text, tags: [] }];
+  const bound = typeArguments(owner).get(node.parent);
   if (symbol.flags & ts.SymbolFlags.Method) {
     const head = (has(node, ts.ModifierFlags.Static) ? "static " : "") + name + optional;
-    return { ...item, ...callable(head, nodes) };
+    const method = callable(head, nodes);
+    const bind = (text) => substitute(text, bound);
+    const code = method.code.map(([start, parameters, end]) => [start, parameters.map(bind), bind(end)]);
+    return { ...item, ...method, code, origin: item.origin + code.join() };
   }
+  const type = substitute(typeOf(node), bound);
   const in_openapi = path(node) === JSON_OBJECTS;
-  return {
-    ...item,
-    name: name + optional,
-    type: typeOf(node),
-    references: references(node.type),
-    in_openapi,
+  return { ...item, name: name + optional, type, references: references(node.type), in_openapi };
+}
+
+const substitute = (text, bound) => text.replace(/\w+/g, (word) => bound?.get(word) ?? word);
+
+/** Maps each base of a type to the arguments of its type parameters, as they are written in the source. */
+function typeArguments(owner, bound, found = new Map()) {
+  const visit = (node) => {
+    const name = ts.isExpressionWithTypeArguments(node) ? node.expression : node.typeName;
+    const base = name && resolved(checker.getSymbolAtLocation(name)).declarations?.[0];
+    // This also finds a base inside `Pick<…>`.
+    if (!base || !isOurs(base)) return void ts.forEachChild(node, visit);
+    const argument = (each, index) => node.typeArguments?.[index] ?? each.default;
+    const pairs = (base.typeParameters ?? []).map((each, index) => [
+      each.name.text,
+      substitute(line(argument(each, index)), bound),
+    ]);
+    found.set(base, new Map(pairs));
+    typeArguments(base, found.get(base), found);
   };
+  owner.heritageClauses?.forEach(visit);
+  return found;
 }
 
 function members(symbol, node) {

@@ -42,7 +42,9 @@ TYPESCRIPT = {
     "impl.ts": """
 type Seconds = number;
 
-class Base {
+class Base<T> {
+  /** The value. */
+  value?: T;
   /**
    * Wait.
    * @param strict - Whether to raise.
@@ -54,9 +56,9 @@ class Base {
 }
 
 /** The first. */
-export class First extends Base {}
+export class First extends Base<string> {}
 
-export class Second extends Base {
+export class Second extends Base<bigint> {
   size = 0;
 }
 """,
@@ -103,3 +105,4 @@ def test_typescript_items_are_discovered(tmp_path):
     shutil.copy(REPOSITORY / "sdk/typescript/tsconfig.json", tmp_path)
     signature = "wait(timeout: Seconds = 5, strict: boolean = false): void"
     assert_complete(typescript.read(tmp_path), tmp_path, "ringfence/added", signature)
+    assert "| `value?` | `bigint` | The value. |" in (tmp_path / "page.md").read_text()
