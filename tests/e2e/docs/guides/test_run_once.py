@@ -1,0 +1,29 @@
+"""The programs in docs/guides/run-once.md."""
+
+import pytest
+
+from . import runs
+
+
+@runs("refund.py")
+def test_second_run_replays(guide):
+    guide.run("refund.py")
+    guide.run("refund.py", output=1)
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=runs(name)) for name in ["deployer.py", "invite.py", "with_store.py"]]
+)
+def test_script(guide, name):
+    guide.run(name)
+
+
+@runs("create_team.py")
+def test_approved_write_that_never_arrived_is_completed(guide):
+    guide.cluster.set_rules({"scope": "group/**", "approval": "per_operation"})
+    # No service listens yet.
+    process = guide.start("create_team.py")
+    guide.cluster.approve()
+    assert process.wait(120) == 1 and "ConnectError" in process.stderr, process.stderr
+    guide.example("groups")
+    guide.run("create_team.py")
