@@ -65,7 +65,8 @@ def test_wheel(source, tmp_path, cluster_dir, postgres):
     migrate = (
         "import sys, psycopg, ringfence.guard\n"
         "ringfence.guard.migrate(sys.argv[1])\n"
-        "print(*psycopg.connect(sys.argv[1]).execute('SELECT max(step) FROM ringfence.migrations').fetchone())"
+        "connection = psycopg.connect(sys.argv[1])\n"
+        "print(*connection.execute('SELECT max(step) FROM ringfence.migrations').fetchone())"
     )
     newest = max(int(file.name[:4]) for file in (REPOSITORY / "crates/guard/sql").iterdir())
     assert int(run(python, "-c", migrate, postgres.create_database(), cwd=tmp_path)) == newest

@@ -104,6 +104,29 @@ def test_errors_are_typed(client, run):
         assert pickle.loads(pickle.dumps(raised.value)).code == code
 
 
+@pytest.mark.parametrize(
+    "headers",
+    [{"Idempotency-Key": "mine"}, {"authorization": "Bearer mine"}, {"X-Note": "a\nb"}, {"X-Note": "é"}],
+)
+def test_header_that_cannot_be_sent_as_given_is_rejected(connect, relay, headers):
+    with pytest.raises(ringfence.InvalidRequest):
+        connect(url=relay.url, timeout=1).request("POST", "/v1/runs", {"name": "a"}, headers=headers)
+    assert relay.requests == []
+
+
+def test_header_names_are_case_insensitive(client, relay):
+    with ringfence.Client(relay.url, compact_grants=True) as compact:
+        compact.request("GET", "/.well-known/jwks.json", headers={"prefer": "mine"})
+    assert relay.requests[0].headers.get_list("Prefer") == ["mine, compact-grant"]
+
+
+def test_pickling_a_handle_says_what_to_pass_instead(client, run):
+    with run.lease(SCOPE) as lease:
+        for handle in (client, run, lease):
+            with pytest.raises(TypeError, match=r"run\.token"):
+                pickle.dumps(handle)
+
+
 def test_duration_out_of_range_names_the_field_and_unit(run):
     with pytest.raises(ringfence.InvalidRequest, match=r"ttl_ms.*in seconds"):
         run.lease(SCOPE, ttl=10_000).acquire()

@@ -34,6 +34,13 @@ def test_max_parallel(client):
     assert client.run_jobs(jobs, max_parallel=1) == {"a": 1, "b": 1, "c": 1}
 
 
+def test_jobs_without_grants(client):
+    jobs = [Job("fence", "item/a", fence), Job("headers", "item/b", lambda lease: lease.headers())]
+    with pytest.raises(ringfence.JobsFailed, match="grant=False") as raised:
+        client.run_jobs(jobs, grant=False)
+    assert list(raised.value.results) == ["fence"]
+
+
 def test_failures_are_collected(client, run):
     async def never_awaited(lease):
         pass

@@ -2,6 +2,7 @@
 
 import logging
 import threading
+import time
 from datetime import timedelta
 
 import pytest
@@ -62,6 +63,27 @@ def test_one_request_renews_all_leases_and_their_grants(connect, relay):
         wait_until("all grants are new", lambda: grants.isdisjoint(lease.grant for lease in leases))
         renewed = relay.to("/v1/leases/renew")[-1].json()["leases"]
         assert [each["lease"] for each in renewed] == [lease.id for lease in leases]
+
+
+def test_lease_without_a_grant_is_renewed_and_has_no_headers(connect, relay):
+    with connect(url=relay.url).run() as run, run.lease(SCOPE, ttl=3, grant=False) as lease:
+        remaining, at = lease.remaining, time.monotonic()
+        wait_until("it is renewed", lambda: lease.remaining + time.monotonic() - at > remaining + 0.5)
+        lease.check()
+        for use in (lease.headers, lambda: lease.grant):
+            with pytest.raises(ringfence.InvalidRequest, match="grant=False"):
+                use()
+        assert relay.to("/v1/leases")[0].json()["grant"] is False
+        assert relay.to("/v1/leases/renew")[0].json()["grants"] is False
+
+        with run.lease("item/signed", ttl=3) as signed:
+            grant = signed.grant
+            wait_until("a lease beside it gets new grants", lambda: signed.grant != grant)
+
+
+def test_run_once_function_can_use_a_lease_without_a_grant(run, tmp_path):
+    with run.lease(SCOPE, grant=False) as lease:
+        assert lease.once(SCOPE, "add", slot="a", store=tmp_path)(lambda: "added")() == "added"
 
 
 def test_run_credential_joins_its_run(client, run):

@@ -1,11 +1,17 @@
-"""Holders that are paused, interrupted or forked."""
+"""Holders that are paused, interrupted, terminated or forked."""
 
 import os
+import shutil
 import signal
+import subprocess
+import sys
+import threading
 
 import httpx
 import pytest
 import ringfence
+
+from harness.gateway import Reply
 
 from .support import SCOPE, printed, waiter
 
@@ -31,6 +37,16 @@ HOLDERS = {
         client.run_jobs([ringfence.Job(name, "group/on-call", work) for name in "ab"], ttl=600, wait=600)
     """,
 }
+IN_A_THREAD = """
+        import threading
+        held = threading.Event()
+        def hold():
+            with client.run() as run, run.lease("group/on-call", ttl=600):
+                print("held")
+                held.set()
+                time.sleep(600)
+        threading.Thread(target=hold, daemon=True).start()
+"""
 
 
 @pytest.mark.parametrize("holder", HOLDERS)
@@ -50,6 +66,133 @@ def test_ctrl_c_leaves_the_queue(client, run, script, holder):
         queued = waiter(client)
         assert process.stop(signal.SIGINT) == -signal.SIGINT, process.stderr
         assert client.get_lease(queued)["reason"] == "released"
+
+
+@pytest.mark.parametrize("holder", [*HOLDERS, "thread"])
+def test_sigterm_releases_the_lease_and_keeps_the_exit_status(client, script, holder):
+    process = script(HOLDERS.get(holder, IN_A_THREAD + "        time.sleep(600)"))
+    printed(process, "held")
+    [held] = client.get_resource(SCOPE)["holders"]
+    assert (process.stop(), process.stderr) == (-signal.SIGTERM, "")
+    assert client.get_lease(held["lease"])["reason"] == "released"
+    assert list(client.leases(state="held")) == []
+
+
+def test_sigterm_leaves_the_queue_and_keeps_a_lock_delay(client, run, script):
+    with run.lease(SCOPE):
+        process = script("""
+            with client.run() as run, run.lease("item/delayed", ttl=600, lock_delay=5):
+                run.lease("group/on-call", wait=600).acquire()
+        """)
+        queued = waiter(client)
+        assert process.stop() == -signal.SIGTERM
+        assert client.get_lease(queued).get("reason") == "released"
+    assert client.get_resource("item/delayed")["holders"]
+
+
+@pytest.mark.parametrize("before_the_client", [True, False])
+def test_own_sigterm_handler_stays_in_charge(client, script, before_the_client):
+    process = script(f"""
+        import signal
+        def handle(number, frame):
+            if callable(previous):
+                previous(number, frame)
+            print(client.get_lease(lease.id)["state"])
+            raise SystemExit(7)
+        if {before_the_client}:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        previous = signal.signal(signal.SIGTERM, handle)
+        with ringfence.Client().run() as run, run.lease("group/on-call", ttl=600) as lease:
+            print("ready")
+            time.sleep(600)
+    """)
+    printed(process, "ready")
+    assert (process.stop(), process.stdout) == (7, "ready\nheld\n")
+    assert client.get_resource(SCOPE)["holders"] == []
+
+
+def test_sigterm_leaves_a_started_operation_unknown(client, script):
+    process = script("""
+        @client.once("group/on-call", "add", slot="a", store="intents", ttl=600)
+        def add():
+            print("started")
+            time.sleep(600)
+        add()
+    """)
+    printed(process, "started")
+    assert process.stop() == -signal.SIGTERM
+    assert [each["state"] for each in client.operations()] == ["unknown"]
+
+
+@pytest.mark.long
+def test_sigterm_ends_the_process_if_the_cluster_hangs(script, relay, cleanup):
+    process, resumed = script(HOLDERS["sync"], RINGFENCE_URL=relay.url), threading.Event()
+    printed(process, "held")
+    cleanup.callback(resumed.set)
+    relay.before = lambda _: Reply(after=resumed)
+    os.kill(process.pid, signal.SIGTERM)
+    assert process.wait(10) == -signal.SIGTERM
+
+
+@pytest.mark.long
+def test_sigterm_handler_can_be_removed(client, script):
+    process = script("""
+        import signal
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        with ringfence.Client().run() as run, run.lease("group/on-call", ttl=600):
+            signal.raise_signal(signal.SIGTERM)
+    """)
+    assert process.wait() == -signal.SIGTERM and client.get_resource(SCOPE)["holders"]
+
+
+@pytest.mark.long
+def test_sigterm_ends_the_first_process_of_a_container(cluster, tenant, client, spawn):
+    unshare = ["unshare", "--pid", "--fork", "--kill-child"]
+    if not shutil.which("unshare") or subprocess.run([*unshare, "true"]).returncode:
+        pytest.skip("needs unshare and the permission to create a PID namespace")
+    source = """if True:
+        import ringfence, signal
+        with ringfence.Client().run() as run, run.lease("group/on-call", ttl=600):
+            signal.raise_signal(signal.SIGTERM)
+    """
+    process = spawn(*unshare, sys.executable, "-c", source, env=cluster.cli_env(tenant.orchestrator.token))
+    assert process.wait() == 128 + signal.SIGTERM and client.get_resource(SCOPE)["holders"] == []
+
+
+def test_exit_releases_an_unfinished_block_but_not_a_lease_that_was_handed_on(client, script):
+    process = script(f"""{IN_A_THREAD}
+        client.run().start().lease("item/handed-on", ttl=600).acquire()
+        held.wait()
+    """)
+    assert (process.wait(), process.stderr) == (0, "")
+    assert client.get_resource(SCOPE)["holders"] == []
+    assert client.get_resource("item/handed-on")["holders"]
+
+
+def test_client_works_after_the_main_thread_has_ended(script):
+    process = script("""
+        import atexit, threading
+        def work(name):
+            threading.main_thread().join()
+            print(client.run_jobs([ringfence.Job(name, "group/on-call", lambda lease: "done")]))
+        threading.Thread(target=work, args=["thread"]).start()
+        atexit.register(lambda: print(len(list(client.runs()))))
+    """)
+    assert (process.wait(), process.stdout) == (0, "{'thread': 'done'}\n1\n"), process.stderr
+
+
+def test_forked_child_is_terminated_at_once_and_releases_nothing(script):
+    process = script("""
+        import multiprocessing
+        with client.run() as run, run.lease("group/on-call"):
+            for _ in range(10):
+                child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[600])
+                child.start()
+                child.terminate()
+                child.join()
+            print(child.exitcode, len(list(client.leases(state="held"))))
+    """)
+    assert (process.wait(), process.stdout) == (0, "-15 1\n"), process.stderr
 
 
 def test_paused_holder_knows_on_resuming_and_is_fenced(cluster, tenant, run, script, make_service, cleanup):

@@ -1,5 +1,6 @@
 """The public client classes."""
 
+import functools
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Generic, Literal, TypeVar
 
@@ -9,13 +10,14 @@ from ._api import Api, AsyncApi, BlockingApi
 from ._config import File, locate, tls_context, variable
 from ._dual import Blocking, dual
 from ._execution import Owner
+from ._exit import handle_sigterm
 from ._handles import AsyncLease, AsyncRun, BaseRun, Lease, Run
 from ._jobs import Job, Scheduler
 from ._once import RunsOnce
 from ._run import RunState
 from ._session import Nodes, Session
 from ._time import Duration, millis, seconds
-from ._types import present, strings
+from ._types import grant_field, present, strings
 
 R = TypeVar("R", bound=BaseRun[Any])
 
@@ -36,7 +38,6 @@ class BaseClient(Api, RunsOnce, Generic[R]):
         timeout: Duration = 15,
         compact_grants: bool | None = None,
     ) -> None:
-        """Configure a client without connecting. The defaults come from the CLI's `RINGFENCE_*` variables."""
         urls, token, profile_ca = locate(url, token, directory, role)
         if compact_grants is None:
             compact_grants = (variable("COMPACT_GRANTS") or "").lower() in (
@@ -47,9 +48,12 @@ class BaseClient(Api, RunsOnce, Generic[R]):
                 "yes",
                 "on",
             )
-        tls = tls_context(urls, ca_file or variable("CA_FILE") or profile_ca, cert_file, key_file)
+        ca_file = ca_file or variable("CA_FILE") or profile_ca
+        tls = functools.cache(lambda is_green: tls_context(urls, ca_file, cert_file, key_file))
         self._nodes = Nodes(urls, tls, seconds("timeout", timeout), compact_grants)
         self._root = Session(self._nodes, token, isinstance(self, Blocking))
+        # Only the main thread can do this, and it may never acquire a lease itself.
+        handle_sigterm()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {','.join(self.urls)}>"
@@ -63,10 +67,12 @@ class BaseClient(Api, RunsOnce, Generic[R]):
 
     @property
     def urls(self) -> list[str]:
+        """The URLs of the nodes."""
         return list(self._nodes.urls)
 
     @property
     def has_token(self) -> bool:
+        """Whether the client has a credential."""
         return self._root.token is not None
 
     def run(
@@ -78,9 +84,17 @@ class BaseClient(Api, RunsOnce, Generic[R]):
         authority: Literal["write", "propose"] | None = None,
         lifetime: Duration | None = None,
     ) -> R:
-        """Describe a run, which lasts at most `lifetime` (default: 1 hour). `with` or `start()` creates it.
+        """Describe a run. A `with` block or `start()` creates it.
 
-        If the client's token is a run credential, this joins that run and never ends it.
+        If the client's token is a run credential, this joins that run and never ends it. The run then keeps
+        its name, labels and lifetime, and `allow` and `authority` are rejected.
+
+        Args:
+            name: A name for the people who see the run.
+            allow: The scopes within which the run may work. Default: any.
+            labels: Names and values to record with the run.
+            authority: With `propose`, the run's grants allow only previews. Default: `write`.
+            lifetime: Time after which the run and its leases end. Default: 1 hour.
         """
         request = present(name=name, allow=strings(allow), labels=dict(labels or {}), authority=authority)
         return self._run_class(RunState(self._root, request | millis(lifetime=lifetime)))
@@ -95,13 +109,31 @@ class BaseClient(Api, RunsOnce, Generic[R]):
         wait: Duration = 60,
         max_hold: Duration | None = None,
         stall: Duration | None = None,
+        grant: bool = True,
     ) -> dict[str, Any]:
         """Run each job under its lease: conflicting jobs in order, and the others in parallel.
 
-        Returns the results by name, or raises `JobsFailed` once all jobs have finished.
+        A job runs in a thread, or with `AsyncClient`, in a task. A failure does not stop other jobs. Ctrl-C
+        starts no more jobs, sets `lost` on the running ones and waits for them to return.
+
+        Args:
+            jobs: The jobs, in the order that decides conflicts.
+            max_parallel: Maximum number of jobs that run at the same time.
+            ttl: As for `Run.lease`.
+            wait: Time for which each job waits for leases that other runs hold.
+            max_hold: As for `Run.lease`.
+            stall: As for `Run.lease`.
+            grant: As for `Run.lease`.
+
+        Returns:
+            The return values by job name.
+
+        Raises:
+            JobsFailed: All jobs have finished, and at least one raised an exception or lost its lease.
         """
+        handle_sigterm()
         handle = Lease if self._root.blocking else AsyncLease
-        fields = millis(ttl=ttl, max_hold=max_hold, stall=stall)
+        fields = millis(ttl=ttl, max_hold=max_hold, stall=stall) | grant_field(grant)
         return await Scheduler(self._root, handle, max_parallel, fields, seconds("wait", wait)).run(
             list(jobs)
         )
@@ -117,7 +149,28 @@ class BaseClient(Api, RunsOnce, Generic[R]):
 
 
 class Client(BaseClient[Run], BlockingApi):
-    """A thread-safe client that fails over between the nodes of a cluster."""
+    """A thread-safe client that fails over between the nodes of a cluster.
+
+    Creating it opens no connection. It ignores proxy variables, and logs to the logger `ringfence`.
+    Durations are seconds or `timedelta`. If SIGTERM has its default action, the client installs a handler
+    that releases leases first.
+
+    Args:
+        url: The node URLs, as a list or separated by commas. Default: `RINGFENCE_URL`.
+        token: A role's token or a run credential. Default: `RINGFENCE_TOKEN`.
+        directory: A profile or a local cluster, which supplies the URLs and the token if they are not set.
+            Passing it disables `RINGFENCE_URL` and `RINGFENCE_TOKEN`. Default: `RINGFENCE_DIR`.
+        role: The role whose token is read from `directory`.
+        ca_file: CA certificates, PEM. Default: `RINGFENCE_CA_FILE`, the profile's `ca.pem`, or the
+            system's CAs.
+        cert_file: The certificate for mutual TLS. Default: `RINGFENCE_CLIENT_CERT_FILE`.
+        key_file: Its private key. Default: `RINGFENCE_CLIENT_KEY_FILE`.
+        timeout: Time for one call, including retries on other nodes under the same idempotency key.
+        compact_grants: Whether to request compact grants. Default: `RINGFENCE_COMPACT_GRANTS`.
+
+    Raises:
+        ConfigurationError: A setting is missing or invalid.
+    """
 
     _run_class = Run
 
@@ -129,7 +182,10 @@ class Client(BaseClient[Run], BlockingApi):
 
 
 class AsyncClient(BaseClient[AsyncRun], AsyncApi):
-    """A `Client` for asyncio."""
+    """A `Client` for asyncio, with the same arguments.
+
+    Several event loops can share it. Leases are renewed in threads, so a blocked loop loses none.
+    """
 
     _run_class = AsyncRun
 

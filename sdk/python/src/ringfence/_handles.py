@@ -14,7 +14,7 @@ from ._once import RunsOnce
 from ._run import RunState
 from ._session import Session
 from ._time import Duration, millis, seconds
-from ._types import WriteSet, entries, present
+from ._types import WriteSet, entries, grant_field, present
 from ._view import LeaseView
 
 
@@ -36,15 +36,20 @@ class Lease(BaseLease):
         return self._state.hold.lost
 
     def acquire(self) -> Self:
-        """Wait for the lease. Raises `Conflict` if it is still taken after `wait`."""
-        block(self._state.acquire(self._wait_s))
-        return self
+        """Wait for the lease. Raises `Conflict` if it is still taken after `wait`.
+
+        Unlike a `with` block, this lets the lease outlive a normal exit of the process until its TTL ends.
+        """
+        self._state.release_at_exit = False
+        return self.__enter__()
 
     def release(self) -> None:
         """Release the lease. If no node responds, it expires instead."""
         block(self._state.release())
 
-    __enter__ = acquire
+    def __enter__(self) -> Self:
+        block(self._state.acquire(self._wait_s))
+        return self
 
     def __exit__(self, kind: object, *_: object) -> None:
         block(self._state.release(check=kind is None))
@@ -59,15 +64,17 @@ class AsyncLease(BaseLease):
         return AsyncLostEvent(self._state.hold)
 
     async def acquire(self) -> Self:
-        """Wait for the lease. Cancelling leaves the queue."""
-        await self._state.acquire(self._wait_s)
-        return self
+        """Wait for the lease, like `Lease.acquire`. Cancelling leaves the queue."""
+        self._state.release_at_exit = False
+        return await self.__aenter__()
 
     async def release(self) -> None:
         """Release the lease, even if this call is cancelled."""
         await self._state.release()
 
-    __aenter__ = acquire
+    async def __aenter__(self) -> Self:
+        await self._state.acquire(self._wait_s)
+        return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
         await self._state.release(check=kind is None)
@@ -94,6 +101,7 @@ class BaseRun(Api, RunsOnce, Generic[L]):
 
     @property
     def id(self) -> str:
+        """The run's ID, which is empty until the run has started."""
         return self._state.id
 
     @property
@@ -110,10 +118,26 @@ class BaseRun(Api, RunsOnce, Generic[L]):
         max_hold: Duration | None = None,
         stall: Duration | None = None,
         lock_delay: Duration | None = None,
+        grant: bool = True,
     ) -> L:
-        """Describe one lease on all `scopes`. A `with` block or `acquire()` acquires it."""
+        """Describe one lease on all `scopes`. A `with` block or `acquire()` acquires it.
+
+        A background thread renews the leases of a run in one request, every third of the TTL. The local
+        deadline counts from when that request was sent, less a margin of 5%.
+
+        Args:
+            scopes: The write set. A string is an exclusive scope; pass a `Scope` for anything else.
+            ttl: Time for which the lease lasts without a renewal.
+            wait: Time to wait for conflicting leases to end, or for an approver to admit the run.
+            purpose: A description for the people who see the lease.
+            max_hold: Total lifetime, including renewals. Default: unlimited.
+            stall: Time within which the holder must call `progress()` again. Default: no limit.
+            lock_delay: Time for which other runs must wait after an unclean end. Default: none.
+            grant: Whether the cluster signs grants. If no target checks them, `False` saves that work.
+        """
         request = present(write_set=[entry for each in scopes for entry in entries(each)], purpose=purpose)
         request.update(millis(ttl=seconds("ttl", ttl), max_hold=max_hold, stall=stall, lock_delay=lock_delay))
+        request.update(grant_field(grant))
         return self._lease_class(
             LeaseState(self._state, request, self._session.blocking), seconds("wait", wait)
         )

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 
+from ._io import running_loop
 from ._time import now
 from ._types import Json
 
@@ -22,8 +23,9 @@ def usable_until(lease: Json, sent: float) -> float:
 
 
 class Hold:
-    def __init__(self, reports_progress: bool) -> None:
+    def __init__(self, reports_progress: bool, has_grant: bool) -> None:
         self.id = self.grant = ""
+        self.has_grant = has_grant
         self.progress = 0 if reports_progress else None
         self.deadline = self.renew_at = self.interval_s = math.inf
         self.listeners: set[Callable[[], None]] = set()
@@ -43,7 +45,8 @@ class Hold:
         with self._lock:
             if self.reason or sent < self._sent:
                 return
-            self._sent, self.grant, self.deadline = sent, lease["grant"], usable_until(lease, sent)
+            self._sent, self.deadline = sent, usable_until(lease, sent)
+            self.grant = lease["grant"] if self.has_grant else ""
             self.interval_s = max(lease["expires_in_ms"] / 3000, MIN_INTERVAL_S)
             self.renew_at = sent + self.interval_s
 
@@ -56,10 +59,15 @@ class Hold:
         for listener in self.listeners.copy():
             listener()
 
+    def abandon(self) -> bool:
+        """End the lease without taking a lock, as a signal handler must. Return whether it had time left."""
+        self._reason = self._reason or "exiting"
+        return now() < self.deadline
+
     def after_fork(self) -> None:
         # Threads of the parent may have held the locks.
         self._lock, self._reason = threading.RLock(), "forked"
-        threading.Event.__init__(self.lost)
+        super(LostEvent, self.lost).__init__()
         self.lost.set()
 
 
@@ -84,12 +92,14 @@ class AsyncLostEvent:
         self._hold = hold
 
     def is_set(self) -> bool:
+        """Return whether the lease is lost or released."""
         return self._hold.reason is not None
 
     __bool__ = is_set
 
     async def wait(self) -> bool:
-        loop, event = asyncio.get_running_loop(), asyncio.Event()
+        """Wait until the lease is lost or released."""
+        loop, event = running_loop(), asyncio.Event()
 
         def wake() -> None:
             with suppress(RuntimeError):  # The loop has closed.

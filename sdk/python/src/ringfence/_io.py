@@ -14,8 +14,9 @@ from typing import Any, TypeVar
 import httpx
 
 from ._dual import block
+from ._green import require_consistent_patches
 from ._signals import shielded
-from .errors import InvalidRequest
+from .errors import ConfigurationError, InvalidRequest
 
 T = TypeVar("T")
 
@@ -26,6 +27,16 @@ LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=32, keepal
 def background(name: str, work: Coroutine[Any, Any, Any], daemon: bool = True) -> None:
     """Run a coroutine that uses `BlockingIo` in a new thread."""
     threading.Thread(target=block, args=(work,), name=f"ringfence-{name}", daemon=daemon).start()
+
+
+def running_loop() -> asyncio.AbstractEventLoop:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        message = (
+            "AsyncClient and `async` run-once functions need asyncio; under trio, use Client in a thread"
+        )
+        raise ConfigurationError(message) from None
 
 
 def _is_event_stream(response: httpx.Response) -> bool:
@@ -48,6 +59,7 @@ class BlockingIo:
                     response.read()
             return response
 
+        require_consistent_patches()
         return shielded(exchange)
 
     async def chunks(self, response: httpx.Response) -> AsyncIterator[bytes]:
@@ -75,9 +87,17 @@ class BlockingIo:
         return result
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> Any:
-        executor = futures.ThreadPoolExecutor(1, "ringfence-job")
-        task = executor.submit(contextvars.copy_context().run, lambda: block(work))
-        executor.shutdown(wait=False)
+        # An executor rejects work once the main thread has ended, although other threads may go on.
+        task: futures.Future[None] = futures.Future()
+
+        def complete() -> None:
+            try:
+                task.set_result(block(work))
+            except BaseException as error:
+                task.set_exception(error)
+
+        context = contextvars.copy_context()
+        threading.Thread(target=context.run, args=(complete,), name="ringfence-job").start()
         return task
 
     async def finished(self, tasks: Collection[Any]) -> set[Any]:
@@ -95,7 +115,7 @@ class AsyncIo:
         self._transports: dict[asyncio.AbstractEventLoop, httpx.AsyncHTTPTransport] = {}
 
     async def send(self, request: httpx.Request, stream: bool = False) -> httpx.Response:
-        loop = asyncio.get_running_loop()
+        loop = running_loop()
         if loop not in self._transports:
             for other in list(self._transports):
                 if other.is_closed():
@@ -114,7 +134,7 @@ class AsyncIo:
         await response.aclose()
 
     async def close(self) -> None:
-        if transport := self._transports.pop(asyncio.get_running_loop(), None):
+        if transport := self._transports.pop(running_loop(), None):
             await transport.aclose()
 
     async def sleep(self, delay_s: float) -> None:
@@ -122,7 +142,7 @@ class AsyncIo:
 
     async def disk(self, function: Callable[..., T], *args: Any) -> T:
         # Shielded, so that a cancellation cannot drop a result that is queued for writing.
-        return await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, function, *args))
+        return await asyncio.shield(running_loop().run_in_executor(None, function, *args))
 
     async def call(self, function: Callable[..., Any], *args: Any) -> Any:
         result = function(*args)

@@ -20,7 +20,13 @@ MAX_PLAN_ENTRIES = 20_000
 
 @dataclass(frozen=True)
 class Job:
-    """A function, which receives a lease on `write_set`."""
+    """A unit of work for `run_jobs`.
+
+    Attributes:
+        name: A name that is unique among the jobs. It also names the job's run and its result.
+        write_set: The scopes to lease. A string is an exclusive scope.
+        function: The function, which receives the lease. With `AsyncClient`, it runs in the event loop.
+    """
 
     name: str
     write_set: WriteSet

@@ -107,7 +107,9 @@ class Keeper:
 
     async def _renew(self, batch: list[Hold], node: int, retry_at: float) -> None:
         leases = [present(lease=hold.id, progress=hold.progress) for hold in batch]
-        call = Call("POST", "/v1/leases/renew", {"leases": leases, "grants": True})
+        call = Call(
+            "POST", "/v1/leases/renew", {"leases": leases, "grants": any(hold.has_grant for hold in batch)}
+        )
         self._unanswered.add((node, retry_at))
         try:
             reply = await self._session.attempt(call, node, 3 * ATTEMPT_TIMEOUT_S)
@@ -117,7 +119,7 @@ class Keeper:
         finally:
             self._unanswered.discard((node, retry_at))
         for hold, result in zip(batch, reply.body["results"], strict=True):
-            if result.get("grant"):
+            if result.get("expires_in_ms") is not None:
                 hold.extend(result, reply.sent)
             elif result.get("error") in ("lease_ended", "run_ended", "not_found", "forbidden"):
                 hold.end(result.get("reason") or result["error"])

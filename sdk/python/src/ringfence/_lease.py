@@ -3,6 +3,7 @@
 import os
 from dataclasses import replace
 
+from . import _exit
 from ._hold import Hold, usable_until
 from ._keeper import loss_reason
 from ._run import RunState
@@ -21,7 +22,8 @@ class LeaseState:
     def __init__(self, run: RunState, request: Json, blocking: bool) -> None:
         self.run = run
         self.blocking = blocking
-        self.hold = Hold(reports_progress="stall_ms" in request)
+        self.hold = Hold(reports_progress="stall_ms" in request, has_grant=request.get("grant", True))
+        self.release_at_exit = True
         self._request = request
         self._granted: Json | None = None
         self._owner_pid: int | None = None
@@ -46,12 +48,20 @@ class LeaseState:
         )
 
     def grant(self) -> str:
+        """Raise unless the lease is held. Return its grant, which is empty if none was requested."""
         if self.granted and (reason := self.hold.reason):
             raise self.lost(reason)
         return self.hold.grant
 
+    def required_grant(self) -> str:
+        if grant := self.grant():
+            return grant
+        raise InvalidRequest(
+            f"{self.hold.id} has no grant; acquire it without grant=False to write to a guard"
+        )
+
     def headers(self, key: str | None) -> dict[str, str]:
-        return {"Ringfence-Grant": self.grant(), **({} if key is None else key_header(key))}
+        return {"Ringfence-Grant": self.required_grant(), **({} if key is None else key_header(key))}
 
     async def acquire(self, wait_s: float, wait_for_own_run: bool = False) -> None:
         if self._granted:
@@ -79,9 +89,16 @@ class LeaseState:
         if wait_ms := round(min(wait_s, MAX_WAIT_S) * 1000):
             body, headers = {**body, "wait_ms": wait_ms}, {"Prefer": "respond-async"}
         deadline = now() + wait_s
+        # This call leaves the queue or releases the lease, whichever applies when it arrives.
+        cancel = Call("POST", "/v1/leases/cancel", {"key": key})
+        release = _exit.Release(session, cancel, self.release_at_exit)
         try:
+            _exit.track(self.hold, release)
             reply = await session.send(Call("POST", "/v1/leases", body, key, headers))
             lease, sent = await self._wait_for_grant(reply, deadline)
+            if self._request.get("lock_delay_ms"):
+                # A release would skip the delay, although the process ended in the middle of its work.
+                release.call = None
             self.hold.id, self._granted = lease["id"], lease
             self.hold.extend(lease, sent)
             self.run.keeper.add(self.hold)
@@ -91,7 +108,8 @@ class LeaseState:
                 self.hold.end("released")
             rejected = isinstance(error, Error) and not error.in_doubt and not reply
             if not rejected and not isinstance(error, GeneratorExit):
-                await session.clean_up(Call("POST", "/v1/leases/cancel", {"key": key}))
+                await session.clean_up(cancel)
+            _exit.untrack(self.hold)
             raise
 
     def _check_wanted(self) -> None:
@@ -111,7 +129,8 @@ class LeaseState:
             raise self.lost(lease["reason"])
         # After a wait or a slow response, a renewal establishes how much time is really left.
         if lease is not reply.body or now() >= (sent + usable_until(lease, sent)) / 2:
-            renewed, sent = await self._session.send(Call("POST", f"{path}/renew", {}))
+            options = {} if self.hold.has_grant else {"grant": False}
+            renewed, sent = await self._session.send(Call("POST", f"{path}/renew", options))
             lease = {**renewed, "previous": lease["previous"] or renewed["previous"]}
             if usable_until(lease, sent) <= now():
                 raise self.lost("expired")
@@ -124,12 +143,13 @@ class LeaseState:
         reason, self._owner_pid = self.hold.reason, None
         self.hold.end("released")
         # A release is a clean end. After a missed deadline, successors must see an expiry instead.
-        if reason != "expired":
+        if reason not in ("expired", "exiting"):
             ended = await self._session.clean_up(Call("DELETE", f"/v1/leases/{self.hold.id}"))
             if isinstance(ended, Error):
                 reason = reason or loss_reason(ended)
             elif ended["reason"] not in ("released", "expired", "max_hold", "stalled"):
                 # The local deadline has shown that any timeout came after the work.
                 reason = reason or ended["reason"]
+        _exit.untrack(self.hold)
         if check and reason:
             raise self.lost(reason)

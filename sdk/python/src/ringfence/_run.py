@@ -5,6 +5,7 @@ import json
 import os
 from dataclasses import replace
 
+from ._exit import handle_sigterm
 from ._keeper import Keeper
 from ._session import Call, Session, new_key
 from ._types import Json
@@ -26,6 +27,8 @@ class RunState:
     def __init__(self, creator: Session, request: Json) -> None:
         self.creator = creator
         self.id = ""
+        self.gateway: str | None = None
+        """The origin that was recognized as this run's gateway."""
         self._request = request
         self._key = new_key()
         self._session: Session | None = None
@@ -40,6 +43,7 @@ class RunState:
     async def start(self) -> None:
         if self._session:
             raise InvalidRequest(f"{self.id} has already started; call client.run() for another run")
+        handle_sigterm()
         session = self.creator
         if joined := run_of(session.token):
             if self._request.keys() & {"allow", "authority"}:

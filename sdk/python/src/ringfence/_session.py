@@ -9,12 +9,13 @@ import ssl
 import uuid
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 from urllib.parse import quote, urlencode
 
 import httpx
 
 from . import _fork
+from ._green import has_green_threads
 from ._io import AsyncIo, BlockingIo, Io, background
 from ._time import now
 from ._types import present
@@ -28,6 +29,8 @@ ATTEMPT_TIMEOUT_S = 5.0
 MAX_BACKOFF_S = 0.25
 UNTRUSTED = "untrusted_certificate"
 NETWORK_ERRORS = (httpx.RequestError, OSError)
+HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+HEADER_VALUE = re.compile(r"([!-~]([\t -~]*[!-~])?)?")
 
 
 def new_key() -> str:
@@ -86,9 +89,14 @@ def backoff_s(failures: int, error: Error) -> float:
 
 
 class Nodes:
-    """The addresses and connection pools that a client shares with its runs."""
+    """The addresses and connection pools that a client shares with its runs.
 
-    def __init__(self, urls: list[str], tls: ssl.SSLContext, timeout_s: float, compact_grants: bool) -> None:
+    `tls` returns the context for green or for native threads.
+    """
+
+    def __init__(
+        self, urls: list[str], tls: Callable[[bool], ssl.SSLContext], timeout_s: float, compact_grants: bool
+    ) -> None:
         self.urls = urls
         self.timeout_s = timeout_s
         self.compact_grants = compact_grants
@@ -99,8 +107,29 @@ class Nodes:
         _fork.register(self)
 
     def after_fork(self) -> None:
-        self.blocking_io, self.async_io = BlockingIo(self._tls), AsyncIo(self._tls)
+        is_green = has_green_threads()
+        self._blocking_io = {is_green: BlockingIo(self._tls(is_green))}
+        self.async_io = AsyncIo(self._tls(is_green))
         self.on_close: set[Callable[[], None]] = set()
+
+    @property
+    def blocking_io(self) -> BlockingIo:
+        # Sockets and TLS contexts from before a monkey patch would block all green threads.
+        if (is_green := has_green_threads()) not in self._blocking_io:
+            self._blocking_io.setdefault(is_green, BlockingIo(self._tls(is_green)))
+        return self._blocking_io[is_green]
+
+    def detached(self) -> "Nodes":
+        """Return a copy with its own connections, which works even if this one is closed or in use."""
+        nodes = Nodes(self.urls, self._tls, self.timeout_s, self.compact_grants)
+        nodes.preferred = self.preferred
+        return nodes
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "a client, run or lease cannot be pickled or copied; in another process, create a Client, "
+            "with `run.token` as its token to join the run"
+        )
 
     def avoid(self, node: int) -> None:
         if self.preferred == node:
@@ -121,6 +150,9 @@ class Call:
 
     def __post_init__(self) -> None:
         self.content = None if self.body is None else encode(self.body)
+        for name, value in self.headers.items():
+            if not (HEADER_NAME.fullmatch(name) and isinstance(value, str) and HEADER_VALUE.fullmatch(value)):
+                raise InvalidRequest(f"invalid header {name!r}; use printable ASCII without outer spaces")
 
 
 class Reply(NamedTuple):
@@ -144,15 +176,15 @@ class Session:
     def build(self, call: Call, node: int, timeout_s: float) -> httpx.Request:
         if self.nodes.closed:
             raise Error("the client is closed; create a new one", code="client_closed")
-        headers = dict(call.headers)
+        headers = httpx.Headers(call.headers)
         if self.token:
-            headers["Authorization"] = f"Bearer {self.token}"
+            _set_own(headers, "token", {"Authorization": f"Bearer {self.token}"})
         elif call.path.startswith("/v1/"):
             raise ConfigurationError("no credential; pass token, or set RINGFENCE_TOKEN or RINGFENCE_DIR")
         if call.key is not None:
-            headers.update(key_header(call.key))
+            _set_own(headers, "key", key_header(call.key))
         if call.content:
-            headers["Content-Type"] = "application/json"
+            headers.setdefault("Content-Type", "application/json")
         if self.nodes.compact_grants:
             headers["Prefer"] = ", ".join(filter(None, [headers.get("Prefer"), "compact-grant"]))
         limits = {"connect": timeout_s, "write": timeout_s, "read": timeout_s + call.poll_s}
@@ -238,9 +270,14 @@ class Session:
             raise
 
 
+def _set_own(headers: httpx.Headers, argument: str, own: dict[str, str]) -> None:
+    for name, value in own.items():
+        if headers.setdefault(name, value) != value:
+            raise InvalidRequest(f"the client sets the header {name} itself; pass `{argument}` instead")
+
+
 async def _send_detached(session: Session, call: Call) -> None:
-    shared = session.nodes
-    nodes = Nodes(shared.urls, shared._tls, shared.timeout_s, shared.compact_grants)
+    nodes = session.nodes.detached()
     await replace(session, nodes=nodes, blocking=True).clean_up(call)
     await nodes.blocking_io.close()
 

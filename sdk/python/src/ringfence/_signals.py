@@ -11,6 +11,8 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Any, TypeVar, cast
 
+from ._green import has_green_threads
+
 T = TypeVar("T")
 
 _idle: list[SimpleQueue[Any]] = []
@@ -20,7 +22,8 @@ if hasattr(os, "register_at_fork"):
 
 def shielded(function: Callable[[], T]) -> T:
     """Call a function. If a signal interrupts the caller, the function finishes in the background."""
-    if threading.current_thread() is not threading.main_thread():
+    # A native `SimpleQueue` would block all green threads, including the worker.
+    if has_green_threads() or threading.current_thread() is not threading.main_thread():
         return function()
     if _idle:
         inbox = _idle.pop()

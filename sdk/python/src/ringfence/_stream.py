@@ -38,7 +38,12 @@ SILENCE_S = 40
 
 @dataclass(frozen=True)
 class Batch:
-    """All events after the previous batch, up to and including `revision`."""
+    """All events after the previous batch, up to and including `revision`.
+
+    Attributes:
+        events: The events, in order. There may be none.
+        revision: The position to pass as `after` in order to resume after this batch.
+    """
 
     events: list[Json]
     revision: str | None
@@ -65,7 +70,10 @@ class Subscription:
         self._session.nodes.on_close.discard(self.close)
         if (response := self._response) and not response.is_closed:
             with suppress(OSError, AttributeError):
-                response.extensions["network_stream"].get_extra_info("socket").shutdown(socket.SHUT_RDWR)
+                shared = response.extensions["network_stream"].get_extra_info("socket")
+                # uvloop's socket has no `shutdown`, and a TLS socket's takes its state from the reader.
+                with socket.fromfd(shared.fileno(), shared.family, socket.SOCK_STREAM) as duplicate:
+                    duplicate.shutdown(socket.SHUT_RDWR)
 
     async def disconnect(self) -> None:
         response, self._response = self._response, None
@@ -193,7 +201,10 @@ class _Stream(Generic[T]):
 
 
 class Stream(_Stream[T]):
-    """An iterator of events. It includes all that happen after its `with` block is entered."""
+    """An iterator of events. It includes all that happen after its `with` block is entered.
+
+    If its node fails, it resumes on another one without skipping or repeating an event.
+    """
 
     def __enter__(self) -> Self:
         block(self._open())

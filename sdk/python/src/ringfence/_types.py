@@ -10,7 +10,14 @@ Ending = Literal["succeeded", "failed"]
 
 @dataclass(frozen=True)
 class Scope:
-    """An entry of a write set. Without `actions`, it allows any action."""
+    """An entry of a write set.
+
+    Attributes:
+        scope: A resource ID, or a subtree such as `config/eu/**`.
+        mode: `exclusive` overlaps with nothing. `shared` allows no writes and overlaps with `shared`.
+            `optimistic` is for writers that rely on version checks, and overlaps with `optimistic`.
+        actions: The actions that the lease allows. Default: any.
+    """
 
     scope: str
     mode: Literal["exclusive", "shared", "optimistic"] = "exclusive"
@@ -21,6 +28,27 @@ WriteSet = str | Scope | Sequence[str | Scope]
 
 
 class Operation(TypedDict, total=False):
+    """One intended write, as the cluster records it.
+
+    Attributes:
+        id: The operation's ID.
+        key: The idempotency key of its claim.
+        state: How far it has got. `unknown` means that it may have taken effect.
+        outcome: In the response to a claim, whether it is new, or was found by its key or business key.
+        resource: The resource that it writes.
+        action: The action on that resource.
+        command: The description of the write that policies and approvers see.
+        fingerprint: The digest that identifies the write.
+        expected_version: The version that the write is based on.
+        business_key: The key that deduplicates it across principals.
+        approval: The ID of its approval, if it needs one.
+        steps: The steps, if it has several.
+        step_keys: The idempotency keys of those steps.
+        executor: The run and lease that started it.
+        result: The reported `status`, `body` and `reference`.
+        detail: The reason for its state, such as a cancellation.
+    """
+
     id: str
     key: str
     state: Literal["awaiting_approval", "queued", "running", "unknown", "succeeded", "failed", "canceled"]
@@ -40,6 +68,23 @@ class Operation(TypedDict, total=False):
 
 
 class Approval(TypedDict, total=False):
+    """A request for an approver's decision.
+
+    Attributes:
+        id: The approval's ID.
+        state: The decision, or the reason that it no longer applies.
+        operation_id: The operation that needs it.
+        requested_by: The principal that requested it.
+        resource: The operation's resource.
+        action: The operation's action.
+        command: The operation's command.
+        effect: A description of the write for the approver.
+        fingerprint: The digest to pass to `approve`.
+        reason: The approver's reason for a denial.
+        statement: The signed statement for the target, if the caller may use it.
+        step_statements: The statements of the operation's steps.
+    """
+
     id: str
     state: Literal["pending", "approved", "consumed", "denied", "expired", "superseded"]
     operation_id: str
@@ -55,6 +100,15 @@ class Approval(TypedDict, total=False):
 
 
 class Plan(TypedDict):
+    """The conflicts among named write sets.
+
+    Attributes:
+        waves: Groups of job names, in order. The jobs of one group can run at the same time.
+        conflicts: The pairs that overlap.
+        conflicts_truncated: Whether there are more conflicts than are listed.
+        blocked: The jobs that conflict with live leases.
+    """
+
     waves: list[list[str]]
     conflicts: list[Json]
     conflicts_truncated: bool
@@ -63,6 +117,11 @@ class Plan(TypedDict):
 
 def present(**fields: Any) -> Json:
     return {name: value for name, value in fields.items() if value is not None}
+
+
+def grant_field(grant: bool) -> Json:
+    """Omit the default, because a 0.1.0 node rejects the field."""
+    return {} if grant else {"grant": False}
 
 
 def strings(values: Iterable[str] | None) -> list[str] | None:

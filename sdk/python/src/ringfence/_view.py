@@ -19,6 +19,7 @@ class LeaseView:
 
     @property
     def id(self) -> str:
+        """The lease's ID."""
         return str(self._state.granted["id"])
 
     @property
@@ -33,8 +34,8 @@ class LeaseView:
 
     @property
     def grant(self) -> str:
-        """The latest grant. Raises `LeaseLost`."""
-        return self._state.grant()
+        """The latest grant. Raises `LeaseLost` after a loss, and `InvalidRequest` with `grant=False`."""
+        return self._state.required_grant()
 
     @property
     def reason(self) -> str | None:
@@ -52,7 +53,17 @@ class LeaseView:
         self._state.grant()
 
     def headers(self, key: str | None = None) -> dict[str, str]:
-        """Return the headers for one write to a guarded target. Raises `LeaseLost`."""
+        """Return the headers for one write to a guarded target.
+
+        Call it for each write, because every renewal replaces the grant.
+
+        Args:
+            key: The write's idempotency key. Default: no `Idempotency-Key` header.
+
+        Raises:
+            LeaseLost: The lease is lost or released.
+            InvalidRequest: The lease has not been acquired, or was acquired with `grant=False`.
+        """
         return self._state.headers(key)
 
     def progress(self) -> None:

@@ -23,7 +23,12 @@ _CONNECTION_VARIABLES = ("URL", "TOKEN", "CA_FILE", "CLIENT_CERT_FILE", "CLIENT_
 
 
 class LocalCluster:
-    """A running cluster on loopback. `directory` holds its data and logs."""
+    """A running cluster on loopback.
+
+    Attributes:
+        directory: The directory with its data and logs.
+        urls: The URLs of its nodes.
+    """
 
     def __init__(self, directory: Path, cleanup: ExitStack) -> None:
         details = json.loads((directory / "cluster.json").read_bytes())
@@ -49,7 +54,12 @@ class LocalCluster:
 
 @contextmanager
 def local_cluster(directory: str | os.PathLike[str], nodes: int = 1) -> Iterator[LocalCluster]:
-    """Run `ringfence up` on free ports for the duration of a `with` block."""
+    """Run `ringfence up` on free ports for the duration of a `with` block.
+
+    Args:
+        directory: The directory for the cluster's data and logs. It is created if necessary.
+        nodes: The number of nodes.
+    """
     path = Path(directory).absolute()
     command = [_find_program(), "up", "--port", "0", "--nodes", str(nodes), "--dir", str(path)]
     env = {name: value for name, value in os.environ.items() if not name.startswith("RINGFENCE_")}
@@ -102,7 +112,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def ringfence_cluster(
     pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[LocalCluster]:
-    """A local cluster that all tests share."""
+    """A local cluster that all tests share. The option `ringfence_nodes` sets its size. Default: 1."""
     nodes = int(pytestconfig.getini("ringfence_nodes"))
     with local_cluster(tmp_path_factory.mktemp("ringfence"), nodes) as cluster:
         yield cluster
