@@ -1,21 +1,39 @@
-"""`auth=` objects. httpx uses their flow methods, and requests calls them."""
+"""`auth=` objects. httpx and httpx2 use their flow methods, and requests calls them."""
 
-import asyncio
-import time
-from collections.abc import AsyncGenerator, Generator
-from typing import Any
-from urllib.parse import urljoin, urlsplit
+from collections.abc import AsyncGenerator, Generator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import httpx
 
 from ._attempt import Attempt, current_attempt
+from ._gateway import Gateway, PreparedProbe
 from ._handles import AsyncRun, BaseLease, Run
+from ._redirects import RedirectTrace, strip_on_redirect
+from ._resends import Resends
 from ._session import key_header, new_key
-from ._time import Duration, now, seconds
+from ._time import Duration, seconds
 from ._view import LeaseView
 
 READS = ("GET", "HEAD", "OPTIONS")
-RESEND_INTERVAL_S = 0.5
+
+
+def _httpx2_auth() -> type:
+    """Return the base class that httpx2 requires of an `auth=` with flow methods."""
+    try:
+        import httpx2
+    except ImportError:
+        return object
+    # After `httpx2.alias_httpx()`, the two are one module.
+    return object if httpx2 is httpx else httpx2.Auth
+
+
+if TYPE_CHECKING:
+
+    class _Httpx2Auth: ...
+
+else:
+    _Httpx2Auth = _httpx2_auth()
 
 
 def _ensure_key(request: Any) -> None:
@@ -23,10 +41,19 @@ def _ensure_key(request: Any) -> None:
         request.headers.update(key_header(new_key()))
 
 
-class GuardAuth(httpx.Auth):
-    """Adds a lease's latest grant and an idempotency key to writes, or raises `LeaseLost`.
+class GuardAuth(httpx.Auth, _Httpx2Auth):
+    """An `auth=` for httpx, httpx2 and requests that authorizes writes to a guarded service.
 
-    Without an argument, it adds the headers of the run-once function that sends the request.
+    It adds the latest grant to each write, and a random `Idempotency-Key` if the write has none. After a
+    loss, a write raises `LeaseLost` and is not sent. GET, HEAD and OPTIONS requests are left as they are.
+
+    A redirect to another host, or from HTTPS to HTTP, gets neither the grant nor the approval statement.
+    With httpx and httpx2, this needs a transport that supports the `trace` extension, as their own HTTP
+    transports do. With any other transport, leave `follow_redirects` off.
+
+    Args:
+        source: The lease or attempt whose headers to add. Default: the attempt of the run-once function
+            that sends the request.
     """
 
     def __init__(self, source: LeaseView | Attempt | None = None) -> None:
@@ -38,32 +65,53 @@ class GuardAuth(httpx.Auth):
             _ensure_key(request)
 
     def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
+        """Add the headers to an httpx request."""
         self._authorize(request)
         yield request
 
+    def sync_auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
+        """Authorize a request of an httpx `Client`."""
+        request.extensions["trace"] = RedirectTrace(request).blocking
+        return super().sync_auth_flow(request)
+
+    def async_auth_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
+        """Authorize a request of an httpx `AsyncClient`."""
+        request.extensions["trace"] = RedirectTrace(request).awaiting
+        return super().async_auth_flow(request)
+
     def __call__(self, request: Any) -> Any:
         self._authorize(request)
-        request.register_hook("response", _strip_on_redirect)
+        request.register_hook("response", strip_on_redirect)
         return request
 
 
-def _strip_on_redirect(response: Any, **_: Any) -> None:
-    """Keep requests from forwarding the tokens to another origin."""
-    if response.is_redirect:
-        target = urljoin(response.url, response.headers["Location"])
-        if urlsplit(target)[:2] != urlsplit(response.url)[:2]:
-            for name in ("Ringfence-Grant", "Ringfence-Approval"):
-                response.request.headers.pop(name, None)
+class GatewayAuth(httpx.Auth, _Httpx2Auth):
+    """An `auth=` for httpx, httpx2 and requests that calls a gateway with a run's credential.
 
+    It adds a random `Idempotency-Key` to a request that has none. A request to any origin other than the
+    gateway raises `ConfigurationError` and is not sent.
 
-class GatewayAuth(httpx.Auth):
-    """Adds the credential of a run, or of a lease's run, and an idempotency key.
+    If neither `url` nor `RINGFENCE_GATEWAY_URL` is set, the run's gateway is the first origin that responds
+    like one to a request without the credential. A hostile server can imitate that response, so set the URL
+    if a model or a user chooses the addresses.
 
-    For up to `wait`, it resends a request that is waiting for an approver or for another write.
+    Args:
+        source: The run, or one of its leases.
+        url: The gateway, or a list of its replicas. Only the scheme, host and port are compared.
+            Default: `RINGFENCE_GATEWAY_URL`.
+        wait: Time for which to resend a request that awaits approval, another write or a leader, under the
+            same key. The last response is then returned. A streamed body is read into memory first.
     """
 
-    def __init__(self, source: Run | AsyncRun | BaseLease, *, wait: Duration = 0) -> None:
+    def __init__(
+        self,
+        source: Run | AsyncRun | BaseLease,
+        *,
+        url: str | Sequence[str] | None = None,
+        wait: Duration = 0,
+    ) -> None:
         self._run = source._state.run if isinstance(source, BaseLease) else source._state
+        self._gateway = Gateway(self._run, url)
         self._wait_s = seconds("wait", wait)
 
     def _authorize(self, request: Any) -> None:
@@ -71,38 +119,63 @@ class GatewayAuth(httpx.Auth):
         # Reads need a key too if the upstream has `approval = "every_call"`.
         _ensure_key(request)
 
-    def _delay_s(self, response: Any, started: float) -> float:
-        """Return the time until the next resend, or 0 if the response is final."""
-        if response.headers.get("Ringfence-Error") not in ("approval_pending", "operation_in_progress"):
-            return 0
-        asked = response.headers.get("Retry-After", "")
-        delay_s = max(int(asked) if asked.isdecimal() else 0, RESEND_INTERVAL_S)
-        return max(min(delay_s, started + self._wait_s - now()), 0)
-
     def sync_auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
+        """Authorize a request of an httpx `Client`."""
+        for probe in self._gateway.probes(request):
+            response = yield probe
+            response.read()
+            self._gateway.examine(probe, response)
         self._authorize(request)
         request.read()
-        started = now()
-        while delay_s := self._delay_s((yield request), started):
-            time.sleep(delay_s)
+        resends = Resends(self._run, self._wait_s)
+        while resends.follow(response := (yield request)):
+            response.read()
+            resends.pause(response)
 
     async def async_auth_flow(self, request: httpx.Request) -> AsyncGenerator[httpx.Request, httpx.Response]:
+        """Authorize a request of an httpx `AsyncClient`."""
+        for probe in self._gateway.probes(request):
+            response = yield probe
+            await response.aread()
+            self._gateway.examine(probe, response)
         self._authorize(request)
         await request.aread()
-        started = now()
-        while delay_s := self._delay_s((yield request), started):
-            await asyncio.sleep(delay_s)
+        resends = Resends(self._run, self._wait_s)
+        while resends.follow(response := (yield request)):
+            await response.aread()
+            await resends.async_pause(response)
 
     def __call__(self, request: Any) -> Any:
-        self._authorize(request)
-        if isinstance(request.body, bytes | str | None):
-            request.register_hook("response", self._resend)
+        is_known = self._gateway.is_known(request.url)
+        if self._wait_s:
+            _buffer(request)
+        if is_known:
+            self._authorize(request)
+        else:
+            probe = PreparedProbe(self._gateway, request)
+            request.register_hook("response", partial(self._send_after, probe))
+        request.register_hook("response", self._resend)
         return request
 
+    def _send_after(self, probe: PreparedProbe, response: Any, **options: Any) -> Any:
+        if not probe.restore(response):
+            return response
+        self._authorize(response.request)
+        return response.connection.send(response.request, **options)
+
     def _resend(self, response: Any, **options: Any) -> Any:
-        started = now()
-        while delay_s := self._delay_s(response, started):
-            response.close()
-            time.sleep(delay_s)
+        resends = Resends(self._run, self._wait_s)
+        while resends.follow(response):
+            with response:
+                resends.pause(response)
             response = response.connection.send(response.request, **options)
         return response
+
+
+def _buffer(request: Any) -> None:
+    """Replace the streamed body of a prepared request with one that can be sent again."""
+    if not isinstance(body := request.body, bytes | bytearray | str | None):
+        chunks = [body.read()] if hasattr(body, "read") else body
+        request.body = b"".join(chunk.encode() if isinstance(chunk, str) else chunk for chunk in chunks)
+        request.headers["Content-Length"] = str(len(request.body))
+        request.headers.pop("Transfer-Encoding", None)

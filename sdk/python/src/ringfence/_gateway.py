@@ -1,0 +1,89 @@
+"""Decides which origins may receive a run's credential.
+
+Without a configured URL, a run's gateway is the first origin that responds like one to a probe. A probe has
+no credential and no body. It goes through the caller's HTTP client, which has the TLS and proxy settings.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import httpx
+
+from ._config import variable
+from ._run import RunState
+from .errors import ConfigurationError
+
+METRIC = b"\nringfence_gateway_config_valid "
+PROBE = "Ringfence-Probe"
+WITHHELD = ("Authorization", "Content-Length", "Content-Type", "Transfer-Encoding")
+ADVICE = "pass the gateway's `url` to GatewayAuth or set RINGFENCE_GATEWAY_URL, and use it for no other host"
+
+
+def origin_of(url: object) -> str:
+    try:
+        parsed = httpx.URL(str(url))
+    except httpx.InvalidURL:
+        parsed = httpx.URL()
+    if parsed.scheme not in ("http", "https") or not parsed.host:
+        raise ConfigurationError("invalid gateway URL; expected http(s)://HOST:PORT")
+    return f"{parsed.scheme}://{parsed.copy_with(scheme=parsed.scheme).netloc.decode()}"
+
+
+class Gateway:
+    def __init__(self, run: RunState, url: str | Sequence[str] | None) -> None:
+        self._run = run
+        url = variable("GATEWAY_URL") if url is None else url
+        urls = [url] if isinstance(url, str) else url
+        self._configured = [origin_of(each) for each in urls or ()]
+        if url is not None and not self._configured:
+            raise ConfigurationError("url is empty; pass the gateway's URL, or None to use the environment")
+
+    def is_known(self, url: object) -> bool:
+        """Return whether `url` is at the gateway, or `False` if only a probe can tell. Otherwise, raise."""
+        known = self._configured or ([self._run.gateway] if self._run.gateway else [])
+        if known and (origin := origin_of(url)) not in known:
+            raise ConfigurationError(f"{origin} is not the gateway {', '.join(known)}; {ADVICE}")
+        return bool(known)
+
+    def probes(self, request: Any) -> Iterator[Any]:
+        """Yield httpx requests, whose responses go to `examine`, until the origin is known."""
+        headers = [each for each in request.headers.raw if each[0].decode().title() not in WITHHELD]
+        extensions = {name: value for name, value in request.extensions.items() if name != "target"}
+        # The first succeeds, which suits clients that raise on errors. A proxy may pass only the second.
+        for method, url in (("GET", request.url.join("/metrics")), ("HEAD", request.url)):
+            if not self.is_known(request.url):
+                yield type(request)(method, url, headers=headers, extensions=extensions)
+        self.require(request.url)
+
+    def examine(self, probe: Any, response: Any) -> None:
+        is_gateway = "Ringfence-Error" in response.headers or METRIC in response.content
+        # A response after a redirect says nothing about the origin of the probe.
+        if is_gateway and response.request is probe and not self._run.gateway:
+            self._run.gateway = origin_of(probe.url)
+
+    def require(self, url: object) -> None:
+        if not self.is_known(url):
+            raise ConfigurationError(f"{origin_of(url)} does not respond like a gateway; {ADVICE}")
+
+
+class PreparedProbe:
+    """Turns a prepared request into a probe and back, because requests lets `auth=` send only from a hook."""
+
+    def __init__(self, gateway: Gateway, request: Any) -> None:
+        self._gateway, self._method, self._body = gateway, request.method, request.body
+        self._headers = {name: request.headers.pop(name) for name in WITHHELD if name in request.headers}
+        request.method, request.body, request.headers[PROBE] = "HEAD", None, "true"
+
+    def restore(self, response: Any) -> bool:
+        """Return whether the response was to the probe. Raises if it is not the gateway's."""
+        request = response.request
+        if PROBE not in request.headers:
+            return False
+        with response:
+            self._gateway.examine(request, response)
+        self._gateway.require(request.url)
+        del request.headers[PROBE]
+        # The caller may have changed the request after preparing it.
+        request.method, request.body = self._method, self._body if request.body is None else request.body
+        request.headers.update({**self._headers, **request.headers})
+        return True
