@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from docs.pages import blocks
 from harness import reserve_port, wait_until
 
 ISOLATION = """
@@ -61,12 +60,11 @@ def running_nodes(directory):
     return [node for node in nodes if Path(f"/proc/{node['pid']}").exists()]
 
 
-def test_guide_and_isolation(start_pytest, tmp_path):
-    source = "".join([*blocks("guides/pytest.md", "python"), ISOLATION])
+def test_isolation(start_pytest, tmp_path):
     developer = {"RINGFENCE_URL": f"http://127.0.0.1:{reserve_port()}", "RINGFENCE_TOKEN": "developer"}
-    session = start_pytest(source, "-o", "ringfence_nodes=3", **developer)
+    session = start_pytest(ISOLATION, "-o", "ringfence_nodes=3", **developer)
     assert session.wait(300) == 0, session.stdout + session.stderr
-    assert "6 passed in" in session.stdout
+    assert "4 passed in" in session.stdout
     assert not running_nodes(tmp_path)
 
 

@@ -1,0 +1,12 @@
+"""The programs in docs/guides/pytest.md."""
+
+import pytest
+
+from . import runs
+
+FILES = ["test_deploy.py", "test_revoke.py", "test_empty.py"]
+
+
+@pytest.mark.parametrize("name", [pytest.param(name, marks=runs(name)) for name in FILES])
+def test_file_passes(guide, name):
+    guide.pytest(name)
