@@ -11,7 +11,9 @@ from .releases import RELEASES, since
 from .sdk_api import python_changes, typescript_api, typescript_changes
 
 # Reported changes that break no caller, as {glob pattern: reason}.
-ACCEPTED = {}
+ACCEPTED = {
+    "*Lease.__*enter__: *different kind of object": "An alias of a method became a method.",
+}
 
 
 def assert_accepted(changes):
