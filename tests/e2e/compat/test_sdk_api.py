@@ -12,6 +12,10 @@ from .sdk_api import python_changes, typescript_api, typescript_changes
 
 # Reported changes that break no caller, as {glob pattern: reason}.
 ACCEPTED = {
+    "GuardedRoutes: removed or changed: constructor(*": "Only the type of the class is exported.",
+    "RouteOptions: removed or changed: *": "The members are now inherited from `WriteRouteOptions`.",
+    "RouteOptions: now required: interface *": "The members are now inherited from `WriteRouteOptions`.",
+    "Transaction: removed or changed: *": "The type was not exported; `transaction` now spells it out.",
     "*Lease.__*enter__: *different kind of object": "An alias of a method became a method.",
 }
 

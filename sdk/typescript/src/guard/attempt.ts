@@ -8,6 +8,7 @@ import type { ApprovalClaims, GrantClaims, Verifier } from "./verifier.js";
 
 const MAX_BUSINESS_KEY_BYTES = 255;
 
+/** The route options that concern the guard's request headers. */
 export interface HeaderRules {
   /** Whether callers must state the version that they expect. Default: true. */
   versioned?: boolean;
@@ -38,6 +39,8 @@ export interface Change {
   alone?: boolean;
   method?: string;
   route?: string;
+  /** Set if the effect is outside the database. */
+  effect?: { deadlineMs: number; lookup: boolean };
 }
 
 export interface Attempt extends Credentials, Change {
@@ -107,16 +110,23 @@ export function buildAttempt(credentials: Credentials, change: Change): Attempt 
       "a resource ID has 1 to 16 segments, each with 1 to 128 characters from `A-Z a-z 0-9 . _ ~ : @ + -`",
     );
   }
+  return {
+    ...credentials,
+    ...change,
+    businessKey:
+      change.businessKey === undefined ? undefined : encodeBusinessKey([change.businessKey].flat()),
+    fingerprint: exactly(() => fingerprint({ ...change, tenant: credentials.grant.tenant })),
+  };
+}
+
+/** Returns a copy as JSON, so that a preview reports the fingerprinted command even if the handler modifies it. */
+export function snapshot(command: unknown): unknown {
+  return JSON.parse(exactly(() => canonicalJson(command)));
+}
+
+function exactly(serialize: () => string): string {
   try {
-    return {
-      ...credentials,
-      ...change,
-      // A copy, so that a preview reports the fingerprinted command even if the handler modifies it.
-      command: JSON.parse(canonicalJson(change.command ?? null)),
-      businessKey:
-        change.businessKey === undefined ? undefined : encodeBusinessKey([change.businessKey].flat()),
-      fingerprint: fingerprint({ ...change, tenant: credentials.grant.tenant }),
-    };
+    return serialize();
   } catch (error) {
     throw error instanceof CommandError ? new Rejection(error.code, error.message) : error;
   }

@@ -1,48 +1,80 @@
-/** The request body of a guarded Express route. */
-import { createHash } from "node:crypto";
-import express, { type Request, type Response } from "express";
+/** The request body of a guarded route. */
+import { parseForm } from "./form.js";
 import { parseJson } from "./json.js";
 import { Rejection } from "./rejection.js";
 
+export const DEFAULT_MAX_BODY_BYTES = 1024 * 1024;
+const FORM = "application/x-www-form-urlencoded";
+
+/** The route options that concern the request body. */
 export interface BodyOptions {
-  /** Accepts any media type. `req.body` is then a `Buffer`, and the command is its type and digest. */
+  /** Accepts any media type. The request's body is then a `Buffer`, and the command is its type and digest. */
   rawBody?: boolean;
-  /** Default: 1 MiB. */
+  /** Accepts a URL-encoded form instead of JSON. A field is a string, or an array if it is repeated. */
+  form?: boolean;
+  /** The size limit of the body. Default: 1 MiB. */
   maxBodyBytes?: number;
 }
 
-/** Sets `req.body`, and returns the default command: the JSON body, `null` without one, or a digest. */
-export async function readBody(req: Request, res: Response, options: BodyOptions): Promise<unknown> {
-  const isSent = "transfer-encoding" in req.headers || Number(req.headers["content-length"]) > 0;
-  const body = isSent ? await receive(req, res, options.maxBodyBytes ?? 1024 * 1024) : Buffer.alloc(0);
-  const isBytes = Buffer.isBuffer(body);
-  if (body === undefined || (options.rawBody && !isBytes)) {
-    throw new TypeError("other middleware has consumed the body; register it after the guarded routes");
+/** A request body: its bytes, a stream such as an `IncomingMessage`, or the result of the framework's parser. */
+export type RequestBody = Uint8Array | AsyncIterable<Uint8Array> | { parsed: unknown } | null | undefined;
+
+/** Returns the body as JSON or form data, `null` if it is empty, or a `Buffer` for `rawBody`. */
+export async function readBody(
+  body: RequestBody,
+  contentType: string | undefined,
+  options: BodyOptions,
+): Promise<unknown> {
+  if (body && "parsed" in body) {
+    if (body.parsed === undefined || options.rawBody) {
+      throw new TypeError("other middleware has consumed the body; register it after the guarded routes");
+    }
+    checkMediaType(contentType, options);
+    return body.parsed;
   }
-  if (options.rawBody && isBytes) {
-    req.body = body;
-    const sha256 = createHash("sha256").update(body).digest("hex");
-    return { media_type: req.headers["content-type"] ?? null, sha256 };
-  }
-  if (isBytes && body.length === 0) return null;
-  if (!req.is(["application/json", "application/*+json"])) {
-    throw new Rejection(
-      "unsupported_media_type",
-      "the body is not JSON; send `Content-Type: application/json`",
-    );
-  }
-  req.body = isBytes ? parseJson(body) : body;
-  return req.body;
+  const bytes = await readBytes(body, options);
+  if (options.rawBody) return bytes;
+  if (bytes.length === 0) return options.form ? {} : null;
+  checkMediaType(contentType, options);
+  return options.form ? parseForm(bytes) : parseJson(bytes);
 }
 
-/** Returns the bytes, or the result of a body parser that ran earlier. */
-async function receive(req: Request, res: Response, limit: number): Promise<unknown> {
-  if (req.readableEnded) return req.body;
-  const failure = await new Promise<unknown>((resolve) =>
-    express.raw({ type: () => true, limit })(req, res, resolve),
+export async function readBytes(
+  body: Exclude<RequestBody, { parsed: unknown }>,
+  { maxBodyBytes = DEFAULT_MAX_BODY_BYTES }: BodyOptions,
+): Promise<Buffer> {
+  const chunks: Uint8Array[] = [];
+  let size = 0;
+  const source = !body ? [] : ArrayBuffer.isView(body) ? [body] : body;
+  // The loop outlives a rejection: leaving it would close the connection before the error is sent.
+  await new Promise<void>((resolve, reject) => {
+    const read = async () => {
+      for await (const chunk of source) {
+        const fitted = size <= maxBodyBytes;
+        size += chunk.length;
+        if (size <= maxBodyBytes) chunks.push(Buffer.from(chunk));
+        else if (fitted) reject(bodyTooLarge(maxBodyBytes));
+      }
+    };
+    read().then(resolve, () => reject(incompleteBody()));
+  });
+  return Buffer.concat(chunks);
+}
+
+export function bodyTooLarge(limit: number): Rejection {
+  return new Rejection("body_too_large", `the body exceeds ${limit} bytes; send a smaller one`);
+}
+
+export function incompleteBody(): Rejection {
+  return new Rejection("malformed_json", "the body is incomplete or wrongly encoded; send it again");
+}
+
+function checkMediaType(contentType: string | undefined, { form }: BodyOptions): void {
+  const type = contentType?.split(";")[0]?.trim().toLowerCase() ?? "";
+  if (form ? type === FORM : /^application\/([^/\s]+\+)?json$/.test(type)) return;
+  const [kind, expected] = form ? ["a URL-encoded form", FORM] : ["JSON", "application/json"];
+  throw new Rejection(
+    "unsupported_media_type",
+    `the body is not ${kind}; send \`Content-Type: ${expected}\``,
   );
-  if (!failure && Buffer.isBuffer(req.body)) return req.body;
-  throw (failure as { status?: number } | undefined)?.status === 413
-    ? new Rejection("body_too_large", `the body exceeds ${limit} bytes; send a smaller one`)
-    : new Rejection("malformed_json", "the body is incomplete or wrongly encoded; send it again");
 }

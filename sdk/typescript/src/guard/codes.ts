@@ -43,4 +43,5 @@ export const CODES = {
   outcome_uncertain: [503, "unavailable", "wait", "The request was accepted, but its outcome is unknown"],
 } as const;
 
+/** The error codes that a `Rejection` can have. */
 export type RejectionCode = keyof typeof CODES;

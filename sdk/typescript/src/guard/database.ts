@@ -5,8 +5,32 @@ import { Rejection } from "./rejection.js";
 /** Runs `work` in a `READ COMMITTED` transaction. Resolves after the commit, or rolls back and rejects. */
 export type Transaction = (work: (db: ClientBase) => Promise<void>) => Promise<unknown>;
 
+interface WrappedError {
+  code?: string;
+  originalCode?: string;
+  cause?: WrappedError;
+  meta?: { driverAdapterError?: WrappedError };
+}
+
 /** Lock timeout, deadlock, serialization failure and statement timeout. */
 const BUSY_STATES = ["55P03", "40P01", "40001", "57014"];
+
+/** Accepts any object that behaves like a `pg.Pool`, because applications wrap theirs. */
+export async function checkPool(pool: Pool): Promise<void> {
+  const isPool = hasMethods(pool, "connect", "query") && !("connectionParameters" in pool);
+  const client = isPool ? await pool.connect() : undefined;
+  if (hasMethods(client, "release")) client?.release();
+  if (!hasMethods(client, "query", "release", "on", "off")) {
+    throw new TypeError(
+      "`pool` must be a `pg.Pool`, not a single client, another driver or an ORM; create one with " +
+        "`new pg.Pool(…)`, and give `guard.pool` to Drizzle or Prisma",
+    );
+  }
+}
+
+function hasMethods(value: unknown, ...names: string[]): boolean {
+  return names.every((name) => typeof (value as Record<string, unknown> | undefined)?.[name] === "function");
+}
 
 export async function inTransaction<T>(pool: Pool, work: (db: ClientBase) => Promise<T>): Promise<T> {
   const db = await pool.connect();
@@ -55,7 +79,7 @@ export function provesRollback(error: unknown): boolean {
 }
 
 function sqlState(error: unknown): string {
-  // Query builders wrap the driver's error.
-  const { code, cause } = (error ?? {}) as { code?: string; cause?: { code?: string } };
-  return String(code ?? cause?.code);
+  // Drizzle and Prisma wrap the driver's error.
+  const { code, cause, meta } = (error ?? {}) as WrappedError;
+  return String(meta?.driverAdapterError?.cause?.originalCode ?? code ?? cause?.code ?? cause?.originalCode);
 }

@@ -3,87 +3,128 @@ import type { KeyObject } from "node:crypto";
 import type { ClientBase } from "pg";
 import type { Attempt } from "./attempt.js";
 import { asRejection } from "./database.js";
+import type { RoutedPool } from "./pool.js";
 import { type Decision, queueReceipt, rejected } from "./receipts.js";
-import { OperationRecord, type RecordSettings } from "./records.js";
+import { type Ending, OperationRecord, type RecordSettings } from "./records.js";
 import { FinalRejection, Rejection } from "./rejection.js";
 import {
   type GuardResponse,
   type WriteResult,
+  changedFields,
   encodeRejection,
   encodeResult,
   withOutcome,
 } from "./response.js";
-import { type StoredResult, rejectionFor } from "./verdict.js";
+import { Session } from "./session.js";
+import { type Permit, type StoredResult, rejectionFor } from "./verdict.js";
 import { Write } from "./write.js";
 
-const MAX_CHANGED_FIELDS = 64;
+export type Handler = (write: Write) => Promise<WriteResult>;
 
-export type Handler = (write: Write) => WriteResult | Promise<WriteResult>;
+/** The committed claim of an external effect. `deadline` is on the clock of `performance.now()`. */
+export interface Claimed {
+  permit: Permit;
+  deadline: number;
+}
 
 /** An error is a value here, because the transaction must still commit the high-water marks. */
-export type Outcome = { response: GuardResponse } | { error: unknown };
+export type Outcome = { response: GuardResponse; stored?: true } | { error: unknown } | Claimed;
 
 export interface Settings extends RecordSettings {
   receiptKey?: KeyObject;
 }
 
+type Completion = Ending & { response: GuardResponse };
+
 export class Execution {
-  /** Whether the transaction has raised high-water marks that must outlast it. */
-  raisedMarks = false;
   readonly #record: OperationRecord;
+  readonly #session: Session;
   readonly #write: Write;
 
   constructor(
     private readonly db: ClientBase,
     private readonly attempt: Attempt,
     private readonly settings: Settings,
+    private readonly routed: RoutedPool,
+    /** Whether the handler may read through a connection or transaction object that the guard cannot see. */
+    private readonly readsElsewhere: boolean,
   ) {
     this.#record = new OperationRecord(db, attempt, settings);
-    this.#write = new Write(db, attempt);
+    this.#session = new Session(db);
+    this.#write = new Write(this.#session, attempt);
   }
 
-  /** Leaves the transaction ready to commit, unless it throws. */
+  /** Leaves the transaction ready to commit, unless it throws. For an effect, `handler` checks the version. */
   async run(handler: Handler): Promise<Outcome> {
     if (this.attempt.preview) return this.#preview(handler);
     const verdict = await this.#record.judge();
-    this.raisedMarks = true;
     if (verdict.verdict === "done") return this.#replay(verdict);
     if (verdict.verdict !== "permitted") return this.#reject(rejectionFor(verdict, this.attempt));
+    // The first claim has checked the version, and has blocked the resource since.
+    if (verdict.begun > 1) return this.#claim(verdict);
 
     await this.db.query("SAVEPOINT ringfence_write");
     try {
-      const result = await this.#call(handler);
-      return await this.#finish("succeeded", encodeResult(result), result.changed);
+      const completion = await this.#call(handler);
+      if (completion.response.status >= 400) return await this.#decline(completion.response);
+      return await (this.attempt.effect ? this.#claim(verdict) : this.#finish(completion));
     } catch (error) {
       await this.db.query("ROLLBACK TO ringfence_write");
       if (error instanceof FinalRejection) {
-        return this.#finish("failed", encodeRejection(await this.#describe(error)));
+        return this.#finish({ state: "failed", response: encodeRejection(await this.#describe(error)) });
       }
       await this.#record.free();
       return this.#reject(error);
     }
   }
 
-  async #call(handler: Handler): Promise<WriteResult> {
+  async #call(handler: Handler): Promise<Completion> {
+    const session = this.#session;
+    // A read that the guard cannot see still takes a turn of the event loop, unlike a value from middleware.
+    if (this.readsElsewhere) setImmediate(() => (session.hasRead = true));
     try {
-      const result = await handler(this.#write);
-      if (this.attempt.versioned && !this.#write.versionChecked) {
-        throw new Error(
-          "the handler did not check the version; call `write.fencedUpdate` or `write.checkVersion`, " +
-            "or set `versioned: false` on the route",
-        );
-      }
-      return result;
+      return await this.routed.run(session, async () => {
+        const result = await handler(this.#write);
+        const response = await encodeResult(result);
+        if (response.status < 400) this.#checkSuccess();
+        return { state: "succeeded", response, changed: changedFields(result) };
+      });
     } finally {
-      this.#write.end();
+      session.end();
     }
   }
 
-  async #finish(state: string, response: GuardResponse, fields: string[] = []): Promise<Outcome> {
-    const changed = fields.slice(0, MAX_CHANGED_FIELDS).map(String);
-    await this.#record.finish(state, response, changed);
+  #checkSuccess(): void {
+    this.#session.check();
+    if (this.attempt.versioned && !this.#write.versionChecked) {
+      throw new Error(
+        "the handler did not check the version; call `write.fencedUpdate` or `write.checkVersion`, " +
+          "or set `versioned: false` on the route",
+      );
+    }
+  }
+
+  async #finish(completion: Completion): Promise<Outcome> {
+    const { state, response, changed } = completion;
+    if (!(await this.#record.finish(completion))) {
+      throw new Error("the handler ended the transaction; remove its COMMIT or ROLLBACK");
+    }
     await this.#receipt({ stage: "completed", state, changed, ...response });
-    return { response: withOutcome(response, "created") };
+    return { response: withOutcome(response, "created"), stored: true };
+  }
+
+  async #decline(response: GuardResponse): Promise<Outcome> {
+    await this.db.query("ROLLBACK TO ringfence_write");
+    await this.#record.free();
+    await this.#receipt({ stage: "rejected", status: response.status });
+    return { response };
+  }
+
+  async #claim(permit: Permit): Promise<Claimed> {
+    const fromState = permit.begun > 1 ? "unknown" : undefined;
+    await this.#receipt({ stage: "accepted", fromState, state: "running" });
+    // The local clock is read first, so that the local deadline is never later than the stored one.
+    return { permit, deadline: performance.now() + (await this.#record.timeUntil(permit.deadline_unix_ms!)) };
   }
 
   async #replay({ status, headers, body, state, outcome }: StoredResult): Promise<Outcome> {
@@ -104,7 +145,10 @@ export class Execution {
     try {
       const verdict = await this.#record.judge();
       if (verdict.verdict === "refused") refused = rejectionFor(verdict, this.attempt);
-      if (verdict.verdict === "permitted") encodeResult(await this.#call(handler));
+      if (verdict.verdict === "permitted") {
+        const { response } = await this.#call(handler);
+        if (response.status >= 400) return { response };
+      }
     } catch (error) {
       refused = asRejection(error);
       if (!refused || refused.status >= 500) return { error: refused ?? error };
@@ -120,9 +164,8 @@ export class Execution {
       version: this.#write.seenVersion,
       refused: refused ? await this.#describe(refused) : null,
     };
-    return {
-      response: withOutcome(encodeResult({ body, headers: { "cache-control": "no-store" } }), "previewed"),
-    };
+    const response = await encodeResult({ body, headers: { "cache-control": "no-store" } });
+    return { response: withOutcome(response, "previewed") };
   }
 
   async #describe({ code, message, members }: Rejection): Promise<Rejection> {

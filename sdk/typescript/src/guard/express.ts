@@ -1,16 +1,41 @@
-/** Guarded routes for Express. */
-import type { IRouter, Request, Response } from "express";
-import { authenticate, buildAttempt } from "./attempt.js";
-import { readBody } from "./body.js";
+/** Guarded routes for Express 4 and 5. */
+import express, { type IRouter, type Request, type RequestHandler, type Response } from "express";
+import {
+  type BodyOptions,
+  DEFAULT_MAX_BODY_BYTES,
+  type RequestBody,
+  bodyTooLarge,
+  incompleteBody,
+} from "./body.js";
 import type { Guard } from "./guard.js";
-import { header } from "./headers.js";
-import { Rejection } from "./rejection.js";
-import { type GuardResponse, type WriteResult, encodeRejection } from "./response.js";
-import { type PublishedRoute, type RouteOptions, publish, resourceOf } from "./route.js";
+import { sendResponse } from "./held.js";
+import type { Rejection } from "./rejection.js";
+import { type WriteResult, encodeRejection } from "./response.js";
+import {
+  type CommonRouteOptions,
+  type EffectRouteOptions,
+  type Method,
+  type WriteRouteOptions,
+  joinPaths,
+  parameters,
+  templateOf,
+  wildcardOf,
+} from "./route.js";
+import { DISCOVERY_PATH, type EffectHandler, type Endpoint, RouteTable } from "./table.js";
 import type { Write } from "./write.js";
 
 export * from "./index.js";
-export type { GuardedRoutes, PublishedRoute, RouteOptions };
+export type { GuardedRoutes };
+
+/** The options that only Express routes have. */
+export interface ExpressOptions {
+  /** Middleware that runs first, also for replays, such as the service's own authentication. */
+  middleware?: RequestHandler[];
+}
+
+/** The options of a guarded Express route. */
+export interface RouteOptions<Command = unknown>
+  extends WriteRouteOptions<Command, Request>, ExpressOptions {}
 
 /** Performs an admitted write. It returns its response, which the guard sends after the commit. */
 export type RouteHandler<Command> = (
@@ -21,117 +46,121 @@ export type RouteHandler<Command> = (
 
 /** Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`. */
 export function guardRoutes(app: IRouter, guard: Guard): GuardedRoutes {
-  const routes: PublishedRoute[] = [];
-  app.get("/.well-known/ringfence-guard", (_req, res) => void res.json({ routes }));
-  return new GuardedRoutes(app, guard, "", routes);
+  const table = new RouteTable<Request>(guard);
+  const routes = new GuardedRoutes(app, table, "");
+  app.get(DISCOVERY_PATH, (_req, res) => void res.json(table.discovery()));
+  return routes;
 }
 
 /** Sends a rejection from a route that is not guarded, such as a read. */
 export function sendRejection(res: Response, rejection: Rejection): void {
-  send(res, encodeRejection(rejection));
+  sendResponse(res, encodeRejection(rejection));
 }
 
+/** Adds guarded routes to an Express application or router. */
 class GuardedRoutes {
-  readonly put = this.#registrar("put");
-  readonly patch = this.#registrar("patch");
-  readonly post = this.#registrar("post");
-  readonly delete = this.#registrar("delete");
+  /** Adds a `PUT` route that writes to the guard's database. */
+  readonly put = this.#registrar("PUT");
+  /** Adds a `PATCH` route that writes to the guard's database. */
+  readonly patch = this.#registrar("PATCH");
+  /** Adds a `POST` route that writes to the guard's database. */
+  readonly post = this.#registrar("POST");
+  /** Adds a `DELETE` route that writes to the guard's database. */
+  readonly delete = this.#registrar("DELETE");
 
+  /** @internal */
   constructor(
     private readonly router: IRouter,
-    private readonly guard: Guard,
+    private readonly table: RouteTable<Request>,
     private readonly prefix: string,
-    private readonly published: PublishedRoute[],
-  ) {}
+  ) {
+    if (typeof router !== "function" || typeof router.use !== "function") {
+      throw new TypeError("expected an Express application or router; use the entry point of your framework");
+    }
+  }
+
+  /** Adds a route with an external effect, such as a payment. */
+  effect<Command>(
+    method: Method,
+    path: string,
+    options: EffectRouteOptions<Command, Request> & ExpressOptions,
+    handler: EffectHandler<Command, Request>,
+  ): void {
+    const { middleware, ...rest } = { unlisted: "include" as const, ...options };
+    this.#add(method, path, rest, middleware, (fullPath) =>
+      this.table.effect(method, fullPath, rest, handler),
+    );
+  }
 
   /** Returns an object that adds guarded routes to a router, which you mount at `prefix`. */
   under(prefix: string, router: IRouter): GuardedRoutes {
-    return new GuardedRoutes(router, this.guard, this.prefix + prefix.replace(/\/$/, ""), this.published);
+    return new GuardedRoutes(router, this.table, joinPaths(this.prefix, prefix));
   }
 
   /** Returns the `x-ringfence` declarations, to merge into the service's OpenAPI document. */
   openapi(): { paths: Record<string, Record<string, object>> } {
-    const paths: Record<string, Record<string, object>> = {};
-    for (const { method, path, ...declaration } of this.published) {
-      (paths[path] ??= {})[method.toLowerCase()] = { "x-ringfence": declaration };
-    }
-    return { paths };
+    return this.table.openapi();
   }
 
-  #registrar(method: "put" | "patch" | "post" | "delete") {
+  #registrar(method: Method) {
     return <Command>(path: string, options: RouteOptions<Command>, handler: RouteHandler<Command>): void => {
-      const fullPath = this.prefix && path === "/" ? this.prefix : this.prefix + path;
-      const route = publish(method.toUpperCase(), fullPath, options, this.guard.retentionMs);
-      this.router[method](path, ...(options.middleware ?? []), (req, res, next) => {
-        res.setHeader("ringfence-retry", `same-key; for_ms=${route.retry.for_ms}`);
-        this.#serve(req, res, options, handler)
-          .catch((error) => rejectionResponse(error, route))
-          .then((response) => send(res, response))
-          .catch(next);
-      });
-      this.published.push(route);
+      const { middleware, ...rest } = { unlisted: "include" as const, ...options };
+      this.#add(method, path, rest, middleware, (fullPath) =>
+        this.table.write(method, fullPath, rest, handler),
+      );
     };
   }
 
-  async #serve<Command>(
-    req: Request,
-    res: Response,
-    options: RouteOptions<Command>,
-    handler: RouteHandler<Command>,
-  ): Promise<GuardResponse> {
-    const credentials = await authenticate(this.guard.verifier, req.headers, options);
-    if (credentials.keyWarning) res.setHeader("ringfence-key-warning", credentials.keyWarning);
-    const body = await readBody(req, res, options);
-    const command = options.command ? await options.command(body, req) : (body as Command);
-    // A validator that returns nothing would give all commands the same fingerprint.
-    if (command === undefined)
-      throw new TypeError("`command` returned nothing; return the validated command");
-    const attempt = buildAttempt(credentials, {
-      resource: resourceOf(req, options),
-      action: options.action,
-      command: withHeaders(command, req, options.commandHeaders),
-      businessKey: options.businessKey?.(command, req),
-      alone: options.alone,
-      method: req.method,
-      route: req.baseUrl + req.path,
+  #add<Command>(
+    method: Method,
+    path: string,
+    options: CommonRouteOptions<Command, Request>,
+    middleware: RequestHandler[] | undefined,
+    declare: (fullPath: string) => Endpoint<Request>,
+  ): void {
+    this.#checkRouter(path, options.resource);
+    const endpoint = declare(joinPaths(this.prefix, path));
+    this.router[method.toLowerCase() as Lowercase<Method>](path, ...(middleware ?? []), (req, res, next) => {
+      // Express 5 parses the query again at each access, which would hide the reads of `command`.
+      const { query, params, headers, originalUrl: url } = req;
+      Object.defineProperty(req, "query", {
+        value: query,
+        configurable: true,
+        writable: true,
+        enumerable: true,
+      });
+      const body = () => receive(req, res, options);
+      const onBody = (decoded: unknown) => (req.body = decoded ?? (req.body as unknown));
+      endpoint({ url, headers, params, query, body, onBody, response: res }, req)
+        .then((response) => sendResponse(res, response))
+        .catch(next);
     });
-    const { transaction } = options;
-    return this.guard.execute(
-      attempt,
-      (write) => handler(write, command, req),
-      transaction && ((work) => transaction(work, req)),
+  }
+
+  #checkRouter(path: string, resource: unknown): void {
+    const { router } = this;
+    if (wildcardOf(path) && ("lazyrouter" in router || "process_params" in router)) {
+      throw new TypeError(`${path}: Express 4 has no named wildcards; use Express 5, or \`:name\` segments`);
+    }
+    const inherited = parameters(templateOf(this.prefix)).find((name) =>
+      parameters(String(resource)).includes(name),
     );
+    if (inherited && !("mergeParams" in router && router.mergeParams)) {
+      throw new TypeError(
+        `${path}: the router hides :${inherited}; create it with \`{ mergeParams: true }\``,
+      );
+    }
   }
 }
 
-function withHeaders(command: unknown, req: Request, names: string[] = []): unknown {
-  if (names.length === 0) return command;
-  const headers = names.map((name) => {
-    // Node decodes headers as Latin-1; the other guards hash them as UTF-8.
-    const value = header(req.headers, name);
-    return [
-      name.toLowerCase(),
-      value === undefined ? null : Buffer.from(value, "latin1").toString(),
-    ] as const;
-  });
-  return { body: command, headers: Object.fromEntries(headers) };
-}
-
-/** Rethrows other errors, for the application's error middleware. */
-function rejectionResponse(error: unknown, route: PublishedRoute): GuardResponse {
-  if (!(error instanceof Rejection)) {
-    // Express treats `undefined` and "route" as a request to try the next route, which may be unguarded.
-    throw error && typeof error === "object"
-      ? (error as Error)
-      : new Error(`a guarded route threw ${String(error)}`);
-  }
-  const isConflict = error.code === "stale_version" || error.code === "stale_fence";
-  return encodeRejection(error, isConflict ? { resolver: route.conflicts } : {});
-}
-
-function send(res: Response, { status, headers, body }: GuardResponse): void {
-  for (const [name] of headers) if (name !== "set-cookie") res.removeHeader(name);
-  for (const [name, value] of headers) res.appendHeader(name, value);
-  // `res.send` would add an ETag of its own.
-  res.status(status).end(body);
+/** Returns the bytes, or the result of a body parser that ran earlier. */
+async function receive(req: Request, res: Response, options: BodyOptions): Promise<RequestBody> {
+  if (!("transfer-encoding" in req.headers || Number(req.headers["content-length"]) > 0)) return undefined;
+  if (req.readableEnded) return Buffer.isBuffer(req.body) ? req.body : { parsed: req.body as unknown };
+  const limit = options.maxBodyBytes ?? DEFAULT_MAX_BODY_BYTES;
+  const failure = await new Promise<unknown>((resolve) =>
+    express.raw({ type: () => true, limit })(req, res, resolve),
+  );
+  if (!failure && Buffer.isBuffer(req.body)) return req.body;
+  throw (failure as { status?: number } | undefined)?.status === 413 ? bodyTooLarge(limit) : incompleteBody();
 }

@@ -2,27 +2,37 @@
 import type { Pool } from "pg";
 import { Client } from "../client.js";
 import { isResourceId } from "../names.js";
-import type { Attempt } from "./attempt.js";
 import { Background, type Report } from "./background.js";
-import { type Transaction, asRejection, evaluate, inTransaction, provesRollback } from "./database.js";
-import { Execution, type Handler, type Outcome, type Settings } from "./execution.js";
+import { evaluate, inTransaction } from "./database.js";
+import { Engine } from "./engine.js";
+import type { Settings } from "./execution.js";
 import { learn } from "./fences.js";
 import { type KeySet, Keys } from "./keys.js";
-import { checkSchema } from "./migrate.js";
 import { type GuardOptions, resolveSettings } from "./options.js";
-import { queueReceipt, rejected } from "./receipts.js";
 import { observe } from "./records.js";
-import { Rejection } from "./rejection.js";
-import type { GuardResponse } from "./response.js";
+import type { Rejection } from "./rejection.js";
+import type { HandlerResult } from "./response.js";
+import { checkDatabase } from "./setup.js";
+import { type UnknownOperation, listUnknown, resolveUnknown } from "./unknown.js";
 import { Verifier } from "./verifier.js";
 
 const KEY_FETCH_TIMEOUT_MS = 5000;
 
 /** Rejects stale, out-of-scope and unapproved writes, and replays retries. */
 export class Guard {
+  /** The ID of the cluster whose grants are accepted. */
   readonly cluster: string;
+  /** The tenant whose grants are accepted. */
   readonly tenant: string;
+  /** How long responses are replayed. */
   readonly retentionMs: number;
+  /**
+   * The pool to give to Drizzle, Prisma or your own queries. In a guarded handler, its statements run in the
+   * write's transaction, and its transactions are savepoints. Elsewhere it is the pool of `Guard.connect`.
+   */
+  readonly pool: Pool;
+  /** @internal */
+  readonly engine: Engine;
   /** @internal */
   readonly verifier: Verifier;
   readonly #pool: Pool;
@@ -31,11 +41,20 @@ export class Guard {
   #background: Background | undefined;
   #ownClient: Client | undefined;
 
-  private constructor(options: GuardOptions, settings: Settings, jwks: KeySet, client: Client | undefined) {
+  private constructor(
+    options: GuardOptions,
+    settings: Settings,
+    jwks: KeySet,
+    client: Client | undefined,
+    /** @internal */
+    readonly defaultIsolation: string,
+  ) {
     const { pool, tenant = "default", onError = console.error } = options;
     this.#pool = pool;
     this.#settings = settings;
     this.#report = (message, cause) => onError(new Error(`ringfence: ${message}`, { cause }));
+    this.engine = new Engine(pool, settings, this.#report);
+    this.pool = this.engine.routed.view;
     const keys = new Keys(
       jwks,
       async () => client?.jwks({ timeoutMs: KEY_FETCH_TIMEOUT_MS }) ?? jwks,
@@ -51,12 +70,12 @@ export class Guard {
 
   /** Fetches the cluster's keys and, given a token, starts to follow revocations and to send receipts. */
   static async connect(options: GuardOptions): Promise<Guard> {
-    await checkSchema(options.pool);
+    const { defaultIsolation } = await checkDatabase(options.pool);
     const client = options.client ?? (options.jwks ? undefined : new Client({ role: "target" }));
     let guard: Guard | undefined;
     try {
       const settings = resolveSettings(options, client?.hasToken ?? false);
-      guard = new Guard(options, settings, options.jwks ?? (await client!.jwks()), client);
+      guard = new Guard(options, settings, options.jwks ?? (await client!.jwks()), client, defaultIsolation);
       if (settings.follow) await guard.#background?.followFences();
       if (settings.receiptKey) guard.#background?.sendReceipts();
       guard.#background?.refreshKeys(settings.keyRefreshMs);
@@ -95,62 +114,36 @@ export class Guard {
   /** Evicts the responses that are past their retention, and returns their number. The keys stay used. */
   retire(): Promise<number> {
     const values = [this.cluster, this.tenant, { now_unix_ms: this.#settings.clock?.() }, this.retentionMs];
-    return evaluate(this.#pool, "ringfence.retire_before($1, $2, ringfence.now_of($3) - $4)", values);
+    return inTransaction(this.#pool, (db) =>
+      evaluate(db, "ringfence.retire_before($1, $2, ringfence.now_of($3) - $4)", values),
+    );
+  }
+
+  /** Lists the external effects whose outcome is unknown, earliest deadline first. Each blocks its resource. */
+  unknown(limit = 100): Promise<UnknownOperation[]> {
+    return listUnknown(this.engine, this, limit);
+  }
+
+  /**
+   * Records the outcome of an unknown external effect, and so unblocks its resource.
+   *
+   * @param operation - An item of {@link Guard.unknown}.
+   * @param outcome - The response if the effect happened, a `FinalRejection` if the provider refused it, or a
+   * `Rejection` if nothing happened and a retry may run it.
+   * @param evidence - How the outcome was determined, for the audit journal.
+   * @throws Rejection if the operation is not unknown, or if nothing is said to have happened before its deadline.
+   */
+  resolve(
+    operation: Pick<UnknownOperation, "principal" | "key">,
+    outcome: HandlerResult | Rejection,
+    evidence: string,
+  ): Promise<void> {
+    return resolveUnknown(this.engine, this, operation, outcome, evidence);
   }
 
   /** Stops the background tasks. Unsent receipts stay in the outbox. Close the pool afterwards. */
   async close(): Promise<void> {
     await this.#background?.stop();
     await this.#ownClient?.close();
-  }
-
-  /**
-   * Settles only after the transaction has ended. Throws a `Rejection`, or the handler's own error.
-   * @internal
-   */
-  async execute(
-    attempt: Attempt,
-    handler: Handler,
-    transaction: Transaction = (work) => inTransaction(this.#pool, work),
-  ): Promise<GuardResponse> {
-    let execution: Execution | undefined;
-    let outcome: Outcome | undefined;
-    try {
-      await transaction(async (db) => {
-        // The application's transaction function may retry.
-        outcome = undefined;
-        execution = new Execution(db, attempt, this.#settings);
-        outcome = await execution.run(handler);
-      });
-      if (!outcome) throw new TypeError("`transaction` must await its argument and propagate its errors");
-    } catch (error) {
-      const rejection = this.#classify(error, outcome !== undefined);
-      if (execution?.raisedMarks) await this.#restoreMarks(attempt, rejection);
-      throw rejection;
-    }
-    if ("error" in outcome) throw outcome.error;
-    return outcome.response;
-  }
-
-  #classify(error: unknown, committing: boolean): Rejection {
-    const uncertain = committing && !provesRollback(error);
-    const known = uncertain ? undefined : asRejection(error);
-    if (known) return known;
-    this.#report("the transaction of a guarded write failed", error);
-    return uncertain
-      ? new Rejection(
-          "outcome_uncertain",
-          "the outcome of the commit is unknown; retry with the same idempotency key",
-        )
-      : new Rejection("internal", "the database transaction failed; check the service's log");
-  }
-
-  /** The failed transaction took the grant's marks with it, and they must still fence off older holders. */
-  async #restoreMarks(attempt: Attempt, rejection: Rejection): Promise<void> {
-    await inTransaction(this.#pool, async (db) => {
-      await observe(db, attempt.grant);
-      if (rejection.code === "outcome_uncertain") return;
-      await queueReceipt(db, this.#settings.receiptKey, attempt, rejected(rejection));
-    }).catch((error) => this.#report("failed to store the fence of a failed write", error));
   }
 }

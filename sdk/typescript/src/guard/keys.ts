@@ -7,7 +7,9 @@ const REFETCH_INTERVAL_MS = 5000;
 
 /** The content of `/.well-known/jwks.json`. */
 export interface KeySet {
+  /** The cluster ID. */
   cluster: string;
+  /** The public keys, as JWKs. */
   keys: { kty: string; crv?: string; x?: string }[];
 }
 

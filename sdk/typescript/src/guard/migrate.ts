@@ -1,7 +1,7 @@
 /** Migrations of the `ringfence` schema. The files and the lock are those of the Rust and Python guards. */
 import { readFile, readdir } from "node:fs/promises";
 import type { ClientBase, Pool } from "pg";
-import { evaluate, inTransaction } from "./database.js";
+import { checkPool, evaluate, inTransaction } from "./database.js";
 
 const DIRECTORY = new URL("../sql/", import.meta.url);
 /** A step raises the schema version only if older guards cannot use its result. */
@@ -12,6 +12,7 @@ const CREATE_SCHEMA = "CREATE SCHEMA IF NOT EXISTS ringfence;";
 
 /** Installs or upgrades the schema in one transaction. Several processes can call it concurrently. */
 export async function migrate(pool: Pool): Promise<void> {
+  await checkPool(pool);
   await inTransaction(pool, async (db) => {
     await db.query("SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))");
     const hasSchema = await evaluate(db, "EXISTS (SELECT FROM pg_namespace WHERE nspname = 'ringfence')");

@@ -8,6 +8,7 @@ import type { RecordSettings } from "./records.js";
 
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
+/** The options of {@link Guard.connect}. */
 export interface GuardOptions extends Partial<RecordSettings> {
   /** The pool of the database that holds the application's data. */
   pool: Pool;

@@ -40,13 +40,20 @@ const TEXT_CLAIMS = [
 ];
 
 export interface Decision {
-  stage: "completed" | "replayed" | "rejected";
-  status: number;
+  stage: "accepted" | "completed" | "replayed" | "rejected";
+  event?: "target.resolve";
+  status?: number;
+  fromState?: string;
+  reference?: string;
   headers?: [string, string][];
   state?: string;
   changed?: string[];
   error?: string;
 }
+
+/** The operation that a receipt describes. A stored record has only the required members. */
+export type Subject = Pick<Attempt, "grant" | "key" | "resource" | "action" | "fingerprint"> &
+  Partial<Attempt>;
 
 export function rejected(rejection: Rejection | undefined): Decision {
   return { stage: "rejected", status: rejection?.status ?? 500, error: rejection?.code ?? "internal" };
@@ -56,7 +63,7 @@ export function rejected(rejection: Rejection | undefined): Decision {
 export async function queueReceipt(
   db: ClientBase,
   key: KeyObject | undefined,
-  attempt: Attempt,
+  attempt: Subject,
   decision: Decision,
 ): Promise<void> {
   if (!key) return;
@@ -68,7 +75,7 @@ export async function queueReceipt(
     run: grant.sub,
     request_id: attempt.requestId,
     stage: decision.stage,
-    event: "target.write",
+    event: decision.event ?? "target.write",
     resource: attempt.resource,
     action: attempt.action,
     method: attempt.method,
@@ -78,11 +85,11 @@ export async function queueReceipt(
     approval: attempt.approval?.operation,
     key_hash: `sha256:${sha256(attempt.key)}`,
     fingerprint: attempt.fingerprint,
-    from_state: null,
+    from_state: decision.fromState,
     to_state: decision.state,
     precondition: expected && (expected.etag ?? "If-None-Match: *"),
     changed_fields: decision.changed ?? [],
-    provider_reference: null,
+    provider_reference: decision.reference,
     status: decision.status,
     error: decision.error,
     resulting_etag: new Map(decision.headers).get("etag"),

@@ -1,15 +1,32 @@
 /** Calls of the SQL functions for one attempt. All fencing, idempotency and approval rules live in them. */
 import type { ClientBase } from "pg";
-import type { Attempt } from "./attempt.js";
 import { evaluate } from "./database.js";
+import type { Subject } from "./receipts.js";
 import type { GuardResponse } from "./response.js";
-import type { Verdict } from "./verdict.js";
+import type { Permit, Verdict } from "./verdict.js";
 import type { GrantClaims } from "./verifier.js";
 
 /** Cookies, credentials and request IDs apply only to the first request. */
 const STORED_HEADER =
-  /^(cache-control|content-(language|location|type)|etag|last-modified|link|location|preference-applied|ringfence-version)$/;
+  /^(cache-control|content-(encoding|language|location|type)|etag|last-modified|link|location|preference-applied|ringfence-version)$/;
 
+/**
+ * The lock makes a handler's read, version check and write atomic, even if there is no row to lock yet. The
+ * Python guard takes the same one.
+ */
+const JUDGE = `SELECT verdict::text, CASE WHEN verdict->>'verdict' = 'permitted' THEN
+    pg_advisory_xact_lock(hashtextextended($2, 0)) IS NULL END
+  FROM ringfence.judge(jsonb_set($1, '{grant}', ringfence.expand_grant($1::jsonb->'grant'))) AS verdict`;
+
+/** The outcome to store. An `unknown` operation has no response. */
+export interface Ending {
+  state: "succeeded" | "failed" | "unknown";
+  response?: GuardResponse;
+  changed?: string[];
+  reference?: string;
+}
+
+/** The guard's options for stored responses and expiry. */
 export interface RecordSettings {
   /** How long responses are replayed. Default: one day. */
   retentionMs: number;
@@ -29,36 +46,51 @@ export async function observe(db: ClientBase, grant: GrantClaims): Promise<void>
 export class OperationRecord {
   constructor(
     private readonly db: ClientBase,
-    private readonly attempt: Attempt,
+    private readonly attempt: Subject,
     private readonly settings: RecordSettings,
+    /** The claim of an external effect. A later claim of the key makes `finish` and `free` return false. */
+    private readonly permit?: Permit,
   ) {}
 
-  /** Raises the marks, checks the attempt and claims its key if it is permitted. */
-  judge(): Promise<Verdict> {
-    const expanded = "jsonb_set($1, '{grant}', ringfence.expand_grant($1::jsonb->'grant'))";
-    return evaluate(this.db, `ringfence.judge(${expanded})`, [this.#argument()]);
+  /** Raises the marks and checks the attempt. If it is permitted, claims its key and locks its resource. */
+  async judge(): Promise<Verdict> {
+    const lock = `ringfence.resource ${this.attempt.grant.tenant} ${this.attempt.resource}`;
+    const { rows } = await this.db.query<{ verdict: string }>(JUDGE, [this.#argument(), lock]);
+    return JSON.parse(rows[0]!.verdict) as Verdict;
   }
 
-  async finish(state: string, { status, headers, body }: GuardResponse, changed: string[]): Promise<void> {
-    const fits = body.length <= this.settings.maxResponseBytes;
-    const finished = await evaluate(
+  finish({ state, response, changed = [], reference }: Ending): Promise<boolean> {
+    const stored = response && response.body.length <= this.settings.maxResponseBytes ? response : undefined;
+    return evaluate(this.db, "ringfence.finish($1, $2, $3, $4, $5, $6, $7, $8, $9)", [
+      this.#argument(),
+      stored?.status,
+      JSON.stringify(stored?.headers.filter(([name]) => STORED_HEADER.test(name))),
+      stored?.body,
+      state,
+      reference,
+      this.permit?.begun,
+      new Map(response?.headers).get("ringfence-version"),
+      changed.length > 0 ? JSON.stringify(changed) : null,
+    ]);
+  }
+
+  free(): Promise<boolean> {
+    return evaluate(this.db, "ringfence.free($1, $2)", [this.#argument(), this.permit?.begun]);
+  }
+
+  /** Returns whether this connection sees a record of the key. */
+  exists(): Promise<boolean> {
+    const { grant, key } = this.attempt;
+    return evaluate(
       this.db,
-      "ringfence.finish($1, $2, $3, $4, $5, made => $6, fields => $7)",
-      [
-        this.#argument(),
-        fits ? status : null,
-        JSON.stringify(headers.filter(([name]) => STORED_HEADER.test(name))),
-        fits ? body : null,
-        state,
-        new Map(headers).get("ringfence-version"),
-        changed.length > 0 ? JSON.stringify(changed) : null,
-      ],
+      "EXISTS (SELECT FROM ringfence.operations WHERE (cluster, tenant, principal, key) = ($1, $2, $3, $4))",
+      [grant.iss, grant.tenant, grant.principal, key],
     );
-    if (!finished) throw new Error("the handler ended the transaction; remove its COMMIT or ROLLBACK");
   }
 
-  async free(): Promise<void> {
-    await evaluate(this.db, "ringfence.free($1)", [this.#argument()]);
+  /** Returns the milliseconds until a time on the guard's clock. */
+  timeUntil(unixMs: number): Promise<number> {
+    return evaluate(this.db, "$2::bigint - ringfence.now_of($1)", [this.#argument(), unixMs]);
   }
 
   /** Returns the fields that changed after the expected version, if any. */
@@ -87,6 +119,9 @@ export class OperationRecord {
       expected_versions: this.attempt.expected?.versions,
       leeway_ms: this.settings.leewayMs,
       retention_ms: this.settings.retentionMs,
+      deadline_ms: this.attempt.effect?.deadlineMs,
+      lookup: this.attempt.effect?.lookup,
+      deadline_unix_ms: this.permit?.deadline_unix_ms,
       now_unix_ms: this.settings.clock?.(),
     });
   }

@@ -8,19 +8,23 @@ const DEFAULT_MEMBERS: Partial<Record<RejectionCode, object>> = {
 
 /** A rejected request. Thrown by a handler, it rolls the write back and leaves the idempotency key unused. */
 export class Rejection extends Error {
+  /** The name of the class. */
   override name = "Rejection";
+  /** The HTTP status of the code. */
   readonly status: number;
+  /** The error code. */
+  readonly code: RejectionCode;
+  /** Further members of the response body. */
+  readonly members: Record<string, unknown>;
 
   /** The caller sees `detail` and `members`, such as `{ field: "artifact" }`. */
-  constructor(
-    readonly code: RejectionCode,
-    detail: string,
-    readonly members: Record<string, unknown> = {},
-  ) {
+  constructor(code: RejectionCode, detail: string, members: Record<string, unknown> = {}) {
     super(detail);
     if (!Object.hasOwn(CODES, code)) {
       throw new TypeError(`unknown error code "${code}"; use "invariant_violated" for your own rules`);
     }
+    this.code = code;
+    this.members = members;
     this.status = CODES[code][0];
   }
 
@@ -44,5 +48,6 @@ export class Rejection extends Error {
 
 /** A rejection that is stored under the idempotency key and replayed to retries. The write is rolled back. */
 export class FinalRejection extends Rejection {
+  /** The name of the class. */
   override name = "FinalRejection";
 }

@@ -1,29 +1,41 @@
 /** Responses to guarded writes. */
 import { validateHeaderName, validateHeaderValue } from "node:http";
+import { encodeBody, isBinary } from "./payload.js";
 import { type Version, versionText } from "./preconditions.js";
 import type { Rejection } from "./rejection.js";
 
 /** The value that a handler returns. */
 export interface WriteResult {
-  /** 200 to 399. Default: 200, or 204 without a body. */
+  /** A status of 400 or more rolls the write back. Default: 200, or 204 without a body. */
   status?: number;
-  /** Sent as JSON, unless it is a `Uint8Array`. */
+  /** Sent as JSON, unless it is bytes or a stream. A stream is read first, for up to 16 MiB and 5 s. */
   body?: unknown;
+  /** Response headers. A replay has only the content headers, `Location` and the version. */
   headers?: Record<string, string>;
+  /** Values of `Set-Cookie`. They are not replayed. */
+  cookies?: string[];
   /** The resource's new version, for the `ETag`. */
   version?: Version;
   /** The names of the changed fields, for receipts and later `stale_version` errors. */
   changed?: string[];
 }
 
-/** A response that is ready to send. Header names are lowercase. */
+/** The description of a response, or a `Response` of the Fetch API. */
+export type HandlerResult = WriteResult | Response;
+
+/** A response that is ready to send. */
 export interface GuardResponse {
+  /** The HTTP status. */
   status: number;
+  /** Lowercase names and their values. Only `set-cookie` can occur more than once. */
   headers: [string, string][];
+  /** The complete body. */
   body: Buffer;
 }
 
-const RESULT_MEMBERS = ["status", "body", "headers", "version", "changed"];
+const RESULT_MEMBERS = ["status", "body", "headers", "cookies", "version", "changed"];
+const FRAMING_HEADERS = ["content-length", "transfer-encoding"];
+const MAX_CHANGED_FIELDS = 64;
 
 /** Returns the headers of a response that represents one version of a resource. */
 export function versionHeaders(version: Version): Record<string, string> {
@@ -31,36 +43,67 @@ export function versionHeaders(version: Version): Record<string, string> {
   return { etag: `"${text}"`, "ringfence-version": text, "cache-control": "no-transform" };
 }
 
+/** Validates a handler's return value, and converts a `Response`. */
+export function asResult(result: HandlerResult): WriteResult {
+  if (isResponse(result)) {
+    const { status, body, headers } = result;
+    return { status, body: body ?? undefined, ...splitHeaders(headers) };
+  }
+  const isPlain = Object.prototype.toString.call(result) === "[object Object]";
+  if (!isPlain || Object.keys(result).some((name) => !RESULT_MEMBERS.includes(name))) {
+    throw new TypeError(
+      `a guarded handler must return a Response, or an object with only ${RESULT_MEMBERS.join(", ")}`,
+    );
+  }
+  return result;
+}
+
+/** `instanceof` is not reliable, because Hono's server replaces the global class. */
+export function isResponse(value: unknown): value is Response {
+  return Object.prototype.toString.call(value) === "[object Response]";
+}
+
+export function splitHeaders(pairs: Iterable<[string, string]>): Pick<WriteResult, "headers" | "cookies"> {
+  const headers = new Map<string, string>();
+  const cookies = [];
+  for (const [name, value] of pairs) {
+    if (name === "set-cookie") cookies.push(value);
+    else headers.set(name, headers.has(name) ? `${headers.get(name)}, ${value}` : value);
+  }
+  return { headers: Object.fromEntries(headers), cookies };
+}
+
 /** Validates and serializes a result. This precedes the commit, so that a stored response can be sent. */
-export function encodeResult(result: WriteResult): GuardResponse {
-  if (
-    !result ||
-    typeof result !== "object" ||
-    Object.keys(result).some((name) => !RESULT_MEMBERS.includes(name))
-  ) {
-    throw new TypeError(`a guarded handler must return an object with only ${RESULT_MEMBERS.join(", ")}`);
+export async function encodeResult(result: WriteResult): Promise<GuardResponse> {
+  const { body, version, cookies = [], status = body === undefined ? 204 : 200 } = result;
+  if (!Number.isInteger(status) || status < 200 || status > 599) {
+    throw new TypeError(`a guarded handler returned status ${status}; use one from 200 to 599`);
   }
-  const { body, version, status = body === undefined ? 204 : 200 } = result;
-  if (!Number.isInteger(status) || status < 200 || status > 399) {
-    throw new TypeError(`a guarded handler returned status ${status}; throw a Rejection to fail a write`);
-  }
-  const isBinary = body instanceof Uint8Array;
   const headers = new Map<string, string>();
   if (body !== undefined)
-    headers.set("content-type", isBinary ? "application/octet-stream" : "application/json");
-  const versioned = version === undefined ? {} : versionHeaders(version);
+    headers.set("content-type", isBinary(body) ? "application/octet-stream" : "application/json");
+  // The version of a write that is rolled back never exists.
+  const versioned = version === undefined || status >= 400 ? {} : versionHeaders(version);
   for (const [name, value] of Object.entries({ ...versioned, ...result.headers })) {
     validateHeaderName(name);
     validateHeaderValue(name, value);
     headers.set(name.toLowerCase(), String(value));
   }
+  for (const cookie of cookies) validateHeaderValue("set-cookie", cookie);
+  for (const name of FRAMING_HEADERS) headers.delete(name);
   return {
     status,
-    headers: [...headers],
-    body: isBinary ? Buffer.from(body) : Buffer.from(JSON.stringify(body) ?? ""),
+    headers: [...headers, ...cookies.map((cookie): [string, string] => ["set-cookie", cookie])],
+    body: await encodeBody(body),
   };
 }
 
+/** Returns the names of the changed fields, limited to the number that is stored. */
+export function changedFields({ changed = [] }: WriteResult): string[] {
+  return changed.slice(0, MAX_CHANGED_FIELDS).map(String);
+}
+
+/** Returns the response for a rejection, for example to send it from a route that is not guarded. */
 export function encodeRejection(rejection: Rejection, members: object = {}): GuardResponse {
   const problem: Record<string, unknown> = { ...rejection.toJSON(), ...members };
   const headers = Object.entries({ "content-type": "application/problem+json", "cache-control": "no-store" });

@@ -1,113 +1,206 @@
 /** The declaration of a guarded route, and its published form. */
-import type { Request, RequestHandler } from "express";
-import { resourceId } from "../names.js";
+import type { ClientBase } from "pg";
+import { isResourceId, resourceId } from "../names.js";
 import type { HeaderRules } from "./attempt.js";
 import type { BodyOptions } from "./body.js";
-import type { Transaction } from "./database.js";
+import type { Claim } from "./claim.js";
 import { checkNames, checkRange } from "./options.js";
+import type { Version } from "./preconditions.js";
 import { Rejection } from "./rejection.js";
+import type { GuardRequest } from "./request.js";
+import type { HandlerResult } from "./response.js";
 
 const PARAMETER = /\{\*?(\w+)\}/g;
 const PATH = /^(\/(:\w+|[^/:*?+(){}\\]*))*(\/\*\w+)?$/;
+const METHODS = ["PUT", "PATCH", "POST", "DELETE"];
+const MAX_DEADLINE_MS = 2 ** 31 - 1;
 
-export interface RouteOptions<Command = unknown> extends HeaderRules, BodyOptions {
+/** These headers can differ between the attempts of one operation, so they are never part of its command. */
+export const PROTOCOL_HEADER =
+  /^(ringfence-.*|idempotency-key|if-(none-)?match|x-request-id|trace(parent|state)|content-length|connection|host)$/i;
+
+/** The methods of guarded routes. */
+export type Method = "PUT" | "PATCH" | "POST" | "DELETE";
+
+/** The options of every guarded route. `Context` is the framework's request. */
+export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, "versioned">, BodyOptions {
   /** The resource ID, with path parameters in braces: `release/{id}`. */
   resource: string;
+  /** The action that the grant must allow. */
   action: string;
   /** Validates the body, and returns everything that determines the effect. Default: the body. */
-  command?: (body: unknown, req: Request) => Command | Promise<Command>;
+  command?: (body: unknown, req: Context) => Command | Promise<Command>;
   /** Headers that change the effect, and so are part of the fingerprint. */
   commandHeaders?: string[];
+  /** Query parameters that the route accepts. Those that are sent are part of the fingerprint. */
+  query?: string[];
+  /** Inputs that never change the effect: parameters, declared headers and cookies, and members that `command` skips. */
+  ignore?: string[];
+  /**
+   * The handling of a query parameter or body member that the command does not account for: `reject` the
+   * request, or `include` the input in the fingerprint. Default: `include` on Express, otherwise `reject`.
+   */
+  unlisted?: "reject" | "include";
   /** Converts the resource's name with `resourceId`, for names such as file paths. Default: false. */
   escape?: boolean;
   /** Returns an external ID. A later write with the same one gets the first response. */
-  businessKey?: (command: Command, req: Request) => string | string[] | undefined;
-  /** Serializes writers on the grant's scopes, for invariants across rows. Default: false. */
-  alone?: boolean;
+  businessKey?: (command: Command, req: Context) => string | string[] | undefined;
   /** The party that resolves a conflict. Default: `human`. */
   conflicts?: "reread" | "human" | "owner";
   /** How long callers may retry with the same key. Default: the guard's retention. */
   retryForMs?: number;
-  /** Middleware that runs first, also for replays, such as the service's own authentication. */
-  middleware?: RequestHandler[];
-  /** The application's own transaction function. It also commits for rejections, so it must not write. */
-  transaction?: (work: Parameters<Transaction>[0], req: Request) => Promise<unknown>;
 }
 
-const OPTION_NAMES: Record<keyof RouteOptions, true> = {
-  resource: true,
-  action: true,
-  command: true,
-  commandHeaders: true,
-  escape: true,
-  businessKey: true,
-  alone: true,
-  conflicts: true,
-  retryForMs: true,
-  middleware: true,
-  transaction: true,
-  versioned: true,
-  previews: true,
-  strictKeys: true,
-  rawBody: true,
-  maxBodyBytes: true,
-};
+/** The options of a route that writes to the guard's database. */
+export interface WriteRouteOptions<Command, Context>
+  extends CommonRouteOptions<Command, Context>, HeaderRules {
+  /** Serializes writers on the grant's scopes, for invariants across resources. Default: false. */
+  alone?: boolean;
+  /**
+   * The application's own transaction function. It passes a `pg` client at `READ COMMITTED` to `work`, and
+   * resolves after the commit. It also commits for rejections and replays, so it must not write.
+   */
+  transaction?: (work: (db: ClientBase) => Promise<void>, req: Context) => Promise<unknown>;
+}
+
+/** The options of a route that has an effect outside the database. */
+export interface EffectRouteOptions<Command, Context> extends CommonRouteOptions<Command, Context> {
+  /** The time after which an attempt without a recorded outcome is `unknown`. */
+  deadlineMs: number;
+  /**
+   * Asks the provider about `claim.stableKey` before every call. Returns the response if the effect has happened,
+   * and `undefined` if not. Without it, only {@link Guard.resolve} ends an unknown operation.
+   */
+  lookUp?: (
+    claim: Claim,
+    command: Command,
+    req: Context,
+  ) => HandlerResult | undefined | Promise<HandlerResult | undefined>;
+  /** Reads the resource's version through `db`. Callers must then state it. Default: the route is unversioned. */
+  version?: (db: ClientBase, command: Command, req: Context) => Promise<Version | null | undefined>;
+}
 
 /** An entry of the discovery document. */
 export interface PublishedRoute {
+  /** The method, in uppercase. */
   method: string;
+  /** The path template, with parameters in braces. */
   path: string;
+  /** The template of the resource ID. */
   resource: string;
+  /** The party that resolves a conflict. */
   conflicts: string;
+  /** The way and the time in which callers may retry. */
   retry: { with: string; for_ms: number };
+  /** The headers that are part of the fingerprint. */
   command_headers: string[];
 }
 
+type Kind = "string" | "number" | "boolean" | "function" | "array of strings";
+
+const COMMON_KINDS: Record<keyof CommonRouteOptions<unknown, unknown>, Kind> = {
+  resource: "string",
+  action: "string",
+  command: "function",
+  commandHeaders: "array of strings",
+  query: "array of strings",
+  ignore: "array of strings",
+  unlisted: "string",
+  escape: "boolean",
+  businessKey: "function",
+  conflicts: "string",
+  retryForMs: "number",
+  previews: "boolean",
+  strictKeys: "boolean",
+  rawBody: "boolean",
+  form: "boolean",
+  maxBodyBytes: "number",
+};
+export const WRITE_KINDS: Record<keyof WriteRouteOptions<unknown, unknown>, Kind> = {
+  ...COMMON_KINDS,
+  versioned: "boolean",
+  alone: "boolean",
+  transaction: "function",
+};
+export const EFFECT_KINDS: Record<keyof EffectRouteOptions<unknown, unknown>, Kind> = {
+  ...COMMON_KINDS,
+  deadlineMs: "number",
+  lookUp: "function",
+  version: "function",
+};
+
 /** Validates a declaration, so that mistakes show at startup. */
-export function publish<Command>(
+export function publish<Command, Context>(
   method: string,
   path: string,
-  options: RouteOptions<Command>,
+  options: CommonRouteOptions<Command, Context>,
+  kinds: Record<string, Kind>,
   retentionMs: number,
 ): PublishedRoute {
-  const { resource, action, conflicts = "human", retryForMs = retentionMs, commandHeaders = [] } = options;
-  const invalid = (problem: string) => new TypeError(`${method} ${path}: ${problem}`);
-  checkNames(options, OPTION_NAMES);
-  if (!PATH.test(path))
-    throw invalid("the path can contain only literal segments, `:name` and a final `*name`");
-  if (!resource || resource.includes("/:"))
-    throw invalid("set `resource` to a template such as `release/{id}`");
-  if (!/^[\w.:-]{1,64}$/.test(action ?? ""))
-    throw invalid("`action` needs 1 to 64 characters from `A-Z a-z 0-9 . _ : -`");
-  if (!["reread", "human", "owner"].includes(conflicts))
-    throw invalid("`conflicts` must be reread, human or owner");
+  const { resource, conflicts = "human", retryForMs = retentionMs, commandHeaders = [] } = options;
+  checkNames(options, kinds);
+  const problem = wrongKind(options, kinds) ?? wrongLocation(method, path, resource) ?? wrongValue(options);
+  if (problem) throw new TypeError(`${method} ${path}: ${problem}`);
   checkRange("retryForMs", retryForMs, 1, retentionMs);
-
-  const template = path.replace(/:(\w+)/g, "{$1}").replace(/\*\w+/, "{$&}");
-  const [inPath, inResource] = [parameters(template), parameters(resource)];
-  const unknown = inResource.find((name) => !inPath.includes(name));
-  if (unknown) throw invalid(`\`resource\` uses {${unknown}}, which is not a path parameter`);
-  const omitted = inPath.find((name) => !inResource.includes(name));
-  if (omitted && !options.command) {
-    throw invalid(`the fingerprint would omit :${omitted}; add it to \`resource\` or \`command\``);
+  checkRange("maxBodyBytes", options.maxBodyBytes ?? 0, 0);
+  if (kinds.deadlineMs) {
+    checkRange(
+      "deadlineMs",
+      (options as EffectRouteOptions<Command, Context>).deadlineMs,
+      1,
+      MAX_DEADLINE_MS,
+    );
   }
-  const retry = { with: "the same Idempotency-Key", for_ms: retryForMs };
   return {
     method,
-    path: template,
+    path: templateOf(path),
     resource,
     conflicts,
-    retry,
+    retry: { with: "the same Idempotency-Key", for_ms: retryForMs },
     command_headers: commandHeaders.map((name) => name.toLowerCase()),
   };
 }
 
-export function resourceOf(req: Request, options: Pick<RouteOptions, "resource" | "escape">): string {
+function wrongKind(options: object, kinds: Record<string, Kind>): string | undefined {
+  const kindOf = (value: unknown) =>
+    Array.isArray(value) && value.every((item) => typeof item === "string")
+      ? "array of strings"
+      : typeof value;
+  const [name] =
+    Object.entries(options).find(([name, value]) => value != null && kindOf(value) !== kinds[name]) ?? [];
+  return name && `\`${name}\` has the wrong type; expected ${kinds[name]}`;
+}
+
+function wrongLocation(method: string, path: string, resource: string): string | undefined {
+  if (!METHODS.includes(method)) return `the method must be one of ${METHODS.join(", ")}`;
+  if (typeof path !== "string" || !PATH.test(path))
+    return "the path can contain only literal segments, `:name` and a final `*name`";
+  if (!resource || resource.includes("/:")) return "set `resource` to a template such as `release/{id}`";
+  const unknown = parameters(resource).find((name) => !parameters(templateOf(path)).includes(name));
+  return unknown && `\`resource\` uses {${unknown}}, which is not a path parameter`;
+}
+
+function wrongValue<Command, Context>(options: CommonRouteOptions<Command, Context>): string | undefined {
+  const { resource, action = "", conflicts = "human", unlisted = "reject" } = options;
+  if (!options.escape && !isResourceId(resource.replace(PARAMETER, "x")))
+    return "`resource` never gives a valid resource ID; use segments from `A-Z a-z 0-9 . _ ~ : @ + -`";
+  if (!/^[\w.:-]{1,64}$/.test(action)) return "`action` needs 1 to 64 characters from `A-Z a-z 0-9 . _ : -`";
+  if (!["reread", "human", "owner"].includes(conflicts)) return "`conflicts` must be reread, human or owner";
+  if (!["reject", "include"].includes(unlisted)) return "`unlisted` must be reject or include";
+  if (options.form && options.rawBody) return "`form` and `rawBody` exclude each other; keep one";
+  const varying = options.commandHeaders?.find((name) => /^ringfence-(grant|approval|preview)$/i.test(name));
+  return varying && `${varying} differs between attempts; remove it from \`commandHeaders\``;
+}
+
+export function resourceOf(
+  params: GuardRequest["params"],
+  options: { resource: string; escape?: boolean },
+): string {
   const name = options.resource.replace(PARAMETER, (_, parameter: string) => {
-    const value = req.params[parameter];
+    const value = params?.[parameter];
     if (value === undefined)
-      throw new TypeError(`:${parameter} is not set; create the router with \`mergeParams\``);
-    const segments = [value].flat();
+      throw new TypeError(`the request has no path parameter \`${parameter}\`; pass it on`);
+    const segments = [value].flat().map(String);
     // Otherwise `a%2Fb` would place the row "a/b" under a lease on `a/**`.
     if (segments.some((segment) => segment.includes("/"))) {
       throw new Rejection("invalid_resource", `the path parameter \`${parameter}\` cannot contain \`%2F\``);
@@ -121,6 +214,21 @@ export function resourceOf(req: Request, options: Pick<RouteOptions, "resource" 
   }
 }
 
-function parameters(template: string): string[] {
+/** Returns the names in the braces of a template. */
+export function parameters(template: string): string[] {
   return Array.from(template.matchAll(PARAMETER), ([, name = ""]) => name);
+}
+
+export function templateOf(path: string): string {
+  return path.replace(/:(\w+)/g, "{$1}").replace(/\*\w+/, "{$&}");
+}
+
+/** Returns the name of a path's final `*name`, if it has one. */
+export function wildcardOf(path: string): string | undefined {
+  return /\/\*(\w+)$/.exec(path)?.[1];
+}
+
+export function joinPaths(prefix: string, path: string): string {
+  const base = prefix.replace(/\/$/, "");
+  return base && path === "/" ? base : base + path;
 }

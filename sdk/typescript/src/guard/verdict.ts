@@ -3,7 +3,14 @@ import type { Attempt } from "./attempt.js";
 import { CODES, type RejectionCode } from "./codes.js";
 import { Rejection } from "./rejection.js";
 
-export type Verdict = { verdict: "permitted" } | StoredResult | Refusal;
+export type Verdict = Permit | StoredResult | Refusal;
+
+export interface Permit {
+  verdict: "permitted";
+  /** The number of claims of the key, including this one. */
+  begun: number;
+  deadline_unix_ms: number | null;
+}
 
 export interface StoredResult {
   verdict: "done";

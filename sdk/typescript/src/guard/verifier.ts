@@ -5,12 +5,17 @@ import { Rejection } from "./rejection.js";
 
 /** The verified claims of a grant. */
 export interface GrantClaims {
+  /** The cluster ID. */
   iss: string;
+  /** The tenant of the run. */
   tenant: string;
   /** The run ID. */
   sub: string;
+  /** The principal that owns the run. */
   principal: string;
+  /** The lease ID. */
   lease: string;
+  /** The fencing token. */
   fence: number;
 }
 

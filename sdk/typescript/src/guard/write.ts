@@ -3,15 +3,22 @@ import type { ClientBase, QueryResultRow } from "pg";
 import type { Attempt } from "./attempt.js";
 import { type Version, missingVersion, versionText } from "./preconditions.js";
 import { Rejection } from "./rejection.js";
+import type { Session } from "./session.js";
 import type { GrantClaims } from "./verifier.js";
 
+/** An SQL statement and the values of its parameters. */
 export type Statement = readonly [sql: string, values?: unknown[]];
 
 /** An admitted write. It is valid until the handler returns or throws. */
 export class Write {
-  /** The connection of the write's transaction. Send every statement through it, never through the pool. */
+  /**
+   * The client of the write's transaction. Send every statement through it or through `guard.pool`.
+   * `BEGIN`, `COMMIT` and `ROLLBACK` act on a savepoint, and an attempt to end the transaction fails the write.
+   */
   readonly db: ClientBase;
+  /** The verified claims of the caller's grant. */
   readonly grant: GrantClaims;
+  /** The ID of the resource. No other guarded write to it runs until this one ends. */
   readonly resource: string;
   /** Whether the write will be rolled back because the caller asked for a preview. */
   readonly preview: boolean;
@@ -24,24 +31,18 @@ export class Write {
   /** @internal */
   versionChecked = false;
   readonly #attempt: Attempt;
-  #ended = false;
+  readonly #session: Session;
 
   /** @internal */
-  constructor(db: ClientBase, attempt: Attempt) {
+  constructor(session: Session, attempt: Attempt) {
+    this.#session = session;
+    this.db = session.client();
     this.#attempt = attempt;
     this.grant = attempt.grant;
     this.resource = attempt.resource;
     this.preview = attempt.preview;
     this.creates = attempt.expected !== undefined && attempt.expected.etag === undefined;
     this.versions = attempt.expected?.versions ?? [];
-    // A task that outlives the handler, as in a failed `Promise.all`, must not write after the rollback.
-    const query = (...parameters: Parameters<ClientBase["query"]>) =>
-      this.#ended
-        ? Promise.reject(new Error("the guarded write has ended; await every query in the handler"))
-        : db.query(...parameters);
-    this.db = new Proxy(db, {
-      get: (target, name): unknown => (name === "query" ? query : Reflect.get(target, name)),
-    });
   }
 
   /**
@@ -63,18 +64,20 @@ export class Write {
 
   /**
    * Rejects the write unless the caller expects this version, which is `undefined` for an absent resource.
-   * Read it with `FOR UPDATE`, or on a route with `alone`; otherwise the check is a race.
+   * Read the version in the handler, which holds the resource's lock. If code outside the guard also writes the
+   * row, read it with `FOR UPDATE`.
    */
   checkVersion(current: Version | null | undefined): void {
     const version = current == null ? null : versionText(current);
+    if (version !== null && !this.#session.hasRead) {
+      throw new Error(
+        "the version was not read in the write's transaction, so it may be outdated; read it in the handler " +
+          "through `write.db` or `guard.pool`, not in middleware",
+      );
+    }
     this.seenVersion = version;
     if (!(version === null ? this.creates : this.versions.includes(version))) throw this.#mismatch(version);
     this.versionChecked = true;
-  }
-
-  /** @internal */
-  end(): void {
-    this.#ended = true;
   }
 
   async #readVersion([text, values]: Statement): Promise<string | null> {

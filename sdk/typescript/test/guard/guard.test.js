@@ -2,9 +2,14 @@
 import { after, before, describe } from "node:test";
 import { migrate } from "ringfence/guard";
 import cluster from "./suites/cluster.js";
+import effects from "./suites/effects.js";
+import inputs from "./suites/inputs.js";
 import keys from "./suites/keys.js";
 import migrations from "./suites/migrations.js";
+import nesting from "./suites/nesting.js";
+import responses from "./suites/responses.js";
 import routes from "./suites/routes.js";
+import startup from "./suites/startup.js";
 import transactions from "./suites/transactions.js";
 import vectors from "./suites/vectors.js";
 import { postgres } from "./support/postgres.js";
@@ -18,5 +23,6 @@ describe("guard", { timeout: 300_000 }, () => {
   });
   after(() => postgres.close());
 
-  for (const suite of [vectors, transactions, routes, keys, migrations, cluster]) describe(suite.name, suite);
+  const requests = [transactions, nesting, routes, inputs, responses, effects];
+  for (const suite of [vectors, ...requests, startup, keys, migrations, cluster]) describe(suite.name, suite);
 });

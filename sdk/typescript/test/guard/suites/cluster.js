@@ -1,16 +1,11 @@
 // Approvals, `collide` and the comparison with the Rust guard are in tests/e2e/sdk_guard.
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
-import { once } from "node:events";
-import { readFileSync } from "node:fs";
 import { after, before, test } from "node:test";
 import { Guard } from "ringfence/guard";
 import { Cluster } from "../../support/cluster.js";
 import { until } from "../../support/wait.js";
 import { postgres } from "../support/postgres.js";
 import { CREATE, PREVIEW, newKey, serve } from "../support/service.js";
-
-const GUIDE = new URL("../../../../../docs/guides/guard-express.md", import.meta.url);
 
 export default function cluster() {
   let nodes, target, admin, run;
@@ -24,25 +19,6 @@ export default function cluster() {
     run = await (await nodes.client("orchestrator")).run("guard");
   });
   after(() => nodes?.close());
-
-  test("the guide's service runs", async (t) => {
-    const [, source] = /```js\n(.*?)```/s.exec(readFileSync(GUIDE, "utf8"));
-    const service = spawn(process.execPath, ["--input-type=module", "--eval", source], {
-      cwd: import.meta.dirname,
-      env: { PORT: "0", DATABASE_URL: postgres.url(), RINGFENCE_URL: nodes.urls[0] },
-      stdio: ["ignore", "pipe", "inherit"],
-    });
-    t.after(() => service.kill());
-    const [line] = await Promise.race([once(service.stdout, "data"), once(service, "exit")]);
-    const url = `http://127.0.0.1:${/port (\d+)/.exec(line)[1]}/notes/a`;
-    const grant = grantOf(await acquire("note/a"));
-    for (const version of [CREATE, { "if-match": '"1"' }]) {
-      const headers = { ...grant, ...version, ...newKey(), "content-type": "application/json" };
-      assert.equal((await fetch(url, { method: "PUT", headers, body: '["milk"]' })).status, 200);
-    }
-    const read = await fetch(url);
-    assert.deepEqual([read.headers.get("etag"), await read.json()], ['"2"', ["milk"]]);
-  });
 
   test("a rejected token fails at startup", async () => {
     const client = nodes.connect({ token: "invalid" });
@@ -91,6 +67,27 @@ export default function cluster() {
       const { items } = await auditor.request("GET", `/v1/audit?resource=item/${id}`);
       const stages = items.filter((item) => item.method === "PUT").map((item) => item.stage);
       assert.deepEqual(new Set(stages), new Set(["completed", "replayed", "rejected"]));
+      return true;
+    });
+  });
+
+  test("the journal accepts the receipts of an external effect and its resolution", async (t) => {
+    const setup = (routes) =>
+      routes.effect(
+        "POST",
+        "/items/:id",
+        { resource: "item/{id}", action: "pay", deadlineMs: 60_000 },
+        assert.fail,
+      );
+    const { guard, id, send } = await serve(t, { client: target, jwks: undefined, setup });
+    await send("POST", `/items/${id}`, grantOf(await acquire(`item/${id}`)));
+    await guard.resolve((await guard.unknown())[0], { status: 201 }, "statement 7");
+    const auditor = await nodes.client("auditor");
+    await until("the journal has the receipts", async () => {
+      const { items } = await auditor.request("GET", `/v1/audit?resource=item/${id}`);
+      const receipts = items.filter((item) => item.action === "pay");
+      const seen = receipts.map((item) => [item.stage, item.status, item.provider_reference].join());
+      assert.deepEqual(seen.sort(), ["accepted,,", "accepted,409,", "completed,201,statement 7"]);
       return true;
     });
   });

@@ -19,7 +19,7 @@ export default function migrations() {
 
   before(async () => {
     await postgres.pool.query("CREATE DATABASE migrations");
-    pool = postgres.connect("migrations");
+    pool = postgres.connect({ database: "migrations" });
   });
   beforeEach(reset);
 
@@ -40,7 +40,7 @@ export default function migrations() {
 
   test("a role that owns only the schema can migrate", async () => {
     await pool.query("CREATE ROLE service LOGIN; CREATE SCHEMA ringfence AUTHORIZATION service");
-    await migrate(postgres.connect("migrations", "service"));
+    await migrate(postgres.connect({ database: "migrations", user: "service" }));
     await assertCurrent();
   });
 

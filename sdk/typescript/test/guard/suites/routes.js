@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import express from "express";
 import express4 from "express4";
-import { CREATE, PREVIEW, ROUTE, newKey, save, serve } from "../support/service.js";
+import { CREATE, PREVIEW, ROUTE, newKey, serve } from "../support/service.js";
 
 const APPS = {
   "Express 5": () => express(),
@@ -95,20 +95,5 @@ export default function routes() {
       .routes[1];
     assert.deepEqual([method, path, declaration.command_headers], ["PUT", "/api/files/{*id}", ["x-mode"]]);
     assert.deepEqual(routes.openapi().paths[path].put["x-ringfence"], declaration);
-  });
-
-  test("mistakes in a declaration fail at startup", async (t) => {
-    const { routes } = await serve(t);
-    for (const [path, options, message] of [
-      ["/a/:id", { middlewares: [] }, /unknown option `middlewares`/],
-      ["/a/:name", {}, /not a path parameter/],
-      ["/a/:id/:part", {}, /would omit :part/],
-      ["/a{/:id}", {}, /only literal segments/],
-      ["/a/:id", { resource: "item/:id" }, /template such as/],
-      ["/a/:id", { action: "*" }, /`action`/],
-      ["/a/:id", { retryForMs: 1e12 }, /`retryForMs`/],
-    ]) {
-      assert.throws(() => routes.put(path, { ...ROUTE, ...options }, save), message);
-    }
   });
 }

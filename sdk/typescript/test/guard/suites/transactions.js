@@ -3,7 +3,9 @@ import { test } from "node:test";
 import { FinalRejection, Rejection } from "ringfence/guard";
 import { inTransaction } from "../../../dist/guard/database.js";
 import { postgres } from "../support/postgres.js";
-import { CREATE, PREVIEW, newKey, save, saveThen, serve } from "../support/service.js";
+import { CREATE, PREVIEW, READ, idOf, newKey, save, saveThen, serve } from "../support/service.js";
+
+const UPSERT = "INSERT INTO items VALUES ($1, $2) ON CONFLICT (id) DO UPDATE SET version = $2";
 
 const throws = (error) => () => Promise.reject(error);
 const runs = (sql) => async (write, id) => void (await write.db.query(sql, sql.includes("$1") ? [id] : []));
@@ -21,10 +23,16 @@ const FAILURES = [
   ["an SQL error", runs("SELECT 1 / 0"), "500 unhandled"],
   ["a swallowed SQL error", (write) => write.db.query("SELECT 1 / 0").catch(() => {}), "500 unhandled"],
   ["a timeout", runs("SET LOCAL statement_timeout = 200; SELECT pg_sleep(60)"), "503 busy"],
-  ["an error status", () => ({ status: 409 }), "500 unhandled"],
+  ["an error status", () => ({ status: 409, body: { error: "no" } }), "409 no"],
+  ["a body that JSON cannot express", () => ({ body: new Map([[1, 2]]) }), "500 unhandled"],
   ["an invalid response header", () => ({ headers: { location: "a\nb" } }), "500 unhandled"],
-  ["a commit by the handler", runs("COMMIT"), "500 internal"],
-  ["a rollback by the handler", runs("ROLLBACK"), "500 internal"],
+  ["a commit by the handler", runs("COMMIT"), "500 unhandled"],
+  ["a swallowed commit", (write) => write.db.query("END").catch(() => {}), "500 unhandled"],
+  ["a rollback by the handler", runs("ROLLBACK"), "500 unhandled"],
+  ["a rollback in a script", runs("ROLLBACK; INSERT INTO items VALUES ('script', 1)"), "500 unhandled"],
+  ["a transaction left open", runs("BEGIN"), "500 unhandled"],
+  ["a stricter isolation level", runs("BEGIN ISOLATION LEVEL SERIALIZABLE"), "500 unhandled"],
+  ["a closed client", (write) => write.db.end(), "500 unhandled"],
   ["a failed commit", runs("UPDATE items SET parent = 'missing' WHERE id = $1"), "500 internal"],
   ["a lost connection", loseConnection, "500 internal"],
 ];
@@ -95,10 +103,58 @@ export default function transactions() {
   test("a handler must check the version", async (t) => {
     const forgetful = await serve(t, { handler: () => ({}) });
     assert.match((await forgetful.put(CREATE)).json.detail, /did not check the version/);
-    const { result } = await serve(t, { handler: (write) => write.checkVersion(2n ** 53n + 1n) ?? {} });
+    const handler = async (write) => {
+      write.checkVersion((await write.db.query("SELECT 9007199254740993 AS version")).rows[0].version);
+      return {};
+    };
+    const { result } = await serve(t, { handler });
     assert.equal(await result(CREATE), "412 stale_version");
     assert.equal(await result({ "if-match": '"9007199254740992"' }), "412 stale_version");
     assert.equal(await result({ "if-match": '"9007199254740993"' }), "204 created");
+  });
+
+  test("of concurrent writes that read, check and upsert, one passes", async (t) => {
+    const handler = async (write) => {
+      const current = (await write.db.query(READ, [idOf(write)])).rows[0]?.version;
+      write.checkVersion(current);
+      await write.db.query("SELECT pg_sleep(0.02)");
+      const version = Number(current ?? 0) + 1;
+      await write.db.query(UPSERT, [idOf(write), version]);
+      return { version };
+    };
+    const { result } = await serve(t, { handler });
+    // The first write of a fence locks its scope, which would hide the race.
+    await result({ "if-match": '"9"' });
+    for (const expected of [CREATE, { "if-match": '"1"' }]) {
+      const results = await Promise.all([1, 2, 3].map(() => result(expected)));
+      assert.deepEqual(results.sort(), ["204 created", "412 stale_version", "412 stale_version"]);
+    }
+  });
+
+  test("a write waits for the Python guard's lock, and keeps its fence if it times out", async (t) => {
+    const { id, issuer, result } = await serve(t, { pool: postgres.connect({ lock_timeout: 100 }) });
+    await inTransaction(postgres.pool, async (db) => {
+      const lock = `ringfence.resource default item/${id}`;
+      await db.query("SELECT pg_advisory_xact_lock(hashtextextended($1, 0))", [lock]);
+      assert.equal(await result(CREATE), "503 busy");
+    });
+    assert.equal(await result({ ...CREATE, ...issuer.grant(4) }), "409 stale_fence");
+  });
+
+  for (const alone of [false, true]) {
+    test(`a version that middleware has read is not accepted, with alone: ${alone}`, async (t) => {
+      const load = (req, _res, next) => ((req.version = 1), next());
+      const handler = async (write, _, req) => write.checkVersion(await req.version) ?? {};
+      const { put } = await serve(t, { route: { middleware: [load], alone }, handler });
+      assert.match((await put({ "if-match": '"1"' })).json.detail, /not in middleware/);
+    });
+  }
+
+  test("a route with `alone` can read the version on another connection", async (t) => {
+    const handler = async (write) =>
+      write.checkVersion((await postgres.pool.query("SELECT 1 AS v")).rows[0].v) ?? {};
+    const { result } = await serve(t, { route: { alone: true }, handler });
+    assert.equal(await result({ "if-match": '"1"' }), "204 created");
   });
 
   test("a preview stores no row, key or fence", async (t) => {
@@ -132,6 +188,20 @@ export default function transactions() {
     assert.equal(await result({ ...CREATE, ...PREVIEW }), "500 internal");
     assert.equal(await row(), undefined);
   });
+
+  for (const [name, handler, expected] of [
+    ["a write", save, "503 outcome_uncertain"],
+    ["a rejection", throws(new Rejection("forbidden", "no")), "403 forbidden"],
+  ]) {
+    test(`a transaction function that silently rolls back ${name} gives no success and keeps the fence`, async (t) => {
+      const transaction = (work) =>
+        inTransaction(postgres.pool, (db) => work(db).then(assert.fail)).catch(() => {});
+      const { issuer, result } = await serve(t, { route: { transaction }, handler });
+      assert.equal(await result(CREATE), expected);
+      const marks = "SELECT exclusive FROM ringfence.marks WHERE cluster = $1";
+      assert.deepEqual((await postgres.pool.query(marks, [issuer.jwks.cluster])).rows, [{ exclusive: "5" }]);
+    });
+  }
 
   test("an unacknowledged commit is uncertain, and a retry replays it", async (t) => {
     let calls = 0;

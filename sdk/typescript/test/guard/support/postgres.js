@@ -44,8 +44,11 @@ export class Postgres {
     return `postgresql://${user}@/${database}?host=${this.#directory}`;
   }
 
-  connect(database, user) {
-    const pool = new pg.Pool({ connectionString: this.url(database, user) }).on("error", () => {});
+  connect({ database, user, ...settings } = {}) {
+    const pool = new pg.Pool({ connectionString: this.url(database, user), ...settings }).on(
+      "error",
+      () => {},
+    );
     this.#pools.push(pool);
     return pool;
   }

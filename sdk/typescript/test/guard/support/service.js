@@ -1,14 +1,13 @@
 // A guarded service in the test's process, and an issuer of grants that needs no cluster.
 import { generateKeyPairSync, randomUUID } from "node:crypto";
-import { once } from "node:events";
-import express from "express";
-import { Guard, guardRoutes } from "ringfence/express";
+import { Guard } from "ringfence/guard";
 import { signToken } from "../../../dist/guard/jws.js";
+import { EXPRESS } from "./frameworks.js";
 import { postgres } from "./postgres.js";
 
 export const TABLE = `CREATE TABLE items (id text PRIMARY KEY, version bigint NOT NULL, value text,
   parent text REFERENCES items DEFERRABLE INITIALLY DEFERRED)`;
-const READ = "SELECT version, value FROM items WHERE id = $1";
+export const READ = "SELECT version, value FROM items WHERE id = $1";
 const INSERT = "INSERT INTO items VALUES ($1, 1, $2) ON CONFLICT DO NOTHING RETURNING version";
 const UPDATE =
   "UPDATE items SET version = version + 1, value = $2 WHERE id = $1 AND version = ANY ($3) RETURNING version";
@@ -41,9 +40,24 @@ export class Issuer {
     };
     return { "ringfence-grant": signToken("ringfence-grant+jwt", claims, this.#keys.privateKey) };
   }
+
+  /** Returns the header with the statement of an approval. */
+  approval(overrides) {
+    const claims = {
+      iss: this.jwks.cluster,
+      operation: "op",
+      requested_by: "orchestrator:test",
+      exp: 2 ** 40,
+      ...overrides,
+    };
+    return { "ringfence-approval": signToken("ringfence-approval+jwt", claims, this.#keys.privateKey) };
+  }
 }
 
-export async function save(write, { value }, { params: { id } }) {
+export const idOf = ({ resource }) => resource.slice("item/".length);
+
+export async function save(write, { value }) {
+  const id = idOf(write);
   const change = write.creates ? [INSERT, [id, value]] : [UPDATE, [id, value, write.versions]];
   const { version } = await write.fencedUpdate(change, [READ, [id]]);
   return { body: { value }, version, changed: ["value"] };
@@ -51,45 +65,60 @@ export async function save(write, { value }, { params: { id } }) {
 
 /** Returns a handler that saves the item and then calls `step`, whose result extends the response. */
 export function saveThen(step) {
-  return async (write, command, req) => ({
-    ...(await save(write, command, req)),
-    ...(await step(write, req.params.id)),
+  return async (write, command, ...context) => ({
+    ...(await save(write, command)),
+    ...(await step(write, idOf(write), ...context)),
   });
 }
 
-export async function listen(t, app) {
-  const server = app.listen(0, "127.0.0.1");
+export async function listen(t, app, framework = EXPRESS) {
+  const server = await framework.listen(app);
   t.after(() => server.close().closeAllConnections());
-  await once(server, "listening");
   return `http://127.0.0.1:${server.address().port}`;
 }
 
-/** Serves `PUT /items/:id` for the duration of a test. Other options go to the guard. */
+/**
+ * Serves `PUT /items/:id` for the duration of a test. `setup(routes, app)` adds routes before the server starts.
+ * Other options go to the guard.
+ */
 export async function serve(
   t,
-  { handler = save, route, app = express(), issuer = new Issuer(), ...options } = {},
+  {
+    handler = save,
+    route,
+    framework = EXPRESS,
+    app = framework.create(),
+    issuer = new Issuer(),
+    setup,
+    ...options
+  } = {},
 ) {
   const errors = [];
   const onError = (error) => errors.push(error);
   const guard = await Guard.connect({ pool: postgres.pool, jwks: issuer.jwks, onError, ...options });
   t.after(() => guard.close());
-  const routes = guardRoutes(app, guard);
+  const routes = framework.guardRoutes(app, guard);
   routes.put("/items/:id", { ...ROUTE, ...route }, handler);
-  app.use((error, _req, res, next) =>
-    res.headersSent ? next(error) : res.status(500).json({ error: "unhandled", detail: error.message }),
-  );
-  const url = await listen(t, app);
+  setup?.(routes, app);
+  const url = await listen(t, app, framework);
   const id = randomUUID();
 
   async function send(method, path, headers, body) {
     headers = { "content-type": "application/json", ...issuer.grant(5), ...newKey(), ...headers };
     const response = await fetch(url + path, { method, headers, body });
-    const json = JSON.parse((await response.text()) || "null");
+    const text = await response.text();
+    const json = response.headers.get("content-type")?.includes("json") && text ? JSON.parse(text) : null;
     const result = `${response.status} ${json?.error ?? response.headers.get("ringfence-outcome")}`;
-    return { result, json, headers: Object.fromEntries(response.headers) };
+    return {
+      result,
+      json,
+      text,
+      headers: Object.fromEntries(response.headers),
+      cookies: response.headers.getSetCookie(),
+    };
   }
   const put = (headers, body = '{"value": "a"}') => send("PUT", `/items/${id}`, headers, body);
   const result = async (headers, body) => (await put(headers, body)).result;
   const row = async () => (await postgres.pool.query(READ, [id])).rows[0];
-  return { app, errors, guard, id, issuer, put, result, routes, row, send };
+  return { app, errors, guard, id, issuer, put, result, routes, row, send, url };
 }

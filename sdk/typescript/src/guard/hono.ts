@@ -1,0 +1,208 @@
+/** Guarded routes for Hono 4 and 5. */
+import { ServerResponse } from "node:http";
+import type { Context, Env, Hono, MiddlewareHandler } from "hono";
+import { type BodyOptions, type RequestBody, readBytes } from "./body.js";
+import type { Claim } from "./claim.js";
+import type { Guard } from "./guard.js";
+import { addedHeaders, merge } from "./held.js";
+import type { Rejection } from "./rejection.js";
+import type { GuardRequest } from "./request.js";
+import { type GuardResponse, type HandlerResult, encodeRejection } from "./response.js";
+import {
+  type EffectRouteOptions,
+  type Method,
+  type WriteRouteOptions,
+  joinPaths,
+  wildcardOf,
+} from "./route.js";
+import { DISCOVERY_PATH, type EffectHandler, type Endpoint, RouteTable, type WriteHandler } from "./table.js";
+import type { Write } from "./write.js";
+
+export * from "./index.js";
+export type { HonoRoutes };
+
+const WITHOUT_BODY = [204, 205, 304];
+
+/** The options that only Hono routes have. */
+export interface HonoOptions<E extends Env = Env> {
+  /**
+   * Middleware that runs first, also for replays, such as authentication and validators. Headers and cookies
+   * that a validator returns are part of the fingerprint, and its query parameters are accepted.
+   */
+  middleware?: MiddlewareHandler<E>[];
+}
+
+/** Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`. */
+export function guardRoutes<E extends Env>(app: Hono<E>, guard: Guard): HonoRoutes<E> {
+  const table = new RouteTable<Context<E>>(guard);
+  const routes = new HonoRoutes(app, table, "");
+  app.get(DISCOVERY_PATH, (c) => c.json(table.discovery()));
+  return routes;
+}
+
+/** Returns the response for a rejection in a route that is not guarded, such as a read. */
+export function sendRejection(c: Context, rejection: Rejection): Response {
+  return respond(c, encodeRejection(rejection));
+}
+
+/** Adds guarded routes to a Hono application. */
+class HonoRoutes<E extends Env> {
+  /** @internal */
+  constructor(
+    private readonly app: Hono<E>,
+    private readonly table: RouteTable<Context<E>>,
+    private readonly prefix: string,
+  ) {
+    if (typeof app?.basePath !== "function") {
+      throw new TypeError("expected a Hono application; use the entry point of your framework");
+    }
+  }
+
+  /** Adds a `PUT` route that writes to the guard's database. */
+  readonly put = this.#registrar("PUT");
+  /** Adds a `PATCH` route that writes to the guard's database. */
+  readonly patch = this.#registrar("PATCH");
+  /** Adds a `POST` route that writes to the guard's database. */
+  readonly post = this.#registrar("POST");
+  /** Adds a `DELETE` route that writes to the guard's database. */
+  readonly delete = this.#registrar("DELETE");
+
+  /** Adds a route with an external effect, such as a payment. */
+  effect<Command, Path extends string>(
+    method: Method,
+    path: Path,
+    { middleware = [], ...options }: EffectRouteOptions<Command, Context<E, Path>> & HonoOptions<E>,
+    handler: EffectHandler<Command, Context<E, Path>>,
+  ): void {
+    const table = this.table as RouteTable<Context<E, Path>>;
+    this.#add(
+      method,
+      path,
+      options,
+      middleware,
+      table.effect(method, this.#fullPath(path), options, holding(handler)),
+    );
+  }
+
+  /** Returns an object that adds guarded routes to another application, which you then mount at `prefix`. */
+  under(prefix: string, app: Hono<E>): HonoRoutes<E> {
+    return new HonoRoutes(app, this.table, this.#fullPath(prefix));
+  }
+
+  /** Returns the `x-ringfence` declarations, to merge into the service's OpenAPI document. */
+  openapi(): { paths: Record<string, Record<string, object>> } {
+    return this.table.openapi();
+  }
+
+  #registrar(method: Method) {
+    return <Command, Path extends string>(
+      path: Path,
+      { middleware = [], ...options }: WriteRouteOptions<Command, Context<E, Path>> & HonoOptions<E>,
+      handler: WriteHandler<Command, Context<E, Path>>,
+    ): void => {
+      const table = this.table as RouteTable<Context<E, Path>>;
+      this.#add(
+        method,
+        path,
+        options,
+        middleware,
+        table.write(method, this.#fullPath(path), options, holding(handler)),
+      );
+    };
+  }
+
+  #fullPath(path: string): string {
+    // Hono has no public accessor for the base path before a request.
+    const { _basePath: base = "/" } = this.app as unknown as { _basePath?: string };
+    return joinPaths(joinPaths(this.prefix, base), path);
+  }
+
+  #add<Path extends string>(
+    method: Method,
+    path: Path,
+    options: BodyOptions,
+    middleware: MiddlewareHandler<E>[],
+    endpoint: Endpoint<Context<E, Path>>,
+  ): void {
+    const wildcard = wildcardOf(path);
+    const serve: MiddlewareHandler = async (c) =>
+      respond(c, await endpoint(describe(c, options, wildcard), c as Context<E, Path>));
+    const pattern = wildcard ? path.replace(/\*(\w+)$/, ":$1{.+}") : path;
+    for (const handler of [...middleware, serve]) this.app.on(method, pattern, handler);
+  }
+}
+
+function describe(c: Context, options: BodyOptions, wildcard: string | undefined): GuardRequest {
+  const params: GuardRequest["params"] = c.req.param();
+  if (wildcard) params[wildcard] = c.req.param(wildcard)?.split("/");
+  const valid = (target: string) => c.req.valid(target as never) as object | undefined;
+  const { outgoing } = (c.env ?? {}) as { outgoing?: unknown };
+  return {
+    url: c.req.url.replace(/^\w+:\/\/[^/]*/, ""),
+    headers: c.req.header(),
+    params,
+    body: () => receive(c, options),
+    declared: {
+      headers: valid("header"),
+      cookies: valid("cookie"),
+      query: Object.keys(valid("query") ?? {}),
+    },
+    response: outgoing instanceof ServerResponse ? outgoing : undefined,
+  };
+}
+
+/** Leaves the body in Hono's cache, from which the handler can read it again. */
+async function receive({ req }: Context, options: BodyOptions): Promise<RequestBody> {
+  const cache = req.bodyCache as Record<string, unknown>;
+  const cached = Object.keys(cache);
+  if (cached.length === 0) {
+    if (req.raw.bodyUsed) return { parsed: undefined };
+    const bytes = await readBytes(req.raw.body, options);
+    cache.arrayBuffer = Promise.resolve(new Uint8Array(bytes).buffer);
+    return bytes;
+  }
+  // From parsed form data, Hono would rebuild a multipart body with a random boundary.
+  if (cached[0] !== "formData") return Buffer.from(await req.arrayBuffer());
+  if (!options.form) return { parsed: options.rawBody ? undefined : null };
+  return Buffer.from(new URLSearchParams([...(await req.formData())] as [string, string][]).toString());
+}
+
+/** Moves the status and headers that a handler sets on the context into its result, which may be rolled back. */
+function holding<Permit extends Write | Claim, Command, C extends Context>(
+  handler: (permit: Permit, command: Command, c: C) => HandlerResult | Promise<HandlerResult>,
+): typeof handler {
+  if (typeof handler !== "function") return handler;
+  return async (permit, command, c) => {
+    const before = new Headers(c.res.headers);
+    const { status } = c.newResponse(null);
+    try {
+      const returned = await handler(permit, command, c);
+      const staged = c.finalized ? c.res : c.newResponse(null);
+      return merge(returned === c.res ? undefined : returned, {
+        status: staged.status === status ? undefined : staged.status,
+        headers: addedHeaders(valuesOf(before), valuesOf(staged.headers)),
+        sent: c.finalized ? { status: staged.status, body: staged.body ?? undefined } : undefined,
+      });
+    } finally {
+      c.status(status as 200);
+      // Assigning a response merges the previous one's headers into it, unless there is none.
+      c.res = undefined;
+      c.res = new Response(null, { headers: before });
+      c.finalized = false;
+    }
+  };
+}
+
+function valuesOf(headers: Headers): Record<string, string | string[]> {
+  return { ...Object.fromEntries(headers), "set-cookie": headers.getSetCookie() };
+}
+
+function respond(c: Context, { status, headers, body }: GuardResponse): Response {
+  const cookies = c.res.headers.getSetCookie();
+  for (const [name, value] of headers) {
+    if (name !== "set-cookie") c.header(name, value);
+    else if (!cookies.includes(value)) c.header(name, value, { append: true });
+  }
+  const isEmpty = body.length === 0 || WITHOUT_BODY.includes(status);
+  return c.newResponse(isEmpty ? null : new Uint8Array(body), status as 200);
+}

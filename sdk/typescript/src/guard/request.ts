@@ -1,0 +1,24 @@
+/** A request as a framework's adapter passes it to the guard. */
+import type { ServerResponse } from "node:http";
+import type { RequestBody } from "./body.js";
+import type { RequestHeaders } from "./headers.js";
+
+/** The parts of an HTTP request that the guard needs. */
+export interface GuardRequest {
+  /** The path and query string as they were sent. */
+  url: string;
+  /** The headers, with lowercase names. */
+  headers: RequestHeaders;
+  /** The decoded path parameters. A wildcard is an array of its segments. */
+  params?: Record<string, string | string[] | undefined>;
+  /** The body, or a function that returns it. The function is called once the headers have been verified. */
+  body?: RequestBody | (() => Promise<RequestBody>);
+  /** Receives the decoded body, so that an adapter can store it on the framework's request. */
+  onBody?: (body: unknown) => void;
+  /** The object through which a `command` function reads the query parameters, if the framework has one. */
+  query?: object;
+  /** Inputs that the route declares with the framework's own validation. They become part of the command. */
+  declared?: { headers?: object; cookies?: object; query?: string[] };
+  /** The response, if the handler can reach it. Output of the handler is then held back until the commit. */
+  response?: ServerResponse;
+}

@@ -1,0 +1,157 @@
+/** The guard's transaction as a handler sees it: it can nest transactions, but cannot end the guard's. */
+import { AsyncResource } from "node:async_hooks";
+import type { ClientBase, PoolClient, QueryResult } from "pg";
+import { type Control, controlOf } from "./statements.js";
+
+type Query = string | { text?: string; cursor?: { text?: string }; submit?: unknown; callback?: unknown };
+type Callback = (error: unknown, result?: unknown) => void;
+
+const COMPARING = ["UPDATE", "DELETE", "MERGE"];
+const SAVEPOINT = "SAVEPOINT ringfence_nested";
+const ENDS_TRANSACTION =
+  "the handler tried to end the guard's transaction; return to commit the write, or throw to roll it back";
+const UNSUPPORTED =
+  "a transaction inside a handler is a savepoint; send a plain BEGIN, COMMIT or ROLLBACK as a separate " +
+  "query, with no isolation level or access mode";
+const OVERLAPS =
+  "a transaction inside the handler failed while other statements ran beside it, and they cannot be rolled " +
+  "back separately; await the transaction before you send them";
+
+export class Session {
+  /** Whether a query has completed that can have read or compared a version. */
+  hasRead = false;
+  #ended = false;
+  /** A misuse fails the write even if the handler catches the error. */
+  #misuse: Error | undefined;
+  /** The clients with an open transaction. Transactions that overlap share one savepoint. */
+  readonly #open = new Set<object>();
+  /** Whether the savepoint covers more than the statements of one transaction. */
+  #isShared = false;
+  #queries = 0;
+
+  constructor(private readonly db: ClientBase) {}
+
+  /** Returns a client that has its own nested transaction, as each client of a pool would. */
+  client(): PoolClient {
+    const owner = {};
+    const overrides: Record<string | symbol, unknown> = {
+      __proto__: null,
+      query: (query: Query, ...rest: unknown[]) => this.#query(owner, query, rest),
+      release: () => {
+        if (this.#open.has(owner) && !this.#ended) this.#rollBack(owner).catch(() => undefined);
+      },
+      end: () => {
+        throw this.#fail(ENDS_TRANSACTION);
+      },
+    };
+    return new Proxy(this.db as PoolClient, {
+      get: (target, name): unknown => overrides[name] ?? Reflect.get(target, name),
+    });
+  }
+
+  /** Throws unless the handler's statements can be committed. */
+  check(): void {
+    if (this.#misuse) throw this.#misuse;
+    if (this.#open.size > 0)
+      throw new Error("the handler left a transaction open; await it before returning");
+  }
+
+  /** A task that outlives the handler, as in a failed `Promise.all`, must not write after the rollback. */
+  end(): void {
+    this.#ended = true;
+  }
+
+  /** Has the calling conventions of `pg`: a promise, a callback, or a query object such as a cursor. */
+  #query(owner: object, query: Query, rest: unknown[]): unknown {
+    if (typeof query !== "string" && typeof query.submit === "function") {
+      const control = controlOf(query.text ?? query.cursor?.text ?? "");
+      this.#admit(owner, control && "unsupported");
+      this.hasRead = true;
+      return this.#send(query, rest);
+    }
+    const given = rest.findLast(isCallback) ?? (typeof query === "string" ? undefined : query.callback);
+    if (!isCallback(given)) return this.#execute(owner, query, rest[0]);
+    const callback = AsyncResource.bind(given);
+    const config = typeof query === "string" ? query : { ...query, text: query.text, callback: undefined };
+    this.#execute(owner, config, isCallback(rest[0]) ? undefined : rest[0]).then(
+      (result) => process.nextTick(callback, null, result),
+      (error) => process.nextTick(callback, error),
+    );
+    return undefined;
+  }
+
+  async #execute(owner: object, query: Query, values: unknown): Promise<unknown> {
+    const control = controlOf(typeof query === "string" ? query : (query.text ?? ""));
+    // The cleanup of a query builder must not replace the error that explains the failure.
+    if (control === "rollback" && this.#misuse) return tagged("ROLLBACK");
+    this.#admit(owner, control);
+    if (control === "begin") return this.#begin(owner);
+    if (control === "commit") return this.#commit(owner);
+    if (control === "rollback") return this.#rollBack(owner);
+    const result = (await this.#send(query, [values])) as QueryResult | QueryResult[];
+    this.hasRead ||= [result]
+      .flat()
+      .some(({ fields, command }) => fields.length > 0 || COMPARING.includes(command));
+    return result;
+  }
+
+  #admit(owner: object, control: Control | undefined): void {
+    if (this.#ended) throw new Error("the guarded write has ended; await every query in the handler");
+    if (this.#misuse) throw this.#misuse;
+    if (control === "unsupported") throw this.#fail(UNSUPPORTED);
+    const isOpen = this.#open.has(owner);
+    if ((control === "commit" || control === "rollback") && !isOpen) throw this.#fail(ENDS_TRANSACTION);
+    if (control === "begin" && isOpen) {
+      throw this.#fail("this client already has a transaction; await it, or use a savepoint or `guard.pool`");
+    }
+    if (this.#open.size > 0 && !isOpen) this.#isShared = true;
+    if (control === "undo" && this.#open.size > 0 && this.#isShared) throw this.#fail(OVERLAPS);
+    this.#queries++;
+  }
+
+  async #begin(owner: object): Promise<QueryResult> {
+    this.#open.add(owner);
+    if (this.#open.size > 1) return tagged("BEGIN");
+    this.#isShared = false;
+    await this.db.query(SAVEPOINT).catch((error: Error) => {
+      throw (this.#misuse ??= error);
+    });
+    return tagged("BEGIN");
+  }
+
+  async #commit(owner: object): Promise<QueryResult> {
+    this.#open.delete(owner);
+    if (this.#open.size > 0) return tagged("COMMIT");
+    const queries = this.#queries;
+    await this.db.query(`RELEASE ${SAVEPOINT}`).catch((error: Error) => {
+      // A statement of the transaction failed. Its owner can still roll back, unless others have followed.
+      if (queries === this.#queries) this.#open.add(owner);
+      else this.#misuse ??= error;
+      throw error;
+    });
+    return tagged("COMMIT");
+  }
+
+  async #rollBack(owner: object): Promise<QueryResult> {
+    this.#open.delete(owner);
+    if (this.#isShared) this.#fail(OVERLAPS);
+    else await this.db.query(`ROLLBACK TO ${SAVEPOINT}; RELEASE ${SAVEPOINT}`);
+    return tagged("ROLLBACK");
+  }
+
+  #send(query: Query, rest: unknown[]): unknown {
+    return (this.db.query as (...parameters: unknown[]) => unknown).call(this.db, query, ...rest);
+  }
+
+  #fail(message: string): Error {
+    return (this.#misuse ??= new Error(message));
+  }
+}
+
+function tagged(command: string): QueryResult {
+  return { command, rowCount: null, oid: 0, rows: [], fields: [] };
+}
+
+function isCallback(value: unknown): value is Callback {
+  return typeof value === "function";
+}

@@ -1,0 +1,208 @@
+/** Guarded routes without a framework. Every adapter is built on them. */
+import { type Attempt, type Change, type HeaderRules, authenticate, buildAttempt } from "./attempt.js";
+import type { Claim } from "./claim.js";
+import { readCommand } from "./command.js";
+import { performEffect } from "./effect.js";
+import type { Guard } from "./guard.js";
+import { HeldResponse } from "./held.js";
+import { Rejection } from "./rejection.js";
+import type { GuardRequest } from "./request.js";
+import {
+  type GuardResponse,
+  type HandlerResult,
+  type WriteResult,
+  asResult,
+  encodeRejection,
+} from "./response.js";
+import {
+  type CommonRouteOptions,
+  EFFECT_KINDS,
+  type EffectRouteOptions,
+  type Method,
+  type PublishedRoute,
+  WRITE_KINDS,
+  type WriteRouteOptions,
+  publish,
+  resourceOf,
+} from "./route.js";
+import type { Write } from "./write.js";
+
+/** The path at which a service publishes {@link RouteTable.discovery}. */
+export const DISCOVERY_PATH = "/.well-known/ringfence-guard";
+
+/** Performs an admitted write. It returns its response, which the guard sends after the commit. */
+export type WriteHandler<Command, Context> = (
+  write: Write,
+  command: Command,
+  req: Context,
+) => HandlerResult | Promise<HandlerResult>;
+
+/**
+ * Performs a claimed external effect. A status below 500 or a `FinalRejection` is stored and replayed. A
+ * `Rejection` declares that nothing happened, and frees the key. Anything else leaves the outcome unknown.
+ */
+export type EffectHandler<Command, Context> = (
+  claim: Claim,
+  command: Command,
+  req: Context,
+) => HandlerResult | Promise<HandlerResult>;
+
+/**
+ * Serves one request of a guarded route, and resolves with the response once the transaction has ended. It rejects
+ * only with an unexpected error of the route's own functions, for the application's error handling.
+ */
+export type Endpoint<Context> = (request: GuardRequest, context: Context) => Promise<GuardResponse>;
+
+/** Calls a function of the route, and returns the response that it produced. */
+type Respond = (handler: () => HandlerResult | Promise<HandlerResult>) => Promise<WriteResult>;
+
+interface Pipeline<Command, Context> {
+  rules: HeaderRules;
+  change: Pick<Change, "alone" | "effect">;
+  execute(attempt: Attempt, command: Command, context: Context, respond: Respond): Promise<GuardResponse>;
+}
+
+/**
+ * The guarded routes of one service, for any HTTP framework. The framework matches the path and calls the
+ * route's {@link Endpoint}. `Context` is the value that it passes on to handlers, usually its request.
+ */
+export class RouteTable<Context = void> {
+  readonly #guard: Guard;
+  readonly #published: PublishedRoute[] = [];
+
+  constructor(guard: Guard) {
+    if (!guard?.engine)
+      throw new TypeError("the guard is missing; pass the result of `await Guard.connect(…)`");
+    this.#guard = guard;
+  }
+
+  /** Declares a route that writes to the guard's database. `path` has segments such as `:id` and a final `*name`. */
+  write<Command>(
+    method: Method,
+    path: string,
+    options: WriteRouteOptions<Command, Context>,
+    handler: WriteHandler<Command, Context>,
+  ): Endpoint<Context> {
+    const { engine, retentionMs, defaultIsolation } = this.#guard;
+    const route = publish(method, path, options, WRITE_KINDS, retentionMs);
+    const { transaction, alone } = options;
+    // The function may choose the level itself, which cannot be checked without a request.
+    if (transaction && defaultIsolation !== "read committed") {
+      const advice = "its `transaction` function must begin with `BEGIN ISOLATION LEVEL READ COMMITTED`";
+      engine.report(
+        `${method} ${path}: the default isolation level is ${defaultIsolation}, so ${advice}`,
+        undefined,
+      );
+    }
+    return this.#endpoint(route, options, handler, {
+      rules: options,
+      change: { alone },
+      execute: (attempt, command, context, respond) =>
+        engine.execute(
+          attempt,
+          (write) => respond(() => handler(write, command, context)),
+          transaction && ((work) => transaction(work, context)),
+        ) as Promise<GuardResponse>,
+    });
+  }
+
+  /** Declares a route with an external effect, such as a payment. The handler runs outside any transaction. */
+  effect<Command>(
+    method: Method,
+    path: string,
+    options: EffectRouteOptions<Command, Context>,
+    handler: EffectHandler<Command, Context>,
+  ): Endpoint<Context> {
+    const { engine, retentionMs } = this.#guard;
+    const route = publish(method, path, options, EFFECT_KINDS, retentionMs);
+    const { deadlineMs, lookUp, version } = options;
+    return this.#endpoint(route, options, handler, {
+      rules: { ...options, versioned: Boolean(version) },
+      change: { effect: { deadlineMs, lookup: Boolean(lookUp) } },
+      execute: async (attempt, command, context, respond) => {
+        const claimed = await engine.execute(attempt, async (write) => {
+          if (version) write.checkVersion(await version(write.db, command, context));
+          return {};
+        });
+        if (!("permit" in claimed)) return claimed;
+        return performEffect(engine, attempt, claimed, {
+          lookUp:
+            lookUp &&
+            (async (claim) => {
+              const found = await lookUp(claim, command, context);
+              return found == null ? undefined : asResult(found);
+            }),
+          perform: (claim) => respond(() => handler(claim, command, context)),
+        });
+      },
+    });
+  }
+
+  /** Returns the discovery document, to serve as JSON at {@link DISCOVERY_PATH}. */
+  discovery(): { routes: PublishedRoute[] } {
+    return { routes: [...this.#published] };
+  }
+
+  /** Returns the `x-ringfence` declarations, to merge into the service's OpenAPI document. */
+  openapi(): { paths: Record<string, Record<string, object>> } {
+    const paths: Record<string, Record<string, object>> = {};
+    for (const { method, path, ...declaration } of this.#published) {
+      (paths[path] ??= {})[method.toLowerCase()] = { "x-ringfence": declaration };
+    }
+    return { paths };
+  }
+
+  #endpoint<Command>(
+    route: PublishedRoute,
+    options: CommonRouteOptions<Command, Context>,
+    handler: unknown,
+    pipeline: Pipeline<Command, Context>,
+  ): Endpoint<Context> {
+    if (typeof handler !== "function") {
+      throw new TypeError(`${route.method} ${route.path}: the handler is missing; pass it after the options`);
+    }
+    this.#published.push(route);
+    return async (request, context) => {
+      const held = request.response && new HeldResponse(request.response);
+      const respond: Respond = async (run) => (held ? held.run(run) : asResult(await run()));
+      const added: GuardResponse["headers"] = [["ringfence-retry", `same-key; for_ms=${route.retry.for_ms}`]];
+      let response;
+      try {
+        const credentials = await authenticate(this.#guard.verifier, request.headers, pipeline.rules);
+        if (credentials.keyWarning) added.push(["ringfence-key-warning", credentials.keyWarning]);
+        const { command, identity } = await readCommand(request, context, options);
+        const attempt = buildAttempt(credentials, {
+          ...pipeline.change,
+          resource: resourceOf(request.params, options),
+          action: options.action,
+          command: identity,
+          businessKey: options.businessKey?.(command, context),
+          method: route.method,
+          route: request.url.replace(/[?#].*/s, ""),
+        });
+        response = await pipeline.execute(attempt, command, context, respond);
+      } catch (error) {
+        response = rejectionResponse(error, route);
+      } finally {
+        held?.release();
+        // An error response of the application needs them too.
+        if (!response && request.response?.headersSent === false) {
+          for (const [name, value] of added) request.response.setHeader(name, value);
+        }
+      }
+      return { ...response, headers: [...response.headers, ...added] };
+    };
+  }
+}
+
+/** Rethrows other errors, for the application's error handling. */
+function rejectionResponse(error: unknown, route: PublishedRoute): GuardResponse {
+  if (!(error instanceof Rejection)) {
+    // Express treats `undefined` and "route" as a request to try the next route, which may be unguarded.
+    throw error && typeof error === "object"
+      ? (error as Error)
+      : new Error(`a guarded route threw ${String(error)}`);
+  }
+  const isConflict = error.code === "stale_version" || error.code === "stale_fence";
+  return encodeRejection(error, isConflict ? { resolver: route.conflicts } : {});
+}

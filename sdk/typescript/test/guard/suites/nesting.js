@@ -1,0 +1,129 @@
+// Transactions inside a handler, through `write.db` and `guard.pool`.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { sql } from "drizzle-orm";
+import { drizzle } from "drizzle-orm/node-postgres";
+import pg from "pg";
+import { controlOf } from "../../../dist/guard/statements.js";
+import { postgres } from "../support/postgres.js";
+import { CREATE, newKey, saveThen, serve } from "../support/service.js";
+
+const ignore = () => {};
+const fail = () => Promise.reject(new Error("no"));
+
+/** Runs `step` after the write. `add(db, value)` inserts a child row, and `children()` lists the committed ones. */
+async function withChildren(t, step) {
+  const service = await serve(t, { handler: saveThen(async (write) => void (await step(write, helpers))) });
+  const { id, guard } = service;
+  const add = (db, value) => db.execute(sql`INSERT INTO items VALUES (gen_random_uuid(), 1, ${value})`);
+  const helpers = { add: (db, value) => add(db, id + value), guard };
+  const children = async () => {
+    const { rows } = await postgres.pool.query(
+      "SELECT value FROM items WHERE starts_with(value, $1) ORDER BY 1",
+      [id],
+    );
+    return rows.map((row) => row.value.slice(id.length));
+  };
+  return { ...service, children };
+}
+
+export default function nesting() {
+  for (const [name, connect] of [
+    ["write.db", (write) => drizzle(write.db)],
+    ["guard.pool", (_, guard) => drizzle(guard.pool)],
+  ]) {
+    test(`a Drizzle transaction on ${name} is a savepoint`, async (t) => {
+      const { children, result } = await withChildren(t, async (write, { add, guard }) => {
+        const db = connect(write, guard);
+        await db.transaction((tx) => add(tx, "undone").then(fail)).catch(ignore);
+        await db
+          .transaction((tx) => add(tx, "aborted").then(() => tx.execute("SELECT 1 / 0").catch(ignore)))
+          .catch(ignore);
+        await db.transaction(async (tx) => {
+          await tx.transaction((inner) => add(inner, "inner").then(fail)).catch(ignore);
+          await add(tx, "kept");
+        });
+        await add(db, "later");
+      });
+      const headers = { ...CREATE, ...newKey() };
+      assert.deepEqual([await result(headers), await result(headers)], ["200 created", "200 replayed"]);
+      assert.deepEqual(await children(), ["kept", "later"]);
+    });
+
+    test(`a committed Drizzle transaction on ${name} is rolled back with the write`, async (t) => {
+      const { children, result } = await withChildren(t, (write, { add, guard }) =>
+        connect(write, guard)
+          .transaction((tx) => add(tx, "a"))
+          .then(fail),
+      );
+      assert.deepEqual([await result(CREATE), await children()], ["500 unhandled", []]);
+    });
+  }
+
+  test("transactions that overlap commit together", async (t) => {
+    const { children, result } = await withChildren(t, (_, { add, guard }) => {
+      const db = drizzle(guard.pool);
+      return Promise.all([
+        db.transaction((tx) => add(tx, "a")),
+        db.transaction((tx) => add(tx, "b")),
+        add(db, "c"),
+      ]);
+    });
+    assert.deepEqual([await result(CREATE), await children()], ["200 created", ["a", "b", "c"]]);
+  });
+
+  test("a rollback that would undo another client's statement fails the write", async (t) => {
+    const { children, put } = await withChildren(t, (_, { add, guard }) => {
+      const db = drizzle(guard.pool);
+      return db.transaction(() => add(db, "beside").then(fail)).catch(ignore);
+    });
+    assert.match((await put(CREATE)).json.detail, /cannot be rolled back separately/);
+    assert.deepEqual(await children(), []);
+  });
+
+  test("`guard.pool` stays in the transaction across callbacks, and is an ordinary pool outside", async (t) => {
+    const ID = "SELECT txid_current() AS id";
+    const ids = new Set();
+    const { guard, result } = await withChildren(t, async (write, { guard: { pool } }) => {
+      ids.add((await write.db.query(ID)).rows[0].id);
+      await new Promise((resolve) =>
+        pool.connect((_, client, release) =>
+          client.query(ID, (_, { rows }) => {
+            ids.add(rows[0].id);
+            release();
+            pool.query(ID, [], (_, { rows }) => resolve(ids.add(rows[0].id)));
+          }),
+        ),
+      );
+      write.db.release();
+    });
+    assert.deepEqual([await result(CREATE), ids.size], ["200 created", 1]);
+    assert.ok(!ids.has((await guard.pool.query(ID)).rows[0].id));
+    assert.throws(() => new pg.Pool(guard.pool), /npm dedupe/);
+  });
+
+  test("a query object cannot end the transaction", async (t) => {
+    const { put, row } = await withChildren(t, (write) => write.db.query(new pg.Query("ROLLBACK")));
+    assert.match((await put(CREATE)).json.detail, /is a savepoint/);
+    assert.equal(await row(), undefined);
+  });
+
+  test("transaction control is found in any spelling, and only outside quotes and comments", () => {
+    for (const [text, expected] of [
+      ["start transaction isolation level read committed, read write;", "begin"],
+      ["/* a /* b */ ; */ End -- c", "commit"],
+      [";ABORT work", "rollback"],
+      ["ROLLBACK TO SAVEPOINT a; RELEASE a", "undo"],
+      ["COMMIT AND CHAIN", "unsupported"],
+      ["PREPARE TRANSACTION 'a'", "unsupported"],
+      ['RELEASE "ringfence_write"', "unsupported"],
+      ["SELECT '\\'; COMMIT", "unsupported"],
+      ["SELECT date'\\', a$b$; COMMIT; SELECT $b$", "unsupported"],
+      ["SELECT e'\\'; COMMIT', '''; END', \"; END\", $1 -- ; END", undefined],
+      ["DO $a$ BEGIN PERFORM $$;$$; END $a$", undefined],
+      ["SELECT CASE WHEN true THEN 1 END", undefined],
+    ]) {
+      assert.equal(controlOf(text), expected, text);
+    }
+  });
+}
