@@ -3,10 +3,11 @@
 import json
 import sqlite3
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 
 import jwt
 import pytest
+import ringfence
 
 from harness import REPOSITORY, Api, wait_until
 
@@ -121,6 +122,42 @@ def test_an_sdk_resumes_from_its_intent_store(sdk, cluster, expected, release, t
         "outcomes": first["outcomes"] | {"failed": "Failed", "crashed": "OutcomeUnknown"},
         "executed": [],
     }
+
+
+@since("0.1.1")
+def test_a_python_intent_store_is_not_replayed_on_another_cluster(make_cluster, release, tmp_path):
+    store = release.unpack("python-intents.tar.xz", tmp_path) / "store"
+    orchestrator, calls = make_cluster(1).role("orchestrator"), []
+    with ringfence.Client(orchestrator.urls, orchestrator.token) as client:
+        for slot in ["größer", "failed", "crashed"] * 2:
+            deploy = client.once("app/other", "deploy", slot=slot, store=store, idempotent=True)
+            with pytest.raises(ringfence.Conflict, match=r"release 0\.1\.1") as raised:
+                deploy(lambda: calls.append(1))()
+            assert raised.value.code == "store_mismatch"
+        assert calls == [] and {operation["state"] for operation in client.operations()} == {"canceled"}
+
+
+@since("0.1.1")
+def test_the_python_sdk_of_a_release_shares_a_current_intent_store(make_cluster, release, tmp_path):
+    source = tmp_path / "release/sdk/python/src"
+    source.parent.mkdir(parents=True)
+    source.symlink_to(release.unpack("sdk-api.tar.xz", tmp_path / "api") / "python")
+    orchestrator, store = make_cluster(1).role("orchestrator"), tmp_path / "store"
+    with ringfence.Client(orchestrator.urls, orchestrator.token) as client:
+
+        @client.once("app/python/{number}", "deploy", slot="{slot}", store=store)
+        def deploy(number, slot):
+            if slot == "größer":
+                return "current"
+            raise {"large": ringfence.NoEffect, "failed": ringfence.Failed, "crashed": KeyError}[slot]("no")
+
+        for number, slot in enumerate(["größer", "large", "failed", "crashed"]):
+            with suppress(ringfence.NoEffect, ringfence.Failed, KeyError):
+                deploy(number, slot)
+        old = run_agent("python", tmp_path / "release", orchestrator, store)
+        assert old["executed"] == ["large"] and deploy(1, "large") == old["outcomes"]["large"]
+    others = [old["outcomes"][slot] for slot in ("größer", "failed", "crashed")]
+    assert others == ["current", "Failed", "OutcomeUnknown"]
 
 
 def test_client_frames_get_the_same_responses(cluster, release):

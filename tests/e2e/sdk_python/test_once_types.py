@@ -54,6 +54,10 @@ class Page(Generic[T]):
     next: "Page[T] | None" = None
 
 
+class Refunds(Page[Refund]):
+    pass
+
+
 @dataclass
 class Doubled:
     number: int
@@ -80,6 +84,11 @@ class Order(pydantic.BaseModel):
     link: pydantic.HttpUrl | None = None
     hidden: int = pydantic.Field(0, exclude=True)
     lines: list[Refund] = pydantic.Field(default_factory=list)
+
+
+class Envelope(pydantic.BaseModel, Generic[T], use_enum_values=True):
+    content: T
+    colors: list[Color]
 
 
 class Login(pydantic.BaseModel):
@@ -231,6 +240,7 @@ def test_result_is_replayed_as_its_annotated_type(once):
         (Mapping[int, Sequence[Refund]], {1: [Refund(Decimal(5))]}),
         (Row, {"id": ID, "tags": {"a"}}),
         (Page[Refund], Page([Refund(Decimal(5))])),
+        (Refunds, Refunds([Refund(Decimal(5))])),
         (pydantic.RootModel[list[UUID]], pydantic.RootModel[list[UUID]]([ID])),
         (Refund | Charge, Charge(Decimal(5))),
         (Refund | Size, Size.LARGE),
@@ -248,6 +258,12 @@ def test_result_is_replayed_as_its_annotated_type(once):
         first, replay = (once()(returning(hint, each))(slot) for each in (value, "repeated"))
         assert first == replay == value and type(first) is type(replay) is type(value), hint
         assert repr(first) == repr(value) or isinstance(value, dict)
+
+
+def test_generic_model_is_replayed(once):
+    envelope = Envelope(content=Refund(Decimal(5)), colors=[Color.RED])
+    get = once()(returning(Envelope[Refund], envelope))
+    assert get("T-1") == get("T-1") == envelope
 
 
 def test_result_that_cannot_be_replayed_is_returned_once(client, once):

@@ -31,7 +31,7 @@ async def claim(session: Session, intent: Intent, key: str) -> Claim:
         except Conflict as error:
             if error.code != "fingerprint_conflict":
                 raise
-            if not await _make_way(session, intent, error.problem.get("operation")):
+            if not await _make_way(session, intent, error.problem):
                 raise intent.conflict(error.problem) from None
             key = derive_key(key, error.problem["operation"])
             continue
@@ -40,11 +40,11 @@ async def claim(session: Session, intent: Intent, key: str) -> Claim:
         return Claim(operation)
 
 
-async def _make_way(session: Session, intent: Intent, operation_id: str | None) -> bool:
+async def _make_way(session: Session, intent: Intent, problem: Json) -> bool:
     """Cancel the slot's operation for another command if it is queued. Return whether it is canceled."""
-    if not operation_id:
+    if problem.get("state") not in ("queued", "canceled"):
         return False
-    path = f"/v1/operations/{operation_id}"
+    path = f"/v1/operations/{problem['operation']}"
     operation = await session.get(path)
     # With the same command, only the business key differs, and that must not undo a denial.
     if intent.is_command_of(operation):

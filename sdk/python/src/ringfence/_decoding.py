@@ -128,10 +128,20 @@ def _key(name: str, hint: Any) -> Any:
 def _model(kind: Any, fields: Json) -> Any:
     private = {name: fields.pop(name) for name in kind.__private_attributes__ if name in fields}
     _require(kind, [name for name, field in kind.model_fields.items() if field.is_required()], fields)
+    if kind.model_config.get("use_enum_values"):
+        fields = _without_enums(fields)
     model = kind.model_construct(**fields)
     for name, value in private.items():
         setattr(model, name, value)
     return model
+
+
+def _without_enums(value: Any) -> Any:
+    if type(value) is dict:
+        return {_without_enums(key): _without_enums(item) for key, item in value.items()}
+    if type(value) in (list, tuple, *COLLECTIONS):
+        return type(value)(map(_without_enums, value))
+    return value.value if isinstance(value, Enum) else value
 
 
 def _record(kind: Any, fields: Json) -> Any:

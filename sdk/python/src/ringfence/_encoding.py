@@ -136,8 +136,12 @@ class Encoder:
             ordered = sorted(items, key=_sorted_text) if isinstance(value, Set) else items
             return self._tagged(kind, ordered, declared is kind)
         if is_record(kind):
-            fields = self._record(value, sole(hint) if declared is kind else kind, path)
-            return self._tagged(kind, fields, declared is kind)
+            # For pydantic, `Page[Order]` is a subclass of `Page`, yet `Page(...)` satisfies it.
+            generic = getattr(declared, "__pydantic_generic_metadata__", {}).get("origin")
+            is_declared = kind in (declared, generic)
+            return self._tagged(
+                kind, self._record(value, sole(hint) if is_declared else kind, path), is_declared
+            )
         if hasattr(kind, "get_secret_value") and not self.is_result:
             return digest(self._encode(value.get_secret_value(), Any, path))
         raise Unencodable(f"{path} is of type {kind.__qualname__}, which has no faithful JSON form")

@@ -209,12 +209,9 @@ class Execution:
                 # The owner may be waiting for this lease, and will then look for the key's new holder.
                 await self._send_claim()
         except Error as error:
-            # The operation has moved on, the lease is taken, or the cluster lacks the route.
-            if error.status != 404 and error.code not in (
-                "invalid_transition",
-                "write_set_conflict",
-                "already_held",
-            ):
+            # The operation has moved on, the lease is taken or not allowed, or the cluster lacks the route.
+            is_blocked = error.code in ("invalid_transition", "write_set_conflict", "already_held")
+            if not (is_blocked or error.status in (403, 404)):
                 raise
             await self._refresh()
 

@@ -70,7 +70,10 @@ class Executor:
                 f"{self._path}/start", {"lease": self._lease.hold.id}, self._key
             )
         except Error as error:
-            if error.code == "operation_in_progress":
+            if (
+                error.code == "operation_in_progress"
+                and error.problem.get("operation") == self._operation["id"]
+            ):
                 return False
             if error.status == 409 and await self._state(session) not in ("queued", "awaiting_approval"):
                 return False

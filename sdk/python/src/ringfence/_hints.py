@@ -99,6 +99,11 @@ def field_hints(hint: Any) -> dict[str, Any]:
     if is_model(kind):
         return {name: field.annotation for name, field in kind.model_fields.items()}
     arguments = dict(zip(getattr(kind, "__parameters__", ()), get_args(hint), strict=False))
+    for base in (each for heir in kind.__mro__ for each in vars(heir).get("__orig_bases__", ())):
+        inherited = [_substitute(each, arguments) for each in get_args(base)]
+        arguments = (
+            dict(zip(getattr(get_origin(base), "__parameters__", ()), inherited, strict=False)) | arguments
+        )
     hints = {}
     for base in reversed(kind.__mro__):
         module = getattr(sys.modules.get(base.__module__), "__dict__", {})
