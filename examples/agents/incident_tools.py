@@ -1,4 +1,4 @@
-"""Two tools that take effect once per alert. Both agents use them unchanged."""
+"""Two tools that take effect once per alert. All agents use them unchanged."""
 
 import os
 from pathlib import Path
@@ -17,7 +17,7 @@ client = ringfence.Client()
 
 
 # The guarded service deduplicates by the operation's key, so an unknown outcome is safe to retry.
-@client.once("ticket-queue/ops", "create", slot="{alert}", store=STATE, ttl=TTL_S, idempotent=True)
+@client.once("ticket-queue/ops", "create", slot="{alert}", ttl=TTL_S, idempotent=True)
 def open_ticket(alert: str) -> str:
     """Open a ticket for an alert."""
     ticket = {"source": "agent", "source_event_id": ringfence.current_attempt().key, "title": alert}
@@ -28,7 +28,7 @@ def open_ticket(alert: str) -> str:
 
 
 # The file stands for a pager that cannot deduplicate, so an unknown outcome stops the agent.
-@client.once("pager/on-call", "page", slot="{alert}", store=STATE, ttl=TTL_S)
+@client.once("pager/on-call", "page", slot="{alert}", ttl=TTL_S)
 def page_on_call(alert: str) -> str:
     """Page the on-call engineer about an alert."""
     with (STATE / "pages.txt").open("a") as pager:

@@ -27,7 +27,13 @@ def tickets(cluster, make_service):
     return make_service("tickets", cluster)
 
 
-@pytest.fixture(params=["langgraph_agent.py", "openai_agent.py"])
+@pytest.fixture(
+    params=[
+        "langgraph_agent.py",
+        "openai_agent.py",
+        pytest.param("pydantic_agent.py", marks=pytest.mark.long),
+    ]
+)
 def agent(request, cluster, tickets, spawn, tmp_path):
     # Tracing is requested, so an example that left it on would connect to this port, which is not allowed.
     collector = f"http://127.0.0.1:{reserve_port()}"
@@ -39,6 +45,8 @@ def agent(request, cluster, tickets, spawn, tmp_path):
         "LANGSMITH_ENDPOINT": collector,
         # Without a key, an enabled exporter of the Agents SDK logs a warning.
         "OPENAI_API_KEY": "",
+        "HOME": str(tmp_path),
+        "DO_NOT_TRACK": "1",
         "no_proxy": "*",
     }
 
@@ -67,7 +75,7 @@ def test_resumed_agent_repeats_no_effect(agent, effects, cluster):
     assert effects() == {"tickets": 1, "pages": 0}
     agent(second)
     assert effects() == {"tickets": 1, "pages": 1}
-    assert agent().stdout == blocks(GUIDE, "text")[0]
+    assert agent().stdout == blocks(GUIDE, "text")[-1]
     assert effects() == {"tickets": 1, "pages": 1}
     operations = cluster.role("admin").call("GET", "/v1/operations")["items"]
     assert [operation["state"] for operation in operations] == ["succeeded"] * 2
@@ -81,7 +89,7 @@ def test_unknown_outcome_stops_the_agent_until_resolved(agent, effects, cluster)
     assert operation, message
     resolve = shlex.split(blocks(GUIDE, "sh")[2].replace("op_…", operation[1]))
     cluster.cli(*resolve[1:], token=cluster.role("orchestrator").token)
-    assert agent().stdout == blocks(GUIDE, "text")[0]
+    assert agent().stdout == blocks(GUIDE, "text")[-1]
     assert effects() == {"tickets": 1, "pages": 1}
 
 
