@@ -11,11 +11,14 @@ from harness import Postgres
 from ..support import temporary_database
 from .support import JWKS
 
+_SCHEMA = """CREATE TABLE items (id text PRIMARY KEY, version bigint NOT NULL);
+    CREATE TABLE parts (id text PRIMARY KEY, item text REFERENCES items DEFERRABLE INITIALLY DEFERRED)"""
+
 
 @pytest.fixture(scope="package")
 def shared_dsn(postgres: Postgres) -> Iterator[str]:
     with temporary_database(postgres) as dsn:
-        postgres.sql(dsn, "CREATE TABLE items (id text PRIMARY KEY, version bigint NOT NULL)")
+        postgres.sql(dsn, _SCHEMA)
         yield dsn
 
 

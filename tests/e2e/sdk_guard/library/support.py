@@ -6,10 +6,12 @@ import time
 import uuid
 from typing import Any
 
+import httpx
 import jwt
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from ringfence.guard import Request, Response, Route, Write
 
+from guard.examples import database_url
 from guard.support import CREATE, claims_of
 from harness import REPOSITORY
 
@@ -44,6 +46,14 @@ def headers_for(name: str, extra: dict[str, str] = CREATE) -> dict[str, str]:
 
 def request_for(name: str, extra: dict[str, str] = CREATE, body: bytes = b"") -> Request:
     return Request("PUT", f"/items/{name}", headers_for(name, extra), {"id": name}, body)
+
+
+def url_of(dsn: str, driver: str = "psycopg") -> str:
+    return database_url(dsn).replace("postgresql:", f"postgresql+{driver}:")
+
+
+def client_of(app: Any) -> httpx.AsyncClient:
+    return httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://localhost")
 
 
 def create(write: Write) -> int:

@@ -1,8 +1,8 @@
 """The FastAPI and Starlette decorators keep their frameworks' behaviour."""
 
+import hashlib
 from typing import Annotated
 
-import httpx
 import psycopg
 import pytest
 from fastapi import APIRouter, BackgroundTasks, Depends, FastAPI, HTTPException, Response
@@ -19,7 +19,7 @@ from starlette.routing import Mount, Route
 
 from guard.support import CREATE, PREVIEW, error_of
 
-from .support import create, headers_for
+from .support import client_of, create, headers_for
 
 pytestmark = pytest.mark.anyio
 
@@ -32,10 +32,6 @@ class Item(BaseModel):
 
 class Public(BaseModel):
     id: str
-
-
-def client_of(app):
-    return httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://localhost")
 
 
 async def discovered(client):
@@ -114,7 +110,8 @@ async def test_http_exception_rolls_back_but_keeps_the_fence(client, name, store
 
 
 async def test_command_has_secrets_sorted_sets_and_no_defaults_for_patch(client, name):
-    body, command = {"tags": list("dbeca"), "password": "x"}, {"tags": list("abcde"), "password": "x"}
+    body = {"tags": list("dbeca"), "password": "x"}
+    command = {"tags": list("abcde"), "password": {"sha256": hashlib.sha256(b"x").hexdigest()}}
     for send, expected in ((client.patch, command), (client.put, command | {"fail": False})):
         preview = await send(f"/v1/items/{name}", headers=headers_for(name, CREATE | PREVIEW), json=body)
         assert preview.json()["command"] == expected

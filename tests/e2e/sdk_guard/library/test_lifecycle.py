@@ -109,6 +109,22 @@ def test_revocation_before_the_start_applies_to_the_first_write(cluster, client,
         assert put(guard, shared_dsn, name, lease["grant"]) == "stale_fence"
 
 
+def test_reseeding_rejects_the_holders_that_a_restored_database_has_forgotten(
+    cluster, client, dsn, run, name
+):
+    old = run.acquire(f"item/{name}")
+    run.call("DELETE", f"/v1/leases/{old['id']}")
+    with Guard(dsn, jwks=client.jwks()) as guard:
+        grant = run.acquire(f"ops/{name}")["grant"]
+        for scopes in ([], "item/**", ["item/*"]):
+            with pytest.raises(ringfence.InvalidRequest, match="scopes"):
+                guard.reseed(grant, scopes)
+        assert put(guard, dsn, name, old["grant"]) == "created"
+        guard.reseed(grant, ["item/**"])
+        assert put(guard, dsn, name, old["grant"]) == "stale_fence"
+        assert put(guard, dsn, name, run.acquire(f"item/{name}")["grant"]) == "created"
+
+
 def test_background_work_recovers_from_failures(cluster, client, postgres, dsn, run, name, monkeypatch):
     lease, topics = run.acquire(f"item/{name}"), "SELECT topic FROM ringfence.outbox"
     monkeypatch.setattr(client, "add_receipt", Mock(side_effect=ringfence.Unavailable("down")))

@@ -50,12 +50,57 @@ def test_business_key_deduplicates_an_action(guard, db, name):
 def test_input_outside_the_fingerprint_is_rejected(guard, db, name):
     request = replace(request_for(name), query={"force": "1"})
     assert outcome(guard.execute(db, ROUTE, request, create)) == "unknown_field"
-    with pytest.raises(ConfigurationError, match="member"):
-        guard.execute(db, ROUTE, replace(request, params={"id": name, "member": "ana"}), create)
     route = replace(ROUTE, command=lambda request: dict(request.query), command_headers=["X-Region"])
     assert outcome(guard.execute(db, route, request, create)) == "created"
     for change in ({"query": {}}, {"headers": request.headers | {"x-region": "eu"}}):
         assert outcome(guard.execute(db, route, replace(request, **change), create)) == "fingerprint_conflict"
+
+
+def command_of(guard, db, name, changes, **options):
+    request = replace(request_for(name, CREATE | PREVIEW, b'{"a": 1, "b": 2}'), **changes)
+    return json.loads(guard.execute(db, replace(ROUTE, **options), request, create).body)["command"]
+
+
+def test_inputs_that_a_command_leaves_out_are_added(guard, db, name):
+    def command(changes, **options):
+        return command_of(guard, db, name, changes, **options)
+
+    body, query, params = {"a": 1, "b": 2}, {"query": {"n": "5"}}, {"params": {"id": name, "member": "ana"}}
+    whole = {"command": lambda request: request.json()}
+    assert command(query, **whole) == {"body": body, "query": {"n": ["5"]}}
+    assert command(params, **whole) == command(params) == {"body": body, "params": {"member": "ana"}}
+    assert command({}, validate=lambda sent: {"a": sent["a"]}) == {"body": {"a": 1}, "members": {"b": 2}}
+    picked = {"command": lambda request: {**request.json(), "m": dict(request.query).get("m")}}
+    assert command(query, **picked) == {"body": body | {"m": None}, "query": {"n": ["5"]}}
+    assert command({}, validate=lambda sent: {k: v for k, v in sent.items() if k == "a"})["members"] == {
+        "b": 2
+    }
+    masked = [
+        command({"body": sent}, validate=lambda _: {"a": "*" * 10}) for sent in (b'{"a": 1}', b'{"a": 2}')
+    ]
+    assert masked[0] != masked[1]
+    unread = [command({"body": sent}, command=lambda request: None) for sent in (b"1", b"2", b"")]
+    assert (unread[0] != unread[1], unread[2]) == (True, None)
+
+
+def test_inputs_that_a_command_reads_or_ignores_leave_it_unchanged(guard, db, name):
+    def command(changes, **options):
+        return command_of(guard, db, name, changes, **options)
+
+    inputs = {"query": {"n": "5"}, "params": {"id": name, "member": "ana"}}
+    assert command(inputs, command=lambda r: [r.json()["a"], r.query.get("n"), r.params["member"]]) == [
+        1,
+        "5",
+        "ana",
+    ]
+    assert command(inputs, command=lambda r: {**r.json(), **r.query, **r.params}).keys() == {
+        *"abn",
+        "id",
+        "member",
+    }
+    assert command({}, validate=lambda sent: {"sum": sent["a"] + sent.get("b")}) == {"sum": 3}
+    assert command({}, validate=lambda sent: {"all": sent}) == {"all": {"a": 1, "b": 2}}
+    assert command(inputs, ignore=["n", "member", "b"]) == {"a": 1}
 
 
 def test_resource_can_be_an_escaped_part_of_the_command(guard, db, name):

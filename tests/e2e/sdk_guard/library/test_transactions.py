@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import psycopg
 import pytest
+import sqlmodel
 from psycopg.rows import dict_row
 from ringfence import ConfigurationError
 from ringfence.guard import Rejection, Response
@@ -15,20 +16,22 @@ from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
-from guard.examples import database_url
 from guard.support import CREATE, PREVIEW
 
-from .support import ROUTE, grant_for, outcome, request_for
+from .support import ROUTE, grant_for, outcome, request_for, url_of
 
 pytestmark = pytest.mark.anyio
 
 
-def engine(create, dsn):
-    return create(database_url(dsn).replace("postgresql:", "postgresql+psycopg:"), poolclass=NullPool)
+def engine(create, dsn, driver="psycopg"):
+    return create(url_of(dsn, driver), poolclass=NullPool)
 
 
 CONNECT = {
     "psycopg": lambda dsn: psycopg.connect(dsn, row_factory=dict_row),
+    "autocommit": lambda dsn: psycopg.connect(dsn, autocommit=True),
+    "asyncpg": lambda dsn: AsyncSession(engine(create_async_engine, dsn, "asyncpg")),
+    "sqlmodel": lambda dsn: sqlmodel.Session(engine(create_engine, dsn)),
     "async-psycopg": psycopg.AsyncConnection.connect,
     "session": lambda dsn: Session(engine(create_engine, dsn)),
     "async-session": lambda dsn: AsyncSession(engine(create_async_engine, dsn)),
@@ -44,12 +47,16 @@ class Application:
     async def sql(self, query):
         return await resolved(self.db.execute(query if hasattr(self.db, "pgconn") else text(query)))
 
+    async def begin(self):
+        await self.sql("BEGIN" if getattr(self.db, "autocommit", False) else "SELECT 1")
+
     async def put(self, request, then=lambda: None, **options):
         """Insert the item, then respond with the result of `then`."""
 
         async def handler(write):
             await self.sql(f"INSERT INTO items VALUES ('{request.params['id']}', {write.next_version(None)})")
-            return await resolved(then())
+            result = await resolved(then())
+            return result if isinstance(result, Response | tuple) else None
 
         if inspect.iscoroutinefunction(self.db.commit):
             return await self.guard.execute_async(self.db, ROUTE, request, handler, **options)
@@ -73,7 +80,7 @@ def reject():
 async def test_only_a_successful_write_commits_but_every_fence_does(app, name, stored, already_begun):
     async def put(request, *then):
         if already_begun:
-            await app.sql("SELECT 1")
+            await app.begin()
         try:
             return await app.put(request, *then)
         finally:
@@ -89,12 +96,56 @@ async def test_only_a_successful_write_commits_but_every_fence_does(app, name, s
     assert outcome(await put(newer)) == "replayed"
 
 
+@pytest.mark.parametrize("already_begun", [False, True])
+async def test_failed_commit_keeps_the_fence(app, name, stored, already_begun):
+    older, newer = request_for(name), request_for(name)
+    if already_begun:
+        await app.begin()
+    with pytest.raises(Exception, match="foreign key"):
+        await app.put(newer, lambda: app.sql(f"INSERT INTO parts VALUES ('{name}', 'missing')"))
+    await resolved(app.db.rollback())
+    assert (outcome(await app.put(older)), stored()) == ("stale_fence", False)
+
+
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
+async def test_statements_after_a_raw_end_of_the_transaction_do_not_commit(app, name, stored, end):
+    async def end_and_write():
+        for statement in (end, f"INSERT INTO items VALUES ('{name}', 1)", "COMMIT"):
+            with suppress(Exception):
+                await app.sql(statement)
+
+    older, newer = request_for(name), request_for(name)
+    with pytest.raises(Exception, match="transaction"):
+        await app.put(newer, end_and_write)
+    assert not stored()
+    await resolved(app.db.rollback())
+    assert outcome(await app.put(older)) == "stale_fence"
+
+
+@pytest.mark.parametrize("app", ["psycopg"], indirect=True)
+async def test_rollback_exception_of_psycopg_is_not_a_success(app, name, stored):
+    def roll_back():
+        raise psycopg.Rollback
+
+    with pytest.raises(ConfigurationError, match="ended"):
+        await app.put(request_for(name), roll_back)
+    assert not stored()
+
+
+@pytest.mark.parametrize("app", ["psycopg"], indirect=True)
+async def test_tuple_with_a_status_is_that_response(app, name, stored):
+    request = request_for(name)
+    for result in (({"error": "no"}, 409), ("no", "409 CONFLICT", {"X-Why": "no"})):
+        assert ((await app.put(request, lambda result=result: result)).status, stored()) == (409, False)
+    assert (await app.put(request, lambda: ("a row", 201))).body == b'["a row", 201]'
+
+
 async def test_application_rollback_undoes_the_write_but_not_the_fence(app, name, stored):
     older, newer = request_for(name), request_for(name)
     with pytest.raises(ConfigurationError, match="open transaction"):
         await app.put(newer, commit=False)
     for end in (app.db.rollback, app.db.commit):
-        await app.sql("SELECT 1")
+        await app.begin()
         assert (outcome(await app.put(newer, commit=False)), stored()) == ("created", False)
         await resolved(end())
         assert outcome(await app.put(older)) == "stale_fence"
@@ -109,7 +160,7 @@ async def test_handler_cannot_end_the_transaction(app, name, stored, end, alread
         await app.sql(f"INSERT INTO items VALUES ('{name}', 1)")
 
     if already_begun:
-        await app.sql("SELECT 1")
+        await app.begin()
     with pytest.raises(Exception, match=r"leave the commit|forbidden within|closed transaction"):
         await app.put(request_for(name), end_and_write)
     assert not stored()
@@ -122,14 +173,15 @@ async def test_lost_connection_is_an_uncertain_outcome(app, name, stored):
     assert (response.status, outcome(response), stored()) == (503, "outcome_uncertain", False)
 
 
-@pytest.mark.parametrize("app", ["async-psycopg", "async-session"], indirect=True)
-async def test_cancellation_rolls_back_and_frees_the_key(app, name):
-    request, written = request_for(name), asyncio.Event()
+@pytest.mark.parametrize("app", ["async-psycopg", "async-session", "asyncpg"], indirect=True)
+async def test_cancellation_rolls_back_and_frees_the_key_but_keeps_the_fence(app, name):
+    older, request, written = request_for(name), request_for(name), asyncio.Event()
     task = asyncio.create_task(app.put(request, lambda: written.set() or asyncio.Event().wait()))
     await written.wait()
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
+    assert outcome(await app.put(older)) == "stale_fence"
     assert outcome(await app.put(request)) == "created"
 
 

@@ -40,7 +40,7 @@ def test_grants(dsn):
     with psycopg.connect(dsn, autocommit=True) as db:
         for case in GRANTS["cases"]:
             with Guard(dsn, jwks=JWKS, tenant=GRANTS["tenant"]) as guard:
-                guard._settings["now_unix_ms"] = case["now_unix_ms"]
+                guard._services.settings["now_unix_ms"] = case["now_unix_ms"]
                 for grant in case["seen"]:
                     guard.observe(grant)
                 request = Request("POST", "/", {"Ringfence-Grant": case["grant"], "Idempotency-Key": "key"})

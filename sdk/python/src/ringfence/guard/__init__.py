@@ -1,8 +1,10 @@
 """Rejects stale, out-of-scope and unapproved writes to a service on PostgreSQL, and replays retries.
 
-The decorators are in `ringfence.guard.fastapi`, `.starlette` and `.django`. See docs/guides/guard-python.md.
+The decorators are in `ringfence.guard.fastapi`, `.starlette`, `.django` and `.flask`.
+See docs/guides/guard-python.md.
 """
 
+from ._claim import Claim, ExternalEffect, UnknownEffect
 from ._guard import Guard
 from ._messages import Request, Response, version_headers
 from ._migrations import migrate
@@ -12,11 +14,14 @@ from ._write import Write
 
 __all__ = [
     "DISCOVERY_PATH",
+    "Claim",
+    "ExternalEffect",
     "Guard",
     "Rejection",
     "Request",
     "Response",
     "Route",
+    "UnknownEffect",
     "Write",
     "migrate",
     "version_headers",

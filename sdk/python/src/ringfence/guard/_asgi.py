@@ -1,35 +1,71 @@
-"""Conversions and route discovery shared by the Starlette and FastAPI integrations."""
+"""Conversions, route discovery and start-up checks shared by the Starlette and FastAPI integrations."""
 
+import inspect
 import re
-from collections.abc import Callable, Iterable, Iterator
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager
 from typing import Any
 
 from starlette import requests, responses
 from starlette.applications import Starlette
 from starlette.background import BackgroundTasks
+from starlette.concurrency import run_in_threadpool
+from starlette.datastructures import UploadFile
 from starlette.routing import Route
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ..errors import ConfigurationError
-from ._messages import Request, Response, problem_response
+from ._messages import (
+    RECEIVED_AT,
+    Request,
+    Response,
+    describe_upload,
+    form_of,
+    is_form,
+    problem_response,
+    require_complete,
+    split_status,
+)
 from ._rejection import Json, Rejection
-from ._route import DECLARATION, DISCOVERY_PATH, WRITE_METHODS
+from ._route import DISCOVERY_PATH, WRITE_METHODS, require_parameters
+from ._startup import Endpoint, checking, endpoint_of
 
 Flatten = Callable[[Any], Iterable[Any]]
+Check = Callable[[Endpoint, Any, Scope], Awaitable[None]]
+"""Checks an endpoint's database, given the framework's route and the scope of a request without inputs."""
 
 
-async def read_request(request: requests.Request) -> Request:
+async def read_request(request: requests.Request, form: bool) -> Request:
     headers = {name: ", ".join(request.headers.getlist(name)) for name in request.headers}
-    path, body = request.scope["path"], await request.body()
-    return Request(request.method, path, headers, request.path_params, body, request.query_params)
+    result = Request(
+        request.method, request.scope["path"], headers, request.path_params, b"", request.query_params
+    )
+    result.received_at = request.scope.get(RECEIVED_AT, result.received_at)
+    if form and is_form(headers):
+        result.form = form_of(
+            [(name, await _form_value(value)) for name, value in (await request.form()).multi_items()]
+        )
+    elif not form:
+        result.body = await request.body()
+    return result
+
+
+async def _form_value(value: str | UploadFile) -> Any:
+    if isinstance(value, str):
+        return value
+    return await run_in_threadpool(describe_upload, value.filename, value.content_type, value.file)
 
 
 def from_native(response: Any) -> Response:
+    if isinstance(response, Response):
+        return response
     if not isinstance(response, responses.Response):
-        response = responses.JSONResponse(response)
+        response = responses.JSONResponse(*split_status(response))
     if not hasattr(response, "body"):
-        raise ConfigurationError("a streamed response cannot be stored for retries; return a complete body")
+        require_complete(response.status_code)
     headers = {name: ", ".join(response.headers.getlist(name)) for name in response.headers}
-    return Response(response.status_code, headers, bytes(response.body), response)
+    return Response(response.status_code, headers, bytes(getattr(response, "body", b"")), response)
 
 
 def to_native(response: Response) -> responses.Response:
@@ -42,22 +78,29 @@ def to_native(response: Response) -> responses.Response:
     return native
 
 
-def declarations(routes: Any, flatten: Flatten, prefix: str = "") -> Iterator[tuple[str, str, Json]]:
-    """Yield the method, path template and `x-ringfence` object of each guarded route."""
+def endpoints(routes: Any, flatten: Flatten, prefix: str = "") -> Iterator[tuple[str, str, Endpoint, Any]]:
+    """Yield the method, path template, endpoint and framework's route of each guarded route."""
     for route in flatten(routes):
         path = prefix + (getattr(route, "path", None) or "")
-        yield from declarations(getattr(route, "routes", []), flatten, path)
-        endpoint = getattr(route, "endpoint", None)
+        yield from endpoints(getattr(route, "routes", []), flatten, path)
+        view = getattr(route, "endpoint", None)
         template = re.sub(r":\w+}", "}", re.sub(r"{(\w+):path}", r"{*\1}", path))
         for method in sorted(getattr(route, "methods", None) or WRITE_METHODS):
-            if declared := getattr(getattr(endpoint, method.lower(), endpoint), DECLARATION, None):
-                yield method, template, declared
+            if endpoint := endpoint_of(getattr(view, method.lower(), view)):
+                yield method, template, endpoint, route
 
 
-def install(app: Starlette, flatten: Flatten) -> None:
+def declarations(app: Starlette, flatten: Flatten) -> Iterator[tuple[str, str, Json]]:
+    for method, path, endpoint, _ in endpoints(app.routes, flatten):
+        yield method, path, endpoint.guard.describe(endpoint.route)
+
+
+def install(app: Starlette, flatten: Flatten, check: Check) -> None:
     async def discovery(_: requests.Request) -> responses.Response:
-        found = declarations(app.routes, flatten)
-        routes = [{"method": method, "path": path, **declared} for method, path, declared in found]
+        routes = [
+            {"method": method, "path": path, **declared}
+            for method, path, declared in declarations(app, flatten)
+        ]
         return responses.JSONResponse({"routes": routes})
 
     async def reject(_: requests.Request, rejection: Any) -> responses.Response:
@@ -66,3 +109,70 @@ def install(app: Starlette, flatten: Flatten) -> None:
     # First, so that a catch-all route does not hide it.
     app.router.routes.insert(0, Route(DISCOVERY_PATH, discovery, include_in_schema=False))
     app.add_exception_handler(Rejection, reject)
+    _note_arrivals(app)
+    _check_at_startup(app, flatten, check)
+
+
+def _note_arrivals(app: Starlette) -> None:
+    """Wrap the whole stack, because `add_middleware` would let later middleware run first."""
+    plain_build = app.build_middleware_stack
+
+    def build() -> ASGIApp:
+        stack = plain_build()
+
+        async def note(scope: Scope, receive: Receive, send: Send) -> None:
+            scope.setdefault(RECEIVED_AT, time.monotonic())
+            await stack(scope, receive, send)
+
+        return note
+
+    app.build_middleware_stack = build  # type: ignore[method-assign]
+
+
+def _check_at_startup(app: Starlette, flatten: Flatten, check: Check) -> None:
+    plain_lifespan = app.router.lifespan_context
+
+    @asynccontextmanager
+    async def lifespan(owner: Any) -> AsyncIterator[Any]:
+        # The application's own lifespan opens the pools.
+        async with plain_lifespan(owner) as state:
+            scope = {
+                "type": "http",
+                "method": "POST",
+                "path": "/",
+                "query_string": b"",
+                "headers": [],
+                "app": app,
+            }
+            for _, path, endpoint, route in endpoints(app.routes, flatten):
+                with checking(endpoint):
+                    # A `Host` route can supply further parameters.
+                    if not any(hasattr(each, "host") for each in app.routes):
+                        require_parameters(endpoint.route, path, re.findall(r"{\*?(\w+)}", path))
+                    await check(endpoint, route, scope | {"state": dict(state or {})})
+            yield state
+
+    app.router.lifespan_context = lifespan
+
+
+async def check_factory(endpoint: Endpoint, route: object, scope: Scope) -> None:
+    """Check the connection from a Starlette endpoint's `database` function."""
+
+    def check() -> None:
+        with _context(endpoint.database(), "__enter__", "`async def`") as db:
+            endpoint.guard.check(db)
+
+    if not inspect.iscoroutinefunction(endpoint.handler):
+        return await run_in_threadpool(check)
+    async with _context(endpoint.database(), "__aenter__", "plain `def`") as db:
+        await endpoint.guard.check_async(db)
+
+
+def _context(value: Any, method: str, other_style: str) -> Any:
+    if hasattr(value, method):
+        return value
+    if hasattr(value, "__enter__") or hasattr(value, "__aenter__"):
+        raise ConfigurationError(f"a handler with this `database` must be {other_style}")
+    raise ConfigurationError(
+        "`database` must return a context manager; pass `pool.connection` or a `sessionmaker`"
+    )

@@ -2,10 +2,11 @@
 
 from ..fingerprint import InexactNumberError, fingerprint
 from . import _headers
+from ._command import Command, business_key_of, conceal, resource_of
 from ._keys import APPROVAL, GRANT, Keys
 from ._messages import Request
 from ._rejection import Json, Rejection
-from ._route import Route, business_key_of, command_of, resource_of, with_headers
+from ._route import Route
 
 
 class Attempt:
@@ -40,17 +41,30 @@ class Attempt:
             raise _headers.missing_version()
 
     def _read_command(self) -> None:
-        route, tenant = self.route, self.grant["tenant"]
-        self.command = command_of(route, self.request)
+        route, command = self.route, Command(self.route, self.request)
+        self.command, self._revealed = command.value, command.full
         self.resource = resource_of(route, self.request, self.command)
-        self.full_command = with_headers(route, self.request, self.command)
         try:
-            self.fingerprint = fingerprint(tenant, self.resource, route.action, self.full_command)
+            self.full_command = conceal(command.full)
+            self.fingerprint = self._fingerprint(self.full_command)
         except InexactNumberError as error:
             raise Rejection("inexact_number", str(error)) from error
         except (ValueError, RecursionError) as error:
             raise Rejection("malformed_json", f"the command is not valid JSON: {error}") from error
         self.business_key = business_key_of(route, self.command)
+        if self.approval and self.approval["fingerprint"] != self.fingerprint:
+            self.reveal_secrets()
+
+    def _fingerprint(self, command: object) -> str:
+        return fingerprint(self.grant["tenant"], self.resource, self.route.action, command)
+
+    def reveal_secrets(self) -> bool:
+        """Switch to the fingerprint with secrets in plain text, and return whether that is another one.
+
+        It identifies the same command. Records of release 0.1.1 have it, as do approvals of a plain body.
+        """
+        before, self.fingerprint = self.fingerprint, self._fingerprint(self._revealed)
+        return self.fingerprint != before
 
     def document(self) -> Json:
         """Return the `attempt` argument of the SQL functions."""

@@ -33,9 +33,12 @@ class Background:
 
     def follow(self, client: Client) -> None:
         """Record the current fences before returning, so that a restart does not admit a revoked lease."""
+        self.record_snapshot(client)
+        self._repeat("follow the fences stream", lambda: self._follow(client), _RETRY_DELAY_S, at_once=True)
+
+    def record_snapshot(self, client: Client) -> None:
         with connect(self._database) as connection, client.fences() as stream:
             self._record(connection, next(iter(stream)))
-        self._repeat("follow the fences stream", lambda: self._follow(client), _RETRY_DELAY_S, at_once=True)
 
     def deliver_receipts(self, client: Client) -> None:
         self._repeat("deliver receipts", lambda: self._deliver(client), _RETRY_DELAY_S, at_once=True)

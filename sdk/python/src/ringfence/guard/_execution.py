@@ -1,19 +1,28 @@
 """One write, from admission to commit. The SQL functions make every decision about the grant."""
 
+import asyncio
 import base64
 import json
-from collections.abc import Callable
-from contextlib import suppress
-from typing import Any
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+import psycopg
 
 from ..errors import ConfigurationError
 from ._attempt import Attempt
-from ._database import Database, entered, resolved, transient_rejection
+from ._connection import Source, transact
+from ._database import Database, entered, resolved, transaction_ended
+from ._drivers import transient_rejection
 from ._keys import log
-from ._messages import Response, version_headers
-from ._receipts import MAX_CHANGED_FIELDS, Receipts
+from ._messages import Response, split_status, version_headers
+from ._receipts import MAX_CHANGED_FIELDS, Receipts, claims_of_attempt
+from ._recent import RecentWrites
 from ._rejection import Json, Rejection, from_verdict
 from ._write import Write
+
+T = TypeVar("T")
 
 # The lock makes a handler's read, version check and write atomic, even if there is no row to lock yet.
 _JUDGE = """
@@ -23,7 +32,7 @@ _JUDGE = """
         ringfence.judge(jsonb_set(attempt, '{grant}', ringfence.expand_grant(attempt->'grant'))) AS verdict"""
 _FINISH = """
     SELECT ringfence.finish(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
-        made => CAST(%s AS bigint), fields => CAST(%s AS jsonb))"""
+        CAST(%s AS text), CAST(%s AS text), CAST(%s AS integer), CAST(%s AS bigint), CAST(%s AS jsonb))"""
 _CHANGED_SINCE = "SELECT ringfence.changed_since(%s, %s, %s, CAST(%s AS bigint))::text"
 OBSERVE = "SELECT ringfence.observe(ringfence.expand_grant(CAST(%s AS jsonb)))"
 
@@ -31,6 +40,7 @@ _MAX_STORED_BODY_BYTES = 64 * 1024
 # Other headers, such as cookies, apply only to the first request.
 _STORED_HEADERS = {
     "cache-control",
+    "content-encoding",
     "content-language",
     "content-location",
     "content-type",
@@ -43,11 +53,21 @@ _STORED_HEADERS = {
 }
 
 
+@dataclass
+class Services:
+    """The parts of a guard that its writes use."""
+
+    source: Source
+    settings: Json
+    receipts: Receipts | None
+    recent: RecentWrites
+
+
 class _PreviewEnded(Exception):
     """Rolls back a preview."""
 
 
-class _ErrorResponse(Exception):
+class ErrorResponse(Exception):
     """Rolls back a handler that returned an error instead of raising one."""
 
     def __init__(self, response: Response) -> None:
@@ -55,62 +75,101 @@ class _ErrorResponse(Exception):
         self.status_code = response.status
 
 
+async def finish(
+    db: Database,
+    document: Json,
+    state: str,
+    response: Response | None,
+    reference: str | None = None,
+    version: int | None = None,
+    fields: list[str] | None = None,
+) -> bool:
+    """Store an outcome. Return false if the record is gone, has ended or belongs to a later claim."""
+    stored: tuple[object, ...] = (None, None, None)
+    if response and len(response.body) <= _MAX_STORED_BODY_BYTES:
+        headers = [pair for pair in response.headers.items() if pair[0] in _STORED_HEADERS]
+        stored = (response.status, headers, response.body)
+    # Even an empty list of fields puts the record into the index that `RecentWrites` reads.
+    ending = (state, reference, document.get("begun"), version, fields or [])
+    return bool(await db.value(_FINISH, document, *stored, *ending))
+
+
 class Execution:
     def __init__(
         self,
+        services: Services,
         db: Database,
         attempt: Attempt,
         handler: Callable[[Write], Any],
-        settings: Json,
-        receipts: Receipts | None,
         commit: bool,
     ) -> None:
+        self._services = services
         self._db = db
         self._attempt = attempt
         self._handler = handler
-        self._receipts = receipts
         self._commits = commit
-        self._document = attempt.document() | settings
+        self._document = attempt.document() | services.settings
         self._write = Write(attempt, db.native)
-        self._judged = False
+        self._verdict: Json | None = None
         self._finished = False
 
     async def run(self) -> Response:
         try:
-            return await (self._preview() if self._attempt.preview else self._execute())
-        except _ErrorResponse as error:
+            return await (self._preview() if self._attempt.preview else self._run())
+        except ErrorResponse as error:
             return error.response
 
-    async def _execute(self) -> Response:
+    async def _run(self) -> Response:
         try:
-            async with entered(self._db.atomic()):
-                response = await self._admit() or await self._apply()
-        except (Rejection, _ErrorResponse) as error:
-            await self._record_failure(error)
+            response = await self._execute()
+        except asyncio.CancelledError as error:
+            # The application's connection may be in the middle of a statement.
+            recording = self._on_own_connection(self._recorder(error))
+            with suppress(Exception):
+                # An async Django view is canceled in a thread without an event loop.
+                await (asyncio.shield(recording) if self._db.is_async else recording)
             raise
         except Exception as error:
-            transient = transient_rejection(error)
-            # After a lost connection the write may have committed, so no receipt may call it rejected.
-            if self._judged and (transient is None or transient.code == "busy"):
-                try:
-                    await self._record_failure(transient or error)
-                except Exception as failure:
-                    log.warning("failed to record the fence of a failed write: %s", type(failure).__name__)
+            await self._after_failure(error)
             raise
-        await self._commit()
+        if self._finished:
+            self._note_commit()
         return response
+
+    async def _execute(self) -> Response:
+        async with self._transaction():
+            return await self._admit(self._db) or await self._apply()
+
+    @asynccontextmanager
+    async def _transaction(self) -> AsyncIterator[None]:
+        async with entered(self._db.atomic()):
+            yield
+        if self._commits:
+            await self._db.commit()
+
+    async def _on_own_connection(self, work: Callable[[Database], Coroutine[Any, Any, T]]) -> T:
+        return await self._db.blocking(lambda: transact(self._services.source, work))
+
+    def _note_commit(self) -> None:
+        def note() -> None:
+            self._services.recent.committed_by(self._attempt.grant["principal"], self._attempt.key)
+
+        if self._commits:
+            note()
+        else:
+            self._db.on_commit(note)
 
     async def _preview(self) -> Response:
         attempt, refused = self._attempt, None
         try:
             with suppress(_PreviewEnded):
                 async with entered(self._db.atomic()):
-                    if not await self._admit():
+                    if not await self._admit(self._db) and not attempt.route.effect:
                         await self._apply()
                     raise _PreviewEnded
         except Rejection as rejection:
             async with entered(self._db.atomic()):
-                await self._add_details(rejection)
+                await self._add_details(self._db, rejection)
             refused = rejection.problem
         version = self._write.previous_version
         body = {
@@ -123,27 +182,28 @@ class Execution:
         }
         response = Response.json(body)
         response.headers["cache-control"] = "no-store"
-        return _with_outcome(response, "previewed")
+        return with_outcome(response, "previewed")
 
-    async def _admit(self) -> Response | None:
+    async def _admit(self, db: Database) -> Response | None:
         """Claim the idempotency key, or return the stored response of an earlier write."""
         lock = f"ringfence.resource {self._attempt.grant['tenant']} {self._attempt.resource}"
-        verdict = json.loads(await self._db.value(_JUDGE, lock, self._document))
-        self._judged = True
+        verdict = json.loads(await db.value(_JUDGE, lock, self._document))
+        if verdict.get("error") == "fingerprint_conflict" and self._attempt.reveal_secrets():
+            self._document["fingerprint"] = self._attempt.fingerprint
+            return await self._admit(db)
+        self._verdict = verdict
         if verdict["verdict"] == "permitted":
             return None
         if verdict["verdict"] != "done":
             raise from_verdict(verdict)
         response = Response(verdict["status"], dict(verdict["headers"]), base64.b64decode(verdict["body"]))
-        await self._add_receipt("replayed", **_result(response, verdict["state"]))
-        return _with_outcome(response, verdict["outcome"])
+        await self._add_receipt(db, "replayed", **result_fields(response, verdict["state"]))
+        return with_outcome(response, verdict["outcome"])
 
     async def _apply(self) -> Response:
-        write = self._write
-        result = await resolved(self._handler(write))
-        response = result if isinstance(result, Response) else Response.json(result)
+        write, response = self._write, await self._handle()
         if response.status >= 400:
-            raise _ErrorResponse(response)
+            raise ErrorResponse(response)
         if self._attempt.route.versioned and not write.version_matched:
             raise ConfigurationError(
                 f"the write to {write.resource} was rolled back because its version was not checked; "
@@ -151,52 +211,100 @@ class Execution:
             )
         if write.version is not None:
             response.headers = version_headers(write.version) | response.headers
-        await self._finish(response)
+        await self._finish(response, write.changed_fields[:MAX_CHANGED_FIELDS])
         self._finished = True
-        return _with_outcome(response, "created")
+        return with_outcome(response, "created")
 
-    async def _finish(self, response: Response) -> None:
-        fields = self._write.changed_fields[:MAX_CHANGED_FIELDS]
-        headers = [pair for pair in response.headers.items() if pair[0] in _STORED_HEADERS]
-        fits = len(response.body) <= _MAX_STORED_BODY_BYTES
-        stored = (response.status, headers, response.body) if fits else (None, None, None)
-        if not await self._db.value(_FINISH, self._document, *stored, self._write.version, fields or None):
-            raise ConfigurationError("the handler ended the guard's transaction; raise an exception instead")
-        await self._add_receipt("completed", changed_fields=fields, **_result(response, "succeeded"))
+    async def _handle(self) -> Response:
+        # Dependencies and middleware have run before the lock, so what they have read may be out of date.
+        await self._db.reload()
+        self._write._missable_version = await self._services.recent.missable_version(self._db, self._attempt)
+        try:
+            async with entered(self._db.confined()):
+                result = await resolved(self._handler(self._write))
+        except psycopg.Rollback as error:  # psycopg's `transaction()` would swallow it.
+            raise transaction_ended() from error
+        if isinstance(result, Response):
+            return result
+        body, status, headers = split_status(result)
+        response = Response.json(body, status)
+        return Response(status, response.headers | headers, response.body)
 
-    async def _record_failure(self, error: Exception) -> None:
+    async def _finish(self, response: Response, fields: list[str]) -> None:
+        if not await finish(
+            self._db, self._document, "succeeded", response, None, self._write.version, fields
+        ):
+            raise transaction_ended()
+        await self._add_receipt(
+            self._db, "completed", changed_fields=fields, **result_fields(response, "succeeded")
+        )
+
+    async def _after_failure(self, error: Exception) -> None:
+        transient = transient_rejection(error)
+        if transient and not self._verdict:
+            return  # The fence would wait for the same lock or connection.
+        reported = transient or error
+        try:
+            await self._record(self._recorder(reported))
+        except Exception as failure:
+            if isinstance(error, Rejection | ErrorResponse):
+                raise
+            log.warning("failed to record the failure of a write: %s", type(failure).__name__)
+        if isinstance(reported, Rejection) and reported.code == "busy" and self._may_have_applied():
+            raise Rejection(
+                "outcome_uncertain", "the write may have been applied; retry with the same key"
+            ) from error
+
+    async def _record(self, record: Callable[[Database], Coroutine[Any, Any, None]]) -> None:
+        try:
+            async with self._transaction():
+                await record(self._db)
+        except Exception:
+            # A failed commit or the handler can leave the connection unusable, with its locks still held.
+            if self._commits:
+                with suppress(Exception):
+                    await self._db.rollback()
+            await self._on_own_connection(record)
+
+    def _may_have_applied(self) -> bool:
+        # An error may come from an ORM hook that runs after the commit.
+        return self._finished
+
+    def _recorder(self, error: BaseException) -> Callable[[Database], Coroutine[Any, Any, None]]:
+        return lambda db: self._record_failure(db, error)
+
+    async def _record_failure(self, db: Database, error: BaseException) -> None:
         """Raise the high-water marks again: the rollback discarded them, but they must stop older holders."""
-        async with entered(self._db.atomic()):
-            await self._db.value(OBSERVE, self._attempt.grant)
-            if isinstance(error, Rejection):
-                await self._add_details(error)
-                await self._add_receipt("rejected", status=error.status, error=error.code)
-            elif not self._finished:  # A later error may come from an ORM hook that runs after the commit.
-                await self._add_receipt("rejected", status=getattr(error, "status_code", None))
-        await self._commit()
+        await db.value(OBSERVE, self._attempt.grant)
+        if self._may_have_applied():
+            return
+        if isinstance(error, Rejection):
+            await self._add_details(db, error)
+            await self._add_receipt(db, "rejected", status=error.status, error=error.code)
+        else:
+            status = getattr(error, "status_code", None)
+            await self._add_receipt(db, "rejected", status=status if isinstance(status, int) else None)
 
-    async def _add_details(self, rejection: Rejection) -> None:
+    async def _add_details(self, db: Database, rejection: Rejection) -> None:
         attempt = self._attempt
         rejection.problem.setdefault("resource", attempt.resource)
         if rejection.code == "stale_version" and attempt.expected and attempt.expected.versions:
             realm, seen = (attempt.grant["iss"], attempt.grant["tenant"]), max(attempt.expected.versions)
-            if fields := json.loads(await self._db.value(_CHANGED_SINCE, *realm, attempt.resource, seen)):
+            if fields := json.loads(await db.value(_CHANGED_SINCE, *realm, attempt.resource, seen)):
                 rejection.problem["changed_fields"] = fields
 
-    async def _add_receipt(self, stage: str, **fields: Any) -> None:
-        if self._receipts and not self._attempt.preview:
-            await self._receipts.add(self._db, self._attempt, stage, fields)
-
-    async def _commit(self) -> None:
-        if self._commits:
-            await self._db.commit()
+    async def _add_receipt(self, db: Database, stage: str, **fields: Any) -> None:
+        if (receipts := self._services.receipts) and not self._attempt.preview:
+            await receipts.add(
+                db, self._attempt.grant["iss"], claims_of_attempt(self._attempt, stage) | fields
+            )
 
 
-def _result(response: Response, state: str) -> Json:
+def result_fields(response: Response, state: str) -> Json:
     return {"to_state": state, "status": response.status, "resulting_etag": response.headers.get("etag")}
 
 
-def _with_outcome(response: Response, outcome: str) -> Response:
+def with_outcome(response: Response, outcome: str) -> Response:
     response.headers["ringfence-outcome"] = outcome
     response.headers["idempotency-replayed"] = "true" if outcome == "replayed" else "false"
     return response

@@ -5,7 +5,7 @@ import functools
 import json
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from datetime import timedelta
 from typing import Any
@@ -14,18 +14,24 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from .. import Client, _fork
 from .._time import Duration, seconds
-from ..errors import ConfigurationError, Unavailable
-from . import _migrations
+from ..errors import ConfigurationError, InvalidRequest, Unavailable
+from ..names import is_resource_id
+from . import _migrations, _recovery
 from ._attempt import Attempt
 from ._background import Background
-from ._connection import Source, connect
-from ._database import Database, adapt, explain_misuse, run_blocking, transient_rejection
-from ._execution import OBSERVE, Execution
+from ._claim import UnknownEffect
+from ._connection import Source, require_source, transact
+from ._database import Database, run_blocking
+from ._drivers import adapt, explain_misuse, transient_rejection
+from ._effects import EffectExecution
+from ._execution import OBSERVE, Execution, Services
 from ._keys import APPROVAL, GRANT, Keys, log
 from ._messages import Request, Response, problem_response
 from ._receipts import Receipts
+from ._recent import RecentWrites
 from ._rejection import Json, Rejection
 from ._route import Route
+from ._setup import DatabaseCheck
 from ._write import Write
 
 _CLUSTER_TIMEOUT_S = 5
@@ -37,6 +43,7 @@ class Guard:
 
     Args:
         database: A connection string, or a function that opens a psycopg connection, for background work.
+            It must be the database that the handlers write to.
         client: The cluster. Default: from the environment. With a `target` token, the guard follows
             revocations and withdrawals, and delivers receipts.
         tenant: The tenant whose grants are accepted. The token must belong to it.
@@ -65,15 +72,20 @@ class Guard:
         retention: Duration = timedelta(days=1),
         key_refresh: Duration = 300,
     ) -> None:
+        require_source(database)
         self._database = database
         self._client = client
         self._owns_client = client is None and jwks is None
         self._jwks = jwks
         self._keys = Keys(self._fetch_keys, tenant, cluster_id)
         self._migrate = migrate
-        self._receipts = Receipts(receipt_key) if receipts else None
         self._retention_ms = _milliseconds("retention", retention, 1)
-        self._settings = {"leeway_ms": _milliseconds("leeway", leeway, 0), "retention_ms": self._retention_ms}
+        settings = {"leeway_ms": _milliseconds("leeway", leeway, 0), "retention_ms": self._retention_ms}
+        self._services = Services(
+            database, settings, Receipts(receipt_key) if receipts else None, RecentWrites()
+        )
+        self._database_check = DatabaseCheck(database)
+        self._checked_routes: set[tuple[str, str]] = set()
         self._key_refresh_s = _milliseconds("key_refresh", key_refresh, 1) / 1000
         self._observe_once = functools.lru_cache(_MAX_OBSERVED_LEASES)(self._observe)
         self._background: Background | None = None
@@ -88,15 +100,16 @@ class Guard:
             if self._owns_client and not self._client:
                 self._client = Client(role="target", timeout=_CLUSTER_TIMEOUT_S)
             (_migrations.migrate if self._migrate else _migrations.require_migrated)(self._database)
+            self._database_check.identify()
             self._keys.refresh()
             background = Background(self._database, self._keys)
             if self._client and self._client.has_token:
                 background.follow(self._client)
-                if self._receipts:
+                if self._services.receipts:
                     background.deliver_receipts(self._client)
             else:
                 log.warning("the guard has no `target` token: it sees no revocations and sends no receipts")
-                self._receipts = None
+                self._services.receipts = None
             background.maintain(self._key_refresh_s, self._retention_ms)
             self._background = background
 
@@ -141,23 +154,84 @@ class Guard:
             "command_headers": [name.lower() for name in route.command_headers],
         }
 
+    def check(self, db: Any) -> None:
+        """Raise `ConfigurationError` unless handlers can write through the connection or session `db`.
+
+        It must use a supported driver, `READ COMMITTED` and the guard's database. The adapters call this when
+        the service starts, and the first write to each route repeats it. It does not need the cluster.
+        """
+        run_blocking(self._check(adapt(db, is_async=False)))
+
+    async def check_async(self, db: Any) -> None:
+        """Like `check`, for an async connection or session."""
+        await self._check(adapt(db, is_async=True))
+
     def observe(self, grant: str) -> None:
         """Record a grant that came with a read, so that older holders are rejected from now on. Blocks."""
-        self.start()
-        if self._keys.lacks_key(GRANT, grant):
-            self._keys.refetch()
-        self._observe_once(_lease_claims(self._keys.verify(GRANT, grant)))
+        self._observe_once(_lease_claims(self._claims(grant)))
+
+    def reseed(self, grant: str, scopes: Sequence[str]) -> None:
+        """Reject all earlier grants for `scopes`. Call this after a database restore, before serving writes.
+
+        Args:
+            grant: The grant of a lease on any scope, acquired after the restore.
+            scopes: Scopes that cover the whole database, such as `["release/**"]`.
+        """
+        names = [] if isinstance(scopes, str) else list(scopes)
+        if not names or not all(is_resource_id(name.removesuffix("/**")) for name in names):
+            raise InvalidRequest(
+                f'invalid scopes {scopes!r}; list those of the database, such as ["release/**"]'
+            )
+        claims = self._claims(grant)
+        transact(self._database, lambda db: _recovery.reseed(db, claims, names))
+        self._observe_once.cache_clear()
+        if self._background and self._client and self._client.has_token:
+            # The restore has also lost revocations and withdrawn approvals.
+            self._background.record_snapshot(self._client)
+
+    def unknown(self, limit: int = 100) -> list[UnknownEffect]:
+        """List up to `limit` external effects whose outcome is unknown, earliest deadline first. Blocks."""
+        if limit < 1:
+            raise InvalidRequest(f"`limit` is {limit}; use at least 1")
+        realm = self._realm()
+        return transact(self._database, lambda db: _recovery.unknown(db, realm, limit))
+
+    def resolve(self, effect: UnknownEffect, response: Response | None, *, evidence: str) -> None:
+        """Record the outcome of an unknown effect, which unblocks its resource. Blocks.
+
+        Args:
+            effect: An item from `unknown`.
+            response: The response for retries: below 400 if the effect happened, and otherwise a permanent
+                refusal. `None` declares that it did not happen, and frees the idempotency key.
+            evidence: How the outcome was determined, for the receipt.
+
+        Raises:
+            Rejection: `not_found` or `invalid_transition` if the operation has changed since it was listed,
+                or `operation_in_progress` for `None` before the claim's deadline.
+        """
+        if not evidence.strip():
+            raise InvalidRequest("`evidence` is empty; describe how the outcome was determined")
+        if not isinstance(response, Response | None):
+            raise InvalidRequest(
+                f"`response` is {response!r}; pass `Response.json(…)`, or `None` for no effect"
+            )
+        realm, receipts = self._realm(), self._services.receipts
+        transact(
+            self._database, lambda db: _recovery.resolve(db, realm, receipts, effect, response, evidence)
+        )
 
     def execute(
         self, db: Any, route: Route, request: Request, handler: Callable[[Write], Any], *, commit: bool = True
     ) -> Response:
         """Check a request, run `handler` in a transaction on `db`, and commit.
 
-        `db` is a psycopg connection, or a SQLAlchemy session or connection. The handler returns a `Response`
-        or JSON. Rejections are returned as responses, and other exceptions propagate after the rollback.
+        `db` is a psycopg connection, or a SQLAlchemy session or connection. The handler returns a `Response`,
+        JSON or `(JSON, status)`. Rejections are returned as responses, and other exceptions propagate after
+        the rollback.
+
         With `commit=False`, `db` must be in a transaction, which you commit before sending the response.
         """
-        return run_blocking(self._execute(_database(db, is_async=False), route, request, handler, commit))
+        return run_blocking(self._execute(adapt(db, is_async=False), route, request, handler, commit))
 
     async def execute_async(
         self,
@@ -169,19 +243,25 @@ class Guard:
         commit: bool = True,
     ) -> Response:
         """Like `execute`, for an async connection or session. Cancellation before the commit rolls back."""
-        return await self._execute(_database(db, is_async=True), route, request, handler, commit)
+        return await self._execute(adapt(db, is_async=True), route, request, handler, commit)
 
     async def _execute(
         self, db: Database, route: Route, request: Request, handler: Callable[[Write], Any], commit: bool
     ) -> Response:
         if not commit and not db.in_transaction():
             raise ConfigurationError("`commit=False` needs an open transaction; begin one first")
+        if commit:
+            db.require_commit()
         try:
             attempt = await self._verify(db, route, request)
+            if (route.resource, route.action) not in self._checked_routes:
+                await self._database_check.run(db)
+                self._checked_routes.add((route.resource, route.action))
             if not commit and not attempt.preview:
                 # The application may roll back its transaction, and the high-water marks must survive that.
-                await _blocking(db, lambda: self._observe_once(_lease_claims(attempt.grant)))
-            response = await Execution(db, attempt, handler, self._settings, self._receipts, commit).run()
+                await db.blocking(lambda: self._observe_once(_lease_claims(attempt.grant)))
+            kind = EffectExecution if route.effect else Execution
+            response = await kind(self._services, db, attempt, handler, commit).run()
         except Rejection as rejection:
             if rejection.code in ("stale_version", "stale_fence"):
                 rejection.problem["resolver"] = route.conflicts
@@ -199,46 +279,41 @@ class Guard:
     async def _verify(self, db: Database, route: Route, request: Request) -> Attempt:
         if not self._background:
             try:
-                await _blocking(db, self.start)
+                await db.blocking(self.start)
             except Unavailable as error:
                 log.warning("failed to start the guard: %s", error)
                 raise Rejection("busy", "the service cannot reach its cluster yet; retry later") from error
         tokens = ((GRANT, "ringfence-grant"), (APPROVAL, "ringfence-approval"))
         if any(self._keys.lacks_key(kind, request.headers.get(header)) for kind, header in tokens):
-            await _blocking(db, self._keys.refetch)
+            await db.blocking(self._keys.refetch)
         return Attempt(self._keys, route, request)
+
+    async def _check(self, db: Database) -> None:
+        db.require_commit()
+        await self._database_check.run(db)
+
+    def _claims(self, grant: str) -> Json:
+        self.start()
+        if self._keys.lacks_key(GRANT, grant):
+            self._keys.refetch()
+        return self._keys.verify(GRANT, grant)
+
+    def _realm(self) -> _recovery.Realm:
+        self.start()
+        assert self._keys.cluster
+        return self._keys.cluster, self._keys.tenant
 
     def _fetch_keys(self) -> Json:
         return self._client.jwks() if self._client and self._jwks is None else self._jwks or {}
 
     def _observe(self, claims: str) -> None:
-        with connect(self._database) as connection:
-            connection.execute(OBSERVE, [claims])
+        transact(self._database, lambda db: db.value(OBSERVE, claims))
 
     def after_fork(self) -> None:
         """Forget the parent's threads and locks. This is called automatically in a forked child."""
         self._background = None
         self._lock = threading.Lock()
         self._keys.after_fork()
-
-
-def _database(db: object, is_async: bool) -> Database:
-    if not (database := adapt(db)):
-        raise ConfigurationError(
-            f"cannot write through a {type(db).__name__}; "
-            "pass a psycopg connection, or a SQLAlchemy session or connection"
-        )
-    if database.is_async != is_async:
-        fix = "`async def` (or `execute_async`)" if database.is_async else "plain `def` (or `execute`)"
-        raise ConfigurationError(f"a handler that uses a {type(db).__name__} must be {fix}")
-    return database
-
-
-async def _blocking(db: Database, call: Callable[[], None]) -> None:
-    if db.is_async:
-        await asyncio.to_thread(call)
-    else:
-        call()
 
 
 def _lease_claims(grant: Json) -> str:

@@ -43,19 +43,17 @@ class Receipts:
         thumbprint = encode(hashlib.sha256(rfc8785.dumps(jwk)).digest())
         self._header = jws_header(thumbprint, "ringfence-receipt+jwt")
 
-    async def add(self, db: Database, attempt: Attempt, stage: str, fields: Json) -> None:
-        message = f"{self._header}.{encode(json.dumps(_claims(attempt, stage) | fields).encode())}"
+    async def add(self, db: Database, cluster: str, claims: Json) -> None:
+        at = datetime.now(timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        message = f"{self._header}.{encode(json.dumps({'at': at, 'changed_fields': []} | claims).encode())}"
         signed = f"{message}.{encode(self._key.sign(message.encode()))}"
-        await db.value(
-            _INSERT, attempt.grant["iss"], attempt.grant["tenant"], TOPIC, _hex(signed)[:32], signed
-        )
+        await db.value(_INSERT, cluster, claims["tenant"], TOPIC, _hex(signed)[:32], signed)
 
 
-def _claims(attempt: Attempt, stage: str) -> Json:
+def claims_of_attempt(attempt: Attempt, stage: str) -> Json:
     grant, request = attempt.grant, attempt.request
     return {
         **{name: grant[name] for name in ("tenant", "principal", "lease", "fence")},
-        "at": datetime.now(timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
         "event": "target.write",
         "stage": stage,
         "run": grant["sub"],
@@ -68,8 +66,14 @@ def _claims(attempt: Attempt, stage: str) -> Json:
         "key_hash": f"sha256:{_hex(attempt.key)}",
         "fingerprint": attempt.fingerprint,
         "precondition": attempt.expected and str(attempt.expected),
-        "changed_fields": [],
     }
+
+
+def claims_of_record(record: Json, stage: str) -> Json:
+    """Describe a row of `ringfence.operations`, for a resolution that has no request."""
+    names = ("tenant", "principal", "run", "lease", "fence", "resource", "action", "approval", "fingerprint")
+    claims = {name: record[name] for name in names}
+    return claims | {"event": "target.resolve", "stage": stage, "key_hash": f"sha256:{_hex(record['key'])}"}
 
 
 def for_cluster(signed: str) -> Json:

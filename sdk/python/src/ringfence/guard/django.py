@@ -1,13 +1,17 @@
-"""Guards Django views on the PostgreSQL backend with psycopg 3."""
+"""Guards the views of Django and Django REST framework, on the PostgreSQL backend with psycopg 3."""
 
+import asyncio
 import functools
 import inspect
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import psycopg
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
-from django.http import HttpRequest, HttpResponse, HttpResponseBase, HttpResponseNotAllowed, JsonResponse
+from asgiref.sync import async_to_sync, iscoroutinefunction, sync_to_async
+from django.conf import settings
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, JsonResponse
 from django.urls import URLResolver, get_resolver, path
 from django.urls.converters import PathConverter
 from django.utils.regex_helper import normalize
@@ -16,23 +20,23 @@ from typing_extensions import Unpack
 from ..errors import ConfigurationError
 from . import _messages
 from ._connection import Connection
-from ._database import Database
+from ._django_database import Django, connection_of
+from ._django_messages import from_native, read_request, request_among, to_native
 from ._guard import Guard
-from ._messages import Request, Response
-from ._rejection import Json, Rejection
-from ._route import DECLARATION, DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
+from ._messages import Response
+from ._rejection import Rejection
+from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
+from ._startup import Endpoint, checking, endpoint_of
 from ._write import Write
 
-__all__ = ["connect", "discovery", "guarded", "problem_response"]
+__all__ = ["connect", "discovery", "guarded", "problem_response", "start"]
 
 _METHODS = "x_ringfence_methods"
 
 
 def connect(using: str = DEFAULT_DB_ALIAS) -> Connection:
     """Open a connection with the settings in `DATABASES`. Pass this function to `Guard`."""
-    database = connections[using]
-    if getattr(database, "Database", None) is not psycopg:
-        raise ConfigurationError(f"the database {using!r} is not PostgreSQL on psycopg 3; change its ENGINE")
+    database = connection_of(using)
     connection = psycopg.connect(**database.get_connection_params(), autocommit=True)
     if role := database.settings_dict["OPTIONS"].get("assume_role"):
         connection.execute("SELECT set_config('role', %s, false)", [role])
@@ -47,88 +51,122 @@ def guarded(
     methods: Sequence[str] = WRITE_METHODS,
     using: str = DEFAULT_DB_ALIAS,
     **options: Unpack[RouteOptions],
-) -> Callable[[Callable[..., Any]], Callable[..., HttpResponse]]:
-    """Guard `view(request, write, **parameters)`, a function or a method of a `View`.
+) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """Guard `view(request, write, **parameters)`, which may be `async`.
 
-    It runs in `transaction.atomic(using)`, and returns a response or JSON. Other `methods` get a 405.
+    The view is a function, or a method of a `View`, an `APIView` or a `ViewSet`. Put this below `api_view`
+    and `action`. It runs in `transaction.atomic(using)`, and returns a response or JSON. Other `methods` get
+    a 405. `options` are those of `Route`.
     """
     route = Route(resource, action, **options)
+    if isinstance(methods, str):
+        raise ConfigurationError("methods is a string; pass a list of names")
+    allowed = [method.upper() for method in methods]
 
-    def decorate(handler: Callable[..., Any]) -> Callable[..., HttpResponse]:
-        if inspect.iscoroutinefunction(handler):
-            raise ConfigurationError(
-                f"Django has no async transactions; make {handler.__name__} a plain `def`"
-            )
-
-        @functools.wraps(handler)
+    def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
         def view(*args: Any, **params: Any) -> HttpResponse:
-            request = _read_request(args[-1], params)
-            if request.method not in methods:
-                return HttpResponseNotAllowed(methods)
+            native = request_among(args)
+            if native.method not in allowed:
+                return HttpResponseNotAllowed(allowed)
 
             def call(write: Write) -> Response:
-                return _from_native(handler(*args, write, **params))
+                # Django's async queries run in the thread that calls `async_to_sync`, so in its transaction.
+                run = async_to_sync(handler) if iscoroutinefunction(handler) else handler
+                return from_native(native, run(*args, write, **params))
 
-            db = _Django(connections[using])
-            return _to_native(guard.execute(db, route, request, call, commit=not db.in_transaction()))
+            db, request = Django(using), read_request(native, params, route.form)
+            return to_native(guard.execute(db, route, request, call, commit=not db.in_transaction()))
 
-        vars(view).update({DECLARATION: guard.describe(route), _METHODS: methods})
-        return view
+        async def async_view(*args: Any, **params: Any) -> HttpResponse:
+            if not route.effect:
+                return await sync_to_async(view)(*args, **params)
+            # Django cancels a view whose client disconnects, which would leave the effect's outcome unknown.
+            task = asyncio.ensure_future(sync_to_async(view)(*args, **params))
+            try:
+                return await asyncio.shield(task)
+            finally:
+                await asyncio.wait([task])
+
+        wrapper: Any = async_view if iscoroutinefunction(handler) else view
+        functools.update_wrapper(wrapper, handler)
+        vars(wrapper)[_METHODS] = allowed
+        Endpoint(guard, route, handler, using).attach(wrapper)
+        return wrapper  # type: ignore[no-any-return]
 
     return decorate
 
 
+def start() -> None:
+    """Check the database of every guarded view, and start their guards.
+
+    Call this at the end of `wsgi.py` or `asgi.py`, so that an unsupported set-up stops the server.
+    """
+    # An ASGI server imports the application in its event loop, where Django forbids queries.
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(_start).result()
+
+
+def _start() -> None:
+    found = [(endpoint, callback) for _, _, endpoint, callback in _endpoints(get_resolver(), "/")]
+    try:
+        for endpoint, callback in found:
+            with checking(endpoint):
+                _require_async_support(callback)
+                endpoint.guard.check(Django(endpoint.database))
+    finally:
+        for connection in connections.all(initialized_only=True):
+            connection.close()
+            # A server may fork next, and its workers must not share the connections of a pool.
+            if connection.settings_dict["OPTIONS"].get("pool"):
+                getattr(connection, "close_pool", bool)()
+    for endpoint, _ in found:
+        endpoint.guard.start()
+
+
+def _require_async_support(callback: Any) -> None:
+    exempt = getattr(callback, "_non_atomic_requests", ())
+    atomic = [
+        name
+        for name, each in settings.DATABASES.items()
+        if each.get("ATOMIC_REQUESTS") and name not in exempt
+    ]
+    if atomic and iscoroutinefunction(callback):
+        raise ConfigurationError(
+            "Django has no ATOMIC_REQUESTS for async views; add `transaction.non_atomic_requests`"
+        )
+
+
 def problem_response(rejection: Rejection) -> HttpResponse:
     """Return the response for a rejection outside a guarded view."""
-    return _to_native(_messages.problem_response(rejection))
+    return to_native(_messages.problem_response(rejection))
 
 
-class _Django(Database):
-    def in_transaction(self) -> bool:
-        return bool(self.native.in_atomic_block or not self.native.settings_dict["AUTOCOMMIT"])
-
-    def atomic(self) -> Any:
-        return transaction.atomic(self.native.alias)
-
-    async def _row(self, query: str, parameters: Sequence[object]) -> Any:
-        with self.native.cursor() as cursor:
-            cursor.execute(query, parameters)
-            return cursor.fetchone()
-
-
-def _read_request(request: object, params: Json) -> Request:
-    if not isinstance(request, HttpRequest):
-        raise ConfigurationError("a guarded view must be a plain Django view with named URL parameters")
-    return Request(request.method or "", request.path, request.headers, params, request.body, request.GET)
-
-
-def _from_native(response: Any) -> Response:
-    if not isinstance(response, HttpResponseBase):
-        response = JsonResponse(response, safe=False)
-    if response.streaming:
-        raise ConfigurationError("a streamed response cannot be stored for retries; return a complete body")
-    if hasattr(response, "render"):
-        response = response.render()
-    return Response(response.status_code, dict(response.headers), response.content, response)
-
-
-def _to_native(response: Response) -> HttpResponse:
-    native: HttpResponse = response.native or HttpResponse(response.body, status=response.status)
-    for name, value in response.headers.items():
-        native[name] = value
-    return native
-
-
-def _declarations(resolver: URLResolver, prefix: str) -> Iterator[Json]:
+def _endpoints(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, str, Endpoint, Any]]:
+    """Yield the method, path template, endpoint and URL callback of each guarded view."""
     for entry in resolver.url_patterns:
         template = prefix + _template(entry.pattern)
         if isinstance(entry, URLResolver):
-            yield from _declarations(entry, template)
+            yield from _endpoints(entry, template)
             continue
         for method in WRITE_METHODS:
-            view = getattr(getattr(entry.callback, "view_class", None), method.lower(), entry.callback)
-            if method in getattr(view, _METHODS, ()):
-                yield {"method": method, "path": template, **getattr(view, DECLARATION)}
+            view = _view(entry.callback, method.lower())
+            if method in getattr(view, _METHODS, ()) and (endpoint := endpoint_of(view)):
+                yield method, template, endpoint, entry.callback
+
+
+def _view(callback: Any, method: str) -> Any:
+    if actions := getattr(callback, "actions", None):  # A ViewSet maps methods to its own names.
+        name = actions.get(method, "")
+        view = getattr(callback.cls, name, None)
+        # The mixin's `partial_update` calls `update`.
+        is_inherited = name == "partial_update" and getattr(view, "__module__", "") == "rest_framework.mixins"
+        return callback.cls.update if is_inherited else view
+    view = getattr(getattr(callback, "view_class", None), method, callback)
+    if (
+        getattr(view, "__module__", "") == "rest_framework.decorators"
+    ):  # `api_view` keeps its function in a closure.
+        return inspect.getclosurevars(view).nonlocals.get("func")
+    return view
 
 
 def _template(pattern: Any) -> str:
@@ -143,7 +181,11 @@ def _template(pattern: Any) -> str:
 
 
 def _discovery_view(request: HttpRequest) -> HttpResponse:
-    return JsonResponse({"routes": list(_declarations(get_resolver(getattr(request, "urlconf", None)), "/"))})
+    found = _endpoints(get_resolver(getattr(request, "urlconf", None)), "/")
+    routes = [
+        {"method": method, "path": path, **each.guard.describe(each.route)} for method, path, each, _ in found
+    ]
+    return JsonResponse({"routes": routes})
 
 
 discovery = path(DISCOVERY_PATH.removeprefix("/"), _discovery_view)

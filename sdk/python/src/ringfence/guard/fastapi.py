@@ -1,31 +1,36 @@
 """Guards FastAPI path operations."""
 
+import dataclasses
 import functools
 import inspect
+import time
 from collections.abc import Callable
 from typing import Annotated, Any
 
 import fastapi
 from fastapi.concurrency import run_in_threadpool
+from fastapi.datastructures import DefaultPlaceholder
+from fastapi.exception_handlers import request_validation_exception_handler
 from fastapi.exceptions import RequestValidationError
-from fastapi.routing import APIRoute, serialize_response
+from fastapi.routing import serialize_response
 from fastapi.utils import is_body_allowed_for_status_code
 from typing_extensions import Unpack
 
 from ..errors import ConfigurationError
-from . import _asgi
-from ._database import adapt, resolved, run_blocking
+from . import _asgi, _fastapi_database, _fastapi_inputs
+from ._database import resolved, run_blocking
 from ._guard import Guard
-from ._messages import Request, Response, problem_response
-from ._pydantic import to_command
+from ._messages import RECEIVED_AT, Response, problem_response
 from ._rejection import Json, Rejection
-from ._route import DECLARATION, Route, RouteOptions
+from ._route import Route, RouteOptions
+from ._startup import Endpoint, endpoint_of
 from ._write import Write
 
 __all__ = ["guarded", "install"]
 
 # Older versions of FastAPI copy the routes of an included router into `app.routes`.
 _flatten: _asgi.Flatten = getattr(fastapi.routing, "iter_route_contexts", list)
+_DUMPS_JSON = "dump_json" in inspect.signature(serialize_response).parameters
 _VALIDATION_CODES = {"json_invalid": "malformed_json", "extra_forbidden": "unknown_field"}
 _MODEL_OPTIONS = ("include", "exclude", "by_alias", "exclude_unset", "exclude_defaults", "exclude_none")
 
@@ -36,9 +41,10 @@ def guarded(
     """Guard a path operation. Put this below FastAPI's decorator.
 
     The function needs a parameter of type `Write`, and a dependency that supplies its connection or session.
-    The guard commits that before it responds.
+    The guard commits that before it responds. `options` are those of `Route`.
     """
-    route = Route(resource, action, **options)
+    plain_route = Route(resource, action, **options)
+    form_route = dataclasses.replace(plain_route, form=True)
 
     def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
         write_name, signature = _public_signature(handler)
@@ -46,122 +52,123 @@ def guarded(
         @functools.wraps(handler)
         async def endpoint(**arguments: Any) -> fastapi.Response:
             exchange: _Exchange = arguments.pop(write_name)
-            db, request = _find_database(handler, arguments), await exchange.request(arguments)
+            db, dependant = _fastapi_database.find_database(arguments), exchange.route.dependant
+            route = form_route if _fastapi_inputs.takes_form(dependant) else plain_route
+            request = await _fastapi_inputs.read_request(exchange.request, dependant, arguments, route.form)
 
             async def call(write: Write) -> Response:
-                return await exchange.response(await resolved(handler(**arguments, **{write_name: write})))
+                return await exchange.serialize(await resolved(handler(**arguments, **{write_name: write})))
 
             def execute() -> Response:
                 return guard.execute(db, route, request, lambda write: run_blocking(call(write)))
 
+            earlier_headers = list(exchange.injected.headers.raw)
             if inspect.iscoroutinefunction(handler):
-                return _asgi.to_native(await guard.execute_async(db, route, request, call))
-            return _asgi.to_native(await run_in_threadpool(execute))
+                response = await guard.execute_async(db, route, request, call)
+            else:
+                response = await run_in_threadpool(execute)
+            native = _asgi.to_native(response)
+            if not response.native:
+                # The dependencies have also run for a replay or a rejection.
+                native.headers.raw.extend(
+                    each for each in earlier_headers if each[0].decode() not in response.headers
+                )
+            return native
 
-        vars(endpoint).update({"__signature__": signature, DECLARATION: guard.describe(route)})
+        vars(endpoint)["__signature__"] = signature
+        Endpoint(guard, plain_route, handler).attach(endpoint)
         return endpoint
 
     return decorate
 
 
 def install(app: fastapi.FastAPI) -> None:
-    """Add the discovery document, `x-ringfence` in the OpenAPI document, and the guard's error responses."""
-    _asgi.install(app, _flatten)
+    """Add the discovery document, `x-ringfence` in the OpenAPI document, and the guard's error responses.
+
+    When the application starts, it then checks the database of each guarded route. The validation errors of
+    guarded routes get ringfence's error codes, unless the application has its own handler for them.
+    """
+    _asgi.install(app, _flatten, _check)
     plain_openapi = app.openapi
-    plain_invalid = app.exception_handlers[RequestValidationError]
 
     def openapi() -> Json:
         document = plain_openapi()
-        for method, path, declared in _asgi.declarations(app.routes, _flatten):
+        for method, path, declared in _asgi.declarations(app, _flatten):
             if operation := document["paths"].get(path.replace("{*", "{"), {}).get(method.lower()):
                 operation["x-ringfence"] = declared
         return document
 
-    async def invalid(request: fastapi.Request, error: Any) -> Any:
-        if not hasattr(request.scope.get("endpoint"), DECLARATION):
-            return await resolved(plain_invalid(request, error))
-        first = error.errors()[0]
-        code = _VALIDATION_CODES.get(first["type"], "invalid_field")
-        field = None if code == "malformed_json" else ".".join(map(str, first["loc"][1:])) or None
-        rejection = Rejection(code, first["msg"], field=field)
-        if isinstance(error.body, bytes):  # FastAPI parses only JSON media types.
-            rejection = Rejection("unsupported_media_type", "send `Content-Type: application/json`")
-        return _asgi.to_native(problem_response(rejection))
-
     app.openapi = openapi  # type: ignore[method-assign]
-    app.add_exception_handler(RequestValidationError, invalid)
+    if app.exception_handlers[RequestValidationError] is request_validation_exception_handler:
+        app.add_exception_handler(RequestValidationError, _invalid)
+
+
+async def _check(endpoint: Endpoint, route: Any, scope: Any) -> None:
+    # A FastAPI application can also mount Starlette's routes.
+    await (_fastapi_database.check if endpoint.database is None else _asgi.check_factory)(
+        endpoint, route, scope
+    )
+
+
+async def _invalid(request: fastapi.Request, error: Any) -> fastapi.Response:
+    if not endpoint_of(request.scope.get("endpoint")) or not error.errors():
+        return await request_validation_exception_handler(request, error)
+    first = error.errors()[0]
+    code = _VALIDATION_CODES.get(first["type"], "invalid_field")
+    field = None if code == "malformed_json" else ".".join(map(str, first["loc"][1:])) or None
+    rejection = Rejection(code, first["msg"], field=field)
+    if isinstance(error.body, bytes):  # FastAPI parses only JSON media types.
+        rejection = Rejection("unsupported_media_type", "send `Content-Type: application/json`")
+    return _asgi.to_native(problem_response(rejection))
 
 
 class _Exchange:
-    """Converts one request and its response according to the path operation's declaration."""
+    """One request, and the declaration of the path operation that serves it."""
 
     def __init__(self, request: fastapi.Request, response: fastapi.Response) -> None:
-        self._request = request
-        self._injected = response
-        self._route: APIRoute = request.scope["route"]
+        self.request = request
+        self.injected = response
+        route = request.scope["route"]
+        # This has what `include_router` adds: dependencies, a prefix and the default response class.
+        included = request.scope.get("fastapi", {}).get("effective_route_context")
+        self.route: Any = included if included and included.original_route is route else route
 
-    async def request(self, arguments: Json) -> Request:
-        declared = self._route.dependant
-        if any(isinstance(field.field_info, fastapi.params.Form) for field in declared.body_params):
-            raise ConfigurationError("a guarded route cannot take form fields; use a JSON body")
-        request = await _asgi.read_request(self._request)
-
-        def validated(fields: Any) -> Json:
-            return {
-                each.alias: to_command(arguments[each.name], request.method == "PATCH") for each in fields
-            }
-
-        # `/items/07` and `/items/7` must be one resource. A router's prefix can add path parameters.
-        typed = validated([*declared.path_params, *declared.query_params])
-        request.params = {name: typed.get(name, text) for name, text in request.params.items()}
-        # If a dependency reads a part of the body, only the body as sent covers all of it.
-        if (body := validated(declared.body_params)) and not _dependency_reads_body(declared):
-            first = declared.body_params[0]
-            embedded = len(body) > 1 or getattr(first.field_info, "embed", False)
-            request.validated = body if embedded else body[first.alias]
-        return request
-
-    async def response(self, result: Any) -> Response:
+    async def serialize(self, result: Any) -> Response:
         """Serialize as FastAPI would, but before the commit, to store the response with the write."""
-        if isinstance(result, fastapi.Response):
+        if isinstance(result, fastapi.Response | Response):
             return _asgi.from_native(result)
-        route = self._route
+        route = self.route
         options = {name: getattr(route, f"response_model_{name}") for name in _MODEL_OPTIONS}
-        content = await serialize_response(field=route.response_field, response_content=result, **options)
-        status = self._injected.status_code or route.status_code or 200
-        if is_body_allowed_for_status_code(status):
-            response_class: Any = getattr(route.response_class, "value", route.response_class)
-            response = response_class(content, status)
+        if _DUMPS_JSON and route.response_field and isinstance(route.response_class, DefaultPlaceholder):
+            options["dump_json"] = True
+            build: Any = functools.partial(fastapi.Response, media_type="application/json")
         else:
-            response = fastapi.Response(status_code=status)
-        response.headers.raw.extend(self._injected.headers.raw)
+            build = getattr(route.response_class, "value", route.response_class)
+        content = await serialize_response(field=route.response_field, response_content=result, **options)
+        status = self.injected.status_code or route.status_code
+        # Without a status, the class chooses: a redirect has 307.
+        response = build(content, status_code=status) if status else build(content)
+        if not is_body_allowed_for_status_code(response.status_code):
+            response.body = b""
+        response.headers.raw.extend(self.injected.headers.raw)
         return _asgi.from_native(response)
 
 
 async def _exchange(request: fastapi.Request, response: fastapi.Response) -> _Exchange:
+    request.scope.setdefault(RECEIVED_AT, time.monotonic())
     return _Exchange(request, response)
 
 
-def _dependency_reads_body(dependant: Any) -> bool:
-    return any(each.body_params or _dependency_reads_body(each) for each in dependant.dependencies)
-
-
 def _public_signature(handler: Callable[..., Any]) -> tuple[str, inspect.Signature]:
-    """Return the name of the `Write` parameter, and a signature in which FastAPI can fill it."""
+    """Return the name of the `Write` parameter, and a signature in which FastAPI fills it first."""
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise ConfigurationError(
+            f"{handler.__name__} streams a response that cannot be stored; return a complete body"
+        )
     signature = inspect.signature(handler, eval_str=True)
-    parameters = dict(signature.parameters)
+    parameters = {name: each.replace(kind=each.KEYWORD_ONLY) for name, each in signature.parameters.items()}
     name = next((name for name, each in parameters.items() if each.annotation is Write), None)
     if name is None:
         raise ConfigurationError(f"{handler.__name__} has no `Write` parameter; add `write: Write`")
-    parameters[name] = parameters[name].replace(annotation=Annotated[_Exchange, fastapi.Depends(_exchange)])
-    return name, signature.replace(parameters=list(parameters.values()))
-
-
-def _find_database(handler: Callable[..., Any], arguments: Json) -> Any:
-    found = [value for value in arguments.values() if adapt(value)]
-    if len(found) != 1:
-        raise ConfigurationError(
-            f"{handler.__name__} has {len(found)} database parameters; give it exactly one dependency "
-            "that supplies a psycopg connection, or a SQLAlchemy session or connection"
-        )
-    return found[0]
+    write = parameters.pop(name).replace(annotation=Annotated[_Exchange, fastapi.Depends(_exchange)])
+    return name, signature.replace(parameters=[write, *parameters.values()])

@@ -12,15 +12,16 @@ from typing_extensions import Unpack
 from . import _asgi
 from ._guard import Guard
 from ._messages import Request, Response
-from ._route import DECLARATION, Route, RouteOptions
+from ._route import Route, RouteOptions
+from ._startup import Endpoint
 from ._write import Write
 
 __all__ = ["guarded", "install"]
 
 
 def install(app: Starlette) -> None:
-    """Serve the discovery document, and turn a `Rejection` from any endpoint into a response."""
-    _asgi.install(app, list)
+    """Serve the discovery document, turn a `Rejection` into a response, and check the set-up at startup."""
+    _asgi.install(app, list, _asgi.check_factory)
 
 
 def guarded(
@@ -29,6 +30,7 @@ def guarded(
     """Guard `endpoint(request, write)`, a function or a method of an `HTTPEndpoint`.
 
     `database` returns a context manager for `write.db`, as `pool.connection` and a `sessionmaker` do.
+    `options` are those of `Route`.
     """
     route = Route(resource, action, **options)
 
@@ -48,12 +50,12 @@ def guarded(
 
         @functools.wraps(handler)
         async def endpoint(*args: Any) -> Any:
-            request = await _asgi.read_request(args[-1])
+            request = await _asgi.read_request(args[-1], route.form)
             if inspect.iscoroutinefunction(handler):
                 return _asgi.to_native(await execute_async(request, *args))
             return _asgi.to_native(await run_in_threadpool(execute, request, *args))
 
-        setattr(endpoint, DECLARATION, guard.describe(route))
+        Endpoint(guard, route, handler, database).attach(endpoint)
         return endpoint
 
     return decorate

@@ -1,0 +1,51 @@
+"""Writes through one of Django's database connections."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import psycopg
+from django.db import connections, transaction
+
+from ..errors import ConfigurationError
+from ._database import Database, transaction_ended
+from ._psycopg import is_idle
+
+
+def connection_of(alias: str) -> Any:
+    if alias not in connections:
+        raise ConfigurationError(f"the database {alias!r} is not in `DATABASES`; add it, or correct `using`")
+    connection = connections[alias]
+    if getattr(connection, "Database", None) is not psycopg:
+        raise ConfigurationError(
+            f"the database {alias!r} is not PostgreSQL on psycopg 3; "
+            "install `psycopg`, and set its ENGINE to `django.db.backends.postgresql`"
+        )
+    return connection
+
+
+class Django(Database):
+    def __init__(self, alias: str) -> None:
+        super().__init__(connection_of(alias))
+
+    def in_transaction(self) -> bool:
+        return bool(self.native.in_atomic_block or not self.native.settings_dict["AUTOCOMMIT"])
+
+    def atomic(self) -> Any:
+        return transaction.atomic(self.native.alias)
+
+    def confined(self) -> Any:
+        def check(execute: Callable[..., Any], *arguments: Any) -> Any:
+            if is_idle(self.native.connection):
+                raise transaction_ended()
+            return execute(*arguments)
+
+        return self.native.execute_wrapper(check)
+
+    def on_commit(self, call: Callable[[], object]) -> None:
+        if self.native.in_atomic_block:
+            self.native.on_commit(call)
+
+    async def _row(self, query: str, parameters: Sequence[object]) -> Any:
+        with self.native.cursor() as cursor:
+            cursor.execute(query, parameters)
+            return cursor.fetchone()

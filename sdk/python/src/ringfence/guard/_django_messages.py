@@ -1,0 +1,146 @@
+"""Converts the requests and responses of Django and Django REST framework."""
+
+import json
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from django.core.files.uploadedfile import UploadedFile
+from django.core.signals import request_started
+from django.dispatch import receiver
+from django.http import HttpRequest, HttpResponse, HttpResponseBase, JsonResponse, QueryDict
+from django.http.request import RawPostDataException
+from django.utils.datastructures import MultiValueDict
+
+from ..errors import ConfigurationError
+from ._messages import (
+    RECEIVED_AT,
+    Request,
+    Response,
+    describe_upload,
+    form_of,
+    is_form,
+    is_json,
+    require_complete,
+    split_status,
+)
+from ._rejection import Json
+
+_IMPORTED_AT = time.monotonic()
+
+
+@receiver(request_started)
+def _note_arrival(environ: Json | None = None, scope: Json | None = None, **_: object) -> None:
+    (environ or scope or {})[RECEIVED_AT] = time.monotonic()
+
+
+def _is_rest_framework(request: object) -> bool:
+    return isinstance(getattr(request, "_request", None), HttpRequest)
+
+
+def request_among(arguments: tuple[Any, ...]) -> Any:
+    """Return the request among a view's arguments. A method has `self` before it."""
+    if not arguments or not (isinstance(arguments[-1], HttpRequest) or _is_rest_framework(arguments[-1])):
+        raise ConfigurationError(
+            "a guarded view takes the request and named URL parameters; name those of its URL"
+        )
+    return arguments[-1]
+
+
+def read_request(native: Any, params: Json, form: bool) -> Request:
+    request = Request(native.method or "", native.path, native.headers, params, b"", native.GET)
+    # Django imports the views, and so this module, only after its first requests have arrived.
+    earliest = _IMPORTED_AT if native.resolver_match else request.received_at
+    request.received_at = getattr(native, "scope", native.META).get(RECEIVED_AT, earliest)
+    if _is_rest_framework(native):
+        _read_parsed_body(native, request)
+    elif form and is_form(request.headers):
+        request.form = form_of(_pairs(*_parse_form(native)))
+    else:
+        try:
+            request.body = native.body
+        except RawPostDataException:
+            if not is_form(request.headers):
+                raise
+            # Middleware, such as the CSRF check, has parsed the body.
+            request.form = form_of(_pairs(native.POST, native.FILES))
+    return request
+
+
+def _parse_form(native: HttpRequest) -> tuple[Any, ...]:
+    if native.method != "POST":
+        # Django parses only the forms of POST requests. The view gets what the guard has fingerprinted.
+        if native.content_type == "multipart/form-data":
+            fields, files = native.parse_file_upload(native.META, native)
+        else:
+            fields, files = QueryDict(native.body), MultiValueDict()
+        vars(native).update(_post=fields, _files=files)
+    return native.POST, native.FILES
+
+
+def _read_parsed_body(native: Any, request: Request) -> None:
+    """Let the view's parsers decide which bodies it accepts."""
+    view = native.parser_context["view"]
+    request.declared.ignored = {view.settings.URL_FORMAT_OVERRIDE, view.settings.FORMAT_SUFFIX_KWARG} - {None}
+    if is_json(request.headers):
+        try:
+            request.body = native._request.body
+        except RawPostDataException:  # An authentication or permission class has had the body parsed.
+            request.validated = native.data
+        native.data  # noqa: B018  # This raises the framework's own error for a body that it rejects.
+    elif isinstance(native.data, MultiValueDict):
+        # A request without a body has an empty form.
+        request.form, request.declared.form = form_of(_pairs(native.data)) or None, True
+    elif native.data:
+        request.validated = json.loads(json.dumps(native.data, default=_describe))
+
+
+def _pairs(*forms: Any) -> Iterator[tuple[str, Any]]:
+    for form in forms:
+        for name, values in form.lists():
+            yield from ((name, value if isinstance(value, str) else _describe(value)) for value in values)
+
+
+def _describe(value: Any) -> Json:
+    if not isinstance(value, UploadedFile) or not value.file:
+        raise ConfigurationError(
+            f"the view's parser returned a {type(value).__name__}; use one that returns JSON or files"
+        )
+    return describe_upload(value.name, value.content_type, value.file)
+
+
+def from_native(request: Any, response: Any) -> Response:
+    if isinstance(response, Response):
+        return response
+    if not isinstance(response, HttpResponseBase):
+        body, status, headers = split_status(response)
+        response = JsonResponse(body, safe=False, status=status, headers=headers)
+    if _is_rest_framework(request):
+        response = _finalize(request, response)
+    if hasattr(response, "render"):
+        response = response.render()
+    if response.streaming:
+        require_complete(response.status_code)
+    return Response(response.status_code, dict(response.headers), getattr(response, "content", b""), response)
+
+
+def _finalize(request: Any, response: Any) -> Any:
+    """Choose the renderer before the commit, instead of after the view has returned."""
+    view = request.parser_context["view"]
+    headers, finalize = dict(view.headers), view.finalize_response
+    final = finalize(request, response, *view.args, **view.kwargs)
+    # If the commit fails, the view finalizes another response.
+    view.headers = headers
+    view.finalize_response = lambda request, other, *args, **kwargs: (
+        other if other is final else finalize(request, other, *args, **kwargs)
+    )
+    return final
+
+
+def to_native(response: Response) -> HttpResponse:
+    native: HttpResponse = response.native or HttpResponse(response.body, status=response.status)
+    if not response.native:
+        del native["content-type"]
+    for name, value in response.headers.items():
+        native[name] = value
+    return native

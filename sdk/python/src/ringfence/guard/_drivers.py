@@ -1,0 +1,117 @@
+"""Recognizes the supported connections and sessions, and their errors."""
+
+import sys
+from collections.abc import Iterator
+
+import psycopg
+
+from ..errors import ConfigurationError
+from ._database import Database
+from ._psycopg import Psycopg
+from ._rejection import Rejection
+
+SUPPORTED = (
+    "a psycopg 3 connection, or a SQLAlchemy or SQLModel session or connection on psycopg 3 or asyncpg"
+)
+_UNSUPPORTED_PACKAGES = ("aiosqlite", "asyncpg", "psycopg2", "sqlite3")
+_SQLALCHEMY_TYPES = (
+    ("sqlalchemy.engine", "Connection"),
+    ("sqlalchemy.orm", "Session"),
+    ("sqlalchemy.ext.asyncio", "AsyncConnection"),
+    ("sqlalchemy.ext.asyncio", "AsyncSession"),
+)
+_SCOPED_TYPES = (("sqlalchemy.orm", "scoped_session"), ("sqlalchemy.ext.asyncio", "async_scoped_session"))
+# Lock timeout, deadlock, serialization failure and statement timeout.
+_BUSY_STATES = ("55P03", "40P01", "40001", "57014")
+# Connection errors, a server shutdown and the timeout of an idle transaction.
+_DISCONNECTED_STATES = ("08", "57P", "25P03")
+
+
+def _imported(names: tuple[tuple[str, str], ...]) -> tuple[type, ...]:
+    # SQLAlchemy is optional. If an object is from there, its module has been imported.
+    return tuple(getattr(sys.modules[module], name) for module, name in names if module in sys.modules)
+
+
+def _package(kind: type) -> str:
+    return kind.__module__.partition(".")[0]
+
+
+def is_supported(kind: type) -> bool:
+    drivers = (psycopg.Connection, psycopg.AsyncConnection, Database)
+    return issubclass(kind, (*drivers, *_imported(_SQLALCHEMY_TYPES + _SCOPED_TYPES)))
+
+
+def is_unsupported(kind: type) -> bool:
+    """Whether this is the connection of a well-known driver that the guard cannot use."""
+    return _package(kind) in _UNSUPPORTED_PACKAGES and "connection" in kind.__name__.lower()
+
+
+def unsupported(kind: type) -> ConfigurationError:
+    return ConfigurationError(
+        f"the guard cannot write through a {_package(kind)} {kind.__name__}; use {SUPPORTED}"
+    )
+
+
+def is_scoped_session(native: object) -> bool:
+    return isinstance(native, _imported(_SCOPED_TYPES))
+
+
+def adapt(native: object, is_async: bool) -> Database:
+    """Wrap the connection or session of a handler that is, or is not, `async`."""
+    if not is_supported(type(native)):
+        raise unsupported(type(native))
+    if isinstance(native, Database):
+        database = native
+    elif isinstance(native, psycopg.Connection | psycopg.AsyncConnection):
+        database = Psycopg(native)
+    else:
+        from ._sqlalchemy import SqlAlchemy
+
+        database = SqlAlchemy(native() if is_scoped_session(native) and callable(native) else native)
+    if database.is_async != is_async:
+        raise wrong_style(type(native), database.is_async)
+    return database
+
+
+def wrong_style(kind: type, is_async: bool) -> ConfigurationError:
+    fix = "`async def` (or `execute_async`)" if is_async else "plain `def` (or `execute`)"
+    return ConfigurationError(f"a handler that uses a {kind.__name__} must be {fix}")
+
+
+def _unwrapped(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield an error and what an ORM has wrapped in it, but not the cause of a handler's own error."""
+    while error:
+        yield error
+        error = error.__cause__ if _package(type(error)) in ("django", "sqlalchemy") else None
+
+
+def _driver_error(error: BaseException) -> BaseException | None:
+    return next(
+        (
+            each
+            for each in _unwrapped(error)
+            if _package(type(each)) in ("asyncpg", "psycopg", "psycopg_pool")
+        ),
+        None,
+    )
+
+
+def explain_misuse(error: BaseException) -> None:
+    """Replace the SQL functions' advice, which is for their direct callers."""
+    if (cause := _driver_error(error)) and getattr(cause, "sqlstate", None) == "RF500":
+        message = str(cause).partition("\n")[0]
+        raise ConfigurationError(
+            f"{message}; use READ COMMITTED, and leave the commit to the guard"
+        ) from error
+
+
+def transient_rejection(error: BaseException) -> Rejection | None:
+    """Return the 503 for a database error that a retry may resolve."""
+    cause = _driver_error(error)
+    state = getattr(cause, "sqlstate", None)
+    if state in _BUSY_STATES:
+        return Rejection("busy", "the database is busy; retry with the same idempotency key")
+    lost = state.startswith(_DISCONNECTED_STATES) if state else isinstance(cause, psycopg.OperationalError)
+    if lost or getattr(error, "connection_invalidated", False):
+        return Rejection("outcome_uncertain", "the database connection failed; retry with the same key")
+    return None

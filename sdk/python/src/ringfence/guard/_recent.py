@@ -1,0 +1,51 @@
+"""Detects a version that was read before the resource's lock, for example by a dependency or middleware.
+
+Such a read can miss only a write that committed after the request arrived. The guard has recorded the version
+that this write made, so it can overrule the handler. An older write must not overrule it, because the
+application may have reset its table since.
+"""
+
+import functools
+import json
+import time
+
+from ._attempt import Attempt
+from ._database import Database
+
+# A record is dated before its commit. The timeout for idle transactions ends the gap after 10 s.
+_MAX_COMMIT_DELAY_S = 15
+_MAX_KNOWN_COMMITS = 4096
+# A later write without a version may have deleted the resource, which can then be created again.
+_NEWER = """
+    SELECT (SELECT jsonb_build_array(changed_to, principal, key)::text FROM (
+            SELECT * FROM ringfence.operations
+            WHERE cluster = %s AND tenant = %s AND resource = %s AND changed_fields IS NOT NULL
+                AND changed_to >= expected
+                AND ended_unix_ms >= extract(epoch FROM statement_timestamp()) * 1000 - CAST(%s AS bigint)
+            ORDER BY ended_unix_ms DESC, changed_to DESC LIMIT 1) AS latest
+        WHERE CASE WHEN expected > 0 THEN changed_to > expected ELSE NOT EXISTS (
+            SELECT FROM ringfence.operations AS later
+            WHERE later.status IS NOT NULL AND later.ended_unix_ms >= latest.ended_unix_ms
+                AND later.cluster = latest.cluster AND later.tenant = latest.tenant
+                AND later.resource = latest.resource
+                AND later.changed_to IS NULL AND later.state = 'succeeded' AND later.outcome = 'created'
+            OFFSET 0) END)
+    FROM CAST(%s AS bigint) AS expected"""
+
+
+class RecentWrites:
+    def __init__(self) -> None:
+        self.committed_by = functools.lru_cache(_MAX_KNOWN_COMMITS)(lambda principal, key: time.monotonic())
+        """Notes that a write has committed, and returns when this process first knew that."""
+
+    async def missable_version(self, db: Database, attempt: Attempt) -> int | None:
+        """Return the resource's version, if the request expects an older one and may have read it too."""
+        if not attempt.expected:
+            return None
+        received_at = attempt.request.received_at
+        window_ms = round((time.monotonic() - received_at + _MAX_COMMIT_DELAY_S) * 1000)
+        realm, expected = (attempt.grant["iss"], attempt.grant["tenant"]), attempt.expected.versions
+        if not (row := await db.value(_NEWER, *realm, attempt.resource, window_ms, min(expected, default=0))):
+            return None
+        version, principal, key = json.loads(row)
+        return None if self.committed_by(principal, key) < received_at else int(version)

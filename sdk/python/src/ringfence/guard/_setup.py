@@ -1,0 +1,48 @@
+"""Checks that a handler's connection is one that the guard can write through."""
+
+import json
+
+from ..errors import ConfigurationError
+from ._connection import Source, transact
+from ._database import Database, entered
+
+# The start time, in microseconds, tells servers apart, even a replica from its primary.
+_IDENTITY = "current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
+_MARK = "SELECT set_config('ringfence.checking', 'on', true)"
+_PROBE = f"""
+    SELECT jsonb_build_array(current_setting('ringfence.checking', true),
+        current_setting('transaction_isolation'), current_database(), {_IDENTITY})::text"""
+_NO_TRANSACTION = "25P01"
+
+
+class DatabaseCheck:
+    def __init__(self, source: Source) -> None:
+        self._source = source
+        self._identity: str | None = None
+
+    def identify(self) -> None:
+        """Look up the guard's own database, so that a check needs no second connection from a pooler."""
+        self._identity = transact(self._source, lambda db: db.value(f"SELECT {_IDENTITY}"))
+
+    async def run(self, db: Database) -> None:
+        try:
+            async with entered(db.atomic()):
+                await db.value(_MARK)
+                mark, isolation, name, identity = json.loads(await db.value(_PROBE))
+        except Exception as error:
+            if getattr(getattr(error, "orig", None), "sqlstate", None) != _NO_TRANSACTION:
+                raise
+            mark = None
+        if mark != "on":
+            raise ConfigurationError(
+                "the handler's engine commits every statement; use READ COMMITTED, not AUTOCOMMIT"
+            )
+        if isolation != "read committed":
+            raise ConfigurationError(f"the handler's connection uses {isolation.upper()}; use READ COMMITTED")
+        if identity != self._identity:  # The server may have restarted.
+            await db.blocking(self.identify)
+        if identity != self._identity:
+            raise ConfigurationError(
+                f"the handler's database {name!r} is not the guard's database, so it would miss revocations; "
+                "pass the handler's database to `Guard`"
+            )

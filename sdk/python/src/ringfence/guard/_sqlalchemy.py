@@ -1,0 +1,95 @@
+"""Writes through a SQLAlchemy or SQLModel session or connection, on psycopg or asyncpg."""
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import Any, TypeVar
+
+from sqlalchemy import Connection, event, inspect, text
+from sqlalchemy.exc import InvalidRequestError, UnboundExecutionError
+from sqlalchemy.orm import Session
+
+from ..errors import ConfigurationError
+from ._database import Database, transaction_ended
+from ._psycopg import is_idle
+from ._rejection import Rejection
+
+T = TypeVar("T")
+
+
+class SqlAlchemy(Database):
+    def __init__(self, native: Any) -> None:
+        super().__init__(native)
+        _require_driver(getattr(native, "sync_session", native))
+
+    def in_transaction(self) -> bool:
+        return bool(self.native.in_transaction())
+
+    def atomic(self) -> Any:
+        return self.native.begin_nested() if self.in_transaction() else self.native.begin()
+
+    @asynccontextmanager
+    async def confined(self) -> AsyncIterator[None]:
+        connection = await self._sync(_connection)
+        driver: Any = await self._sync(lambda _: connection.connection.driver_connection)
+
+        def check(*_: object) -> None:
+            if is_idle(driver) if hasattr(driver, "pgconn") else not driver.is_in_transaction():
+                raise transaction_ended()
+
+        event.listen(connection, "before_cursor_execute", check)
+        try:
+            yield
+        finally:
+            event.remove(connection, "before_cursor_execute", check)
+
+    async def reload(self) -> None:
+        await self._sync(_reload)
+
+    async def _row(self, query: str, parameters: Sequence[object]) -> Any:
+        named = {f"p{number}": value for number, value in enumerate(parameters)}
+        statement = text(query % tuple(f":{name}" for name in named))
+
+        def run(db: Session | Connection) -> Any:
+            if isinstance(db, Session):
+                # Pending ORM changes must fail here, because a preview never reaches the commit.
+                db.flush()
+            return _connection(db).execute(statement, named).one()
+
+        return await self._sync(run)
+
+    async def _sync(self, call: Callable[[Any], T]) -> T:
+        result: T = await self.native.run_sync(call) if self.is_async else call(self.native)
+        return result
+
+
+def _connection(db: Session | Connection) -> Connection:
+    return db.connection() if isinstance(db, Session) else db
+
+
+def _require_driver(db: Any) -> None:
+    try:
+        dialect = (db.get_bind() if isinstance(db, Session) else db).dialect
+    except UnboundExecutionError:
+        raise ConfigurationError("the session has no default engine; create it with `bind=engine`") from None
+    if dialect.name != "postgresql" or dialect.driver not in ("psycopg", "asyncpg"):
+        raise ConfigurationError(
+            f"the guard does not support the engine `{dialect.name}+{dialect.driver}`; "
+            "use a `postgresql+psycopg://` or `postgresql+asyncpg://` URL"
+        )
+
+
+def _reload(db: Session | Connection) -> None:
+    """Refresh eagerly, because an async session cannot load an expired attribute on access."""
+    if not isinstance(db, Session):
+        return
+    for instance in list(db.identity_map.values()):
+        state = inspect(instance)
+        keys = [*state.mapper.column_attrs.keys(), *state.mapper.relationships.keys()]
+        loaded = [key for key in keys if key in state.dict or key in state.expired_attributes]
+        try:
+            db.refresh(instance, loaded)
+        except InvalidRequestError as error:
+            if instance in db:
+                db.expunge(instance)
+            detail = f"a {type(instance).__name__} was deleted during the request; retry with the same key"
+            raise Rejection("busy", detail) from error

@@ -1,0 +1,42 @@
+"""The checks that every adapter makes when a service starts."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+from ..errors import ConfigurationError
+from ._guard import Guard
+from ._keys import log
+from ._route import DECLARATION, Route
+
+_ENDPOINT = "x_ringfence_endpoint"
+
+
+@dataclass
+class Endpoint:
+    """A decorated handler. `database` supplies its connection, in the adapter's own way."""
+
+    guard: Guard
+    route: Route
+    handler: Callable[..., Any]
+    database: Any = None
+
+    def attach(self, view: Callable[..., Any]) -> None:
+        vars(view).update({DECLARATION: self.guard.describe(self.route), _ENDPOINT: self})
+
+
+def endpoint_of(view: object) -> Endpoint | None:
+    return getattr(view, _ENDPOINT, None)
+
+
+@contextmanager
+def checking(endpoint: Endpoint) -> Iterator[None]:
+    """Fail for an unsupported set-up, but let a service start while its database is unreachable."""
+    name = getattr(endpoint.handler, "__qualname__", endpoint.route.resource)
+    try:
+        yield
+    except ConfigurationError as error:
+        raise ConfigurationError(f"cannot guard {name}: {error}") from error
+    except Exception as error:
+        log.warning("failed to check the database of %s; its first write checks it again: %r", name, error)

@@ -1,0 +1,170 @@
+"""Guards Flask views."""
+
+import functools
+import re
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+import flask
+from typing_extensions import Unpack
+from werkzeug.routing import Rule
+
+from ..errors import ConfigurationError
+from ._drivers import is_scoped_session
+from ._guard import Guard
+from ._messages import (
+    RECEIVED_AT,
+    Request,
+    Response,
+    describe_upload,
+    form_of,
+    is_form,
+    problem_response,
+    require_complete,
+)
+from ._rejection import Json, Rejection
+from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
+from ._startup import Endpoint, checking, endpoint_of
+from ._write import Write
+
+__all__ = ["guarded", "install"]
+
+_UNWRAPPED = "x_ringfence_unwrapped"
+
+
+def guarded(
+    guard: Guard, resource: str, action: str, *, database: Callable[[], Any], **options: Unpack[RouteOptions]
+) -> Callable[[Callable[..., Any]], Callable[..., flask.Response]]:
+    """Guard `view(write, **parameters)`. Put this below Flask's decorator.
+
+    The view is a function or a method of a `MethodView`. `database` is a scoped session such as
+    Flask-SQLAlchemy's `db.session`, or it returns a context manager for `write.db`, as `pool.connection` and
+    a `sessionmaker` do. `options` are those of `Route`.
+    """
+    route = Route(resource, action, **options)
+
+    def decorate(handler: Callable[..., Any]) -> Callable[..., flask.Response]:
+        @functools.wraps(handler)
+        def view(*args: Any, **params: Any) -> flask.Response:
+            def call(write: Write) -> Response:
+                return _from_native(flask.current_app.ensure_sync(handler)(*args, write, **params))
+
+            request = _read_request(route.form)
+            with _open(database) as db:
+                return _to_native(guard.execute(db, route, request, call))
+
+        Endpoint(guard, route, handler, database).attach(view)
+        vars(handler)[_UNWRAPPED] = handler
+        return view
+
+    return decorate
+
+
+def install(app: flask.Flask) -> None:
+    """Check the database of each guarded view, serve the discovery document, and respond to a `Rejection`.
+
+    Call this after registering the views and blueprints, so that an unsupported set-up stops the server.
+    """
+    for view in app.view_functions.values():
+        if getattr(view, _UNWRAPPED, None) is view:
+            raise ConfigurationError(
+                f"{view.__name__} is routed without its guard; put `guarded` below Flask's decorator"
+            )
+    if not (found := list(_endpoints(app))):
+        raise ConfigurationError(
+            "the application has no guarded view; call `install` after registering the views"
+        )
+    for _, _, endpoint in found:
+        with checking(endpoint), app.test_request_context(), _open(endpoint.database) as db:
+            endpoint.guard.check(db)
+            if hasattr(db, "invalidate"):
+                # A server may fork next, and its workers must not share a connection from SQLAlchemy's pool.
+                (db.connection() if hasattr(db, "get_bind") else db).invalidate()
+                db.rollback()
+
+    def discovery() -> Json:
+        described = (
+            (method, rule, each.guard.describe(each.route)) for method, rule, each in _endpoints(app)
+        )
+        return {
+            "routes": [
+                {"method": method, "path": _template(rule), **declared}
+                for method, rule, declared in described
+            ]
+        }
+
+    app.add_url_rule(DISCOVERY_PATH, "ringfence_discovery", discovery)
+    app.register_error_handler(Rejection, lambda rejection: _to_native(problem_response(rejection)))
+
+
+@flask.request_started.connect
+def _note_arrival(app: flask.Flask, **_: object) -> None:
+    flask.request.environ[RECEIVED_AT] = time.monotonic()
+
+
+def _open(database: Callable[[], Any]) -> AbstractContextManager[Any]:
+    if not callable(database):
+        raise ConfigurationError(
+            "`database` is not callable; pass `db.session`, `pool.connection` or a `sessionmaker`"
+        )
+    # A scoped session outlives the view, and the application removes it.
+    context = nullcontext(database()) if is_scoped_session(database) else database()
+    if not isinstance(context, AbstractContextManager):
+        raise ConfigurationError(
+            "`database` must return a synchronous context manager, as `pool.connection` does"
+        )
+    return context
+
+
+def _read_request(form: bool) -> Request:
+    native = flask.request
+    request = Request(
+        native.method, native.path, dict(native.headers), native.view_args or {}, b"", native.args
+    )
+    request.received_at = native.environ.get(RECEIVED_AT, request.received_at)
+    request.body = b"" if form else native.get_data()
+    # Once a hook has parsed a form, the body is empty, although the view can still read the form.
+    if is_form(request.headers) and not request.body and (form or native.form or native.files):
+        uploads = native.files.items(multi=True)
+        files = [
+            (name, describe_upload(file.filename, file.content_type, file.stream)) for name, file in uploads
+        ]
+        request.form = form_of([*native.form.items(multi=True), *files])
+    return request
+
+
+def _from_native(result: Any) -> Response:
+    if isinstance(result, Response):
+        return result
+    response = flask.current_app.make_response(result)
+    if response.is_streamed:
+        require_complete(response.status_code)
+    headers = {name: ", ".join(response.headers.getlist(name)) for name, _ in response.headers}
+    return Response(
+        response.status_code, headers, b"" if response.is_streamed else response.get_data(), response
+    )
+
+
+def _to_native(response: Response) -> flask.Response:
+    native: flask.Response = response.native or flask.current_app.response_class(
+        response.body, response.status
+    )
+    if not response.native:
+        del native.headers["content-type"]
+    for name, value in response.headers.items():
+        native.headers.setdefault(name, value)
+    return native
+
+
+def _endpoints(app: flask.Flask) -> Iterator[tuple[str, Rule, Endpoint]]:
+    for rule in app.url_map.iter_rules():
+        view = app.view_functions.get(rule.endpoint)
+        for method in sorted(set(WRITE_METHODS).intersection(rule.methods or WRITE_METHODS)):
+            if endpoint := endpoint_of(getattr(getattr(view, "view_class", None), method.lower(), view)):
+                yield method, rule, endpoint
+
+
+def _template(rule: Rule) -> str:
+    return re.sub(r"<(?:[^<>]+:)?(\w+)>", r"{\1}", re.sub(r"<path:(\w+)>", r"{*\1}", rule.rule))
