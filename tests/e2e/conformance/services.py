@@ -19,7 +19,7 @@ FILES = {
 }
 SERVICES = ("rust/axum", *FILES)
 # The long suite runs the others.
-IN_CI = ("rust/axum", "typescript/drizzle")
+IN_CI = ("rust/axum", "python/fastapi_asyncpg", "typescript/drizzle")
 
 
 class Service:
