@@ -1,0 +1,60 @@
+"""The programs in docs/guides/guard-python.md."""
+
+import pytest
+
+from . import runs
+
+pytestmark = pytest.mark.long
+
+TABLE = "CREATE TABLE {} (id text PRIMARY KEY, version bigint NOT NULL, text text NOT NULL)"
+
+
+def edit_twice(guide, id, table="notes"):
+    for precondition, text in (({"If-None-Match": "*"}, "milk"), ({"If-Match": '"1"'}, "tea")):
+        response = guide.write("PUT", f"/v1/notes/{id}", f"note/{id}", precondition, json={"text": text})
+        assert response.json() == {"text": text}
+    assert guide.sql(f"SELECT id, version, text FROM {table}") == f"{id}|2|tea"
+
+
+@runs("models.py", "fastapi_app.py")
+def test_fastapi(guide):
+    guide.serve("fastapi_app.py", "uvicorn fastapi_app:app --port 8080")
+    assert guide.get("/v1/notes/a").json()["error"] == "not_found"
+    edit_twice(guide, "a")
+    assert guide.get("/v1/notes/a").headers["etag"] == '"2"'
+
+
+def serve_django(guide):
+    guide.sql(TABLE.format("notes_note"))
+    guide.replace('"NAME": "notes"', f'"NAME": "{guide.env["PGDATABASE"]}"')
+    guide.serve("asgi.py", "uvicorn asgi:application --port 8080")
+
+
+@runs("notes.py", "urls.py", "asgi.py")
+def test_django(guide):
+    serve_django(guide)
+    edit_twice(guide, "b", "notes_note")
+    # Django imports these by the name in its settings.
+    guide.unchecked -= {"notes.py", "urls.py"}
+
+
+@runs("notes.py", "api_urls.py", "asgi.py")
+def test_django_rest_framework(guide):
+    apps = 'INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"]'
+    guide.replace('ROOT_URLCONF="urls"', f'ROOT_URLCONF="api_urls", {apps}')
+    serve_django(guide)
+    edit_twice(guide, "c", "notes_note")
+    guide.unchecked -= {"notes.py", "api_urls.py"}
+
+
+@runs("models.py", "flask_app.py")
+def test_flask(guide):
+    guide.serve("flask_app.py", "flask --app flask_app run --port 8080")
+    edit_twice(guide, "d")
+
+
+@runs("starlette_app.py")
+def test_starlette(guide):
+    guide.sql(TABLE.format("notes"))
+    guide.serve("starlette_app.py", "uvicorn starlette_app:app --port 8080")
+    edit_twice(guide, "e")
