@@ -3,6 +3,7 @@
 import re
 import shutil
 import sys
+import tomllib
 
 import pytest
 
@@ -85,7 +86,9 @@ def test_git_url(source, tmp_path, cluster_dir):
 def test_python_3_10(source, tmp_path, cluster_dir, binaries):
     """With the newest dependencies, every module imports, and the fixtures and the client's tests pass."""
     assert shutil.which("python3.10"), "run `scripts/setup python310` and `source scripts/lib/env.sh`"
-    wheel = f"{build_wheel(source)}[django,fastapi,postgres,requests,sqlalchemy]"
+    project = tomllib.loads((source / "sdk/python/pyproject.toml").read_text())["project"]
+    extras = project["optional-dependencies"].keys() - {"bin"}
+    wheel = f"{build_wheel(source)}[{','.join(extras)}]"
     python = install(tmp_path, wheel, "httpx2", "pytest", "pytest-timeout", interpreter="python3.10")
     check(python, tmp_path, cluster_dir)
     import_all = (
