@@ -22,6 +22,7 @@ const RULES: [RegExp, Control][] = [
   ],
   [/^(commit|end)( work| transaction)?( and no chain)?$/, "commit"],
   [/^(rollback|abort)( work| transaction)?( and no chain)?$/, "rollback"],
+  [/^set transaction (?!isolation level read committed$)/, "unsupported"],
   [/^(savepoint|release|rollback) .*\bringfence_/, "unsupported"],
   [/^rollback( work| transaction)? to /, "undo"],
   [/^(begin|start|commit|end|rollback|abort|prepare transaction)\b/, "unsupported"],

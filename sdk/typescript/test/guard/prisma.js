@@ -1,0 +1,84 @@
+// The long suite runs this file, from tests/e2e/prisma.
+import assert from "node:assert/strict";
+import { after, before, describe, test } from "node:test";
+import { migrate } from "ringfence/guard";
+import { TABLES } from "../conformance/_notes.js";
+import { PrismaClient, PrismaPg, pg } from "../conformance/_prisma.js";
+import { postgres } from "./support/postgres.js";
+import { idOf, serve } from "./support/service.js";
+
+const ignore = () => {};
+const fail = () => Promise.reject(new Error("no"));
+
+/** `add(db, name)` inserts a note, and `names()` lists the committed ones. */
+async function service(t, step) {
+  const pool = new pg.Pool({ connectionString: postgres.url() });
+  const handler = async (write) => (await step(prisma, add, write)) ?? {};
+  const served = await serve(t, { pool, route: { versioned: false }, handler });
+  t.after(() => pool.end());
+  const prisma = new PrismaClient({ adapter: new PrismaPg(served.guard.pool) });
+  await prisma.$connect();
+  const add = (db, name) => db.note.create({ data: { id: served.id + name, version: 1, text: name } });
+  const query = { where: { id: { startsWith: served.id } }, orderBy: { id: "asc" } };
+  return { ...served, names: async () => (await prisma.note.findMany(query)).map((note) => note.text) };
+}
+
+describe("Prisma", { timeout: 300_000 }, () => {
+  before(async () => {
+    await postgres.start();
+    await migrate(postgres.pool);
+    await postgres.pool.query(TABLES);
+  });
+  after(() => postgres.close());
+
+  async function transactions(prisma, add) {
+    await prisma.$transaction((tx) => add(tx, "undone").then(fail)).catch(ignore);
+    await prisma.$transaction([add(prisma, "twice"), add(prisma, "twice")]).catch(ignore);
+    await prisma.$transaction([add(prisma, "a"), add(prisma, "b")]);
+    await Promise.all([prisma.$transaction((tx) => add(tx, "c")), prisma.$transaction((tx) => add(tx, "d"))]);
+    await add(prisma, "e");
+  }
+
+  test("interactive and batch transactions are savepoints", async (t) => {
+    const { names, result } = await service(t, transactions);
+    assert.deepEqual([await result(), await names()], ["204 created", ["a", "b", "c", "d", "e"]]);
+  });
+
+  test("committed transactions are rolled back with the write", async (t) => {
+    const { names, result } = await service(t, (...args) => transactions(...args).then(fail));
+    assert.deepEqual([await result(), await names()], ["500 unhandled", []]);
+  });
+
+  test("another isolation level fails the write", async (t) => {
+    const { names, put } = await service(t, async (prisma, add) => {
+      await prisma.$transaction((tx) => add(tx, "a"), { isolationLevel: "Serializable" }).catch(ignore);
+      await add(prisma, "b");
+    });
+    assert.match((await put()).json.detail, /no isolation level/);
+    assert.deepEqual(await names(), []);
+  });
+
+  test("a statement timeout is `busy`", async (t) => {
+    const { result } = await service(t, async (prisma) => {
+      await prisma.$executeRaw`SET LOCAL statement_timeout = 50`;
+      await prisma.$executeRaw`SELECT pg_sleep(60)`;
+    });
+    assert.equal(await result(), "503 busy");
+  });
+
+  test("concurrent handlers each read their own uncommitted row", async (t) => {
+    const { send } = await service(t, async (prisma, _, write) => {
+      const id = idOf(write);
+      await prisma.note.create({ data: { id, version: 1, text: id } });
+      return { body: (await prisma.note.findUnique({ where: { id } }))?.text };
+    });
+    const ids = Array.from({ length: 20 }, (_, index) => `concurrent-${index}`);
+    assert.deepEqual(await Promise.all(ids.map(async (id) => (await send("PUT", `/items/${id}`)).json)), ids);
+  });
+
+  test("a second copy of pg fails at startup", async (t) => {
+    const { guard } = await serve(t);
+    const prisma = new PrismaClient({ adapter: new PrismaPg(guard.pool) });
+    await assert.rejects(prisma.$connect(), /npm dedupe/);
+  });
+});

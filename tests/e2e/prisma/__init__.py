@@ -1,0 +1,1 @@
+"""The TypeScript guard with Prisma. `scripts/setup prisma` installs it into `stack`."""
