@@ -168,25 +168,27 @@ def test_pydantic_ai_model_retry_allows_corrected_arguments(client, once):
     ]
 
 
-def test_pydantic_ai_deferrals_keep_the_slot(client, once):
-    from pydantic_ai import (
-        ApprovalRequired,
-        CallDeferred,
-        DeferredToolRequests,
-        DeferredToolResults,
-        RunContext,
-    )
+def test_pydantic_ai_deferred_call_may_have_had_its_effect(client, once):
+    from pydantic_ai import CallDeferred, DeferredToolRequests
 
-    deferrals = [CallDeferred(), ApprovalRequired()]
+    @once()
+    def refund(order: str, amount: int) -> int:
+        raise CallDeferred
+
+    assert pydantic_agent(refund, 5, output_type=[str, DeferredToolRequests]).run_sync("refund").output.calls
+    assert recorded(client) == [("unknown", {"order": "7", "amount": 5})]
+
+
+def test_pydantic_ai_approval_keeps_the_slot(client, once):
+    from pydantic_ai import ApprovalRequired, DeferredToolRequests, DeferredToolResults, RunContext
 
     @once()
     def refund(context: RunContext[None], order: str, amount: int) -> int:
         if not context.tool_call_approved:
-            raise deferrals.pop(0)
+            raise ApprovalRequired
         return amount
 
     agent = pydantic_agent(refund, 5, output_type=[str, DeferredToolRequests])
-    assert agent.run_sync("refund").output.calls
     paused = agent.run_sync("refund")
     assert recorded(client) == [("queued", {"order": "7", "amount": 5})]
     approvals = DeferredToolResults(approvals={paused.output.approvals[0].tool_call_id: True})

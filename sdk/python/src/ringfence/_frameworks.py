@@ -27,10 +27,10 @@ _CONTEXTS = {
 }
 # The values of these are plain, and their names may be imported only for type checkers.
 _PLAIN_CONTEXTS = re.compile(r"\b(RunnableConfig|StreamWriter|Injected(State|Store|ToolCallId))\b")
+# pydantic-ai's `CallDeferred` is absent, because a tool raises it after it has started the work.
 _NO_EFFECT = {
     "langgraph.GraphInterrupt",
     "pydantic_ai.ApprovalRequired",
-    "pydantic_ai.CallDeferred",
     "pydantic_ai.ModelRetry",
 }
 

@@ -66,8 +66,8 @@ class RunsOnce(ABC):
             idempotent: Whether the target deduplicates by the attempt's key, so that an unknown outcome
                 can be retried.
             no_effect: Exceptions that the function raises only before it has had any effect. They leave the
-                slot open, as `NoEffect`, LangGraph's interrupts and pydantic-ai's `ModelRetry`,
-                `ApprovalRequired` and `CallDeferred` always do.
+                slot open, as `NoEffect`, LangGraph's interrupts and pydantic-ai's `ModelRetry` and
+                `ApprovalRequired` always do.
             ttl: The lease's time to live. Also the time after which a queued operation that holds
                 `business_key` counts as abandoned.
             max_hold: The longest time for which the lease is renewed. Default: no limit.
