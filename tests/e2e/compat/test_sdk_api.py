@@ -12,6 +12,8 @@ from .sdk_api import python_changes, typescript_api, typescript_changes
 
 # Reported changes that break no caller, as {glob pattern: reason}.
 ACCEPTED = {
+    "ErrorDetails: *: interface ErrorDetails *": "It declares `cause` itself, for targets before ES2022.",
+    "OnceOptions: removed or changed: store: *": "The option became optional.",
     "GuardedRoutes: removed or changed: constructor(*": "Only the type of the class is exported.",
     "RouteOptions: removed or changed: *": "The members are now inherited from `WriteRouteOptions`.",
     "RouteOptions: now required: interface *": "The members are now inherited from `WriteRouteOptions`.",
