@@ -169,6 +169,7 @@ def test_exit_releases_an_unfinished_block_but_not_a_lease_that_was_handed_on(cl
     assert client.get_resource("item/handed-on")["holders"]
 
 
+@pytest.mark.skipif((3, 12) <= sys.version_info < (3, 12, 3), reason="Python then starts no threads")
 def test_client_works_after_the_main_thread_has_ended(script):
     process = script("""
         import atexit, threading
