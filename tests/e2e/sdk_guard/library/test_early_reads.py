@@ -1,5 +1,7 @@
 """A row that a dependency or middleware has read before the guard's lock never causes a lost update."""
 
+from dataclasses import replace
+
 import psycopg
 import pytest
 from ringfence.guard import Guard
@@ -57,6 +59,15 @@ def test_only_one_of_two_requests_that_read_one_version_wins(guard, other_proces
         first, second = arrive(precondition), arrive(precondition)
         assert put(guard, db, first, current) == "created"
         assert put(guard if same_process else other_process, db, second, current) == "stale_version"
+
+
+def test_update_that_read_before_a_deletion_is_stale(guard, other_process, db, arrive):
+    assert put(guard, db, arrive(CREATE), None) == "created"
+    update, deletion = arrive(CURRENT), replace(arrive(CURRENT), method="DELETE")
+    assert outcome(guard.execute(db, ROUTE, deletion, lambda write: write.check_version(1))) == "created"
+    assert put(other_process, db, update, 1) == "stale_version"
+    assert put(other_process, db, arrive(CREATE), None) == "created"
+    assert put(guard, db, arrive(CURRENT), 1) == "created"
 
 
 def test_table_that_the_application_resets_is_believed(guard, db, arrive):

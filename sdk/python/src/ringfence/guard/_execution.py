@@ -18,7 +18,7 @@ from ._drivers import transient_rejection
 from ._keys import log
 from ._messages import Response, split_status, version_headers
 from ._receipts import MAX_CHANGED_FIELDS, Receipts, claims_of_attempt
-from ._recent import RecentWrites
+from ._recent import RecentWrites, record_deletion
 from ._rejection import Json, Rejection, from_verdict
 from ._write import Write
 
@@ -212,6 +212,8 @@ class Execution:
         if write.version is not None:
             response.headers = version_headers(write.version) | response.headers
         await self._finish(response, write.changed_fields[:MAX_CHANGED_FIELDS])
+        if self._attempt.request.method == "DELETE" and self._attempt.expected and write.version is None:
+            await record_deletion(self._db, self._attempt)
         self._finished = True
         return with_outcome(response, "created")
 

@@ -17,13 +17,16 @@ _MAX_COMMIT_DELAY_S = 15
 _MAX_KNOWN_COMMITS = 4096
 # A later write without a version may have deleted the resource, which can then be created again.
 _NEWER = """
-    SELECT (SELECT jsonb_build_array(changed_to, principal, key)::text FROM (
-            SELECT * FROM ringfence.operations
-            WHERE cluster = %s AND tenant = %s AND resource = %s AND changed_fields IS NOT NULL
-                AND changed_to >= expected
-                AND ended_unix_ms >= extract(epoch FROM statement_timestamp()) * 1000 - CAST(%s AS bigint)
+    WITH indexed AS NOT MATERIALIZED (
+        SELECT * FROM ringfence.operations
+        WHERE cluster = %s AND tenant = %s AND resource = %s AND changed_fields IS NOT NULL
+            AND ended_unix_ms >= extract(epoch FROM statement_timestamp()) * 1000 - CAST(%s AS bigint))
+    SELECT (SELECT jsonb_build_array(coalesce(changed_to, 0), principal, key)::text FROM (
+            SELECT * FROM indexed WHERE changed_to >= expected
+            UNION ALL SELECT * FROM indexed WHERE changed_to IS NULL
             ORDER BY ended_unix_ms DESC, changed_to DESC LIMIT 1) AS latest
-        WHERE CASE WHEN expected > 0 THEN changed_to > expected ELSE NOT EXISTS (
+        WHERE CASE WHEN changed_to IS NULL THEN expected > 0 WHEN expected > 0 THEN changed_to > expected
+        ELSE NOT EXISTS (
             SELECT FROM ringfence.operations AS later
             WHERE later.status IS NOT NULL AND later.ended_unix_ms >= latest.ended_unix_ms
                 AND later.cluster = latest.cluster AND later.tenant = latest.tenant
@@ -31,6 +34,17 @@ _NEWER = """
                 AND later.changed_to IS NULL AND later.state = 'succeeded' AND later.outcome = 'created'
             OFFSET 0) END)
     FROM CAST(%s AS bigint) AS expected"""
+# `ringfence.finish` puts only a record with a version into the index that the query above reads.
+_INDEX = """
+    UPDATE ringfence.operations SET changed_fields = '[]'
+    WHERE cluster = %s AND tenant = %s AND principal = %s AND key = %s RETURNING 1"""
+DELETED = 0
+"""The version of a resource that was deleted without getting a new one."""
+
+
+async def record_deletion(db: Database, attempt: Attempt) -> None:
+    grant = attempt.grant
+    await db.value(_INDEX, grant["iss"], grant["tenant"], grant["principal"], attempt.key)
 
 
 class RecentWrites:

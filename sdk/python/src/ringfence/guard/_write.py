@@ -7,6 +7,7 @@ from ..errors import ConfigurationError
 from ._attempt import Attempt
 from ._claim import Claim
 from ._headers import missing_version
+from ._recent import DELETED
 from ._rejection import Rejection
 
 
@@ -62,8 +63,9 @@ class Write:
         if current is not None and (not isinstance(current, int) or isinstance(current, bool) or current < 1):
             raise ConfigurationError(f"the version of {self.resource} is {current!r}; use integers from 1")
         self.previous_version = current
-        if current and self._missable_version and current < self._missable_version:
-            self._reject_early_read(self._missable_version)
+        missed = self._missable_version
+        if current and missed is not None and (missed == DELETED or current < missed):
+            self._reject_early_read(missed or None)
         if self._attempt.expected:
             self._attempt.expected.check(current)
         elif self._attempt.route.versioned:
@@ -99,7 +101,7 @@ class Write:
         self._claimed = True
         return self._claim
 
-    def _reject_early_read(self, actual: int) -> NoReturn:
+    def _reject_early_read(self, actual: int | None) -> NoReturn:
         self.previous_version, self.version_matched = actual, False
         if self._attempt.expected:
             self._attempt.expected.check(actual)
