@@ -14,10 +14,12 @@ export interface Member {
  */
 export function watchReads(root: unknown): () => Member[] {
   const unread = new Set<Member>();
+  const seen = new Set<object>();
   const restores: (() => void)[] = [];
 
   function watch(object: unknown, path: string[]): void {
-    if (!isData(object) || path.length >= MAX_DEPTH) return;
+    if (!isData(object) || seen.has(object) || path.length >= MAX_DEPTH) return;
+    seen.add(object);
     for (const [name, value] of Object.entries(object)) {
       const member = { path: [...path, name], value };
       watch(value, member.path);
@@ -41,6 +43,9 @@ export function watchReads(root: unknown): () => Member[] {
   };
 }
 
+/** Middleware can add instances of its own classes, which are not inputs. */
 function isData(value: unknown): value is Record<string, unknown> {
-  return Array.isArray(value) || Object.prototype.toString.call(value) === "[object Object]";
+  if (typeof value !== "object" || value === null) return false;
+  const prototype = Object.getPrototypeOf(value) as object | null;
+  return Array.isArray(value) || !prototype || !Object.getPrototypeOf(prototype);
 }

@@ -51,12 +51,12 @@ export default function nesting() {
     });
 
     test(`a committed Drizzle transaction on ${name} is rolled back with the write`, async (t) => {
-      const { children, result } = await withChildren(t, (write, { add, guard }) =>
+      const { children, put } = await withChildren(t, (write, { add, guard }) =>
         connect(write, guard)
           .transaction((tx) => add(tx, "a"))
           .then(fail),
       );
-      assert.deepEqual([await result(CREATE), await children()], ["500 unhandled", []]);
+      assert.deepEqual([(await put(CREATE)).json.detail, await children()], ["no", []]);
     });
   }
 

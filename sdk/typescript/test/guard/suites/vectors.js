@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { canonicalJson, fingerprint } from "../../../dist/fingerprint.js";
+import { stableKey } from "../../../dist/guard/claim.js";
 import { CODES } from "../../../dist/guard/codes.js";
 import { parseJson } from "../../../dist/guard/json.js";
 import { resourceId, scopeFromName } from "../../../dist/names.js";
@@ -12,6 +13,15 @@ const read = (path) => readFileSync(new URL(`../../../../../${path}`, import.met
 const load = (name) => JSON.parse(read(`sdk/vectors/${name}.json`));
 
 export default function vectors() {
+  test("a stable key equals the one that the Rust guard sent for the same request", () => {
+    const grant = {
+      iss: "cls_01MAS2BA668S4HVMTCBACKMMVJ",
+      tenant: "default",
+      principal: "orchestrator:orchestrator",
+    };
+    assert.equal(stableKey(grant, "pay-1"), "a10a4c01a510cc63c72e8af9fc739176");
+  });
+
   test("fingerprints match the shared vectors", () => {
     for (const vector of load("fingerprints").cases) {
       const compute = () => fingerprint({ ...vector, command: parseJson(Buffer.from(vector.command_json)) });
