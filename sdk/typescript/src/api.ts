@@ -10,6 +10,7 @@ import { type StreamOptions, Watch } from "./watch.js";
 
 const MAX_POLL_MS = 1000;
 
+/** The options of a call that takes an idempotency key. */
 export interface WriteOptions extends CallOptions {
   /** The idempotency key. Default for a POST: a random one. */
   key?: string;
@@ -35,14 +36,16 @@ export class Api {
     path: string,
     options: WriteOptions & { body?: unknown } = {},
   ): Promise<T> {
-    const key = options.key ?? (method === "POST" ? randomUUID() : undefined);
-    return this.#send(method, path, { ...options, key });
+    const key = options.key ?? (method.toUpperCase() === "POST" ? randomUUID() : undefined);
+    return this.#send(method.toUpperCase(), path, { ...options, key });
   }
 
+  /** Lists the runs that match the API's filters. */
   runs(filter: Query = {}, options?: CallOptions): AsyncGenerator<wire.RunInfo> {
     return this.#list("/v1/runs", filter, options);
   }
 
+  /** Returns a run and its leases. */
   getRun(id: string, options?: CallOptions): Promise<wire.RunInfo> {
     return this.#send("GET", route`/v1/runs/${id}`, options);
   }
@@ -52,10 +55,12 @@ export class Api {
     return this.request("POST", route`/v1/runs/${id}/revoke`, { ...options, body: { reason } });
   }
 
+  /** Lists the leases that match the API's filters. */
   leases(filter: Query = {}, options?: CallOptions): AsyncGenerator<wire.LeaseInfo> {
     return this.#list("/v1/leases", filter, options);
   }
 
+  /** Returns a lease. */
   getLease(id: string, options?: CallOptions): Promise<wire.LeaseInfo> {
     return this.#send("GET", route`/v1/leases/${id}`, options);
   }
@@ -83,15 +88,17 @@ export class Api {
     return this.#post("/v1/plan", body, { ...options, readOnly: true });
   }
 
+  /** Lists the operations that match the API's filters. */
   operations(filter: Query = {}, options?: CallOptions): AsyncGenerator<wire.Operation> {
     return this.#list("/v1/operations", filter, options);
   }
 
+  /** Returns an operation. */
   getOperation(id: string, options?: CallOptions): Promise<wire.Operation> {
     return this.#send("GET", route`/v1/operations/${id}`, options);
   }
 
-  /** Claims an operation. Store the key durably first. */
+  /** Claims an operation. The key must be the same after a restart. */
   createOperation(
     key: string,
     request: wire.OperationRequest,
@@ -100,10 +107,12 @@ export class Api {
     return this.#post("/v1/operations", request, { ...options, key });
   }
 
+  /** Starts a queued operation under a held lease. Call it before the effect. */
   startOperation(id: string, lease?: string, options?: WriteOptions): Promise<wire.Operation> {
     return this.request("POST", route`/v1/operations/${id}/start`, { ...options, body: { lease } });
   }
 
+  /** Records the outcome of a started operation, as its executor. */
   completeOperation(
     id: string,
     outcome: { state: wire.Ending; result?: wire.OperationResult },
@@ -112,11 +121,27 @@ export class Api {
     return this.#post(route`/v1/operations/${id}/complete`, outcome, options);
   }
 
+  /** Returns a started operation to the queue, because the attempt under `lease` had no effect. */
+  requeueOperation(id: string, lease: string, options?: WriteOptions): Promise<wire.Operation> {
+    return this.request("POST", route`/v1/operations/${id}/requeue`, { ...options, body: { lease } });
+  }
+
+  /** Makes the holder of `lease` the executor of an `unknown` operation. The target must deduplicate by key. */
+  resumeOperation(id: string, lease: string, options?: WriteOptions): Promise<wire.Operation> {
+    return this.request("POST", route`/v1/operations/${id}/resume`, { ...options, body: { lease } });
+  }
+
+  /** Cancels any principal's queued operation to free its business key. `lease` must be exclusive and cover it. */
+  preemptOperation(id: string, lease: string, options?: WriteOptions): Promise<wire.Operation> {
+    return this.request("POST", route`/v1/operations/${id}/preempt`, { ...options, body: { lease } });
+  }
+
   /** Cancels an operation that has not started. */
   cancelOperation(id: string, options?: CallOptions): Promise<wire.Operation> {
     return this.#post(route`/v1/operations/${id}/cancel`, {}, options);
   }
 
+  /** Records that the executor does not know the outcome. */
   markUnknown(
     id: string,
     note: { detail?: string; reference?: string } = {},
@@ -134,10 +159,12 @@ export class Api {
     return this.#post(route`/v1/operations/${id}/resolve`, outcome, options);
   }
 
+  /** Lists the approvals that match the API's filters. */
   approvals(filter: Query = {}, options?: CallOptions): AsyncGenerator<wire.Approval> {
     return this.#list("/v1/approvals", filter, options);
   }
 
+  /** Returns an approval, with its statement if the caller may use it. */
   getApproval(id: string, options?: CallOptions): Promise<wire.Approval> {
     return this.#send("GET", route`/v1/approvals/${id}`, options);
   }
@@ -175,6 +202,7 @@ export class Api {
     );
   }
 
+  /** Denies an approval, which cancels its operation. */
   deny(id: string, reason: string, options?: CallOptions): Promise<wire.Approval> {
     return this.#post(route`/v1/approvals/${id}/deny`, { reason }, options);
   }
@@ -184,10 +212,12 @@ export class Api {
     return this.request("POST", "/v1/approvals", { ...options, body: allowance });
   }
 
+  /** Lists the audit records that match the API's filters. */
   audit(filter: Query = {}, options?: CallOptions): AsyncGenerator<wire.AuditRecord> {
     return this.#list("/v1/audit", filter, options);
   }
 
+  /** Returns the signed tree head of the audit journal. */
   auditHead(options?: CallOptions): Promise<wire.AuditHead> {
     return this.#send("GET", "/v1/audit/head", options);
   }
@@ -197,6 +227,7 @@ export class Api {
     return this.#list(route`/v1/runs/${run}/journal`, filter, options);
   }
 
+  /** Adds a target's receipt to the audit journal. */
   async addReceipt(receipt: Record<string, unknown>, options?: WriteOptions): Promise<void> {
     await this.request("POST", "/v1/audit", { ...options, body: receipt });
   }

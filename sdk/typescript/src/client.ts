@@ -11,9 +11,11 @@ import { parseJson } from "./transport/wire.js";
 
 export type { ClientOptions };
 
+/** The options of a run. A joined run keeps the labels and lifetime that its creator gave it. */
 export interface RunOptions {
   /** The scopes within which the run may act. Default: any. */
   allow?: readonly string[];
+  /** Shown in the console and the audit journal. */
   labels?: Record<string, string>;
   /** With `propose`, grants allow only previews. Default: `write`. */
   authority?: "write" | "propose";
@@ -30,7 +32,9 @@ export interface RunOptions {
  * await new Client().run("roll-out", (run) => run.lease("release/prod-eu", deploy));
  */
 export class Client extends Api {
+  /** The URLs of the nodes. */
   readonly urls: readonly string[];
+  /** Whether the client has a credential. Only `jwks` works without one. */
   readonly hasToken: boolean;
   readonly #runs = new Set<Run>();
   #closed?: Promise<void>;
@@ -67,7 +71,7 @@ export class Client extends Api {
   /**
    * Wraps `work` as an operation that takes effect at most once per slot.
    *
-   * A call stores a key, waits for any approval, acquires the lease, runs `work` and records its result. A later
+   * A call claims an operation, waits for any approval, acquires the lease, runs `work` and records its result. A later
    * call, even after a crash, returns that result or throws `OutcomeUnknown`.
    */
   once<Input = void, Result = unknown>(
@@ -93,6 +97,7 @@ export class Client extends Api {
     return this.#closed;
   }
 
+  /** Calls `close()` at the end of an `await using` block. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }

@@ -1,6 +1,8 @@
+import { inspect, types } from "node:util";
 import type { Problem } from "./types.js";
 
-export interface ErrorDetails extends ErrorOptions {
+export interface ErrorDetails {
+  cause?: unknown;
   problem?: Problem;
   inDoubt?: boolean;
   key?: string;
@@ -9,6 +11,8 @@ export interface ErrorDetails extends ErrorOptions {
 
 /** The base of the client's errors. */
 export class RingfenceError extends Error {
+  /** The error code, such as `write_set_conflict`. Match on it, not on the message. */
+  readonly code: string;
   /** The cluster's response, if there was one. */
   declare readonly problem?: Problem;
   /** Whether the request, or an earlier attempt of it, may have taken effect. */
@@ -18,32 +22,40 @@ export class RingfenceError extends Error {
   /** The ID of the operation concerned. */
   declare readonly operation?: string;
 
-  constructor(
-    readonly code: string,
-    message: string,
-    { cause, ...details }: ErrorDetails = {},
-  ) {
+  constructor(code: string, message: string, { cause, ...details }: ErrorDetails = {}) {
     super(message, cause === undefined ? undefined : { cause });
     this.name = new.target.name;
+    this.code = code;
     Object.assign(this, details);
   }
 }
 
 /** A rejection. Its subclass is the error's category. */
 export class ApiError extends RingfenceError {
+  /** The HTTP status, if there was a response. */
   get status(): number | undefined {
     return this.problem?.status;
   }
 }
+/** The request is malformed. Correct it before a retry. */
 export class InvalidRequest extends ApiError {}
+/** The credential is missing, invalid, expired or revoked. */
 export class Unauthorized extends ApiError {}
+/** The credential, the lease or a policy does not allow the request. */
 export class Forbidden extends ApiError {}
+/** The object does not exist in the caller's tenant. */
 export class NotFound extends ApiError {}
+/** The request conflicts with another holder, command or state. */
 export class Conflict extends ApiError {}
+/** The request is based on an outdated version, fence or approval. Reread before a retry. */
 export class Stale extends ApiError {}
+/** The lease has ended, or the revision or result is no longer available. */
 export class Gone extends ApiError {}
+/** The same request can succeed later. */
 export class Busy extends ApiError {}
+/** No approver has decided yet. */
 export class ApprovalPending extends Busy {}
+/** An approver denied the operation. */
 export class ApprovalDenied extends Conflict {}
 
 /** No node served the request, and it had no effect. */
@@ -58,14 +70,18 @@ export class OutcomeUnknown extends RingfenceError {
 
 /** The lease must no longer be used. */
 export class LeaseLost extends RingfenceError {
-  constructor(
-    readonly lease: string,
-    readonly reason: string,
-  ) {
+  /** The lease's ID. */
+  readonly lease: string;
+  /** The cause, such as `revoked` or `deadline_passed`. */
+  readonly reason: string;
+
+  constructor(lease: string, reason: string) {
     super(
       "lease_ended",
       `lease ${lease} is no longer held (${reason}); stop writing, acquire a new lease and reread`,
     );
+    this.lease = lease;
+    this.reason = reason;
   }
 }
 
@@ -76,20 +92,31 @@ export class ConfigurationError extends RingfenceError {
   }
 }
 
-/** Thrown by a run-once function to declare that it had no effect. */
+/** Thrown by a run-once function to declare that it had no effect, and to end its slot with this failure. */
 export class Failed extends RingfenceError {
   constructor(message: string, details?: ErrorDetails) {
     super("failed", message, details);
   }
 }
 
+/** Thrown by a run-once function to declare that it had no effect. Its slot and approval can be used again. */
+export class NoEffect extends RingfenceError {
+  constructor(message = "the function had no effect; call it again", details?: { cause?: unknown }) {
+    super("no_effect", message, details);
+  }
+}
+
 /** At least one job failed. Both records are keyed by job name. */
 export class JobsFailed extends RingfenceError {
-  constructor(
-    readonly errors: Record<string, unknown>,
-    readonly results: Record<string, unknown>,
-  ) {
+  /** The errors of the jobs that failed or did not start. */
+  readonly errors: Record<string, unknown>;
+  /** The return values of the other jobs. */
+  readonly results: Record<string, unknown>;
+
+  constructor(errors: Record<string, unknown>, results: Record<string, unknown>) {
     super("jobs_failed", `jobs failed: ${Object.keys(errors).join(", ")}; see \`errors\` for the causes`);
+    this.errors = errors;
+    this.results = results;
   }
 }
 
@@ -119,13 +146,19 @@ export function fromProblem(problem: Problem, context: ErrorDetails = {}): Ringf
   return new type(problem.error, message, details);
 }
 
+/** Unlike `instanceof`, also recognizes Node's own errors under Jest, where they come from another realm. */
+export function isError(error: unknown): error is Error {
+  return error instanceof Error || types.isNativeError(error);
+}
+
 export function hasCode(error: unknown, ...codes: string[]): boolean {
-  return error instanceof Error && "code" in error && codes.includes(String(error.code));
+  return isError(error) && "code" in error && codes.includes(String(error.code));
 }
 
 export function messageOf(error: unknown): string {
-  if (error instanceof AggregateError) return error.errors.map(messageOf).join(", ");
-  return error instanceof Error ? error.message : String(error);
+  if (!isError(error)) return typeof error === "string" ? error : inspect(error, { depth: 0 });
+  if (error.name !== "AggregateError") return error.message;
+  return (error as AggregateError).errors.map(messageOf).join(", ");
 }
 
 /** Reports a cleanup failure, which must not replace the caller's result. */

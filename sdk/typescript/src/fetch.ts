@@ -20,11 +20,13 @@ const WAITABLE = [
   "overloaded",
 ];
 
+/** The options of `guardFetch`. For a private CA, set `NODE_EXTRA_CA_CERTS`. */
 export interface FetchOptions {
   /** The function to wrap. Default: the global `fetch`. */
   fetch?: Fetch;
 }
 
+/** The options of `gatewayFetch`. */
 export interface GatewayOptions extends FetchOptions {
   /** The gateway, and the base of relative URLs. Default: `RINGFENCE_GATEWAY_URL`. */
   url?: string;
@@ -39,7 +41,7 @@ export function guardFetch(
 ): Fetch {
   rejectUnknown(rest);
   return async (input, init) => {
-    const method = init?.method ?? (input instanceof Request ? input.method : "GET");
+    const method = init?.method ?? (isRequest(input) ? input.method : "GET");
     if (READS.includes(method.toUpperCase())) return fetch(input, init);
     const [url, request] = await prepare(input, init);
     for (const [name, value] of Object.entries(source.headers())) request.headers.set(name, value);
@@ -63,7 +65,7 @@ export function gatewayFetch(run: Run, options: GatewayOptions = {}): Fetch {
     );
   const gateway = new URL(base).origin;
   return async (input, init) => {
-    const [url, request] = await prepare(input instanceof Request ? input : new URL(input, base), init);
+    const [url, request] = await prepare(isRequest(input) ? input : new URL(input, base), init);
     const { origin } = new URL(url);
     if (origin !== gateway)
       throw new ConfigurationError(`${origin} is not the gateway ${gateway}; use a plain fetch for it`);
@@ -82,13 +84,25 @@ export function gatewayFetch(run: Run, options: GatewayOptions = {}): Fetch {
 
 /** Buffers the body so that a resend is identical, and adds a key. Reads need one under `every_call` approval. */
 async function prepare(input: Parameters<Fetch>[0], init?: RequestInit): Promise<[string, Prepared]> {
-  const request = new Request(input, init);
+  const request = new Request(isRequest(input) ? await adopt(input, init) : input, init);
   const { method, headers } = request;
   if (!headers.has("Idempotency-Key")) headers.set("Idempotency-Key", randomUUID());
   const body = request.body && (await request.arrayBuffer());
-  const signal = init?.signal ?? (input instanceof Request ? input.signal : undefined);
+  const signal = init?.signal ?? (isRequest(input) ? input.signal : undefined);
   // Following a redirect would forward the grant to any host.
   return [request.url, { ...init, method, headers, body, signal, redirect: "manual" }];
+}
+
+/** Also recognizes the `Request` of the undici package, which is not the global class. */
+function isRequest(input: Parameters<Fetch>[0]): input is Request {
+  return typeof input === "object" && "method" in input;
+}
+
+/** Converts another implementation's request, which the global `Request` would take for a URL. */
+async function adopt(request: Request, init?: RequestInit): Promise<Request> {
+  const { url, method, headers } = request;
+  const body = request.body && init?.body == null ? await request.arrayBuffer() : null;
+  return new Request(url, { method, headers: [...headers], body });
 }
 
 async function send(fetch: Fetch, url: string, request: Prepared): Promise<Response> {

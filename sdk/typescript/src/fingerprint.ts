@@ -1,5 +1,7 @@
 /** Fingerprints, which identify a command identically in the cluster and in every SDK. */
 import { createHash } from "node:crypto";
+import { types } from "node:util";
+import { className, isOpaque } from "./opaque.js";
 
 const MAX_DEPTH = 128;
 
@@ -33,7 +35,8 @@ export function fingerprint({ tenant, resource, action, command }: CommandIdenti
  * Serializes a value according to RFC 8785.
  *
  * Like `JSON.stringify`, it calls `toJSON` and omits `undefined` members. Unlike it, it throws a
- * {@link CommandError} for values such as `NaN` or a `Map`, with which different commands would hash alike.
+ * {@link CommandError} for values such as `NaN`, a `Map` or an object with private fields, with which different
+ * commands would hash alike.
  */
 export function canonicalJson(value: unknown): string {
   return serialize(value, 0);
@@ -46,11 +49,19 @@ function serialize(input: unknown, depth: number): string {
       `the command is circular or has over ${MAX_DEPTH} levels; flatten it`,
     );
   }
+  if (types.isDate(input) && Number.isNaN(input.getTime()))
+    throw new CommandError("invalid_field", "the command contains an invalid Date; use only JSON values");
   const value = hasToJson(input) ? input.toJSON() : input;
   if (Array.isArray(value)) {
     return `[${Array.from(value, (item) => serialize(item ?? null, depth + 1)).join(",")}]`;
   }
   if (Object.prototype.toString.call(value) !== "[object Object]") return serializeScalar(value);
+  if (isOpaque(value as object)) {
+    throw new CommandError(
+      "invalid_field",
+      `the command contains an instance of ${className(value as object)} with hidden state; use only JSON values`,
+    );
+  }
   const members = Object.entries(value as object)
     .filter(([, member]) => member !== undefined)
     .sort(([a], [b]) => (a < b ? -1 : 1))

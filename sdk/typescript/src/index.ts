@@ -13,6 +13,7 @@ export {
   InvalidRequest,
   JobsFailed,
   LeaseLost,
+  NoEffect,
   NotFound,
   OutcomeUnknown,
   RingfenceError,

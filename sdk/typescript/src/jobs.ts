@@ -7,18 +7,29 @@ import { type Scopes, writeSet } from "./options.js";
 import type { Work } from "./run.js";
 import type { Plan } from "./types.js";
 
+/** One job of `runJobs`. */
 export interface Job<T = unknown> {
+  /** A unique name, which is also that of the job's run. */
   name: string;
+  /** The write set to lease. */
   scopes: Scopes;
+  /** Called while the lease is held. */
   run: Work<Lease, T>;
 }
 
+/** The return values of jobs, by name. */
 export type JobResults<Jobs extends readonly Job[]> = {
   [Each in Jobs[number] as Each["name"]]: Awaited<ReturnType<Each["run"]>>;
 };
 
+/**
+ * The options of `runJobs`.
+ *
+ * With a run credential, the jobs share that run, so any overlap counts as a conflict. With over 10,000 conflicts, jobs
+ * run one at a time.
+ */
 export interface JobOptions extends LeaseOptions {
-  /** Default: 8. */
+  /** The number of jobs that run at a time. Default: 8. */
   maxParallel?: number;
   /** Time that a job waits for other holders. Default: 60 s. */
   waitMs?: number;

@@ -3,6 +3,7 @@ import type { Mode, WriteSetEntry } from "./types.js";
 
 /** An entry of a write set. The default mode is `exclusive`. */
 export type Scope = string | { scope: string; mode?: Mode; actions?: readonly string[] };
+/** A write set: one entry, or several that are granted atomically. */
 export type Scopes = Scope | readonly Scope[];
 
 export function writeSet(scopes: Scopes): WriteSetEntry[] {

@@ -1,6 +1,6 @@
 import { Api } from "./api.js";
 import type { Client } from "./client.js";
-import { warn } from "./errors.js";
+import { isError, warn } from "./errors.js";
 import { Holder, type LeaseOptions } from "./lease/holder.js";
 import { isRunOver } from "./lease/keeper.js";
 import { Lease } from "./lease/lease.js";
@@ -12,6 +12,7 @@ export type Work<Handle, Result> = (handle: Handle) => Result | PromiseLike<Resu
 
 /** One execution of an agent or job. Its calls use the run's credential. */
 export class Run extends Api {
+  /** The run's ID. */
   readonly id: string;
   readonly #client: Client;
   readonly #holder: Holder;
@@ -55,8 +56,7 @@ export class Run extends Api {
     } catch (error) {
       await lease.release();
       // Node's own APIs wrap the reason of an aborted signal.
-      const aborted =
-        error instanceof Error && error.name === "AbortError" && error.cause === lease.signal.reason;
+      const aborted = isError(error) && error.name === "AbortError" && error.cause === lease.signal.reason;
       throw aborted ? error.cause : error;
     }
   }
@@ -74,6 +74,7 @@ export class Run extends Api {
     return (this.#ended ??= this.#end(reason));
   }
 
+  /** Calls `end()` at the end of an `await using` block. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.end();
   }

@@ -1,12 +1,16 @@
 /** The JSON objects of the HTTP API. Fields keep their wire names. */
 
+/** The access that a lease gives to a scope. */
 export type Mode = "exclusive" | "shared" | "optimistic";
+/** A known outcome of an operation. */
 export type Ending = "succeeded" | "failed";
+/** The state of an operation. */
 export type OperationState = "awaiting_approval" | "queued" | "running" | "unknown" | "canceled" | Ending;
 
 /** Allows access to the fields that are not declared here. See `/openapi.json` for all of them. */
 type Extensible = Record<string, unknown>;
 
+/** The body of an error response. */
 export interface Problem extends Extensible {
   error: string;
   status: number;
@@ -22,12 +26,14 @@ export interface Problem extends Extensible {
   conflicts?: { scope: string; lease: string; run: string; purpose?: string | null }[];
 }
 
+/** One scope of a write set. */
 export interface WriteSetEntry {
   scope: string;
   mode: Mode;
   actions?: readonly string[];
 }
 
+/** A run, as the cluster reports it. */
 export interface RunInfo extends Extensible {
   id: string;
   name: string;
@@ -37,6 +43,7 @@ export interface RunInfo extends Extensible {
   leases?: LeaseInfo[];
 }
 
+/** An earlier lease on the same resources that ended uncleanly. */
 export interface PreviousHolder {
   lease: string;
   run: string;
@@ -45,6 +52,7 @@ export interface PreviousHolder {
   unknown_operations?: string[];
 }
 
+/** A lease, as the cluster reports it. */
 export interface LeaseInfo extends Extensible {
   id: string;
   run: string;
@@ -59,11 +67,13 @@ export interface LeaseInfo extends Extensible {
   previous: PreviousHolder[];
 }
 
+/** The holders and waiters of a resource. */
 export interface Resource extends Extensible {
   holders: (WriteSetEntry & { lease: string; run: string; fence: number; expires_in_ms: number })[];
   waiting: (WriteSetEntry & { lease: string; run: string; position: number })[];
 }
 
+/** The conflicts among jobs, and an order that avoids them. */
 export interface Plan extends Extensible {
   waves: string[][];
   conflicts: { between: string[]; scope: string; kind: string; blocking: boolean }[];
@@ -71,6 +81,7 @@ export interface Plan extends Extensible {
   blocked: { job: string; by: { lease: string; run: string; scope: string }[] }[];
 }
 
+/** One write of an operation on several resources. */
 export interface Step {
   resource: string;
   action: string;
@@ -79,6 +90,7 @@ export interface Step {
   compensation: { action: string; command: unknown };
 }
 
+/** The request that claims an operation. */
 export interface OperationRequest {
   resource: string;
   action: string;
@@ -90,15 +102,18 @@ export interface OperationRequest {
   undoes?: string | null;
 }
 
+/** The target's response to an operation. */
 export interface OperationResult {
   status?: number | null;
   reference?: string | null;
   body?: unknown;
 }
 
+/** The cluster's record of one intended action. */
 export interface Operation extends OperationRequest, Extensible {
   id: string;
   key: string;
+  tenant?: string;
   state: OperationState;
   fingerprint: string;
   outcome?: "created" | "replayed" | "reused" | null;
@@ -109,6 +124,7 @@ export interface Operation extends OperationRequest, Extensible {
   step_keys: { key: string; compensation_key: string }[];
 }
 
+/** A request for a decision, or the decision. */
 export interface Approval extends Extensible {
   id: string;
   state: "pending" | "approved" | "consumed" | "denied" | "expired" | "superseded";
@@ -124,6 +140,7 @@ export interface Approval extends Extensible {
   expires_in_ms: number;
 }
 
+/** The request that approves operations of one run in advance. */
 export interface AllowanceRequest {
   run: string;
   scopes: string[];
@@ -132,6 +149,7 @@ export interface AllowanceRequest {
   valid_for_ms?: number;
 }
 
+/** One record of the audit journal. */
 export interface AuditRecord extends Extensible {
   seq: number;
   at: string;
@@ -140,12 +158,14 @@ export interface AuditRecord extends Extensible {
   resources: string[];
 }
 
+/** The signed tree head of the audit journal. */
 export interface AuditHead extends Extensible {
   size: number;
   root: string;
   signed: string;
 }
 
+/** A write to check against the cluster's current state. */
 export interface VerifyRequest {
   grant: string;
   resource: string;
@@ -156,6 +176,7 @@ export interface VerifyRequest {
   expected_version?: string;
 }
 
+/** The response for an allowed write. */
 export interface Verdict extends Extensible {
   allowed: boolean;
   lease: string;
@@ -163,11 +184,13 @@ export interface Verdict extends Extensible {
   approval_required?: boolean;
 }
 
+/** The cluster's ID and public keys. */
 export interface Jwks {
   cluster: string;
   keys: { kty: string; crv: string; x: string; kid: string }[];
 }
 
+/** One event of a watch. */
 export interface WatchEvent extends Extensible {
   type: string;
   at: string;
@@ -176,6 +199,7 @@ export interface WatchEvent extends Extensible {
   to_decide?: Approval | null;
 }
 
+/** A granted or ended lease, as reported to targets. */
 export interface FenceEvent {
   lease: string;
   fence: number;
@@ -184,6 +208,7 @@ export interface FenceEvent {
   end_fence: number | null;
 }
 
+/** An approval whose statements a target must reject. */
 export interface Withdrawal {
   withdrawn: string;
   until_unix_ms: number;

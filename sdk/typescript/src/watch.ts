@@ -3,6 +3,7 @@ import { type Batch, follow } from "./transport/stream.js";
 import { withQuery } from "./transport/wire.js";
 import type { WatchEvent } from "./types.js";
 
+/** The options of an event stream. */
 export interface StreamOptions {
   /** The revision to resume after. */
   after?: string;
@@ -32,6 +33,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
     });
   }
 
+  /** Yields the events in order. */
   async *[Symbol.asyncIterator](): AsyncGenerator<WatchEvent, void> {
     for await (const { events, revision } of this.#batches) {
       yield* events.slice(0, -1);
@@ -40,6 +42,7 @@ export class Watch implements AsyncIterable<WatchEvent> {
     }
   }
 
+  /** Ends the stream. */
   close(): void {
     this.#closed.abort();
   }

@@ -6,6 +6,7 @@ import type { LeaseInfo } from "../types.js";
 import { isRunOver, Keeper } from "./keeper.js";
 import { LeaseState } from "./state.js";
 
+/** The options of a lease. */
 export interface LeaseOptions {
   /** Lifetime without a renewal. Default: 10 s. */
   ttlMs?: number;
@@ -19,6 +20,8 @@ export interface LeaseOptions {
   stallMs?: number;
   /** Withholds conflicting leases for this long after an unclean end. Default: off. */
   lockDelayMs?: number;
+  /** Whether to request signed grants. If no target checks them, false saves the signatures. Default: true. */
+  grant?: boolean;
   /** Cancels the request. It has no effect once the lease is held. */
   signal?: AbortSignal;
 }
@@ -35,7 +38,7 @@ export class Holder {
   }
 
   async acquire(scopes: Scopes, options: LeaseOptions): Promise<[LeaseState, LeaseInfo]> {
-    const { ttlMs, waitMs, purpose, maxHoldMs, stallMs, lockDelayMs, signal, ...rest } = options;
+    const { ttlMs, waitMs, purpose, maxHoldMs, stallMs, lockDelayMs, grant, signal, ...rest } = options;
     rejectUnknown(rest);
     signal?.throwIfAborted();
     this.#checkActive();
@@ -47,13 +50,19 @@ export class Holder {
       max_hold_ms: maxHoldMs,
       stall_ms: stallMs,
       lock_delay_ms: lockDelayMs,
+      // Nodes of 0.1.0 reject the field.
+      grant: grant === true ? undefined : grant,
     };
     const key = randomUUID();
     this.#pendingKeys.add(key);
     try {
       const reply = await this.session.send<LeaseInfo>("POST", "/v1/leases", { body, key, waitMs, signal });
       this.#checkActive();
-      const state = new LeaseState(reply, Math.min(maxHoldMs ?? Infinity, stallMs ?? Infinity));
+      const state = new LeaseState(
+        reply,
+        Math.min(maxHoldMs ?? Infinity, stallMs ?? Infinity),
+        grant ?? true,
+      );
       this.#keeper.add(state);
       const reason = state.reason();
       if (reason) throw new LeaseLost(state.id, reason);

@@ -92,7 +92,10 @@ export class Keeper {
     for (const lease of batch) lease.renewing = true;
     try {
       const { body, sentAt } = await this.session.send<{ results: Renewal[] }>("POST", "/v1/leases/renew", {
-        body: { leases: batch.map(({ id, progress }) => ({ lease: id, progress })), grants: true },
+        body: {
+          leases: batch.map(({ id, progress }) => ({ lease: id, progress })),
+          grants: batch.some((lease) => lease.needsGrant),
+        },
         timeoutMs: Math.max(0, minimum(batch, (lease) => lease.deadline) - now()),
         signal: request.signal,
         urgent: true,
@@ -115,7 +118,7 @@ export class Keeper {
     if (!lease) return;
     if (result.error) {
       if (FINAL_ERRORS.includes(result.error)) this.remove(lease, result.reason ?? result.error);
-    } else if (result.fence === lease.fence && result.expires_in_ms && result.grant) {
+    } else if (result.fence === lease.fence && result.expires_in_ms && (result.grant || !lease.needsGrant)) {
       lease.renewed(sentAt, result.expires_in_ms, result.grant);
     }
   }

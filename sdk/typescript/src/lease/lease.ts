@@ -1,4 +1,4 @@
-import { LeaseLost } from "../errors.js";
+import { ConfigurationError, LeaseLost } from "../errors.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "../once/once.js";
 import type { Run } from "../run.js";
 import { now } from "../time.js";
@@ -9,6 +9,7 @@ import type { LeaseState } from "./state.js";
 
 /** A lease that is renewed in the background until it is released or lost. */
 export class Lease {
+  /** The lease's ID. */
   readonly id: string;
   /** The fencing token. */
   readonly fence: number;
@@ -45,10 +46,11 @@ export class Lease {
     return this.#state.reason(at) ? 0 : this.#state.deadline - at;
   }
 
-  /** The latest grant. Throws `LeaseLost` after a loss. */
+  /** The latest grant. Throws `LeaseLost` after a loss, and `ConfigurationError` with `grant: false`. */
   get grant(): string {
     this.check();
-    return this.#state.grant;
+    if (this.#state.grant) return this.#state.grant;
+    throw new ConfigurationError(`lease ${this.id} has no grant; acquire it without \`grant: false\``);
   }
 
   /** Throws `LeaseLost` after a loss, even if the event loop has been blocked since. */
@@ -62,7 +64,7 @@ export class Lease {
     return { "Ringfence-Grant": this.grant, ...(key !== undefined && { "Idempotency-Key": quoteKey(key) }) };
   }
 
-  /** Reports progress with the next renewal. */
+  /** Reports progress with the next renewal. With `stallMs`, call it well within that time. */
   progress(): void {
     this.#state.progress = (this.#state.progress ?? 0) + 1;
   }

@@ -13,7 +13,7 @@ const MIN_RENEWAL_INTERVAL_MS = 50;
 export class LeaseState {
   readonly id: string;
   readonly fence: number;
-  grant = "";
+  grant?: string;
   deadline = -Infinity;
   renewAt = 0;
   intervalMs = 0;
@@ -25,8 +25,12 @@ export class LeaseState {
   #controller?: AbortController;
 
   /** `limitMs` is the shorter of the stall and hold limits, either of which can be below the TTL. */
-  constructor({ body, sentAt }: Reply<LeaseInfo>, limitMs: number) {
-    if (body.state !== "held" || !body.grant || !body.fence)
+  constructor(
+    { body, sentAt }: Reply<LeaseInfo>,
+    limitMs: number,
+    readonly needsGrant: boolean,
+  ) {
+    if (body.state !== "held" || (needsGrant && !body.grant) || !body.fence)
       throw new LeaseLost(body.id, body.reason ?? "ended");
     this.id = body.id;
     this.fence = body.fence;
@@ -55,12 +59,13 @@ export class LeaseState {
     this.#controller?.abort(new LeaseLost(this.id, reason));
   }
 
-  renewed(sentAt: number, expiresInMs: number, grant: string): void {
+  renewed(sentAt: number, expiresInMs: number, grant: string | null): void {
     if (!this.reason()) this.#extend(sentAt, expiresInMs, grant);
   }
 
-  #extend(from: number, expiresInMs: number, grant: string): void {
-    this.grant = grant;
+  #extend(from: number, expiresInMs: number, grant?: string | null): void {
+    // A batch has grants for all of its leases or for none.
+    if (this.needsGrant && grant) this.grant = grant;
     this.deadline = Math.max(this.deadline, from + expiresInMs - this.#marginMs);
     this.intervalMs = Math.max(expiresInMs / 3, MIN_RENEWAL_INTERVAL_MS);
     this.renewAt = from + this.intervalMs;

@@ -5,7 +5,9 @@ import type { Operation } from "../types.js";
 export class Attempt {
   /** The idempotency key, which is the same after a restart. */
   readonly key: string;
+  /** The operation, as it was at the start. */
   readonly operation: Operation;
+  /** The lease under which the function runs. */
   readonly lease: Lease;
   /** Aborts when the lease is lost or the caller aborts. */
   readonly signal: AbortSignal;

@@ -1,89 +1,85 @@
 import type { Api } from "../api.js";
-import type { Client } from "../client.js";
-import {
-  ApprovalDenied,
-  Busy,
-  Conflict,
-  Failed,
-  hasCode,
-  messageOf,
-  OutcomeUnknown,
-  Stale,
-  warn,
-} from "../errors.js";
-import type { LeaseOptions } from "../lease/holder.js";
+import { Busy, hasCode, Stale, warn } from "../errors.js";
 import type { Lease } from "../lease/lease.js";
 import type { Run } from "../run.js";
 import { now, sleep } from "../time.js";
-import { toJson } from "../transport/wire.js";
-import type { Approval, Operation, OperationRequest } from "../types.js";
-import { Attempt } from "./attempt.js";
-import { replay, report } from "./report.js";
-import type { IntentStore, Outcome } from "./store.js";
+import type { Operation } from "../types.js";
+import { type Claim, Claims } from "./claims.js";
+import { Executor } from "./executor.js";
+import type { Context, Intent } from "./intent.js";
+import { slotKey } from "./keys.js";
+import { recorded, replay, unknown } from "./outcome.js";
+import { Records } from "./records.js";
+import { report } from "./report.js";
 
 const POLL_MS = 250;
 const MAX_QUEUE_WAIT_MS = 300_000;
-
-/** The handles that exist already. An execution creates and ends the others. */
-export interface Context {
-  client: Client;
-  run?: Run;
-  lease?: Lease;
-}
-
-interface Intent {
-  request: OperationRequest;
-  store: IntentStore;
-  slot: string;
-  lease: LeaseOptions;
-  idempotent: boolean;
-  waitMs: number;
-  approvalWaitMs?: number;
-  onApproval?: (approval: Approval) => unknown;
-  signal?: AbortSignal;
-  work: (attempt: Attempt) => unknown;
-}
+const DEFAULT_TTL_MS = 10_000;
 
 /** One call of a run-once function. It continues from whatever state the operation is in. */
 export class Execution {
-  readonly #api: Api;
   #deadline: number;
+  #executor?: Executor;
+  /** Another agent's queued operation, and the time after which it counts as abandoned. */
+  #blocker?: { id: string; preemptAt: number };
 
-  constructor(
+  static async run(context: Context, intent: Intent): Promise<unknown> {
+    const api = context.run ?? context.client;
+    const records = intent.store && (await Records.open(api, intent.store, intent));
+    const key = records ? await records.key() : slotKey(intent.request.action, intent.slot);
+    return new Execution(context, intent, api, new Claims(api, intent, key), records).#result();
+  }
+
+  private constructor(
     private readonly context: Context,
     private readonly intent: Intent,
+    private readonly api: Api,
+    private readonly claims: Claims,
+    private readonly records?: Records,
   ) {
-    this.#api = context.run ?? context.client;
     this.#deadline = now() + intent.waitMs;
   }
 
-  async result(): Promise<unknown> {
-    const { store, slot, request, signal } = this.intent;
-    const key = await store.key(slot);
+  async #result(): Promise<unknown> {
     for (;;) {
       try {
-        const done = await this.#advance(await this.#api.createOperation(key, request, { signal }));
+        const done = await this.#advance(await this.claims.current());
         if (done) return done.result;
       } catch (error) {
+        const retired = hasCode(error, "key_retired") && (await this.records?.evicted());
+        if (retired) return replay(retired, retired.outcome, this.intent.parse);
         const blocked = hasCode(error, "operation_in_progress", "already_held", "write_set_conflict");
-        if (!blocked || now() >= this.#deadline) throw error;
-        await sleep(POLL_MS, signal);
+        // The function's own error is for the caller, even if it has one of these codes.
+        if (!blocked || this.#executor?.invoked || now() >= this.#deadline) throw error;
+        await sleep(POLL_MS, this.intent.signal);
       }
     }
   }
 
   /** Returns nothing if the operation has changed and must be read again. */
-  async #advance(operation: Operation): Promise<{ result: unknown } | void> {
+  async #advance({ operation, own }: Claim): Promise<{ result: unknown } | void> {
+    const { parse, idempotent } = this.intent;
     const { id, state } = operation;
-    const stored = await this.#storedOutcome(operation);
-    if (stored && (state === "running" || state === "unknown") && operation.outcome !== "reused")
-      await report(this.#api, this.context.client, id, stored);
-    if (stored || state === "succeeded" || state === "failed") return { result: replay(operation, stored) };
-    if (state === "canceled") throw await this.#cancellation(operation);
-    // An operation found by its business key belongs to the agent that claimed it.
-    const own = operation.outcome !== "reused";
-    if (state === "unknown" && !(own && this.intent.idempotent))
+    if (state !== "queued") this.#blocker = undefined;
+    const earlier = await this.records?.earlier(operation);
+    if (earlier?.outcome) {
+      if (own && (state === "running" || state === "unknown"))
+        await report(this.api, this.context.client, id, earlier.outcome, { stored: true });
+      return { result: replay(operation, earlier.outcome, parse) };
+    }
+    if (state === "succeeded" || state === "failed") {
+      const outcome = recorded(operation);
+      // A person may have resolved the operation. With its outcome, the slot can be pruned.
+      if (own && earlier)
+        await this.records!.finish(operation, outcome).catch((error) =>
+          warn(`failed to store the result of operation ${id}`, error),
+        );
+      return { result: replay(operation, outcome, parse) };
+    }
+    if (state === "canceled") return this.claims.afterCancellation(operation);
+    if (state === "unknown" && !(own && idempotent))
       throw unknown(operation, operation.detail ?? "no result was reported");
+    if (state === "queued" && !own && this.#isAbandoned(id)) return this.#preempt(id);
     if (state === "running" || !own) {
       throw new Busy(
         "operation_in_progress",
@@ -91,26 +87,22 @@ export class Execution {
         { operation: id },
       );
     }
-    if (state === "awaiting_approval") return this.#awaitDecision(operation.approval!);
-    const outcome = await this.#withLease((run, lease) => this.#execute(run, lease, operation));
-    if (outcome) return { result: replay(operation, outcome) };
+    if (state === "awaiting_approval") return this.#awaitDecision(operation);
+    return this.#withLease((run, lease) => {
+      this.#executor = new Executor(this.context, this.intent, this.records, run, lease);
+      return this.#executor.execute(operation);
+    });
   }
 
-  /** The store outranks the cluster, which forgets a key after a restore or under another principal. */
-  async #storedOutcome(operation: Operation): Promise<Outcome | undefined> {
-    const stored = await this.intent.store.read(this.intent.slot, "outcome");
-    if (!stored || stored.fingerprint === operation.fingerprint) return stored;
-    throw new Conflict(
-      "fingerprint_conflict",
-      `the slot "${this.intent.slot}" was used for another command; use a new slot`,
-    );
-  }
-
-  async #awaitDecision(id: string): Promise<void> {
+  async #awaitDecision(operation: Operation): Promise<void> {
     const { onApproval, approvalWaitMs, waitMs, signal } = this.intent;
-    await onApproval?.(await this.#api.getApproval(id, { signal }));
-    const { state } = await this.#api.waitForApproval(id, { waitMs: approvalWaitMs, signal });
-    if (state === "superseded")
+    const id = operation.approval!;
+    await onApproval?.(await this.api.getApproval(id, { signal }));
+    const { state } = await this.api.waitForApproval(id, { waitMs: approvalWaitMs, signal });
+    if (
+      state === "superseded" &&
+      (await this.api.getOperation(operation.id, { signal })).state !== "canceled"
+    )
       throw new Stale(
         "approval_mismatch",
         `approval ${id} was superseded; reread the resource and call again`,
@@ -118,15 +110,26 @@ export class Execution {
     this.#deadline = now() + waitMs;
   }
 
-  async #cancellation({ id, approval, detail }: Operation): Promise<Error> {
-    const decision = approval ? await this.#api.getApproval(approval) : undefined;
-    const details = { operation: id };
-    if (decision?.state === "denied")
-      return new ApprovalDenied("approval_denied", `operation ${id} was denied: ${decision.reason}`, details);
-    const message = `operation ${id} was canceled (${detail}); use a new slot to try again`;
-    return decision?.state === "expired"
-      ? new Stale("approval_expired", message, details)
-      : new Conflict("canceled", message, details);
+  /** After one TTL, an owner that is alive holds the lease or is ahead in its queue. */
+  #isAbandoned(id: string): boolean {
+    if (this.#blocker?.id !== id)
+      this.#blocker = { id, preemptAt: now() + (this.intent.lease.ttlMs ?? DEFAULT_TTL_MS) };
+    return !this.claims.canceled && now() >= this.#blocker.preemptAt;
+  }
+
+  #preempt(id: string): Promise<void> {
+    return this.#withLease(async (run, lease) => {
+      try {
+        await run.preemptOperation(id, lease.id, { signal: this.intent.signal });
+      } catch (error) {
+        if (!hasCode(error, "not_found", "invalid_transition")) throw error;
+        // Either the operation has moved on, or the cluster is below feature level 9.
+        this.#blocker = { id, preemptAt: Infinity };
+        return;
+      }
+      // An owner that waits for the lease then finds the operation that replaced its own.
+      await this.claims.current();
+    });
   }
 
   async #withLease<T>(work: (run: Run, lease: Lease) => Promise<T>): Promise<T> {
@@ -143,64 +146,4 @@ export class Execution {
       ? inRun(this.context.run)
       : this.context.client.run(request.action, { signal }, inRun);
   }
-
-  async #execute(run: Run, lease: Lease, claimed: Operation): Promise<Outcome | undefined> {
-    this.intent.signal?.throwIfAborted();
-    lease.check();
-    const operation = await this.#start(run, lease, claimed);
-    if (!operation) return undefined;
-    let outcome: Outcome;
-    try {
-      outcome = await this.#invoke(run, lease, operation);
-    } catch (cause) {
-      // The message stays local, as it may hold secrets. If this call fails, the lease's end has the same effect.
-      await run.markUnknown(operation.id, { detail: "the function did not return a result" }).catch(() => {});
-      throw unknown(operation, messageOf(cause), cause);
-    }
-    await this.intent.store
-      .create(this.intent.slot, "outcome", outcome)
-      .catch((error) => warn(`failed to store the result of operation ${operation.id}`, error));
-    await report(run, this.context.client, operation.id, outcome);
-    return outcome;
-  }
-
-  /** Returns `undefined` if another caller advanced the operation while this one waited for the lease. */
-  async #start(run: Run, lease: Lease, { id, state }: Operation): Promise<Operation | undefined> {
-    const current = await run.getOperation(id);
-    if (current.state !== state || (await this.#storedOutcome(current))) return undefined;
-    if (state === "unknown") return current;
-    try {
-      // Not abortable: an abandoned start would leave the operation unknown.
-      const started = await run.startOperation(id, lease.id);
-      return started.state === "running" ? started : undefined;
-    } catch (error) {
-      if (hasCode(error, "invalid_transition") && (await run.getOperation(id)).state !== state)
-        return undefined;
-      throw error;
-    }
-  }
-
-  async #invoke(run: Run, lease: Lease, operation: Operation): Promise<Outcome> {
-    const { store, slot, idempotent, signal, work } = this.intent;
-    const { fingerprint } = operation;
-    const approval = operation.approval ? await run.getApproval(operation.approval) : undefined;
-    const first = await store.create(slot, "started", operation.id);
-    if (!first && !idempotent) throw new Error("the intent store shows an earlier execution");
-    lease.check();
-    try {
-      const result = await work(new Attempt(operation, lease, approval?.statement, signal));
-      return { fingerprint, state: "succeeded", body: JSON.parse(toJson(result ?? null)) };
-    } catch (error) {
-      // The rejection of a retry, or the failure of a nested operation, does not prove that nothing happened.
-      if (!(error instanceof Failed) || !first || error.operation) throw error;
-      return { fingerprint, state: "failed", body: { error: error.message } };
-    }
-  }
-}
-
-function unknown({ id, key }: Operation, why: string, cause?: unknown): OutcomeUnknown {
-  return new OutcomeUnknown(
-    `the outcome of operation ${id} is unknown (${why}); check the target, then call resolveOperation`,
-    { operation: id, key, cause },
-  );
 }

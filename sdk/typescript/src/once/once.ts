@@ -1,31 +1,55 @@
-import { ConfigurationError, InvalidRequest } from "../errors.js";
+import { ConfigurationError, InvalidRequest, NoEffect } from "../errors.js";
 import type { LeaseOptions } from "../lease/holder.js";
 import { rejectUnknown } from "../options.js";
 import { checkDuration } from "../time.js";
 import type { Approval } from "../types.js";
 import type { Attempt } from "./attempt.js";
-import { type Context, Execution } from "./execution.js";
+import { Execution } from "./execution.js";
+import { usesInstance } from "./instance.js";
+import type { Context } from "./intent.js";
 import { IntentStore } from "./store.js";
+import { encodeCommand, hasCommand } from "./values.js";
 
 /** A constant, or a function of the input. */
 type Derived<Input, Value> = Value | ((input: Input) => Value);
 
+/** The options of a run-once function. */
 export interface OnceOptions<Input> extends Pick<LeaseOptions, "ttlMs" | "maxHoldMs" | "stallMs"> {
   /** The resource to lease. */
   resource: Derived<Input, string>;
+  /** The action on the resource, which policies and grants refer to. */
   action: string;
-  /** Names one intended effect of this action. It must be the same after a restart. */
+  /**
+   * Names one intended effect of this action, such as a ticket or an order. It must be the same after a restart.
+   * Without a `store`, all agents of a principal share it, in every language.
+   */
   slot: Derived<Input, string>;
-  /** Directory for keys and results. It must survive restarts. */
-  store: string | IntentStore;
-  /** The command that approvers see and the target fingerprints. Default: the input. */
+  /**
+   * A directory that also records keys and results, beyond the cluster's retention and size limit. It must survive
+   * restarts. Adding or removing it starts every slot afresh. Default: the cluster is the only record.
+   */
+  store?: string | IntentStore;
+  /**
+   * Returns the values that determine the effect. Approvers see them, and for an approved write they must equal the
+   * target's command. Required if the function is bound or reads `this`. Default: the input.
+   */
   command?: (input: Input) => unknown;
-  /** The version that the write is based on. */
+  /** The version that the write is based on. Default: none. */
   expectedVersion?: Derived<Input, string | undefined>;
-  /** Deduplicates across agents that do not share a store. */
+  /** Deduplicates across agents that have different principals, slots or stores. Default: none. */
   businessKey?: Derived<Input, string | undefined>;
-  /** Whether the target deduplicates by the attempt's key, so an unknown outcome can be retried. */
+  /** Whether the target deduplicates by the attempt's key, so an unknown outcome can be retried. Default: false. */
   idempotent?: boolean;
+  /**
+   * Returns true for an error that proves that the function had no effect. The call throws that error unchanged, and
+   * the slot can be called again. `NoEffect` and LangGraph's `interrupt()` always count.
+   */
+  noEffect?: (error: unknown) => boolean;
+  /**
+   * Converts the recorded result to the function's return type, on the first call and on a replay. Use it for a class,
+   * or for results that a person or another language records as plain JSON. Default: no conversion.
+   */
+  parse?: (stored: unknown) => unknown;
   /** Time to wait for the lease, or for another executor. Default: 60 s. */
   waitMs?: number;
   /** Time to wait for a decision. Default: until the approval expires. */
@@ -34,7 +58,9 @@ export interface OnceOptions<Input> extends Pick<LeaseOptions, "ttlMs" | "maxHol
   onApproval?: (approval: Approval) => unknown;
 }
 
+/** The function that has the effect. Its result is recorded, so it must not contain secrets. */
 export type OnceWork<Input, Result> = (input: Input, attempt: Attempt) => Result | PromiseLike<Result>;
+/** A run-once function. If `signal` aborts before the work begins, the slot can be called again. */
 export type OnceFunction<Input, Result> = (
   input: Input,
   options?: { signal?: AbortSignal },
@@ -46,39 +72,67 @@ export function once<Input, Result>(
   work: OnceWork<Input, Result>,
 ): OnceFunction<Input, Result> {
   const { resource, action, slot, store, command, expectedVersion, businessKey, ...behaviour } = options;
-  const { idempotent = false, waitMs = 60_000, approvalWaitMs, onApproval, ...limits } = behaviour;
-  const { ttlMs, maxHoldMs, stallMs, ...rest } = limits;
+  const { idempotent = false, waitMs = 60_000, approvalWaitMs, ...callbacks } = behaviour;
+  const { onApproval, noEffect, parse, ttlMs, maxHoldMs, stallMs, ...rest } = callbacks;
   rejectUnknown(rest);
-  checkDuration("waitMs", waitMs);
-  if (!resource || !action || !slot || !store || typeof work !== "function") {
-    throw new ConfigurationError("once() needs `resource`, `action`, `slot`, `store` and a function");
-  }
+  checkOptions(options, work);
   const intents = typeof store === "string" ? new IntentStore(store) : store;
 
   return async (input, { signal } = {}) => {
     const derive = <Value extends string | undefined>(value: Derived<Input, Value>) =>
       typeof value === "function" ? value(input) : value;
     const name = derive(slot);
-    if (typeof name !== "string" || !name)
-      throw new InvalidRequest("invalid_field", `the slot of ${action} must be a non-empty string`);
-    const execution = new Execution(context, {
+    // An unpaired surrogate would be hashed like any other.
+    if (typeof name !== "string" || !name || /\p{Surrogate}/u.test(name))
+      throw new InvalidRequest("invalid_field", `the slot of ${action} must be a non-empty Unicode string`);
+    const encoded = command ? encodeCommand(command(input), "command") : encodeCommand(input, "input");
+    const result = Execution.run(context, {
       request: {
         resource: derive(resource),
         action,
-        command: (command ? command(input) : input) ?? null,
+        command: encoded,
         expected_version: derive(expectedVersion),
         business_key: derive(businessKey),
       },
+      slot: name,
       store: intents,
-      slot: `${action} ${name}`,
       lease: { ttlMs, maxHoldMs, stallMs },
       idempotent,
       waitMs,
       approvalWaitMs,
       onApproval,
+      noEffect,
+      parse,
       signal,
-      work: (attempt) => work(input, attempt),
+      work(attempt) {
+        // The caller can change the object while this call waits, for example for an approval.
+        if (!command && !hasCommand(input, encoded))
+          throw new NoEffect(`the input of ${action} changed during the call; pass each call its own copy`);
+        return work(input, attempt);
+      },
     });
-    return (await execution.result()) as Result;
+    return result as Promise<Result>;
   };
+}
+
+function checkOptions<Input>(options: OnceOptions<Input>, work: unknown): void {
+  const { resource, action, slot, store, command, noEffect, parse, onApproval } = options;
+  if (!resource || !action || !slot || typeof work !== "function")
+    throw new ConfigurationError("once() needs `resource`, `action`, `slot` and a function");
+  // An unset variable must not switch to the keys that a slot has without a store.
+  if ("store" in options && !store)
+    throw new ConfigurationError(`the \`store\` of ${action} is empty; pass a directory, or omit the option`);
+  for (const [name, value] of Object.entries({ command, noEffect, parse, onApproval })) {
+    if (value != null && typeof value !== "function")
+      throw new ConfigurationError(`the \`${name}\` of ${action} must be a function`);
+  }
+  checkDuration("waitMs", options.waitMs ?? 0);
+  checkDuration("approvalWaitMs", options.approvalWaitMs ?? 0);
+  if (!command && usesInstance(work)) {
+    throw new ConfigurationError(
+      `the function of ${action} uses \`this\`, so two instances would share results; ` +
+        "pass `command: (input) => ({ input, account: this.account })` with the fields that determine the effect, " +
+        "or `command: (input) => input` if there are none",
+    );
+  }
 }

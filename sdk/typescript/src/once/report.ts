@@ -1,24 +1,45 @@
 import type { Api } from "../api.js";
-import { Failed, Forbidden, Gone, InvalidRequest, warn } from "../errors.js";
+import { Busy, Forbidden, InvalidRequest, OutcomeUnknown, Unavailable, warn } from "../errors.js";
 import { isRunOver } from "../lease/keeper.js";
-import type { Ending, Operation, OperationResult } from "../types.js";
-import type { Outcome } from "./store.js";
+import { now, sleep } from "../time.js";
+import type { Ending, OperationResult } from "../types.js";
+import { type Outcome, toResult } from "./outcome.js";
 
-/** The reference of a result that the cluster rejected, for example for its size. */
-const RESULT_OMITTED = "the result is only in the executor's intent store";
+/** Time for which to retry an outcome that exists nowhere else. */
+const PERSIST_MS = 300_000;
+const RETRY_MS = 250;
 
-/** Reports an outcome. A failure is only a warning, because the next call reports the stored outcome again. */
-export async function report(executor: Api, owner: Api, id: string, { state, body }: Outcome): Promise<void> {
-  try {
-    await finish(executor, owner, id, state, { body }).catch((error) => {
-      if (!(error instanceof InvalidRequest)) throw error;
-      return finish(executor, owner, id, state, { reference: RESULT_OMITTED });
-    });
-  } catch (error) {
-    warn(
-      `failed to report operation ${id} as ${state}; call again or have an orchestrator resolve it`,
-      error,
-    );
+interface ReportOptions {
+  /** Whether an intent store has the outcome, so that the next call reports it again. */
+  stored: boolean;
+  /** Stops the retries, but not the first attempt. */
+  signal?: AbortSignal;
+}
+
+/** Reports an outcome. A failure is only a warning, because it must not hide the result from the caller. */
+export async function report(
+  executor: Api,
+  owner: Api,
+  id: string,
+  outcome: Outcome,
+  { stored, signal }: ReportOptions,
+): Promise<void> {
+  const deadline = now() + (stored ? 0 : PERSIST_MS);
+  for (let sent = outcome; ;) {
+    try {
+      return await finish(executor, owner, id, sent.state, toResult(sent));
+    } catch (error) {
+      const isOutage = [Unavailable, OutcomeUnknown, Busy].some((type) => error instanceof type);
+      if (error instanceof InvalidRequest && !sent.omitted) {
+        sent = { ...sent, omitted: true };
+        if (!stored) warn(`the cluster rejected the result of operation ${id}; return less data`, error);
+      } else if (isOutage && now() < deadline && !signal?.aborted) {
+        await sleep(RETRY_MS);
+      } else {
+        const next = `${stored ? "call again or " : ""}have an orchestrator resolve it`;
+        return warn(`failed to report operation ${id} as ${sent.state}; ${next}`, error);
+      }
+    }
   }
 }
 
@@ -43,20 +64,4 @@ async function finish(
     result,
     evidence: { source: "the result of the run-once function" },
   });
-}
-
-/** Returns the result of a finished operation, or throws its failure. */
-export function replay(operation: Operation, stored?: Outcome): unknown {
-  const { id, key, result } = operation;
-  const { state, body } = stored ?? { state: operation.state, body: result?.body ?? null };
-  if (state === "failed") {
-    const message = (body as { error?: unknown } | null)?.error;
-    throw new Failed(
-      typeof message === "string" ? message : `operation ${id} failed; use a new slot to try again`,
-      { operation: id, key },
-    );
-  }
-  if (!stored && result?.reference === RESULT_OMITTED)
-    throw new Gone("answer_too_large", `operation ${id} succeeded, but ${RESULT_OMITTED}`, { operation: id });
-  return body;
 }

@@ -1,31 +1,54 @@
 import { createHash, randomUUID } from "node:crypto";
-import { link, mkdir, open, readFile, rm, writeFile } from "node:fs/promises";
-import { dirname, join, resolve } from "node:path";
-import { hasCode, messageOf, RingfenceError } from "../errors.js";
+import { readFile, rm } from "node:fs/promises";
+import { join, resolve } from "node:path";
+import { messageOf, RingfenceError } from "../errors.js";
+import { checkDuration } from "../time.js";
 import { parseJson } from "../transport/wire.js";
-import type { Ending } from "../types.js";
+import { createDirectory, createFile, ifExists, syncDirectory } from "./files.js";
+import type { Outcome } from "./outcome.js";
+import { prune } from "./prune.js";
 
 const FORMAT = 1;
+/** An outcome without its result, which a reader of format 1 would take for `null`. */
+const FORMAT_OMITTED = 2;
 
-export interface Outcome {
-  fingerprint: string;
-  state: Ending;
-  body: unknown;
+/** The call that a record is about. Release 0.1.1 writes none. */
+export interface Binding {
+  cluster: string;
+  tenant: string;
+  /** A digest of the resource, action and command, which is the same in every tenant. */
+  command: string;
+  /** The operation's idempotency key. */
+  key: string;
 }
 
-/** The files of a slot, in the order in which they are written. */
+/** The files of a lane, in the order in which they are written. */
 interface Records {
   key: string;
+  /** The ID of the operation. */
   started: string;
   outcome: Outcome;
+}
+
+export interface Stored<Kind extends keyof Records> {
+  value: Records[Kind];
+  binding?: Binding;
+}
+
+/** One set of a slot's records. A slot has further lanes only if several clusters or tenants have used it. */
+export interface LaneId {
+  slot: string;
+  index: number;
 }
 
 /**
  * A directory of idempotency keys and results that survives a crash.
  *
- * Each file is created atomically and never changed, so processes share a store without locks.
+ * Each file is created atomically and never changed, so processes share a store without locks. The file system must
+ * support hard links. The clients of other languages cannot read it.
  */
 export class IntentStore {
+  /** The absolute path. The directory is created on first use. */
   readonly directory: string;
 
   constructor(directory: string) {
@@ -36,65 +59,74 @@ export class IntentStore {
   async key(slot: string): Promise<string> {
     if (typeof slot !== "string" || !slot)
       throw new RingfenceError("invalid_field", "a slot must be a non-empty string");
-    // Also for an existing key: its writer may not have synced the directory yet.
-    await this.create(slot, "key", randomUUID());
-    return (await this.read(slot, "key"))!;
+    return this.laneKey({ slot, index: 0 });
+  }
+
+  /**
+   * Removes the slots whose outcome was recorded over `olderThanMs` ago, and returns their number.
+   *
+   * A pruned slot is new, so **calling it runs the function again**. Slots without a recorded outcome stay, including
+   * those of {@link IntentStore.key}. Other processes can use the store meanwhile.
+   */
+  async prune(olderThanMs: number): Promise<number> {
+    const cutoff = Date.now() - checkDuration("olderThanMs", olderThanMs);
+    return explain(`prune ${this.directory}`, () => prune(this.directory, cutoff));
   }
 
   /** @internal */
-  async read<Kind extends keyof Records>(slot: string, kind: Kind): Promise<Records[Kind] | undefined> {
-    const path = this.#path(slot, kind);
-    try {
-      const file = parseJson(await readFile(path, "utf8")) as
-        { format: number; value?: Records[Kind] } | undefined;
-      if (file?.format === FORMAT && file.value) return file.value;
-      throw new Error("the file is corrupt or from a newer release; deleting it can repeat the effect");
-    } catch (cause) {
-      if (hasCode(cause, "ENOENT")) return undefined;
-      throw new RingfenceError("intent_store", `failed to read ${path}: ${messageOf(cause)}`, { cause });
+  async laneKey(lane: LaneId): Promise<string> {
+    for (;;) {
+      // Also for an existing key: its writer may not have synced the directory yet.
+      await this.create(lane, "key", { value: randomUUID() });
+      const key = await this.read(lane, "key");
+      if (key) return key.value;
     }
+  }
+
+  /** @internal */
+  read<Kind extends keyof Records>(lane: LaneId, kind: Kind): Promise<Stored<Kind> | undefined> {
+    const path = this.#path(lane, kind);
+    return explain(`read ${path}`, async () => {
+      const text = await ifExists(readFile(path, "utf8"));
+      if (text === undefined) return undefined;
+      const file = parseJson(text) as (Stored<Kind> & { format: number }) | undefined;
+      if (file?.value && [FORMAT, FORMAT_OMITTED].includes(file.format)) return file;
+      throw new Error("the file is corrupt or from a newer release; deleting it can repeat the effect");
+    });
   }
 
   /** Writes a record durably, unless it exists. Returns whether this call wrote it. @internal */
-  async create<Kind extends keyof Records>(slot: string, kind: Kind, value: Records[Kind]): Promise<boolean> {
-    const path = this.#path(slot, kind);
-    try {
+  create<Kind extends keyof Records>(lane: LaneId, kind: Kind, record: Stored<Kind>): Promise<boolean> {
+    const path = this.#path(lane, kind);
+    const value: Records[keyof Records] = record.value;
+    const format = typeof value === "object" && value.omitted ? FORMAT_OMITTED : FORMAT;
+    return explain(`write ${path}`, async () => {
       await createDirectory(this.directory);
-      const created = await createFile(path, JSON.stringify({ format: FORMAT, slot, value }));
+      const created = await createFile(path, JSON.stringify({ format, slot: lane.slot, ...record }));
       await syncDirectory(this.directory);
       return created;
-    } catch (cause) {
-      throw new RingfenceError("intent_store", `failed to write ${path}: ${messageOf(cause)}`, { cause });
-    }
+    });
   }
 
-  #path(slot: string, kind: string): string {
-    return join(this.directory, `${createHash("sha256").update(slot).digest("hex")}.${kind}.json`);
+  /** @internal */
+  remove(lane: LaneId, kind: keyof Records): Promise<void> {
+    const path = this.#path(lane, kind);
+    return explain(`remove ${path}`, async () => {
+      await rm(path, { force: true });
+      await syncDirectory(this.directory);
+    });
+  }
+
+  #path({ slot, index }: LaneId, kind: string): string {
+    const name = createHash("sha256").update(slot).digest("hex");
+    return join(this.directory, `${name}${index > 0 ? `.${index}` : ""}.${kind}.json`);
   }
 }
 
-async function createFile(path: string, text: string): Promise<boolean> {
-  const temporary = `${path}.${randomUUID()}.tmp`;
+async function explain<T>(what: string, operation: () => Promise<T>): Promise<T> {
   try {
-    await writeFile(temporary, text, { mode: 0o600, flush: true });
-    await link(temporary, path);
-    return true;
-  } catch (error) {
-    if (hasCode(error, "EEXIST")) return false;
-    throw error;
-  } finally {
-    await rm(temporary, { force: true });
+    return await operation();
+  } catch (cause) {
+    throw new RingfenceError("intent_store", `failed to ${what}: ${messageOf(cause)}`, { cause });
   }
-}
-
-async function createDirectory(directory: string): Promise<void> {
-  const first = await mkdir(directory, { recursive: true, mode: 0o700 });
-  for (let path = directory; first && path.startsWith(first); path = dirname(path))
-    await syncDirectory(dirname(path));
-}
-
-async function syncDirectory(path: string): Promise<void> {
-  if (process.platform === "win32") return;
-  const handle = await open(path);
-  await handle.sync().finally(() => handle.close());
 }

@@ -1,4 +1,5 @@
-import { Agent, buildConnector } from "undici";
+// Bun replaces the bare name "undici" with its own module, whose `Agent` cannot send requests.
+import { Agent, buildConnector } from "undici/index.js";
 import { messageOf, RingfenceError } from "../errors.js";
 import type { Settings } from "./settings.js";
 

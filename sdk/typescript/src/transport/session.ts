@@ -4,6 +4,9 @@ import { Call, type Reply } from "./call.js";
 import { closedError, type Nodes } from "./nodes.js";
 import { quoteKey, toJson } from "./wire.js";
 
+const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE"];
+
+/** The options of every call. */
 export interface CallOptions {
   /** Stops the call, which then throws the signal's reason. A write may still take effect. */
   signal?: AbortSignal;
@@ -48,6 +51,9 @@ export class Session {
     if (this.nodes.closed) throw closedError();
     if (!/^\/[!-~]*$/.test(path))
       throw new InvalidRequest("invalid_field", `the path ${path} must start with / and be percent-encoded`);
+    // undici's rejection of a method would look like a broken connection, and so like an unknown outcome.
+    if (!METHODS.includes(method))
+      throw new InvalidRequest("invalid_field", `the method is ${method}; use one of ${METHODS.join(", ")}`);
     const { key, signal, readOnly = method === "GET", urgent = false } = options;
     const timeoutMs = checkDuration("timeoutMs", options.timeoutMs ?? this.nodes.timeoutMs);
     const waitMs = checkDuration("waitMs", options.waitMs ?? 0);

@@ -5,12 +5,16 @@ import { rejectUnknown } from "../options.js";
 import { checkDuration } from "../time.js";
 import { findCa, readToken, readUrls } from "./directory.js";
 
+/** The options of a client. It ignores proxy variables. */
 export interface ClientOptions {
   /** Node URLs, as an array or comma-separated. Default: `RINGFENCE_URL`. */
   url?: string | readonly string[];
   /** Role token or run credential. Default: `RINGFENCE_TOKEN`. */
   token?: string;
-  /** A profile or a local cluster, which supplies the URLs and the token. Default: `RINGFENCE_DIR`. */
+  /**
+   * A profile or a local cluster, which supplies the URLs and the token. The option overrides `RINGFENCE_URL` and
+   * `RINGFENCE_TOKEN`; the variable does not. Default: `RINGFENCE_DIR`.
+   */
   dir?: string;
   /** The role whose token to take from `dir`. Default: `orchestrator`. */
   role?: string;
@@ -35,7 +39,7 @@ export interface Settings {
 }
 
 function variable(name: string): string | undefined {
-  return process.env[`RINGFENCE_${name}`] || undefined;
+  return process.env[`RINGFENCE_${name}`]?.trim() || undefined;
 }
 
 export function resolveSettings(options: ClientOptions): Settings {
@@ -82,6 +86,8 @@ function loadTls(caFile?: string, certFile?: string, keyFile?: string): SecureCo
     const [ca, cert, key] = [caFile, certFile, keyFile].map((file) =>
       file ? readFileSync(file) : undefined,
     );
+    // Node accepts any content as a list of CAs, and then trusts no server.
+    if (ca && !ca.includes("CERTIFICATE-----")) throw new Error(`${caFile} has no PEM certificate`);
     return createSecureContext({ ca, cert, key });
   } catch (cause) {
     throw new ConfigurationError(`failed to load the TLS files: ${messageOf(cause)}`, { cause });

@@ -2,15 +2,29 @@ import { createParser } from "eventsource-parser";
 import { fromProblem, hasCode, messageOf, RingfenceError, Unavailable } from "../errors.js";
 import { backoffMs, now, sleep } from "../time.js";
 import type { Session } from "./session.js";
-import { parseProblem, locate } from "./wire.js";
+import { checkHeader, locate, parseProblem } from "./wire.js";
 
 const OPEN_TIMEOUT_MS = 5000;
 /** Nodes send a message at least every 15 s. */
 const SILENCE_MS = 40_000;
+/** The longest time for which a pause delays the end of a stream. */
+const MAX_SLEEP_MS = 250;
+
+/** The credential is over its rate limit. */
+class Throttled extends Error {
+  constructor(
+    message: string,
+    readonly retryAfterMs: number,
+  ) {
+    super(message);
+  }
+}
 
 /** The events up to and including a revision. */
 export interface Batch<T> {
+  /** The value of `after` with which to resume after these events. */
   revision: string | undefined;
+  /** The events, in order. A keep-alive has none. */
   events: T[];
 }
 
@@ -31,12 +45,13 @@ export async function* follow<T>(
 ): AsyncGenerator<Batch<T>, void> {
   const { nodes } = session;
   const stopped = () => nodes.closed || options.signal?.aborted;
-  let { after } = options;
+  let after = options.after == null ? undefined : checkHeader("after", options.after);
   let openBy = options.announceOpen ? now() + nodes.timeoutMs : Infinity;
   let failures = 0;
   const compacted = new Set<string>();
   for (let node = nodes.preferred; !stopped(); node++) {
     const base = nodes.url(node);
+    let pauseMs = 0;
     try {
       for await (const batch of read<T>(session, base, path, { ...options, after })) {
         after = batch.revision;
@@ -56,8 +71,10 @@ export async function* follow<T>(
       } else if (now() >= openBy) {
         throw new Unavailable("unavailable", `no node served ${path} (${base}: ${messageOf(error)})`);
       }
+      if (error instanceof Throttled) pauseMs = Math.min(error.retryAfterMs, openBy - now());
     }
-    if (!stopped()) await sleep(backoffMs(failures++));
+    const resumeAt = now() + Math.max(pauseMs, backoffMs(failures++));
+    while (!stopped() && now() < resumeAt) await sleep(Math.min(resumeAt - now(), MAX_SLEEP_MS));
   }
 }
 
@@ -81,9 +98,14 @@ async function* read<T>(
   try {
     if (statusCode !== 200) {
       const problem = parseProblem(await body.text());
-      if (problem && statusCode < 500 && statusCode !== 429) throw fromProblem(problem);
+      if (problem && statusCode === 429) throw new Throttled(problem.detail, problem.retry_after_ms ?? 0);
+      if (problem && statusCode < 500) throw fromProblem(problem);
       throw new Error(problem?.detail ?? `HTTP ${statusCode}`);
     }
+    // A proxy's sign-in page would otherwise look like a stream without events.
+    const type = String(headers["content-type"]);
+    if (!type.startsWith("text/event-stream"))
+      throw new Error(`the content type is ${type}, not an event stream`);
     if (announceOpen) yield { revision: after ?? headers["ringfence-revision"]?.toString(), events: [] };
     const batches: Batch<T>[] = [];
     const parts: T[][] = [];

@@ -1,4 +1,6 @@
+import { types } from "node:util";
 import { InvalidRequest, messageOf } from "../errors.js";
+import { className, isOpaque } from "../opaque.js";
 import type { Problem } from "../types.js";
 
 export type Query = Record<string, string | number | boolean | null | undefined>;
@@ -23,20 +25,32 @@ export function quoteKey(key: string): string {
   );
 }
 
-/** Serializes JSON, and rejects the values that `JSON.stringify` would silently turn into `null` or `{}`. */
+/** Returns an option's value if a header can carry it. */
+export function checkHeader(name: string, value: string): string {
+  if (typeof value === "string" && /^[ -~]*$/.test(value)) return value;
+  throw new InvalidRequest("invalid_field", `\`${name}\` must be a string of printable ASCII characters`);
+}
+
+/** Serializes JSON, and rejects the values that `JSON.stringify` would silently drop, or turn into `null` or `{}`. */
 export function toJson(value: unknown): string {
   try {
-    return JSON.stringify(value, (name, member: unknown) => {
-      const lossy =
-        typeof member === "number"
-          ? !Number.isFinite(member)
-          : member instanceof Map || member instanceof Set || member instanceof Response;
-      if (lossy) throw new TypeError(`${name || "the value"} is ${String(member)}`);
+    return JSON.stringify(value, function (this: Record<string, unknown>, name, member: unknown) {
+      const lost = describeLoss(member, this[name]);
+      if (lost) throw new TypeError(`${name || "the value"} is ${lost}`);
       return member;
     });
   } catch (cause) {
     throw new InvalidRequest("invalid_field", `cannot encode as JSON: ${messageOf(cause)}`, { cause });
   }
+}
+
+/** `original` is the value before its `toJSON`. */
+function describeLoss(value: unknown, original: unknown): string | undefined {
+  if (typeof value === "number") return Number.isFinite(value) ? undefined : String(value);
+  if (typeof value === "function" || typeof value === "symbol") return `a ${typeof value}`;
+  if (value === null) return types.isDate(original) ? "an invalid Date" : undefined;
+  if (typeof value !== "object" || !isOpaque(value) || types.isBoxedPrimitive(value)) return undefined;
+  return `an instance of ${className(value)}, whose state is not in its public fields`;
 }
 
 /** Returns `undefined` if the text is not JSON. */

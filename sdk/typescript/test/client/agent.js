@@ -45,6 +45,7 @@ const scenarios = {
     client.once(
       { ...options, ttlMs: 3000, onApproval: at === "approval" ? crash : undefined },
       async (_, attempt) => {
+        if (at === "start") crash();
         const response = await guardFetch(attempt)(url, request);
         if (at === "effect") crash();
         Object.getPrototypeOf(Client.prototype).completeOperation = crash;

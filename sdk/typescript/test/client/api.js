@@ -20,6 +20,7 @@ describe("API calls", { timeout: 120_000 }, () => {
       { url: "localhost:1" },
       { dir: missing },
       { url, caFile: missing },
+      { url, caFile: join(cluster.directory, "policy.json") },
       { url, keyFile: missing },
       { url, token: "a\nb" },
     ]) {

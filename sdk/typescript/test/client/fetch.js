@@ -3,6 +3,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, describe, it } from "node:test";
 import { gatewayFetch, guardFetch } from "ringfence";
+import { Request as OtherRequest } from "undici";
 import { binary, Process } from "../support/process.js";
 import { proxy, serve } from "../support/servers.js";
 import { until } from "../support/wait.js";
@@ -30,6 +31,13 @@ describe("guardFetch", { timeout: 120_000 }, () => {
     assert.equal(error.name, "OutcomeUnknown");
     const retry = await send(new Request(membersUrl(scope), creation({ "Idempotency-Key": error.key })));
     assert.equal(retry.headers.get("Idempotency-Replayed"), "true");
+    assert.equal(await versionOf(scope), '"1"');
+  });
+
+  it("adds the grant to a Request of the undici package", async (t) => {
+    const scope = newScope();
+    const send = guardFetch(await (await newRun(t)).lease(scope));
+    assert.equal((await send(new OtherRequest(membersUrl(scope), creation()))).status, 200);
     assert.equal(await versionOf(scope), '"1"');
   });
 

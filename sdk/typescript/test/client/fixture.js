@@ -7,7 +7,7 @@ import { after } from "node:test";
 import { guardFetch } from "ringfence";
 import { Cluster } from "../support/cluster.js";
 import { binary, Process } from "../support/process.js";
-import { proxy } from "../support/servers.js";
+import { forward, proxy, serve } from "../support/servers.js";
 import { until } from "../support/wait.js";
 
 export const cluster = await Cluster.start();
@@ -96,6 +96,23 @@ export async function newGroup() {
 export async function assertFree(scope) {
   const { holders, waiting } = await client.getResource(scope);
   assert.deepEqual([...holders, ...waiting], []);
+}
+
+/** Returns the options of a run-once function without a store. The action `add` needs approval. */
+export const slotOn = (resource = newScope(), action = "replace") => ({ resource, action, slot: resource });
+export const states = async ({ resource }, api = client) =>
+  (await collect(api.operations({ resource }))).map(({ state }) => state);
+
+/** Returns a client for which `respond` can answer in place of the cluster, by returning a status and an error code. */
+export async function withRejections(respond) {
+  const { url } = await keep(
+    serve(async (request, response) => {
+      const [status, error, category = "conflict"] = (await respond(request.path)) ?? [];
+      if (status) return response.writeHead(status).end(JSON.stringify({ status, error, category }));
+      forward(cluster.urls[0], request, response);
+    }),
+  );
+  return cluster.connect({ url, token });
 }
 
 export async function collect(items) {

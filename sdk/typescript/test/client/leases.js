@@ -23,6 +23,16 @@ import {
 const LONG = { ttlMs: 3_000_000 };
 
 describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
+  it("are renewed without signatures if no grant is wanted", async (t) => {
+    const { client, sent } = await throughProxy();
+    const lease = await (await newRun(t, client)).lease(newScope(), { ttlMs: 3000, grant: false });
+    await until("the lease has outlived its TTL", () => sent("/v1/leases/renew").length > 3);
+    lease.check();
+    assert.throws(() => lease.headers(), { name: "ConfigurationError", message: /grant: false/ });
+    assert.equal(JSON.parse(sent("/v1/leases")[0].body).grant, false);
+    assert.equal(JSON.parse(sent("/v1/leases/renew")[0].body).grants, false);
+  });
+
   it("end with their block, also when it throws", async () => {
     const scope = newScope();
     const [run, lease] = await client.run("test", (run) => run.lease(scope, (lease) => [run, lease]));

@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, it, mock } from "node:test";
-import { Failed, guardFetch, IntentStore } from "ringfence";
+import { Failed, guardFetch, IntentStore, NoEffect } from "ringfence";
 import { until } from "../support/wait.js";
 import {
   agent,
@@ -19,14 +19,14 @@ import {
   newGroup,
   newRun,
   newScope,
+  slotOn,
+  states,
   store,
   throughProxy,
   versionOf,
 } from "./fixture.js";
 
-const intent = (resource = newScope(), action = "replace") => ({ resource, action, slot: resource, store });
-const states = async ({ resource }) =>
-  (await collect(client.operations({ resource }))).map(({ state }) => state);
+const intent = (resource, action) => ({ ...slotOn(resource, action), store });
 const write =
   ({ url, request }) =>
   async (_, attempt) =>
@@ -181,6 +181,19 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
     const again = client.once({ ...call.options, idempotent: true }, write(call));
     assert.deepEqual(await again("bob"), { members: ["ann", "bob"] });
     assert.equal(await versionOf(call.options.resource), '"2"');
+    assert.deepEqual(await states(call.options), ["succeeded"]);
+  });
+
+  it("performs an approved idempotent write that had not reached its target before a crash", async (t) => {
+    const call = await approvedWrite();
+    delete call.options.store;
+    const pending = client.once({ ...call.options, onApproval: approve }, () =>
+      Promise.reject(new NoEffect()),
+    );
+    await assert.rejects(pending("bob"), NoEffect);
+    await crash(t, call, "start");
+    const again = client.once({ ...call.options, idempotent: true }, write(call));
+    assert.deepEqual(await again("bob"), { members: ["ann", "bob"] });
     assert.deepEqual(await states(call.options), ["succeeded"]);
   });
 

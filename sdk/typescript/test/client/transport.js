@@ -13,6 +13,8 @@ const problem = (status, error, fields) => (_, response) =>
     .writeHead(status)
     .end(JSON.stringify({ status, error, category: "unavailable", resolver: "wait", ...fields }));
 const text = (status, body) => (_, response) => response.writeHead(status).end(body);
+const events = (body) => (_, response) =>
+  response.writeHead(200, { "Content-Type": "text/event-stream" }).end(body);
 const silence = () => {};
 
 async function clientOf(...responders) {
@@ -53,15 +55,48 @@ describe("transport", { concurrency: true, timeout: 120_000 }, () => {
   it("resumes a stream after its last complete revision, on a node that still has it", async () => {
     const compacted = problem(410, "revision_compacted");
     const client = await clientOf(
-      text(200, "id: r1\ndata: [1]\n\ndata: [2]\n\n"),
+      events("id: r1\ndata: [1]\n\ndata: [2]\n\n"),
       compacted,
-      ({ headers }, response) =>
-        response.end(`data: [2]\n\nid: r2\ndata: ["after ${headers["last-event-id"]}"]\n\n`),
+      (request, response) =>
+        events(`data: [2]\n\nid: r2\ndata: ["after ${request.headers["last-event-id"]}"]\n\n`)(
+          request,
+          response,
+        ),
     );
     const batches = [];
     for await (const { events } of client.fences()) if (batches.push(events) === 2) break;
     assert.deepEqual(batches, [[1], [2, "after r1"]]);
     await assert.rejects((await clientOf(compacted, compacted)).watch(), { code: "revision_compacted" });
+  });
+
+  it("does not take a web page for a stream", async () => {
+    const { url } = await keep(serve(text(200, "<html>")));
+    await assert.rejects(cluster.connect({ url, token: "test", timeoutMs: 100 }).watch(), {
+      name: "Unavailable",
+    });
+  });
+
+  it("reopens a rate-limited stream only after the requested time", async () => {
+    const times = [];
+    const limited = problem(429, "rate_limited", { retry_after_ms: 500 });
+    const client = await clientOf((...exchange) =>
+      (times.push(performance.now()) === 1 ? limited : events("id: r1\ndata: []\n\n"))(...exchange),
+    );
+    (await client.watch()).close();
+    assert.ok(times[1] - times[0] >= 490, String(times));
+  });
+
+  it("rejects a request that it cannot send faithfully", async () => {
+    const { url, requests } = await keep(serve(text(200, "1")));
+    const client = cluster.connect({ url, token: "test", timeoutMs: 500 });
+    const invalid = { name: "InvalidRequest", inDoubt: false };
+    for (const command of [new URLSearchParams("a=1"), new Blob(["a"]), { f() {} }, new Date(NaN)])
+      await assert.rejects(client.createOperation("key", { resource: "a", action: "b", command }), invalid);
+    await assert.rejects(client.request("PO ST", "/v1/runs"), invalid);
+    await assert.rejects(client.watch("a", { after: "r\n" }), invalid);
+    assert.deepEqual(requests, []);
+    await client.request("post", "/v1/runs");
+    assert.ok(requests[0].headers["idempotency-key"]);
   });
 
   it("uses mutual TLS, and rejects an unknown CA", async (t) => {

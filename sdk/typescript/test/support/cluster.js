@@ -84,9 +84,9 @@ export class Cluster {
     return this.nodes[id - 1];
   }
 
-  async token(role, name = role) {
+  async token(role, name = role, tenant = "default") {
     const operator = this.connect({ token: this.#operatorToken });
-    const body = { name, role, tenant: "default" };
+    const body = { name, role, tenant };
     // A replayed response omits the secret.
     return until(
       "a token is issued",

@@ -19,15 +19,17 @@ export async function serve(respond) {
 }
 
 /** Forwards every request to `target`. `intercept` can delay a response, or return true to lose it. */
-export function proxy(target, intercept = () => false) {
-  return serve((received, response) => {
-    const { method, path, headers, body } = received;
-    const forwarded = request(target + path, { method, headers }, async (reply) => {
-      if (await intercept(received)) return response.destroy();
-      response.writeHead(reply.statusCode, reply.headers).flushHeaders();
-      pipeline(reply, response, () => {});
-    });
-    response.on("close", () => forwarded.destroy());
-    forwarded.on("error", () => response.destroy()).end(body);
+export function proxy(target, intercept) {
+  return serve((received, response) => forward(target, received, response, intercept));
+}
+
+export function forward(target, received, response, intercept = () => false) {
+  const { method, path, headers, body } = received;
+  const forwarded = request(target + path, { method, headers }, async (reply) => {
+    if (await intercept(received)) return response.destroy();
+    response.writeHead(reply.statusCode, reply.headers).flushHeaders();
+    pipeline(reply, response, () => {});
   });
+  response.on("close", () => forwarded.destroy());
+  forwarded.on("error", () => response.destroy()).end(body);
 }

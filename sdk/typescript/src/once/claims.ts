@@ -1,0 +1,142 @@
+import type { Api } from "../api.js";
+import { ApprovalDenied, Conflict, hasCode, RingfenceError, Stale } from "../errors.js";
+import { fingerprint } from "../fingerprint.js";
+import type { Operation } from "../types.js";
+import type { Intent } from "./intent.js";
+import { successorKey } from "./keys.js";
+
+export interface Claim {
+  operation: Operation;
+  /** Whether this call may execute the operation. Otherwise it only shares its business key. */
+  own: boolean;
+}
+
+/**
+ * Finds the operation of one call.
+ *
+ * A slot's operations form a chain. Each key is derived from a canceled predecessor, so every process reaches the
+ * same operation, and at most one has an effect.
+ */
+export class Claims {
+  /** Whether the slot's own operation is canceled, so that this call can only follow another. */
+  canceled = false;
+  /** The operation that holds the business key. A new claim would not show its denial. */
+  #followed?: Claim;
+
+  constructor(
+    private readonly api: Api,
+    private readonly intent: Intent,
+    private key: string,
+  ) {}
+
+  /** Returns the operation in its current state. */
+  async current(): Promise<Claim> {
+    const followed = await this.#reread();
+    if (followed) return followed;
+    const operation = await this.#claim();
+    return operation.outcome === "reused" ? this.#follow(operation) : { operation, own: true };
+  }
+
+  /** Follows the operation that took the business key of the slot's canceled one, or throws the reason to stop. */
+  async afterCancellation(operation: Operation): Promise<void> {
+    const { id, key, detail, business_key, resource, action } = operation;
+    const { signal, slot } = this.intent;
+    const message = `operation ${id} was canceled (${detail}); use a new slot to try again`;
+    if ((await this.#checkNotDenied(operation)) === "expired")
+      throw new Stale("approval_expired", message, { operation: id });
+    const successor = await findByKey(this.api, successorKey(key, id), signal);
+    if (successor) {
+      const problem = `the slot "${slot}" now belongs to operation ${successor.id}, which has another command`;
+      throw new Conflict("fingerprint_conflict", `${problem}; use a new slot`, { operation: successor.id });
+    }
+    this.canceled = true;
+    for await (const other of business_key
+      ? this.api.operations({ business_key, resource }, { signal })
+      : []) {
+      if (other.resource === resource && other.action === action && !hasNoEffect(other))
+        return void (await this.#follow(other));
+    }
+    throw new Conflict("canceled", message, { operation: id });
+  }
+
+  async #claim(): Promise<Operation> {
+    const { request, signal } = this.intent;
+    for (;;) {
+      try {
+        return await this.api.createOperation(this.key, request, { signal });
+      } catch (error) {
+        const id =
+          error instanceof RingfenceError && error.code === "fingerprint_conflict" && error.operation;
+        if (!id || !(await this.#displace(id))) throw error;
+        this.key = successorKey(this.key, id);
+      }
+    }
+  }
+
+  /** Cancels the slot's operation if it is queued for another command. Returns whether a successor may be claimed. */
+  async #displace(id: string): Promise<boolean> {
+    const { signal } = this.intent;
+    const operation = await this.api.getOperation(id, { signal });
+    if (this.#hasSameCommand(operation)) return false;
+    if (operation.state !== "queued") return operation.state === "canceled";
+    try {
+      return (await this.api.cancelOperation(id, { signal })).state === "canceled";
+    } catch (error) {
+      if (hasCode(error, "invalid_transition")) return false;
+      throw error;
+    }
+  }
+
+  async #follow(operation: Operation): Promise<Claim> {
+    const { request, signal } = this.intent;
+    const own =
+      this.#hasSameCommand(operation) &&
+      unquote(operation.expected_version) === unquote(request.expected_version) &&
+      (await findByKey(this.api, operation.key, signal))?.id === operation.id;
+    return (this.#followed = { operation, own });
+  }
+
+  async #reread(): Promise<Claim | undefined> {
+    if (!this.#followed) return undefined;
+    const { request, signal } = this.intent;
+    const { own, operation: last } = this.#followed;
+    // A claim also requests a new approval if the last one is no longer valid.
+    const operation = own
+      ? await this.api.createOperation(last.key, request, { signal })
+      : await this.api.getOperation(last.id, { signal });
+    if (!hasNoEffect(operation)) return { operation, own };
+    await this.#checkNotDenied(operation);
+    return (this.#followed = undefined);
+  }
+
+  /** Returns the state of the operation's approval, if it has one. */
+  async #checkNotDenied({ id, approval }: Operation): Promise<string | undefined> {
+    if (!approval) return undefined;
+    const { state, reason } = await this.api.getApproval(approval, { signal: this.intent.signal });
+    if (state !== "denied") return state;
+    throw new ApprovalDenied("approval_denied", `operation ${id} was denied: ${reason}`, { operation: id });
+  }
+
+  #hasSameCommand(operation: Operation): boolean {
+    const { resource, action, command } = this.intent.request;
+    return operation.fingerprint === fingerprint({ tenant: operation.tenant!, resource, action, command });
+  }
+}
+
+/** Returns the operation that the caller's principal claimed with this key. */
+export async function findByKey(api: Api, key: string, signal?: AbortSignal): Promise<Operation | undefined> {
+  for await (const operation of api.operations({ key }, { signal })) return operation;
+  return undefined;
+}
+
+export function hasStarted({ state }: Operation): boolean {
+  return state !== "awaiting_approval" && state !== "queued" && state !== "canceled";
+}
+
+function hasNoEffect({ state }: Operation): boolean {
+  return state === "failed" || state === "canceled";
+}
+
+function unquote(version?: string | null): string | undefined {
+  return version?.replace(/^"(.*)"$/, "$1");
+}

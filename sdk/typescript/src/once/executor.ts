@@ -1,0 +1,199 @@
+import { randomUUID } from "node:crypto";
+import {
+  Failed,
+  hasCode,
+  LeaseLost,
+  messageOf,
+  NoEffect,
+  OutcomeUnknown,
+  Unavailable,
+  warn,
+} from "../errors.js";
+import type { Lease } from "../lease/lease.js";
+import type { Run } from "../run.js";
+import type { Operation } from "../types.js";
+import { Attempt } from "./attempt.js";
+import type { Context, Intent } from "./intent.js";
+import { type Outcome, replay, succeeded, unknown } from "./outcome.js";
+import type { Records } from "./records.js";
+import { report } from "./report.js";
+
+/** When each "no effect" error last left a run-once function, to recognize one that comes from a nested call. */
+const raisedAt = new WeakMap<object, number>();
+let raised = 0;
+
+/** Executes one operation under a held lease: starts it, calls the function and records what happened. */
+export class Executor {
+  /** Whether the function has been called. */
+  invoked = false;
+  /** Whether an earlier attempt may have had an effect, which nothing in this attempt can disprove. */
+  #isRetry = false;
+
+  constructor(
+    private readonly context: Context,
+    private readonly intent: Intent,
+    private readonly records: Records | undefined,
+    private readonly run: Run,
+    private readonly lease: Lease,
+  ) {}
+
+  /** Returns `undefined` if another caller advanced the operation while this one waited for the lease. */
+  async execute(claimed: Operation): Promise<{ result: unknown } | undefined> {
+    const { signal } = this.intent;
+    const current = await this.run.getOperation(claimed.id, { signal });
+    if (current.state !== claimed.state) return undefined;
+    const earlier = await this.records?.earlier(current);
+    if (earlier?.outcome) return undefined;
+    this.#isRetry = current.state === "unknown" || earlier !== undefined;
+    signal?.throwIfAborted();
+    this.lease.check();
+    const operation = current.state === "unknown" ? await this.#resume(current) : await this.#start(current);
+    return operation && { result: await this.#invoke(operation, await this.#prepare(operation)) };
+  }
+
+  /** Not abortable, because only the response shows whether there is a start to undo. */
+  async #start(operation: Operation): Promise<Operation | undefined> {
+    const key = randomUUID();
+    const send = () => this.run.startOperation(operation.id, this.lease.id, { key });
+    let started: Operation;
+    try {
+      started = await send().catch((error) => {
+        if (error instanceof OutcomeUnknown && error.key === key && !error.operation) return send();
+        throw error;
+      });
+    } catch (error) {
+      if (await this.#hasMoved(operation, error)) return undefined;
+      // Callers can share a lease that was passed in, and then its ID does not show whose start it was.
+      const isUndoable = error instanceof OutcomeUnknown || error instanceof Unavailable;
+      if (!isUndoable || this.context.lease || this.#isRetry) throw error;
+      await this.run.requeueOperation(operation.id, this.lease.id).catch(() => {
+        throw error;
+      });
+      throw new Unavailable("unavailable", `operation ${operation.id} could not start; call again`, {
+        cause: error,
+      });
+    }
+    if (started.state === "running") return started;
+    if (started.state !== "unknown" || started.executor?.lease !== this.lease.id) return undefined;
+    await this.#undo(started);
+    throw new LeaseLost(this.lease.id, this.lease.reason ?? "ended");
+  }
+
+  async #resume(operation: Operation): Promise<Operation | undefined> {
+    try {
+      const resumed = await this.run.resumeOperation(operation.id, this.lease.id);
+      return resumed.state === "unknown" ? resumed : undefined;
+    } catch (error) {
+      if (await this.#hasMoved(operation, error)) return undefined;
+      // A cluster below feature level 9 cannot resume, so the retry gets no approval statement.
+      if (hasCode(error, "not_found", "invalid_transition")) return operation;
+      throw unknown(operation, `it cannot be resumed: ${messageOf(error)}`, error);
+    }
+  }
+
+  async #hasMoved({ id, state }: Operation, error: unknown): Promise<boolean> {
+    return hasCode(error, "invalid_transition") && (await this.run.getOperation(id)).state !== state;
+  }
+
+  /** Does everything between the start and the function, and undoes the start if that fails. */
+  async #prepare(operation: Operation): Promise<Attempt> {
+    const { signal, idempotent } = this.intent;
+    try {
+      const approval = operation.approval ? await this.run.getApproval(operation.approval, { signal }) : null;
+      if (this.records && !(await this.records.begin(operation))) {
+        this.#isRetry = true;
+        // A target deduplicates only a retry that has the same key.
+        const { key = operation.key } = (await this.records.earlier(operation)) ?? {};
+        if (!idempotent || key !== operation.key)
+          throw unknown(operation, "the intent store shows an earlier execution");
+      }
+      signal?.throwIfAborted();
+      this.lease.check();
+      return new Attempt(operation, this.lease, approval?.statement, signal);
+    } catch (error) {
+      await this.#undo(operation);
+      throw error;
+    }
+  }
+
+  async #invoke(operation: Operation, attempt: Attempt): Promise<unknown> {
+    const raisedBefore = raised;
+    let value: unknown;
+    this.invoked = true;
+    try {
+      value = await this.intent.work(attempt);
+    } catch (error) {
+      return this.#onError(operation, error, (raisedAt.get(error as object) ?? 0) > raisedBefore);
+    }
+    const [outcome, result] = succeeded(operation, value, this.intent);
+    await this.#record(operation, outcome);
+    return result;
+  }
+
+  /** The error of a nested run-once call does not prove that this function had no effect. */
+  async #onError(operation: Operation, error: unknown, isNested: boolean): Promise<unknown> {
+    if (error instanceof Failed && !error.operation && !this.#isRetry) {
+      const { fingerprint } = operation;
+      const outcome: Outcome = { fingerprint, state: "failed", body: { error: error.message } };
+      await this.#record(operation, outcome);
+      return replay(operation, outcome, undefined);
+    }
+    const isSignal = error instanceof NoEffect ? !this.#isRetry : isInterrupt(error);
+    if ((isSignal && !isNested) || (!(error instanceof NoEffect) && this.#isDeclared(error))) {
+      await this.#undo(operation);
+      if (typeof error === "object" && error !== null) raisedAt.set(error, ++raised);
+      throw error;
+    }
+    await this.#markUnknown(operation);
+    throw unknown(operation, messageOf(error), error);
+  }
+
+  #isDeclared(error: unknown): boolean {
+    try {
+      return this.intent.noEffect?.(error) === true;
+    } catch (cause) {
+      warn("`noEffect` threw, so the outcome is unknown", cause);
+      return false;
+    }
+  }
+
+  async #record(operation: Operation, outcome: Outcome): Promise<void> {
+    let stored = false;
+    try {
+      stored = (await this.records?.finish(operation, outcome)) ?? false;
+    } catch (error) {
+      warn(`failed to store the result of operation ${operation.id}`, error);
+    }
+    await report(this.run, this.context.client, operation.id, outcome, {
+      stored,
+      signal: this.intent.signal,
+    });
+  }
+
+  /** Returns the operation to the queue after an attempt without effect. After a retry, it stays unknown. */
+  async #undo(operation: Operation): Promise<void> {
+    if (this.#isRetry) return this.#markUnknown(operation);
+    try {
+      // In the other order, the next executor could find the record and report an unknown outcome.
+      await this.records?.retract(operation);
+      await this.run.requeueOperation(operation.id, this.lease.id);
+    } catch (error) {
+      warn(`operation ${operation.id} had no effect, but could not be requeued; resolve it as failed`, error);
+      // After a lost response, the operation may be queued, or running for another caller of the same lease.
+      if (error instanceof OutcomeUnknown) return;
+      await this.records?.begin(operation).catch(() => {});
+      await this.#markUnknown(operation);
+    }
+  }
+
+  /** The error's message stays local, as it may hold secrets. If this fails, the lease's end has the same effect. */
+  async #markUnknown({ id }: Operation): Promise<void> {
+    await this.run.markUnknown(id, { detail: "the function did not return a result" }).catch(() => {});
+  }
+}
+
+/** Returns whether LangGraph's `interrupt()` threw the error. The graph calls the function again when it resumes. */
+function isInterrupt(error: unknown): boolean {
+  const { name, interrupts } = (error ?? {}) as { name?: unknown; interrupts?: unknown };
+  return (name === "GraphInterrupt" || name === "NodeInterrupt") && Array.isArray(interrupts);
+}

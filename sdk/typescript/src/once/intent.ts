@@ -1,0 +1,30 @@
+import type { Client } from "../client.js";
+import type { LeaseOptions } from "../lease/holder.js";
+import type { Lease } from "../lease/lease.js";
+import type { Run } from "../run.js";
+import type { Approval, OperationRequest } from "../types.js";
+import type { Attempt } from "./attempt.js";
+import type { IntentStore } from "./store.js";
+
+/** The handles that exist already. An execution creates and ends the others. */
+export interface Context {
+  client: Client;
+  run?: Run;
+  lease?: Lease;
+}
+
+/** The options of a run-once function, applied to the input of one call. */
+export interface Intent {
+  request: OperationRequest;
+  slot: string;
+  store?: IntentStore;
+  lease: LeaseOptions;
+  idempotent: boolean;
+  waitMs: number;
+  approvalWaitMs?: number;
+  onApproval?: (approval: Approval) => unknown;
+  noEffect?: (error: unknown) => boolean;
+  parse?: (stored: unknown) => unknown;
+  signal?: AbortSignal;
+  work: (attempt: Attempt) => unknown;
+}

@@ -1,0 +1,17 @@
+/** Idempotency keys that every process and SDK derives alike. */
+import { createHash } from "node:crypto";
+import { canonicalJson } from "../fingerprint.js";
+
+/** Returns the key of a slot that has no intent store. */
+export function slotKey(action: string, slot: string): string {
+  return derive(action, slot);
+}
+
+/** Returns the key of the operation that replaces a canceled one. */
+export function successorKey(key: string, canceled: string): string {
+  return derive(key, canceled);
+}
+
+function derive(...parts: string[]): string {
+  return `once-${createHash("sha256").update(canonicalJson(parts)).digest("hex")}`;
+}

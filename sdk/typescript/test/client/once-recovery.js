@@ -1,0 +1,175 @@
+import assert from "node:assert/strict";
+import { createHash, randomUUID } from "node:crypto";
+import { before, describe, it, mock } from "node:test";
+import { NoEffect } from "ringfence";
+import { until } from "../support/wait.js";
+import {
+  approve,
+  approver,
+  client,
+  cluster,
+  collect,
+  newRun,
+  newScope,
+  queued,
+  slotOn,
+  states,
+  store,
+  throughProxy,
+  withRejections,
+} from "./fixture.js";
+
+const throwing = (error) => () => Promise.reject(error);
+const declined = throwing(new NoEffect("try again"));
+const operations = ({ resource }) => collect(client.operations({ resource }));
+
+async function assertCallableAgain(options) {
+  assert.deepEqual(await states(options), ["queued"]);
+  assert.equal(await client.once({ ...options, approvalWaitMs: 0 }, () => "done")(), "done");
+  assert.deepEqual(await states(options), ["succeeded"]);
+}
+
+for (const [name, base] of Object.entries({ "without a store": {}, "with a store": { store } })) {
+  const slot = (...args) => ({ ...slotOn(...args), ...base });
+
+  describe(`an attempt without effect, ${name},`, { concurrency: 4, timeout: 120_000 }, () => {
+    const interrupt = Object.assign(new Error(), { name: "GraphInterrupt", interrupts: [] });
+    const declared = Object.assign(new RangeError(), { code: "write_set_conflict" });
+    for (const error of [new NoEffect(), interrupt, declared]) {
+      it(`keeps its slot and approval after ${error.name}`, async () => {
+        const options = slot(newScope(), "add");
+        const noEffect = (error) => error instanceof RangeError;
+        const call = client.once({ ...options, noEffect, onApproval: approve }, throwing(error));
+        assert.equal(await call().catch((error) => error), error);
+        await assertCallableAgain(options);
+      });
+    }
+
+    it("keeps its slot if the call is aborted during the start", async () => {
+      const [options, controller] = [slot(), new AbortController()];
+      const { client } = await throughProxy(({ path }) => path.endsWith("/start") && controller.abort());
+      const call = client.once(options, assert.fail);
+      await assert.rejects(call(undefined, { signal: controller.signal }), { name: "AbortError" });
+      await assertCallableAgain(options);
+    });
+
+    it("keeps its slot if the lease is lost and the response to the start with it", async (t) => {
+      const options = slot();
+      let lease, revoked;
+      const { client: lossy } = await throughProxy(async ({ path }) => {
+        if (!path.endsWith("/start") || revoked) return false;
+        return (revoked = client.revokeLease(lease.id, lease.fence, "test"));
+      });
+      lease = await (await newRun(t, lossy)).lease(options.resource);
+      await assert.rejects(lease.once(options, assert.fail)(), { name: "LeaseLost" });
+      await assertCallableAgain(options);
+    });
+
+    it("keeps its slot if every response to the start is lost", async () => {
+      const options = slot();
+      const { client } = await throughProxy(({ path }) => path.endsWith("/start"), { timeoutMs: 1500 });
+      await assert.rejects(client.once(options, assert.fail)(), { name: "Unavailable" });
+      await assertCallableAgain(options);
+    });
+
+    it("is succeeded by a corrected command, and does not run again", async () => {
+      const options = slot();
+      await assert.rejects(client.once(options, declined)("typo"), NoEffect);
+      const [{ id, key }] = await operations(options);
+      const work = mock.fn((_, attempt) => attempt.key);
+      const call = client.once(options, work);
+      const successor = `once-${createHash("sha256")
+        .update(JSON.stringify([key, id]))
+        .digest("hex")}`;
+      assert.deepEqual(await Promise.all([call("1.0"), call("1.0")]), [successor, successor]);
+      for (const other of ["typo", "2.0"])
+        await assert.rejects(call(other), { code: "fingerprint_conflict" });
+      assert.equal(work.mock.callCount(), 1);
+    });
+
+    it("does not disprove an earlier attempt or an outer function", async () => {
+      const [retried, outer, inner] = [slot(), slot(), slot()];
+      const unknown = { name: "OutcomeUnknown" };
+      await assert.rejects(client.once(retried, throwing(new RangeError()))(), unknown);
+      await assert.rejects(client.once({ ...retried, idempotent: true }, declined)(), unknown);
+      await assert.rejects(client.once(outer, () => client.once(inner, declined)())(), unknown);
+      const all = await Promise.all([retried, outer, inner].map((options) => states(options)));
+      assert.deepEqual(all, [["unknown"], ["unknown"], ["queued"]]);
+    });
+
+    it("is unknown on a cluster that cannot requeue, where an idempotent retry still works", async () => {
+      const options = slot();
+      const old = await withRejections((path) =>
+        /requeue|resume/.test(path) ? [404, "not_found"] : undefined,
+      );
+      await assert.rejects(old.once(options, declined)(), NoEffect);
+      assert.deepEqual(await states(options), ["unknown"]);
+      assert.equal(await old.once({ ...options, idempotent: true }, () => "done")(), "done");
+      assert.deepEqual(await states(options), ["succeeded"]);
+    });
+  });
+}
+
+describe("a run-once slot", { concurrency: 4, timeout: 120_000 }, () => {
+  it("is not taken from an approver, and stays canceled for the same command", async () => {
+    const options = slotOn(newScope(), "add");
+    const call = client.once({ ...options, approvalWaitMs: 0 }, assert.fail);
+    const { operation } = await call("bob").catch((error) => error);
+    await assert.rejects(call("eve"), { code: "fingerprint_conflict" });
+    const waiting = client.once(
+      { ...options, onApproval: () => client.cancelOperation(operation) },
+      assert.fail,
+    );
+    await assert.rejects(waiting("bob"), { code: "canceled" });
+    await assert.rejects(call("bob"), { code: "canceled" });
+    await assert.rejects(call("eve"), { name: "ApprovalPending" });
+  });
+});
+
+describe("a business key", { concurrency: 4, timeout: 120_000 }, () => {
+  let rival;
+  before(async () => (rival = cluster.connect({ token: await cluster.token("orchestrator", "rival") })));
+  const shared = (action) => ({ ...slotOn(newScope(), action), businessKey: "alert-7", ttlMs: 2000 });
+  const abandon = (owner, { resource, action, businessKey }) =>
+    owner.createOperation(randomUUID(), { resource, action, command: "bob", business_key: businessKey });
+
+  it("lets its principal execute an abandoned operation, with its key and approval", async () => {
+    const options = shared("add");
+    const { key, approval } = await abandon(client, options);
+    await approve(await approver.getApproval(approval));
+    assert.equal(await client.once({ ...options, waitMs: 0 }, (_, { key }) => key)("bob"), key);
+    assert.deepEqual(await states(options), ["succeeded"]);
+  });
+
+  it("is taken from another principal that has abandoned it, who then gets the result", async () => {
+    const options = shared();
+    await assert.rejects(rival.once(options, declined)("bob"), NoEffect);
+    assert.equal(await client.once({ ...options, waitMs: 20_000 }, () => "done")("bob"), "done");
+    assert.deepEqual(await states(options), ["canceled", "succeeded"]);
+    assert.equal(await rival.once(options, assert.fail)("bob"), "done");
+  });
+
+  it("is not taken from an owner that waits for the lease", async (t) => {
+    const options = shared();
+    const blocker = await (await newRun(t)).lease(options.resource);
+    const owner = rival.once(options, () => "owner")("bob");
+    await queued(options.resource, 1);
+    const follower = client.once(options, assert.fail)("bob");
+    await queued(options.resource, 2);
+    await blocker.release();
+    assert.deepEqual(await Promise.all([owner, follower]), ["owner", "owner"]);
+  });
+
+  it("shares a denial, but not a cancellation", async () => {
+    for (const denied of [true, false]) {
+      const options = shared("add");
+      const { id, approval } = await abandon(rival, options);
+      const { client, sent } = await throughProxy();
+      const call = client.once({ ...options, onApproval: approve }, () => "done");
+      const result = call("bob").catch((error) => error.name);
+      await until("the caller follows the operation", () => sent(`/v1/operations/${id}`).length > 0);
+      await (denied ? approver.deny(approval, "change freeze") : rival.cancelOperation(id));
+      assert.equal(await result, denied ? "ApprovalDenied" : "done");
+    }
+  });
+});
