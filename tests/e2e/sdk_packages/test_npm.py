@@ -1,32 +1,37 @@
-"""The npm tarball installs into an empty project and runs the documented quickstart."""
+"""The npm tarball installs into an empty project, runs the quickstart and loads in both module systems."""
 
+import json
 import re
-import shutil
 
 from docs.pages import blocks
-from harness import REPOSITORY
 
 from .commands import run
 from .contents import assert_has_migrations
+from .npm import ENTRY_POINTS, PEERS, create_project, install, pinned
 
-INSTALL = ["npm", "install", "--prefer-offline", "--no-audit", "--no-fund"]
-BUILD_TOOLS = REPOSITORY / "sdk/typescript/node_modules"
+SAME_EXPORTS = """
+import assert from "node:assert/strict";
+import { createRequire } from "node:module";
+
+for (const entry of JSON.parse(process.argv[2])) {
+  const [imported, required] = [await import(entry), createRequire(import.meta.url)(entry)];
+  assert.notDeepEqual(Object.keys(required), [], entry);
+  for (const name of Object.keys(required)) assert.equal(imported[name], required[name], name);
+}
+"""
 
 
 def test_tarball(source, tmp_path, cluster_dir):
-    (source / "sdk/typescript/node_modules").symlink_to(BUILD_TOOLS)
-    run("npm", "pack", "--pack-destination", tmp_path, cwd=source / "sdk/typescript")
-    shutil.rmtree(source)
-    [tarball] = tmp_path.glob("*.tgz")
-    (tmp_path / "package.json").write_text('{"type": "module"}')
-    run(*INSTALL, tarball, cwd=tmp_path)
+    project = tmp_path / "project"
+    create_project(source, project)
 
-    (tmp_path / "quickstart.js").write_text(blocks("guides/typescript.md", "js")[0])
-    assert re.fullmatch(r"fence \d+\n", run("node", "quickstart.js", cwd=tmp_path, RINGFENCE_DIR=cluster_dir))
+    # The guide says that the quickstart is also valid JavaScript.
+    (project / "quickstart.mjs").write_text(blocks("guides/typescript.md", "ts")[0])
+    assert re.fullmatch(r"fence \d+\n", run("node", "quickstart.mjs", cwd=project, RINGFENCE_DIR=cluster_dir))
 
-    run(*INSTALL, "express", "pg", cwd=tmp_path)
-    (tmp_path / "guard.js").write_text('import "ringfence/guard"; import "ringfence/express";')
-    run("node", "guard.js", cwd=tmp_path)
-    package = tmp_path / "node_modules/ringfence"
+    install(project, *pinned(*PEERS))
+    (project / "exports.mjs").write_text(SAME_EXPORTS)
+    run("node", "exports.mjs", json.dumps(ENTRY_POINTS), cwd=project)
+    package = project / "node_modules/ringfence"
     assert (package / "dist/index.d.ts").exists()
     assert_has_migrations(package)
