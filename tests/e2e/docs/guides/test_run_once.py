@@ -27,3 +27,10 @@ def test_approved_write_that_never_arrived_is_completed(guide):
     assert process.wait(120) == 1 and "ConnectError" in process.stderr, process.stderr
     guide.example("groups")
     guide.run("create_team.py")
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=runs(name)) for name in ["pay-out.ts", "mailer.ts"]]
+)
+def test_typescript(guide, name):
+    guide.run(name)
