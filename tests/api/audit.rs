@@ -229,7 +229,7 @@ async fn receipt_and_cluster_records_are_found_by_the_same_key() {
     let lease = world.acquire("svc/orders").by(&run.token).key("k-1").send().await.done(201);
     let receipt = json!({"stage": "completed", "resource": "svc/orders", "action": "deploy", "run": run.id, "lease": lease["id"],
         "fence": lease["fence"], "idempotency_key": "k-1", "precondition": "\"41\"", "resulting_etag": "\"42\"",
-        "changed_fields": ["/artifact"], "status": 201});
+        "changed_fields": ["/artifact"], "status": 201, "to_state": "succeeded"});
     let sent = eventually("all members know receipts", async || {
         let sent = world.post("/v1/audit", &receipt).by(&world.target).send().await;
         (sent.status != 409).then_some(sent)
@@ -241,6 +241,7 @@ async fn receipt_and_cluster_records_are_found_by_the_same_key() {
     for field in ["key_hash", "lease", "fence", "run"] {
         assert_eq!(granted[field], done[field], "{field}");
     }
+    assert_eq!(done["to_state"], "succeeded");
     assert_eq!((&done["resulting_etag"], &done["principal"]), (&json!("\"42\""), &json!("target:releases")));
     let unknown = json!({"stage": "completed", "resource": "svc/orders", "body": "all of it"});
     world.post("/v1/audit", &unknown).by(&world.target).send().await.refused(ErrorCode::UnknownField);

@@ -388,7 +388,7 @@ fn set_outcome(record: &mut AuditRecord, came: AuditOutcome) {
             record.fence = made.fence.or(record.fence);
             record.operation = made.operation.or(record.operation);
             record.approval = made.approval.or(record.approval);
-            record.to_state = made.state.map(str::to_owned);
+            record.to_state = made.state.map(str::to_owned).or(record.to_state.take());
             record.resulting_etag = record.resulting_etag.take().or(made.version.and_then(version_etag));
         }
         AuditOutcome::Refused(refusal, operation) => {

@@ -37,6 +37,9 @@ def visible_state(urls: Sequence[str], tokens: Mapping[str, str]) -> Json:
 def assert_preserved(old: Any, new: Any, at: str = "") -> None:
     """Assert that two JSON values are equal, except that objects may have gained fields."""
     if isinstance(old, dict) and isinstance(new, dict):
+        # Releases before 0.1.2 stored the `to_state` of a receipt, but showed null.
+        if old.get("event") == "target.receipt" and old.get("to_state") is None:
+            old = {name: item for name, item in old.items() if name != "to_state"}
         for name, item in old.items():
             assert name in new, f"{at}/{name} is missing in {new}"
             assert_preserved(item, new[name], f"{at}/{name}")
