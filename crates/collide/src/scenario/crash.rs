@@ -61,11 +61,13 @@ async fn wait_until_started(play: &mut ScenarioContext<'_>, draft: &Draft) -> Re
         Either::Left((response, _)) => {
             let response = response.map_err(|error| Abort::Unclear(error.to_string()))?;
             shown.answer = RecordedResponse::of(&response, true);
+            // A copy can overtake the first request.
+            let is_overtaken = has_code(&response, ErrorCode::OperationInProgress);
             play.require(
-                response.status < 300,
+                response.status < 300 || is_overtaken,
                 &format!("A's valid write was rejected: {}", format_status(&response)),
             )?;
-            true
+            !is_overtaken
         }
         Either::Right(((), _)) => false,
     };

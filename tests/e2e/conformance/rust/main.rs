@@ -59,6 +59,7 @@ impl Service {
     /// Each request has its own connection, so that concurrent requests really race.
     async fn connect(&self) -> Result<Client, Failure> {
         let (client, connection) = self.database.connect(NoTls).await?;
+        #[expect(clippy::disallowed_methods, reason = "the task ends when the client is dropped")]
         tokio::spawn(connection);
         Ok(client)
     }
