@@ -201,6 +201,23 @@ def test_instance_is_part_of_the_call(client, once):
     assert "staging-secret" not in str(list(client.operations()))
 
 
+def test_instance_that_the_slot_names_stays_out_of_the_command(client, once):
+    class Pager:
+        def __init__(self, team):
+            self.team, self.connection = team, object()
+
+        @once(slot="{self.team}/{alert}")
+        def page(self, alert):
+            return self.team
+
+    assert [Pager(team).page("A-1") for team in ("storage", "web", "storage")] == [
+        "storage",
+        "web",
+        "storage",
+    ]
+    assert [operation["command"] for operation in client.operations()] == [{"alert": "A-1"}] * 2
+
+
 def test_instance_that_is_not_a_value_needs_a_command(client, once):
     class Pager:
         @once()

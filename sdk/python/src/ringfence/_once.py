@@ -97,6 +97,9 @@ class RunsOnce(ABC):
             no_effect=(NoEffect, *_exception_classes(no_effect)),
         )
 
+        # A template that reads the instance already tells instances apart.
+        names_instance = any(isinstance(each, str) and "{self." in each for each in (resource, slot))
+
         def decorate(function: F) -> F:
             signature = Signature(function, _local_classes())
 
@@ -114,6 +117,8 @@ class RunsOnce(ABC):
                 )
                 if "resource" not in request:
                     raise InvalidRequest("resource is empty; name the resource that the function changes")
+                if names_instance and not command:
+                    named.pop("self", None)
                 request["command"] = signature.command(named, command)
                 work = functools.partial(function, *args, **kwargs)
                 intent = Intent(options, name, request, work, signature.result_hint())

@@ -1,4 +1,4 @@
-import { ConfigurationError, InvalidRequest, NoEffect } from "../errors.js";
+import { ConfigurationError, InvalidRequest, NoEffect, warn } from "../errors.js";
 import type { LeaseOptions } from "../lease/holder.js";
 import { rejectUnknown } from "../options.js";
 import { checkDuration } from "../time.js";
@@ -31,7 +31,7 @@ export interface OnceOptions<Input> extends Pick<LeaseOptions, "ttlMs" | "maxHol
   store?: string | IntentStore;
   /**
    * Returns the values that determine the effect. Approvers see them, and for an approved write they must equal the
-   * target's command. Required if the function is bound or reads `this`. Default: the input.
+   * target's command. Include the fields of `this` that change the effect. Default: the input.
    */
   command?: (input: Input) => unknown;
   /** The version that the write is based on. Default: none. */
@@ -129,9 +129,10 @@ function checkOptions<Input>(options: OnceOptions<Input>, work: unknown): void {
   checkDuration("waitMs", options.waitMs ?? 0);
   checkDuration("approvalWaitMs", options.approvalWaitMs ?? 0);
   if (!command && usesInstance(work)) {
-    throw new ConfigurationError(
-      `the function of ${action} uses \`this\`, so two instances would share results; ` +
-        "pass `command: (input) => ({ input, account: this.account })` with the fields that determine the effect, " +
+    // Not an error, because `resource` or `slot` may have been built from the instance.
+    warn(
+      `the function of ${action} uses \`this\`, so instances that share a slot also share its result`,
+      "pass `command: (input) => ({ input, account: this.account })` with the fields that determine the effect, " +
         "or `command: (input) => input` if there are none",
     );
   }

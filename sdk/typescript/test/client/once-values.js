@@ -107,7 +107,7 @@ describe("run-once commands", { concurrency: 4, timeout: 120_000 }, () => {
     assert.deepEqual((await operationOf(options)).command, { amount: 5 });
   });
 
-  it("must be explicit if the function depends on an instance", async () => {
+  it("should be explicit if the function depends on an instance", async (t) => {
     const options = slotOn();
     class Account {
       constructor(name, extra) {
@@ -115,9 +115,11 @@ describe("run-once commands", { concurrency: 4, timeout: 120_000 }, () => {
         this.refund = client.once({ ...options, ...extra }, (cents) => `${cents} to ${this.name}`);
       }
     }
-    const needsCommand = { name: "ConfigurationError", message: /`this`.*command/ };
-    assert.throws(() => new Account("ann"), needsCommand);
-    assert.throws(() => client.once(options, Money.prototype.cents.bind(new Money(5))), needsCommand);
+    const { mock } = t.mock.method(process, "emitWarning", () => {});
+    const warnings = () => mock.calls.filter(({ arguments: [message] }) => message.includes("`this`")).length;
+    new Account("ann");
+    client.once(options, Money.prototype.cents.bind(new Money(5)));
+    assert.equal(warnings(), 2);
     const account = (name) => new Account(name, { command: (cents) => ({ cents, name }) });
     assert.equal(await account("ann").refund(5), "5 to ann");
     await assert.rejects(account("bob").refund(5), { code: "fingerprint_conflict" });
@@ -126,6 +128,7 @@ describe("run-once commands", { concurrency: 4, timeout: 120_000 }, () => {
       return ((text) => `this ${text}, ${"and this."}`.length).apply(this, args);
     };
     assert.equal(await client.once(slotOn(), wrapper)("a"), 17);
+    assert.equal(warnings(), 2);
   });
 });
 
