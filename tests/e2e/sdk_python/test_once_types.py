@@ -201,6 +201,22 @@ def test_instance_is_part_of_the_call(client, once):
     assert "staging-secret" not in str(list(client.operations()))
 
 
+def test_slot_is_the_same_in_every_process_and_python_version(once):
+    class Kind(str, enum.Enum):  # noqa: UP042  # Its text changed in Python 3.11.
+        FULL = "full"
+
+    @dataclass
+    class Reference:
+        tags: set[str]
+
+    calls = []
+    refund = once()(lambda slot: calls.append(slot))
+    assert (refund(Kind.FULL), refund("full"), len(calls)) == (None, None, 1)
+    for slot in (Reference({"a", "b"}), [{"a", "b"}]):
+        with pytest.raises(ringfence.InvalidRequest, match="one of its IDs"):
+            refund(slot)
+
+
 def test_instance_that_the_slot_names_stays_out_of_the_command(client, once):
     class Pager:
         def __init__(self, team):

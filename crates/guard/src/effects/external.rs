@@ -77,7 +77,7 @@ pub enum EffectOutcome {
     /// The effect was rejected permanently. Retries receive the same rejection.
     Refused(Problem),
     /// The effect did not and will not happen. The idempotency key is released, so the request can be
-    /// retried.
+    /// retried. After [`Claimed::InDoubt`], only a lookup can show this; if it fails, use [`Self::Unknown`].
     NoEffect(Problem),
     /// The outcome is unknown.
     Unknown,

@@ -6,11 +6,13 @@ import string
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import replace
+from enum import Enum
 from typing import Any, TypeVar, cast
 
 from ._config import File
 from ._dual import block
 from ._execution import Execution, Owner
+from ._hints import is_record
 from ._intent import Intent, Options
 from ._signature import Signature
 from ._store import IntentStore
@@ -105,7 +107,8 @@ class RunsOnce(ABC):
 
             async def call(*args: Any, **kwargs: Any) -> Any:
                 named = signature.arguments(args, kwargs)
-                if not (name := _fill(slot, named)):
+                # A store has slots of release 0.1.1, whose text must not change.
+                if not (name := _fill(slot, named, _stable if options.store else _portable)):
                     raise InvalidRequest(
                         "slot is empty; name the intended effect, for example by its order ID"
                     )
@@ -151,8 +154,11 @@ def _local_classes() -> Json:
 
 
 class _Formatter(string.Formatter):
+    def __init__(self, check: Callable[[Any], Any]) -> None:
+        self._check = check
+
     def convert_field(self, value: Any, conversion: str | None) -> Any:
-        return super().convert_field(_stable(value), conversion)
+        return super().convert_field(self._check(value), conversion)
 
 
 def _stable(value: Any) -> Any:
@@ -168,14 +174,23 @@ def _stable(value: Any) -> Any:
     return value
 
 
-def _fill(template: Template | None, arguments: Json) -> str | None:
+def _portable(value: Any) -> Any:
+    """Like `_stable`, and also for other versions of Python, of a library or of a class."""
+    if isinstance(value, Enum):
+        return _portable(value.value)
+    if isinstance(value, list | tuple | dict) or is_record(type(value)):
+        raise ValueError(f"the text of a {type(value).__qualname__} can change, so use one of its IDs")
+    return _stable(value)
+
+
+def _fill(template: Template | None, arguments: Json, check: Callable[[Any], Any] = _stable) -> str | None:
     if template is None:
         return None
     filled = None if isinstance(template, str) else template(**arguments)
     try:
         if isinstance(template, str):
-            return _Formatter().vformat(template, (), arguments)
-        return None if filled is None else f"{_stable(filled)}"
+            return _Formatter(check).vformat(template, (), arguments)
+        return None if filled is None else f"{check(filled)}"
     except (LookupError, AttributeError, TypeError, ValueError) as error:
         message = f"failed to fill in {template!r}: {error!r}; the arguments are {list(arguments)}"
         raise InvalidRequest(message) from None

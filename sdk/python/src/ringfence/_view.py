@@ -58,7 +58,8 @@ class LeaseView:
         Call it for each write, because every renewal replaces the grant.
 
         Args:
-            key: The write's idempotency key. Default: no `Idempotency-Key` header.
+            key: The write's idempotency key, which a guarded target requires. Without it, add the
+                `Idempotency-Key` header yourself.
 
         Raises:
             LeaseLost: The lease is lost or released.

@@ -4,13 +4,14 @@ from collections.abc import Callable
 from typing import Any
 
 from asgiref.sync import sync_to_async
-from django.db import connection, transaction
+from django.db import connection, models, transaction
 from django.http import Http404, JsonResponse
 from django.urls import include, path, re_path
 from rest_framework import authentication, exceptions, permissions, renderers, serializers
 from rest_framework.decorators import api_view
 from rest_framework.response import Response
 from rest_framework.views import APIView
+from rest_framework.viewsets import ModelViewSet
 from ringfence.guard import ExternalEffect, Guard, Write
 from ringfence.guard.django import connect, discovery, guarded
 
@@ -110,11 +111,27 @@ def api(decorator: Callable[[Any], Any]) -> Any:
     return Api.as_view()
 
 
+class Invoice(models.Model):
+    id = models.IntegerField(primary_key=True)
+
+    class Meta:
+        app_label = "invoices"
+
+
+class Invoices(ModelViewSet[Invoice]):
+    queryset = Invoice.objects.all()
+
+    @guarded(GUARD, "item/{pk}", "put", versioned=False)
+    def update(self, request: Any, write: Write, **kwargs: Any) -> Response:
+        return Response(write.resource)
+
+
 urlpatterns = [
     path("v1/", include([path("items/<path:id>", view), re_path(r"^old-items/(?P<id>\w+)$", view)])),
     path("upload/<id>", upload),
     path("function/<id>", function),
     path("guarded/<id>", api(UNVERSIONED)),
     path("plain/<id>", api(lambda method: method)),
+    path("invoices/<pk>", Invoices.as_view({"put": "update", "delete": "destroy"})),
     discovery,
 ]

@@ -67,6 +67,7 @@ def test_only_the_declared_methods_are_served_and_discovered(client):
         ("PUT", "/upload/{id}"),
         ("POST", "/function/{id}"),
         ("POST", "/guarded/{id}"),
+        ("PUT", "/invoices/{pk}"),
     ]
     assert client.get("/v1/items/a").status_code == 405
 
@@ -157,3 +158,17 @@ def test_unsupported_set_up_fails_at_the_start(client, monkeypatch):
     )
     with pytest.raises(ConfigurationError, match=r"cannot guard view: .* use READ COMMITTED"):
         start()
+
+
+def test_each_spelling_of_a_model_key_names_the_same_resource(client):
+    def put(key, lease):
+        return client.put(f"/invoices/{key}", "{}", "application/json", headers=headers_for(lease, {}))
+
+    assert error_of(put("07", lease="07")) == (403, "out_of_scope")
+    assert put("07", lease="7").json() == "item/7"
+
+
+def test_startup_warns_of_unguarded_writes_beside_guarded_ones(client, caplog):
+    start()
+    [warning] = [record.getMessage() for record in caplog.records if "not guarded" in record.getMessage()]
+    assert "DELETE /invoices/{pk}" in warning

@@ -128,6 +128,26 @@ def test_handler_must_use_the_claim(send):
     assert outcome(send(pay)) == "outcome_unknown"
 
 
+@pytest.mark.parametrize("declare", ["no_effect", "refused"])
+def test_failed_retry_does_not_erase_an_earlier_unknown_outcome(guard, send, name, declare):
+    route, claims = replace(PAY, effect=ExternalEffect(0.2, lookup=True)), []
+
+    def find_the_provider_down(write):
+        claims.append(write.claim())
+        getattr(claims[-1], declare)()
+        raise TimeoutError
+
+    def retry():
+        with suppress(TimeoutError):
+            send(find_the_provider_down, route)
+        return claims
+
+    with pytest.raises(TimeoutError):
+        send(time_out, route)
+    wait_until("a retry is admitted", retry)
+    assert outcome(send(pay, route, **{"idempotency-key": f"other-{name}"})) == "outcome_unknown"
+
+
 def test_lookup_settles_an_unknown_outcome_after_the_deadline(guard, send, name):
     route, claims = replace(PAY, effect=ExternalEffect(1, lookup=True)), []
 

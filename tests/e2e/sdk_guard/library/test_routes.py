@@ -5,12 +5,12 @@ from dataclasses import replace
 
 import pytest
 from ringfence import ConfigurationError
-from ringfence.guard import Response, Route
+from ringfence.guard import Request, Response, Route
 
 from guard.support import CREATE, PREVIEW
 
 from ..support import CURRENT
-from .support import ROUTE, create, outcome, request_for
+from .support import ROUTE, create, headers_for, outcome, request_for
 
 
 def test_handler_that_skips_the_version_check_is_rolled_back(guard, db, name, stored):
@@ -122,3 +122,49 @@ def test_large_response_is_sent_but_not_stored(guard, db, name, size, retry):
     assert len(first.body) == size
     assert outcome(guard.execute(db, ROUTE, request, pytest.fail)) == retry
     assert request.headers["ringfence-grant"] not in repr(request)
+
+
+class MultiDict(dict):
+    """Like aiohttp's: a key gives its first value, and `items` gives all."""
+
+    def __init__(self, *pairs):
+        super().__init__(reversed(pairs))
+        self._pairs = pairs
+
+    def items(self):
+        return self._pairs
+
+    def getall(self, name):
+        return [value for key, value in self._pairs if key == name]
+
+
+def preview_of(guard, db, name, route, headers=(), **request):
+    sent = MultiDict(*(headers_for(name, PREVIEW) | request.pop("replace", {})).items(), *headers)
+    response = guard.execute(
+        db, route, Request("PUT", "/", sent, {"id": name}, **request), lambda write: None
+    )
+    return json.loads(response.body)
+
+
+def test_every_value_of_a_repeated_header_or_parameter_is_in_the_command(guard, db, name):
+    route = Route(
+        "item/{id}", "put", versioned=False, previews=True, command_headers=["X-Account"], command=lambda _: 1
+    )
+    headers, query = [("X-Account", "other"), ("x-account", "main")], MultiDict(("n", "1"), ("n", "2"))
+    assert preview_of(guard, db, name, route, headers, query=query)["command"] == {
+        "body": 1,
+        "headers": {"x-account": "other, main"},
+        "query": {"n": ["1", "2"]},
+    }
+
+
+def test_form_is_parsed_if_the_framework_has_not_done_so(guard, db, name):
+    def send(media_type, body):
+        route = Route("item/{id}", "put", versioned=False, previews=True, form=True)
+        return preview_of(guard, db, name, route, body=body, replace={"Content-Type": media_type})
+
+    encoded = "application/x-www-form-urlencoded"
+    assert send(encoded, b"text=m%C3%A1s+1&tag=a&tag=")["command"] == {"text": "más 1", "tag": ["a", ""]}
+    assert send(encoded, b"text=%FF")["error"] == "invalid_field"
+    with pytest.raises(ConfigurationError, match="form="):
+        send("multipart/form-data; boundary=x", b"--x--")

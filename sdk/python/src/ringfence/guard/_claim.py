@@ -51,13 +51,16 @@ class Claim:
         return max(0.0, self._expires_at - time.monotonic())
 
     def no_effect(self) -> None:
-        """Declare that the effect has not happened and will not. The handler's error then frees the key."""
+        """Declare that this attempt had no effect. The handler's error then frees the key.
+
+        If `in_doubt` is true, the outcome stays unknown, because the earlier attempt may have had one.
+        """
         self._failure = "no_effect"
 
     def refused(self) -> None:
         """Declare that the provider refused for good, so that retries get the handler's error again.
 
-        The error must be a `Rejection` or a returned response. Any other exception frees the key.
+        The error must be a `Rejection` or a returned response. Any other exception counts as `no_effect`.
         """
         self._failure = "refused"
 

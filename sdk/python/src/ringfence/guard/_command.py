@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from ..names import is_resource_id, resource_id
-from ._messages import Request
+from ._messages import Request, is_form, parse_form
 from ._reads import WatchedDict, WatchedRequest, appears, parts_of, values_of
 from ._rejection import Json, Rejection
 from ._route import Route, placeholders
@@ -60,6 +60,8 @@ class Command:
     """`value` is for the handler. `full` is fingerprinted, and adds the inputs that `value` leaves out."""
 
     def __init__(self, route: Route, request: Request) -> None:
+        if route.form and request.form is None and is_form(request.headers):
+            request.form = parse_form(request)
         self._route, self._request = route, request
         self._watched = WatchedRequest(request)
         self._members = dict(request.declared.members)

@@ -5,6 +5,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
+from django.core.exceptions import FieldDoesNotExist, ValidationError
 from django.core.files.uploadedfile import UploadedFile
 from django.core.signals import request_started
 from django.dispatch import receiver
@@ -53,6 +54,7 @@ def read_request(native: Any, params: Json, form: bool) -> Request:
     earliest = _IMPORTED_AT if native.resolver_match else request.received_at
     request.received_at = getattr(native, "scope", native.META).get(RECEIVED_AT, earliest)
     if _is_rest_framework(native):
+        request.params = params | _canonical_key(native.parser_context["view"], params)
         _read_parsed_body(native, request)
     elif form and is_form(request.headers):
         request.form = form_of(_pairs(*_parse_form(native)))
@@ -65,6 +67,22 @@ def read_request(native: Any, params: Json, form: bool) -> Request:
             # Middleware, such as the CSRF check, has parsed the body.
             request.form = form_of(_pairs(native.POST, native.FILES))
     return request
+
+
+def _canonical_key(view: Any, params: Json) -> Json:
+    """Spell a generic view's key as its model does, so that `7` and `07` are one resource."""
+    field = getattr(view, "lookup_field", None)
+    name = getattr(view, "lookup_url_kwarg", None) or field
+    if name not in params:
+        return {}
+    try:
+        options = view.get_queryset().model._meta
+        return {
+            name: str((options.pk if field == "pk" else options.get_field(field)).to_python(params[name]))
+        }
+    except (AssertionError, AttributeError, FieldDoesNotExist, ValidationError):
+        # The view has no model, looks up an expression, or will find no row.
+        return {}
 
 
 def _parse_form(native: HttpRequest) -> tuple[Any, ...]:

@@ -84,9 +84,9 @@ class EffectExecution(Execution):
     def _failure(self) -> Failure:
         claim = self._write._claim
         assert claim
-        if self._write._claimed:
-            return claim._failure
-        return "unknown" if claim.in_doubt else "no_effect"
+        failure = claim._failure if self._write._claimed else "no_effect"
+        # That this attempt had no effect says nothing about the earlier one.
+        return "unknown" if claim.in_doubt and failure == "no_effect" else failure
 
     def _may_have_applied(self) -> bool:
         return self._finished or (self._write._claim is not None and self._failure() == "unknown")
@@ -105,7 +105,7 @@ class EffectExecution(Execution):
             return await super()._record_failure(db, error)
         failure, response = self._failure(), _response_of(error)
         ended = {"from_state": "running", "provider_reference": claim.reference}
-        if failure == "unknown":
+        if failure == "unknown" or (claim.in_doubt and not response):
             if await finish(db, self._document, "unknown", None, claim.reference):
                 await self._add_receipt(
                     db, "accepted", to_state="unknown", error="outcome_unknown", status=409, **ended

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import IO, Any, NoReturn
+from urllib.parse import parse_qsl
 
 from ..errors import ConfigurationError
 from ._rejection import Json, Rejection
@@ -46,24 +47,30 @@ class Request:
     path: str
     """The path of the URL."""
     headers: Mapping[str, str] = field(repr=False)
-    """The headers. Join repeated ones with commas."""
+    """The headers. Repeated ones are joined with commas, if `items` returns them all."""
     params: Mapping[str, Any] = field(default_factory=dict)
     """The path parameters."""
     body: bytes = field(default=b"", repr=False)
-    """The body as sent. It is empty if `form` is set."""
+    """The body as sent. It can be empty if `form` is set."""
     query: Mapping[str, Any] = field(default_factory=dict, repr=False)
     """The query parameters, each with a value or a list of values."""
     validated: Any = field(default=None, repr=False)
     """The body as JSON with defaults applied, if the framework has validated it."""
     form: Mapping[str, list[Any]] | None = field(default=None, repr=False)
-    """The values of each form field. A file is an object with `filename`, `media_type` and `sha256`."""
+    """The values of each form field. A file is an object with `filename`, `media_type` and `sha256`.
+
+    Default: parsed from `body`, if that is URL-encoded and the route has `form`.
+    """
     received_at: float = field(default_factory=time.monotonic, repr=False, compare=False)
     """The value of `time.monotonic()` before the application read anything for this request."""
     declared: Declared = field(default_factory=Declared, repr=False)
     """The other inputs that the framework passes to the handler. The adapters set this."""
 
     def __post_init__(self) -> None:
-        self.headers = {name.lower(): value.strip() for name, value in self.headers.items()}
+        headers = form_of((name.lower(), value.strip()) for name, value in self.headers.items())
+        self.headers = {name: ", ".join(values) for name, values in headers.items()}
+        if getall := getattr(self.query, "getall", None):
+            self.query = {name: getall(name) for name in self.query}
 
     def json(self) -> Any:
         """Parse the body, rejecting duplicate members. An empty body is `None`."""
@@ -83,6 +90,17 @@ def is_json(headers: Mapping[str, str]) -> bool:
 
 def is_form(headers: Mapping[str, str]) -> bool:
     return bool(_FORM_TYPE.match(headers.get("content-type", "")))
+
+
+def parse_form(request: Request) -> dict[str, list[Any]]:
+    if request.headers["content-type"].lower().startswith("multipart/"):
+        raise ConfigurationError(
+            "the guard does not parse multipart bodies; pass their fields in `Request(form=…)`"
+        )
+    try:
+        return form_of(parse_qsl(request.body.decode(), keep_blank_values=True, errors="strict"))
+    except UnicodeDecodeError:
+        raise Rejection("invalid_field", "the form is not valid UTF-8; encode it again") from None
 
 
 def form_of(pairs: Iterable[tuple[str, Any]]) -> dict[str, list[Any]]:

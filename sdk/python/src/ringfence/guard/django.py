@@ -23,6 +23,7 @@ from ._connection import Connection
 from ._django_database import Django, connection_of
 from ._django_messages import from_native, read_request, request_among, to_native
 from ._guard import Guard
+from ._keys import log
 from ._messages import Response
 from ._rejection import Rejection
 from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
@@ -119,8 +120,21 @@ def _start() -> None:
             # A server may fork next, and its workers must not share the connections of a pool.
             if connection.settings_dict["OPTIONS"].get("pool"):
                 getattr(connection, "close_pool", bool)()
+    _warn_of_unguarded_actions()
     for endpoint, _ in found:
         endpoint.guard.start()
+
+
+def _warn_of_unguarded_actions() -> None:
+    """A `ModelViewSet` inherits write actions, which are easy to overlook beside the guarded ones."""
+    writes = [
+        each for each in _writes(get_resolver(), "/") if each[0].lower() in getattr(each[3], "actions", ())
+    ]
+    guarded_classes = {callback.cls for _, _, view, callback in writes if endpoint_of(view)}
+    for method, template, view, callback in writes:
+        is_served = method.lower() in callback.cls.http_method_names
+        if is_served and callback.cls in guarded_classes and not endpoint_of(view):
+            log.warning("%s %s is not guarded, unlike other actions of its view set", method, template)
 
 
 def _require_async_support(callback: Any) -> None:
@@ -143,15 +157,20 @@ def problem_response(rejection: Rejection) -> HttpResponse:
 
 def _endpoints(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, str, Endpoint, Any]]:
     """Yield the method, path template, endpoint and URL callback of each guarded view."""
+    for method, template, view, callback in _writes(resolver, prefix):
+        if method in getattr(view, _METHODS, ()) and (endpoint := endpoint_of(view)):
+            yield method, template, endpoint, callback
+
+
+def _writes(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, str, Any, Any]]:
+    """Yield each write method with each path template, and the view and URL callback that would serve it."""
     for entry in resolver.url_patterns:
         template = prefix + _template(entry.pattern)
         if isinstance(entry, URLResolver):
-            yield from _endpoints(entry, template)
+            yield from _writes(entry, template)
             continue
         for method in WRITE_METHODS:
-            view = _view(entry.callback, method.lower())
-            if method in getattr(view, _METHODS, ()) and (endpoint := endpoint_of(view)):
-                yield method, template, endpoint, entry.callback
+            yield method, template, _view(entry.callback, method.lower()), entry.callback
 
 
 def _view(callback: Any, method: str) -> Any:
