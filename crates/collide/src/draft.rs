@@ -93,6 +93,11 @@ impl Draft {
         }
     }
 
+    /// Returns whether the body contains the marker. A variation can replace the member that had it.
+    pub(crate) fn has_marker(&self) -> bool {
+        self.body.as_ref().is_some_and(|body| self.mark.is_in(body))
+    }
+
     /// Replaces the precondition.
     pub(crate) fn expect(&mut self, name: &str, value: &str) {
         self.expects = Some((name.to_owned(), value.to_owned()));

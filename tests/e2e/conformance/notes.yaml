@@ -21,3 +21,5 @@ writes:
       - body: { fault: deferred }
       - body: { fault: respond }
       - body: { fault: stream }
+      # The control case: nothing fails, and the write has no marker.
+      - body: { text: plain }
