@@ -7,7 +7,6 @@ import { dirname, join, relative, resolve } from "node:path";
 // `import` would first scan the whole compiler for its exports.
 const ts = createRequire(import.meta.url)("typescript");
 
-const MODULE_URL = 'require("node:url").pathToFileURL(__filename).href';
 const SQL = "../../crates/guard/sql";
 
 function filesIn(directory) {
@@ -26,15 +25,21 @@ function compile(files) {
     noCheck: true,
   });
   const program = ts.createProgram(fileNames, options);
-  const { diagnostics } = program.emit(undefined, (path, text) =>
-    files.set(resolve(path), text.replaceAll("import.meta.url", MODULE_URL)),
-  );
+  const { diagnostics } = program.emit(undefined, (path, text) => files.set(resolve(path), text));
   const errors = [...program.getSyntacticDiagnostics(), ...diagnostics];
   if (errors.length > 0) throw new Error(ts.formatDiagnostics(errors, ts.createCompilerHost(options)));
 }
 
 const files = new Map([[resolve("dist/package.json"), '{ "type": "commonjs" }\n']]);
 compile(files);
+// A bundler follows imports, but does not copy files that are read at run time.
+const scripts = filesIn(SQL)
+  .sort()
+  .map((path) => [relative(SQL, path), readFileSync(path, "utf8")]);
+files.set(
+  resolve("dist/guard/scripts.js"),
+  `exports.SCRIPTS = ${JSON.stringify(Object.fromEntries(scripts))};\n`,
+);
 // npm does not pack symlinks, so the files that the package shares with the repository are copied.
 for (const path of filesIn(SQL)) files.set(resolve("dist/sql", relative(SQL, path)), readFileSync(path));
 for (const name of ["LICENSE-APACHE", "LICENSE-MIT"])

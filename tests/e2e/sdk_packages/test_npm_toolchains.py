@@ -1,10 +1,12 @@
-"""The npm tarball works under Jest, on Bun, in LangGraph, and with each module setting of tsc."""
+"""The npm tarball works under Jest, on Bun, in bundles, in LangGraph, and with each module setting of tsc."""
 
 import json
 import shutil
 from pathlib import Path
 
 import pytest
+
+from docs.pages import blocks
 
 from .commands import run
 from .npm import ENTRY_POINTS, OFFLINE, PEERS, create_project, install, pinned
@@ -106,3 +108,16 @@ def test_type_declarations(project):
         run(*tsc, *options, *files, cwd=project)
         for file in files:
             run("node", f"{resolution}/{file.replace('ts', 'js')}", cwd=project)
+
+
+@pytest.mark.parametrize("bundle", ["out/main.cjs", "out/main.mjs"])
+def test_bundle(project, env, bundle):
+    install(project, "esbuild@0.28", *pinned(*PEERS))
+    (project / "main.ts").write_text(
+        f'{IMPORTS}import scenario from "./scenario.cjs";\n'
+        f"scenario().then(() => console.log({ENTRIES}.filter(Boolean).length));\n"
+    )
+    [command] = [block for block in blocks("guides/typescript.md", "sh") if bundle in block]
+    run("sh", "-ec", command, cwd=project, **env)
+    shutil.rmtree(project / "node_modules")
+    assert run("node", bundle, cwd=project, **env) == f"{len(ENTRY_POINTS)}\n"

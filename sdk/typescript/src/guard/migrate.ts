@@ -1,9 +1,8 @@
 /** Migrations of the `ringfence` schema. The files and the lock are those of the Rust and Python guards. */
-import { readFile, readdir } from "node:fs/promises";
 import type { ClientBase, Pool } from "pg";
 import { checkPool, evaluate, inTransaction } from "./database.js";
+import { SCRIPTS } from "./scripts.js";
 
-const DIRECTORY = new URL("../sql/", import.meta.url);
 /** A step raises the schema version only if older guards cannot use its result. */
 const MAX_SCHEMA_VERSION = 5;
 const REPLICA_IDENTITY = "0001_tables_with_replication.sql";
@@ -17,7 +16,7 @@ export async function migrate(pool: Pool): Promise<void> {
     await db.query("SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))");
     const hasSchema = await evaluate(db, "EXISTS (SELECT FROM pg_namespace WHERE nspname = 'ringfence')");
     for (const file of await pendingFiles(db)) {
-      const script = await readFile(new URL(file, DIRECTORY), "utf8");
+      const script = SCRIPTS[file]!;
       await db.query(hasSchema ? script.replace(CREATE_SCHEMA, "") : script);
     }
   });
@@ -38,8 +37,7 @@ async function pendingFiles(db: ClientBase | Pool): Promise<string[]> {
     );
   }
   const step = Math.max(version, await maximum(db, "migrations", "step"));
-  const files = (await readdir(DIRECTORY)).sort();
-  return files.filter((file) =>
+  return Object.keys(SCRIPTS).filter((file) =>
     file === REPLICA_IDENTITY ? step < MAX_SCHEMA_VERSION : parseInt(file, 10) > step,
   );
 }
