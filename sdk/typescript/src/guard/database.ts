@@ -53,6 +53,17 @@ export async function inTransaction<T>(pool: Pool, work: (db: ClientBase) => Pro
   }
 }
 
+/** Returns a statement that notes the role at a savepoint, because `SET LOCAL ROLE` outlives its release. */
+export function saveRole(savepoint: "write" | "nested"): string {
+  return `SELECT set_config('ringfence.${savepoint}_role', current_setting('role'), true)`;
+}
+
+/** Returns a statement that returns to the role that {@link saveRole} noted. */
+export function restoreRole(savepoint: "write" | "nested"): string {
+  const saved = `current_setting('ringfence.${savepoint}_role')`;
+  return `SELECT set_config('role', ${saved}, true) WHERE ${saved} NOT IN ('', current_setting('role'))`;
+}
+
 /** Evaluates an SQL expression, independently of the application's type parsers. */
 export async function evaluate<T>(
   db: ClientBase | Pool,

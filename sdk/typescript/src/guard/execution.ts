@@ -2,7 +2,7 @@
 import type { KeyObject } from "node:crypto";
 import type { ClientBase } from "pg";
 import type { Attempt } from "./attempt.js";
-import { asRejection } from "./database.js";
+import { asRejection, restoreRole, saveRole } from "./database.js";
 import type { RoutedPool } from "./pool.js";
 import { type Decision, queueReceipt, rejected } from "./receipts.js";
 import { type Ending, OperationRecord, type RecordSettings } from "./records.js";
@@ -63,10 +63,11 @@ export class Execution {
     // The first claim has checked the version, and has blocked the resource since.
     if (verdict.begun > 1) return this.#claim(verdict);
 
-    await this.db.query("SAVEPOINT ringfence_write");
+    await this.db.query(`SAVEPOINT ringfence_write; ${saveRole("write")}`);
     try {
       const completion = await this.#call(handler);
       if (completion.response.status >= 400) return await this.#decline(completion.response);
+      await this.db.query(restoreRole("write"));
       return await (this.attempt.effect ? this.#claim(verdict) : this.#finish(completion));
     } catch (error) {
       await this.db.query("ROLLBACK TO ringfence_write");

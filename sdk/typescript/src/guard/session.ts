@@ -1,6 +1,7 @@
 /** The guard's transaction as a handler sees it: it can nest transactions, but cannot end the guard's. */
 import { AsyncResource } from "node:async_hooks";
 import type { ClientBase, PoolClient, QueryResult } from "pg";
+import { restoreRole, saveRole } from "./database.js";
 import { type Control, controlOf } from "./statements.js";
 
 type Query = string | { text?: string; cursor?: { text?: string }; submit?: unknown; callback?: unknown };
@@ -113,7 +114,7 @@ export class Session {
     this.#open.add(owner);
     if (this.#open.size > 1) return tagged("BEGIN");
     this.#isShared = false;
-    await this.db.query(SAVEPOINT).catch((error: Error) => {
+    await this.db.query(`${SAVEPOINT}; ${saveRole("nested")}`).catch((error: Error) => {
       throw (this.#misuse ??= error);
     });
     return tagged("BEGIN");
@@ -123,7 +124,7 @@ export class Session {
     this.#open.delete(owner);
     if (this.#open.size > 0) return tagged("COMMIT");
     const queries = this.#queries;
-    await this.db.query(`RELEASE ${SAVEPOINT}`).catch((error: Error) => {
+    await this.db.query(`RELEASE ${SAVEPOINT}; ${restoreRole("nested")}`).catch((error: Error) => {
       // A statement of the transaction failed. Its owner can still roll back, unless others have followed.
       if (queries === this.#queries) this.#open.add(owner);
       else this.#misuse ??= error;

@@ -126,4 +126,32 @@ export default function nesting() {
       assert.equal(controlOf(text), expected, text);
     }
   });
+
+  test("a local role ends with its transaction, and never applies to the guard", async (t) => {
+    await postgres.pool.query("CREATE ROLE customer; GRANT ALL ON items TO customer");
+    const roles = [];
+    const note = async (db) =>
+      roles.push((await db.execute("SELECT current_setting('role') AS role")).rows[0].role);
+    const { children, result } = await withChildren(t, async (_, { add, guard }) => {
+      const db = drizzle(guard.pool);
+      await db.transaction(async (tx) => {
+        await tx.execute("SET LOCAL ROLE customer");
+        await add(tx, "a");
+        await note(tx);
+      });
+      await note(db);
+      await db.execute("SELECT set_config('role', 'customer', true)");
+      await db.transaction((tx) => add(tx, "b"));
+      await note(db);
+    });
+    const headers = { ...CREATE, ...newKey() };
+    assert.deepEqual([await result(headers), await result(headers)], ["200 created", "200 replayed"]);
+    assert.deepEqual(
+      [roles, await children()],
+      [
+        ["customer", "none", "customer"],
+        ["a", "b"],
+      ],
+    );
+  });
 }
