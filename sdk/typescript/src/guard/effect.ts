@@ -74,8 +74,9 @@ async function run(engine: Engine, claim: Claim, cutoff: number, steps: EffectSt
     engine.report("the look-up of an external effect failed", error);
     return claim.inDoubt ? { state: "unknown" } : notCalled("the look-up at the provider failed");
   }
-  // A call that starts this late could overlap the next attempt's look-up.
-  if (!found && performance.now() >= cutoff) return notCalled("too little time was left before the deadline");
+  // A call that starts this late could overlap the next attempt's look-up. The timer can fire before the cutoff.
+  const isLate = claim.signal.aborted || performance.now() >= cutoff;
+  if (!found && isLate) return notCalled("too little time was left before the deadline");
   try {
     return await settlementOf(found ?? (await steps.perform(claim)));
   } catch (error) {
