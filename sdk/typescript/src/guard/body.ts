@@ -1,10 +1,15 @@
 /** The request body of a guarded route. */
+import { Readable } from "node:stream";
 import { parseForm } from "./form.js";
+import { type RequestHeaders, header } from "./headers.js";
 import { parseJson } from "./json.js";
 import { Rejection } from "./rejection.js";
 
 export const DEFAULT_MAX_BODY_BYTES = 1024 * 1024;
 const FORM = "application/x-www-form-urlencoded";
+const CONSUMED =
+  "other middleware has consumed the body; register it after the guarded routes, or pass a `RouteTable` " +
+  "endpoint its result as `{ parsed: value }`";
 
 /** The route options that concern the request body. */
 export interface BodyOptions {
@@ -24,19 +29,39 @@ export async function readBody(
   body: RequestBody,
   contentType: string | undefined,
   options: BodyOptions,
+  isDeclared = false,
 ): Promise<unknown> {
+  checkSource(body);
   if (body && "parsed" in body) {
-    if (body.parsed === undefined || options.rawBody) {
-      throw new TypeError("other middleware has consumed the body; register it after the guarded routes");
-    }
+    if (body.parsed === undefined || options.rawBody) throw new TypeError(CONSUMED);
     checkMediaType(contentType, options);
     return body.parsed;
   }
   const bytes = await readBytes(body, options);
+  if (bytes.length === 0 && isDeclared) throw new TypeError(CONSUMED);
   if (options.rawBody) return bytes;
   if (bytes.length === 0) return options.form ? {} : null;
   checkMediaType(contentType, options);
   return options.form ? parseForm(bytes) : parseJson(bytes);
+}
+
+/** Returns whether the headers prove that the body is not empty. */
+export function declaresBody(headers: RequestHeaders): boolean {
+  return Number(header(headers, "Content-Length")) > 0 && !header(headers, "Content-Encoding");
+}
+
+/** Rejects a body of which the guard would see nothing, or only a part. */
+function checkSource(body: unknown): void {
+  if (body == null || ArrayBuffer.isView(body)) return;
+  if (typeof body === "object" && Symbol.asyncIterator in body) {
+    // `isDisturbed` is also true for a Node stream that the caller has aborted.
+    const wasRead = "readableDidRead" in body ? body.readableDidRead : Readable.isDisturbed(body as Readable);
+    if (wasRead) throw new TypeError(CONSUMED);
+  } else if (typeof body !== "object" || Object.keys(body).join() !== "parsed") {
+    throw new TypeError(
+      "`body` must be bytes, an unread stream, or a parser's result as `{ parsed: value }`",
+    );
+  }
 }
 
 export async function readBytes(

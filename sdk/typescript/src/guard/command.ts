@@ -1,13 +1,14 @@
 /** The command of a request. Every input that can change the effect is part of it, or is rejected. */
 import { createHash } from "node:crypto";
 import { snapshot } from "./attempt.js";
-import { readBody } from "./body.js";
+import { declaresBody, readBody } from "./body.js";
 import { parseFields } from "./form.js";
 import { header } from "./headers.js";
 import { type Member, watchReads } from "./reads.js";
 import { Rejection } from "./rejection.js";
 import type { GuardRequest } from "./request.js";
 import { type CommonRouteOptions, PROTOCOL_HEADER, parameters } from "./route.js";
+import { applySchema, asInvalidField, isSchema } from "./schema.js";
 
 /** A preview shows the command, and an approver reads it. */
 export const SECRET_NAME = /authorization|cookie|api[-_]?key|token|secret|password/i;
@@ -28,13 +29,16 @@ export async function readCommand<Command, Context>(
 ): Promise<Inputs<Command>> {
   const contentType = header(request.headers, "Content-Type");
   const source = typeof request.body === "function" ? await request.body() : request.body;
-  const parsed = await readBody(source, contentType, options);
+  const parsed = await readBody(source, contentType, options, declaresBody(request.headers));
   request.onBody?.(parsed);
   const body = options.rawBody
     ? { media_type: contentType ?? null, sha256: sha256(parsed as Buffer) }
     : parsed;
   const sources = { body: options.rawBody ? null : body, query: request.query, params: request.params };
-  const { command, json, unread } = await validate(body, sources, context, options);
+  const inBody = request.hiddenParams?.length && options.command ? leaves(body).map(String) : [];
+  const { command, json, unread } = await validate(body, sources, context, options).catch((error) => {
+    throw (request.rethrowsInvalid ? undefined : asInvalidField(error)) ?? error;
+  });
 
   const ignored = new Set(options.ignore);
   const values = new Set(leaves(json).map(String));
@@ -57,6 +61,12 @@ export async function readCommand<Command, Context>(
       ([name, value]) =>
         !inResource.includes(name) && !ignored.has(name) && !accountsFor("params", name, [value]),
     );
+  // Reads of a hidden parameter cannot be watched, so `command` must have added its value to those of the body.
+  const isAdded = (value: string) =>
+    options.command !== undefined && count(value, leaves(json).map(String)) > count(value, inBody);
+  params.push(
+    ...(request.hiddenParams ?? []).filter(([name, value]) => !ignored.has(name) && !isAdded(value)),
+  );
   const members = unread.body
     .filter(({ path }) => !path.some((name) => ignored.has(name)) && !hasPath(json, path))
     .filter(({ path }) => admitUnlisted(options, "field", path.join(".")));
@@ -84,19 +94,38 @@ async function validate<Command, Context>(
   const stop = { body: watch(sources.body), query: watch(sources.query), params: watch(sources.params) };
   let command, json, unread;
   try {
-    command = options.command ? await options.command(body, context) : (body as Command);
+    const { command: parse } = options;
+    if (isSchema(parse)) command = await applySchema(parse, body);
+    else command = parse ? await parse(body, context) : (body as Command);
     // A validator that returns nothing would give all commands the same fingerprint.
     if (command === undefined)
       throw new TypeError("`command` returned nothing; return the validated command");
-    json = snapshot(command);
-    if (options.command) JSON.stringify(command, rejectRedacted);
+    json = parse ? snapshotResult(command) : snapshot(command);
   } finally {
     unread = { body: stop.body(), query: stop.query(), params: stop.params() };
   }
   return { command, json, unread };
 }
 
-function rejectRedacted(this: Record<string, unknown>, name: string, value: unknown): unknown {
+/** Tells the mistakes of the route's `command` from those of the caller. */
+function snapshotResult(command: unknown): unknown {
+  let json;
+  try {
+    json = snapshot(command);
+  } catch (error) {
+    if (error instanceof Rejection && error.code === "inexact_number") JSON.stringify(command, checkMember);
+    throw error;
+  }
+  JSON.stringify(command, checkMember);
+  return json;
+}
+
+function checkMember(this: Record<string, unknown>, name: string, value: unknown): unknown {
+  if (typeof value === "bigint") {
+    throw new TypeError(
+      `the command's \`${name}\` is a BigInt; return a string, and convert it in the handler`,
+    );
+  }
   const isConverted = typeof this[name] === "object" && this[name] !== null;
   if (isConverted && (value === undefined || (typeof value === "string" && REDACTED.test(value)))) {
     throw new TypeError(
@@ -149,6 +178,10 @@ function declared(inputs: object | undefined, { ignore = [] }: { ignore?: string
 function appears(text: string, values: Set<string>): boolean {
   const forms = [text, String(Number(text)), { 1: "true", 0: "false" }[text] ?? text];
   return forms.some((form) => values.has(form)) || text.split(",").every((item) => values.has(item));
+}
+
+function count(text: string, values: string[]): number {
+  return values.filter((value) => appears(text, new Set([value]))).length;
 }
 
 function leaves(json: unknown): unknown[] {

@@ -7,6 +7,7 @@ import {
   bodyTooLarge,
   incompleteBody,
 } from "./body.js";
+import { hiddenParameters } from "./express-mounts.js";
 import type { Guard } from "./guard.js";
 import { sendResponse } from "./held.js";
 import type { Rejection } from "./rejection.js";
@@ -37,7 +38,7 @@ export interface ExpressOptions {
 export interface RouteOptions<Command = unknown>
   extends WriteRouteOptions<Command, Request>, ExpressOptions {}
 
-/** Performs an admitted write. It returns its response, which the guard sends after the commit. */
+/** Performs an admitted write. It returns its response, or sends it through `req.res` and returns `{}`. */
 export type RouteHandler<Command> = (
   write: Write,
   command: Command,
@@ -131,7 +132,10 @@ class GuardedRoutes {
       });
       const body = () => receive(req, res, options);
       const onBody = (decoded: unknown) => (req.body = decoded ?? (req.body as unknown));
-      endpoint({ url, headers, params, query, body, onBody, response: res }, req)
+      const hiddenParams = hiddenParameters(req, this.prefix);
+      const request = { url, headers, params, hiddenParams, query, body, onBody, response: res };
+      // Error middleware may have its own response for a validation error.
+      endpoint({ ...request, rethrowsInvalid: true }, req)
         .then((response) => sendResponse(res, response))
         .catch(next);
     });

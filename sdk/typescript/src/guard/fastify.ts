@@ -13,6 +13,7 @@ import {
   type Method,
   PROTOCOL_HEADER,
   type WriteRouteOptions,
+  checkParameterNames,
   joinPaths,
   wildcardOf,
 } from "./route.js";
@@ -156,6 +157,7 @@ class FastifyRoutes {
     route: RouteShorthandOptions,
     endpoint: Endpoint<FastifyGuardedRequest>,
   ): void {
+    checkParameterNames(joinPaths(this.app.prefix, path));
     const secrets = (this.#propertiesOf(route.schema?.headers) ?? []).filter((name) =>
       SECRET_NAME.test(name),
     );

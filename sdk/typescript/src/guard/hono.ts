@@ -12,6 +12,7 @@ import {
   type EffectRouteOptions,
   type Method,
   type WriteRouteOptions,
+  checkParameterNames,
   joinPaths,
   wildcardOf,
 } from "./route.js";
@@ -124,6 +125,7 @@ class HonoRoutes<E extends Env> {
     middleware: MiddlewareHandler<E>[],
     endpoint: Endpoint<Context<E, Path>>,
   ): void {
+    checkParameterNames(this.#fullPath(path));
     const wildcard = wildcardOf(path);
     const serve: MiddlewareHandler = async (c) =>
       respond(c, await endpoint(describe(c, options, wildcard), c as Context<E, Path>));
@@ -133,6 +135,10 @@ class HonoRoutes<E extends Env> {
 }
 
 function describe(c: Context, options: BodyOptions, wildcard: string | undefined): GuardRequest {
+  // The application may be mounted at another path than the one that was declared. Braces hold a pattern.
+  checkParameterNames(
+    (c.req as { routePath?: string }).routePath?.replace(/\{.*?\}(?=\??(\/|$))/g, "") ?? "",
+  );
   const params: GuardRequest["params"] = c.req.param();
   if (wildcard) params[wildcard] = c.req.param(wildcard)?.split("/");
   const valid = (target: string) => c.req.valid(target as never) as object | undefined;

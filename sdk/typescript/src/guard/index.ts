@@ -1,4 +1,5 @@
 /** The guard on PostgreSQL, for any HTTP framework. The entry point of each adapter also exports all of this. */
+export type { SchemaIssue, SchemaResult, StandardSchema } from "./schema.js";
 export type { HeaderRules } from "./attempt.js";
 export type { BodyOptions, RequestBody } from "./body.js";
 export type { Claim } from "./claim.js";

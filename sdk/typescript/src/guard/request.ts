@@ -11,7 +11,14 @@ export interface GuardRequest {
   headers: RequestHeaders;
   /** The decoded path parameters. A wildcard is an array of its segments. */
   params?: Record<string, string | string[] | undefined>;
-  /** The body, or a function that returns it. The function is called once the headers have been verified. */
+  /** @internal Path parameters that the framework leaves out of `params`. */
+  hiddenParams?: [name: string, value: string][];
+  /** @internal Passes the validation errors that `command` throws to the application's error handling. */
+  rethrowsInvalid?: boolean;
+  /**
+   * The unread body, `{ parsed: value }` after a body parser, or a function that returns either. The function is
+   * called once the headers have been verified.
+   */
   body?: RequestBody | (() => Promise<RequestBody>);
   /** Receives the decoded body, so that an adapter can store it on the framework's request. */
   onBody?: (body: unknown) => void;

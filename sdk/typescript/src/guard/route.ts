@@ -9,6 +9,7 @@ import type { Version } from "./preconditions.js";
 import { Rejection } from "./rejection.js";
 import type { GuardRequest } from "./request.js";
 import type { HandlerResult } from "./response.js";
+import { type StandardSchema, isSchema } from "./schema.js";
 
 const PARAMETER = /\{\*?(\w+)\}/g;
 const PATH = /^(\/(:\w+|[^/:*?+(){}\\]*))*(\/\*\w+)?$/;
@@ -28,8 +29,11 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
   resource: string;
   /** The action that the grant must allow. */
   action: string;
-  /** Validates the body, and returns everything that determines the effect. Default: the body. */
-  command?: (body: unknown, req: Context) => Command | Promise<Command>;
+  /**
+   * Validates the body, and returns everything that determines the effect. It is a function, or a schema of a
+   * library such as Zod, whose issues give `400 invalid_field`. Default: the body.
+   */
+  command?: ((body: unknown, req: Context) => Command | Promise<Command>) | StandardSchema<Command>;
   /** Headers that change the effect, and so are part of the fingerprint. */
   commandHeaders?: string[];
   /** Query parameters that the route accepts. Those that are sent are part of the fingerprint. */
@@ -165,7 +169,9 @@ function wrongKind(options: object, kinds: Record<string, Kind>): string | undef
   const kindOf = (value: unknown) =>
     Array.isArray(value) && value.every((item) => typeof item === "string")
       ? "array of strings"
-      : typeof value;
+      : isSchema(value)
+        ? "function"
+        : typeof value;
   const [name] =
     Object.entries(options).find(([name, value]) => value != null && kindOf(value) !== kinds[name]) ?? [];
   return name && `\`${name}\` has the wrong type; expected ${kinds[name]}`;
@@ -217,6 +223,16 @@ export function resourceOf(
 /** Returns the names in the braces of a template. */
 export function parameters(template: string): string[] {
   return Array.from(template.matchAll(PARAMETER), ([, name = ""]) => name);
+}
+
+/** Throws if a path has a part whose value a router that keeps one value for each name would drop. */
+export function checkParameterNames(path: string): void {
+  const names = Array.from(path.matchAll(/[:*](\w*)/g), ([, name]) => name);
+  if (names.includes("") || new Set(names).size < names.length) {
+    throw new TypeError(
+      `${path}: the guard cannot see every variable part of the path; give each its own name`,
+    );
+  }
 }
 
 export function templateOf(path: string): string {

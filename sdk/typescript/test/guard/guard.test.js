@@ -1,11 +1,13 @@
 // The suites run in one process, so that they share a PostgreSQL server.
 import { after, before, describe } from "node:test";
 import { migrate } from "ringfence/guard";
+import bodies from "./suites/bodies.js";
 import cluster from "./suites/cluster.js";
 import effects from "./suites/effects.js";
 import inputs from "./suites/inputs.js";
 import keys from "./suites/keys.js";
 import migrations from "./suites/migrations.js";
+import mounts from "./suites/mounts.js";
 import nesting from "./suites/nesting.js";
 import responses from "./suites/responses.js";
 import routes from "./suites/routes.js";
@@ -23,6 +25,6 @@ describe("guard", { timeout: 300_000 }, () => {
   });
   after(() => postgres.close());
 
-  const requests = [transactions, nesting, routes, inputs, responses, effects];
+  const requests = [transactions, nesting, routes, mounts, bodies, inputs, responses, effects];
   for (const suite of [vectors, ...requests, startup, keys, migrations, cluster]) describe(suite.name, suite);
 });

@@ -57,6 +57,11 @@ export default function routes() {
     assert.match((await put(CREATE)).json.detail, /returned nothing/);
   });
 
+  test("a handler can respond through `req.res` and return an empty result", async (t) => {
+    const handler = (_write, _command, req) => (req.res.status(409).json({ error: "taken" }), {});
+    assert.equal(await (await serve(t, { handler })).result(CREATE), "409 taken");
+  });
+
   test("middleware also protects replays", async (t) => {
     const login = (req, res, next) => (req.get("user") ? next() : res.status(401).json({ error: "login" }));
     const { put, result } = await serve(t, { route: { middleware: [login] } });
