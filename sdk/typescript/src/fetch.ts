@@ -34,7 +34,13 @@ export interface GatewayOptions extends FetchOptions {
   waitMs?: number;
 }
 
-/** Returns a `fetch` that adds the headers of a lease or attempt to writes, and throws `LeaseLost` after a loss. */
+/**
+ * Returns a `fetch` that adds the headers of a lease or attempt to writes, and throws `LeaseLost` after a loss.
+ *
+ * With a lease, each call without an `Idempotency-Key` is a new write. If the client that calls this function retries,
+ * as ky and many API SDKs do, set that header outside the client, or each retry repeats the write.
+ * With an attempt, every call has the attempt's key, so make one write in each run-once function.
+ */
 export function guardFetch(
   source: Lease | Attempt,
   { fetch = globalThis.fetch, ...rest }: FetchOptions = {},
@@ -49,7 +55,12 @@ export function guardFetch(
   };
 }
 
-/** Returns a `fetch` that calls a gateway with the run's credential, and rejects any other origin. */
+/**
+ * Returns a `fetch` that calls a gateway with the run's credential, and rejects any other origin.
+ *
+ * Each call without an `Idempotency-Key` is a new write. If the client that calls this function retries, as ky and
+ * many API SDKs do, set that header outside the client, or each retry repeats the write.
+ */
 export function gatewayFetch(run: Run, options: GatewayOptions = {}): Fetch {
   const {
     url: base = process.env.RINGFENCE_GATEWAY_URL,

@@ -59,7 +59,12 @@ export class Lease {
     if (reason) throw new LeaseLost(this.id, reason);
   }
 
-  /** Returns the headers for one write to a guarded target. Throws `LeaseLost` after a loss. */
+  /**
+   * Returns the headers for a request to a guarded target. Throws `LeaseLost` after a loss.
+   *
+   * @param key - The idempotency key, without which a write is rejected. Use a new one for each intended write, and
+   * the same one for its retries.
+   */
   headers(key?: string): Record<string, string> {
     return { "Ringfence-Grant": this.grant, ...(key !== undefined && { "Idempotency-Key": quoteKey(key) }) };
   }

@@ -65,9 +65,14 @@ export class Claims {
       try {
         return await this.api.createOperation(this.key, request, { signal });
       } catch (error) {
-        const id =
-          error instanceof RingfenceError && error.code === "fingerprint_conflict" && error.operation;
-        if (!id || !(await this.#displace(id))) throw error;
+        if (!(error instanceof RingfenceError)) throw error;
+        const id = error.code === "fingerprint_conflict" && error.operation;
+        if (!id) throw error;
+        if (!(await this.#displace(id))) {
+          const message = `the slot "${this.intent.slot}" was used for another call (operation ${id}); use a new slot`;
+          const { problem, key } = error;
+          throw new Conflict(error.code, message, { problem, key, operation: id, cause: error });
+        }
         this.key = successorKey(this.key, id);
       }
     }

@@ -10,6 +10,9 @@ import type { Context } from "./intent.js";
 import { IntentStore } from "./store.js";
 import { encodeCommand, hasCommand } from "./values.js";
 
+/** A field of a Python template, such as `{alert}` or `{order.id}`. */
+const PLACEHOLDER = /\{[a-z_]\w*(\.\w+|\[\w+\])*(![rsa])?\}/i;
+
 /** A constant, or a function of the input. */
 type Derived<Input, Value> = Value | ((input: Input) => Value);
 
@@ -85,7 +88,14 @@ export function once<Input, Result>(
     // An unpaired surrogate would be hashed like any other.
     if (typeof name !== "string" || !name || /\p{Surrogate}/u.test(name))
       throw new InvalidRequest("invalid_field", `the slot of ${action} must be a non-empty Unicode string`);
-    const encoded = command ? encodeCommand(command(input), "command") : encodeCommand(input, "input");
+    const chosen = command ? command(input) : input;
+    // All inputs would have the same command.
+    if (chosen === undefined && input !== undefined)
+      throw new InvalidRequest(
+        "invalid_field",
+        `the \`command\` of ${action} returned nothing; return the values that determine the effect, or null`,
+      );
+    const encoded = encodeCommand(chosen, command ? "command" : "input");
     const result = Execution.run(context, {
       request: {
         resource: derive(resource),
@@ -125,6 +135,14 @@ function checkOptions<Input>(options: OnceOptions<Input>, work: unknown): void {
   for (const [name, value] of Object.entries({ command, noEffect, parse, onApproval })) {
     if (value != null && typeof value !== "function")
       throw new ConfigurationError(`the \`${name}\` of ${action} must be a function`);
+  }
+  const { businessKey, expectedVersion } = options;
+  for (const [name, value] of Object.entries({ resource, slot, businessKey, expectedVersion })) {
+    const placeholder = typeof value === "string" && PLACEHOLDER.exec(value)?.[0];
+    if (placeholder)
+      throw new ConfigurationError(
+        `the \`${name}\` of ${action} is a constant, so ${placeholder} is not filled in; pass a function of the input`,
+      );
   }
   checkDuration("waitMs", options.waitMs ?? 0);
   checkDuration("approvalWaitMs", options.approvalWaitMs ?? 0);

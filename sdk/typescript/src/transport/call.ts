@@ -154,8 +154,8 @@ export class Call<T> {
   }
 
   #onForeignResponse(attempt: Attempt, status: number): void {
-    // A proxy may have forwarded the request.
-    this.#unanswered = true;
+    // A proxy may have forwarded the request, but a 404 means that nothing served it.
+    this.#unanswered ||= status !== 404;
     this.#retry(attempt, `HTTP ${status}, which is not a ringfence response`);
     if (status < 502 || status > 504) this.#giveUp();
   }

@@ -211,3 +211,31 @@ describe("run-once results", { concurrency: 4, timeout: 120_000 }, () => {
     }
   });
 });
+
+describe("run-once mistakes", { timeout: 120_000 }, () => {
+  it("rejects a placeholder in a constant", () => {
+    const define = (options) => client.once({ ...slotOn(), ...options }, () => {});
+    for (const name of ["slot", "businessKey", "resource", "expectedVersion"]) {
+      for (const text of ["{alert}", "a/{input.id}", "{ids[0]}"])
+        assert.throws(() => define({ [name]: text }), { name: "ConfigurationError", message: /function/ });
+    }
+    for (const slot of ['{"a":1}', "{a:1}", "{}", "{1}"]) define({ slot });
+  });
+
+  it("rejects a `command` that returns nothing for an input", async () => {
+    const options = slotOn();
+    const call = client.once({ ...options, command: () => {} }, assert.fail);
+    await assert.rejects(call({ cents: 5 }), { name: "InvalidRequest", message: /returned nothing/ });
+    assert.deepEqual(await states(options), []);
+    assert.equal(await client.once({ ...slotOn(), command: () => null }, () => 1)({ cents: 5 }), 1);
+    assert.equal(await client.once({ ...slotOn(), command: (input) => input }, () => 1)(), 1);
+  });
+
+  it("names the slot that has another command", async () => {
+    const call = client.once(slotOn(), () => {});
+    await call(1);
+    const error = await call(2).catch((error) => error);
+    assert.deepEqual([error.name, error.code, error.status], ["Conflict", "fingerprint_conflict", 422]);
+    assert.match(error.message, /the slot ".*use a new slot/);
+  });
+});

@@ -6,7 +6,7 @@ import { createServer } from "node:https";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import { serve } from "../support/servers.js";
-import { cluster, keep } from "./fixture.js";
+import { cluster, keep, token } from "./fixture.js";
 
 const problem = (status, error, fields) => (_, response) =>
   response
@@ -115,5 +115,17 @@ describe("transport", { concurrency: true, timeout: 120_000 }, () => {
       name: "Unavailable",
       message: /certificate/,
     });
+  });
+});
+
+describe("a server that is not ringfence", { timeout: 120_000 }, () => {
+  it("has not served a write to which it responds with 404", async () => {
+    for (const [status, name] of [
+      [404, "Unavailable"],
+      [500, "OutcomeUnknown"],
+    ]) {
+      const { url } = await keep(serve((_, response) => response.writeHead(status).end("no")));
+      await assert.rejects(cluster.connect({ url, token }).run("test"), { name, message: /not a ringfence/ });
+    }
   });
 });
