@@ -18,15 +18,21 @@ def test_script(guide, name):
     guide.run(name)
 
 
-@runs("create_team.py")
-def test_approved_write_that_never_arrived_is_completed(guide):
+@pytest.mark.parametrize(
+    ("name", "error"),
+    [
+        pytest.param("create_team.py", "ConnectError", marks=runs("create_team.py")),
+        pytest.param("create-team.ts", "ECONNREFUSED", marks=runs("create-team.ts")),
+    ],
+)
+def test_approved_write_that_never_arrived_is_completed(guide, name, error):
     guide.cluster.set_rules({"scope": "group/**", "approval": "per_operation"})
     # No service listens yet.
-    process = guide.start("create_team.py")
+    process = guide.start(name)
     guide.cluster.approve()
-    assert process.wait(120) == 1 and "ConnectError" in process.stderr, process.stderr
+    assert process.wait(120) == 1 and error in process.stderr, process.stderr
     guide.example("groups")
-    guide.run("create_team.py")
+    guide.run(name)
 
 
 @pytest.mark.parametrize(

@@ -26,6 +26,14 @@ def test_guarded_write(guide):
     guide.run("create-group.ts")
 
 
+@pytest.mark.long
+@runs("retrying.ts", own_packages=True)
+def test_write_through_ky(guide):
+    guide.shell("npm install --no-audit --no-fund ky@1")
+    guide.example("groups")
+    guide.run("retrying.ts")
+
+
 @runs("refund.ts")
 def test_gateway_write_waits_for_its_approval(guide):
     billing = guide.upstream()
