@@ -1,3 +1,4 @@
+/** The client for ringfence, a lease service with fencing tokens. The guard is in `ringfence/guard`. */
 export type { Api, WriteOptions } from "./api.js";
 export { Client, type ClientOptions, type RunOptions } from "./client.js";
 export {
