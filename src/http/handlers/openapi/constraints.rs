@@ -93,7 +93,10 @@ fn members(object: &mut Value) -> impl Iterator<Item = &mut Value> {
 }
 
 fn constrain_operation(operation: &mut Value) {
-    let needs_key = operation["operationId"] == "create_operation";
+    let needs_key = matches!(
+        operation["operationId"].as_str(),
+        Some("create_operation" | "requeue_operation" | "resume_operation" | "preempt_operation")
+    );
     for parameter in operation["parameters"].as_array_mut().into_iter().flatten() {
         match parameter["name"].as_str() {
             Some("consistency") => parameter["schema"]["enum"] = json!(["stale"]),
