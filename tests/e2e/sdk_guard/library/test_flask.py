@@ -109,3 +109,12 @@ def test_unsupported_set_up_fails_in_install(protect, shared_dsn):
     protect()(app.post("/<id>")(lambda write, id: ""))
     with pytest.raises(ConfigurationError, match="below Flask's decorator"):
         install(app)
+
+
+def test_path_parameter_that_a_preprocessor_takes_is_in_the_command(protect, name):
+    app = Flask(__name__)
+    app.url_value_preprocessor(lambda _, values: values.pop("account"))
+    app.post("/<account>/<id>")(protect()(lambda write, id: {}))
+    client, headers = app.test_client(), headers_for(name, {})
+    statuses = [client.post(f"/{account}/{name}", headers=headers).status_code for account in ("a", "a", "b")]
+    assert statuses == [200, 200, 422]

@@ -32,6 +32,7 @@ from ._write import Write
 __all__ = ["guarded", "install"]
 
 _UNWRAPPED = "x_ringfence_unwrapped"
+_MATCHED = "ringfence.view_args"
 
 
 def guarded(
@@ -102,6 +103,8 @@ def install(app: flask.Flask) -> None:
 @flask.request_started.connect
 def _note_arrival(app: flask.Flask, **_: object) -> None:
     flask.request.environ[RECEIVED_AT] = time.monotonic()
+    # A `url_value_preprocessor` can move a path parameter to `g`, where the view still reads it.
+    flask.request.environ[_MATCHED] = dict(flask.request.view_args or {})
 
 
 def _open(database: Callable[[], Any]) -> AbstractContextManager[Any]:
@@ -120,9 +123,8 @@ def _open(database: Callable[[], Any]) -> AbstractContextManager[Any]:
 
 def _read_request(form: bool) -> Request:
     native = flask.request
-    request = Request(
-        native.method, native.path, dict(native.headers), native.view_args or {}, b"", native.args
-    )
+    params = native.environ.get(_MATCHED, {}) | (native.view_args or {})
+    request = Request(native.method, native.path, dict(native.headers), params, b"", native.args)
     request.received_at = native.environ.get(RECEIVED_AT, request.received_at)
     request.body = b"" if form else native.get_data()
     # Once a hook has parsed a form, the body is empty, although the view can still read the form.
