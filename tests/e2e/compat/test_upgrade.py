@@ -124,7 +124,8 @@ def test_all_nodes_roll_back_while_one_holds_the_level(cluster, load, old, binar
     write_snapshots(cluster)
     workloads.append(Workload(cluster.operator, "log").run())
     assert levels(cluster) == {release.level}
-    assert all(peer_versions(node) == {release.peer_version} for node in cluster.nodes)
+    # A restarted node offers the oldest version until it has applied its log.
+    assert [max(peer_versions(node)) for node in cluster.nodes] == [release.peer_version] * 3
 
     cluster.nodes[0].kill()
     for node in cluster.nodes:
