@@ -1,5 +1,6 @@
 """The limits reference, from constants and their doc comments."""
 
+import re
 from collections.abc import Iterator
 
 from . import rust
@@ -9,7 +10,20 @@ INTRODUCTION = """\
 # Limits
 
 These limits are fixed. Body size, connections, rate limits and timeouts are
-[configurable](configuration.md#limits). Tenants [share](../operating/sizing.md) the cluster-wide limits."""
+[configurable](configuration.md#limits). Some of the cluster-wide limits are
+[shared between tenants](#how-tenants-share-a-limit)."""
+
+SHARING = """\
+## How tenants share a limit
+
+All tenants draw on the same limits for leases, write set entries, waiters, idempotency keys and the
+memory for operations. So that one tenant cannot lock out the others, each may use at most 75% of
+what the other tenants leave free.
+
+For example, the cluster holds 2,000,000 leases. A tenant that is alone can take 1,500,000 of them.
+That leaves 500,000, of which a second tenant can take 375,000. A tenant that has reached its share gets
+`422 limit_exceeded` or `503 overloaded`. Break-glass requests are exempt from the shares of leases and
+keys, so an admin can still take over a resource."""
 
 PROTOCOL = "crates/protocol/src"
 # Each source is a file and the constants to list from it. Without names, all its constants are listed.
@@ -20,18 +34,18 @@ SECTIONS: dict[str, dict[str, list[str]]] = {
         f"{PROTOCOL}/idempotency.rs": ["MAX_KEY_BYTES"],
         f"{PROTOCOL}/name.rs": ["MAX_LINE_BYTES"],
         f"{PROTOCOL}/jws.rs": ["MAX_TOKEN_BYTES"],
-        f"{PROTOCOL}/body/lease.rs": ["MAX_WRITE_SET", "MAX_ACTIONS"],
-        f"{PROTOCOL}/body/run.rs": ["MAX_LABELS"],
-        f"{PROTOCOL}/body/operation.rs": ["MAX_STEPS"],
-        f"{PROTOCOL}/body/policy.rs": ["MAX_RULES", "MAX_REGISTERED", "MAX_POINTERS"],
-        f"{PROTOCOL}/body/audit.rs": ["MAX_CHANGED_FIELDS"],
-        f"{PROTOCOL}/body/plan.rs": ["MAX_JOBS", "MAX_PLAN_ENTRIES"],
+        f"{PROTOCOL}/api/lease.rs": ["MAX_WRITE_SET", "MAX_ACTIONS"],
+        f"{PROTOCOL}/api/run.rs": ["MAX_LABELS"],
+        f"{PROTOCOL}/api/operation.rs": ["MAX_STEPS"],
+        f"{PROTOCOL}/api/policy.rs": ["MAX_RULES", "MAX_REGISTERED", "MAX_POINTERS"],
+        f"{PROTOCOL}/api/audit.rs": ["MAX_CHANGED_FIELDS"],
+        f"{PROTOCOL}/api/plan.rs": ["MAX_JOBS", "MAX_PLAN_ENTRIES"],
         "src/http/handlers/plan.rs": ["MAX_PLAN_BYTES", "MAX_PLANS"],
         "src/http/extract/body.rs": ["MAX_RENEWALS_BYTES"],
         "src/http/middleware/mod.rs": ["MAX_TARGET_BYTES", "MAX_REQUEST_ID"],
     },
     "Responses": {
-        f"{PROTOCOL}/body/mod.rs": ["DEFAULT_PAGE", "MAX_PAGE"],
+        f"{PROTOCOL}/api/mod.rs": ["DEFAULT_PAGE", "MAX_PAGE"],
         "src/http/response/large.rs": ["MAX_PAGE_BYTES"],
         "crates/core/src/outcome/mod.rs": ["MAX_CONFLICTS"],
         f"{PROTOCOL}/sse.rs": ["MAX_MESSAGE_BYTES"],
@@ -49,13 +63,22 @@ def quantity(name: str, value: int) -> str:
     return f"{value:,}"
 
 
+def description(source: str, name: str) -> str:
+    """Return a constant's summary, with the number of a feature level in place of a rustdoc link to it."""
+
+    def level(link: re.Match[str]) -> str:
+        return str(rust.integer(link[1], rust.constants(rust.read("crates/core/src/level.rs"))))
+
+    return re.sub(r"\[`\w+`\]\(crate::level::(\w+)\)", level, rust.summary(source, f"const {name}"))
+
+
 def rows(file: str, names: list[str]) -> Iterator[list[str]]:
     source = rust.read(file)
     own = rust.constants(source)
-    scope = rust.constants(rust.read(f"{PROTOCOL}/body/*.rs")) | own
+    scope = rust.constants(rust.read(f"{PROTOCOL}/api/*.rs")) | own
     for name in names or own:
         ends = (quantity(name, rust.integer(end, scope)) for end in own[name].split("..="))
-        yield [rust.summary(source, f"const {name}"), " to ".join(ends), f"[`{name}`](../../{file})"]
+        yield [description(source, name), " to ".join(ends), f"[`{name}`](../../{file})"]
 
 
 def render() -> Iterator[str]:
@@ -65,3 +88,4 @@ def render() -> Iterator[str]:
         yield table(
             ["Limit", "Value", "Source"], (row for source in sources.items() for row in rows(*source))
         )
+    yield SHARING

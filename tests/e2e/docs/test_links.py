@@ -25,7 +25,8 @@ def anchors(page):
 def resolves(page, link):
     url = urlsplit(link)
     if url.scheme:
-        return True
+        # A rustdoc path such as `crate::level` also parses as a scheme.
+        return url.scheme in ("http", "https", "mailto")
     target = page.parent / unquote(url.path) if url.path else page
     return target.exists() and (not url.fragment or (target.is_file() and url.fragment in anchors(target)))
 
@@ -49,6 +50,11 @@ def test_pages_named_in_code_exist():
         if not resolves(REPOSITORY / "README.md", path)
     ]
     assert not broken, "\n".join(broken)
+
+
+def test_the_crate_list_links_to_every_crate():
+    listed = re.findall(r"(?m)^\| \[`[\w-]+`\]\(([\w-]+)\)", prose(REPOSITORY / "crates/README.md"))
+    assert sorted(listed) == sorted(file.parent.name for file in REPOSITORY.glob("crates/*/Cargo.toml"))
 
 
 def test_broken_links_are_detected(tmp_path):
