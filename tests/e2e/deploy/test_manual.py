@@ -54,7 +54,7 @@ def test_from_nothing_through_a_failover_to_a_replaced_node(network):
     assert status(reader)["leader"] in (1, 2)
     assert "c.example" in reader.type("ringfence doctor || true")
 
-    reader.open("operating/replace-node.md", until="With a hand-written configuration")
+    reader.open("operating/nodes.md", until="Replace a node without `cluster issue`")
     assert "FAIL" not in reader.follow("cluster add")
     assert reader.finished
     # The cluster has a quorum without node 1 only if node 4 votes.

@@ -29,7 +29,8 @@ def test_every_alert_is_tested_firing_and_not_firing():
 
 
 def test_every_alert_has_a_severity_a_summary_and_its_own_runbook_section():
-    assert re.findall(r"(?m)^## (.+)", read("operating/runbook.md")) == [rule["alert"] for rule in alerts()]
+    sections = re.findall(r"(?m)^#+ (Ringfence\w+)$", read("operating/runbook.md"))
+    assert sorted(sections) == sorted(rule["alert"] for rule in alerts())
     for rule in alerts():
         assert rule["labels"]["severity"] in ("warning", "critical")
         assert rule["annotations"]["summary"]

@@ -110,7 +110,7 @@ def test_the_examples_in_the_manual_match_a_real_message(tenant, receiver):
     delivery, example = receiver.wait_accepted(request_approval(tenant)), {}
     exec(blocks("operating/webhooks.md", "python")[0], example)
     message = example["verified_event"](receiver.secret, delivery.body, delivery.headers)
-    documented = json.loads(blocks("operating/webhooks.md", "json")[0])
+    documented = json.loads(blocks("reference/events.md", "json")[0])
     assert documented.keys() == message.keys() and documented["data"].keys() <= message["data"].keys()
 
 
