@@ -1,0 +1,1118 @@
+-- The guard's PostgreSQL schema, with each table, trigger and function in its current form.
+--
+-- This file is for reading. Databases are installed and upgraded by the migrations in `sql/`. To change the schema, add a
+-- migration and make the same change here: tests/e2e/guard/test_schema.py fails if the two differ in more than comments and
+-- white space. docs/reference/guard-sql.md describes the functions that a service calls.
+--
+-- Contents
+--   1. Tables
+--   2. Admitting a write
+--   3. Recording the outcome
+--   4. Fencing
+--   5. Events from the cluster
+--   6. The fast path of the Rust guard
+--   7. Triggers
+--   8. Migration support
+--
+-- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
+-- the service changes its own rows, and `finish` stores the response in the record.
+--
+-- Terms
+--   grant     The signed token that proves a lease. `claims` is its payload; see docs/reference/grant.md.
+--   fence     A lease's fencing token. A lease that is granted later has a higher one.
+--   scope     A resource ID such as `a/b`, or a subtree such as `a/b/**`, which covers `a/b` and everything below it.
+--   entry     One scope of a grant, as JSON: `s` is the scope, `m` the mode, `a` the allowed actions and `apr` the actions that
+--             need approval.
+--   mode      `x` (exclusive), `s` (shared) or `o` (optimistic). Two modes conflict unless both are `s` or both are `o`.
+--   mark      A high-water mark: the highest fence that this database has seen for one scope and mode.
+--   attempt   A JSON object that describes one request: its grant, key, fingerprint, resource and action.
+--   verdict   The JSON result of checking an attempt: `permitted`, `done` (replay the stored response) or `refused`.
+--
+-- Conventions
+--   - The prefix `of_` keeps a parameter or variable distinct from the column of the same name.
+--   - `ignored := f() IS NULL` calls `f` for its side effect. PL/pgSQL evaluates a simple assignment without starting a query,
+--     as `PERFORM` would.
+--   - Released guards call these functions, so the names of functions, parameters and columns cannot change.
+
+CREATE SCHEMA IF NOT EXISTS ringfence;
+
+-- Allows a function to appear before the functions that it calls.
+SET check_function_bodies = off;
+
+
+-- 1. Tables
+--
+-- Keys are compared by their bytes (`COLLATE "C"`), so the scopes below a resource form one range of an index. The upper limit of a
+-- fence is 2^53 - 1, the largest integer that every JSON parser reads exactly.
+
+-- The high-water marks of each scope, one column per mode. 0 means that no grant has been seen. Marks are never lowered or deleted.
+CREATE TABLE ringfence.marks (
+    cluster text COLLATE "C" NOT NULL,
+    tenant text COLLATE "C" NOT NULL,
+    scope text COLLATE "C" NOT NULL,
+    exclusive bigint NOT NULL DEFAULT 0 CHECK (exclusive BETWEEN 0 AND 9007199254740991),
+    shared bigint NOT NULL DEFAULT 0 CHECK (shared BETWEEN 0 AND 9007199254740991),
+    optimistic bigint NOT NULL DEFAULT 0 CHECK (optimistic BETWEEN 0 AND 9007199254740991),
+    -- The scope comes first, so that a search for a list of scopes can use the index under any query plan.
+    PRIMARY KEY (scope, cluster, tenant)
+);
+
+-- The newest incarnation of each cluster. A cluster gets a new incarnation when it is restored from a backup, and the grants of
+-- earlier incarnations are then rejected. Incarnation IDs have no order, so `witness`, a fence that was granted in this
+-- incarnation, decides which of two is newer.
+CREATE TABLE ringfence.lives (
+    cluster text COLLATE "C" PRIMARY KEY,
+    incarnation text NOT NULL,
+    witness bigint NOT NULL CHECK (witness BETWEEN 1 AND 9007199254740991)
+);
+
+-- Leases without an exclusive scope that have ended other than by a release. Raising a mark would also reject the other holders
+-- of a shared or optimistic scope, so these leases are rejected by their ID. `fence` is the fence that the cluster assigned to the
+-- end of the lease.
+CREATE TABLE ringfence.ends (
+    cluster text COLLATE "C" NOT NULL,
+    lease text COLLATE "C" NOT NULL,
+    fence bigint NOT NULL CHECK (fence BETWEEN 1 AND 9007199254740991),
+    until_unix_ms bigint NOT NULL,
+    PRIMARY KEY (cluster, lease)
+);
+CREATE INDEX ends_until ON ringfence.ends (until_unix_ms);
+
+-- The first lease that presented each fence. A second lease with the same fence is rejected. A cluster can issue one only after a
+-- node was restarted from an older copy of its data directory. The trigger `prune` limits the size of this table.
+CREATE TABLE ringfence.fence_holders (
+    cluster text COLLATE "C" NOT NULL,
+    tenant text COLLATE "C" NOT NULL,
+    fence bigint NOT NULL,
+    lease text NOT NULL,
+    PRIMARY KEY (fence, cluster, tenant)
+);
+
+-- Approvals that were withdrawn. A row is kept until all signed statements of its approval have expired.
+CREATE TABLE ringfence.withdrawals (
+    cluster text COLLATE "C" NOT NULL,
+    approval text COLLATE "C" NOT NULL,
+    until_unix_ms bigint NOT NULL,
+    PRIMARY KEY (approval, cluster)
+);
+CREATE INDEX withdrawals_until ON ringfence.withdrawals (until_unix_ms);
+
+-- One record for each idempotency key: the request, its state and the response to replay. A record is deleted only if its
+-- operation had no effect. The table has no CHECK constraints, because PostgreSQL would parse them again for every write.
+CREATE TABLE ringfence.operations (
+    cluster text COLLATE "C" NOT NULL,
+    tenant text COLLATE "C" NOT NULL,
+    principal text COLLATE "C" NOT NULL,
+    key text COLLATE "C" NOT NULL,
+    fingerprint text NOT NULL,
+    resource text COLLATE "C" NOT NULL,
+    action text COLLATE "C" NOT NULL,
+    business_key text COLLATE "C",
+    -- `running`, `succeeded`, `failed`, `canceled` or `unknown`.
+    state text NOT NULL DEFAULT 'running',
+    -- `created`, or `reused` if the record is a copy of another operation with the same business key.
+    outcome text NOT NULL DEFAULT 'created',
+    -- The run, lease and fence of the latest attempt.
+    run text NOT NULL,
+    lease text NOT NULL,
+    fence bigint NOT NULL,
+    -- The number of the latest attempt. Only an external effect can have more than one.
+    begun integer NOT NULL DEFAULT 1,
+    -- Set only for an external effect. After this time, a `running` record counts as `unknown`.
+    deadline_unix_ms bigint,
+    -- The ID of the cluster operation whose approval the write used.
+    approval text COLLATE "C",
+    -- The provider's ID for an external effect.
+    reference text,
+    -- The stored response. If a finished operation has none, `without_answer` is the reason: `too_large` or `retired`.
+    status integer,
+    headers jsonb,
+    body bytea,
+    without_answer text,
+    ended_unix_ms bigint,
+    -- The version that the write produced, and a JSON array of the fields that it changed, if the service reported them.
+    changed_to bigint,
+    changed_fields jsonb,
+    PRIMARY KEY (cluster, tenant, principal, key)
+);
+-- A business key belongs to one operation. A failed operation and a `reused` copy do not occupy it.
+CREATE UNIQUE INDEX operations_business ON ringfence.operations (cluster, tenant, resource, action, business_key)
+    WHERE business_key IS NOT NULL AND outcome = 'created' AND state <> 'failed';
+-- An approval can be used once, or once per step if its operation has several steps. Each step has its own key.
+CREATE UNIQUE INDEX operations_approval ON ringfence.operations (cluster, tenant, approval, key)
+    WHERE approval IS NOT NULL;
+-- Finds the operation that blocks a resource.
+CREATE INDEX operations_unresolved ON ringfence.operations (cluster, tenant, resource)
+    WHERE state IN ('running', 'unknown');
+-- For `changed_since`.
+CREATE INDEX operations_changes ON ringfence.operations (cluster, tenant, resource, changed_to)
+    WHERE changed_fields IS NOT NULL;
+-- For `retire_before`.
+CREATE INDEX operations_ended ON ringfence.operations (ended_unix_ms) WHERE status IS NOT NULL;
+
+-- The transactional outbox. A write inserts its messages, and each is deleted after it has been delivered.
+CREATE TABLE ringfence.outbox (
+    number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    cluster text COLLATE "C" NOT NULL,
+    tenant text COLLATE "C" NOT NULL,
+    topic text COLLATE "C" NOT NULL,
+    key text NOT NULL,
+    body text NOT NULL,
+    -- The principal and idempotency key of the write that inserted the message.
+    principal text COLLATE "C",
+    operation text COLLATE "C"
+);
+CREATE INDEX outbox_topic ON ringfence.outbox (cluster, tenant, topic, number);
+
+
+-- 2. Admitting a write
+
+-- Calls `judge`, and raises a rejection as an error. Its SQLSTATE is `RF` followed by the HTTP status, and its DETAIL is the
+-- verdict. The error aborts the transaction, which also undoes the marks that `judge` raised, so the caller rolls back and then
+-- commits a call of `observe`.
+CREATE FUNCTION ringfence.admit(attempt jsonb) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    verdict jsonb := ringfence.judge(attempt);
+BEGIN
+    IF verdict->>'verdict' = 'refused' THEN
+        RAISE '%', verdict->>'error' USING DETAIL = verdict::text, ERRCODE = 'RF' || CASE verdict->>'error'
+            WHEN 'out_of_scope' THEN '403' WHEN 'action_not_permitted' THEN '403'
+            WHEN 'stale_version' THEN '412' WHEN 'fingerprint_conflict' THEN '422' WHEN 'answer_too_large' THEN '422' WHEN 'key_retired' THEN '422'
+            ELSE '409' END;
+    END IF;
+    RETURN verdict;
+END $$;
+
+-- Decides whether an attempt may write, and returns a verdict. If the attempt is permitted, this inserts its `running` record and
+-- holds locks until the end of the transaction. A rejection is returned, not raised, so that the caller can commit the marks.
+--
+-- The order of the checks decides which error a request gets, and is the same in the guard's other stores.
+CREATE FUNCTION ringfence.judge(attempt jsonb) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+    is_external boolean := coalesce(attempt->>'deadline_ms', '') <> '';
+    retention_ms bigint := coalesce((attempt->>'retention_ms')::bigint, 86400000);
+    superseded_by jsonb;
+    now_unix_ms bigint;
+    verdict jsonb;
+    rejection jsonb;
+    same_key ringfence.operations;
+    other ringfence.operations;
+    ignored boolean;
+BEGIN
+    -- The checks must see what was committed while they waited for locks. A stricter level would show an older snapshot.
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE 'a guarded write needs the isolation level READ COMMITTED' USING ERRCODE = 'RF500';
+    END IF;
+    superseded_by := ringfence.see(claims, is_external OR coalesce((attempt->>'alone')::boolean, false));
+    ignored := pg_advisory_xact_lock(ringfence.lock_of_key(
+        claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key')) IS NULL;
+    now_unix_ms := ringfence.now_of(attempt);
+    LOOP
+        -- Is this a retry? This comes first, so that a client learns the outcome of its write even after it has lost the lease.
+        SELECT * INTO same_key FROM ringfence.operations
+        WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
+            AND key = attempt->>'key' FOR UPDATE;
+        IF same_key.key IS NOT NULL THEN
+            verdict := ringfence.earlier(same_key, attempt, retention_ms, now_unix_ms);
+            IF verdict IS NOT NULL THEN
+                RETURN verdict;
+            END IF;
+        END IF;
+
+        -- Does the grant cover the write, and is it still current?
+        verdict := ringfence.cover(attempt);
+        IF verdict->>'verdict' = 'refused' THEN
+            RETURN verdict;
+        END IF;
+        IF superseded_by IS NOT NULL THEN
+            RETURN ringfence.refusal('stale_fence', jsonb_build_object('fence', claims->'fence', 'newer', superseded_by));
+        END IF;
+        IF coalesce(attempt->'leeway_ms', '5000') <> 'null'
+            AND now_unix_ms >= (claims->>'exp')::numeric * 1000 + coalesce((attempt->>'leeway_ms')::bigint, 5000)
+        THEN
+            RETURN ringfence.refusal('grant_expired', jsonb_build_object('lease', claims->'lease'));
+        END IF;
+
+        -- Does an operation under another key already have this business key?
+        IF attempt->>'business_key' IS NOT NULL THEN
+            SELECT * INTO other FROM ringfence.operations
+            WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND resource = attempt->>'resource'
+                AND action = attempt->>'action' AND business_key = attempt->>'business_key' AND outcome = 'created'
+                AND state <> 'failed' AND (principal, key) <> (claims->>'principal', attempt->>'key');
+            IF other.key IS NOT NULL THEN
+                IF other.state IN ('running', 'unknown') THEN
+                    RETURN ringfence.unresolved(other, now_unix_ms);
+                END IF;
+                -- Its response is reused for as long as it is stored, whatever the retention.
+                verdict := ringfence.told(other, 'reused', 9000000000000000, now_unix_ms);
+                -- Copy the response to the new key. A rejection leaves the new key unused.
+                IF verdict->>'verdict' = 'done' THEN
+                    PERFORM ringfence.claim(attempt, 1, NULL, now_unix_ms, other);
+                END IF;
+                RETURN verdict;
+            END IF;
+        END IF;
+
+        -- Is the resource blocked by an external effect that is in progress or has an unknown outcome?
+        SELECT * INTO other FROM ringfence.operations
+        WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND resource = attempt->>'resource'
+            AND state IN ('running', 'unknown') AND (principal, key) <> (claims->>'principal', attempt->>'key')
+        LIMIT 1;
+        IF other.key IS NOT NULL THEN
+            RETURN ringfence.unresolved(other, now_unix_ms);
+        END IF;
+
+        -- Is the write approved, if it needs to be? If it is a compensation, can its step be undone?
+        IF (verdict->>'needs_approval')::boolean THEN
+            rejection := ringfence.lack_of_approval(attempt, now_unix_ms);
+            IF rejection IS NOT NULL THEN
+                RETURN rejection;
+            END IF;
+            verdict := verdict || jsonb_build_object('approval', attempt->'approval'->'operation');
+        END IF;
+        rejection := ringfence.lack_of_step(attempt);
+        IF rejection IS NOT NULL THEN
+            RETURN rejection;
+        END IF;
+
+        verdict := verdict || jsonb_build_object('begun', coalesce(same_key.begun, 0) + 1,
+            'deadline_unix_ms', now_unix_ms + (attempt->>'deadline_ms')::bigint);
+        IF ringfence.claim(attempt, (verdict->>'begun')::integer, verdict, now_unix_ms) THEN
+            -- The trigger function `refuse_unguarded` reads this list of resources.
+            PERFORM set_config('ringfence.admitted',
+                concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), attempt->>'resource'), true);
+            RETURN verdict;
+        END IF;
+        -- A concurrent transaction has just committed the same business key or approval. Check again, to report its outcome.
+    END LOOP;
+END $$;
+
+-- Returns the verdict for an attempt whose key already has the record `known`. Returns null if the operation may start again,
+-- which is allowed only for an external effect with an unknown outcome that the service can look up at its provider.
+-- A different command is a conflict, even while the first one is in progress.
+CREATE FUNCTION ringfence.earlier(
+    known ringfence.operations, attempt jsonb, retention_ms bigint, now_unix_ms bigint
+) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+        WHEN known.fingerprint IS DISTINCT FROM attempt->>'fingerprint' OR known.business_key <> attempt->>'business_key' THEN
+            ringfence.refusal('fingerprint_conflict',
+                jsonb_build_object('state', ringfence.state_at(known, now_unix_ms)))
+        WHEN known.state IN ('succeeded', 'failed', 'canceled') THEN
+            ringfence.told(known, 'replayed', retention_ms, now_unix_ms)
+        WHEN ringfence.state_at(known, now_unix_ms) = 'unknown' AND coalesce(attempt->>'deadline_ms', '') <> ''
+            AND coalesce((attempt->>'lookup')::boolean, false)
+        THEN
+            -- Wait for the deadline. An earlier lookup could miss a call that is still on its way to the provider.
+            CASE WHEN known.deadline_unix_ms > now_unix_ms THEN ringfence.refusal('operation_in_progress',
+                jsonb_build_object('left_ms', known.deadline_unix_ms - now_unix_ms)) END
+        ELSE ringfence.unresolved(known, now_unix_ms) END
+$$;
+
+-- Finds the grant's entry for the resource and checks the action. Returns a rejection, or a `permitted` verdict that says whether
+-- the write needs approval. A shared lease never allows a write, and a grant that may only propose allows only a preview.
+CREATE FUNCTION ringfence.cover(attempt jsonb) RETURNS jsonb
+LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    resource text := attempt->>'resource';
+    claims jsonb := attempt->'grant';
+    entry jsonb;
+BEGIN
+    -- `a/b/**` covers `a/b` and every resource that starts with `a/b/`.
+    SELECT scope INTO entry FROM jsonb_array_elements(claims->'scopes') AS scope
+    WHERE scope->>'s' = resource
+        OR (right(scope->>'s', 3) = '/**' AND starts_with(resource || '/', left(scope->>'s', -2)));
+    IF entry IS NULL THEN
+        RETURN ringfence.refusal('out_of_scope');
+    END IF;
+    IF entry->>'m' = 's' OR NOT coalesce(entry->'a', '["*"]') ?| ARRAY['*', attempt->>'action']
+        OR (coalesce(claims->>'authority', 'write') <> 'write' AND NOT coalesce((attempt->>'preview')::boolean, false))
+    THEN
+        RETURN ringfence.refusal('action_not_permitted');
+    END IF;
+    RETURN jsonb_build_object('verdict', 'permitted', 'scope', entry->>'s', 'mode', entry->>'m', 'needs_approval',
+        lower(coalesce(entry->>'apr', '[]') COLLATE "C")::jsonb ?| ARRAY['*', lower((attempt->>'action') COLLATE "C")]
+            AND (claims->'rules' IS NULL OR ringfence.rules_require_approval(claims->'rules', resource, attempt->>'action')));
+END $$;
+
+-- Returns whether the first of a grant's `rules` that matches the resource and action requires approval. A rule that requires
+-- approval matches its actions case-insensitively, so that another spelling cannot avoid it.
+CREATE FUNCTION ringfence.rules_require_approval(rules jsonb, resource text, action text) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce((
+        SELECT (rule->>'apr')::boolean FROM jsonb_array_elements(rules) WITH ORDINALITY AS listed (rule, number)
+        WHERE rule->>'s' = ANY (ringfence.covering(resource) || resource)
+            AND (coalesce(rule->'a', '["*"]') ?| ARRAY['*', action]
+                OR ((rule->>'apr')::boolean AND lower((rule->>'a') COLLATE "C")::jsonb ? lower(action COLLATE "C")))
+        ORDER BY number LIMIT 1), false)
+$$;
+
+-- Checks the attempt's approval statement. Returns a rejection if the statement is missing, used, withdrawn, for another write or
+-- expired, and null if it is valid. `other` names the first part of the write that differs from the statement.
+CREATE FUNCTION ringfence.lack_of_approval(attempt jsonb, now_unix_ms bigint) RETURNS jsonb
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+    statement jsonb := nullif(attempt->'approval', 'null');
+    versions jsonb := coalesce(nullif(attempt->'expected_versions', 'null'), '[]');
+    other text;
+BEGIN
+    IF statement IS NULL THEN
+        RETURN ringfence.refusal('approval_required');
+    END IF;
+    IF EXISTS (SELECT FROM ringfence.operations AS used
+        WHERE used.cluster = statement->>'iss' AND used.tenant = statement->>'tenant'
+            AND used.approval = statement->>'operation' AND used.key = statement->>'key'
+            AND (used.principal, used.key) <> (claims->>'principal', attempt->>'key'))
+    THEN
+        RETURN ringfence.refusal('approval_consumed');
+    END IF;
+    IF EXISTS (SELECT FROM ringfence.withdrawals WHERE approval = statement->>'approval' AND cluster = statement->>'iss') THEN
+        RETURN ringfence.refusal('approval_expired', '{"withdrawn": true}');
+    END IF;
+    other := CASE
+        WHEN statement->>'requested_by' IS DISTINCT FROM claims->>'principal' THEN 'the principal'
+        WHEN statement->>'fingerprint' IS DISTINCT FROM attempt->>'fingerprint' THEN 'the command'
+        WHEN statement->>'key' IS DISTINCT FROM attempt->>'key' THEN 'the key'
+        WHEN statement->>'resource' IS DISTINCT FROM attempt->>'resource' THEN 'the resource'
+        WHEN statement->>'action' IS DISTINCT FROM attempt->>'action' THEN 'the action'
+        WHEN statement->>'expected_version' IS NOT NULL
+            AND versions <> jsonb_build_array(trim('"' FROM statement->>'expected_version')) THEN 'the version'
+        WHEN statement->>'run' <> claims->>'sub' THEN 'the run'
+    END;
+    IF other IS NOT NULL THEN
+        RETURN ringfence.refusal('approval_mismatch', jsonb_build_object('what', other));
+    END IF;
+    IF now_unix_ms >= (statement->>'exp')::bigint * 1000 THEN
+        RETURN ringfence.refusal('approval_expired');
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Checks a compensation, which is a write that undoes one step of an operation and has the key `OPERATION.STEP.undo`. The step must
+-- have succeeded in this database, and no other operation may have changed the resource since, because that change would be undone
+-- too. Returns a rejection, or null if the compensation is valid or the write is not one.
+--
+-- The check counts versions. If a resource's versions grow by more than one per write, it rejects some valid compensations.
+CREATE FUNCTION ringfence.lack_of_step(attempt jsonb) RETURNS jsonb
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+    -- The key of the step, and the ID of its operation.
+    parts text[] := regexp_match(attempt->>'key', '^((op_[0-9A-Z]{26})\.[1-9][0-9]*)\.undo$');
+    versions jsonb := nullif(attempt->'expected_versions', 'null');
+    wanted numeric := CASE WHEN jsonb_array_length(versions) = 1 THEN (versions->>0)::numeric END;
+    step ringfence.operations;
+BEGIN
+    IF parts IS NULL THEN
+        RETURN NULL;
+    END IF;
+    SELECT * INTO step FROM ringfence.operations
+    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal' AND key = parts[1]
+        AND resource = attempt->>'resource' AND state = 'succeeded' AND outcome = 'created';
+    IF step.key IS NULL THEN
+        RETURN ringfence.refusal('invalid_transition');
+    END IF;
+    -- Allowed if the route has no versions, if it recreates what the step deleted, or if this operation made every later version.
+    IF versions IS NULL OR (versions = '[]' AND step.changed_to IS NULL) OR wanted - step.changed_to = (
+        SELECT count(*) FROM ringfence.operations
+        -- `/` is the character after `.`, so this range has the keys of all steps of the operation.
+        WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
+            AND key > parts[2] || '.' AND key < parts[2] || '/' AND resource = attempt->>'resource'
+            AND changed_to > step.changed_to AND changed_to <= wanted)
+    THEN
+        RETURN NULL;
+    END IF;
+    RETURN ringfence.refusal('stale_version', jsonb_build_object('made', step.changed_to));
+END $$;
+
+-- Stores the `running` record of an attempt. `times` is the attempt's number: 1 inserts a record, and a higher number takes over
+-- the existing one. With `of`, the new record is instead a finished copy of that operation, which has the same business key.
+-- Returns false if a concurrent transaction has taken the key, business key or approval.
+--
+-- The record of an external effect must survive a crash, or the effect could run twice, so its commit is made synchronous.
+CREATE FUNCTION ringfence.claim(
+    attempt jsonb, times integer, verdict jsonb, now_unix_ms bigint, of ringfence.operations DEFAULT NULL
+) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    IF (attempt->>'deadline_ms')::bigint <= 0 THEN
+        RAISE 'deadline_ms is %, but must be positive', attempt->>'deadline_ms' USING ERRCODE = 'RF400',
+            DETAIL = ringfence.refusal('invalid_field', '{"field": "deadline_ms"}')::text;
+    END IF;
+    IF attempt->>'deadline_ms' IS NOT NULL AND current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+    -- The caller may have made all constraints immediate, which would reject the record before `finish` can complete it.
+    SET CONSTRAINTS ringfence.unfinished DEFERRED;
+    IF times > 1 THEN
+        UPDATE ringfence.operations SET state = 'running', run = claims->>'sub', lease = claims->>'lease',
+            fence = (claims->>'fence')::bigint, begun = times, deadline_unix_ms = (verdict->>'deadline_unix_ms')::bigint,
+            approval = verdict->>'approval'
+        WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
+            AND key = attempt->>'key';
+        RETURN true;
+    END IF;
+    INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, business_key, run,
+        lease, fence, deadline_unix_ms, approval, state, outcome, reference, status, headers, body, without_answer,
+        ended_unix_ms)
+    VALUES (claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key', attempt->>'fingerprint',
+        attempt->>'resource', attempt->>'action', attempt->>'business_key', claims->>'sub', claims->>'lease',
+        (claims->>'fence')::bigint, (verdict->>'deadline_unix_ms')::bigint, verdict->>'approval',
+        coalesce(of.state, 'running'), CASE WHEN of.key IS NULL THEN 'created' ELSE 'reused' END, of.reference,
+        of.status, of.headers, of.body, of.without_answer, CASE WHEN of.key IS NOT NULL THEN now_unix_ms END)
+    ON CONFLICT DO NOTHING;
+    RETURN FOUND;
+END $$;
+
+-- Returns the verdict that replays a finished operation, or a rejection if its response is not stored or is past its retention.
+-- `told_as` is the outcome to report: `replayed` or `reused`.
+CREATE FUNCTION ringfence.told(operation ringfence.operations, told_as text, retention_ms bigint, now_unix_ms bigint)
+RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+        WHEN operation.without_answer = 'too_large' THEN
+            ringfence.refusal('answer_too_large', jsonb_build_object('state', operation.state))
+        WHEN operation.status IS NULL OR operation.ended_unix_ms + retention_ms <= now_unix_ms THEN
+            ringfence.refusal('key_retired', jsonb_build_object('state', operation.state))
+        ELSE jsonb_build_object('verdict', 'done', 'outcome', told_as, 'state', operation.state,
+            'status', operation.status, 'headers', operation.headers, 'body', encode(operation.body, 'base64')) END
+$$;
+
+-- Returns the rejection for a write that is blocked by an operation that is in progress or has an unknown outcome.
+CREATE FUNCTION ringfence.unresolved(operation ringfence.operations, now_unix_ms bigint) RETURNS jsonb
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN ringfence.state_at(operation, now_unix_ms) = 'unknown' THEN ringfence.refusal('outcome_unknown')
+        ELSE ringfence.refusal('operation_in_progress',
+            jsonb_build_object('left_ms', operation.deadline_unix_ms - now_unix_ms)) END
+$$;
+
+-- Returns the current state of an operation. An external effect that has no outcome by its deadline is `unknown`.
+CREATE FUNCTION ringfence.state_at(operation ringfence.operations, now_unix_ms bigint) RETURNS text
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN operation.state = 'running' AND operation.deadline_unix_ms <= now_unix_ms THEN 'unknown'
+        ELSE operation.state END
+$$;
+
+-- Builds a `refused` verdict from an error code and further members.
+CREATE FUNCTION ringfence.refusal(error text, more jsonb DEFAULT '{}') RETURNS jsonb
+LANGUAGE sql IMMUTABLE AS $$ SELECT jsonb_build_object('verdict', 'refused', 'error', error) || more $$;
+
+-- Returns the current time, from the attempt's `now_unix_ms` if it has one and otherwise from the server's clock.
+CREATE FUNCTION ringfence.now_of(attempt jsonb) RETURNS bigint
+LANGUAGE sql VOLATILE AS $$
+    -- The caller read its clock before this statement started, so add the time since then, such as a wait for locks.
+    SELECT coalesce(
+        (attempt->>'now_unix_ms')::bigint
+            + (extract(epoch FROM clock_timestamp() - statement_timestamp()) * 1000)::bigint,
+        (extract(epoch FROM clock_timestamp()) * 1000)::bigint)
+$$;
+
+-- Returns the ID of the advisory lock for an idempotency key. The lock makes a second copy of a request wait for the outcome of
+-- the first. It is taken after the scope locks. Its name contains a line feed, which the name of a scope lock never does.
+CREATE FUNCTION ringfence.lock_of_key(of_cluster text, of_tenant text, of_principal text, of_key text) RETURNS bigint
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT hashtextextended(of_principal || E'\n' || of_key, hashtextextended(of_tenant, hashtextextended(of_cluster, 0)))
+$$;
+
+-- Converts the claims of a compact grant, which groups scopes under a common prefix, into one entry per scope. Returns other
+-- claims unchanged.
+CREATE FUNCTION ringfence.expand_grant(claims jsonb) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT jsonb_set(claims - 'groups', '{scopes}', (claims->'scopes') || coalesce(
+        jsonb_agg((parent - 'n') || jsonb_build_object('s', concat_ws('/', parent->>'s', nullif(name, '')))), '[]'))
+    FROM jsonb_array_elements(claims->'groups') AS parent, jsonb_array_elements_text(parent->'n') AS name
+$$;
+
+
+-- 3. Recording the outcome
+
+-- Stores the state and response of an admitted write. `made` is the resource's new version, and `fields` is a JSON array of the
+-- fields that changed. A null `of_status` means that the response is too large to store, unless the state is `unknown`.
+--
+-- An external effect is finished in a later transaction, and a retry may have taken over its record by then. The caller therefore
+-- identifies its attempt by the verdict's `begun`, passed as `times`, and the verdict's `deadline_unix_ms`, added to `attempt`. The
+-- number alone is not enough, because it starts at 1 again after `free`. Returns false and changes nothing if the record belongs
+-- to another attempt or is already finished.
+CREATE FUNCTION ringfence.finish(
+    attempt jsonb, of_status integer, of_headers jsonb DEFAULT '[]', of_body bytea DEFAULT '',
+    of_state text DEFAULT 'succeeded', of_reference text DEFAULT NULL, times integer DEFAULT NULL,
+    made bigint DEFAULT NULL, fields jsonb DEFAULT NULL
+) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    UPDATE ringfence.operations SET state = of_state, reference = coalesce(of_reference, reference),
+        changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN fields END,
+        status = of_status, headers = CASE WHEN of_status IS NOT NULL THEN of_headers END,
+        body = CASE WHEN of_status IS NOT NULL THEN of_body END,
+        without_answer = CASE WHEN of_status IS NULL AND of_state <> 'unknown' THEN 'too_large' END,
+        ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN ringfence.now_of(attempt) END
+    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
+        AND key = attempt->>'key' AND state IN ('running', 'unknown') AND begun = coalesce(times, begun)
+        AND deadline_unix_ms IS NOT DISTINCT FROM coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms);
+    RETURN FOUND;
+END $$;
+
+-- Deletes the record of an attempt that had no effect, so that its key can be used again. It identifies the attempt and returns
+-- false as `finish` does.
+CREATE FUNCTION ringfence.free(attempt jsonb, times integer DEFAULT NULL) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    DELETE FROM ringfence.operations
+    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
+        AND key = attempt->>'key' AND state IN ('running', 'unknown') AND begun = coalesce(times, begun)
+        AND deadline_unix_ms IS NOT DISTINCT FROM coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms);
+    RETURN FOUND;
+END $$;
+
+-- Returns a JSON array of the fields that were changed after `version`, for the response to a write that expected that version.
+-- It reads the latest 100 writes that reported their fields.
+CREATE FUNCTION ringfence.changed_since(of_cluster text, of_tenant text, of_resource text, version bigint) RETURNS jsonb
+LANGUAGE sql STABLE AS $$
+    SELECT coalesce(jsonb_agg(DISTINCT field), '[]') FROM (
+        SELECT changed_fields FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
+            AND changed_fields IS NOT NULL AND changed_to > version
+        ORDER BY changed_to DESC LIMIT 100) AS latest, jsonb_array_elements_text(changed_fields) AS field
+$$;
+
+-- Evicts the responses of operations that ended before `then_unix_ms`, and returns their number. The records remain, so that a
+-- late retry is rejected instead of executed again.
+CREATE FUNCTION ringfence.retire_before(of_cluster text, of_tenant text, then_unix_ms bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    retired bigint;
+BEGIN
+    UPDATE ringfence.operations SET status = NULL, headers = NULL, body = NULL, without_answer = 'retired'
+    WHERE cluster = of_cluster AND tenant = of_tenant AND status IS NOT NULL AND ended_unix_ms < then_unix_ms;
+    GET DIAGNOSTICS retired = ROW_COUNT;
+    RETURN retired;
+END $$;
+
+
+-- 4. Fencing
+--
+-- A write is stale if a conflicting mark on an overlapping scope is higher than its fence. That comparison must stay true until the
+-- write commits, so it is protected by locks. They are advisory locks on hashed names, which work for a scope that has no row yet,
+-- write nothing, and end with the transaction.
+--
+-- Each resource `a/b` has two locks. `a/b` protects the marks of `a/b` and `a/b/**`, and `a/b/` protects the marks of all scopes
+-- below it. A transaction takes a shared lock on the marks that it compares, and an exclusive lock on the marks that it raises. Writes
+-- under known grants therefore do not wait for each other, and a newer grant waits for the writes that it would make stale.
+--
+-- To prevent deadlocks, all locks are taken in sorted order, and each at once in the strongest mode that will be needed.
+
+-- Records a grant without admitting a write, so that older holders are rejected from now on. A service calls it for a read that
+-- carries a grant, and after it has rolled back a write.
+CREATE FUNCTION ringfence.observe(claims jsonb) RETURNS void
+LANGUAGE plpgsql AS $$ BEGIN PERFORM ringfence.see(claims); END $$;
+
+-- Raises the marks of all scopes of a grant, takes their locks, and checks the grant's fence. With `exclusively`, the locks are
+-- exclusive even if no mark rises. Returns null if the grant is current, and otherwise what has superseded it:
+--   {"kind": "life", "fence": 8}                                 The cluster has a newer incarnation.
+--   {"kind": "grant", "scope": "a/b", "mode": "x", "fence": 8}   A conflicting lease has a higher fence.
+--   {"kind": "end", "fence": 8}                                  The lease has ended.
+--   {"kind": "end", "fence": 7, "duplicate": true}               Another lease has the same fence. 0.1.0 guards can decode this kind.
+CREATE FUNCTION ringfence.see(claims jsonb, exclusively boolean DEFAULT false) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    of_incarnation text := claims->>'inc';
+    of_fence bigint := (claims->>'fence')::bigint;
+    is_new_incarnation boolean;
+    newest ringfence.lives;
+    entry record;
+    marks record;
+    conflicting record;
+    highest_fence bigint := of_fence;
+    superseded_by jsonb;
+BEGIN
+    -- A newer incarnation replaces an older one, never the reverse. That makes all older grants stale, so it locks every scope.
+    is_new_incarnation := NOT EXISTS (SELECT FROM ringfence.lives
+        WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence));
+    PERFORM ringfence.raise_marks(of_cluster, of_tenant, claims->'scopes', of_fence, exclusively, is_new_incarnation);
+    IF is_new_incarnation THEN
+        INSERT INTO ringfence.lives AS known (cluster, incarnation, witness) VALUES (of_cluster, of_incarnation, of_fence)
+        ON CONFLICT (cluster) DO UPDATE SET incarnation = excluded.incarnation, witness = excluded.witness
+        WHERE known.incarnation <> excluded.incarnation AND known.witness <= excluded.witness;
+    END IF;
+    SELECT * INTO newest FROM ringfence.lives WHERE cluster = of_cluster;
+    IF newest.incarnation <> of_incarnation THEN
+        RETURN jsonb_build_object('kind', 'life', 'fence', newest.witness);
+    END IF;
+
+    -- Find the highest conflicting mark. A lease is granted as a whole, so one superseded scope makes the whole grant stale.
+    FOR entry IN SELECT s, m FROM jsonb_to_recordset(claims->'scopes') AS scope (s text, m text) LOOP
+        marks := ringfence.overlapping(of_cluster, of_tenant, entry.s);
+        CONTINUE WHEN coalesce(greatest(marks.exclusive, marks.shared, marks.optimistic), 0) <= highest_fence;
+        SELECT mark.fence, mark.mode INTO conflicting
+        FROM (VALUES ('x', marks.exclusive), ('s', marks.shared), ('o', marks.optimistic)) AS mark (mode, fence)
+        WHERE mark.fence > highest_fence AND (entry.m = 'x' OR entry.m <> mark.mode) ORDER BY mark.fence DESC LIMIT 1;
+        IF FOUND THEN
+            highest_fence := conflicting.fence;
+            superseded_by := jsonb_build_object(
+                'kind', 'grant', 'scope', entry.s, 'mode', conflicting.mode, 'fence', highest_fence);
+        END IF;
+    END LOOP;
+
+    -- The end of a lease with an exclusive scope shows in the marks. The end of any other lease is in `ends`.
+    IF superseded_by IS NULL AND NOT claims @> '{"scopes": [{"m": "x"}]}' THEN
+        SELECT jsonb_build_object('kind', 'end', 'fence', fence) INTO superseded_by
+        FROM ringfence.ends WHERE cluster = of_cluster AND lease = claims->>'lease' AND fence > of_fence;
+    END IF;
+
+    -- Bind the fence to this lease, unless another lease has presented it first.
+    IF superseded_by IS NULL THEN
+        INSERT INTO ringfence.fence_holders (cluster, tenant, fence, lease)
+        VALUES (of_cluster, of_tenant, of_fence, claims->>'lease') ON CONFLICT DO NOTHING;
+        SELECT jsonb_build_object('kind', 'end', 'fence', fence, 'duplicate', true) INTO superseded_by
+        FROM ringfence.fence_holders
+        WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease <> claims->>'lease';
+    END IF;
+    RETURN superseded_by;
+END $$;
+
+-- Locks the scopes of `entries`, such as `[{"s": "a/b", "m": "x", "fence": 7}]`, and raises each mark that is lower than its entry's
+-- fence. `of_fence` applies to entries without a fence. `exclusively` is as in `see`, and `entering` as in `lock_scopes`.
+CREATE FUNCTION ringfence.raise_marks(
+    of_cluster text, of_tenant text, entries jsonb, of_fence bigint DEFAULT NULL, exclusively boolean DEFAULT false,
+    entering boolean DEFAULT false
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    scopes text[];
+    rising boolean;
+BEGIN
+    -- This read needs no lock. Marks never fall, so one that is high enough stays so, and the others are raised under the lock.
+    SELECT array_agg(entry.s), bool_or(coalesce(
+        CASE entry.m WHEN 'x' THEN exclusive WHEN 's' THEN shared ELSE optimistic END, 0) < coalesce(entry.fence, of_fence))
+    INTO scopes, rising
+    FROM jsonb_to_recordset(entries) AS entry (s text, m text, fence bigint)
+    LEFT JOIN LATERAL ringfence.marks_at(of_cluster, of_tenant, ARRAY[entry.s]) AS mark ON true;
+    PERFORM ringfence.lock_scopes(of_cluster, of_tenant, scopes, exclusively OR rising, entering);
+    IF rising THEN
+        INSERT INTO ringfence.marks AS mark (cluster, tenant, scope, exclusive, shared, optimistic)
+        SELECT of_cluster, of_tenant, s, coalesce(max(seen) FILTER (WHERE m = 'x'), 0),
+            coalesce(max(seen) FILTER (WHERE m = 's'), 0), coalesce(max(seen) FILTER (WHERE m = 'o'), 0)
+        FROM jsonb_to_recordset(entries) AS entry (s text, m text, fence bigint),
+            LATERAL (SELECT coalesce(fence, of_fence) AS seen) AS known
+        GROUP BY s
+        ON CONFLICT (cluster, tenant, scope) DO UPDATE SET exclusive = greatest(mark.exclusive, excluded.exclusive),
+            shared = greatest(mark.shared, excluded.shared), optimistic = greatest(mark.optimistic, excluded.optimistic);
+    END IF;
+END $$;
+
+-- Takes the locks that protect a comparison with the marks of `scopes`. With `rising`, it also takes the exclusive locks that are
+-- needed to raise them. With `entering` (a new incarnation), it takes one exclusive lock for the whole cluster instead. So does a
+-- call with over 32 scopes, because PostgreSQL's lock table has a fixed size.
+CREATE FUNCTION ringfence.lock_scopes(
+    of_cluster text, of_tenant text, scopes text[], rising boolean, entering boolean DEFAULT false
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    cluster_lock bigint := hashtextextended(of_cluster, 0);
+    tenant_seed bigint := hashtextextended(of_tenant, cluster_lock);
+    lock_names text[] := '{}';
+    exclusive_names text[] := '{}';
+    scope text;
+    segment text;
+    prefix text;
+    lock_name text;
+    ignored boolean;
+BEGIN
+    -- Unless the service has its own limit, a long wait ends with SQLSTATE 55P03, which guards report as `busy`.
+    IF current_setting('lock_timeout') = '0' THEN
+        ignored := set_config('lock_timeout', '3s', true) IS NULL;
+    END IF;
+    -- If the service's host dies, its locks are released without a wait for the TCP connection to time out.
+    IF current_setting('idle_in_transaction_session_timeout') = '0' THEN
+        ignored := set_config('idle_in_transaction_session_timeout', '10s', true) IS NULL;
+    END IF;
+    IF entering OR cardinality(scopes) > 32 THEN
+        PERFORM pg_advisory_xact_lock(cluster_lock);
+        RETURN;
+    END IF;
+    ignored := pg_advisory_xact_lock_shared(cluster_lock) IS NULL;
+
+    -- Comparing `a/b` needs `a` and `a/b`, and comparing `a/b/**` also needs `a/b/`. Raising either needs `a/` and `a/b` exclusively.
+    FOREACH scope IN ARRAY scopes LOOP
+        prefix := NULL;
+        FOREACH segment IN ARRAY string_to_array(ringfence.resource_of(scope), '/') LOOP
+            IF rising AND prefix IS NOT NULL THEN
+                exclusive_names := exclusive_names || (prefix || '/');
+            END IF;
+            prefix := concat_ws('/', prefix, segment);
+            lock_names := lock_names || prefix;
+        END LOOP;
+        IF right(scope, 3) = '/**' THEN
+            lock_names := lock_names || (prefix || '/');
+        END IF;
+        IF rising THEN
+            exclusive_names := exclusive_names || prefix;
+        END IF;
+    END LOOP;
+
+    -- The shared locks of a single scope are already sorted.
+    IF rising OR cardinality(scopes) > 1 THEN
+        lock_names := ARRAY(SELECT DISTINCT name COLLATE "C" FROM unnest(lock_names || exclusive_names) AS name ORDER BY 1);
+    END IF;
+    FOREACH lock_name IN ARRAY lock_names LOOP
+        IF lock_name = ANY (exclusive_names) THEN
+            ignored := pg_advisory_xact_lock(hashtextextended(lock_name, tenant_seed)) IS NULL;
+        ELSE
+            ignored := pg_advisory_xact_lock_shared(hashtextextended(lock_name, tenant_seed)) IS NULL;
+        END IF;
+    END LOOP;
+END $$;
+
+-- Returns the highest mark of each mode among the scopes that overlap `of_scope`. These are its resource, the subtrees that cover
+-- that resource and, if `of_scope` is a subtree, all scopes below it. `0` is the character after `/`, so it ends their range.
+CREATE FUNCTION ringfence.overlapping(
+    of_cluster text, of_tenant text, of_scope text, OUT exclusive bigint, OUT shared bigint, OUT optimistic bigint
+) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    resource text := ringfence.resource_of(of_scope);
+    above text[] := ringfence.covering(resource) || resource;
+BEGIN
+    SELECT max(mark.exclusive), max(mark.shared), max(mark.optimistic) INTO exclusive, shared, optimistic
+    FROM ringfence.marks_at(of_cluster, of_tenant, above) AS mark;
+    IF of_scope <> resource THEN
+        SELECT greatest(overlapping.exclusive, max(mark.exclusive)), greatest(overlapping.shared, max(mark.shared)),
+            greatest(overlapping.optimistic, max(mark.optimistic))
+        INTO exclusive, shared, optimistic
+        FROM ringfence.marks AS mark
+        WHERE mark.cluster = of_cluster AND mark.tenant = of_tenant
+            AND mark.scope >= resource || '/' AND mark.scope < resource || '0';
+    END IF;
+END $$;
+
+-- Returns the marks of the given scopes. `OFFSET 0` forces one index lookup per scope. Without it, a plan that was cached while the
+-- table was small would keep reading all marks of the tenant.
+CREATE FUNCTION ringfence.marks_at(of_cluster text, of_tenant text, scopes text[]) RETURNS SETOF ringfence.marks
+LANGUAGE sql STABLE AS $$
+    SELECT mark.* FROM unnest(scopes) AS name, LATERAL (
+        SELECT * FROM ringfence.marks WHERE cluster = of_cluster AND tenant = of_tenant AND scope = name OFFSET 0) AS mark
+$$;
+
+-- Returns the subtrees that cover a resource: `a/**` and `a/b/**` for `a/b`.
+CREATE FUNCTION ringfence.covering(resource text) RETURNS text[]
+LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE AS $$
+DECLARE
+    above text := '';
+    segment text;
+    scopes text[] := '{}';
+BEGIN
+    FOREACH segment IN ARRAY string_to_array(resource, '/') LOOP
+        above := above || segment || '/';
+        scopes := scopes || (above || '**');
+    END LOOP;
+    RETURN scopes;
+END $$;
+
+-- Returns the resource of a scope: `a/b` for both `a/b` and `a/b/**`.
+CREATE FUNCTION ringfence.resource_of(scope text) RETURNS text
+LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT CASE WHEN right(scope, 3) = '/**' THEN left(scope, -3) ELSE scope END
+$$;
+
+
+-- 5. Events from the cluster
+--
+-- A service that follows `/v1/fences?withdrawals=true` passes its items to these functions. A revoked lease or withdrawn approval is
+-- then rejected before its signed token expires.
+
+-- Records granted and ended leases, given as `[{"lease", "fence", "scopes": [{"s", "m"}], "ended", "end_fence"}]`. Each lease raises
+-- the marks of its scopes. If it ended other than by a release, its exclusive marks rise to `end_fence`, which rejects its own grants.
+-- Such a lease without an exclusive scope is kept in `ends` for two hours, which is longer than any grant is valid.
+CREATE FUNCTION ringfence.learn(of_cluster text, of_tenant text, events jsonb, now_unix_ms bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM ringfence.raise_marks(of_cluster, of_tenant, (
+        SELECT jsonb_agg(jsonb_build_object('s', s, 'm', m, 'fence', fence)) FROM (
+            SELECT scope->>'s' AS s, scope->>'m' AS m, max(greatest((event->>'fence')::bigint,
+                CASE WHEN scope->>'m' = 'x' AND event->>'ended' <> 'released' THEN (event->>'end_fence')::bigint END)) AS fence
+            FROM jsonb_array_elements(events) AS event, jsonb_array_elements(event->'scopes') AS scope
+            GROUP BY 1, 2) AS told))
+    WHERE jsonb_array_length(events) > 0;
+    DELETE FROM ringfence.ends WHERE until_unix_ms <= now_unix_ms;
+    INSERT INTO ringfence.ends AS known (cluster, lease, fence, until_unix_ms)
+    SELECT of_cluster, event->>'lease', max((event->>'end_fence')::bigint), now_unix_ms + 2 * 3600000
+    FROM jsonb_array_elements(events) AS event
+    WHERE event->>'ended' <> 'released' AND event->>'end_fence' IS NOT NULL
+        AND NOT EXISTS (SELECT FROM jsonb_array_elements(event->'scopes') AS scope WHERE scope->>'m' = 'x')
+    GROUP BY event->>'lease' ORDER BY event->>'lease'
+    ON CONFLICT (cluster, lease) DO UPDATE SET
+        fence = excluded.fence, until_unix_ms = greatest(known.until_unix_ms, excluded.until_unix_ms);
+END $$;
+
+-- Records the items that have a `withdrawn` member, and deletes the withdrawals that are no longer needed.
+CREATE FUNCTION ringfence.withdraw(of_cluster text, events jsonb, now_unix_ms bigint) RETURNS void LANGUAGE sql AS $$
+    DELETE FROM ringfence.withdrawals WHERE until_unix_ms <= now_unix_ms;
+    INSERT INTO ringfence.withdrawals (cluster, approval, until_unix_ms)
+    SELECT of_cluster, withdrawn, until_unix_ms FROM jsonb_to_recordset(events) AS event (withdrawn text, until_unix_ms bigint)
+    WHERE withdrawn IS NOT NULL ORDER BY withdrawn
+    ON CONFLICT DO NOTHING;
+$$;
+
+
+-- 6. The fast path of the Rust guard
+--
+-- Most writes use a grant that the database has already seen, and nothing conflicts with them. `pass` confirms that with far fewer
+-- queries than `judge` needs. The Rust guard makes the checks that need no database, and computes the arrays below, in
+-- src/store/postgres/fast_path.rs. It also inserts the finished record itself after the write.
+--
+-- These functions plan each query once per connection. `enable_seqscan = off` keeps a plan that was made for a small table from
+-- scanning that table after it has grown.
+
+-- Takes the locks that `judge` would take, and returns true if the write can proceed without raising a mark. Otherwise it raises
+-- `RF001`, which is not a rejection: the caller rolls back to release the locks, and then calls `judge`. This function does not
+-- check whether the key has been used. If it has, the caller's insert of the record fails.
+--   of_life           The grant's incarnation.
+--   of_lease          The grant's lease. 0.1.0 guards pass null for a grant with an exclusive scope.
+--   locks             The sorted names of the scope locks.
+--   scopes            The grant's scopes.
+--   overlapping       The scopes that overlap them, except for those below a subtree.
+--   shared_only       The members of `overlapping` that overlap only shared entries, so that their shared marks do not conflict.
+--   optimistic_only   The same for optimistic entries and marks.
+--   low, high, modes  For each subtree in the grant, the range of the scopes below it, and its mode.
+CREATE FUNCTION ringfence.pass(
+    of_cluster text, of_tenant text, of_life text, of_lease text, of_fence bigint, of_principal text, of_key text,
+    of_resource text, locks text[], scopes text[], overlapping text[], shared_only text[], optimistic_only text[],
+    low text[], high text[], modes text[]
+) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    cluster_lock bigint := hashtextextended(of_cluster, 0);
+    tenant_seed bigint := hashtextextended(of_tenant, cluster_lock);
+    has_no_timeout boolean := current_setting('lock_timeout') = '0';
+    lock_name text;
+    ignored boolean;
+BEGIN
+    -- The same default timeouts as in `lock_scopes`.
+    IF has_no_timeout THEN
+        ignored := set_config('lock_timeout', '3s', true) IS NULL;
+    END IF;
+    IF current_setting('idle_in_transaction_session_timeout') = '0' THEN
+        ignored := set_config('idle_in_transaction_session_timeout', '10s', true) IS NULL;
+    END IF;
+    ignored := pg_advisory_xact_lock_shared(cluster_lock) IS NULL;
+    FOREACH lock_name IN ARRAY locks LOOP
+        ignored := pg_advisory_xact_lock_shared(hashtextextended(lock_name, tenant_seed)) IS NULL;
+    END LOOP;
+    ignored := pg_advisory_xact_lock(ringfence.lock_of_key(of_cluster, of_tenant, of_principal, of_key)) IS NULL;
+
+    -- This query starts after the locks are held, so it sees what was committed during the wait.
+    IF EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND incarnation = of_life)
+        -- No external effect blocks the resource.
+        AND NOT EXISTS (SELECT FROM ringfence.operations
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
+        AND (
+            -- No conflicting mark is higher than the fence.
+            SELECT bool_and(exclusive <= of_fence AND (shared <= of_fence OR scope = ANY (shared_only))
+                    AND (optimistic <= of_fence OR scope = ANY (optimistic_only)))
+                -- The marks of all of the grant's own scopes have already been raised.
+                AND cardinality(scopes) = count(*) FILTER (WHERE scope = ANY (scopes) AND of_fence <= CASE
+                    WHEN scope = ANY (shared_only) THEN shared WHEN scope = ANY (optimistic_only) THEN optimistic
+                    ELSE exclusive END)
+            FROM ringfence.marks WHERE scope = ANY (overlapping) AND cluster = of_cluster AND tenant = of_tenant)
+    THEN
+        -- The fence is bound to this lease, the lease has not ended, and no scope below one of its subtrees has a newer holder.
+        IF (of_lease IS NULL OR EXISTS (SELECT FROM ringfence.fence_holders
+                WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease = of_lease
+                    AND NOT EXISTS (SELECT FROM ringfence.ends WHERE cluster = of_cluster AND lease = of_lease AND fence > of_fence)))
+            AND (cardinality(low) = 0 OR NOT ringfence.is_newer_below(of_cluster, of_tenant, of_fence, low, high, modes))
+        THEN
+            ignored := set_config('ringfence.admitted',
+                concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
+            -- The service's own statements wait for locks while the guard's are held, so they get a shorter timeout.
+            IF has_no_timeout THEN
+                ignored := set_config('lock_timeout', '1s', true) IS NULL;
+            END IF;
+            RETURN true;
+        END IF;
+    END IF;
+    RAISE 'the fast path cannot admit this write; call ringfence.judge' USING ERRCODE = 'RF001';
+END $$;
+
+-- Tries `pass` and falls back to `judge`, in one round trip. Returns null if the fast path has admitted the write, and otherwise the
+-- verdict of `judge`. `locks` is null if the caller knows that the fast path does not apply. `sent_with_begin` means that the caller
+-- sent this call without waiting for the result of its `BEGIN`, which also sets `ringfence.begun`.
+CREATE FUNCTION ringfence.judge_at_once(
+    attempt text, of_cluster text, of_tenant text, of_life text, of_lease text, of_fence bigint, of_principal text,
+    of_key text, of_resource text, locks text[], scopes text[], overlapping text[], shared_only text[], optimistic_only text[],
+    low text[], high text[], modes text[], sent_with_begin boolean
+) RETURNS jsonb LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    -- The first write of a grant has marks to raise, so it skips the fast path instead of waiting for its locks in vain.
+    use_fast_path boolean := locks IS NOT NULL AND current_setting('transaction_isolation') = 'read committed'
+        AND EXISTS (SELECT FROM ringfence.marks WHERE cluster = of_cluster AND tenant = of_tenant AND scope = scopes[1]
+            AND of_fence <= greatest(exclusive, shared, optimistic));
+    tries integer := 1;
+    has_no_timeout boolean := current_setting('lock_timeout') = '0';
+    verdict jsonb;
+    ignored boolean;
+BEGIN
+    IF has_no_timeout THEN
+        ignored := set_config('lock_timeout', '3s', true) IS NULL;
+    END IF;
+    -- If the `BEGIN` was canceled, this call would commit by itself and leave a record that is never finished.
+    IF sent_with_begin AND coalesce(current_setting('ringfence.begun', true), '') <> 'on' THEN
+        RAISE 'the transaction was not begun' USING ERRCODE = 'no_active_sql_transaction';
+    END IF;
+    LOOP
+        -- An error in this block releases the locks that the block took. That matters before `judge` takes exclusive locks: two
+        -- transactions that each upgrade a shared lock would deadlock.
+        BEGIN
+            IF NOT use_fast_path THEN
+                verdict := ringfence.judge(attempt::jsonb);
+                EXIT;
+            END IF;
+            ignored := ringfence.pass(of_cluster, of_tenant, of_life, of_lease, of_fence, of_principal, of_key, of_resource,
+                locks, scopes, overlapping, shared_only, optimistic_only, low, high, modes);
+            -- The key's lock is held now, so this sees a copy of the request that committed during the wait.
+            IF NOT EXISTS (SELECT FROM ringfence.operations
+                WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = of_key)
+            THEN
+                EXIT;
+            END IF;
+            RAISE 'the key was used before' USING ERRCODE = 'RF001';
+        EXCEPTION
+            WHEN SQLSTATE 'RF001' THEN
+                use_fast_path := false;
+            WHEN deadlock_detected THEN
+                -- The guard's locks cannot deadlock with each other, but they can with locks that the service takes.
+                tries := tries + 1;
+                IF tries > 3 THEN
+                    RAISE;
+                END IF;
+        END;
+    END LOOP;
+    IF has_no_timeout THEN
+        ignored := set_config('lock_timeout', '1s', true) IS NULL;
+    END IF;
+    RETURN verdict;
+END $$;
+
+-- Returns whether a scope in one of the ranges has a conflicting mark above the fence. The parameters are those of `pass`.
+CREATE FUNCTION ringfence.is_newer_below(
+    of_cluster text, of_tenant text, of_fence bigint, low text[], high text[], modes text[]
+) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM unnest(low, high, modes) AS below (low, high, mode)
+        JOIN ringfence.marks AS mark
+            ON cluster = of_cluster AND tenant = of_tenant AND scope >= below.low AND scope < below.high
+        WHERE exclusive > of_fence OR (shared > of_fence AND mode <> 's') OR (optimistic > of_fence AND mode <> 'o'));
+END $$;
+
+-- Finishes the record that `judge` inserted in this transaction. Unlike `finish`, it raises an error if there is no such record, so
+-- the caller can send `COMMIT` without waiting for the result.
+CREATE FUNCTION ringfence.keep(
+    of_cluster text, of_tenant text, of_principal text, of_key text, of_state text, of_reference text, of_status integer,
+    of_headers jsonb, of_body bytea, of_ended_unix_ms bigint, made bigint, fields jsonb
+) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+BEGIN
+    UPDATE ringfence.operations SET state = of_state, reference = of_reference, status = of_status, headers = of_headers,
+        body = of_body, without_answer = CASE WHEN of_status IS NULL THEN 'too_large' END, ended_unix_ms = of_ended_unix_ms,
+        changed_to = made, changed_fields = fields
+    WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = of_key AND state = 'running';
+    IF NOT FOUND THEN
+        RAISE 'no operation is running under this idempotency key' USING ERRCODE = 'RF500';
+    END IF;
+    RETURN true;
+END $$;
+
+-- Returns whether a lease is listed in `ends`. No guard or function calls it.
+CREATE FUNCTION ringfence.is_over(of_cluster text, of_lease text, of_fence bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM ringfence.ends WHERE cluster = of_cluster AND lease = of_lease AND fence > of_fence);
+END $$;
+
+
+-- 7. Triggers
+
+-- Fails the commit of an ordinary write that was admitted but not finished. Its `running` record has no deadline, so it would block
+-- the resource forever.
+CREATE FUNCTION ringfence.reject_unfinished() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off AS $$
+BEGIN
+    IF (SELECT state = 'running' AND deadline_unix_ms IS NULL FROM ringfence.operations
+        WHERE cluster = NEW.cluster AND tenant = NEW.tenant AND principal = NEW.principal AND key = NEW.key)
+    THEN
+        RAISE 'the write to % was admitted but not finished', NEW.resource USING ERRCODE = 'RF500',
+            HINT = 'Call ringfence.finish or ringfence.free before the commit. For an external effect, set deadline_ms.';
+    END IF;
+    RETURN NULL;
+END $$;
+
+CREATE CONSTRAINT TRIGGER unfinished AFTER INSERT ON ringfence.operations DEFERRABLE INITIALLY DEFERRED
+    FOR EACH ROW WHEN (NEW.state = 'running' AND NEW.deadline_unix_ms IS NULL) EXECUTE FUNCTION ringfence.reject_unfinished();
+
+-- Limits `fence_holders` to the 100,000 highest fences of a cluster and tenant. A live lease whose row is deleted is bound again by
+-- its next write. The function runs with its owner's privileges, so a service's role needs none for it. It skips locked rows, so
+-- that concurrent writers do not wait for each other.
+CREATE FUNCTION ringfence.prune_fence_holders() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lowest_kept bigint := (SELECT fence FROM ringfence.fence_holders
+        WHERE cluster = NEW.cluster AND tenant = NEW.tenant ORDER BY fence DESC OFFSET 99999 LIMIT 1);
+BEGIN
+    DELETE FROM ringfence.fence_holders WHERE cluster = NEW.cluster AND tenant = NEW.tenant AND fence IN (
+        SELECT fence FROM ringfence.fence_holders
+        WHERE cluster = NEW.cluster AND tenant = NEW.tenant AND fence < lowest_kept AND fence <> NEW.fence
+        FOR UPDATE SKIP LOCKED);
+    RETURN NULL;
+END $$;
+REVOKE EXECUTE ON FUNCTION ringfence.prune_fence_holders() FROM PUBLIC;
+
+-- Lease IDs end in random base 32 digits, so one lease in 1,024 pays for the scan.
+CREATE TRIGGER prune AFTER INSERT ON ringfence.fence_holders
+    FOR EACH ROW WHEN (right(NEW.lease, 2) = '00') EXECUTE FUNCTION ringfence.prune_fence_holders();
+
+-- An optional trigger function for a service's own tables. It rejects a change to a row unless this transaction has admitted a write
+-- to the row's resource. Its arguments are the prefix of the resource ID and the column that has the rest:
+--   CREATE TRIGGER guarded BEFORE UPDATE OR DELETE ON releases
+--       FOR EACH ROW EXECUTE FUNCTION ringfence.refuse_unguarded('release', 'id');
+-- It catches code that forgets the guard. It is not access control, because any session can set `ringfence.admitted`.
+CREATE FUNCTION ringfence.refuse_unguarded() RETURNS trigger
+LANGUAGE plpgsql AS $$
+DECLARE
+    resource text := TG_ARGV[0] || '/' || (to_jsonb(OLD)->>TG_ARGV[1]);
+BEGIN
+    IF resource = ANY (string_to_array(current_setting('ringfence.admitted', true), E'\n')) THEN
+        RETURN CASE TG_OP WHEN 'DELETE' THEN OLD ELSE NEW END;
+    END IF;
+    RAISE 'precondition_required' USING ERRCODE = 'RF428',
+        DETAIL = ringfence.refusal('precondition_required', jsonb_build_object('resource', resource))::text,
+        HINT = 'call ringfence.admit in this transaction before the write';
+END $$;
+
+
+-- 8. Migration support
+
+-- One row with the schema's version. The version rises only if older guards cannot use the new schema.
+CREATE TABLE ringfence.schema_version (version integer NOT NULL);
+-- A published table without a primary key cannot be updated unless it has a replica identity.
+ALTER TABLE ringfence.schema_version REPLICA IDENTITY FULL;
+INSERT INTO ringfence.schema_version VALUES (5);
+
+-- The migrations that were applied after that version. Older guards can still use the schema after these.
+CREATE TABLE ringfence.migrations (step integer PRIMARY KEY);
+INSERT INTO ringfence.migrations VALUES (6), (7), (8), (9);
+
+-- Copies the privileges of one table to another. A migration calls it for each new table, so that a service keeps working after
+-- another role has migrated the schema.
+CREATE FUNCTION ringfence.copy_privileges(source regclass, target regclass) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    item record;
+BEGIN
+    FOR item IN
+        SELECT acl.* FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner))) AS acl WHERE oid = source
+    LOOP
+        EXECUTE format('GRANT %s ON %s TO %s', item.privilege_type, target,
+            CASE item.grantee WHEN 0 THEN 'PUBLIC' ELSE item.grantee::regrole::text END);
+    END LOOP;
+END $$;
+
+RESET check_function_bodies;

@@ -1,0 +1,113 @@
+"""crates/guard/schema.sql describes the same schema that the migrations produce."""
+
+import re
+
+import psycopg
+import pytest
+from psycopg import sql
+
+from harness import REPOSITORY
+
+from .support import migrations
+
+SCHEMA = (REPOSITORY / "crates/guard/schema.sql").read_text()
+
+RELATIONS = "(SELECT oid FROM pg_class WHERE relnamespace = 'ringfence'::regnamespace)"
+# Each query returns a name and the properties of that object. A null ACL stands for the default one.
+CATALOG = {
+    "schema": """SELECT nspname, coalesce(nspacl, acldefault('n', nspowner))::text
+        FROM pg_namespace WHERE nspname !~ '^pg_'""",
+    # This catches the kinds of object that no other query knows.
+    "object": """SELECT pg_describe_object(classid, objid, 0) FROM pg_depend
+        WHERE refclassid = 'pg_namespace'::regclass AND refobjid = 'ringfence'::regnamespace""",
+    "relation": f"""SELECT relname, relkind, relpersistence, relreplident, reloptions, relrowsecurity,
+            coalesce(relacl, acldefault('r', relowner))::text
+        FROM pg_class WHERE oid IN {RELATIONS}""",
+    "column": f"""SELECT relname || '.' || attname, rank() OVER (PARTITION BY attrelid ORDER BY attnum),
+            format_type(atttypid, atttypmod), attcollation, attnotnull, attidentity, attgenerated, attstorage,
+            attacl::text, pg_get_expr(adbin, adrelid)
+        FROM pg_attribute JOIN pg_class ON oid = attrelid
+        LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+        WHERE attrelid IN {RELATIONS} AND relkind = 'r' AND attnum > 0 AND NOT attisdropped""",
+    "constraint": f"""SELECT conrelid::regclass || '.' || conname, pg_get_constraintdef(oid)
+        FROM pg_constraint WHERE conrelid IN {RELATIONS}""",
+    "index": "SELECT indexname, indexdef FROM pg_indexes WHERE schemaname = 'ringfence'",
+    "sequence": "SELECT sequencename, * FROM pg_sequences WHERE schemaname = 'ringfence'",
+    "trigger": f"""SELECT tgrelid::regclass || '.' || tgname, tgenabled, pg_get_triggerdef(oid)
+        FROM pg_trigger WHERE tgrelid IN {RELATIONS} AND NOT tgisinternal""",
+}
+FUNCTIONS = """SELECT proname, pg_get_functiondef(oid), coalesce(proacl, acldefault('f', proowner))::text
+    FROM pg_proc WHERE pronamespace = 'ringfence'::regnamespace ORDER BY oid::regprocedure::text"""
+TABLES = "SELECT tablename FROM pg_tables WHERE schemaname = 'ringfence'"
+# A comment, a string, a quoted name, a word, an operator, or any other character.
+TOKEN = re.compile(r"""--.*|'(?:[^']|'')*'|"[^"]*"|\w+|(?:(?!--)[-+*/<>=~!@#%^&|?:])+|\S""")
+
+
+def tokens(source):
+    """Drop comments and white space, except inside quotes."""
+    return [token for token in TOKEN.findall(source) if not token.startswith("--")]
+
+
+@pytest.fixture(scope="module")
+def describe(postgres):
+    """Return a function that runs a script, describes the resulting schema and rolls back."""
+
+    def describe(script):
+        found = {}
+        with database.transaction(force_rollback=True):
+            database.execute(script)
+            for kind, query in CATALOG.items():
+                for name, *properties in database.execute(query):
+                    found[f"{kind} {name}"] = properties
+            for name, definition, privileges in database.execute(FUNCTIONS):
+                found.setdefault(f"function {name}", []).append((tokens(definition), privileges))
+            for (table,) in database.execute(TABLES):
+                rows = sql.SQL("SELECT stored::text FROM {} AS stored ORDER BY 1")
+                query = rows.format(sql.Identifier("ringfence", table))
+                found[f"rows {table}"] = database.execute(query).fetchall()
+        return found
+
+    with psycopg.connect(postgres.create_database(), autocommit=True) as database:
+        yield describe
+
+
+@pytest.fixture(scope="module")
+def migrated(describe):
+    return describe(migrations())
+
+
+def differences(left, right):
+    return sorted(name for name in left.keys() | right.keys() if left.get(name) != right.get(name))
+
+
+def test_schema_file_equals_the_migrated_schema(describe, migrated):
+    assert differences(describe(SCHEMA), migrated) == []
+
+
+def test_schema_file_defines_each_object_once():
+    """Without these statements, PostgreSQL rejects a second definition."""
+    assert not {"REPLACE", "DROP"} & {token.upper() for token in tokens(SCHEMA)}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "difference"),
+    [
+        ("cardinality(scopes) > 32", "cardinality(scopes) >= 32", "function lock_scopes"),
+        ("'the principal'", "'the  principal'", "function lack_of_approval"),
+        ("SECURITY DEFINER", "", "function prune_fence_holders"),
+        ("REVOKE EXECUTE", "-- REVOKE EXECUTE", "function prune_fence_holders"),
+        ("more jsonb DEFAULT '{}'", "more jsonb DEFAULT '[]'", "function refusal"),
+        ("begun integer NOT NULL DEFAULT 1", "begun integer NOT NULL DEFAULT 0", "column operations.begun"),
+        ('topic text COLLATE "C"', "topic text", "column outbox.topic"),
+        ("witness BETWEEN 1", "witness BETWEEN 0", "constraint ringfence.lives.lives_witness_check"),
+        ("UNIQUE INDEX operations_approval", "INDEX operations_approval", "index operations_approval"),
+        ("IDENTITY FULL", "IDENTITY DEFAULT", "relation schema_version"),
+        ("2) = '00'", "2) = '01'", "trigger ringfence.fence_holders.prune"),
+        ("VALUES (6), ", "VALUES ", "rows migrations"),
+        ("RESET ", "GRANT SELECT ON ringfence.marks TO PUBLIC; RESET ", "relation marks"),
+        ("RESET ", "CREATE TYPE ringfence.mode AS ENUM (); RESET ", "object type ringfence.mode"),
+    ],
+)
+def test_comparison_finds_a_change(describe, migrated, old, new, difference):
+    assert SCHEMA.count(old) == 1
+    assert differences(describe(SCHEMA.replace(old, new)), migrated) == [difference]
