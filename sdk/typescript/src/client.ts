@@ -28,6 +28,10 @@ export interface RunOptions {
 /**
  * A client of one cluster. It connects on first use, and fails over between nodes.
  *
+ * Create one client and share it. If its token is a run credential, `run` joins that run and does not end it. A held
+ * lease or an open stream keeps the process alive, but an idle client does not. If a release fails, the process emits a
+ * `RingfenceWarning` and the lease expires.
+ *
  * @example
  * await new Client().run("roll-out", (run) => run.lease("release/prod-eu", deploy));
  */
@@ -73,6 +77,18 @@ export class Client extends Api {
    *
    * A call claims an operation, waits for any approval, acquires the lease, runs `work` and records its result. A later
    * call, even after a crash, returns that result or throws `OutcomeUnknown`.
+   *
+   * Inputs and results can contain JSON values, `Date`, `BigInt`, `Map`, `Set`, `URL`, `URLSearchParams`, buffers and
+   * typed arrays. A replay returns the same types. A value that JSON lacks is recorded in the form
+   * `{"$ringfence": "Date", "value": …}`, so return plain JSON if an agent in another language reads it.
+   *
+   * An input that the client cannot tell from another, such as a function, `NaN`, a `Blob` or an object with private
+   * fields, throws `InvalidRequest` before anything runs. An instance of any other class counts as its public fields, or
+   * as the value of its `toJSON`. If `work` is bound or reads `this`, two instances could share a result, so `once`
+   * warns unless you pass `command`. A constant option that looks like a template, such as `"{alert}"`, is rejected.
+   *
+   * A result of your own class is returned as a plain object, with a warning, unless `parse` rebuilds it. If a result
+   * cannot be recorded at all, such as a `Response`, the first call still returns it, and later calls throw `Gone`.
    */
   once<Input = void, Result = unknown>(
     options: OnceOptions<Input>,

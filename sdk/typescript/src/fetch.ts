@@ -40,6 +40,8 @@ export interface GatewayOptions extends FetchOptions {
  * With a lease, each call without an `Idempotency-Key` is a new write. If the client that calls this function retries,
  * as ky and many API SDKs do, set that header outside the client, or each retry repeats the write.
  * With an attempt, every call has the attempt's key, so make one write in each run-once function.
+ *
+ * A write does not follow redirects, because that would send the grant to another host.
  */
 export function guardFetch(
   source: Lease | Attempt,

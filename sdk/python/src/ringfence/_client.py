@@ -152,8 +152,35 @@ class Client(BaseClient[Run], BlockingApi):
     """A thread-safe client that fails over between the nodes of a cluster.
 
     Creating it opens no connection. It ignores proxy variables, and logs to the logger `ringfence`.
-    Durations are seconds or `timedelta`. If SIGTERM has its default action, the client installs a handler
-    that releases leases first.
+    Durations are seconds or `timedelta`.
+
+    When a process stops, its leases end as follows:
+
+    - After Ctrl-C, an exception or task cancellation, the `with` block releases the lease, or the request
+      leaves the queue.
+    - On SIGTERM, the client spends at most 5 s releasing leases and leaving queues, and the signal then ends
+      the process. Its runs stay active until their lifetime ends. A lease with a `lock_delay` is left to
+      expire, because a release would skip the delay.
+    - At a normal exit, a lease whose `with` block is still open, as in a daemon thread, is released.
+    - After SIGKILL or a crash, the leases expire.
+
+    The client installs its SIGTERM handler only if it is created in the main thread and the signal has no
+    other handler. The handler cannot run during a long call into C. To remove it, call
+    `signal.signal(signal.SIGTERM, signal.SIG_DFL)` after creating the client.
+
+    The client supports these concurrency models:
+
+    - Threads can share a client, a run and a lease.
+    - With asyncio, uvloop or anyio on asyncio, use `AsyncClient`.
+    - With trio, call `Client` through `trio.to_thread`, because `AsyncClient` raises `ConfigurationError`.
+      `GatewayAuth` works with an asynchronous httpx client.
+    - With gevent or eventlet, use `Client`, even one that was created before the monkey patch. Renewal is a
+      green thread, so code that does not yield for a whole TTL loses its leases. A partial patch that would
+      block renewal raises `ConfigurationError`.
+    - After `fork`, as in gunicorn with `--preload` or Celery's prefork pool, the child can use the inherited
+      client. The parent keeps its leases, which count as lost in the child.
+    - With `multiprocessing`'s `spawn` or `forkserver`, create a client in the child and give it `run.token`.
+      Pickling a client, run or lease raises `TypeError`.
 
     Args:
         url: The node URLs, as a list or separated by commas. Default: `RINGFENCE_URL`.

@@ -51,7 +51,32 @@ class RunsOnce(ABC):
 
         Later calls return the first call's result, as the type that the function is annotated to return.
         The function can be `async`, and keeps its signature. A template is a format string over the
-        arguments, or a function that receives all of them by name.
+        arguments, or a function that receives all of them by name. Fill it with strings, integers, UUIDs,
+        dates or enums, whose text is the same in every process. `Client.once` creates a run for each
+        execution, while `Run.once` and `Lease.once` use the run or lease that you already have.
+
+        Arguments and results can be JSON values, dataclasses, pydantic models, `Decimal`, dates and times,
+        `UUID`, `Enum`, bytes, paths, and containers of these. In the command, a pydantic secret appears only
+        as a digest. The first call also returns the result as rebuilt from its record, so a `datetime` keeps
+        its UTC offset but not the name of its time zone. If a result is too large or of an undeclared
+        class, the first call still returns it, and later calls raise `Gone`.
+
+        For a method, the command also holds a digest of `self`, so that two instances never share a result.
+        The instance must therefore be a value, such as a dataclass, or have no attributes. If `resource` or
+        `slot` reads the instance, as `{self.region}` does, that identifies it instead.
+
+        The default command leaves out these framework arguments:
+
+        - LangGraph and LangChain: `RunnableConfig`, `ToolRuntime`, `InjectedState`, `InjectedStore`,
+          `InjectedToolCallId`, and an `InjectedToolArg` that is a handle rather than data.
+        - pydantic-ai: `RunContext`.
+        - OpenAI Agents SDK: `RunContextWrapper` and `ToolContext`.
+        - MCP servers: `Context`.
+        - Celery: the `self` of a bound task.
+
+        If a call stops before the function begins, the next call runs it with the same approval. Other
+        arguments are rejected while an approval is pending. A command that was denied or canceled never
+        runs in its slot, so a call cannot return to arguments that it has corrected after `NoEffect`.
 
         Args:
             resource: A template for the resource to lease.
@@ -84,6 +109,7 @@ class RunsOnce(ABC):
                 has no faithful JSON form.
             OutcomeUnknown: From a call, if an earlier one died or raised an undeclared exception.
             Conflict: From a call, if the slot was used with other arguments, or was denied or canceled.
+            ApprovalPending: From a call, after `approval_wait`. A later call continues with that approval.
             Failed: From a call, if the function raised `Failed` in this or an earlier one.
             Gone: From a call, if the effect has happened but its result cannot be replayed.
         """

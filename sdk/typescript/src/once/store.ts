@@ -46,6 +46,10 @@ export interface LaneId {
  *
  * Each file is created atomically and never changed, so processes share a store without locks. The file system must
  * support hard links. The clients of other languages cannot read it.
+ *
+ * Use one store for each cluster and tenant. If a store has recorded the same command through another cluster, the call
+ * throws `Conflict` with the code `store_mismatch`, and runs nothing. The same happens for a slot that release 0.1.1
+ * recorded, unless the cluster knows its operation as started.
  */
 export class IntentStore {
   /** The absolute path. The directory is created on first use. */
