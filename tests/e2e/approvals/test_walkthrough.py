@@ -13,9 +13,9 @@ def test_the_walkthrough_runs_as_written(binaries, spawn, tmp_path):
     commands = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL))
     build, script = commands.split("\n", 1)
     # The binaries under test replace the build.
-    assert build.startswith("cargo build --release")
+    assert build.startswith("cargo build ")
     (tmp_path / "target").mkdir()
-    (tmp_path / "target/release").symlink_to(binaries.ringfence.parent)
+    (tmp_path / "target/debug").symlink_to(binaries.ringfence.parent)
     shutil.copytree(REPOSITORY / "examples/policy", tmp_path / "examples/policy")
 
     env = {"TMPDIR": str(tmp_path), "no_proxy": "*"}

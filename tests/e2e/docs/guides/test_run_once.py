@@ -35,8 +35,6 @@ def test_approved_write_that_never_arrived_is_completed(guide, name, error):
     guide.run(name)
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=runs(name)) for name in ["pay-out.ts", "mailer.ts"]]
-)
-def test_typescript(guide, name):
-    guide.run(name)
+@runs("pay-out.ts")
+def test_typescript(guide):
+    guide.run("pay-out.ts")

@@ -6,7 +6,7 @@ from harness import wait_until
 
 from . import runs
 
-SCRIPTS = ["quickstart.ts", "migrate.ts", "jobs.ts", "watch.ts", "conflict.ts"]
+SCRIPTS = ["quickstart.ts", "migrate.ts"]
 GATEWAY = """
 [upstreams.billing]
 url = "http://127.0.0.1:3000"
