@@ -201,6 +201,7 @@ def test_wait_outlasts_the_redirect_limit_of_httpx(run, upstream):
     upstream.default, started = PENDING, time.monotonic()
     response = httpx.post(upstream.url, auth=ringfence.GatewayAuth(run, url=upstream.url, wait=12))
     assert response.status_code == 409 and time.monotonic() - started >= 12
+    assert len(upstream.writes) > 1
 
 
 def test_streamed_body_is_resent_when_the_cluster_has_no_leader(run, upstream):

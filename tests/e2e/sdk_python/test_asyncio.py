@@ -76,7 +76,7 @@ async def test_cancel_releases_a_grant_in_flight(client, run, relay):
     relay.after = lambda request: (granted.set() or time.sleep(5)) if request.path == "/v1/leases" else None
     async with ringfence.AsyncClient(relay.url, run.token) as aclient, aclient.run() as arun:
         task = asyncio.create_task(arun.lease(SCOPE, ttl=600).acquire())
-        await asyncio.to_thread(granted.wait, 60)
+        assert await asyncio.to_thread(granted.wait, 60) and client.get_resource(SCOPE)["holders"]
         await cancel(task)
         assert client.get_resource(SCOPE)["holders"] == []
 
@@ -102,6 +102,7 @@ async def test_cancel_at_any_point_leaks_no_lease(client, arun):
         await asyncio.wait([task], timeout=20)
         assert task.cancelled(), steps
     assert list(client.leases(state="held")) == []
+    assert list(client.leases(state="ended")), "no cancellation came after a request was sent"
 
 
 async def test_canceled_stream_read_loses_no_event(aclient, arun):

@@ -51,6 +51,8 @@ def test_every_first_response_is_lost(client, connect, relay, tmp_path):
     assert add() == "added" and calls == [1]
     first, second = relay.to("/v1/leases")
     assert (first.headers, first.body) == (second.headers, second.body)
+    writes = {request.path for request in relay.writes}
+    assert len(writes) >= 5 and all(len(relay.to(path)) > 1 for path in writes)
     assert [each["state"] for each in client.runs()] == ["ended"]
     assert [each["state"] for each in client.operations()] == ["succeeded"]
 
@@ -92,13 +94,21 @@ def test_lease_is_lost_while_renewals_hang(connect, relay):
     with connect(url=relay.url).run() as run:
         relay.after = lambda request: time.sleep(2) if request.path == "/v1/leases/renew" else None
         lease = run.lease(SCOPE, ttl=2, wait=60).acquire()
-        assert lease.lost.wait(60)
+        assert lease.lost.wait(60) and relay.to("/v1/leases/renew")
         holds_for("a late response does not revive it", lambda: lease.reason == "expired", 1)
 
 
 @pytest.mark.long
 def test_rate_limit_is_waited_out(make_cluster):
-    cluster = make_cluster(1, config={"limits.requests_per_second": 3})
+    cluster = make_cluster(1, config={"limits.requests_per_second": 3, "limits.burst": 1})
     with ringfence.Client(cluster.urls, cluster.role("orchestrator").token) as client, client.run() as run:
         for _ in range(5):
             run.lease(SCOPE).acquire().release()
+    limited = sum(
+        count
+        for name, count in cluster.nodes[0].metrics().items()
+        if name.startswith("ringfence_http_requests_total") and 'status="429"' in name
+    )
+    assert limited > 0, "the rate limit was never reached"
+    # The client makes about 13 requests. If it ignored `retry_after_ms`, each would be rejected many times.
+    assert limited <= 30

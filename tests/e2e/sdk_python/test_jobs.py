@@ -73,5 +73,7 @@ def test_invalid_job_starts_nothing(client):
 
 @pytest.mark.long
 def test_order_holds_with_more_conflicts_than_a_plan_lists(client):
-    fences = list(client.run_jobs([Job(f"j{n}", "item/a", fence) for n in range(160)], wait=0).values())
+    names = [f"j{n}" for n in range(160)]
+    assert client.plan(dict.fromkeys(names, "item/a"))["conflicts_truncated"]
+    fences = list(client.run_jobs([Job(name, "item/a", fence) for name in names], wait=0).values())
     assert len(fences) == 160 and fences == sorted(fences)

@@ -122,6 +122,7 @@ def test_no_secret_in_repr_or_logs(client, tenant, caplog):
     caplog.set_level(logging.DEBUG)
     with client.run() as run, run.lease(SCOPE) as lease:
         text = repr([(each, vars(each)) for each in (client, run, lease)]) + caplog.text
+        assert "/v1/leases" in caplog.text
         assert not any(secret in text for secret in (tenant.orchestrator.token, run.token, lease.grant))
 
 

@@ -56,7 +56,9 @@ def test_slot_runs_once_and_rejects_other_arguments(client, define, effect):
 @pytest.mark.parametrize("store", ["intents", None])
 def test_concurrent_calls_run_once(client, run, define, effect, pool, owner, store):
     add = define({"client": client, "run": run}.get(owner) or run.lease(SCOPE).acquire(), store)
-    assert list(pool.map(add, ["T-1"] * 4)) == ["added"] * 4
+    started = []
+    effect.side_effect = lambda _: wait_until("all four calls overlap", lambda: len(started) == 4) and "added"
+    assert list(pool.map(lambda ticket: started.append(ticket) or add(ticket), ["T-1"] * 4)) == ["added"] * 4
     assert effect.call_count == 1
 
 

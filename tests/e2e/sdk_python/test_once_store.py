@@ -87,6 +87,7 @@ def test_store_replays_after_the_cluster_has_retired_the_key(client, connect, re
     retired = Reply(422, {"error": "key_retired", "category": "gone", "status": 422})
     relay.before = lambda request: retired if request.path == "/v1/operations" else None
     assert deploy(connect(url=relay.url), "prod", "1.0") == "deployed 1.0 to prod"
+    assert relay.to("/v1/operations")
 
 
 def test_prune_removes_only_old_slots_with_a_known_outcome(client, deploy, store, keys):

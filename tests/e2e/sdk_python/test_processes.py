@@ -129,9 +129,11 @@ def test_sigterm_ends_the_process_if_the_cluster_hangs(script, relay, cleanup):
     process, resumed = script(HOLDERS["sync"], RINGFENCE_URL=relay.url), threading.Event()
     printed(process, "held")
     cleanup.callback(resumed.set)
-    relay.before = lambda _: Reply(after=resumed)
+    hung = []
+    relay.before = lambda request: hung.append(request.path) or Reply(after=resumed)
     os.kill(process.pid, signal.SIGTERM)
     assert process.wait(10) == -signal.SIGTERM
+    assert "/v1/leases/cancel" in hung
 
 
 @pytest.mark.long

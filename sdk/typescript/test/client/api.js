@@ -3,8 +3,9 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import { Client } from "ringfence";
+import { proxy } from "../support/servers.js";
 import { until } from "../support/wait.js";
-import { approver, client, cluster, collect, newRun, newScope, token } from "./fixture.js";
+import { approver, client, cluster, collect, keep, newRun, newScope, token } from "./fixture.js";
 
 describe("API calls", { timeout: 120_000 }, () => {
   it("use a local cluster's directory", async () => {
@@ -34,7 +35,12 @@ describe("API calls", { timeout: 120_000 }, () => {
   it("list all pages", async (t) => {
     const run = await newRun(t);
     await Promise.all([1, 2, 3].map(() => run.lease(newScope())));
-    assert.equal((await collect(run.leases({ run: run.id, limit: 2 }))).length, 3);
+    const { url, requests } = await keep(proxy(cluster.urls[0]));
+    assert.equal(
+      (await collect(cluster.connect({ url, token }).leases({ run: run.id, limit: 2 }))).length,
+      3,
+    );
+    assert.equal(requests.length, 2);
     assert.ok((await collect(client.runs({ state: "active" }))).some(({ id }) => id === run.id));
     await until(
       "the journal has the leases",
@@ -75,6 +81,7 @@ describe("API calls", { timeout: 120_000 }, () => {
     const run = await newRun(t, cluster.connect({ token, compactGrants: true }));
     const parent = newScope();
     const lease = await run.lease(Array.from({ length: 200 }, (_, index) => `${parent}/${index}`));
+    assert.ok(JSON.parse(Buffer.from(lease.grant.split(".")[1], "base64url")).groups.length > 0);
     assert.ok(lease.grant.length < 8192);
   });
 

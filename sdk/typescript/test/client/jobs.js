@@ -27,7 +27,9 @@ describe("jobs", { timeout: 120_000 }, () => {
 
   it("do not overlap within a joined run", async (t) => {
     const joined = cluster.connect({ token: (await newRun(t)).token });
-    const job = { scopes: { scope: newScope(), mode: "shared" }, run: () => 1 };
+    const scope = newScope();
+    const countHolders = async () => (await client.getResource(scope)).holders.length;
+    const job = { scopes: { scope, mode: "shared" }, run: countHolders };
     assert.deepEqual(await joined.runJobs(["a", "b"].map((name) => ({ ...job, name }))), { a: 1, b: 1 });
   });
 

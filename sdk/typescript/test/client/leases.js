@@ -105,11 +105,12 @@ describe("leases", { concurrency: 4, timeout: 300_000 }, () => {
   });
 
   it("are lost when renewals get no response", async (t) => {
-    const { client } = await throughProxy(({ path }) => path === "/v1/leases/renew");
+    const { client, sent } = await throughProxy(({ path }) => path === "/v1/leases/renew");
     const held = (await newRun(t, client)).lease(newScope(), { ttlMs: 2000 }, (lease) =>
       once(lease.signal, "abort"),
     );
     await assert.rejects(held, { name: "LeaseLost" });
+    assert.ok(sent("/v1/leases/renew").length > 0);
   });
 
   it("need progress if they can stall", async (t) => {

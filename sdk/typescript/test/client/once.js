@@ -72,8 +72,10 @@ describe("run once", { concurrency: 4, timeout: 300_000 }, () => {
 
   it("survives a lost response at every step", async () => {
     const [seen, options, work] = [new Set(), intent(), mock.fn(() => "done")];
-    const { client } = await throughProxy(({ path }) => !seen.has(path) && seen.add(path));
+    const { client, sent } = await throughProxy(({ path }) => !seen.has(path) && seen.add(path));
     assert.equal(await client.once(options, work)(), "done");
+    for (const step of ["/v1/runs", "/v1/operations", "/v1/leases", "/start", "/complete"])
+      assert.ok(sent([...seen].find((path) => path.endsWith(step))).length > 1, `${step} was sent again`);
     assert.equal(work.mock.callCount(), 1);
     assert.deepEqual(await states(options), ["succeeded"]);
   });

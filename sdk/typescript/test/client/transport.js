@@ -33,13 +33,10 @@ describe("transport", { concurrency: true, timeout: 120_000 }, () => {
   });
 
   it("retries rate limits, elections and proxy errors", async () => {
-    const client = await clientOf(
-      problem(429, "rate_limited"),
-      problem(503, "no_leader"),
-      text(502, "<html>"),
-      text(200, "1"),
-    );
+    const failures = [problem(429, "rate_limited"), problem(503, "no_leader"), text(502, "<html>")];
+    const client = await clientOf((...exchange) => (failures.shift() ?? text(200, "1"))(...exchange));
     assert.equal(await client.request("POST", "/v1/runs"), 1);
+    assert.deepEqual(failures, []);
   });
 
   it("keeps the doubt about an earlier attempt", async () => {
