@@ -1,6 +1,11 @@
 """The programs in docs/guides/guard-python.md."""
 
+import json
+
 import pytest
+
+from docs.pages import blocks
+from harness.api import HTTP
 
 from . import runs
 
@@ -22,6 +27,23 @@ def test_fastapi(guide):
     assert guide.get("/v1/notes/a").json()["error"] == "not_found"
     edit_twice(guide, "a")
     assert guide.get("/v1/notes/a").headers["etag"] == '"2"'
+
+
+@runs("models.py", "fastapi_app.py", "form_app.py")
+def test_form(guide):
+    guide.serve("form_app.py", "uvicorn form_app:app --port 8080")
+    path, language, form = "/v1/notes/f/form", {"Content-Language": "de"}, {"text": "Hallo"}
+    guide.write("POST", path, "note/f", language | {"If-None-Match": "*"}, data=form)
+    grant = guide.cluster.run().acquire("note/f")["grant"]
+    headers = {
+        "Ringfence-Grant": grant,
+        "Idempotency-Key": "a",
+        "If-Match": '"1"',
+        "Ringfence-Preview": "true",
+    }
+    preview = HTTP.post(guide.url() + path, headers=headers | language, data=form)
+    assert preview.json()["command"] == json.loads(blocks("guides/guard-python.md", "json")[0])
+    assert guide.sql("TABLE notes") == "f|1|[de] Hallo"
 
 
 def serve_django(guide):
@@ -58,3 +80,9 @@ def test_starlette(guide):
     guide.sql(TABLE.format("notes"))
     guide.serve("starlette_app.py", "uvicorn starlette_app:app --port 8080")
     edit_twice(guide, "e")
+
+
+@runs("wsgi_app.py")
+def test_another_framework(guide):
+    guide.serve("wsgi_app.py")
+    assert guide.write("POST", "/likes/g", "note/g").json() == {"liked": True}

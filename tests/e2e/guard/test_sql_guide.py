@@ -1,0 +1,47 @@
+"""The SQL in docs/guides/guard-postgres.md, run by psql as printed."""
+
+import json
+
+import pytest
+
+from docs.pages import blocks
+
+from .support import attempt_for, migrations
+
+_, TRIGGER, WRITE, FINISH_EFFECT = blocks("guides/guard-postgres.md", "sql")
+RELEASES = """CREATE TABLE releases (id text PRIMARY KEY, version bigint, artifact text);
+    INSERT INTO releases VALUES ('prod-eu', 7, '1.4.1');"""
+
+
+@pytest.fixture
+def psql(postgres, dsn):
+    """Run a script with JSON variables, and return its lines."""
+
+    def run(script, **variables):
+        settings = "".join(f"\\set {name} '{json.dumps(value)}'\n" for name, value in variables.items())
+        return postgres.sql(dsn, settings + script).splitlines()
+
+    run(migrations() + RELEASES + TRIGGER)
+    return run
+
+
+def admit(psql, attempt):
+    return json.loads(psql("SELECT ringfence.admit(:'attempt')", attempt=attempt)[0])
+
+
+def test_write_is_stored_and_replayed(psql, run):
+    attempt = attempt_for(run.acquire("release/prod-eu"), expected_versions=["7"])
+    verdict, finished = psql(WRITE, attempt=attempt)
+    assert (json.loads(verdict)["verdict"], finished) == ("permitted", "t")
+    assert psql("TABLE releases") == ["prod-eu|8|1.4.2"]
+    retry = admit(psql, attempt)
+    assert (retry["verdict"], retry["status"]) == ("done", 204)
+
+
+def test_only_the_latest_attempt_finishes_an_external_effect(psql, run, name):
+    attempt = attempt_for(run.acquire(f"order/{name}"), deadline_ms=1000, lookup=True, now_unix_ms=0)
+    first, second = admit(psql, attempt), admit(psql, attempt | {"now_unix_ms": 600_000})
+    assert (first["begun"], second["begun"]) == (1, 2)
+    assert psql(FINISH_EFFECT, attempt=attempt, verdict=first) == ["f"]
+    assert psql(FINISH_EFFECT, attempt=attempt, verdict=second) == ["t"]
+    assert admit(psql, attempt)["status"] == 201
