@@ -6,7 +6,7 @@ use metrics::Counter;
 use ringfence_core::Event;
 use ringfence_protocol::{
     OperationState,
-    body::{AuditRecord, Stage},
+    api::{AuditRecord, Stage},
 };
 use std::{
     collections::HashMap,

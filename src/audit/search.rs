@@ -11,7 +11,7 @@ use crate::storage::journal::{Hit, JournalError, JournalPosition, Segment, Segme
 use ringfence_audit::{RecordCipher, record::open};
 use ringfence_protocol::{
     OperationId, ResourceId, RunId, Scope, Tenant,
-    body::{AuditRecord, LastWrite, Stage},
+    api::{AuditRecord, LastWrite, Stage},
 };
 use std::{
     cell::{Cell, RefCell},

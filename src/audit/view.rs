@@ -2,7 +2,7 @@
 use super::{journal::JournalChunk, search::IndexRebuilds};
 use crate::storage::journal::{JournalError, JournalPosition, Reader, Segment, SegmentIndex};
 use ringfence_audit::{Chain, Origin, RecordCipher, chain::claims};
-use ringfence_protocol::{Timestamp, body::AuditHead, claims::AuditHeadClaims};
+use ringfence_protocol::{Timestamp, api::AuditHead, claims::AuditHeadClaims};
 use std::{collections::VecDeque, sync::Arc};
 
 /// A segment number and the number of records before it.

@@ -9,7 +9,7 @@ use super::{
 use clap::Subcommand;
 use ringfence_protocol::{
     Action, ApprovalId, Fingerprint, Reason, Role, RunId, Scope,
-    body::{Actions, Approval, ApprovalState, ApproveOperation, ApproveRun, LastWrite, StepStatement},
+    api::{Actions, Approval, ApprovalState, ApproveOperation, ApproveRun, LastWrite, StepStatement},
     gateway::RequestView,
 };
 use std::process::ExitCode;

@@ -15,7 +15,7 @@ use std::{fs, path::PathBuf, process::ExitCode};
   ringfence collide --target http://127.0.0.1:8080 routes.yaml --gate
   ringfence collide --target http://127.0.0.1:8080 routes.yaml --scenario paused --scenario lost-answer --junit report.xml
 
-See docs/guides/collide.md for the file format and the scenarios.
+See docs/reference/collide.md for the file format and the scenarios.
 Exit codes: 0 all applicable scenarios are safe; 1 a scenario is unsafe or inconclusive.")]
 pub(crate) struct CollideArgs {
     /// URL of the service, `http(s)://host:port`.

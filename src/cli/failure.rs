@@ -6,7 +6,7 @@ use super::{
 use ringfence_client::{Error, Lost};
 use ringfence_protocol::{
     ErrorCode, Fence, LeaseId, Problem,
-    body::{Conflict, LeaseState},
+    api::{Conflict, LeaseState},
     problem::{Applied, Category, WaitsFor},
 };
 use std::process::ExitCode;
@@ -62,6 +62,18 @@ pub(crate) enum Failure {
     /// This number of demo scenarios failed.
     #[error("{0} of the demo scenarios failed; see the FAIL lines above")]
     Demo(usize),
+}
+
+impl From<ringfence_gateway::ConfigError> for Failure {
+    fn from(error: ringfence_gateway::ConfigError) -> Self {
+        Self::Usage(error.to_string())
+    }
+}
+
+impl From<ringfence_gateway::StartError> for Failure {
+    fn from(error: ringfence_gateway::StartError) -> Self {
+        Self::Local(error.to_string())
+    }
 }
 
 impl Failure {

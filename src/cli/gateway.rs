@@ -11,7 +11,7 @@ use super::{
 use clap::{Args, Subcommand};
 use http::{HeaderName, HeaderValue};
 use ringfence_client::{Call, Error};
-use ringfence_gateway::{Config, Server};
+use ringfence_gateway::Server;
 use ringfence_protocol::{Name, Reason, Role, gateway::GatewayFreeze};
 use std::{
     path::{Path, PathBuf},
@@ -115,7 +115,7 @@ pub(super) fn print(text: &str) -> Result<(), Failure> {
 }
 
 async fn serve(file: &Path, mut connection: ConnectionArgs) -> Result<(), Failure> {
-    Config::load(file).map_err(Failure::Usage)?;
+    ringfence_gateway::check(file)?;
     if let (None, Some(dir)) = (&connection.token, &connection.dir) {
         let token = ringfence_input::file::read_config(dir.join(TOKEN_FILE));
         connection.token = Some(token.map_err(|error| {
@@ -127,7 +127,7 @@ async fn serve(file: &Path, mut connection: ConnectionArgs) -> Result<(), Failur
     }
     let mut signals = Signals::listen()?;
     let _traces = ringfence_trace::init("ringfence-gateway").map_err(Failure::Usage)?;
-    let server = Server::bind(file, connection.client(Role::Target)?).await.map_err(Failure::Local)?;
+    let server = Server::bind(file, connection.client(Role::Target)?).await?;
     print(&format!("listening {}", server.url()))?;
     let stop = CancellationToken::new();
     // SIGHUP conventionally means reload, which happens by itself.
@@ -140,7 +140,7 @@ async fn serve(file: &Path, mut connection: ConnectionArgs) -> Result<(), Failur
 }
 
 fn check(file: &Path, args: CheckArgs, how: Output) -> Result<(), Failure> {
-    let config = Config::load(file).map_err(Failure::Usage)?;
+    let config = ringfence_gateway::check(file)?;
     let warnings = config.warnings();
     warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
     let (Some(method), Some(path)) = (args.method, args.path) else {

@@ -13,7 +13,7 @@ use clap::Subcommand;
 use ringfence_client::{Client, Error, LeaseFilter, fresh_key};
 use ringfence_protocol::{
     ErrorCode, Fence, LeaseId, Reason, Role, RunId, Scope,
-    body::{AcquireLease, LeaseState, RenewLease, WriteSetEntry},
+    api::{AcquireLease, LeaseState, RenewLease, WriteSetEntry},
     idempotency::IdempotencyKey,
 };
 use std::process::ExitCode;
@@ -119,15 +119,15 @@ pub(crate) async fn run(
         }
         LeaseCommand::List { run, scope, state, paging } => {
             let filter = LeaseFilter { run, scope, state, page: paging.page() };
-            show(how, &client()?.leases(&filter).await?)
+            show(how, &client()?.api().leases(&filter).await?)
         }
-        LeaseCommand::Show { lease } => show(how, &client()?.lease(lease).await?),
+        LeaseCommand::Show { lease } => show(how, &client()?.api().lease(lease).await?),
         LeaseCommand::Renew { lease, progress } => {
-            show(how, &client()?.renew(lease, &RenewLease { progress }).await?)
+            show(how, &client()?.api().renew(lease, &RenewLease::new(progress)).await?)
         }
-        LeaseCommand::Release { lease } => show(how, &client()?.release(lease).await?),
+        LeaseCommand::Release { lease } => show(how, &client()?.api().release(lease).await?),
         LeaseCommand::Revoke { lease, fence, reason } => {
-            let revoked = client()?.revoke_lease(lease, fence, reason).await;
+            let revoked = client()?.api().revoke_lease(lease, fence, reason).await;
             show(how, &revoked.map_err(|error| revoke_failure(error, lease))?)
         }
         LeaseCommand::Cancel { key, run } => {
@@ -148,9 +148,10 @@ async fn acquire(
     how: Output,
 ) -> Result<ExitCode, Failure> {
     let mut signals = Signals::listen()?;
+    let api = client.api();
     let signal = tokio::select! {
         signal = signals.next() => signal,
-        answer = client.acquire(body, Some(key.clone())) => {
+        answer = api.acquire(body, Some(key.clone())) => {
             let answer = answer?;
             note_grant_size(answer.body.grant.as_deref().unwrap_or_default());
             return show(how, &answer);

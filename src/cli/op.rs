@@ -10,7 +10,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use ringfence_client::OperationFilter;
 use ringfence_protocol::{
     Action, LeaseId, OperationId, OperationState, Reason, ResourceId, Role, RunId,
-    body::{
+    api::{
         CompleteOperation, CreateOperation, DoubtOperation, Ending, Json, Operation, OperationResult,
         ResolveOperation,
     },
@@ -194,17 +194,11 @@ impl CreateArgs {
         let (Some(resource), Some(action)) = (resource, action) else {
             return Err(Failure::Usage("specify a resource and an action, or --file".to_owned()));
         };
-        let steps = Vec::new();
-        let request = CreateOperation {
-            resource,
-            action,
-            command,
-            expected_version,
-            business_key,
-            lease,
-            steps,
-            undoes,
-        };
+        let mut request = CreateOperation::new(resource, action, command);
+        request.expected_version = expected_version;
+        request.business_key = business_key;
+        request.lease = lease;
+        request.undoes = undoes;
         Ok((request, key))
     }
 }
@@ -225,29 +219,29 @@ pub(crate) async fn run(
     match command {
         OpCommand::Create(args) => {
             let (request, key) = args.into_request()?;
-            show(how, &client.create_operation(&request, key).await?)
+            show(how, &client.api().create_operation(&request, key).await?)
         }
         OpCommand::List { key, business_key, state, run, resource, paging } => {
             let page = paging.page();
             let filter = OperationFilter { key, business_key, state, run, resource, page };
-            show(how, &client.operations(&filter).await?)
+            show(how, &client.api().operations(&filter).await?)
         }
-        OpCommand::Show { operation } => show(how, &client.operation(operation).await?),
+        OpCommand::Show { operation } => show(how, &client.api().operation(operation).await?),
         OpCommand::Start { operation, lease, key } => {
-            show(how, &client.start_operation(operation, lease, key.get()?).await?)
+            show(how, &client.api().start_operation(operation, lease, key.get()?).await?)
         }
         OpCommand::Complete { operation, ending, result } => {
             let ending = CompleteOperation { state: ending.into(), result: result.get() };
-            show(how, &client.complete_operation(operation, &ending).await?)
+            show(how, &client.api().complete_operation(operation, &ending).await?)
         }
-        OpCommand::Cancel { operation } => show(how, &client.cancel_operation(operation).await?),
+        OpCommand::Cancel { operation } => show(how, &client.api().cancel_operation(operation).await?),
         OpCommand::Unknown { operation, detail, reference } => {
-            show(how, &client.doubt_operation(operation, &DoubtOperation { detail, reference }).await?)
+            show(how, &client.api().doubt_operation(operation, &DoubtOperation { detail, reference }).await?)
         }
         OpCommand::Resolve { operation, ending, evidence, result } => {
             let evidence = Json::from(&serde_json::Value::String(evidence));
             let resolution = ResolveOperation { state: ending.into(), result: result.get(), evidence };
-            show(how, &client.resolve_operation(operation, &resolution).await?)
+            show(how, &client.api().resolve_operation(operation, &resolution).await?)
         }
     }
 }

@@ -8,7 +8,7 @@ use super::{
 use clap::Args;
 use ringfence_protocol::{
     Role,
-    body::{BlockedJob, JobConflict, Plan, Planned},
+    api::{BlockedJob, JobConflict, Plan, Planned},
 };
 use std::{path::PathBuf, process::ExitCode};
 
@@ -41,7 +41,7 @@ pub(crate) struct PlanArgs {
 pub(crate) async fn run(args: PlanArgs, target: &ConnectionArgs, how: Output) -> Result<ExitCode, Failure> {
     let mut plan: Plan = read(&args.file)?;
     note_parents(
-        plan.jobs.iter().flat_map(|job| &job.write_set).map(ringfence_protocol::body::JobEntry::scope),
+        plan.jobs.iter().flat_map(|job| &job.write_set).map(ringfence_protocol::api::JobEntry::scope),
     );
     plan.against_live &= !args.no_live;
     let response = target.client(Role::Orchestrator)?.plan(&plan).await?;

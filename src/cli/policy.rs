@@ -16,9 +16,9 @@ use ringfence_client::Error;
 use ringfence_core::{OperationRequest, PolicyEvaluator, Refusal, RequestKind, Requirements, Terms};
 use ringfence_protocol::{
     Action, OperationId, ResourceId, Role,
-    body::{
-        ApprovalRule, BusinessKeyRule, CreateOperation, Json, Policies, PoliciesV2, PolicyRuleV2,
-        StatementRule, WriteSetEntry,
+    api::{
+        ApprovalRule, BusinessKeyRule, CreateOperation, Json, Policies, PolicyRule, StatementRule,
+        WriteSetEntry,
     },
     name::BusinessKey,
 };
@@ -88,16 +88,16 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     match command {
         PolicyCommand::Show => {
-            let response = target.client(Role::Admin)?.policies_v2().await?;
+            let response = target.client(Role::Admin)?.api().policies().await?;
             let version = response.etag.clone().unwrap_or_default();
             let done = show(how, &response)?;
             output::note(&format!("version: {version}"));
             Ok(done)
         }
         PolicyCommand::Put { file, if_match } => {
-            let policies: PoliciesV2 = read(&file)?;
+            let policies: Policies = read(&file)?;
             note_parents(policies.rules.iter().map(|rule| &rule.scope));
-            show(how, &target.client(Role::Admin)?.put_policies_v2(&policies, &quoted(&if_match)).await?)
+            show(how, &target.client(Role::Admin)?.api().put_policies(&policies, &quoted(&if_match)).await?)
         }
         PolicyCommand::Check(args) => check(&args, how),
     }
@@ -113,9 +113,8 @@ fn refused(refusal: Refusal) -> Failure {
 }
 
 fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
-    let document: PoliciesV2 = read(&args.file)?;
-    let (policies, _) = document.clone().into_parts();
-    let put = OperationRequest::put_policies(0, document.clone());
+    let policies: Policies = read(&args.file)?;
+    let put = OperationRequest::PutPolicies { expected: 0, policies: Box::new(policies.clone()) };
     RequestKind::Intent(Box::new(put)).check().map_err(refused)?;
     let question = PolicyEvaluator(&policies);
     for (rule, elder) in question.unreachable() {
@@ -137,7 +136,7 @@ fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
         let demand = question.operation(&request).map_err(refused)?;
         print_result(how, &demand, || describe_operation(&policies, &demand))?;
     } else if args.entries.is_empty() {
-        print_result(how, &document, || columns(PoliciesV2::header(), document.rows()))?;
+        print_result(how, &policies, || columns(Policies::header(), policies.rows()))?;
     } else {
         let terms =
             Terms { stall_ms: args.stall_ms, max_hold_ms: args.max_hold_ms, ..Terms::ttl(args.ttl_ms) };
@@ -157,16 +156,10 @@ impl CheckArgs {
         let usage = |error: &dyn std::fmt::Display| Failure::Usage(format!("--operation: {error}"));
         let resource: ResourceId = explained(resource).map_err(|error| usage(&error))?;
         let action: Action = action.parse().map_err(|error| usage(&error))?;
-        Ok(Some(CreateOperation {
-            resource,
-            action,
-            command: Some(self.command.clone().unwrap_or_else(|| Json::from(&serde_json::json!({})))),
-            expected_version: None,
-            business_key: self.business_key.clone(),
-            lease: None,
-            steps: Vec::new(),
-            undoes: self.undoes,
-        }))
+        let command = self.command.clone().unwrap_or_else(|| Json::from(&serde_json::json!({})));
+        let mut request = CreateOperation::new(resource, action, Some(command));
+        (request.business_key, request.undoes) = (self.business_key.clone(), self.undoes);
+        Ok(Some(request))
     }
 }
 
@@ -222,7 +215,7 @@ fn reversible(can_be_taken_back: bool) -> String {
     if can_be_taken_back { "reversible" } else { "irreversible" }.to_owned()
 }
 
-fn row((at, rule): (usize, &PolicyRuleV2)) -> Vec<String> {
+fn row((at, rule): (usize, &PolicyRule)) -> Vec<String> {
     let actions = rule.actions.list().map_or_else(
         || "any".to_owned(),
         |actions| actions.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
@@ -251,7 +244,7 @@ fn row((at, rule): (usize, &PolicyRuleV2)) -> Vec<String> {
     vec![at.to_string(), rule.scope.to_string(), actions, approval, wire_name(&rule.lease), asks]
 }
 
-impl Rows for PoliciesV2 {
+impl Rows for Policies {
     fn header() -> &'static [&'static str] {
         &["RULE", "SCOPE", "ACTIONS", "APPROVAL", "LEASE", "REQUIRES"]
     }

@@ -9,7 +9,7 @@ use clap::Subcommand;
 use ringfence_client::RunFilter;
 use ringfence_protocol::{
     LeaseId, Reason, Role, RunId, Scope,
-    body::{Authority, CreateRun, Heartbeat, RunState},
+    api::{Authority, CreateRun, Heartbeat, RunState},
     name::LabelKey,
 };
 use std::process::ExitCode;
@@ -121,19 +121,21 @@ pub(crate) async fn run(
                 authority: if propose { Authority::Propose } else { Authority::Write },
                 lifetime_ms,
             };
-            show(how, &client.create_run(&body, key.get()?).await?)
+            show(how, &client.api().create_run(&body, key.get()?).await?)
         }
         RunCommand::List { state, paging } => {
-            show(how, &client.runs(&RunFilter { state, page: paging.page() }).await?)
+            show(how, &client.api().runs(&RunFilter { state, page: paging.page() }).await?)
         }
-        RunCommand::Show { run } => show(how, &client.run(run).await?),
+        RunCommand::Show { run } => show(how, &client.api().run(run).await?),
         RunCommand::Heartbeat { run, progress } => {
             let body = Heartbeat { progress: progress.into_iter().collect(), grants: false };
             show(how, &client.heartbeat(run, &body).await?)
         }
-        RunCommand::End { run, reason, key } => show(how, &client.end_run(run, reason, key.get()?).await?),
+        RunCommand::End { run, reason, key } => {
+            show(how, &client.api().end_run(run, reason, key.get()?).await?)
+        }
         RunCommand::Revoke { run, reason, key } => {
-            show(how, &client.revoke_run(run, reason, key.get()?).await?)
+            show(how, &client.api().revoke_run(run, reason, key.get()?).await?)
         }
     }
 }

@@ -3,8 +3,8 @@ use super::{failure::Failure, output};
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets::NOTHING};
 use ringfence_client::ApiResponse;
-use ringfence_protocol::body::{
-    CancelledLease, ClusterStatus, Heartbeats, Lease, Page, RenewedLease, Resource, Run, Step, TokenV2,
+use ringfence_protocol::api::{
+    CancelledLease, ClusterStatus, Heartbeats, Lease, Page, RenewedLease, Resource, Run, Step, Token,
     WriteSetEntry,
 };
 use std::process::ExitCode;
@@ -229,7 +229,7 @@ impl<T: Rows> Rows for Page<T> {
     }
 }
 
-impl Rows for TokenV2 {
+impl Rows for Token {
     fn header() -> &'static [&'static str] {
         &["TOKEN", "TENANT", "PRINCIPAL", "CREATED AT"]
     }
@@ -255,7 +255,7 @@ impl Rows for Resource {
     }
 
     fn rows(&self) -> Vec<Vec<String>> {
-        let holder = |holder: &ringfence_protocol::body::Holder| {
+        let holder = |holder: &ringfence_protocol::api::Holder| {
             vec![
                 holder.scope.to_string(),
                 holder.mode.to_string(),
@@ -267,7 +267,7 @@ impl Rows for Resource {
                 optional(holder.purpose.as_ref()),
             ]
         };
-        let waiter = |waiter: &ringfence_protocol::body::Waiter| {
+        let waiter = |waiter: &ringfence_protocol::api::Waiter| {
             let (scope, mode) = (waiter.scope.to_string(), waiter.mode.to_string());
             let (run, lease, place) =
                 (waiter.run.to_string(), waiter.lease.to_string(), waiter.position.to_string());
@@ -289,7 +289,7 @@ impl Rows for ClusterStatus {
     }
 
     fn rows(&self) -> Vec<Vec<String>> {
-        let row = |node: &ringfence_protocol::body::NodeStatus| {
+        let row = |node: &ringfence_protocol::api::NodeStatus| {
             let voter = if node.voter { "yes" } else { "no" };
             vec![
                 node.id.to_string(),

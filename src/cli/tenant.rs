@@ -12,7 +12,7 @@ use clap::Subcommand;
 use ringfence_client::{Call, Client};
 use ringfence_protocol::{
     Role, Tenant, TokenId,
-    body::{CreateTokenV2, RoleV2},
+    api::{CreateToken, TokenRole},
 };
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
@@ -21,13 +21,13 @@ const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Each principal is named after its role, so that the approver can approve the orchestrator's requests.
-const ROLES: [(&str, RoleV2); 6] = [
-    ("admin", RoleV2::Admin),
-    ("orchestrator", RoleV2::Orchestrator),
-    ("target", RoleV2::Target),
-    ("approver", RoleV2::Approver),
-    ("auditor", RoleV2::Auditor),
-    ("gateway", RoleV2::Gateway),
+const ROLES: [(&str, TokenRole); 6] = [
+    ("admin", TokenRole::Admin),
+    ("orchestrator", TokenRole::Orchestrator),
+    ("target", TokenRole::Target),
+    ("approver", TokenRole::Approver),
+    ("auditor", TokenRole::Auditor),
+    ("gateway", TokenRole::Gateway),
 ];
 
 /// Set up tenants.
@@ -112,8 +112,8 @@ async fn write_profile(
     created: &mut Vec<TokenId>,
 ) -> Result<(), Failure> {
     for (name, role) in ROLES {
-        let request = CreateTokenV2::new(name.parse().expect("a name"), role, Some(tenant.clone()));
-        let token = client.create_token_v2(&request, None).await?.body;
+        let request = CreateToken::new(name.parse().expect("a name"), role, Some(tenant.clone()));
+        let token = client.api().create_token(&request, None).await?.body;
         created.push(token.id);
         let lost = || {
             Failure::Local(format!(

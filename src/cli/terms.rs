@@ -2,7 +2,7 @@
 use clap::Args;
 use ringfence_protocol::{
     Reason, RunId,
-    body::{AcquireLease, BreakGlass, WriteSetEntry},
+    api::{AcquireLease, BreakGlass, WriteSetEntry},
 };
 use std::time::Duration;
 
@@ -39,17 +39,16 @@ impl Terms {
         break_glass: Option<Reason>,
     ) -> AcquireLease {
         super::input::scope::note_parents(write_set.iter().map(|entry| &entry.scope));
-        AcquireLease {
-            run,
-            write_set,
-            ttl_ms: self.ttl_ms,
-            wait_ms: self.wait_ms,
-            max_hold_ms: self.max_hold_ms,
-            stall_ms: self.stall_ms,
-            lock_delay_ms: self.lock_delay_ms,
-            break_glass: break_glass.map(|reason| BreakGlass { reason }),
-            purpose: self.purpose.clone(),
-        }
+        let mut request = AcquireLease::new(write_set);
+        request.run = run;
+        request.ttl_ms = self.ttl_ms;
+        request.wait_ms = self.wait_ms;
+        request.max_hold_ms = self.max_hold_ms;
+        request.stall_ms = self.stall_ms;
+        request.lock_delay_ms = self.lock_delay_ms;
+        request.break_glass = break_glass.map(|reason| BreakGlass { reason });
+        request.purpose = self.purpose.clone();
+        request
     }
 
     /// Returns whether the request may wait in the queue.

@@ -9,7 +9,7 @@ use super::{
 use clap::Subcommand;
 use ringfence_protocol::{
     Name, Role, Tenant, TokenId,
-    body::{CreateTokenV2, RoleV2},
+    api::{CreateToken, TokenRole},
 };
 use std::process::ExitCode;
 
@@ -23,8 +23,8 @@ pub(crate) enum TokenCommand {
         /// Name of the principal. Tokens with the same role and name authenticate the same principal.
         name: Name,
         /// Role of the token.
-        #[arg(long = "as", value_parser = super::input::flags::any_case::<RoleV2>)]
-        role: RoleV2,
+        #[arg(long = "as", value_parser = super::input::flags::any_case::<TokenRole>)]
+        role: TokenRole,
         /// Tenant of the token. Required with the operator token. Default: the admin's tenant.
         #[arg(long)]
         tenant: Option<Tenant>,
@@ -51,9 +51,9 @@ pub(crate) async fn run(
     let client = target.client(target.available_role(&[Role::Admin, Role::Operator]))?;
     match command {
         TokenCommand::Create { name, role, tenant, key } => {
-            show(how, &client.create_token_v2(&CreateTokenV2::new(name, role, tenant), key.get()?).await?)
+            show(how, &client.api().create_token(&CreateToken::new(name, role, tenant), key.get()?).await?)
         }
-        TokenCommand::List { paging } => show(how, &client.tokens_v2(&paging.page()).await?),
+        TokenCommand::List { paging } => show(how, &client.api().tokens(&paging.page()).await?),
         TokenCommand::Delete { token } => {
             client.delete_token(token).await?;
             output::note(&format!("{token} is revoked"));

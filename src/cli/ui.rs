@@ -10,7 +10,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ringfence_client::{Call, Client};
 use ringfence_protocol::{
     Role,
-    body::{CreateSession, Session},
+    api::{CreateSession, Session},
 };
 use std::{process::ExitCode, time::Duration};
 

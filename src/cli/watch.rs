@@ -9,7 +9,7 @@ use clap::Args;
 use ringfence_client::{EventBatch, Follow, FollowState};
 use ringfence_protocol::{
     ResourceId, Role, Scope,
-    body::{Happening, WatchEvent, WriteSetEntry},
+    api::{Happening, WatchEvent, WriteSetEntry},
 };
 use std::process::ExitCode;
 

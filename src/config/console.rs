@@ -106,6 +106,12 @@ impl ConsoleConfig {
 
 impl OidcConfig {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
+        if cfg!(not(feature = "oidc")) {
+            return Err(invalid(
+                "[oidc] is set, but this build has no single sign-on; rebuild with the Cargo feature `oidc`"
+                    .to_owned(),
+            ));
+        }
         secure_url(&self.issuer).map_err(|problem| invalid(format!("oidc.issuer {problem}")))?;
         if self.issuer.contains("/.well-known/") {
             return Err(invalid("oidc.issuer is a discovery URL; remove `/.well-known/…`".to_owned()));

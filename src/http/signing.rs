@@ -13,10 +13,10 @@ use crate::{ids, stages::Stage};
 use ringfence_core::{Now, State, outcome::GrantedLease};
 use ringfence_protocol::{
     Action, Fingerprint, LeaseId, MAX_PORTABLE_GRANT_BYTES, ResourceId, Timestamp,
-    body::{Approval, ApprovalState, Lease, Run, Step, StepKeys, StepStatement},
+    api::{Approval, ApprovalState, Lease, Run, Step, StepKeys, StepStatement},
     claims::{
-        APPROVAL_TYPE, ApprovalClaims, ApprovalClaimsV2, GRANT_TYPE, GrantClaims, GrantClaimsV2, GrantScope,
-        RUN_TYPE, RunClaims,
+        APPROVAL_TYPE, ApprovalClaims, GRANT_TYPE, GrantClaims, GrantPayload, GrantScope, RUN_TYPE,
+        RunClaims, StatementPayload,
     },
     name::Version,
 };
@@ -53,7 +53,9 @@ pub(crate) struct Issuer {
 /// Returns the lease with its signed grant, unless the request declined it.
 pub(crate) fn with_grant(call: &Call, grantable: GrantInput) -> Result<Lease, ApiError> {
     let grant = call.wants_grant.then(|| sign_grant(&call.issuer(), &grantable)).transpose()?;
-    Ok(Lease { grant, ..grantable.granted.lease })
+    let mut lease = grantable.granted.lease;
+    lease.grant = grant;
+    Ok(lease)
 }
 
 /// Signs the grant for a lease.
@@ -84,7 +86,7 @@ pub(crate) fn sign_grant(
         exp: seconds(received.plus_ms(lease.waited_ms.saturating_add(lease.expires_in_ms))),
         jti: ids::hex_id(""),
     };
-    let mut claims = GrantClaimsV2::from(claims);
+    let mut claims = GrantPayload::from(claims);
     if !wanted.is_empty() {
         claims.rules = app.consensus.read(|state, _| state.grant_rules(tenant, &lease.write_set));
     }
@@ -129,7 +131,7 @@ pub(crate) async fn with_statement(call: &Call, mut approval: Approval) -> Resul
                 approved_by: approved_by.clone(),
                 exp: seconds(approval.expires_at),
             };
-            let mut claims = ApprovalClaimsV2::from(claims);
+            let mut claims = StatementPayload::from(claims);
             (claims.approval, claims.run) = (Some(approval.id), signable.run);
             sign(&call.app, APPROVAL_TYPE, &claims)
         };

@@ -1,15 +1,21 @@
 //! Builds the web console from the node's configuration.
-use crate::{
-    config::{Config, ConfigError, OidcConfig, OidcGroupConfig, read_file},
-    tls::outbound_connector,
-};
-use ringfence_console::{Console, GroupRoles, OidcSettings, Settings};
+use crate::config::{Config, ConfigError, read_file};
+use ringfence_console::{Console, Settings};
 use sha2::{Digest, Sha256};
+#[cfg(feature = "oidc")]
+use {
+    crate::{
+        config::{OidcConfig, OidcGroupConfig},
+        tls::outbound_connector,
+    },
+    ringfence_console::{GroupRoles, OidcSettings},
+};
 
 /// Returns the console, unless it is disabled. `api` is this node's URL.
 pub(super) fn build(
     config: &Config,
     api: &str,
+    #[cfg_attr(not(feature = "oidc"), expect(unused_variables, reason = "only single sign-on uses it"))]
     operator_token: &str,
 ) -> Result<Option<Console>, ConfigError> {
     if !config.console.enabled {
@@ -29,10 +35,12 @@ pub(super) fn build(
         origin,
         cookie_suffix: ringfence_audit::hex(&cluster.chain_update(&config.cluster.name).finalize()[..4]),
         session_ttl_ms: u64::from(config.console.session_hours) * 3_600_000,
+        #[cfg(feature = "oidc")]
         oidc: config.oidc.clone().map(|oidc| oidc_settings(oidc, operator_token)).transpose()?,
     })))
 }
 
+#[cfg(feature = "oidc")]
 fn oidc_settings(config: OidcConfig, operator_token: &str) -> Result<OidcSettings, ConfigError> {
     let OidcConfig {
         issuer,

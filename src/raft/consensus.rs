@@ -323,17 +323,9 @@ impl Consensus {
 
     /// Records a denied request in the audit journal. Best effort: without a leader, the request is denied
     /// but not recorded.
-    pub(crate) async fn record_denial(
-        &self,
-        denial: Denial,
-        approval: Option<ringfence_protocol::ApprovalId>,
-    ) {
-        let request = match approval
-            .filter(|_| self.read(|state, _| state.level() >= ringfence_core::level::AUTHORITY))
-        {
-            Some(approval) => Request::DeniedApproval(Box::new(denial), approval),
-            None => Request::Denied(Box::new(denial)),
-        };
+    pub(crate) async fn record_denial(&self, mut denial: Denial) {
+        denial.approval.take_if(|_| self.read(|state, _| state.level() < ringfence_core::level::AUTHORITY));
+        let request = Request::Denied(Box::new(denial));
         if let Err(error) = self.propose_once(request).await {
             tracing::warn!(%error, "a denied request may be missing from the audit journal");
         }

@@ -14,7 +14,7 @@ use http::{
 use http_body_util::Full;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use ringfence_connect::Connector;
-use ringfence_protocol::body::AuditRecord;
+use ringfence_protocol::api::AuditRecord;
 use sha2::Sha256;
 use std::{error::Error, time::Duration};
 use tokio::time::timeout;

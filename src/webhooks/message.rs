@@ -5,7 +5,7 @@ use bytes::Bytes;
 use ringfence_core::{Now, State};
 use ringfence_protocol::{
     Action, ApprovalId, Fence, LeaseId, OperationId, Principal, Reason, RunId, Scope, Tenant, Timestamp,
-    body::{AuditRecord, Json, Step},
+    api::{AuditRecord, Json, Step},
 };
 use serde::Serialize;
 

@@ -169,7 +169,8 @@ fn documented_commands_work() {
         .unwrap();
     assert!(done.status.success(), "{}{}", stdout(&done), stderr(&done));
     assert!(stdout(&done).contains("ready for a wider rollout: yes"));
+    let reference = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/collide.md"));
     for scene in Scenario::ALL {
-        assert!(text.contains(&format!("| `{scene}` |")), "{scene} is not described");
+        assert!(reference.contains(&format!("| `{scene}` |")), "{scene} is not described");
     }
 }

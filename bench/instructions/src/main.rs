@@ -10,7 +10,7 @@ use ringfence_core::{Actor, Command, Now, RequestKind, State};
 use ringfence_guard::{Expiry, FenceState, KnownIncarnation, ModeMarks, Request, ScopeMarks, decide};
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId, Timestamp,
-    body::{AcquireLease, Authority, Lease},
+    api::{AcquireLease, Authority, Lease},
     claims::{GrantClaims, GrantScope},
     json,
 };
@@ -95,8 +95,13 @@ fn encode(count: usize) -> Result<()> {
         let body: AcquireLease =
             json::from_slice(black_box(ACQUIRE)).map_err(|problem| anyhow::anyhow!("{}", problem.detail))?;
         let operation = acquire_operation(lease.id, body.run, &body.write_set, TTL_MS);
-        let request =
-            ringfence_core::ClientRequest { actor: Actor::Run(run), key: None, operation, request_id: None };
+        let request = ringfence_core::ClientRequest {
+            actor: Actor::Run(run),
+            key: None,
+            operation,
+            request_id: None,
+            lookup: None,
+        };
         let request = ringfence_core::Request::Client(request);
         let command = Command { log_ms: 1, wall: Timestamp::default(), request };
         black_box(Command::from_bytes(&command.to_bytes())?);
@@ -111,7 +116,7 @@ fn decisions(count: usize) -> Result<()> {
     let scope = GrantScope {
         s: "docs/1".parse()?,
         m: Mode::Exclusive,
-        a: ringfence_protocol::body::Actions::ANY,
+        a: ringfence_protocol::api::Actions::ANY,
         apr: Vec::new(),
     };
     let grant = GrantClaims {

@@ -14,10 +14,8 @@ use anyhow::{Context, Result, bail, ensure};
 use ringfence_client::{Call, Client as Api, fresh_key};
 use ringfence_protocol::{
     LeaseId, ResourceId,
-    body::{
-        AcquireLease, CompleteOperation, CreateOperation, RenewLease, RenewLeaseV2, RenewLeases, Renewal,
-        Verify,
-    },
+    api::RenewLease,
+    body::{AcquireLease, CompleteOperation, CreateOperation, RenewLeases, Renewal, Verify},
 };
 use serde_json::{from_value, json};
 use std::{
@@ -128,7 +126,7 @@ impl Ringfence {
                 Job::Owner(resources[0].parse()?)
             }
             Workload::Renew { .. } | Workload::RenewUnsigned { .. } => {
-                let mut body = RenewLeaseV2::from(RenewLease::default());
+                let mut body = RenewLease::new(None);
                 body.grant = matches!(work, Workload::Renew { .. });
                 Job::Renew { leases: acquire_all(&api, &resources).await?, next: 0, body }
             }
@@ -353,7 +351,7 @@ struct Agent {
 enum Job {
     Cycle(AcquireLease),
     Owner(ResourceId),
-    Renew { leases: Vec<LeaseId>, next: usize, body: RenewLeaseV2 },
+    Renew { leases: Vec<LeaseId>, next: usize, body: RenewLease },
     RenewTogether(RenewLeases),
     Verify(Verify),
     Operation { lease: LeaseId, claim: Box<CreateOperation>, result: CompleteOperation },
@@ -371,7 +369,7 @@ impl Agent {
                 ensure!(!found.holders.is_empty(), "a lease ended unexpectedly");
             }
             Job::Renew { leases, next, body } => {
-                self.api.renew_v2(leases[*next], body).await?;
+                self.api.api().renew(leases[*next], body).await?;
                 *next = (*next + 1) % leases.len();
             }
             Job::Verify(request) => drop(self.api.verify(request).await?),

@@ -73,13 +73,13 @@ mod follow;
 mod hold;
 mod liveness;
 mod nodes;
-mod operations;
 mod query;
 mod response;
 #[cfg(feature = "tls")]
 mod tls;
 mod transport;
 
+pub use api::{Api, operations::OperationFilter};
 pub use audit::{AuditExport, AuditFilter, BackupStream};
 pub use call::{Call, fresh_key};
 pub use client::{BuildError, Client, ClientBuilder, DEFAULT_DEADLINE, MIN_DEADLINE};
@@ -92,7 +92,6 @@ pub use hold::{
     TimingError, WorkOutcome, local_deadline,
 };
 pub use nodes::{NodeUrl, NodeUrlError};
-pub use operations::OperationFilter;
 pub use query::{LeaseFilter, PageOf, RunFilter};
 pub use response::ApiResponse;
 pub use transport::{Chunks, Exchange, SendError, StreamExchange, Transport};

@@ -8,6 +8,7 @@ use http::{
 
 pub(crate) struct Cookies {
     pub(crate) session: CookieKind,
+    #[cfg(feature = "oidc")]
     pub(crate) oidc_attempt: CookieKind,
 }
 
@@ -25,6 +26,7 @@ impl Cookies {
             // A link from another site still works: it loads a static page, whose own requests carry the cookie.
             session: kind(format!("ringfence_{suffix}"), "/ui", SameSite::Strict),
             // The provider's redirect must carry this one.
+            #[cfg(feature = "oidc")]
             oidc_attempt: kind(format!("ringfence_oidc_{suffix}"), "/ui/auth", SameSite::Lax),
         }
     }

@@ -6,11 +6,13 @@
 mod api;
 mod assets;
 mod cookies;
+#[cfg(feature = "oidc")]
 mod oidc;
 mod protection;
 mod sign_in;
 
 pub use api::Api;
+#[cfg(feature = "oidc")]
 pub use oidc::{GroupRoles, OidcSettings};
 
 use api::problem;
@@ -21,6 +23,7 @@ use axum::{
 };
 use cookies::Cookies;
 use http::Method;
+#[cfg(feature = "oidc")]
 use oidc::Oidc;
 use ringfence_protocol::ErrorCode;
 
@@ -35,6 +38,7 @@ pub struct Settings {
     /// Lifetime of a session, in milliseconds.
     pub session_ttl_ms: u64,
     /// Single sign-on, if configured.
+    #[cfg(feature = "oidc")]
     pub oidc: Option<OidcSettings>,
 }
 
@@ -43,6 +47,7 @@ pub struct Console {
     origin: String,
     cookies: Cookies,
     session_ttl_ms: u64,
+    #[cfg(feature = "oidc")]
     oidc: Option<Oidc>,
 }
 
@@ -56,12 +61,12 @@ impl Console {
     /// Creates the console. It does not contact the OIDC provider until a sign-in.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
-        let Settings { origin, is_https, cookie_suffix, session_ttl_ms, oidc } = settings;
         Self {
-            origin,
-            cookies: Cookies::new(&cookie_suffix, is_https),
-            session_ttl_ms,
-            oidc: oidc.map(Oidc::new),
+            origin: settings.origin,
+            cookies: Cookies::new(&settings.cookie_suffix, settings.is_https),
+            session_ttl_ms: settings.session_ttl_ms,
+            #[cfg(feature = "oidc")]
+            oidc: settings.oidc.map(Oidc::new),
         }
     }
 
@@ -81,7 +86,11 @@ impl Console {
             return problem(ErrorCode::Forbidden, detail);
         }
         let is_post = request.method() == Method::POST;
-        match (path, &self.oidc) {
+        #[cfg(feature = "oidc")]
+        let oidc = self.oidc.as_ref();
+        #[cfg(not(feature = "oidc"))]
+        let oidc = None::<()>;
+        match (path, oidc) {
             _ if path.starts_with("/api/v1/") => api::proxy(request, &self.cookies, api).await,
             ("/auth/sign-in", _) if is_post => self.sign_in(request, api).await,
             ("/auth/sign-out", _) if is_post => self.sign_out(request, api).await,
@@ -89,7 +98,9 @@ impl Console {
                 problem(ErrorCode::MethodNotAllowed, "this path of the console supports only GET")
             }
             ("/auth/config", oidc) => Json(serde_json::json!({"oidc": oidc.is_some()})).into_response(),
+            #[cfg(feature = "oidc")]
             ("/auth/oidc", Some(oidc)) => self.begin_oidc(oidc, &request.into_parts().0).await,
+            #[cfg(feature = "oidc")]
             ("/auth/callback", Some(oidc)) => self.finish_oidc(oidc, &request.into_parts().0, api).await,
             _ if path.starts_with("/auth/") || path.starts_with("/api/") => not_found(),
             _ => assets::serve(path.strip_prefix("/assets/").unwrap_or("index.html"), request.headers())

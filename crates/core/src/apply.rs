@@ -13,7 +13,7 @@ impl State {
     /// Log time advances and due deadlines are processed before the request is evaluated. A rejected request
     /// has no other effect.
     pub fn apply(&mut self, command: Command) -> Outcome {
-        let mut turn = ApplyContext::at(command.wall);
+        let mut apply = ApplyContext::at(command.wall);
         if let Request::Attend(leases) = &command.request {
             self.keep_waiters_alive(leases, self.log_ms.max(command.log_ms));
         }
@@ -21,7 +21,7 @@ impl State {
         if command.request == Request::SkipFences {
             self.skip_fences(command.wall);
         }
-        self.advance(command.log_ms, &mut turn);
+        self.advance(command.log_ms, &mut apply);
         let reply = match command.request {
             request if request.level() > self.level => self.expect_level(&request).map(|()| empty_reply()),
             Request::Tick
@@ -29,10 +29,9 @@ impl State {
             | Request::Compare
             | Request::JournalHead(_)
             | Request::AdmitNode(_)
-            | Request::Denied(_)
-            | Request::DeniedApproval(..) => Ok(empty_reply()),
+            | Request::Denied(_) => Ok(empty_reply()),
             Request::Attend(leases) => {
-                self.mark_reconnected(&leases, &mut turn);
+                self.mark_reconnected(&leases, &mut apply);
                 Ok(empty_reply())
             }
             Request::Absent(leases) => {
@@ -40,16 +39,15 @@ impl State {
                 Ok(empty_reply())
             }
             Request::Genesis(genesis) => self.begin(genesis),
-            Request::Client(request) => self.serve_with(request, ArchiveLookup::default(), &mut turn),
-            Request::ClientWithLookup(request, lookup) => self.serve_with(request, *lookup, &mut turn),
+            Request::Client(request) => self.serve_with_lookup(request, &mut apply),
             Request::ExpireArchived(expired) => Ok(self.expire_uncached(expired)),
             Request::AdvanceWebhook(webhook, seq) => Ok(self.advance_webhook(&webhook, seq)),
             Request::RetireNode(node) => self.retire_node(node),
             Request::RaiseLevel(level) => Ok(self.raise_level(level)),
             Request::Retain(retention) => Ok(self.set_retention(retention)),
         };
-        self.grant_waiters(&mut turn);
-        Outcome { reply, events: turn.events, archived: turn.archived }
+        self.grant_waiters(&mut apply);
+        Outcome { reply, events: apply.events, archived: apply.archived }
     }
 
     fn begin(&mut self, genesis: Genesis) -> Result<Success, Refusal> {
@@ -60,12 +58,12 @@ impl State {
         Ok(empty_reply())
     }
 
-    fn serve_with(
+    fn serve_with_lookup(
         &mut self,
-        request: ClientRequest,
-        lookup: ArchiveLookup,
+        mut request: ClientRequest,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
+        let lookup = request.lookup.take().map_or_else(ArchiveLookup::default, |lookup| *lookup);
         self.with_lookup(&self.lookups_for(&request), lookup, |state| state.serve(request, apply))
     }
 
@@ -85,8 +83,9 @@ impl State {
             RequestKind::EndRun { run, revoke, reason } => {
                 self.end_run(&context, run, revoke, &reason, apply)
             }
-            RequestKind::Acquire { id, run, write_set, terms, purpose, break_glass } => {
-                let spec = crate::command::LeaseRequest { id, write_set: write_set.into(), terms, purpose };
+            RequestKind::Acquire { id, run, write_set, terms, attributes, break_glass } => {
+                let spec =
+                    crate::command::LeaseRequest { id, write_set: write_set.into(), terms, attributes };
                 match break_glass {
                     None => self.acquire(&context, run, spec, apply),
                     Some(emergency) => self.break_glass(&context, run, spec, emergency, apply),

@@ -6,7 +6,7 @@ use crate::state::{
     scope_index::ScopeIndex,
 };
 use alloc::{collections::BTreeMap, format, string::String};
-use ringfence_protocol::body::RunState;
+use ringfence_protocol::api::RunState;
 
 impl State {
     /// Checks that the indexes match the records, that no incompatible leases overlap, and that every
@@ -31,7 +31,7 @@ impl State {
             for (b, second) in &held[at + 1..] {
                 let clash = first.tenant == second.tenant
                     && first.write_set.iter().any(|x| {
-                        let clashes = |y: &&ringfence_protocol::body::WriteSetEntry| {
+                        let clashes = |y: &&ringfence_protocol::api::WriteSetEntry| {
                             x.scope.overlaps(&y.scope) && !x.mode.is_compatible(y.mode)
                         };
                         second.write_set.iter().any(|y| clashes(&y))
@@ -130,7 +130,7 @@ impl State {
         for (lease, waiter) in &self.waiters {
             let tenant = self.tenants.get(&waiter.tenant);
             let run = self.runs.get(&waiter.run).filter(|run| run.state == RunState::Active);
-            let in_line = |entry: &ringfence_protocol::body::WriteSetEntry| {
+            let in_line = |entry: &ringfence_protocol::api::WriteSetEntry| {
                 let line = tenant.and_then(|tenant| tenant.lines.get(&entry.scope));
                 line.is_some_and(|line| {
                     line.iter().any(|(seq, mode, place)| {
@@ -165,7 +165,7 @@ impl State {
 
     fn check_delays(&self) -> Result<(), String> {
         for (lease, delay) in &self.delays {
-            let kept = |entry: &ringfence_protocol::body::WriteSetEntry| {
+            let kept = |entry: &ringfence_protocol::api::WriteSetEntry| {
                 let tenant = self.tenants.get(&delay.tenant);
                 let delayed = tenant.and_then(|tenant| tenant.delays.get(&entry.scope));
                 delayed.is_some_and(|delayed| delayed.get(lease) == Some(&(delay.run, entry.mode)))

@@ -25,6 +25,7 @@ mod approval;
 mod auth;
 mod collections;
 pub mod command;
+mod format;
 mod gateway;
 mod injected_bugs;
 mod invariants;
@@ -58,13 +59,14 @@ pub use collections::OrdMap;
 pub use command::gateway::GatewayRequest;
 pub use command::session::{NewSession, SessionHash, SessionRequest};
 pub use command::{
-    Actor, BreakGlassRequest, ClientRequest, Command, Denial, Genesis, Request, RequestKey, RequestKind,
-    Terms,
+    Actor, BreakGlassRequest, ClientRequest, Command, Denial, Genesis, LeaseAttributes, Request, RequestKey,
+    RequestKind, Terms,
 };
 pub use command::{
     operation::{OperationRequest, Recovery},
     retention::Retention,
 };
+pub use format::DecodeError;
 pub use operation::lookup::OperationRef;
 pub use operation::read::{OperationFilter, OperationListing, StoredOperation, fill_operation_details};
 pub use outcome::operation::ApprovalRefusal;
@@ -87,7 +89,6 @@ pub use quota::SharedCapacity;
 pub use read::{GrantQuery, LeaseFilter, RunQuery};
 pub use restore::{Restore, RestoreError};
 pub use state::Now;
-pub use state::codec::DecodeError;
 pub use state::{State, Stats};
 pub use stored::archive_entry::{ArchiveEntry, ArchiveLookup, ExpiredEntries, LookupKey};
 pub use stream::FencePage;

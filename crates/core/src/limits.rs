@@ -38,7 +38,7 @@ pub const MAX_WAITERS: usize = 100_000;
 /// Maximum number of retained waits that ended without a lease. Above this, the oldest are evicted early.
 pub const MAX_ENDED_WAITS: usize = 100_000;
 /// Maximum number of renewals per batch.
-pub const MAX_BATCH_RENEWALS: usize = ringfence_protocol::body::MAX_RENEWALS;
+pub const MAX_BATCH_RENEWALS: usize = ringfence_protocol::api::MAX_RENEWALS;
 /// Maximum number of ended leases reported in a heartbeat response.
 pub const MAX_ENDED_IN_HEARTBEAT: usize = 1000;
 /// Lifetime of a run created for a break-glass request, in milliseconds.
@@ -65,7 +65,8 @@ pub const SIGN_IN_CODE_TTL_MS: u64 = 600_000;
 pub const MAX_REQUEST_RECORDS: usize = 6_000_000;
 /// Retention of ended leases and their idempotency keys, in milliseconds.
 pub const LEASE_RETENTION_MS: u64 = 600_000;
-/// Time for which a target may accept an expired grant because of clock skew, in milliseconds.
+/// Time beyond its TTL for which a lease that ended without a release is retained, in milliseconds. It exceeds the
+/// time for which a guard accepts an expired grant (default: 5 s), so that a restarting target still learns of the end.
 pub const GRANT_SLACK_MS: u64 = 60_000;
 /// Retention of ended runs, revoked tokens and idempotency keys that do not identify a lease or operation, in
 /// milliseconds.

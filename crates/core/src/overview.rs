@@ -19,7 +19,7 @@ use alloc::{
 use core::{iter::from_fn, ops::Bound};
 use ringfence_protocol::{
     LeaseId, OperationState, Scope,
-    body::{ApprovalState, QueuedLease, ScopeEntry, TenantSummary, Waiter},
+    api::{ApprovalState, QueuedLease, ScopeEntry, TenantSummary, Waiter},
 };
 
 /// Number of approvals or operations at which a summary stops counting.
@@ -152,7 +152,7 @@ impl State {
             let (run, write_set, place) = (waiter.run, &*waiter.write_set, Some(waiter.seq));
             let mut all = self.blockers_of(LeaseRequestRef { tenant, run, write_set, place });
             let blockers = all.by_ref().take(MAX_BLOCKERS).filter_map(|one| self.conflict(one)).collect();
-            Some(QueuedLease { lease: self.view(*id, now)?, blockers, truncated: all.next().is_some() })
+            Some(QueuedLease::new(self.view(*id, now)?, blockers, all.next().is_some()))
         });
         Ok(queued.collect())
     }

@@ -196,7 +196,7 @@ mod tests {
             id: LeaseId::from_bits(1),
             write_set: Arc::default(),
             terms: Terms::ttl(1000),
-            purpose: None,
+            attributes: Default::default(),
         };
         assert_eq!(
             state.check_key_capacity(&ask("loud", Role::Orchestrator)),

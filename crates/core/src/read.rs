@@ -14,7 +14,7 @@ use alloc::{boxed::Box, format, vec::Vec};
 use core::ops::Bound;
 use ringfence_protocol::{
     Action, Fence, LeaseId, Mode, ResourceId, RunId, Scope, Tenant, TokenId,
-    body::{Holder, Lease, LeaseState, Resource, Run, RunState, Token, Verdict, Waiter},
+    api::{Holder, Lease, LeaseState, Resource, Run, RunState, Token, Verdict, Waiter},
     problem::EndReason,
 };
 
@@ -264,7 +264,7 @@ impl State {
             scope: scope.clone(),
             mode: entry.mode,
             actions: entry.actions.clone(),
-            purpose: record.purpose.clone(),
+            purpose: record.attributes.purpose.clone(),
             expires_in_ms: record.deadline_ms.saturating_sub(now.log_ms),
         })
     }
@@ -322,21 +322,14 @@ impl State {
         let entry = record.write_set.iter().find(|entry| entry.scope.covers(&question.resource));
         let entry = entry.ok_or_else(|| Refusal::OutOfScope(question.resource.clone()))?;
         let authority = self.runs.get(&record.run).map(|run| run.authority);
-        let writes = authority == Some(ringfence_protocol::body::Authority::Write);
+        let writes = authority == Some(ringfence_protocol::api::Authority::Write);
         if !(writes && entry.mode.may_write() && entry.actions.allows(&question.action)) {
             return Err(Refusal::ActionNotPermitted {
                 resource: question.resource.clone(),
                 action: question.action.clone(),
             });
         }
-        Ok(Verdict {
-            allowed: true,
-            run: record.run,
-            lease,
-            fence: record.fence,
-            mode: entry.mode,
-            expires_in_ms,
-        })
+        Ok(Verdict::new(record.run, lease, record.fence, entry.mode, expires_in_ms))
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
 use alloc::vec::Vec;
 use core::fmt;
 use ringfence_protocol::{
-    Fence, LeaseId, Reason, RunId, Timestamp, TokenId, body::RunState, id::Incarnation, problem::EndReason,
+    Fence, LeaseId, Reason, RunId, Timestamp, TokenId, api::RunState, id::Incarnation, problem::EndReason,
 };
 
 /// The fence counter increment if the clock is not set. It exceeds the number of fences issued between two
@@ -113,7 +113,7 @@ impl State {
         self.invalidate_gateway_versions();
         self.retired = OrdSet::default();
         // A session may have ended after the backup, and the new incarnation starts a new audit journal.
-        (self.extensions.sessions, self.extensions.webhook_cursors) = Default::default();
+        (self.sessions, self.webhook_cursors) = Default::default();
         self.end_everything(restore.wall);
         if !restore.keep_tokens {
             self.revoke_all_tokens();
@@ -128,14 +128,14 @@ impl State {
         let by_clock = wall.unix_ms().saturating_mul(FENCES_PER_SECOND) / 1000;
         let next = self.last_fence.saturating_add(MIN_SKIP).max(by_clock);
         self.last_fence = self.last_fence.max(next.min(Fence::MAX - limits::RESERVED_FENCES));
-        self.extensions.fence_skips += 1;
+        self.fence_skips += 1;
         self.invalidate_gateway_versions();
     }
 
     /// A lost entry may have started a write to any resource.
     fn invalidate_gateway_versions(&mut self) {
         if self.level >= crate::level::GATEWAY {
-            self.extensions.versions.invalidate(MIN_SKIP, self.last_fence);
+            self.versions.invalidate(MIN_SKIP, self.last_fence);
         }
     }
 

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 use ringfence_protocol::{
     LeaseId, ResourceId, Scope, Tenant, Timestamp,
-    body::{FenceEvent, Happening, LeftQueueBecause, WatchEvent, WriteSetEntry},
+    api::{FenceEvent, Happening, LeftQueueBecause, WatchEvent, WriteSetEntry},
 };
 
 impl Event {

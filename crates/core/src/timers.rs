@@ -15,7 +15,7 @@ use crate::{
 use alloc::vec::Vec;
 use ringfence_protocol::{
     LeaseId, RunId, TokenId,
-    body::RunState,
+    api::RunState,
     planted::{self, Bug},
 };
 
@@ -39,10 +39,7 @@ impl State {
                 Timer::EndLease(lease) => self.end_lease(lease, self.expiry_reason(lease), None, apply),
                 Timer::EndDelay(lease) => self.end_delay(lease, apply),
                 Timer::EndWait(lease) => self.expire_wait(lease, apply),
-                Timer::ForgetToken(token) => {
-                    self.extensions.gateway_tokens.remove(&token);
-                    self.evict_token(token);
-                }
+                Timer::ForgetToken(token) => self.evict_token(token),
                 Timer::ForgetKey(key) => self.evict_key(key),
             }
             self.grant_waiters(apply);

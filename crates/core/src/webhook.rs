@@ -3,17 +3,17 @@ use crate::{
     outcome::Success,
     state::{Now, State, empty_reply},
 };
-use ringfence_protocol::{ApprovalId, Name, Reason, RunId, body::Approval};
+use ringfence_protocol::{ApprovalId, Name, Reason, RunId, api::Approval};
 
 impl State {
     /// Returns the sequence number of the audit record up to which a webhook has nothing left to deliver.
     #[must_use]
     pub fn webhook_cursor(&self, webhook: &Name) -> Option<u64> {
-        self.extensions.webhook_cursors.get(webhook).copied()
+        self.webhook_cursors.get(webhook).copied()
     }
 
     pub(crate) fn advance_webhook(&mut self, webhook: &Name, seq: u64) -> Success {
-        self.extensions.webhook_cursors.update(webhook, |cursor| *cursor = seq.max(*cursor));
+        self.webhook_cursors.update(webhook, |cursor| *cursor = seq.max(*cursor));
         empty_reply()
     }
 

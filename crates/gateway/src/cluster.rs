@@ -2,7 +2,7 @@
 use ringfence_client::{Call, Client, Error, OperationFilter};
 use ringfence_protocol::{
     ErrorCode, LeaseId, Problem,
-    body::{LeaseState, Operation},
+    api::{LeaseState, Operation},
     gateway::{ForRun, GatewayReport, GatewayStatus},
     problem::Applied,
 };
@@ -71,7 +71,7 @@ impl Cluster<'_> {
         let Ok(client) = self.client.with_token(self.credential) else { return };
         loop {
             tokio::time::sleep(LEASE_POLL).await;
-            match client.lease(lease).await {
+            match client.api().lease(lease).await {
                 Ok(found) if found.body.state == LeaseState::Held => {}
                 Err(error)
                     if error.problem().is_none_or(|problem| problem.retryable || problem.status >= 500) => {}
@@ -83,7 +83,7 @@ impl Cluster<'_> {
     /// Returns the operations that the run can see on a resource, with an idempotency key or business key.
     pub(crate) async fn operations(&self, filter: &OperationFilter) -> Result<Vec<Operation>, Problem> {
         let Ok(client) = self.client.with_token(self.credential) else { return Ok(Vec::new()) };
-        match client.operations(filter).await {
+        match client.api().operations(filter).await {
             Ok(page) => Ok(page.body.items),
             // The claim that follows reports a rejected credential.
             Err(error) if error.problem().is_some_and(|problem| matches!(problem.status, 401 | 403)) => {

@@ -1,5 +1,5 @@
 //! A first configuration from an OpenAPI 2 or 3 document.
-use crate::request::{path::parameter_name, template::expand};
+use crate::syntax::template::{expand, parameter_name};
 use ringfence_protocol::ResourceId;
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -7,7 +7,7 @@ use crate::{
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
-use ringfence_protocol::{body::OperationResult, gateway::RequestView, json::value_from_slice};
+use ringfence_protocol::{api::OperationResult, gateway::RequestView, json::value_from_slice};
 use std::sync::{Arc, LazyLock};
 
 const ROUTES: &str = r#"

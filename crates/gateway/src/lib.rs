@@ -2,6 +2,8 @@
 //!
 //! It holds the upstream credentials and stores nothing. All state is in the cluster, which it reaches through the
 //! public API only, so any number of replicas can run. This crate is internal and has no stable API.
+//!
+//! `docs/internals/gateway.md` draws the path of a request through these modules.
 mod cluster;
 mod config;
 mod draft;
@@ -12,12 +14,13 @@ mod read;
 mod request;
 mod response;
 mod server;
+mod syntax;
 #[cfg(test)]
 mod testing;
 mod upstream;
 mod write;
 
-pub use config::Config;
+pub use config::{Config, ConfigError, SecretError};
 pub use draft::draft;
 pub use request::explain;
-pub use server::Server;
+pub use server::{Server, StartError, check};

@@ -173,5 +173,4 @@ pub use write::Write;
 #[doc = include_str!("../../../docs/guides/guard.md")]
 #[doc = include_str!("../../../docs/guides/guard-postgres.md")]
 #[doc = include_str!("../../../docs/guides/external-effects.md")]
-#[doc = include_str!("../../../docs/guides/guard-sled.md")]
 struct Guide;

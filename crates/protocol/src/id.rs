@@ -92,7 +92,7 @@ macro_rules! id {
         #[cfg(feature = "openapi")]
         impl utoipa::PartialSchema for $name {
             fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
-                crate::body::schema::string(concat!("An opaque ID: `", $prefix, "` followed by a ULID."),
+                crate::api::schema::string(concat!("An opaque ID: `", $prefix, "` followed by a ULID."),
                     concat!("^", $prefix, "[0-9A-HJKMNP-TV-Z]{26}$"), concat!($prefix, "01JD5ZJ5H6S9W3V4R0K2M8N7QX"))
             }
         }

@@ -4,7 +4,7 @@
 //! callers generate IDs.
 //!
 //! The core value types are in [`id`], [`fence`], [`scope`], [`mode`], [`name`] and [`time`]. The wire
-//! formats cover requests and responses ([`body`]), signed tokens ([`claims`]), streams ([`sse`]),
+//! formats cover requests and responses ([`api`]), signed tokens ([`claims`]), streams ([`sse`]),
 //! multiplexed connections ([`frames`]) and errors ([`problem`]).
 //!
 //! # Features
@@ -20,6 +20,7 @@
 #![cfg_attr(not(feature = "openapi"), no_std)]
 extern crate alloc;
 
+pub mod api;
 pub mod body;
 pub mod claims;
 mod escape;

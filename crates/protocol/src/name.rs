@@ -237,7 +237,7 @@ impl<'de> Deserialize<'de> for Principal {
 #[cfg(feature = "openapi")]
 impl utoipa::PartialSchema for Principal {
     fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
-        crate::body::schema::string(
+        crate::api::schema::string(
             "The identity behind a credential, written `role:name`.",
             "",
             "orchestrator:planner",

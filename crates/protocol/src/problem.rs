@@ -3,7 +3,7 @@
 //! A new code does not compile without a status, category, resolver, title and advice.
 use crate::{
     Fence, LeaseId, Mode, OperationId, OperationState, RunId, Scope,
-    body::{Conflict, LeaseState},
+    api::{Conflict, LeaseState},
 };
 use alloc::{
     borrow::ToOwned,

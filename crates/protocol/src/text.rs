@@ -66,7 +66,7 @@ macro_rules! checked_text {
         #[cfg(feature = "openapi")]
         impl utoipa::PartialSchema for $name {
             fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
-                crate::body::schema::string($description, "", $example)
+                crate::api::schema::string($description, "", $example)
             }
         }
 

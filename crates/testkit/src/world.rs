@@ -5,7 +5,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     LeaseId, Mode, RunId, Timestamp, TokenId,
-    body::{Actions, Authority, Lease, WriteSetEntry},
+    api::{Actions, Authority, Lease, WriteSetEntry},
     id::{ClusterId, Incarnation},
 };
 use std::collections::BTreeMap;
@@ -62,7 +62,7 @@ impl World {
     }
 
     pub fn ask(&mut self, actor: Actor, key: Option<RequestKey>, operation: RequestKind) -> Outcome {
-        self.apply(Request::Client(ClientRequest { actor, key, operation, request_id: None }))
+        self.apply(Request::Client(ClientRequest { actor, key, operation, request_id: None, lookup: None }))
     }
 
     pub fn tick(&mut self, ms: u64) -> Outcome {
@@ -78,7 +78,7 @@ impl World {
         let operation = RequestKind::CreateToken {
             id,
             tenant: Some(tenant.parse().unwrap()),
-            role: role.parse().unwrap(),
+            role: role.parse::<ringfence_protocol::Role>().unwrap().into(),
             name: name.parse().unwrap(),
             secret_hash,
         };
@@ -136,7 +136,7 @@ pub fn acquire_operation(
         run,
         write_set: entries.to_vec(),
         terms: Terms::ttl(ttl_ms),
-        purpose: None,
+        attributes: Default::default(),
         break_glass: None,
     }
 }

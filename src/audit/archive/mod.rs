@@ -19,7 +19,7 @@ pub(crate) use transfer::{ArchiveReader, write_archive};
 use super::{FindError, Journal, View, search::Search};
 use index::Index;
 use ringfence_core::{Archived, ArchivedOperation, OperationFilter};
-use ringfence_protocol::{OperationId, Tenant, body::Operation};
+use ringfence_protocol::{OperationId, Tenant, api::Operation};
 use std::{ops::Range, sync::Arc, time::Duration};
 
 /// Maximum time a read waits for applied operations to be written.

@@ -10,7 +10,7 @@ use crate::{
 };
 use ringfence_audit::{Body, Link, RecordCipher};
 use ringfence_core::{ArchiveEntry, ArchivedOperation, OperationFilter};
-use ringfence_protocol::{OperationState, ResourceId, RunId, Tenant, body::Operation, name::BusinessKey};
+use ringfence_protocol::{OperationState, ResourceId, RunId, Tenant, api::Operation, name::BusinessKey};
 
 /// Format versions. Adding a field to [`Operation`] or [`ArchiveEntry`] requires a new one.
 const WITHOUT_ENTRY: u8 = 1;

@@ -5,7 +5,7 @@ use ringfence_audit::{AuditKey, Origin};
 use ringfence_core::{Archived, OperationFilter};
 use ringfence_protocol::{
     Fingerprint, OperationId, OperationState, RunId, Tenant,
-    body::Operation,
+    api::Operation,
     id::{ClusterId, Incarnation},
 };
 use serde_json::json;

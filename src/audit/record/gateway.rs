@@ -4,7 +4,7 @@ use ringfence_audit::RecordCipher;
 use ringfence_core::{GatewayRequest, Identity, RequestKind};
 use ringfence_protocol::{
     Timestamp,
-    body::{AuditRecord, Stage},
+    api::{AuditRecord, Stage},
     gateway::AttemptOutcome,
 };
 
@@ -54,12 +54,6 @@ pub(super) fn record(
         GatewayRequest::Freeze(freeze) => AuditRecord {
             reason: reason_text(Some(freeze.reason)),
             ..post(if freeze.frozen { "gateway.freeze" } else { "gateway.unfreeze" }, "/v1/gateway/freeze")
-        },
-        GatewayRequest::CreateToken(id, tenant, ..) => AuditRecord {
-            tenant,
-            token: Some(id),
-            reason: Some("role gateway".to_owned()),
-            ..post("token.create", "/v1/tokens")
         },
     }
 }

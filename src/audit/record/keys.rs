@@ -4,7 +4,7 @@ use crate::config::WebhookEvent;
 use ringfence_audit::RecordCipher;
 use ringfence_protocol::{
     OperationId, RunId, Scope, Tenant,
-    body::{AuditRecord, Stage},
+    api::{AuditRecord, Stage},
 };
 
 /// Returns a record's index keys.

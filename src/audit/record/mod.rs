@@ -13,7 +13,7 @@ use ringfence_core::{
 use ringfence_protocol::{
     Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Problem, Reason, ResourceId,
     RunId, Scope, Tenant, Timestamp,
-    body::{AuditReceipt, AuditRecord, ClaimOutcome, OperationResult, Stage, WriteSetEntry},
+    api::{AuditReceipt, AuditRecord, ClaimOutcome, OperationResult, Stage, WriteSetEntry},
 };
 use std::sync::Arc;
 
@@ -123,7 +123,7 @@ impl ReplySummary {
         }
     }
 
-    fn of_operation(of: &ringfence_protocol::body::Operation) -> Self {
+    fn of_operation(of: &ringfence_protocol::api::Operation) -> Self {
         Self {
             // Prefer the current or last executor, then the run that the operation was claimed for.
             run: of.executor.map(|executor| executor.run).or(of.run),
@@ -165,7 +165,7 @@ pub(super) fn records(command: Command, applied: AppliedEntry, sealer: &RecordCi
     let at = command.wall;
     let mut records = Vec::with_capacity(events.len().max(1));
     match command.request {
-        Request::Client(client) | Request::ClientWithLookup(client, _) => {
+        Request::Client(client) => {
             let receipt =
                 gateway::receipt(at, &client.operation).filter(|_| matches!(came, AuditOutcome::Done { .. }));
             let mut record = request_record(at, client.operation, sealer, who.as_ref());
@@ -187,14 +187,11 @@ pub(super) fn records(command: Command, applied: AppliedEntry, sealer: &RecordCi
             records.push(record);
             records.extend(receipt);
         }
-        Request::Denied(denial) => records.push(denial_record(at, *denial, who)),
-        Request::DeniedApproval(denial, approval) => {
-            let operation = if let AuditOutcome::Done { made, .. } = came { made.operation } else { None };
-            records.push(AuditRecord {
-                approval: Some(approval),
-                operation,
-                ..denial_record(at, *denial, who)
-            });
+        Request::Denied(denial) => {
+            let approval = denial.approval;
+            let operation =
+                if let AuditOutcome::Done { made, .. } = came { approval.and(made.operation) } else { None };
+            records.push(AuditRecord { approval, operation, ..denial_record(at, *denial, who) });
         }
         Request::Genesis(_) => records.push(cluster_record(at, "cluster.begin", &came, None)),
         Request::AdmitNode(node) => records.push(membership_record(at, "cluster.admit_node", &came, node)),
@@ -360,7 +357,7 @@ fn set_caller(record: &mut AuditRecord, who: Option<Identity>, actor: Actor) {
 
 /// Builds the record for a request that this kind of credential is never permitted to make.
 fn denial_record(at: Timestamp, denial: Denial, who: Option<Identity>) -> AuditRecord {
-    let Denial { actor, method, route, request_id } = denial;
+    let Denial { actor, method, route, request_id, .. } = denial;
     let mut record = http_record(at, "request.denied", &method, &route);
     (record.stage, record.request_id) = (Stage::Rejected, Some(request_id));
     let forbidden = ErrorCode::Forbidden;
@@ -475,9 +472,7 @@ fn of_intent(at: Timestamp, intent: OperationRequest) -> AuditRecord {
             let record = with_result(about("operation.resolve", route, operation), resolution.result);
             AuditRecord { reason: Some(truncate_evidence(resolution.evidence.as_str())), ..record }
         }
-        OperationRequest::PutPolicies { expected, .. }
-        | OperationRequest::PutPoliciesV2 { expected, .. }
-        | OperationRequest::PutPoliciesV3 { expected, .. } => AuditRecord {
+        OperationRequest::PutPolicies { expected, .. } => AuditRecord {
             precondition: version_etag(expected),
             ..http_record(at, "policies.put", "PUT", "/v1/policies")
         },
@@ -567,9 +562,12 @@ fn request_record(
             reason: reason_text(Some(reason)),
             ..asked("lease.revoke", "POST", "/v1/leases/{lease}/revoke")
         },
-        RequestKind::CreateToken { id, tenant, .. } => {
-            AuditRecord { tenant, token: Some(id), ..asked("token.create", "POST", "/v1/tokens") }
-        }
+        RequestKind::CreateToken { id, tenant, role, .. } => AuditRecord {
+            tenant,
+            token: Some(id),
+            reason: (role == ringfence_protocol::api::TokenRole::Gateway).then(|| "role gateway".to_owned()),
+            ..asked("token.create", "POST", "/v1/tokens")
+        },
         RequestKind::RevokeToken { id } => {
             AuditRecord { token: Some(id), ..asked("token.revoke", "DELETE", "/v1/tokens/{token}") }
         }

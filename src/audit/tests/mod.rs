@@ -16,7 +16,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     LeaseId, Mode, RunId, Timestamp,
-    body::{Actions, WriteSetEntry},
+    api::{Actions, WriteSetEntry},
     claims::{AUDIT_HEAD_TYPE, AuditHeadClaims},
     id::{ClusterId, Incarnation},
     jws::{Jwks, Signer25519},
@@ -73,10 +73,19 @@ fn entry(log_index: u64) -> AppliedEntry {
     let write_set = (0..if log_index > 30 && log_index.is_multiple_of(10) { 200 } else { 0 })
         .map(|at| WriteSetEntry { scope: scope(at), mode: Mode::Exclusive, actions: Actions::default() });
     let (write_set, terms) = (write_set.collect(), Terms::ttl(1000));
-    let operation =
-        RequestKind::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
+    let operation = RequestKind::Acquire {
+        id,
+        run: None,
+        write_set,
+        terms,
+        attributes: Default::default(),
+        break_glass: None,
+    };
     let actor = Actor::Run(RunId::from_bits(1));
-    applied(log_index, Request::Client(ClientRequest { actor, key: Some(key), operation, request_id: None }))
+    applied(
+        log_index,
+        Request::Client(ClientRequest { actor, key: Some(key), operation, request_id: None, lookup: None }),
+    )
 }
 
 fn open(directory: &Path, start: Option<StartPosition>) -> Journal {

@@ -13,8 +13,9 @@ const DAY: Duration = Duration::from_hours(24);
 /// Returns the second entry, for a tenant that retains all records for 30 days.
 fn kept_for_a_month() -> AppliedEntry {
     let (mut state, id) = (State::new(), TokenId::from_bits(1));
-    let ask =
-        |actor, operation| Request::Client(ClientRequest { actor, key: None, operation, request_id: None });
+    let ask = |actor, operation| {
+        Request::Client(ClientRequest { actor, key: None, operation, request_id: None, lookup: None })
+    };
     let (tenant, name) = ("default".parse().ok(), "root".parse().unwrap());
     let policies = serde_json::from_value(json!({"retention_days": {"default": 30}})).unwrap();
     for request in [
@@ -22,7 +23,7 @@ fn kept_for_a_month() -> AppliedEntry {
         Request::RaiseLevel(level::supported()),
         ask(
             Actor::Operator,
-            RequestKind::CreateToken { id, tenant, role: Role::Admin, name, secret_hash: [1; 32] },
+            RequestKind::CreateToken { id, tenant, role: Role::Admin.into(), name, secret_hash: [1; 32] },
         ),
         ask(
             Actor::Token(id),

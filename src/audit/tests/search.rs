@@ -70,7 +70,8 @@ fn search_reports_rebuilding_until_lost_indexes_are_restored() {
 /// Returns a target's receipt for `svc/a`.
 fn receipt(log_index: u64, told: &serde_json::Value) -> AppliedEntry {
     let operation = RequestKind::Receipt(serde_json::from_value(told.clone()).unwrap());
-    let request = ClientRequest { actor: Actor::Run(RUN), key: None, operation, request_id: None };
+    let request =
+        ClientRequest { actor: Actor::Run(RUN), key: None, operation, request_id: None, lookup: None };
     AppliedEntry { who: of_the_run(log_index).who, ..applied(log_index, Request::Client(request)) }
 }
 

@@ -14,7 +14,7 @@ use super::{
 use ringfence_client::{AuditFilter, Client};
 use ringfence_protocol::{
     ErrorCode, Fingerprint, LeaseId, OperationId, Scope,
-    body::{AuditRecord, Operation, OperationResult, Stage},
+    api::{AuditRecord, Operation, OperationResult, Stage},
 };
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -103,7 +103,7 @@ impl SimilarOperations {
 
 /// Fetches the operation, or returns `None` if the cluster no longer retains it.
 async fn fetch_operation(client: &Client, operation: OperationId) -> Result<Option<Operation>, Failure> {
-    match client.operation(operation).await {
+    match client.api().operation(operation).await {
         Ok(found) => Ok(Some(found.body)),
         Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(None),
         Err(error) => Err(error.into()),

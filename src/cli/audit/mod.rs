@@ -17,7 +17,7 @@ use ringfence_audit::{AuditKey, Trust, Verified, decrypt, verify};
 use ringfence_client::{AuditExport, AuditFilter};
 use ringfence_protocol::{
     OperationId, Role, RunId, Scope,
-    body::{AuditHead, AuditRecord, Page},
+    api::{AuditHead, AuditRecord, Page},
     jws::Jwks,
 };
 use std::{

@@ -10,7 +10,7 @@ use super::{
 use ringfence_client::{AuditFilter, Client};
 use ringfence_protocol::{
     Action, ErrorCode, Fence, Fingerprint, LeaseId, OperationId, Reason, Scope,
-    body::{AuditRecord, Operation, Stage},
+    api::{AuditRecord, Operation, Stage},
 };
 use serde::Serialize;
 use std::{
@@ -197,7 +197,7 @@ impl Ledger {
             if !is_open || !is_done && account.parts.is_empty() {
                 continue;
             }
-            match client.operation(*id).await {
+            match client.api().operation(*id).await {
                 Ok(found) if !found.body.steps.is_empty() => {
                     account.match_steps(&found.body, unnamed);
                     account.steps.iter().for_each(|receipt| drop(unclaimed.remove(receipt)));

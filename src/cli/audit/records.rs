@@ -3,7 +3,7 @@ use super::super::failure::Failure;
 use ringfence_client::{AuditFilter, Client};
 use ringfence_protocol::{
     Fingerprint,
-    body::{AuditRecord, Operation, Stage, Step},
+    api::{AuditRecord, Operation, Stage, Step},
 };
 
 /// Event name of a target's receipt.

@@ -9,7 +9,7 @@ use crate::{
 };
 use clap::Args;
 use ringfence_client::Client;
-use ringfence_protocol::body::AddMember;
+use ringfence_protocol::api::AddMember;
 use std::{process::ExitCode, time::Duration};
 
 /// Maximum time to wait for a new node to catch up.

@@ -1,7 +1,7 @@
 //! The doctor's thresholds and advice.
 use ringfence_protocol::{
     Timestamp,
-    body::{ClusterHealth, NodeHealth, TableUsage},
+    api::{ClusterHealth, NodeHealth, TableUsage},
 };
 use serde::Serialize;
 use std::{collections::BTreeSet, fmt};
@@ -245,7 +245,7 @@ fn capacity(tables: &[TableUsage]) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfence_protocol::body::DiskStatus;
+    use ringfence_protocol::api::DiskStatus;
 
     const NOW: Timestamp = Timestamp::from_unix_ms(100 * DAY_MS);
 

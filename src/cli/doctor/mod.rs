@@ -11,7 +11,7 @@ use assess::{Finding, Status};
 use clap::Args;
 use futures_util::future::join_all;
 use ringfence_client::{Call, Client, Error};
-use ringfence_protocol::{ErrorCode, Role, body::ClusterHealth};
+use ringfence_protocol::{ErrorCode, Role, api::ClusterHealth};
 use std::{process::ExitCode, time::Duration};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,10 +1,10 @@
 //! The warning that `lease exec` does not enforce the approval rules of its scopes.
 use crate::cli::output;
-use ringfence_protocol::{claims::GrantClaimsV2, jws::unverified};
+use ringfence_protocol::{claims::GrantPayload, jws::unverified};
 
 /// Prints one warning for each scope of the grant that has an action which needs approval.
 pub(super) fn print(grant: &str) {
-    let claims = unverified::<GrantClaimsV2>(grant).and_then(|claims| claims.expanded().ok());
+    let claims = unverified::<GrantPayload>(grant).and_then(|claims| claims.expanded().ok());
     for entry in claims.iter().flat_map(|claims| &claims.base.scopes).filter(|entry| !entry.apr.is_empty()) {
         let actions: Vec<_> = entry
             .apr

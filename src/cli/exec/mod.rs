@@ -27,7 +27,7 @@ use ringfence_client::{
 };
 use ringfence_protocol::{
     Role, RunId,
-    body::{CreateRun, Run, WriteSetEntry},
+    api::{CreateRun, Run, WriteSetEntry},
 };
 use rustix::process::Signal;
 use std::{
@@ -144,15 +144,15 @@ async fn create_run(client: &Client, args: &ExecArgs) -> Result<Run, Failure> {
         name: "lease exec".parse().expect("the literal is a valid name"),
         labels: std::collections::BTreeMap::new(),
         allow: Some(args.scopes.iter().map(|entry| entry.scope.clone()).collect()),
-        authority: ringfence_protocol::body::Authority::Write,
+        authority: ringfence_protocol::api::Authority::Write,
         lifetime_ms: Some(RUN_LIFETIME_MS),
     };
-    Ok(client.create_run(&body, None).await?.body)
+    Ok(client.api().create_run(&body, None).await?.body)
 }
 
 async fn end_run(client: &Client, run: RunId) {
     let reason = "lease exec has ended".parse().expect("the literal is a valid reason");
-    match client.end_run(run, reason, None).await {
+    match client.api().end_run(run, reason, None).await {
         Ok(_) => {}
         // Another client ended the run, which is why the command was stopped.
         Err(error) if error.problem().is_some() => tracing::debug!(%error, "the run has already ended"),
@@ -169,7 +169,7 @@ fn hold(args: &ExecArgs) -> Result<Hold, Failure> {
     let body = args.terms.to_request(args.run, args.scopes.clone(), None);
     let margin = Some(margin(args.terms.min_lifetime()));
     let keep = KeepAlive { margin, ..KeepAlive::default() };
-    Hold::new(body, keep).map_err(|error| Failure::Usage(error.to_string()))
+    Hold::of(body, keep).map_err(|error| Failure::Usage(error.to_string()))
 }
 
 /// Acquires the lease, once an approver has admitted the run if policy requires that.

@@ -5,7 +5,7 @@ use ringfence_input::{
     file::{self, MAX_DOCUMENT_BYTES, MAX_OPENAPI_BYTES},
     yaml,
 };
-use ringfence_protocol::{Problem, body::CreateOperation, json};
+use ringfence_protocol::{Problem, api::CreateOperation, json};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use std::{fmt::Display, fs::File, io, path::Path};
@@ -114,7 +114,7 @@ fn rejected(path: &Path, problem: &Problem) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfence_protocol::body::Plan;
+    use ringfence_protocol::api::Plan;
 
     fn parsed(yaml: &str) -> Result<Plan, String> {
         let file = tempfile::NamedTempFile::new().unwrap();

@@ -7,7 +7,7 @@ use clap::{
 };
 use ringfence_protocol::{
     ApprovalId, LeaseId, OperationId, ResourceId, Role, RunId, Scope, TokenId,
-    body::{ApprovalState, Authority, LeaseState, RunState},
+    api::{ApprovalState, Authority, LeaseState, RunState},
     scope::ResourceError,
 };
 use std::{

@@ -5,7 +5,7 @@ use super::flags::explained;
 use crate::cli::output;
 use ringfence_protocol::{
     Action, Mode, Scope,
-    body::{Actions, WriteSetEntry},
+    api::{Actions, WriteSetEntry},
 };
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 use crate::cli::{failure::Failure, gateway::print, local::write_private};
 use ringfence_client::Client;
 use ringfence_gateway::Server;
-use ringfence_protocol::body::{CreateTokenV2, RoleV2};
+use ringfence_protocol::api::{CreateToken, TokenRole};
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -27,7 +27,7 @@ impl LocalGateway {
                 "--gateway requires feature level 6; remove --max-feature-level".to_owned(),
             ));
         }
-        config.as_deref().map(ringfence_gateway::Config::load).transpose().map_err(Failure::Usage)?;
+        config.as_deref().map(ringfence_gateway::check).transpose()?;
         Ok(Self { config, is_supported, stop: CancellationToken::new(), task: TaskTracker::new() })
     }
 
@@ -37,7 +37,7 @@ impl LocalGateway {
             return Ok(None);
         }
         match (client(&dir.join(TOKEN_FILE), operator).await, &self.config) {
-            (client, Some(config)) => Server::bind(config, client?).await.map(Some).map_err(Failure::Local),
+            (client, Some(config)) => Server::bind(config, client?).await.map(Some).map_err(Failure::from),
             (client, None) => {
                 if let Err(error) = client {
                     tracing::warn!(%error, "failed to create the gateway token");
@@ -68,13 +68,16 @@ async fn client(file: &Path, operator: &Client) -> Result<Client, Failure> {
     {
         return Ok(client);
     }
-    let request =
-        CreateTokenV2::new("local-gateway".parse().expect("a name"), RoleV2::Gateway, "default".parse().ok());
-    let mut created = operator.create_token_v2(&request, None).await;
+    let request = CreateToken::new(
+        "local-gateway".parse().expect("a name"),
+        TokenRole::Gateway,
+        "default".parse().ok(),
+    );
+    let mut created = operator.api().create_token(&request, None).await;
     if created.is_err() {
         // A cluster that has just been upgraded is still raising its feature level.
         tokio::time::sleep(Duration::from_secs(3)).await;
-        created = operator.create_token_v2(&request, None).await;
+        created = operator.api().create_token(&request, None).await;
     }
     let token = created?.body.secret.ok_or_else(|| {
         Failure::Local("the gateway token was lost in transit; run `ringfence up` again".to_owned())

@@ -10,7 +10,7 @@ use crate::{
     node::api_url,
 };
 use ringfence_client::Client;
-use ringfence_protocol::body::ClusterStatus;
+use ringfence_protocol::api::ClusterStatus;
 use std::{fs, path::Path};
 
 /// Finds the `node-N.toml` files in `dir` that do not belong to a founding node, in order of node ID.

@@ -18,7 +18,7 @@ use nodes::Nodes;
 use ringfence_client::Client;
 use ringfence_protocol::{
     ErrorCode, Name, Role,
-    body::{ClusterStatus, CreateToken},
+    api::{ClusterStatus, CreateToken},
 };
 use std::{
     collections::BTreeMap,
@@ -203,7 +203,7 @@ async fn make_token(client: &Client, role: Role) -> Result<String, Failure> {
     let name = if role == Role::Approver { "local-approver" } else { "local" };
     let name: Name = name.parse().expect("a name");
     let tenant = Some("default".parse().expect("a tenant"));
-    let made = client.create_token(&CreateToken { name, role, tenant }, None).await?;
+    let made = client.api().create_token(&CreateToken::new(name, role.into(), tenant), None).await?;
     made.body.secret.ok_or_else(|| {
         Failure::Local("the response for a new token has no secret; run `ringfence up` again".to_owned())
     })

@@ -124,7 +124,7 @@ async fn collect(mut body: Body, max: usize) -> Result<Bytes, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfence_protocol::body::RenewLease;
+    use ringfence_protocol::api::RenewLease;
 
     const MOST: usize = 10_000;
 
@@ -140,7 +140,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_utf8_json_or_an_empty_body_is_accepted() {
-        let ok = Ok(RenewLease::default());
+        let ok = Ok(RenewLease::new(None));
         for good in [
             "application/json",
             "Application/JSON",

@@ -228,7 +228,7 @@ impl Call {
         });
         let is_keyed = key.is_some();
         let request_id = (!is_renewal(&operation)).then(|| self.entry.id.clone());
-        let request = ClientRequest { actor, key, operation, request_id };
+        let request = ClientRequest { actor, key, operation, request_id, lookup: None };
         self.entry.progress.mark_proposed();
         let (reply, index) = self.app.consensus.propose(request).await?;
         let done = reply.map_err(|refusal| ApiError::refused(refusal).at(index))?;

@@ -9,7 +9,7 @@ use percent_encoding::percent_decode_str;
 use ringfence_core::limits;
 use ringfence_protocol::{
     ErrorCode, Problem, ResourceId, Scope,
-    body::{DEFAULT_PAGE, MAX_PAGE},
+    api::{DEFAULT_PAGE, MAX_PAGE},
 };
 use std::{borrow::Cow, fmt::Display, str::FromStr};
 

@@ -18,7 +18,7 @@ use crate::{
 use ringfence_core::{Actor, Now, OperationRef, OperationReply, OperationRequest, Reply, RequestKind};
 use ringfence_protocol::{
     ApprovalId, ResourceId,
-    body::{Approval, ApprovalState, ApproveOperation, ApproveRun, DenyApproval, Page},
+    api::{Approval, ApprovalState, ApproveOperation, ApproveRun, DenyApproval, Page},
 };
 use std::{collections::BTreeSet, slice};
 

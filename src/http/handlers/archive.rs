@@ -15,7 +15,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     ErrorCode, OperationId,
-    body::{Approval, Operation},
+    api::{Approval, Operation},
     gateway::{MARKER, is_gateway_command},
 };
 use std::ops::ControlFlow;
@@ -23,8 +23,9 @@ use std::ops::ControlFlow;
 /// Reads the archived operation at the position returned by the state machine.
 pub(crate) async fn read(call: &Call, place: Archived) -> Result<Operation, ApiError> {
     let found = call.app.consensus.archive().read(place).await?;
-    let operation = found.ok_or_else(|| ApiError::refused(Refusal::NotFound(ObjectKind::Operation)))?;
-    Ok(Operation { outcome: place.outcome, ..operation })
+    let mut operation = found.ok_or_else(|| ApiError::refused(Refusal::NotFound(ObjectKind::Operation)))?;
+    operation.outcome = place.outcome;
+    Ok(operation)
 }
 
 /// Reads the state as the caller, with the archive entry for `reference` loaded if it is only on disk.
@@ -128,7 +129,7 @@ pub(crate) fn redact_for(reader: &Subject, operation: &mut Operation) {
     }
 }
 
-fn redacted_command() -> ringfence_protocol::body::Json {
+fn redacted_command() -> ringfence_protocol::api::Json {
     (&serde_json::json!({MARKER: null})).into()
 }
 

@@ -14,7 +14,7 @@ use axum::{body::Body, http::StatusCode, response::Response};
 use ringfence_core::{Refusal, RequestKind, State, Subject};
 use ringfence_protocol::{
     ErrorCode, OperationId, RunId, Scope, Tenant,
-    body::{AuditHead, AuditReceipt, AuditRecord, Page},
+    api::{AuditHead, AuditReceipt, AuditRecord, Page},
 };
 use std::io;
 

@@ -14,7 +14,7 @@ use axum::{
 use ringfence_core::Refusal;
 use ringfence_protocol::{
     Problem,
-    body::{AddMember, ClusterStatus, MoveLeader, NodeState, NodeStatus},
+    api::{AddMember, ClusterStatus, MoveLeader, NodeState, NodeStatus},
 };
 use std::time::Duration;
 

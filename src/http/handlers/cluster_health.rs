@@ -8,7 +8,7 @@ use crate::{
     },
 };
 use ringfence_core::Actor;
-use ringfence_protocol::body::{ClusterHealth, TableUsage};
+use ringfence_protocol::api::{ClusterHealth, TableUsage};
 use std::{
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},

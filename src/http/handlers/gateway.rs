@@ -55,7 +55,7 @@ pub(crate) async fn claim(
         .body
         .operation
         .as_mut()
-        .filter(|operation| operation.outcome == Some(ringfence_protocol::body::ClaimOutcome::Reused))
+        .filter(|operation| operation.outcome == Some(ringfence_protocol::api::ClaimOutcome::Reused))
     {
         let (subject, _) = call
             .read(Consistency::Linearizable, |state, _, _| state.subject(&Actor::Run(run)))

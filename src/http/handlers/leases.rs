@@ -13,10 +13,12 @@ use crate::{
     ids,
     raft::WaiterHandle,
 };
-use ringfence_core::{BreakGlassRequest, LeaseFilter, OperationReply, Reply, RequestKind, Terms};
+use ringfence_core::{
+    BreakGlassRequest, LeaseAttributes, LeaseFilter, OperationReply, Reply, RequestKind, Terms,
+};
 use ringfence_protocol::{
     LeaseId, Problem, RunId,
-    body::{AcquireLeaseV2, CancelLease, CancelledLease, Lease, LeaseState, Page, RevokeLease},
+    api::{AcquireLease, CancelLease, CancelledLease, Lease, LeaseState, Page, RevokeLease},
     idempotency::IdempotencyKey,
 };
 
@@ -29,12 +31,12 @@ const DEFAULT_TTL_MS: u64 = 10_000;
 /// another lease conflicts, the request waits in the queue for up to `wait_ms`, or fails with a list of the
 /// conflicting holders. With `Prefer: respond-async`, a queued request returns immediately. Poll the lease
 /// with `GET /v1/leases/{lease}?wait_ms=…`.
-#[utoipa::path(post, path = "/v1/leases", operation_id = "acquire_lease", tag = "leases", request_body = AcquireLeaseV2,
+#[utoipa::path(post, path = "/v1/leases", operation_id = "acquire_lease", tag = "leases", request_body = AcquireLease,
     responses((status = 201, body = Lease, description = "The lease was granted with a new fencing token."),
     (status = 202, body = Lease, description = "The lease is waiting in the queue.")))]
 pub(crate) async fn acquire(
     mut call: Call,
-    Json(body): Json<AcquireLeaseV2>,
+    Json(body): Json<AcquireLease>,
 ) -> Result<ApiResponse<Lease>, ApiError> {
     call.wants_grant = body.grant;
     let wait_ms = body.wait_ms.unwrap_or(0);
@@ -44,6 +46,7 @@ pub(crate) async fn acquire(
     let operation = RequestKind::Acquire {
         id,
         run: body.run,
+        attributes: LeaseAttributes::of(&body),
         write_set: body.write_set,
         terms: Terms {
             ttl_ms: body.ttl_ms.unwrap_or(DEFAULT_TTL_MS),
@@ -52,7 +55,6 @@ pub(crate) async fn acquire(
             stall_ms: body.stall_ms,
             lock_delay_ms: body.lock_delay_ms.unwrap_or(0),
         },
-        purpose: body.purpose,
         break_glass: body.break_glass.map(|emergency| BreakGlassRequest {
             reason: emergency.reason,
             new_run: RunId::from_bits(ids::ulid_bits()),

@@ -338,9 +338,9 @@ mod tests {
         let mut names = BTreeSet::new();
         used(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut names);
         assert_eq!(names, described);
-        let manual = include_str!("../../../docs/operating/monitoring.md");
+        let manual = include_str!("../../../docs/operating/runbook.md");
         let missing: Vec<_> = names.iter().filter(|name| !manual.contains(&format!("`{name}`"))).collect();
-        assert!(missing.is_empty(), "docs/operating/monitoring.md does not name {missing:?}");
+        assert!(missing.is_empty(), "docs/operating/runbook.md does not name {missing:?}");
     }
 
     #[test]

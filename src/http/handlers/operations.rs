@@ -16,7 +16,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Problem, RunId, Tenant,
-    body::{
+    api::{
         self, ClaimOutcome, CompleteOperation, CreateOperation, DoubtOperation, Page, ResolveOperation,
         StartOperation,
     },
@@ -33,12 +33,12 @@ use std::str::FromStr;
 /// `business_key` returns the existing operation unchanged.
 #[utoipa::path(post, path = "/v1/operations", operation_id = "create_operation", tag = "operations",
     request_body = CreateOperation, responses(
-    (status = 201, body = body::Operation, description = "The operation was created: `outcome` is `created`."),
-    (status = 200, body = body::Operation, description = "The operation already exists: `outcome` is `replayed` or `reused`.")))]
+    (status = 201, body = api::Operation, description = "The operation was created: `outcome` is `created`."),
+    (status = 200, body = api::Operation, description = "The operation already exists: `outcome` is `replayed` or `reused`.")))]
 pub(crate) async fn create(
     call: Call,
     request: axum::extract::Request,
-) -> Result<ApiResponse<body::Operation>, ApiError> {
+) -> Result<ApiResponse<api::Operation>, ApiError> {
     let spec = CreateOperation::from_json(
         &crate::http::extract::body::read(request, call.app.limits.body_bytes).await?,
     )?;
@@ -70,9 +70,9 @@ pub(crate) async fn create(
 
 /// Computes an operation's fingerprint, which includes its steps but not the expected versions.
 fn fingerprint(tenant: &Tenant, request: &CreateOperation) -> Result<Fingerprint, ApiError> {
-    let mut command = request.command.as_ref().map_or(Value::Null, body::Json::value);
+    let mut command = request.command.as_ref().map_or(Value::Null, api::Json::value);
     if !request.steps.is_empty() {
-        let step = |step: &body::Step| json!({"resource": step.resource, "action": step.action, "command": step.command, "compensation": step.compensation});
+        let step = |step: &api::Step| json!({"resource": step.resource, "action": step.action, "command": step.command, "compensation": step.compensation});
         command = json!({"command": command, "steps": request.steps.iter().map(step).collect::<Vec<_>>()});
     }
     Fingerprint::of(tenant, &request.resource, &request.action, &command).ok_or_else(|| {
@@ -111,7 +111,7 @@ impl FromStr for State {
     ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page."),
     ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
          linearizable.")),
-    responses((status = 200, body = Page<body::Operation>, description = "A page of results.")))]
+    responses((status = 200, body = Page<api::Operation>, description = "A page of results.")))]
 pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
     let parameters = call.parameters()?;
     let mut filter = OperationFilter {
@@ -143,11 +143,11 @@ pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
     ("operation" = OperationId, Path, description = "Operation ID."),
     ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
          linearizable.")),
-    responses((status = 200, body = body::Operation, description = "The operation.")))]
+    responses((status = 200, body = api::Operation, description = "The operation.")))]
 pub(crate) async fn show(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
-) -> Result<ApiResponse<body::Operation>, ApiError> {
+) -> Result<ApiResponse<api::Operation>, ApiError> {
     let consistency = call.parameters()?.consistency()?;
     let read =
         archive::read_state(&call, consistency, Some(OperationRef::Id(operation)), |state, subject, _| {
@@ -163,12 +163,12 @@ pub(crate) async fn show(
 /// while it is running, the operation becomes `unknown`.
 #[utoipa::path(post, path = "/v1/operations/{operation}/start", operation_id = "start_operation", tag = "operations",
     params(("operation" = OperationId, Path, description = "Operation ID.")), request_body = Option<StartOperation>,
-    responses((status = 200, body = body::Operation, description = "The operation is running, with the caller as its executor.")))]
+    responses((status = 200, body = api::Operation, description = "The operation is running, with the caller as its executor.")))]
 pub(crate) async fn start(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
     OptionalJson(body): OptionalJson<StartOperation>,
-) -> Result<ApiResponse<body::Operation>, ApiError> {
+) -> Result<ApiResponse<api::Operation>, ApiError> {
     match write(&call, OperationRequest::Start { operation, lease: body.lease }).await {
         Err(failure) => Err(approvals::with_current_version(&call, failure).await),
         begun => begun,
@@ -182,25 +182,25 @@ pub(crate) async fn start(
 #[utoipa::path(post, path = "/v1/operations/{operation}/complete", operation_id = "complete_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
     request_body = CompleteOperation,
-    responses((status = 200, body = body::Operation, description = "The outcome was recorded.")))]
+    responses((status = 200, body = api::Operation, description = "The outcome was recorded.")))]
 pub(crate) async fn complete(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
     Json(body): Json<CompleteOperation>,
-) -> Result<ApiResponse<body::Operation>, ApiError> {
+) -> Result<ApiResponse<api::Operation>, ApiError> {
     write(&call, OperationRequest::Complete { operation, ending: Box::new(body) }).await
 }
 
 /// Cancel an operation that has not started.
 #[utoipa::path(post, path = "/v1/operations/{operation}/cancel", operation_id = "cancel_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
-    request_body = Option<body::Nothing>,
-    responses((status = 200, body = body::Operation, description = "The operation is canceled.")))]
+    request_body = Option<api::Nothing>,
+    responses((status = 200, body = api::Operation, description = "The operation is canceled.")))]
 pub(crate) async fn cancel(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
-    OptionalJson(body::Nothing {}): OptionalJson<body::Nothing>,
-) -> Result<ApiResponse<body::Operation>, ApiError> {
+    OptionalJson(api::Nothing {}): OptionalJson<api::Nothing>,
+) -> Result<ApiResponse<api::Operation>, ApiError> {
     write(&call, OperationRequest::Cancel { operation }).await
 }
 
@@ -208,12 +208,12 @@ pub(crate) async fn cancel(
 #[utoipa::path(post, path = "/v1/operations/{operation}/unknown", operation_id = "doubt_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
     request_body = Option<DoubtOperation>,
-    responses((status = 200, body = body::Operation, description = "The operation is `unknown` and must be resolved.")))]
+    responses((status = 200, body = api::Operation, description = "The operation is `unknown` and must be resolved.")))]
 pub(crate) async fn doubt(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
     OptionalJson(doubt): OptionalJson<DoubtOperation>,
-) -> Result<ApiResponse<body::Operation>, ApiError> {
+) -> Result<ApiResponse<api::Operation>, ApiError> {
     write(&call, OperationRequest::Doubt { operation, doubt }).await
 }
 
@@ -221,12 +221,12 @@ pub(crate) async fn doubt(
 #[utoipa::path(post, path = "/v1/operations/{operation}/resolve", operation_id = "resolve_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
     request_body = ResolveOperation,
-    responses((status = 200, body = body::Operation, description = "The outcome was recorded.")))]
+    responses((status = 200, body = api::Operation, description = "The outcome was recorded.")))]
 pub(crate) async fn resolve(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
     Json(body): Json<ResolveOperation>,
-) -> Result<ApiResponse<body::Operation>, ApiError> {
+) -> Result<ApiResponse<api::Operation>, ApiError> {
     write(&call, OperationRequest::Resolve { operation, resolution: Box::new(body) }).await
 }
 
@@ -236,13 +236,13 @@ pub(crate) async fn resolve(
 /// approval. Requires `Idempotency-Key`.
 #[utoipa::path(post, path = "/v1/operations/{operation}/requeue", operation_id = "requeue_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
-    request_body = body::RecoverOperation,
-    responses((status = 200, body = body::Operation, description = "The operation can be started again.")))]
+    request_body = api::RecoverOperation,
+    responses((status = 200, body = api::Operation, description = "The operation can be started again.")))]
 pub(crate) async fn requeue(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
-    Json(body): Json<body::RecoverOperation>,
-) -> Result<ApiResponse<body::Operation>, ApiError> {
+    Json(body): Json<api::RecoverOperation>,
+) -> Result<ApiResponse<api::Operation>, ApiError> {
     write(&call, OperationRequest::Recover { operation, lease: body.lease, recovery: Recovery::Requeue })
         .await
 }
@@ -253,13 +253,13 @@ pub(crate) async fn requeue(
 /// statement and complete the operation. Requires `Idempotency-Key`.
 #[utoipa::path(post, path = "/v1/operations/{operation}/resume", operation_id = "resume_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
-    request_body = body::RecoverOperation,
-    responses((status = 200, body = body::Operation, description = "The operation is still `unknown`, with the caller as its executor.")))]
+    request_body = api::RecoverOperation,
+    responses((status = 200, body = api::Operation, description = "The operation is still `unknown`, with the caller as its executor.")))]
 pub(crate) async fn resume(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
-    Json(body): Json<body::RecoverOperation>,
-) -> Result<ApiResponse<body::Operation>, ApiError> {
+    Json(body): Json<api::RecoverOperation>,
+) -> Result<ApiResponse<api::Operation>, ApiError> {
     write(&call, OperationRequest::Recover { operation, lease: body.lease, recovery: Recovery::Resume }).await
 }
 
@@ -269,18 +269,18 @@ pub(crate) async fn resume(
 /// `Idempotency-Key`.
 #[utoipa::path(post, path = "/v1/operations/{operation}/preempt", operation_id = "preempt_operation",
     tag = "operations", params(("operation" = OperationId, Path, description = "Operation ID.")),
-    request_body = body::RecoverOperation,
-    responses((status = 200, body = body::Operation, description = "The operation is canceled.")))]
+    request_body = api::RecoverOperation,
+    responses((status = 200, body = api::Operation, description = "The operation is canceled.")))]
 pub(crate) async fn preempt(
     call: Call,
     path::Id(operation): path::Id<OperationId>,
-    Json(body): Json<body::RecoverOperation>,
-) -> Result<ApiResponse<body::Operation>, ApiError> {
+    Json(body): Json<api::RecoverOperation>,
+) -> Result<ApiResponse<api::Operation>, ApiError> {
     write(&call, OperationRequest::Recover { operation, lease: body.lease, recovery: Recovery::Preempt })
         .await
 }
 
-async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<body::Operation>, ApiError> {
+async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<api::Operation>, ApiError> {
     let WriteOutcome { reply, index, replayed } = call.write(RequestKind::Intent(Box::new(intent))).await?;
     let Reply::Intent(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
     let is_archived = matches!(*reply, OperationReply::Archived(_));

@@ -9,7 +9,7 @@ use crate::http::{
 use ringfence_core::ScopeQuery;
 use ringfence_protocol::{
     LeaseId, Scope,
-    body::{Page, QueuedLease, ScopeEntry, TenantSummary},
+    api::{Page, QueuedLease, ScopeEntry, TenantSummary},
 };
 
 /// Count the tenant's pending approvals, unknown outcomes, leases and runs.

@@ -16,7 +16,7 @@ use axum::extract::Request;
 use ringfence_core::{BlockerQuery, Draft, LiveBlockers, Now, Permission};
 use ringfence_protocol::{
     ErrorCode, Tenant,
-    body::{Plan, Planned},
+    api::{Plan, Planned},
     json,
 };
 use std::sync::Arc;

@@ -17,14 +17,14 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use ringfence_core::{OperationReply, OperationRequest, Reply, RequestKind, etag};
-use ringfence_protocol::{ErrorCode, body::PoliciesV2};
+use ringfence_protocol::{ErrorCode, api::Policies};
 use std::sync::Arc;
 
 /// Get the tenant's policies and their `ETag`.
 #[utoipa::path(get, path = "/v1/policies", operation_id = "get_policies", tag = "policies", params(
     ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
          linearizable.")),
-    responses((status = 200, body = PoliciesV2, description = "The policies, empty if none have been set.",
+    responses((status = 200, body = Policies, description = "The policies, empty if none have been set.",
         headers(("ETag" = String, description = "Version of the policies. Send it in `If-Match` to replace them.")))))]
 pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
     let consistency = call.parameters()?.consistency()?;
@@ -35,15 +35,15 @@ pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
 
 /// Replace the tenant's policies if their version matches `If-Match`.
 #[utoipa::path(put, path = "/v1/policies", operation_id = "put_policies", tag = "policies", params(
-    ("If-Match" = String, Header, description = "The `ETag` returned by `GET /v1/policies`.")), request_body = PoliciesV2,
-    responses((status = 200, body = PoliciesV2, description = "The new policies are in effect.",
+    ("If-Match" = String, Header, description = "The `ETag` returned by `GET /v1/policies`.")), request_body = Policies,
+    responses((status = 200, body = Policies, description = "The new policies are in effect.",
         headers(("ETag" = String, description = "New version of the policies.")))))]
 pub(crate) async fn replace(
     call: Call,
     IfMatch(expected): IfMatch,
-    Json(policies): Json<PoliciesV2>,
+    Json(policies): Json<Policies>,
 ) -> Result<Response, ApiError> {
-    let intent = OperationRequest::put_policies(expected, policies.clone());
+    let intent = OperationRequest::PutPolicies { expected, policies: Box::new(policies.clone()) };
     let WriteOutcome { reply, index, .. } = call.write(RequestKind::Intent(Box::new(intent))).await?;
     let Reply::Intent(reply) = reply else { return Err(ApiError::unexpected(&reply)) };
     let OperationReply::Policies(version, _) = &*reply else {
@@ -52,7 +52,7 @@ pub(crate) async fn replace(
     Ok(response_with_etag(&policies, *version, index))
 }
 
-fn response_with_etag(policies: &PoliciesV2, version: u64, index: u64) -> Response {
+fn response_with_etag(policies: &Policies, version: u64, index: u64) -> Response {
     let mut response = ApiResponse::ok(policies, index).into_response();
     if let Ok(value) = HeaderValue::try_from(etag(version)) {
         response.headers_mut().insert(ETAG, value);

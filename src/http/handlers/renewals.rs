@@ -16,8 +16,8 @@ use crate::{
 use ringfence_core::{Now, Renewed, Reply, RequestKind};
 use ringfence_protocol::{
     LeaseId, Problem, RunId,
-    body::{
-        EndedLease, Heartbeat, Heartbeats, Lease, RenewLeaseV2, RenewLeases, RenewalResult, RenewedLease,
+    api::{
+        EndedLease, Heartbeat, Heartbeats, Lease, RenewLease, RenewLeases, RenewalResult, RenewedLease,
         RenewedLeases,
     },
 };
@@ -27,12 +27,12 @@ use std::collections::BTreeMap;
 ///
 /// Resets the TTL and returns a new grant, unless `grant` is `false`. Renewal never creates a lease.
 #[utoipa::path(post, path = "/v1/leases/{lease}/renew", operation_id = "renew_lease", tag = "leases",
-    params(("lease" = LeaseId, Path, description = "Lease ID.")), request_body = Option<RenewLeaseV2>,
+    params(("lease" = LeaseId, Path, description = "Lease ID.")), request_body = Option<RenewLease>,
     responses((status = 200, body = Lease, description = "The lease was renewed.")))]
 pub(crate) async fn renew(
     mut call: Call,
     path::Id(lease): path::Id<LeaseId>,
-    OptionalJson(body): OptionalJson<RenewLeaseV2>,
+    OptionalJson(body): OptionalJson<RenewLease>,
 ) -> Result<ApiResponse<Lease>, ApiError> {
     call.wants_grant = body.grant;
     let operation = RequestKind::Renew { lease, progress: body.progress };

@@ -3,7 +3,7 @@ use crate::http::{
     extract::{call::Call, path::ResourcePath},
     response::{ApiError, ApiResponse},
 };
-use ringfence_protocol::{ResourceId, body::Resource};
+use ringfence_protocol::{ResourceId, api::Resource};
 
 /// Get a resource's holders and the highest fencing token retained for it.
 #[utoipa::path(get, path = "/v1/resources/{*resource}", operation_id = "get_resource", tag = "resources", params(

@@ -14,7 +14,7 @@ use crate::{
 use ringfence_core::{Reply, RequestKind};
 use ringfence_protocol::{
     RunId,
-    body::{CreateRun, EndRun, Page, Run, RunState},
+    api::{CreateRun, EndRun, Page, Run, RunState},
 };
 
 /// Default lifetime of a run: 1 hour.

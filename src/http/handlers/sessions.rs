@@ -12,7 +12,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ringfence_core::{Actor, NewSession, RequestKind, SessionHash, SessionRequest, person_token_hash};
 use ringfence_protocol::{
     ErrorCode, Problem, Role, TokenId,
-    body::{CreateSession, Person, SESSION_PREFIX, SIGN_IN_CODE_PREFIX, Session},
+    api::{CreateSession, Person, SESSION_PREFIX, SIGN_IN_CODE_PREFIX, Session},
 };
 
 /// Default lifetime of a session: 12 hours.
@@ -123,7 +123,7 @@ async fn person_tokens(call: &Call, person: &Person) -> Result<Vec<TokenId>, Api
         let (id, secret_hash) =
             (TokenId::from_bits(ids::ulid_bits()), person_token_hash(ids::secret_bytes()));
         let (tenant, name) = (Some(tenant.clone()), name.clone());
-        call.write(RequestKind::CreateToken { id, tenant, role, name, secret_hash }).await?;
+        call.write(RequestKind::CreateToken { id, tenant, role: role.into(), name, secret_hash }).await?;
         tokens.push(id);
     }
     Ok(tokens)

@@ -11,33 +11,26 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ringfence_core::{Reply, RequestKind};
 use ringfence_protocol::{
     Tenant, TokenId,
-    body::{CreateTokenV2, Page, Token, TokenV2},
+    api::{CreateToken, Page, Token, TokenRole},
 };
 
 /// Create a token.
 ///
 /// `secret` is returned only once, and is omitted even from a retry with the same idempotency key. If it is
 /// lost, create another token and revoke this one.
-#[utoipa::path(post, path = "/v1/tokens", operation_id = "create_token", tag = "tokens", request_body = CreateTokenV2,
-    responses((status = 201, body = TokenV2, description = "The token, with its secret.")))]
+#[utoipa::path(post, path = "/v1/tokens", operation_id = "create_token", tag = "tokens", request_body = CreateToken,
+    responses((status = 201, body = Token, description = "The token, with its secret.")))]
 pub(crate) async fn create(
     call: Call,
-    Json(body): Json<CreateTokenV2>,
-) -> Result<ApiResponse<TokenV2>, ApiError> {
+    Json(body): Json<CreateToken>,
+) -> Result<ApiResponse<Token>, ApiError> {
     let secret = format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(ids::secret_bytes()));
-    let CreateTokenV2 { name, role, tenant, .. } = body;
+    let CreateToken { name, role, tenant, .. } = body;
     let (id, secret_hash) = (TokenId::from_bits(ids::ulid_bits()), *SecretHash::of(&secret).bytes());
-    let operation = match role.to_v1() {
-        Some(role) => RequestKind::CreateToken { id, tenant, role, name, secret_hash },
-        None => RequestKind::Gateway(Box::new(ringfence_core::GatewayRequest::CreateToken(
-            id,
-            tenant,
-            name,
-            secret_hash,
-        ))),
-    };
-    let written = call.write(operation).await?;
-    let mut token = TokenV2::new(token_of(written.reply)?, role.to_v1().is_none());
+    let written = call.write(RequestKind::CreateToken { id, tenant, role, name, secret_hash }).await?;
+    let mut token = token_of(written.reply)?;
+    // A forwarded reply lacks this field.
+    token.gateway = role == TokenRole::Gateway;
     // On a replay, the secret generated above was never stored, so do not return it.
     token.secret = (written.replayed != Some(true)).then_some(secret);
     let location = format!("/v1/tokens/{}", token.id);
@@ -53,21 +46,13 @@ pub(crate) async fn create(
     ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page."),
     ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
          linearizable.")),
-    responses((status = 200, body = Page<TokenV2>, description = "A page of tokens, without secrets.")))]
+    responses((status = 200, body = Page<Token>, description = "A page of tokens, without secrets.")))]
 pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
     let parameters = call.parameters()?;
     let tenant = parameters.get::<Tenant>("tenant")?;
     let page = parameters.page::<TokenId>()?;
     let read = call.read(parameters.consistency()?, |state, subject, _| {
-        let extend = |token: Token| {
-            let gateway = state.is_gateway_token(token.id);
-            TokenV2::new(token, gateway)
-        };
-        Ok(state
-            .read_tokens(subject, tenant.as_ref(), page.after, page.fetch_limit())?
-            .into_iter()
-            .map(extend)
-            .collect::<Vec<_>>())
+        state.read_tokens(subject, tenant.as_ref(), page.after, page.fetch_limit())
     });
     let (found, index) = read.await?;
     EncodedResponse::page(page, found, |token| token.id, index).await

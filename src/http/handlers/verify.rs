@@ -11,8 +11,8 @@ use crate::http::{
 use ringfence_core::GrantQuery;
 use ringfence_protocol::{
     ErrorCode, Problem,
-    body::{VerdictV2, VerifyV2},
-    claims::{APPROVAL_TYPE, ApprovalClaimsV2, GRANT_TYPE, GrantClaims},
+    api::{Verdict, Verify},
+    claims::{APPROVAL_TYPE, GRANT_TYPE, GrantClaims, StatementPayload},
     problem::EndReason,
 };
 use std::sync::Arc;
@@ -24,12 +24,9 @@ use std::sync::Arc;
 ///
 /// The check is linearizable, but the lease can end before the response arrives. To reject every stale write,
 /// a target must compare fencing tokens in the same transaction as the write.
-#[utoipa::path(post, path = "/v1/verify", operation_id = "verify_grant", tag = "targets", request_body = VerifyV2,
-    responses((status = 200, body = VerdictV2, description = "The lease is held and covers the resource and action.")))]
-pub(crate) async fn verify(
-    call: Call,
-    Json(body): Json<VerifyV2>,
-) -> Result<ApiResponse<VerdictV2>, ApiError> {
+#[utoipa::path(post, path = "/v1/verify", operation_id = "verify_grant", tag = "targets", request_body = Verify,
+    responses((status = 200, body = Verdict, description = "The lease is held and covers the resource and action.")))]
+pub(crate) async fn verify(call: Call, Json(body): Json<Verify>) -> Result<ApiResponse<Verdict>, ApiError> {
     let claims = authenticate(&call, &body)?;
     check_incarnation(&claims, call.cluster_incarnation())?;
     let write = match (&body.key, body.fingerprint) {
@@ -46,7 +43,7 @@ pub(crate) async fn verify(
     let statement = body
         .statement
         .as_ref()
-        .map(|statement| call.app.keys.verify::<ApprovalClaimsV2>(APPROVAL_TYPE, statement));
+        .map(|statement| call.app.keys.verify::<StatementPayload>(APPROVAL_TYPE, statement));
     let approval = statement.as_ref().and_then(|statement| statement.as_ref().ok()?.approval);
     let question = GrantQuery {
         tenant: claims.tenant.clone(),
@@ -56,7 +53,7 @@ pub(crate) async fn verify(
         action: body.action,
     };
     let read = call.read(Consistency::Linearizable, |state, subject, now| {
-        let mut verdict = VerdictV2::from(state.verify(subject, &question, now)?);
+        let mut verdict = state.verify(subject, &question, now)?;
         verdict.approval_required =
             state.requires_approval(&question.tenant, &question.resource, &question.action);
         Ok((verdict, approval.and_then(|id| state.signable(id, Some(claims.sub), now.log_ms)).is_some()))
@@ -98,7 +95,7 @@ pub(crate) async fn verify(
 
 /// Returns the grant's claims without its scopes, which are checked against the lease. A target sends the same grant
 /// with every write, so its signature is checked once.
-fn authenticate(call: &Call, body: &VerifyV2) -> Result<Arc<GrantClaims>, ApiError> {
+fn authenticate(call: &Call, body: &Verify) -> Result<Arc<GrantClaims>, ApiError> {
     let hash = SecretHash::of(&body.grant);
     if let Some(claims) = call.app.grants.get(hash.bytes()) {
         return Ok(claims);
@@ -108,7 +105,7 @@ fn authenticate(call: &Call, body: &VerifyV2) -> Result<Arc<GrantClaims>, ApiErr
     Ok(claims)
 }
 
-fn check_signature(call: &Call, body: &VerifyV2) -> Result<GrantClaims, ApiError> {
+fn check_signature(call: &Call, body: &Verify) -> Result<GrantClaims, ApiError> {
     call.app.keys.verify(GRANT_TYPE, &body.grant).map_err(|error| {
         let detail = format!("invalid grant: {error}");
         let mut problem =
@@ -146,7 +143,7 @@ mod tests {
     use super::*;
     use ringfence_protocol::{
         Fence, LeaseId, RunId,
-        body::Authority,
+        api::Authority,
         id::{ClusterId, Incarnation},
     };
 

@@ -15,7 +15,7 @@ use crate::{
 use ringfence_core::{Now, WaitingLease};
 use ringfence_protocol::{
     ErrorCode, LeaseId, Problem,
-    body::{Lease, LeaseState},
+    api::{Lease, LeaseState},
     problem::Applied,
 };
 use std::time::Duration;

@@ -144,14 +144,10 @@ async fn check_permission(
     }
     if asked.route.method != "GET" && !matches!(permission, Permission::Verify | Permission::Plan) {
         let (method, route) = (asked.route.method.to_owned(), asked.route.path.to_owned());
-        let denial = Denial { actor, method, route, request_id: asked.id.to_owned() };
+        let approval = asked.parameter.and_then(|id| id.parse().ok());
+        let denial = Denial { actor, method, route, request_id: asked.id.to_owned(), approval };
         // Deny the request promptly even if the log is unavailable.
-        Box::pin(timeout(
-            DENIAL_AUDIT_TIMEOUT,
-            app.consensus.record_denial(denial, asked.parameter.and_then(|id| id.parse().ok())),
-        ))
-        .await
-        .ok();
+        Box::pin(timeout(DENIAL_AUDIT_TIMEOUT, app.consensus.record_denial(denial))).await.ok();
     }
     let detail = permission.denial(caller);
     Err(ApiError::new(ErrorCode::Forbidden, detail))

@@ -10,7 +10,7 @@ use crate::{
 use ringfence_core::{Actor, Caller, Permission, Refusal, SessionHash};
 use ringfence_protocol::{
     ErrorCode,
-    body::{SESSION_PREFIX, SIGN_IN_CODE_PREFIX},
+    api::{SESSION_PREFIX, SIGN_IN_CODE_PREFIX},
 };
 
 /// Returns whether a credential has the form of a session secret or a sign-in code.

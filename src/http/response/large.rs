@@ -105,7 +105,7 @@ fn write_page<Id: Display, T: Serialize>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringfence_protocol::body::Page;
+    use ringfence_protocol::api::Page;
 
     fn written(items: &[String], limit: usize) -> Page<String> {
         let page = PageRequest { after: None, limit };

@@ -18,7 +18,7 @@ use axum::{
 };
 use ringfence_core::{Refusal, Reply};
 use ringfence_protocol::{
-    ErrorCode, KEY_WARNING_HEADER, Problem, REPLAYED_HEADER, ResourceId, body::LastWrite,
+    ErrorCode, KEY_WARNING_HEADER, Problem, REPLAYED_HEADER, ResourceId, api::LastWrite,
     idempotency::KeyWarning, problem::Applied,
 };
 use serde::Serialize;

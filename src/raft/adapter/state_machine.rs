@@ -195,8 +195,8 @@ fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<CommandResult> {
     let compares = command.request == Request::Compare;
     let at = command.wall;
     let who = match &command.request {
-        Request::Client(client) | Request::ClientWithLookup(client, _) => state.identify(&client.actor),
-        Request::Denied(denial) | Request::DeniedApproval(denial, _) => state.identify(&denial.actor),
+        Request::Client(client) => state.identify(&client.actor),
+        Request::Denied(denial) => state.identify(&denial.actor),
         Request::Tick
         | Request::Genesis(_)
         | Request::Attend(_)
@@ -227,8 +227,8 @@ fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<CommandResult> {
 }
 
 fn decided_approval(request: &Request) -> Option<(&Actor, ringfence_protocol::ApprovalId)> {
-    if let Request::DeniedApproval(denial, approval) = request {
-        return Some((&denial.actor, *approval));
+    if let Request::Denied(denial) = request {
+        return Some((&denial.actor, denial.approval?));
     }
     let ClientRequest { actor, operation: RequestKind::Intent(intent), .. } = request.client()? else {
         return None;

@@ -19,7 +19,7 @@ use crate::storage::{
     log::WalStats,
     snapshot::{SnapshotError, SnapshotStore},
 };
-use ringfence_protocol::body::DiskStatus;
+use ringfence_protocol::api::DiskStatus;
 use std::{
     io,
     sync::{
@@ -248,8 +248,13 @@ mod tests {
         let lease = ringfence_protocol::LeaseId::from_bits(u128::MAX);
         let run = ringfence_protocol::RunId::from_bits(u128::MAX);
         let operation = RequestKind::Renew { lease, progress: Some(u64::MAX) };
-        let request =
-            Request::Client(ClientRequest { actor: Actor::Run(run), key: None, operation, request_id: None });
+        let request = Request::Client(ClientRequest {
+            actor: Actor::Run(run),
+            key: None,
+            operation,
+            request_id: None,
+            lookup: None,
+        });
         let command = Command { log_ms: 1 << 42, wall: crate::clock::wall(), request };
         let bytes = command.to_bytes().len() as u64 + crate::raft::adapter::log_store::RECORD_OVERHEAD_BYTES;
         assert!(LOW_SPACE_BYTES / bytes > 80_000, "a renewal takes {bytes} bytes");

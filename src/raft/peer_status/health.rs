@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use ringfence_core::level;
 use ringfence_protocol::{
     Timestamp,
-    body::{DiskStatus, NodeHealth},
+    api::{DiskStatus, NodeHealth},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

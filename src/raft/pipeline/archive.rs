@@ -41,11 +41,11 @@ impl Consensus {
     }
 
     async fn attach_lookup(&self, request: &mut Request) -> Result<(), FindError> {
-        let Some(client) = request.client() else { return Ok(()) };
+        let Request::Client(client) = request else { return Ok(()) };
         let (keys, numbers) = self.read(|state, _| (state.lookups_for(client), state.uncached_numbers()));
         if !keys.is_empty() {
             let lookup = Box::pin(self.archive().lookup(keys, numbers)).await?;
-            *request = Request::ClientWithLookup(client.clone(), Box::new(lookup));
+            client.lookup = Some(Box::new(lookup));
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! if it is lost, the follower wakes its waiter when it applies the entry.
 use crate::{clock, raft::transport::server::FollowUp};
 use ringfence_core::{Event, GrantedLease, Now, State};
-use ringfence_protocol::{LeaseId, body::LeaseState};
+use ringfence_protocol::{LeaseId, api::LeaseState};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,

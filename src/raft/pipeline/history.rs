@@ -5,7 +5,7 @@
 //! tracks its own index and reads a few entries at a time.
 use crate::raft::adapter::watch;
 use ringfence_core::Event;
-use ringfence_protocol::{ResourceId, Scope, Timestamp, body::WriteSetEntry};
+use ringfence_protocol::{ResourceId, Scope, Timestamp, api::WriteSetEntry};
 use std::{
     collections::VecDeque,
     mem::size_of,
@@ -199,7 +199,7 @@ mod tests {
     use proptest::prelude::*;
     use ringfence_protocol::{
         ApprovalId, RunId,
-        body::{ApprovalState, RunState},
+        api::{ApprovalState, RunState},
     };
 
     const SMALL: HistoryLimits = HistoryLimits { events: 12, bytes: usize::MAX };

@@ -217,7 +217,7 @@ fn refuse_clients(batch: &mut Vec<Proposal>, refused: impl Fn(&RequestKind) -> b
     // Audit records of denied requests are best effort and can be dropped.
     let refused = |request: &Request| {
         request.client().is_some_and(|client| refused(&client.operation))
-            || matches!(request, Request::Denied(_) | Request::DeniedApproval(..))
+            || matches!(request, Request::Denied(_))
     };
     for proposal in batch.extract_if(.., |proposal| refused(&proposal.request)) {
         proposal.answer.reject(Unavailable::StorageFull);

@@ -1,6 +1,6 @@
 //! The most recent leases that ended without their holder's consent.
 use ringfence_core::Event;
-use ringfence_protocol::{Tenant, body::Revocation, problem::EndReason};
+use ringfence_protocol::{Tenant, api::Revocation, problem::EndReason};
 use std::collections::VecDeque;
 use tokio::sync::watch;
 

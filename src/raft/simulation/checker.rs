@@ -9,7 +9,7 @@ use ringfence_audit::Hash;
 use ringfence_core::{Now, State};
 use ringfence_protocol::{
     Fence, LeaseId,
-    body::{Lease, LeaseState},
+    api::{Lease, LeaseState},
 };
 use std::{
     cell::RefCell,

@@ -11,7 +11,7 @@ use crate::{
 use ringfence_core::{Actor, ClientRequest, Refusal, Reply, RequestKey, RequestKind, Success, Terms};
 use ringfence_protocol::{
     LeaseId, Mode, RunId, TokenId,
-    body::{Actions, Authority, WriteSetEntry},
+    api::{Actions, Authority, WriteSetEntry},
 };
 use std::collections::BTreeMap;
 use tokio::time::timeout;
@@ -31,7 +31,8 @@ impl Client<'_> {
     /// stays unknown.
     async fn send_request(&self, operation: RequestKind) -> Option<(Result<Success, Refusal>, u64)> {
         let key = RequestKey { key: format!("{:x}", ids::ulid_bits()), fingerprint: [1; 32] };
-        let request = ClientRequest { actor: self.actor, key: Some(key), operation, request_id: None };
+        let request =
+            ClientRequest { actor: self.actor, key: Some(key), operation, request_id: None, lookup: None };
         for _ in 0..MAX_ATTEMPTS {
             let response = match self.cluster.any() {
                 Some(node) => timeout(REQUEST_TIMEOUT, node.propose(request.clone())).await,
@@ -56,7 +57,7 @@ impl Client<'_> {
         let operation = RequestKind::CreateToken {
             id: token,
             tenant: Some("default".parse().expect("a name")),
-            role: ringfence_protocol::Role::Orchestrator,
+            role: ringfence_protocol::Role::Orchestrator.into(),
             name: "planner".parse().expect("a name"),
             secret_hash: ids::secret_bytes(),
         };
@@ -108,7 +109,7 @@ impl Client<'_> {
             run: None,
             write_set: vec![entry],
             terms: Terms::ttl(ttl_ms),
-            purpose: None,
+            attributes: Default::default(),
             break_glass: None,
         };
         let (reply, index) = self.send_request(operation).await?;

@@ -163,12 +163,7 @@ impl PeerService for Service {
         // Internal commands, such as ticks and genesis, originate on the leader.
         let may_be_forwarded = matches!(
             request,
-            Request::Client(_)
-                | Request::ClientWithLookup(..)
-                | Request::Attend(_)
-                | Request::Absent(_)
-                | Request::Denied(_)
-                | Request::DeniedApproval(..)
+            Request::Client(_) | Request::Attend(_) | Request::Absent(_) | Request::Denied(_)
         );
         if may_be_forwarded {
             // Never forward a second time: a node that is not the leader returns an error.

@@ -39,7 +39,7 @@ pub use rules::{Outcome, RULES, Rule};
 pub use steps::StepWrite;
 pub use store::{IntentStore, IntentStoreError};
 
-use crate::{client::Client, error::Error, operations::OperationFilter, response::ApiResponse};
+use crate::{OperationFilter, client::Client, error::Error, response::ApiResponse};
 use ringfence_protocol::{
     ErrorCode, LeaseId, OperationId, OperationState,
     body::{AcquireLease, CompleteOperation, CreateOperation, DoubtOperation, Lease, Operation},

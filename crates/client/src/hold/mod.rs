@@ -18,7 +18,7 @@ pub(crate) use revocations::Revocations;
 pub use view::{Authority, LeaseView, Lost, Status};
 pub use work::WorkOutcome;
 
-use ringfence_protocol::body::AcquireLease;
+use ringfence_protocol::{api, body::AcquireLease};
 use std::time::Duration;
 
 /// Default TTL of a lease.
@@ -96,7 +96,9 @@ pub enum TimingError {
 /// A lease request with validated keep-alive settings.
 #[derive(Debug, Clone)]
 pub struct Hold {
-    lease: AcquireLease,
+    lease: api::AcquireLease,
+    /// The part of `lease` that [`Self::request`] returns.
+    released: AcquireLease,
     timing: Timing,
 }
 
@@ -115,15 +117,23 @@ impl Hold {
     ///
     /// # Errors
     /// [`TimingError`] with the violated constraint and its values.
+    pub fn of(lease: api::AcquireLease, keep: KeepAlive) -> Result<Self, TimingError> {
+        let released = lease.clone().into();
+        Ok(Self { timing: Timing::new(&released, keep)?, lease, released })
+    }
+
+    /// [`Self::of`], for the request type of release 0.1.0.
+    ///
+    /// # Errors
+    /// [`TimingError`] with the violated constraint and its values.
     pub fn new(lease: AcquireLease, keep: KeepAlive) -> Result<Self, TimingError> {
-        let timing = Timing::new(&lease, keep)?;
-        Ok(Self { lease, timing })
+        Self::of(lease.into(), keep)
     }
 
     /// Returns the acquire request.
     #[must_use]
     pub const fn request(&self) -> &AcquireLease {
-        &self.lease
+        &self.released
     }
 }
 

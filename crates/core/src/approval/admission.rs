@@ -11,7 +11,8 @@ use crate::{
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{
     ApprovalId, OperationId, OperationState, Principal, ResourceId, RunId, Tenant,
-    body::{ApprovalRule, ApprovalState, Json, Operation, RunState},
+    api::{ApprovalRule, ApprovalState, CancelReason, CreateOperation, Json, Operation, RunState},
+    format::cancel_text::stored_detail,
     gateway::ADMISSION_PREFIX,
 };
 use sha2::{Digest, Sha256};
@@ -63,34 +64,18 @@ impl State {
             .collect::<Vec<_>>()
             .concat();
         let effect = format!("admit the run \"{}\" of {}", run.name, run.created_by);
-        let operation = Operation {
-            id: OperationId::from_bits(id.bits()),
-            outcome: None,
-            state: OperationState::AwaitingApproval,
-            fingerprint: format!("sha256:{digest}").parse().expect("a SHA-256 digest"),
-            approval: None,
-            key: format!("{ADMIT}:{id}"),
-            tenant: run.tenant,
-            resource: resource(&run.created_by),
-            action: ADMIT.parse().expect("an action"),
-            command: Some(command),
-            expected_version: None,
-            business_key: None,
-            steps: Vec::new(),
-            step_keys: Vec::new(),
-            undoes: None,
-            created_by: run.created_by,
-            run: Some(id),
-            lease: None,
-            executor: None,
-            result: None,
-            detail: None,
-            evidence: None,
-            resolved_by: None,
-            created_at: apply.wall,
-            started_at: None,
-            ended_at: None,
-        };
+        let request =
+            CreateOperation::new(resource(&run.created_by), ADMIT.parse().expect("an action"), Some(command));
+        let key = (format!("{ADMIT}:{id}"), format!("sha256:{digest}").parse().expect("a SHA-256 digest"));
+        let mut operation = Operation::new(
+            OperationId::from_bits(id.bits()),
+            (run.tenant, run.created_by),
+            key,
+            request,
+            apply.wall,
+        );
+        operation.state = OperationState::AwaitingApproval;
+        operation.run = Some(id);
         let requirements = Requirements {
             approval: ApprovalRule::PerOperation,
             approve_within_ms,
@@ -99,13 +84,12 @@ impl State {
             effect,
             rules: Vec::new(),
         };
-        self.extensions.held_runs.insert(id);
         self.tables.keys.insert(key_of(&operation), operation.id);
         self.request_approval(operation, ApprovalId::from_bits(id.bits()), &requirements, apply);
     }
 
     pub(crate) fn check_admitted(&self, run: Option<RunId>) -> Result<(), Refusal> {
-        let held = run.filter(|run| self.extensions.held_runs.contains(run));
+        let held = run.filter(|run| self.awaits_admission(*run));
         held.map_or(
             Ok(()),
             |run| Err(OperationRefusal::NotAdmitted(ApprovalId::from_bits(run.bits())).into()),
@@ -128,19 +112,30 @@ impl State {
             self.end_approval_of(&operation, ApprovalState::Consumed, None, apply);
             self.end_operation(operation, OperationState::Succeeded, None, apply);
         } else if self.runs.get(&run).is_some_and(|run| run.state == RunState::Active) {
-            self.terminate_run(run, RunState::Revoked, operation.detail.as_ref(), apply);
+            // The run stores the text, so it must not differ from what older members store.
+            let reason = if self.level >= level::FIDELITY {
+                operation.detail
+            } else {
+                stored_detail(&operation).and_then(super::reason)
+            };
+            self.terminate_run(run, RunState::Revoked, reason.as_ref(), apply);
         }
     }
 
     pub(crate) fn cancel_admission(&mut self, run: RunId, apply: &mut ApplyContext) {
         if let Some(operation) = self.take_admission(run) {
             self.supersede_approval_of(&operation, None, apply);
-            self.mark_canceled(operation, "the run ended", apply);
+            self.mark_canceled(operation, CancelReason::RunEnded, None, apply);
         }
     }
 
+    fn awaits_admission(&self, run: RunId) -> bool {
+        self.runs.get(&run).is_some_and(|run| run.awaits_admission)
+    }
+
     fn take_admission(&mut self, run: RunId) -> Option<Operation> {
-        self.extensions.held_runs.remove(&run).then_some(())?;
+        self.awaits_admission(run).then_some(())?;
+        self.runs.get_mut(&run)?.awaits_admission = false;
         self.tables.operation(OperationId::from_bits(run.bits())).map(|operation| operation.as_ref().clone())
     }
 }

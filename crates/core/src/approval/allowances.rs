@@ -12,7 +12,7 @@ use crate::{
 use alloc::vec::Vec;
 use ringfence_protocol::{
     ApprovalId, OperationState, RunId, Scope,
-    body::{Actions, ApprovalRule, ApprovalState, Operation, RunAllowance, RunState},
+    api::{Actions, ApprovalRule, ApprovalState, Operation, RunAllowance, RunState},
 };
 
 /// A request to create an allowance.
@@ -89,7 +89,8 @@ impl State {
                 let record = record.as_ref().clone();
                 self.store_approval(id, record.approved(yes), apply);
             }
-            let queued = Operation { state: OperationState::Queued, ..operation.as_ref().clone() };
+            let mut queued = operation.as_ref().clone();
+            queued.state = OperationState::Queued;
             self.store_operation(queued, apply);
         }
     }

@@ -25,7 +25,7 @@ use alloc::{
 };
 use ringfence_protocol::{
     ApprovalId, Fingerprint, OperationId, OperationState, Principal, Reason, RunId, Tenant, Timestamp,
-    body::{ApprovalRule, ApprovalState, Operation},
+    api::{ApprovalRule, ApprovalState, CancelReason, Operation},
 };
 
 /// A decision to approve, and its expiry.
@@ -194,10 +194,9 @@ impl State {
         }
         let operation = operation.ok_or(Refusal::NotFound(ObjectKind::Operation))?;
         let by = context.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
-        let detail = format!("its approval was denied: {reason}");
-        let decision = Decision { by, reason: Some(reason), beforehand: false };
+        let decision = Decision { by, reason: Some(reason.clone()), beforehand: false };
         self.end_approval_of(&operation, ApprovalState::Denied, Some(decision), apply);
-        self.mark_canceled(operation, &detail, apply);
+        self.mark_canceled(operation, CancelReason::ApprovalDenied, Some(reason.as_str()), apply);
         Ok(id)
     }
 
@@ -260,7 +259,7 @@ impl State {
             .into_iter()
             .flatten()
             .filter_map(|id| self.tokens.get(id))
-            .any(|token| !token.revoked && Principal::new(token.role, &token.name) == decision.by)
+            .any(|token| !token.revoked && token.principal() == decision.by)
     }
 
     /// Returns whether the operation was approved through another run's allowance.
@@ -306,7 +305,7 @@ impl State {
         if let Some(operation) =
             about.filter(|operation| operation.approval == Some(id) && operation.has_not_begun())
         {
-            self.mark_canceled(operation.as_ref().clone(), "its approval ran out", apply);
+            self.mark_canceled(operation.as_ref().clone(), CancelReason::ApprovalExpired, None, apply);
         }
     }
 }

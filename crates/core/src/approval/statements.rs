@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 use ringfence_protocol::{
     ApprovalId, OperationState, RunId, Tenant,
-    body::{ApprovalState, RunState, Withdrawal},
+    api::{ApprovalState, RunState, StatementRule, Withdrawal},
 };
 
 /// Extra retention of a withdrawal, for clock skew between nodes and targets.
@@ -35,8 +35,9 @@ impl State {
         let run = match (record.state, operation.state) {
             (ApprovalState::Approved, OperationState::Queued) => {
                 let requirements = self.requirements_of(operation).ok()?;
-                let at_start = self.statement_at_start(&record.tenant);
-                let is_deferred = requirements.rules.iter().any(|rule| at_start.contains(rule));
+                let rules = self.policies(&record.tenant).map_or(&[][..], |policies| &policies.rules);
+                let mut applied = requirements.rules.iter().filter_map(|index| rules.get(*index));
+                let is_deferred = applied.any(|rule| rule.statement == StatementRule::AtStart);
                 if is_deferred
                     || record.until_ms <= log_ms
                     || !self.still_approves(record, requirements.approval)
@@ -55,10 +56,6 @@ impl State {
             .then_some(Signable { run })
     }
 
-    pub(crate) fn statement_at_start(&self, tenant: &Tenant) -> &[usize] {
-        self.extensions.statement_at_start.get(tenant).map_or(&[], Vec::as_slice)
-    }
-
     /// Publishes the withdrawal of an approval, if a statement can have been signed for it.
     pub(crate) fn withdraw(&mut self, id: ApprovalId, apply: &mut ApplyContext) {
         let Some(record) = self.tables.approvals.get(&id).filter(|_| self.is_strict()) else { return };
@@ -66,15 +63,15 @@ impl State {
         let key = (record.tenant.clone(), id);
         if !was_given
             || matches!(record.about, ApprovalSubject::Run(_))
-            || self.extensions.withdrawals.contains_key(&key)
+            || self.withdrawals.contains_key(&key)
         {
             return;
         }
         let retention_ms = record.until_ms.saturating_sub(self.log_ms).max(IN_PROGRESS_VALIDITY_MS) + SKEW_MS;
         let withdrawal =
             Withdrawal::new(id, apply.wall.plus_ms(retention_ms).max(record.expires_at).unix_ms());
-        self.extensions.withdrawals.insert(key.clone(), withdrawal.until_unix_ms);
-        self.extensions.withdrawal_deadlines.insert((self.log_ms.saturating_add(retention_ms), key));
+        self.withdrawals.insert(key.clone(), withdrawal.until_unix_ms);
+        self.withdrawal_deadlines.insert((self.log_ms.saturating_add(retention_ms), key));
         apply.events.push(Event::Withdrawn { tenant: record.tenant.clone(), withdrawal });
     }
 
@@ -99,13 +96,12 @@ impl State {
     }
 
     pub(crate) fn evict_withdrawals(&mut self) {
-        let extensions = &mut self.extensions;
         for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
-            if extensions.withdrawal_deadlines.first().is_none_or(|(at, _)| *at > self.log_ms) {
+            if self.withdrawal_deadlines.first().is_none_or(|(at, _)| *at > self.log_ms) {
                 return;
             }
-            if let Some((_, key)) = extensions.withdrawal_deadlines.pop_first() {
-                extensions.withdrawals.remove(&key);
+            if let Some((_, key)) = self.withdrawal_deadlines.pop_first() {
+                self.withdrawals.remove(&key);
             }
         }
     }
@@ -117,7 +113,6 @@ impl State {
             .map_or(Bound::Included(ApprovalId::from_bits(0)), Bound::Excluded)
             .map(|id| (tenant.clone(), id));
         let page = self
-            .extensions
             .withdrawals
             .range::<(Tenant, ApprovalId), _>((start, Bound::Unbounded))
             .take_while(|((owner, _), _)| owner == tenant);

@@ -10,7 +10,7 @@ use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 use core::{iter::once, mem::replace};
 use ringfence_protocol::{
     ApprovalId, OperationId, OperationState, ResourceId, Tenant,
-    body::{ApprovalState, AuditReceipt, CreateOperation, Operation, Stage},
+    api::{ApprovalState, AuditReceipt, CancelReason, CreateOperation, Operation, Stage},
     name::Version,
 };
 
@@ -88,7 +88,8 @@ impl State {
         apply: &mut ApplyContext,
     ) {
         self.supersede_approval_of(operation, moved, apply);
-        let waits = Operation { state: OperationState::AwaitingApproval, ..operation.as_ref().clone() };
+        let mut waits = operation.as_ref().clone();
+        waits.state = OperationState::AwaitingApproval;
         let within_ms = self.requirements_of(&waits).map_or(0, |requirements| requirements.approve_within_ms);
         if let Some(approval) = waits.approval {
             let at = self.log_ms.saturating_add(within_ms);
@@ -120,11 +121,7 @@ impl State {
             .operation(id)
             .filter(|operation| operation.approval == Some(approval) && operation.has_not_begun());
         if let Some(operation) = waits.cloned() {
-            self.mark_canceled(
-                operation.as_ref().clone(),
-                "what was seen has changed, and nobody asked anew",
-                apply,
-            );
+            self.mark_canceled(operation.as_ref().clone(), CancelReason::ApprovalSuperseded, None, apply);
         }
     }
 }

@@ -2,7 +2,7 @@
 use super::Subject;
 use crate::{level, outcome::Refusal, state::State};
 use core::iter::once;
-use ringfence_protocol::{ResourceId, Scope, body::Step};
+use ringfence_protocol::{ResourceId, Scope, api::Step};
 
 /// Returns the first resource of an operation that no scope covers.
 pub(crate) fn first_outside<'a>(

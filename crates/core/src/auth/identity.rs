@@ -23,7 +23,7 @@ impl State {
             Actor::Operator => None,
             Actor::Token(id) => self.tokens.get(id).map(|token| Identity {
                 tenant: token.tenant.clone(),
-                principal: Principal::new(token.role, &token.name),
+                principal: token.principal(),
                 run: None,
             }),
             Actor::Run(id) => self.runs.get(id).map(|run| Identity {

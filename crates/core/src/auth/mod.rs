@@ -19,7 +19,7 @@ use crate::{
 };
 use alloc::{format, string::ToString};
 use core::cell::OnceCell;
-use ringfence_protocol::{Principal, RunId, Tenant, Timestamp, body::RunState};
+use ringfence_protocol::{Principal, RunId, Tenant, Timestamp, api::RunState};
 
 /// The authenticated caller of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,13 +120,13 @@ impl State {
                     return Err(Refusal::CredentialRevoked);
                 }
                 Ok(Subject {
-                    caller: if self.is_gateway_token(*id) {
+                    caller: if token.role == ringfence_protocol::api::TokenRole::Gateway {
                         Caller::Gateway
                     } else {
-                        Caller::Role(token.role)
+                        Caller::Role(token.role.principal_role())
                     },
                     tenant: Some(token.tenant.clone()),
-                    principal: Some(Principal::new(token.role, &token.name)),
+                    principal: Some(token.principal()),
                     run: None,
                 })
             }

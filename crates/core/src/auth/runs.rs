@@ -12,7 +12,7 @@ use crate::{
 use alloc::{boxed::Box, collections::BTreeMap, format, vec::Vec};
 use ringfence_protocol::{
     Reason, RunId, Scope,
-    body::{Authority, Run, RunState},
+    api::{Authority, Run, RunState},
     name::LabelKey,
     problem::EndReason,
 };
@@ -80,6 +80,7 @@ impl State {
                 leases: OrdSet::default(),
                 waiting: OrdSet::default(),
                 ended: OrdSet::default(),
+                awaits_admission: admission.is_some(),
             },
         );
         if let Some(timeout_ms) = admission {
@@ -146,22 +147,16 @@ impl State {
     pub(crate) fn run_view(&self, run: RunId, log_ms: u64) -> Option<Run> {
         let record = self.runs.get(&run)?;
         let active = record.state == RunState::Active;
-        Some(Run {
-            id: run,
-            tenant: record.tenant.clone(),
-            name: record.name.clone(),
-            labels: record.labels.clone(),
-            allow: record.allow.as_ref().map(|scopes| scopes.to_vec()),
-            authority: record.authority,
-            state: record.state,
-            created_by: record.created_by.clone(),
-            created_at: record.created_at,
-            expires_at: record.expires_at,
-            expires_in_ms: if active { record.deadline_ms.saturating_sub(log_ms) } else { 0 },
-            reason: record.reason.clone(),
-            leases: None,
-            token: None,
-        })
+        let (tenant, name) = (record.tenant.clone(), record.name.clone());
+        let mut view = Run::new(run, tenant, name, record.created_by.clone(), record.created_at);
+        view.labels = record.labels.clone();
+        view.allow = record.allow.as_ref().map(|scopes| scopes.to_vec());
+        view.authority = record.authority;
+        view.state = record.state;
+        view.expires_at = record.expires_at;
+        view.expires_in_ms = if active { record.deadline_ms.saturating_sub(log_ms) } else { 0 };
+        view.reason = record.reason.clone();
+        Some(view)
     }
 
     pub(crate) fn run_reply(&self, run: RunId) -> Option<Reply> {

@@ -11,7 +11,7 @@ use crate::{
     state::{State, empty_reply, sessions::SessionRecord},
 };
 use alloc::{format, vec, vec::Vec};
-use ringfence_protocol::{Name, Principal, Role, Tenant, Timestamp, TokenId, body::Session};
+use ringfence_protocol::{Name, Principal, Role, Tenant, Timestamp, TokenId, api::Session};
 
 /// The order in which a session's roles are tried. Approvers and auditors see unredacted commands, and an admin
 /// may act on runs that it did not create.
@@ -46,7 +46,7 @@ impl State {
     /// [`Refusal::Unauthenticated`] if it is unknown, [`Refusal::CredentialExpired`], or
     /// [`Refusal::CredentialRevoked`] if any of its tokens was revoked.
     pub fn session(&self, hash: &SessionHash, wall: Timestamp) -> Result<ActiveSession, Refusal> {
-        let record = self.extensions.sessions.get(hash).ok_or(Refusal::Unauthenticated)?;
+        let record = self.sessions.get(hash).ok_or(Refusal::Unauthenticated)?;
         if record.expires_at <= wall {
             return Err(Refusal::CredentialExpired);
         }
@@ -55,8 +55,8 @@ impl State {
             let token = self.tokens.get(id).filter(|token| !token.revoked);
             let token = token.ok_or(Refusal::CredentialRevoked)?;
             actors.push(Actor::Token(*id));
-            roles.push(token.role);
-            principals.push(Principal::new(token.role, &token.name));
+            roles.push(token.role.principal_role());
+            principals.push(token.principal());
         }
         if record.tenant.is_none() {
             (actors, roles) = (vec![Actor::Operator], vec![Role::Operator]);
@@ -72,7 +72,7 @@ impl State {
     pub fn person_token(&self, tenant: &Tenant, role: Role, name: &Name) -> Option<TokenId> {
         self.tenants.get(tenant)?.tokens.iter().copied().find(|id| {
             self.tokens.get(id).is_some_and(|token| {
-                (token.role, &token.name, token.revoked) == (role, name, false)
+                (token.role.principal_role(), &token.name, token.revoked) == (role, name, false)
                     && token.secret_hash.starts_with(&NO_SECRET)
             })
         })
@@ -86,7 +86,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         match request {
             SessionRequest::Create(session) => self.create_session(context, actor, &session)?,
-            SessionRequest::End(hash) => self.extensions.sessions.remove(&hash),
+            SessionRequest::End(hash) => self.sessions.remove(&hash),
         }
         Ok(empty_reply())
     }
@@ -97,13 +97,13 @@ impl State {
         actor: Actor,
         new: &NewSession,
     ) -> Result<(), Refusal> {
-        if self.extensions.sessions.get(&new.hash).is_some() {
+        if self.sessions.get(&new.hash).is_some() {
             return Err(Refusal::IdTaken);
         }
         let tokens = match &new.redeems {
             Some(code) => {
                 self.session(code, context.wall)?;
-                let code = self.extensions.sessions.get(code).filter(|record| record.is_code);
+                let code = self.sessions.get(code).filter(|record| record.is_code);
                 code.ok_or(Refusal::Unauthenticated)?.tokens.clone()
             }
             None => self.session_tokens(context, actor, &new.tokens)?,
@@ -117,9 +117,9 @@ impl State {
             expires_at: context.wall.plus_ms(ttl_ms),
         };
         for hash in self.displaced_sessions(&record, new.redeems)? {
-            self.extensions.sessions.remove(&hash);
+            self.sessions.remove(&hash);
         }
-        self.extensions.sessions.insert(new.hash, record);
+        self.sessions.insert(new.hash, record);
         Ok(())
     }
 
@@ -142,7 +142,9 @@ impl State {
             tokens.push(own);
         }
         let rank = |id: &TokenId| {
-            PREFERENCE.iter().position(|role| self.tokens.get(id).is_some_and(|token| token.role == *role))
+            PREFERENCE.iter().position(|role| {
+                self.tokens.get(id).is_some_and(|token| token.role.principal_role() == *role)
+            })
         };
         tokens.sort_by_key(|id| (rank(id), *id));
         tokens.dedup();
@@ -162,7 +164,7 @@ impl State {
                 && record.tokens.iter().all(|id| self.tokens.get(id).is_some_and(|token| !token.revoked))
         };
         let (valid, mut displaced): (Vec<_>, Vec<_>) =
-            self.extensions.sessions.of_tenant(new.tenant.as_ref()).partition(is_valid);
+            self.sessions.of_tenant(new.tenant.as_ref()).partition(is_valid);
         let mut own = valid.iter().filter(|(_, record)| record.tokens.first() == new.tokens.first());
         if own.clone().count() >= limits::MAX_SESSIONS_PER_CREDENTIAL {
             displaced.extend(own.next().copied());

@@ -9,13 +9,16 @@ use crate::{
     },
 };
 use alloc::{boxed::Box, format, string::ToString};
-use ringfence_protocol::{Name, Principal, Role, Tenant, TokenId, body::Token};
+use ringfence_protocol::{
+    Name, Tenant, TokenId,
+    api::{Token, TokenRole},
+};
 
 /// A request to create a token.
 pub(crate) struct TokenRequest {
     pub(crate) id: TokenId,
     pub(crate) tenant: Option<Tenant>,
-    pub(crate) role: Role,
+    pub(crate) role: TokenRole,
     pub(crate) name: Name,
     pub(crate) secret_hash: [u8; 32],
 }
@@ -87,15 +90,7 @@ impl State {
 
     pub(crate) fn token_view(&self, id: TokenId) -> Option<Token> {
         let record = self.tokens.get(&id)?;
-        Some(Token {
-            id,
-            tenant: record.tenant.clone(),
-            role: record.role,
-            name: record.name.clone(),
-            principal: Principal::new(record.role, &record.name),
-            created_at: record.created_at,
-            secret: None,
-        })
+        Some(Token::of(id, record.tenant.clone(), record.role, record.name.clone(), record.created_at))
     }
 
     pub(crate) fn token_reply(&self, id: TokenId) -> Option<Reply> {

@@ -1,6 +1,13 @@
 //! The feature level that each request requires.
-use super::{Request, RequestKind};
-use crate::level::{ARCHIVE, AUTHORITY, COMPARE, CONSOLE, JOURNAL, OPERATIONS, RECOVERY};
+use super::{Request, RequestKind, gateway::GatewayRequest, operation::OperationRequest};
+use crate::{
+    level::{ARCHIVE, AUTHORITY, COMPARE, CONSOLE, FIDELITY, GATEWAY, JOURNAL, OPERATIONS, RECOVERY},
+    limits,
+};
+use ringfence_protocol::{
+    api::{PolicyRule, StatementRule, TokenRole},
+    format::record::Record,
+};
 
 impl Request {
     /// Returns the minimum feature level for this request.
@@ -8,12 +15,12 @@ impl Request {
     pub fn level(&self) -> u32 {
         match self {
             Self::Compare => COMPARE,
-            Self::DeniedApproval(..) => AUTHORITY,
+            Self::Denied(denial) if denial.approval.is_some() => AUTHORITY,
             Self::SkipFences => RECOVERY,
             Self::Retain(_) => OPERATIONS,
             Self::JournalHead(_) => JOURNAL,
+            Self::Client(client) if client.lookup.is_some() => client.operation.level().max(ARCHIVE),
             Self::Client(client) => client.operation.level(),
-            Self::ClientWithLookup(client, _) => client.operation.level().max(ARCHIVE),
             Self::ExpireArchived(_) => ARCHIVE,
             Self::AdvanceWebhook(..) => CONSOLE,
             Self::Tick
@@ -33,16 +40,63 @@ impl RequestKind {
     /// older builds cannot decode it.
     #[must_use]
     pub fn level(&self) -> u32 {
-        if let Self::Intent(intent) = self {
-            intent.level()
-        } else if matches!(self, Self::Gateway(_)) {
-            crate::level::GATEWAY
-        } else if matches!(self, Self::Receipt(_)) {
-            JOURNAL
-        } else if matches!(self, Self::Session(_)) {
-            CONSOLE
-        } else {
-            0
+        match self {
+            Self::Acquire { attributes, .. } => attributes.level(),
+            Self::Intent(request) => request.level(),
+            Self::Receipt(_) => JOURNAL,
+            Self::Gateway(request) => request.level(),
+            Self::CreateToken { role: TokenRole::Gateway, .. } => GATEWAY,
+            Self::Session(_) => CONSOLE,
+            Self::CreateRun { .. }
+            | Self::EndRun { .. }
+            | Self::Renew { .. }
+            | Self::RenewMany { .. }
+            | Self::Heartbeat { .. }
+            | Self::Release { .. }
+            | Self::Cancel { .. }
+            | Self::RevokeLease { .. }
+            | Self::CreateToken { .. }
+            | Self::RevokeToken { .. } => 0,
         }
+    }
+}
+
+impl OperationRequest {
+    fn level(&self) -> u32 {
+        match self {
+            Self::Claim { spec, .. } => spec.level().max(OPERATIONS),
+            Self::PutPolicies { policies, .. } => {
+                let own = if policies.operation_retention_days.is_some() { ARCHIVE } else { OPERATIONS };
+                policies.rules.iter().map(rule_level).fold(own.max(policies.level()), u32::max)
+            }
+            Self::Recover { .. } => FIDELITY,
+            Self::Start { .. }
+            | Self::Complete { .. }
+            | Self::Cancel { .. }
+            | Self::Doubt { .. }
+            | Self::Resolve { .. }
+            | Self::Approve { .. }
+            | Self::Deny { .. }
+            | Self::Allow { .. } => OPERATIONS,
+        }
+    }
+}
+
+fn rule_level(rule: &PolicyRule) -> u32 {
+    let waits_over_a_day = rule.approve_within_ms > Some(*limits::APPROVAL_MS.end());
+    let own =
+        if waits_over_a_day || rule.statement == StatementRule::AtStart { AUTHORITY } else { OPERATIONS };
+    own.max(rule.level())
+}
+
+impl GatewayRequest {
+    fn level(&self) -> u32 {
+        GATEWAY.max(match self {
+            Self::Claim(_, claim, ..) => claim.level(),
+            Self::Start(_, start) => start.level(),
+            Self::Report(report) => report.level(),
+            Self::Read(_, read) => read.level(),
+            Self::Freeze(_) => 0,
+        })
     }
 }

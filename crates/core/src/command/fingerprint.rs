@@ -3,9 +3,8 @@
 //! Form 1 is SHA-256 over `ringfence/request/1`, the method and the path, each followed by a line feed, and then
 //! the request in command format 10 with server-generated IDs and secrets set to zero.
 //!
-//! The form is frozen: fingerprints are stored, and a retry after an upgrade must produce the same one. A request
-//! that 0.1.0 can express must keep its variant and its default values. Only requests that use a new feature may
-//! use a new variant.
+//! The form is frozen: fingerprints are stored, and a retry after an upgrade must produce the same one.
+//! That holds as long as a new field is tagged, and unset in every request that does not use it.
 use super::RequestKind;
 use ringfence_protocol::{LeaseId, RunId, TokenId};
 use sha2::{Digest, Sha256};
@@ -41,7 +40,6 @@ fn normalized(mut operation: RequestKind, caller: Option<RunId>) -> RequestKind 
             *secret_hash = [0; 32];
         }
         RequestKind::Intent(intent) => intent.clear_generated_ids(),
-        RequestKind::Gateway(request) => request.clear_generated_ids(),
         RequestKind::EndRun { .. }
         | RequestKind::Renew { .. }
         | RequestKind::RenewMany { .. }
@@ -50,6 +48,7 @@ fn normalized(mut operation: RequestKind, caller: Option<RunId>) -> RequestKind 
         | RequestKind::Cancel { .. }
         | RequestKind::RevokeLease { .. }
         | RequestKind::RevokeToken { .. }
+        | RequestKind::Gateway(_)
         | RequestKind::Session(_)
         | RequestKind::Receipt(_) => {}
     }

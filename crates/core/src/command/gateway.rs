@@ -2,13 +2,12 @@
 use super::validation::{check_range, invalid};
 use crate::{limits, outcome::Refusal, permission::Permission};
 use ringfence_protocol::{
-    ApprovalId, Fingerprint, Name, OperationId, RunId, Tenant, TokenId,
+    ApprovalId, Fingerprint, OperationId, RunId,
     gateway::{GatewayClaim, GatewayFreeze, GatewayRead, GatewayReport, GatewayStart, is_gateway_command},
 };
-use serde::{Deserialize, Serialize};
 
 /// A request of a gateway. The node has verified the credential of the run that it names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GatewayRequest {
     /// Claims a write, with the IDs to use if it is new.
     Claim(RunId, GatewayClaim, Fingerprint, (OperationId, ApprovalId)),
@@ -20,8 +19,6 @@ pub enum GatewayRequest {
     Read(RunId, GatewayRead),
     /// Sets or lifts the freeze.
     Freeze(GatewayFreeze),
-    /// Creates a gateway token with this secret hash.
-    CreateToken(TokenId, Option<Tenant>, Name, [u8; 32]),
 }
 
 impl GatewayRequest {
@@ -29,18 +26,11 @@ impl GatewayRequest {
         match self {
             Self::Claim(..) | Self::Start(..) | Self::Report(_) | Self::Read(..) => Permission::UseGateway,
             Self::Freeze(_) => Permission::Freeze,
-            Self::CreateToken(..) => Permission::ManageTokens,
         }
     }
 
     pub(crate) const fn grows(&self) -> bool {
         !matches!(self, Self::Report(_) | Self::Freeze(_))
-    }
-
-    pub(crate) fn clear_generated_ids(&mut self) {
-        if let Self::CreateToken(id, _, _, hash) = self {
-            (*id, *hash) = (TokenId::from_bits(0), [0; 32]);
-        }
     }
 
     pub(crate) fn check(&self) -> Result<(), Refusal> {
@@ -52,9 +42,7 @@ impl GatewayRequest {
                 Err(invalid("action", "name a single action instead of `*`".into()))
             }
             Self::Start(_, start) => check_range("timeout_ms", start.timeout_ms, &limits::GATEWAY_ATTEMPT_MS),
-            Self::Claim(..) | Self::Report(_) | Self::Read(..) | Self::Freeze(_) | Self::CreateToken(..) => {
-                Ok(())
-            }
+            Self::Claim(..) | Self::Report(_) | Self::Read(..) | Self::Freeze(_) => Ok(()),
         }
     }
 }

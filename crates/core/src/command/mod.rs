@@ -13,8 +13,8 @@ use alloc::{boxed::Box, collections::BTreeMap, string::String, sync::Arc, vec::V
 use operation::OperationRequest;
 use retention::Retention;
 use ringfence_protocol::{
-    ApprovalId, Fence, LeaseId, Name, Reason, Role, RunId, Scope, Tenant, Timestamp, TokenId,
-    body::{AuditReceipt, Authority, WriteSetEntry},
+    ApprovalId, Fence, LeaseId, Name, Reason, RunId, Scope, Tenant, Timestamp, TokenId,
+    api::{AcquireLease, AuditReceipt, Authority, Lease, TokenRole, WriteSetEntry},
     id::{ClusterId, Incarnation},
     name::LabelKey,
 };
@@ -32,7 +32,7 @@ pub struct Command {
 }
 
 /// The payload of a command.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Advances log time and processes due deadlines.
     Tick,
@@ -63,10 +63,6 @@ pub enum Request {
     /// Moves the fence counter past every fence that a truncated log tail can have issued. Only a sole voter
     /// proposes it. It has to be that node's first command, so it raises the feature level itself.
     SkipFences,
-    /// [`Self::Denied`] for a request that names an approval.
-    DeniedApproval(Box<Denial>, ApprovalId),
-    /// [`Self::Client`] with the result of searching the archive for the operations that it refers to.
-    ClientWithLookup(ClientRequest, Box<ArchiveLookup>),
     /// Expires the oldest operations that are only on disk.
     ExpireArchived(ExpiredEntries),
     /// Records that a webhook has nothing left to deliver up to this audit record.
@@ -77,7 +73,7 @@ impl Request {
     /// Returns the client request, if this is one.
     #[must_use]
     pub const fn client(&self) -> Option<&ClientRequest> {
-        if let Self::Client(client) | Self::ClientWithLookup(client, _) = self { Some(client) } else { None }
+        if let Self::Client(client) = self { Some(client) } else { None }
     }
 }
 
@@ -92,6 +88,9 @@ pub struct Denial {
     pub route: String,
     /// The request ID.
     pub request_id: String,
+    /// The approval that the request names. Stored by `format::v0_1_1`.
+    #[serde(skip)]
+    pub approval: Option<ApprovalId>,
 }
 
 /// The initial parameters of a cluster.
@@ -116,6 +115,10 @@ pub struct ClientRequest {
     pub operation: RequestKind,
     /// The request ID, for the audit journal. Omitted for high-volume requests such as renewals.
     pub request_id: Option<String>,
+    /// The result of searching the archive for the operations that the request refers to. Stored by
+    /// `format::v0_1_1`.
+    #[serde(skip)]
+    pub lookup: Option<Box<ArchiveLookup>>,
 }
 
 /// The owner of a request's credential.
@@ -162,6 +165,27 @@ impl Terms {
     }
 }
 
+/// The optional properties that a request gives to its lease. They pass unchanged through the wait queue.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LeaseAttributes {
+    /// A description shown to conflicting clients.
+    pub purpose: Option<Reason>,
+}
+
+impl LeaseAttributes {
+    /// Takes the attributes from an API request.
+    #[must_use]
+    pub fn of(request: &AcquireLease) -> Self {
+        Self { purpose: request.purpose.clone() }
+    }
+
+    /// Copies the attributes into an API response.
+    pub(crate) fn describe(&self, lease: &mut Lease) {
+        let Self { purpose } = self.clone();
+        lease.purpose = purpose;
+    }
+}
+
 /// The parameters of a break-glass acquire request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BreakGlassRequest {
@@ -172,7 +196,7 @@ pub struct BreakGlassRequest {
 }
 
 /// The change that a client requests. The receiving node generates any new IDs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestKind {
     /// Creates a run.
     CreateRun {
@@ -208,8 +232,8 @@ pub enum RequestKind {
         write_set: Vec<WriteSetEntry>,
         /// The lease's time limits.
         terms: Terms,
-        /// A description shown to conflicting clients.
-        purpose: Option<Reason>,
+        /// The optional properties of the lease.
+        attributes: LeaseAttributes,
         /// If set, ends conflicting leases.
         break_glass: Option<BreakGlassRequest>,
     },
@@ -261,7 +285,7 @@ pub enum RequestKind {
         /// The tenant; `None` for the caller's tenant.
         tenant: Option<Tenant>,
         /// The token's role.
-        role: Role,
+        role: TokenRole,
         /// The principal's name.
         name: Name,
         /// SHA-256 of the secret; the secret itself is never in the log.
@@ -312,5 +336,5 @@ pub(crate) struct LeaseRequest {
     pub(crate) id: LeaseId,
     pub(crate) write_set: Arc<[WriteSetEntry]>,
     pub(crate) terms: Terms,
-    pub(crate) purpose: Option<Reason>,
+    pub(crate) attributes: LeaseAttributes,
 }

@@ -1,16 +1,14 @@
 //! Requests for operations, approvals and policies.
-use crate::{level, limits, permission::Permission};
+use crate::permission::Permission;
 use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{
     ApprovalId, Fingerprint, LeaseId, OperationId, Reason, RunId, Scope,
-    body::{
-        Actions, CompleteOperation, CreateOperation, DoubtOperation, Policies, PoliciesV2, ResolveOperation,
-    },
+    api::{Actions, CompleteOperation, CreateOperation, DoubtOperation, Policies, ResolveOperation},
 };
 use serde::{Deserialize, Serialize};
 
 /// An operation, approval or policy request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OperationRequest {
     /// Creates an operation, or returns the existing one with the same key.
     Claim {
@@ -94,26 +92,6 @@ pub enum OperationRequest {
         /// Validity period, in milliseconds.
         valid_for_ms: u64,
     },
-    /// [`Self::PutPolicies`] with `statement: at_start` in at least one rule.
-    PutPoliciesV2 {
-        /// The version that is replaced.
-        expected: u64,
-        /// The policies.
-        policies: Box<Policies>,
-        /// The indexes of those rules.
-        statement_at_start: Vec<usize>,
-    },
-    /// [`Self::PutPoliciesV2`] with `operation_retention_days`.
-    PutPoliciesV3 {
-        /// The version that the caller expects to replace.
-        expected: u64,
-        /// The new policies.
-        policies: Box<Policies>,
-        /// Indexes of the rules that set `statement: at_start`.
-        statement_at_start: Vec<usize>,
-        /// Retention of the tenant's finished operations, in days.
-        retention_days: u16,
-    },
     /// Lets an interrupted or abandoned operation proceed.
     Recover {
         /// The operation to recover.
@@ -137,36 +115,6 @@ pub enum Recovery {
 }
 
 impl OperationRequest {
-    /// Builds the request that replaces a tenant's policies, in the oldest variant that can express it.
-    #[must_use]
-    pub fn put_policies(expected: u64, policies: PoliciesV2) -> Self {
-        let retention_days = policies.operation_retention_days;
-        let (policies, statement_at_start) = policies.into_parts();
-        let policies = Box::new(policies);
-        if let Some(retention_days) = retention_days {
-            Self::PutPoliciesV3 { expected, policies, statement_at_start, retention_days }
-        } else if statement_at_start.is_empty() {
-            Self::PutPolicies { expected, policies }
-        } else {
-            Self::PutPoliciesV2 { expected, policies, statement_at_start }
-        }
-    }
-
-    pub(crate) fn level(&self) -> u32 {
-        if matches!(self, Self::Recover { .. }) {
-            return level::FIDELITY;
-        }
-        if matches!(self, Self::PutPoliciesV3 { .. }) {
-            return level::ARCHIVE;
-        }
-        let waits_over_a_day = |policies: &Policies| {
-            policies.rules.iter().any(|rule| rule.approve_within_ms > Some(*limits::APPROVAL_MS.end()))
-        };
-        let is_new = matches!(self, Self::PutPoliciesV2 { .. })
-            || matches!(self, Self::PutPolicies { policies, .. } if waits_over_a_day(policies));
-        if is_new { level::AUTHORITY } else { level::OPERATIONS }
-    }
-
     pub(crate) const fn required_permission(&self) -> Permission {
         match self {
             Self::Claim { .. }
@@ -176,9 +124,7 @@ impl OperationRequest {
             | Self::Recover { .. } => Permission::Operate,
             Self::Cancel { .. } => Permission::CancelOperation,
             Self::Resolve { .. } => Permission::Resolve,
-            Self::PutPolicies { .. } | Self::PutPoliciesV2 { .. } | Self::PutPoliciesV3 { .. } => {
-                Permission::ManagePolicies
-            }
+            Self::PutPolicies { .. } => Permission::ManagePolicies,
             Self::Approve { .. } | Self::Deny { .. } | Self::Allow { .. } => Permission::Approve,
         }
     }
@@ -195,13 +141,6 @@ impl OperationRequest {
     /// Returns whether the request creates persistent data. Existing operations can still finish when space
     /// is low.
     pub(crate) const fn grows(&self) -> bool {
-        matches!(
-            self,
-            Self::Claim { .. }
-                | Self::PutPolicies { .. }
-                | Self::PutPoliciesV2 { .. }
-                | Self::PutPoliciesV3 { .. }
-                | Self::Allow { .. }
-        )
+        matches!(self, Self::Claim { .. } | Self::PutPolicies { .. } | Self::Allow { .. })
     }
 }

@@ -6,7 +6,7 @@ use super::{
 use crate::{limits, outcome::Refusal};
 use alloc::{format, string::ToString};
 use ringfence_protocol::{
-    body::{CreateOperation, Json, MAX_POINTERS, MAX_REGISTERED, MAX_RULES, MAX_STEPS, Policies, PolicyRule},
+    api::{CreateOperation, Json, MAX_POINTERS, MAX_REGISTERED, MAX_RULES, MAX_STEPS, Policies, PolicyRule},
     scope::MAX_SEGMENTS,
 };
 
@@ -15,16 +15,11 @@ impl OperationRequest {
         match self {
             Self::Claim { spec, .. } => check_claim(spec),
             Self::Resolve { resolution, .. } => check_evidence(&resolution.evidence),
-            Self::PutPolicies { policies, .. } | Self::PutPoliciesV2 { policies, .. } => {
-                check_policies(policies)
-            }
-            Self::PutPoliciesV3 { policies, retention_days, .. } => {
-                let (min, max) = limits::RETENTION_DAYS.into_inner();
-                check_range(
-                    "operation_retention_days",
-                    (*retention_days).into(),
-                    &(min.into()..=max.into()),
-                )?;
+            Self::PutPolicies { policies, .. } => {
+                if let Some(days) = policies.operation_retention_days {
+                    let (min, max) = limits::RETENTION_DAYS.into_inner();
+                    check_range("operation_retention_days", days.into(), &(min.into()..=max.into()))?;
+                }
                 check_policies(policies)
             }
             Self::Approve { valid_for_ms, .. } => {

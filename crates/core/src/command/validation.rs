@@ -9,8 +9,8 @@ use alloc::{
 };
 use core::ops::RangeInclusive;
 use ringfence_protocol::{
-    LeaseId, Role, Scope,
-    body::{MAX_CHANGED_FIELDS, MAX_LABELS, MAX_WRITE_SET, WriteSetEntry},
+    LeaseId, Scope,
+    api::{MAX_CHANGED_FIELDS, MAX_LABELS, MAX_WRITE_SET, WriteSetEntry},
 };
 
 impl RequestKind {
@@ -36,7 +36,7 @@ impl RequestKind {
                 check_write_set(write_set)
             }
             Self::RenewMany { leases } => check_renewals(leases),
-            Self::CreateToken { role: Role::Operator, .. } => Err(invalid(
+            Self::CreateToken { role: ringfence_protocol::api::TokenRole::Operator, .. } => Err(invalid(
                 "role",
                 "the operator token is a file on the nodes and cannot be created through the API; \
                  choose a tenant role"

@@ -12,13 +12,13 @@ use ringfence_protocol::{
     Mode, OperationId,
     OperationState::{self, Failed, Queued, Running, Succeeded, Unknown},
     Timestamp,
-    body::{Executor, Operation},
+    api::{CancelReason, Executor, Operation},
     gateway::{AttemptOutcome, GatewayReport, GatewayStart, GatewayStatus},
 };
 
 impl State {
     pub(super) fn call_status(&self, operation: &Operation, wall: Timestamp) -> GatewayStatus {
-        let starts = self.extensions.calls.get(operation.id).map_or(0, |call| call.starts);
+        let starts = self.calls.get(operation.id).map_or(0, |call| call.starts);
         GatewayStatus {
             starts,
             may_resend: self.may_resend(operation, wall),
@@ -33,7 +33,7 @@ impl State {
 
     /// The first copy may never have arrived, so a resend must satisfy the current policy.
     fn may_resend(&self, operation: &Operation, wall: Timestamp) -> bool {
-        let Some(call) = self.extensions.calls.get(operation.id) else { return false };
+        let Some(call) = self.calls.get(operation.id) else { return false };
         let approval = operation.approval.and_then(|id| self.tables.approvals.get(&id));
         operation.state == Unknown
             && call.attempts.len() < limits::MAX_GATEWAY_SENDS
@@ -53,7 +53,7 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let operation = self.own_operation(context, start.operation)?;
-        let Some(call) = self.extensions.calls.get(operation.id) else { return Err(in_progress(&operation)) };
+        let Some(call) = self.calls.get(operation.id) else { return Err(in_progress(&operation)) };
         let replayed = operation.state == Running && call.attempts.last() == Some(&start.attempt);
         if !replayed {
             if call.starts != start.starts || operation.state == Running {
@@ -105,7 +105,7 @@ impl State {
             self.start_operation(context, id, Some(lease), apply)?;
         }
         let now = self.log_ms;
-        self.extensions.calls.update(id, |call| {
+        self.calls.update(id, |call| {
             call.starts = call.starts.wrapping_add(1);
             call.attempts.push(start.attempt);
             call.deadline_ms = Some(now.saturating_add(start.timeout_ms));
@@ -131,7 +131,7 @@ impl State {
             return Ok(Success { replayed: true, ..reply(GatewayStatus::default()) });
         }
         let mut operation = self.operation_of(&context.subject, id)?.as_ref().clone();
-        let Some(call) = self.extensions.calls.get(id) else {
+        let Some(call) = self.calls.get(id) else {
             return Ok(Success { replayed: true, ..reply(self.status_of(id, apply.wall)) });
         };
         let is_proof = report.outcome == AttemptOutcome::Succeeded && !operation.has_not_begun();
@@ -158,10 +158,8 @@ impl State {
                     |status| format!("the upstream responded with status {status}"),
                 );
                 self.keep_unconfirmed(&mut operation, report.result);
-                self.store_operation(
-                    Operation { state: Unknown, detail: reason(&detail), ..operation },
-                    apply,
-                );
+                (operation.state, operation.detail) = (Unknown, reason(&detail));
+                self.store_operation(operation, apply);
             }
             AttemptOutcome::Failed | AttemptOutcome::NoEffect | AttemptOutcome::Unknown => {}
         }
@@ -175,8 +173,8 @@ impl State {
     fn requeue(&mut self, operation: Operation, apply: &mut ApplyContext) {
         let Operation { id, tenant, resource, expected_version, .. } = operation.clone();
         self.return_to_queue(operation, apply);
-        let version = self.extensions.versions.sample(&tenant, &resource);
-        self.extensions.calls.update(id, |call| {
+        let version = self.versions.sample(&tenant, &resource);
+        self.calls.update(id, |call| {
             call.attempts.clear();
             call.checked = expected_version.map(|tag| (tag, version));
         });
@@ -188,40 +186,35 @@ impl State {
             return;
         }
         if operation.state == Running || matches!(before, Some(Running | Unknown)) {
-            self.extensions.versions.advance(&operation.tenant, &operation.resource);
+            self.versions.advance(&operation.tenant, &operation.resource);
         }
         if operation.state.is_terminal() {
-            self.extensions.calls.remove(operation.id);
+            self.calls.remove(operation.id);
         } else {
             let deadline_ms = (operation.state == Queued)
                 .then_some(self.log_ms.saturating_add(limits::RECORD_RETENTION_MS));
-            self.extensions.calls.update(operation.id, |call| call.deadline_ms = deadline_ms);
+            self.calls.update(operation.id, |call| call.deadline_ms = deadline_ms);
         }
     }
 
     pub(crate) fn expire_gateway_calls(&mut self, apply: &mut ApplyContext) {
         for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
-            let Some((_, id)) = self.extensions.calls.next_deadline().filter(|(at, _)| *at <= self.log_ms)
-            else {
+            let Some((_, id)) = self.calls.next_deadline().filter(|(at, _)| *at <= self.log_ms) else {
                 return;
             };
-            self.extensions.calls.update(id, |call| call.deadline_ms = None);
+            self.calls.update(id, |call| call.deadline_ms = None);
             let Some(operation) = self.tables.operation(id).map(|operation| operation.as_ref().clone())
             else {
                 continue;
             };
             if operation.state == Running {
-                self.store_operation(
-                    Operation {
-                        state: Unknown,
-                        detail: reason("the gateway reported no outcome by the deadline"),
-                        ..operation
-                    },
-                    apply,
-                );
+                let mut operation = operation;
+                operation.state = Unknown;
+                operation.detail = reason("the gateway reported no outcome by the deadline");
+                self.store_operation(operation, apply);
             } else {
                 self.supersede_approval_of(&operation, None, apply);
-                self.mark_canceled(operation, "the request was not resent within a day", apply);
+                self.mark_canceled(operation, CancelReason::NotResent, None, apply);
             }
         }
     }

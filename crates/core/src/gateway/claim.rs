@@ -8,25 +8,17 @@ use crate::{
     policy::Requirements,
     state::{ApplyContext, State, digest::KeyId},
 };
-use alloc::vec::Vec;
 use ringfence_protocol::{
     Action, ApprovalId, Fingerprint, LeaseId, Mode, OperationId, OperationState, ResourceId, Tenant,
-    body::{ApprovalRule, Authority, ClaimOutcome, CreateOperation, Json, Operation, RunState},
+    api::{ApprovalRule, Authority, CancelReason, ClaimOutcome, CreateOperation, Json, Operation, RunState},
     gateway::{DETAILS, GatewayClaim},
 };
 
 fn operation_request(claim: GatewayClaim) -> CreateOperation {
     let GatewayClaim { resource, action, command, expected_version, business_key, .. } = claim;
-    CreateOperation {
-        resource,
-        action,
-        command: Some(command),
-        expected_version,
-        business_key,
-        lease: None,
-        steps: Vec::new(),
-        undoes: None,
-    }
+    let mut request = CreateOperation::new(resource, action, Some(command));
+    (request.expected_version, request.business_key) = (expected_version, business_key);
+    request
 }
 
 impl State {
@@ -65,7 +57,7 @@ impl State {
         let known = known.filter(|known| known.fingerprint == fingerprint && self.is_gateway_call(known.id));
         let known = known.map(|known| known.id);
         // `claim` reads this record to find the requirements.
-        self.extensions.calls.update(known.unwrap_or(id), |call| {
+        self.calls.update(known.unwrap_or(id), |call| {
             call.needs_approval |= needs_approval;
             call.needs_subtree |= needs_subtree;
         });
@@ -78,7 +70,7 @@ impl State {
             Some(bound) => self.claimed_archived(bound, ClaimOutcome::Replayed),
         };
         if self.tables.operation(id).is_none() {
-            self.extensions.calls.remove(id);
+            self.calls.remove(id);
         }
         let claimed = claimed?;
         if let Reply::Intent(found) = &claimed.reply
@@ -110,11 +102,9 @@ impl State {
         let has_view = |command: &serde_json::Value| !command[DETAILS]["view"].is_null();
         if has_view(&claimed) && !has_view(&stored) && has_same_details(operation, claim) {
             stored[DETAILS] = claimed[DETAILS].clone();
-            self.tables.put(Operation {
-                command: Some((&stored).into()),
-                outcome: None,
-                ..operation.clone()
-            });
+            let mut operation = operation.clone();
+            (operation.command, operation.outcome) = (Some((&stored).into()), None);
+            self.tables.put(operation);
         }
     }
 
@@ -143,7 +133,7 @@ impl State {
             && !(is_active && (is_identical || (first.approval.is_some() && !is_revised)))
         {
             self.supersede_approval_of(&first, None, apply);
-            self.mark_canceled(first.as_ref().clone(), "a newer request took its business key", apply);
+            self.mark_canceled(first.as_ref().clone(), CancelReason::Replaced, None, apply);
         }
         Ok(())
     }
@@ -184,7 +174,7 @@ impl State {
 
     /// Applies the upstream's approval rule if it is stricter. `start` orders gateway writes, so `one_at_a_time` is unused.
     pub(crate) fn with_gateway_rules(&self, id: OperationId, mut requirements: Requirements) -> Requirements {
-        if let Some(call) = self.extensions.calls.get(id) {
+        if let Some(call) = self.calls.get(id) {
             requirements.alone.clear();
             if call.needs_approval {
                 requirements.approval = ApprovalRule::PerOperation;

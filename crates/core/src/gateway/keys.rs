@@ -13,7 +13,7 @@ use crate::{
         records::{RecordedResult, RequestRecord, Timer},
     },
 };
-use ringfence_protocol::{OperationId, OperationState, body::Operation, gateway::request_digest};
+use ringfence_protocol::{OperationId, OperationState, api::Operation, gateway::request_digest};
 
 fn request_of(claim: &Claim) -> Digest {
     Digest::of(&(claim.fingerprint, &claim.spec.business_key))

@@ -9,7 +9,7 @@ mod ordering;
 mod results;
 
 use crate::{
-    auth::{RequestContext, Subject, done, tokens::TokenRequest},
+    auth::{RequestContext, Subject, done},
     command::{Actor, gateway::GatewayRequest, validation::invalid},
     level,
     outcome::{Refusal, Reply, Success},
@@ -18,8 +18,8 @@ use crate::{
 };
 use alloc::{boxed::Box, format, vec::Vec};
 use ringfence_protocol::{
-    OperationId, Principal, Reason, Role, RunId, Tenant, TokenId,
-    body::{ApprovalState, CreateOperation},
+    OperationId, Principal, Reason, Role, RunId, Tenant,
+    api::{ApprovalState, CreateOperation},
     gateway::{GatewayFreeze, GatewayStatus, is_gateway_command},
 };
 
@@ -62,14 +62,6 @@ impl State {
                 let replayed = self.level >= level::CONSOLE && was_so && apply.events.len() == events;
                 Ok(Success { replayed, ..empty_reply() })
             }
-            GatewayRequest::CreateToken(id, tenant, name, secret_hash) => {
-                let created = self.create_token(
-                    context,
-                    TokenRequest { id, tenant, role: Role::Target, name, secret_hash },
-                )?;
-                self.extensions.gateway_tokens.extend((!created.replayed).then_some(id));
-                Ok(created)
-            }
         }
     }
 
@@ -90,10 +82,10 @@ impl State {
 
     fn freeze(&mut self, tenant: &Tenant, freeze: GatewayFreeze, apply: &mut ApplyContext) {
         if !freeze.frozen {
-            self.extensions.frozen.remove(tenant);
+            self.freezes.remove(tenant);
             return;
         }
-        self.extensions.frozen.insert(tenant.clone(), freeze.reason);
+        self.freezes.insert(tenant.clone(), freeze.reason);
         for state in [ApprovalState::Pending, ApprovalState::Approved] {
             let open = self.tables.approvals_listed(ApprovalIndex::State(tenant.clone(), state), None);
             for id in open.map(|(id, _)| id).collect::<Vec<_>>() {
@@ -105,19 +97,13 @@ impl State {
     /// Returns why a tenant's gateway calls are frozen, if they are.
     #[must_use]
     pub fn freeze_reason(&self, tenant: &Tenant) -> Option<&Reason> {
-        self.extensions.frozen.get(tenant)
-    }
-
-    /// Whether a token has the `gateway` role.
-    #[must_use]
-    pub fn is_gateway_token(&self, id: TokenId) -> bool {
-        self.extensions.gateway_tokens.contains(&id)
+        self.freezes.get(tenant)
     }
 
     /// Whether an operation belongs to a gateway and has not finished.
     #[must_use]
     pub fn is_gateway_call(&self, id: OperationId) -> bool {
-        self.extensions.calls.get(id).is_some()
+        self.calls.get(id).is_some()
     }
 
     /// Keeps a run from starting a gateway operation, or from reporting its outcome.

@@ -8,7 +8,7 @@ use alloc::{format, string::String, sync::Arc};
 use core::ops::Bound;
 use ringfence_protocol::{
     OperationId, OperationState, ResourceId, Tenant,
-    body::Operation,
+    api::Operation,
     gateway::{GatewayRead, GatewayStatus},
     name::Version,
 };
@@ -43,7 +43,7 @@ impl State {
     /// Rejects a start while another overlapping write may still land, if either of them is a gateway write.
     pub(crate) fn check_order(&self, operation: &Operation) -> Result<(), Refusal> {
         let is_direct = !self.is_gateway_call(operation.id);
-        if is_direct && (self.level < crate::level::ARCHIVE || self.extensions.calls.is_empty()) {
+        if is_direct && (self.level < crate::level::ARCHIVE || self.calls.is_empty()) {
             return Ok(());
         }
         let mut others =
@@ -84,7 +84,7 @@ impl State {
     }
 
     pub(super) fn current_tag(&self, tenant: &Tenant, resource: &ResourceId) -> String {
-        self.tag(tenant, resource, self.extensions.versions.sample(tenant, resource))
+        self.tag(tenant, resource, self.versions.sample(tenant, resource))
     }
 
     /// The checksum ties a version to its resource, and to the incarnation because a restore rewinds the counter.
@@ -97,7 +97,6 @@ impl State {
     pub(super) fn check_version(&self, operation: &Operation, expected: &Version) -> Result<(), Refusal> {
         let Operation { tenant, resource, .. } = operation;
         let checked = self
-            .extensions
             .calls
             .get(operation.id)
             .and_then(|call| call.checked.as_ref())
@@ -112,7 +111,7 @@ impl State {
                 .filter(|version| self.tag(tenant, resource, *version) == expected.as_str())
         };
         let version = checked.map(|(_, version)| *version).or_else(parsed);
-        if version.is_some_and(|version| self.extensions.versions.is_current(tenant, resource, version)) {
+        if version.is_some_and(|version| self.versions.is_current(tenant, resource, version)) {
             return Ok(());
         }
         Err(OperationRefusal::StaleVersion(resource.clone()).into())

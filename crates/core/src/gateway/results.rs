@@ -2,7 +2,7 @@
 use crate::{level, state::State};
 use ringfence_protocol::{
     OperationId,
-    body::{Operation, OperationResult},
+    api::{Operation, OperationResult},
     gateway::{STORED_VERSION, UNCONFIRMED},
 };
 use serde_json::json;
@@ -14,7 +14,7 @@ impl State {
             return;
         };
         let body = operation.result.as_ref().and_then(|result| result.body.as_ref());
-        let Some(mut body) = body.map(ringfence_protocol::body::Json::value) else { return };
+        let Some(mut body) = body.map(ringfence_protocol::api::Json::value) else { return };
         let Some(version) = body.get_mut(STORED_VERSION).filter(|version| version.is_null()) else { return };
         *version = self.current_tag(&operation.tenant, &operation.resource).into();
         let mut operation = operation.as_ref().clone();

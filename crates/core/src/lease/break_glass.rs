@@ -12,7 +12,7 @@ use alloc::{
     collections::{BTreeMap, BTreeSet},
     format,
 };
-use ringfence_protocol::{LeaseId, Reason, RunId, body::Authority, problem::EndReason};
+use ringfence_protocol::{LeaseId, Reason, RunId, api::Authority, problem::EndReason};
 
 impl State {
     /// Ends all conflicting leases and grants the request immediately with a higher fence, bypassing the wait

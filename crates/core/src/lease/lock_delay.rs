@@ -20,7 +20,7 @@ impl State {
             run: record.run,
             fence: record.fence,
             write_set: record.write_set.clone(),
-            purpose: record.purpose.clone(),
+            purpose: record.attributes.purpose.clone(),
             granted_at: record.granted_at,
             reason,
             until_ms: self.log_ms.saturating_add(delay_ms),

@@ -19,7 +19,7 @@ use crate::{
 use alloc::{boxed::Box, format, string::ToString, vec::Vec};
 use ringfence_protocol::{
     Fence, LeaseId, Reason, RunId, Scope, Timestamp,
-    body::{Lease, LeaseState, Previous, RunState, WriteSetEntry},
+    api::{Lease, LeaseState, Previous, RunState, WriteSetEntry},
     problem::EndReason,
 };
 
@@ -163,7 +163,7 @@ impl State {
     ) {
         let previous = self.previous(run, &request.write_set);
         let fence = self.take_fence();
-        let LeaseRequest { id, write_set, terms, purpose } = request;
+        let LeaseRequest { id, write_set, terms, attributes } = request;
         let record = self.runs.get_mut(&run).expect("leases are only granted to active runs");
         record.leases.insert(id);
         let tenant = record.tenant.clone();
@@ -193,7 +193,7 @@ impl State {
             write_set,
             deadline_ms,
             granted_at: apply.wall,
-            purpose,
+            attributes,
             // A TTL is at most one hour, so it fits.
             ttl_ms: u32::try_from(terms.ttl_ms).unwrap_or(u32::MAX),
             end_reason: None,
@@ -343,24 +343,18 @@ impl State {
             return self.waiter_view(lease, log_ms, wall);
         };
         let expires_in_ms = if record.is_held() { record.deadline_ms.saturating_sub(log_ms) } else { 0 };
-        Some(Lease {
-            id: lease,
-            run: record.run,
-            state: if record.is_held() { LeaseState::Held } else { LeaseState::Ended },
-            reason: record.end().map(|end| end.reason),
-            fence: Some(record.fence),
-            end_fence: record.end().and_then(|end| end.fence),
-            write_set: record.write_set.to_vec(),
-            ttl_ms: record.ttl_ms.into(),
-            waited_ms: 0,
-            expires_in_ms,
-            expires_at: wall.plus_ms(expires_in_ms),
-            granted_at: Some(record.granted_at),
-            queue_position: None,
-            purpose: record.purpose.clone(),
-            grant: None,
-            previous: self.previous_of(record),
-        })
+        let state = if record.is_held() { LeaseState::Held } else { LeaseState::Ended };
+        let mut view = Lease::new(lease, record.run, state, wall.plus_ms(expires_in_ms));
+        view.reason = record.end_reason;
+        view.fence = Some(record.fence);
+        view.end_fence = record.end().and_then(|end| end.fence);
+        view.write_set = record.write_set.to_vec();
+        view.ttl_ms = record.ttl_ms.into();
+        view.expires_in_ms = expires_in_ms;
+        view.granted_at = Some(record.granted_at);
+        view.previous = self.previous_of(record);
+        record.attributes.describe(&mut view);
+        Some(view)
     }
 
     /// Returns a lease's previous holders, with their operations that are still unknown.

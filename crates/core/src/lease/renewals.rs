@@ -11,7 +11,7 @@ use crate::{
     },
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, vec::Vec};
-use ringfence_protocol::{LeaseId, RunId, body::RunState, problem::EndReason};
+use ringfence_protocol::{LeaseId, RunId, api::RunState, problem::EndReason};
 
 impl State {
     /// Renews a held lease.

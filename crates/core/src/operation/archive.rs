@@ -21,7 +21,7 @@ use alloc::{boxed::Box, format};
 use core::ops::Range;
 use ringfence_protocol::{
     Fingerprint, OperationId, OperationState, Tenant,
-    body::{ClaimOutcome, CreateOperation, OperationResult},
+    api::{ClaimOutcome, CreateOperation, OperationResult},
 };
 
 impl State {
@@ -156,8 +156,6 @@ impl State {
             }
             OperationRequest::Claim { .. }
             | OperationRequest::PutPolicies { .. }
-            | OperationRequest::PutPoliciesV2 { .. }
-            | OperationRequest::PutPoliciesV3 { .. }
             | OperationRequest::Approve { .. }
             | OperationRequest::Deny { .. }
             | OperationRequest::Allow { .. } => return Ok(None),
@@ -177,7 +175,7 @@ impl State {
     /// Returns the retained range of archive sequence numbers.
     #[must_use]
     pub fn archived_numbers(&self) -> Range<u64> {
-        self.tables.archive.numbers(self.extensions.archive.first_number())
+        self.tables.archive.numbers(self.archive_cache.first_number())
     }
 
     /// Locates a tenant's operation in the archive.

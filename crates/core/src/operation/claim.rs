@@ -18,7 +18,7 @@ use crate::{
 use alloc::{boxed::Box, string::String, sync::Arc};
 use ringfence_protocol::{
     ApprovalId, Fingerprint, OperationId, OperationState, ResourceId, RunId, Tenant,
-    body::{ClaimOutcome, CreateOperation, Operation, StepKeys},
+    api::{ClaimOutcome, CreateOperation, Operation},
 };
 
 /// A request to create an operation.
@@ -196,34 +196,9 @@ impl State {
             self.check_rollback(context, undone)?;
         }
         let created_by = context.subject.principal.clone().ok_or(Refusal::Unauthenticated)?;
-        let mut operation = Operation {
-            id: *id,
-            outcome: None,
-            state: OperationState::Queued,
-            fingerprint: *fingerprint,
-            approval: None,
-            key,
-            tenant: context.subject.tenant()?.clone(),
-            resource: spec.resource.clone(),
-            action: spec.action.clone(),
-            command: spec.command.clone(),
-            expected_version: spec.expected_version.clone(),
-            business_key: spec.business_key.clone(),
-            steps: spec.steps.clone(),
-            step_keys: (1..=spec.steps.len()).map(|place| StepKeys::of(*id, place)).collect(),
-            undoes: spec.undoes,
-            created_by,
-            run: context.subject.run,
-            lease: spec.lease,
-            executor: None,
-            result: None,
-            detail: None,
-            evidence: None,
-            resolved_by: None,
-            created_at: apply.wall,
-            started_at: None,
-            ended_at: None,
-        };
+        let owner = (context.subject.tenant()?.clone(), created_by);
+        let mut operation = Operation::new(*id, owner, (key, *fingerprint), spec.clone(), apply.wall);
+        operation.run = context.subject.run;
         if let Some(lease) = spec.lease {
             operation.run = Some(self.check_lease_covers(context, lease, &operation)?);
         }
@@ -247,7 +222,8 @@ impl State {
 
 /// Builds the response to a claim.
 fn claimed(operation: &Arc<Operation>, outcome: ClaimOutcome) -> Success {
-    let operation = Operation { outcome: Some(outcome), ..operation.as_ref().clone() };
+    let mut operation = operation.as_ref().clone();
+    operation.outcome = Some(outcome);
     let replayed = outcome == ClaimOutcome::Replayed;
     Success { reply: Reply::Intent(Box::new(OperationReply::Operation(operation))), replayed }
 }
@@ -255,6 +231,6 @@ fn claimed(operation: &Arc<Operation>, outcome: ClaimOutcome) -> Success {
 impl Requirements {
     /// Returns `true` if no approval is required.
     pub(crate) fn needs_no_approval(&self) -> bool {
-        self.approval == ringfence_protocol::body::ApprovalRule::None
+        self.approval == ringfence_protocol::api::ApprovalRule::None
     }
 }

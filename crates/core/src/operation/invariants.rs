@@ -7,7 +7,7 @@ use crate::{
     },
 };
 use alloc::{format, string::String};
-use ringfence_protocol::{OperationState, body::ApprovalState};
+use ringfence_protocol::{OperationState, api::ApprovalState};
 
 impl State {
     pub(crate) fn check_operation_tables(&self) -> Result<(), String> {
@@ -62,12 +62,10 @@ impl State {
     }
 
     fn check_operations(&self) -> Result<(), String> {
-        for id in &self.extensions.resumed {
-            if self.tables.operation(*id).is_none_or(|operation| operation.state != OperationState::Unknown) {
+        for (id, operation) in &self.tables.operations {
+            if operation.is_resumed && operation.state != OperationState::Unknown {
                 return Err(format!("{id} is recorded as resumed, but its outcome is not unknown"));
             }
-        }
-        for (id, operation) in &self.tables.operations {
             if self.tables.keys.get(&key_of(operation)) != Some(id) {
                 return Err(format!("the key of {id} does not map to that operation"));
             }

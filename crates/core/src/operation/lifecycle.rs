@@ -17,9 +17,9 @@ use crate::{
 use alloc::{format, sync::Arc, vec::Vec};
 use ringfence_protocol::{
     LeaseId, OperationId, OperationState, Role, RunId,
-    body::{
-        ApprovalState, Authority, CompleteOperation, DoubtOperation, Executor, Operation, OperationResult,
-        ResolveOperation,
+    api::{
+        ApprovalState, Authority, CancelReason, CompleteOperation, DoubtOperation, Executor, Operation,
+        OperationResult, ResolveOperation,
     },
     planted::{self, Bug},
     problem::EndReason,
@@ -30,7 +30,7 @@ const MAX_UNKNOWN_LISTED: usize = 100;
 
 impl State {
     /// Stores an operation and emits an event if its state changed.
-    pub(crate) fn store_operation(&mut self, operation: Operation, apply: &mut ApplyContext) {
+    pub(crate) fn store_operation(&mut self, mut operation: Operation, apply: &mut ApplyContext) {
         let before = self.tables.operation(operation.id).map(|before| before.state);
         if before != Some(operation.state) {
             apply.events.push(Event::Operation {
@@ -44,7 +44,7 @@ impl State {
             });
             if operation.state.is_terminal() {
                 self.tables.ended.insert((self.log_ms, operation.id));
-                self.extensions.resumed.remove(&operation.id);
+                operation.is_resumed = false;
                 if let Some(approval) = operation.approval {
                     self.withdraw(approval, apply);
                 }
@@ -300,7 +300,7 @@ impl State {
             return Err(invalid_transition(&operation));
         }
         self.supersede_approval_of(&operation, None, apply);
-        self.mark_canceled(operation, "it was canceled", apply);
+        self.mark_canceled(operation, CancelReason::Requested, None, apply);
         Ok(id)
     }
 
@@ -324,9 +324,18 @@ impl State {
     }
 
     /// Cancels an operation that has not started.
-    pub(crate) fn mark_canceled(&mut self, mut operation: Operation, why: &str, apply: &mut ApplyContext) {
+    pub(crate) fn mark_canceled(
+        &mut self,
+        mut operation: Operation,
+        why: CancelReason,
+        note: Option<&str>,
+        apply: &mut ApplyContext,
+    ) {
         operation.state = OperationState::Canceled;
-        operation.detail = reason(why);
+        operation.cancel_reason = Some(why);
+        let description = why.description();
+        operation.detail =
+            note.map_or_else(|| reason(description), |note| reason(&format!("{description}: {note}")));
         operation.ended_at = Some(apply.wall);
         self.store_operation(operation, apply);
     }

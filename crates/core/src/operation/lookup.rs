@@ -38,10 +38,7 @@ fn references(request: &ClientRequest) -> Option<(Actor, [Option<OperationRef<'_
                 Some((Actor::Run(*run), [Some(Key(&claim.key)), business, None]))
             }
             GatewayRequest::Report(report) => Some((request.actor, [Some(Id(report.operation)), None, None])),
-            GatewayRequest::Start(..)
-            | GatewayRequest::Read(..)
-            | GatewayRequest::Freeze(_)
-            | GatewayRequest::CreateToken(..) => None,
+            GatewayRequest::Start(..) | GatewayRequest::Read(..) | GatewayRequest::Freeze(_) => None,
         };
     }
     let RequestKind::Intent(intent) = &request.operation else { return None };
@@ -59,10 +56,7 @@ fn references(request: &ClientRequest) -> Option<(Actor, [Option<OperationRef<'_
         OperationRequest::Approve { approval, .. } | OperationRequest::Deny { approval, .. } => {
             (Some(Approval(*approval)), None)
         }
-        OperationRequest::Allow { .. }
-        | OperationRequest::PutPolicies { .. }
-        | OperationRequest::PutPoliciesV2 { .. }
-        | OperationRequest::PutPoliciesV3 { .. } => return None,
+        OperationRequest::Allow { .. } | OperationRequest::PutPolicies { .. } => return None,
     };
     Some((request.actor, [request.key.as_ref().map(|key| Key(&key.key)), named, business]))
 }
@@ -71,14 +65,14 @@ impl State {
     /// Returns the archive sequence numbers that a lookup must cover. Empty if every retained entry is cached.
     #[must_use]
     pub fn uncached_numbers(&self) -> Range<u64> {
-        let Range { start, end } = self.extensions.archive.uncached;
+        let Range { start, end } = self.archive_cache.uncached;
         self.tables.archive.on_disk(start)..self.tables.archive.on_disk(end)
     }
 
     /// Returns the keys to search for on disk before `request` can be applied.
     #[must_use]
     pub fn lookups_for(&self, request: &ClientRequest) -> Vec<LookupKey> {
-        if !self.extensions.archive.uncached.is_empty()
+        if !self.archive_cache.uncached.is_empty()
             && let Some((actor, references)) = references(request)
             && let Ok(subject) = self.subject(&actor)
         {
@@ -108,7 +102,7 @@ impl State {
                 KeyId::of_digest(business_digest(subject.tenant.as_ref()?, key, resource, action)).into()
             }
         };
-        let cache = &self.extensions.archive;
+        let cache = &self.archive_cache;
         (!cache.uncached.is_empty() && cache.get(key).is_none()).then_some(key)
     }
 
@@ -131,7 +125,7 @@ impl State {
         {
             return Err(OperationRefusal::LookupOutdated.into());
         }
-        found.retain(|entry| self.extensions.archive.uncached.contains(&entry.summary.number));
+        found.retain(|entry| self.archive_cache.uncached.contains(&entry.summary.number));
         let mut loaded = Vec::new();
         for (id, record) in found.iter().filter_map(|entry| entry.approval.as_ref()) {
             if !self.tables.approvals.contains_key(id) {
@@ -150,6 +144,6 @@ impl State {
     pub(super) fn archive_entry(&self, key: impl Into<LookupKey>) -> Option<&ArchiveEntry> {
         let key = key.into();
         let found = self.looked_up.iter().filter(|entry| entry.lookup_keys().any(|own| own == key));
-        self.extensions.archive.get(key).or_else(|| found.max_by_key(|entry| entry.summary.number))
+        self.archive_cache.get(key).or_else(|| found.max_by_key(|entry| entry.summary.number))
     }
 }

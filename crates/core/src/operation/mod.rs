@@ -23,11 +23,11 @@ mod retention;
 use crate::{
     approval::allowances,
     auth::{RequestContext, owner_of},
-    command::{operation::OperationRequest, retention::Retention},
+    command::operation::OperationRequest,
     outcome::{ObjectKind, Refusal, Reply, Success, operation::OperationReply},
     state::{ApplyContext, State, records::RecordedResult},
 };
-use alloc::{boxed::Box, vec::Vec};
+use alloc::boxed::Box;
 
 impl State {
     pub(crate) fn apply_operation_request(
@@ -43,20 +43,7 @@ impl State {
                 self.claim(context, &claim::Claim { id, approval, fingerprint, spec: *spec }, apply)
             }
             OperationRequest::PutPolicies { expected, policies } => {
-                self.put_policies(context, expected, *policies, Vec::new(), None, apply)
-            }
-            OperationRequest::PutPoliciesV2 { expected, policies, statement_at_start } => {
-                self.put_policies(context, expected, *policies, statement_at_start, None, apply)
-            }
-            OperationRequest::PutPoliciesV3 { expected, policies, statement_at_start, retention_days } => {
-                self.put_policies(
-                    context,
-                    expected,
-                    *policies,
-                    statement_at_start,
-                    Retention::from_days(retention_days),
-                    apply,
-                )
+                self.put_policies(context, expected, *policies, apply)
             }
             other @ (OperationRequest::Start { .. }
             | OperationRequest::Complete { .. }
@@ -123,10 +110,7 @@ impl State {
                     allowances::AllowanceRequest { id, run, scopes, actions, count, valid_for_ms };
                 RecordedResult::Approval(self.allow(context, allowance, apply)?)
             }
-            OperationRequest::Claim { .. }
-            | OperationRequest::PutPolicies { .. }
-            | OperationRequest::PutPoliciesV2 { .. }
-            | OperationRequest::PutPoliciesV3 { .. } => {
+            OperationRequest::Claim { .. } | OperationRequest::PutPolicies { .. } => {
                 unreachable!("claims and policy updates are handled by the caller")
             }
         };

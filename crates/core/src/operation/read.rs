@@ -15,7 +15,7 @@ use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use core::ops::Range;
 use ringfence_protocol::{
     ApprovalId, OperationId, OperationState, ResourceId, RunId, Scope, Tenant, Timestamp,
-    body::{Approval, ApprovalState, Operation, PoliciesV2},
+    api::{Approval, ApprovalState, Operation, Policies},
     name::BusinessKey,
 };
 
@@ -193,16 +193,10 @@ impl State {
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
-    pub fn read_policies(&self, subject: &Subject) -> Result<(u64, PoliciesV2), Refusal> {
+    pub fn read_policies(&self, subject: &Subject) -> Result<(u64, Policies), Refusal> {
         subject.require_permission(Permission::ReadTenant)?;
         let record = self.tables.policies.get(subject.tenant()?);
-        let retention = self.extensions.retentions.get(subject.tenant()?);
-        let at_start = self.statement_at_start(subject.tenant()?);
-        Ok(record.map_or_else(Default::default, |record| {
-            let mut policies = PoliciesV2::from_parts(record.policies.as_ref().clone(), at_start);
-            policies.operation_retention_days = retention.map(|retention| retention.days());
-            (record.version, policies)
-        }))
+        Ok(record.map_or_else(Default::default, |record| (record.version, record.policies.as_ref().clone())))
     }
 
     /// Returns the operation of a tenant's approval, for the audit record of a rejected decision.
@@ -267,7 +261,7 @@ impl State {
     }
 
     /// Returns the current holders of an operation's resources.
-    fn holders_of(&self, operation: &Operation, now: Now) -> Vec<ringfence_protocol::body::Holder> {
+    fn holders_of(&self, operation: &Operation, now: Now) -> Vec<ringfence_protocol::api::Holder> {
         let Some(index) = self.index(&operation.tenant) else { return Vec::new() };
         let scopes: Vec<_> = operation.resources().map(ResourceId::scope).collect();
         let held = scopes.iter().flat_map(|scope| index.held().overlapping(scope));

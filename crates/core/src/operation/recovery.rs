@@ -11,7 +11,7 @@ use crate::{
 use alloc::{format, sync::Arc};
 use ringfence_protocol::{
     LeaseId, Mode, OperationId, OperationState,
-    body::{ApprovalState, Executor, Operation, RunState},
+    api::{ApprovalState, CancelReason, Executor, Operation, RunState},
 };
 
 impl State {
@@ -40,7 +40,7 @@ impl State {
         lease: LeaseId,
         apply: &mut ApplyContext,
     ) -> Result<(), Refusal> {
-        let operation = self.started_operation(context, id)?;
+        let mut operation = self.started_operation(context, id)?;
         let reject = |why| Err(Refusal::InvalidTransition(format!("cannot requeue {id}: {why}")));
         let Some(executor) = operation.executor.filter(|_| !operation.state.is_terminal()) else {
             return reject("the operation has ended; read its result");
@@ -48,7 +48,7 @@ impl State {
         if executor.lease != lease {
             return reject("another lease started the operation; name the lease of your own attempt");
         }
-        if self.extensions.resumed.contains(&id) {
+        if operation.is_resumed {
             return reject("an earlier attempt may still take effect; resume or resolve the operation");
         }
         // Only the executor knows that it sent nothing. A restore ends its run, and may hide later attempts.
@@ -61,7 +61,8 @@ impl State {
         }
         let approval = operation.approval.and_then(|id| self.tables.approvals.get(&id));
         let is_overdue = approval.is_some_and(|record| record.until_ms <= self.log_ms);
-        self.return_to_queue(Operation { result: None, detail: None, ..operation }, apply);
+        (operation.result, operation.detail) = (None, None);
+        self.return_to_queue(operation, apply);
         let queued = self.tables.operation(id).filter(|operation| is_overdue && operation.has_not_begun());
         if let Some(operation) = queued.map(Arc::clone) {
             // The expiry of the approval would cancel the operation, and with it the key.
@@ -71,10 +72,10 @@ impl State {
     }
 
     /// Returns a started operation to the queue, and makes its approval usable again unless a freeze voids it.
-    pub(crate) fn return_to_queue(&mut self, operation: Operation, apply: &mut ApplyContext) {
+    pub(crate) fn return_to_queue(&mut self, mut operation: Operation, apply: &mut ApplyContext) {
         let (approval, is_frozen) = (operation.approval, self.freeze_reason(&operation.tenant).is_some());
-        let state = OperationState::Queued;
-        self.store_operation(Operation { state, executor: None, started_at: None, ..operation }, apply);
+        (operation.state, operation.executor, operation.started_at) = (OperationState::Queued, None, None);
+        self.store_operation(operation, apply);
         if let Some(id) = approval
             && let Some(record) = self.tables.approvals.get(&id)
         {
@@ -119,7 +120,7 @@ impl State {
             }
         }
         operation.executor = Some(Executor { run, lease, by_creator: context.subject.run.is_none() });
-        self.extensions.resumed.insert(id);
+        operation.is_resumed = true;
         self.store_operation(operation, apply);
         Ok(())
     }
@@ -150,11 +151,7 @@ impl State {
             return reject("the lease is not exclusive; acquire an exclusive lease on its resources");
         }
         self.supersede_approval_of(&operation, None, apply);
-        self.mark_canceled(
-            operation,
-            &format!("it had not started, and the holder of {lease} preempted it"),
-            apply,
-        );
+        self.mark_canceled(operation, CancelReason::Preempted, Some(&format!("lease {lease}")), apply);
         Ok(())
     }
 }

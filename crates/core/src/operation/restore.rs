@@ -19,7 +19,7 @@ impl State {
     /// [`Self::uncached_numbers`] become reusable.
     pub fn discard_archive(&mut self) {
         self.tables.archive.restart_at(self.archived_numbers().end);
-        self.extensions.archive.uncached = 0..0;
+        self.archive_cache.uncached = 0..0;
     }
 
     /// Prepares operations, approvals and policies for a new incarnation.

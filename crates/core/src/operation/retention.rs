@@ -12,10 +12,14 @@ use crate::{
     stored::archive_entry::{ArchiveEntry, ExpiredEntries},
 };
 use alloc::{sync::Arc, vec::Vec};
-use ringfence_protocol::{OperationId, Tenant, body::Operation};
+use ringfence_protocol::{OperationId, Tenant, api::Operation};
 
 /// Maximum number of request keys archived with an operation. Further ones stay in memory until they expire.
 const MAX_ARCHIVED_REQUESTS: usize = 8;
+
+fn retention_in(policies: &ringfence_protocol::api::Policies) -> Option<Retention> {
+    policies.operation_retention_days.and_then(Retention::from_days)
+}
 
 impl State {
     /// Returns the retention period for tenants whose policy sets none.
@@ -25,13 +29,13 @@ impl State {
     }
 
     pub(crate) fn retention_of(&self, tenant: &Tenant) -> Retention {
-        self.extensions.retentions.get(tenant).copied().unwrap_or(self.tables.retention)
+        self.policies(tenant).and_then(retention_in).unwrap_or(self.tables.retention)
     }
 
     /// Returns the shortest and the longest retention of any tenant.
     fn retention_bounds(&self) -> (Retention, Retention) {
         let default = self.tables.retention;
-        let (shortest, longest) = self.extensions.retention_bounds.unwrap_or((default, default));
+        let (shortest, longest) = self.retention_bounds.unwrap_or((default, default));
         (shortest.min(default), longest.max(default))
     }
 
@@ -48,20 +52,15 @@ impl State {
         empty_reply()
     }
 
-    pub(crate) fn set_tenant_retention(&mut self, tenant: &Tenant, retention: Option<Retention>) {
-        let all = &mut self.extensions.retentions;
-        let before = match retention {
-            Some(retention) => all.insert(tenant.clone(), retention),
-            None => all.remove(tenant),
-        };
-        if before != retention {
-            self.extensions.retention_bounds = all.values().copied().min().zip(all.values().copied().max());
-            self.reschedule_expiry();
-        }
+    /// Applies a change to the retention in a tenant's policies.
+    pub(crate) fn update_tenant_retentions(&mut self) {
+        let all = || self.tables.policies.values().filter_map(|record| retention_in(&record.policies));
+        self.retention_bounds = all().min().zip(all().max());
+        self.reschedule_expiry();
     }
 
     fn reschedule_expiry(&mut self) {
-        self.extensions.archive = self.extensions.archive.rescheduled(|entry| self.expiry_ms(entry));
+        self.archive_cache = self.archive_cache.rescheduled(|entry| self.expiry_ms(entry));
     }
 
     pub(super) fn expiry_ms(&self, entry: &ArchiveEntry) -> u64 {
@@ -71,7 +70,7 @@ impl State {
     /// Returns the log time at which [`Self::apply_retention`] next has work.
     pub(crate) fn next_retention_ms(&self) -> Option<u64> {
         let (shortest, longest) = self.retention_bounds();
-        let cache = &self.extensions.archive;
+        let cache = &self.archive_cache;
         let deadlines = [
             self.tables.ended.first().map(|(at, _)| shortest.until_ms(*at)),
             self.tables.archive.first_ended_ms().map(|at| longest.until_ms(at)),
@@ -97,7 +96,7 @@ impl State {
     }
 
     fn archive_or_evict(&mut self, id: OperationId, ended_ms: u64) -> Option<ArchivedOperation> {
-        let requests = self.extensions.operation_requests.remove(&id).unwrap_or_default();
+        let requests = self.operation_requests.remove(&id).unwrap_or_default();
         let until_ms = self.retention_of(&self.tables.operation(id)?.tenant).until_ms(ended_ms);
         if until_ms <= self.log_ms {
             self.tables.evict(id, self.log_ms);
@@ -109,7 +108,7 @@ impl State {
             return Some(ArchivedOperation { operation, entry: None });
         }
         let entry = Arc::new(self.new_entry(&operation, key, ended_ms, requests));
-        self.extensions.archive.insert(Arc::clone(&entry), until_ms);
+        self.archive_cache.insert(Arc::clone(&entry), until_ms);
         Some(ArchivedOperation { operation, entry: Some(entry) })
     }
 
@@ -145,7 +144,7 @@ impl State {
     /// Notes a keyed request, so that its record is archived with the operation.
     pub(crate) fn track_request(&mut self, operation: OperationId, key: KeyId, until_ms: u64) {
         if self.level >= level::ARCHIVE && self.tables.operations.contains_key(&operation) {
-            let requests = self.extensions.operation_requests.get_or_default(&operation);
+            let requests = self.operation_requests.get_or_default(&operation);
             if requests.len() < MAX_ARCHIVED_REQUESTS {
                 requests.push((key, until_ms));
             }
@@ -154,11 +153,11 @@ impl State {
 
     fn trim_cache(&mut self) {
         for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
-            let cache = &mut self.extensions.archive;
+            let cache = &mut self.archive_cache;
             let Some(entry) = cache.pop_expired(self.log_ms).or_else(|| cache.pop_excess()) else { return };
             let number = entry.summary.number;
             if self.expiry_ms(&entry) > self.log_ms && self.tables.archive.on_disk(number) > 0 {
-                self.extensions.archive.mark_uncached(number);
+                self.archive_cache.mark_uncached(number);
             } else {
                 entry.own_keys().for_each(|key| self.tables.archive.retire(key, self.log_ms));
             }
@@ -171,7 +170,7 @@ impl State {
     /// Retires the keys of the oldest uncached entries. Does nothing if the proposal is outdated.
     pub(crate) fn expire_uncached(&mut self, expired: ExpiredEntries) -> Success {
         let is_due = expired.last_ended_ms < self.archive_cutoff_ms();
-        let uncached = &mut self.extensions.archive.uncached;
+        let uncached = &mut self.archive_cache.uncached;
         if is_due && expired.numbers.start == uncached.start {
             uncached.start = expired.numbers.end.min(uncached.end);
             expired.keys.into_iter().for_each(|key| self.tables.archive.retire(key, self.log_ms));

@@ -7,7 +7,7 @@ use operation::{OperationRefusal, OperationReply};
 use ringfence_protocol::{
     Action, ApprovalId, Fence, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId, RunId,
     Scope, Tenant,
-    body::{
+    api::{
         ApprovalState, Authority, Cancellation, Conflict, Lease, Operation, Run, RunState, Token,
         WriteSetEntry,
     },
@@ -229,7 +229,7 @@ pub enum Event {
         /// The approval's tenant.
         tenant: Tenant,
         /// The event for targets.
-        withdrawal: ringfence_protocol::body::Withdrawal,
+        withdrawal: ringfence_protocol::api::Withdrawal,
     },
 }
 

@@ -3,7 +3,7 @@ use super::{GrantedLease, Refusal};
 use alloc::{boxed::Box, format, string::String, sync::Arc, vec::Vec};
 use ringfence_protocol::{
     Action, ErrorCode, OperationId, OperationState, Principal, Problem, ResourceId, Scope,
-    body::{Approval, ClaimOutcome, Operation, Policies},
+    api::{Approval, ClaimOutcome, Operation, Policies},
     name::Version,
 };
 use serde::{Deserialize, Serialize};

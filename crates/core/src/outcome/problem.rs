@@ -7,7 +7,7 @@ use alloc::{
 };
 use ringfence_protocol::{
     Action, ErrorCode, Fence, LeaseId, Problem, ResourceId, RunId, Scope,
-    body::Conflict,
+    api::Conflict,
     problem::{EndReason, WaitsFor, conflict_detail},
 };
 

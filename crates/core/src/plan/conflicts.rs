@@ -4,7 +4,7 @@ use crate::collections::scope_map::ScopeMap;
 use alloc::vec::Vec;
 use ringfence_protocol::{
     Mode, Scope,
-    body::{ConflictKind, Job, JobConflict, JobRef},
+    api::{ConflictKind, Job, JobConflict, JobRef},
 };
 
 /// The conflicts between the jobs of a plan.

@@ -6,7 +6,7 @@ use crate::{
     state::{Now, State, scope_index::ScopeIndex},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
-use ringfence_protocol::{Mode, Scope, body::Blocker};
+use ringfence_protocol::{Mode, Scope, api::Blocker};
 
 /// Maximum number of blockers listed per job and per query.
 const MAX_BLOCKERS: usize = 100;

@@ -22,7 +22,7 @@ use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 use conflicts::ConflictGraph;
 use ringfence_protocol::{
     Mode, Scope,
-    body::{BlockedJob, Job, MAX_JOBS, MAX_PLAN_ENTRIES, MAX_WRITE_SET, Planned},
+    api::{BlockedJob, Job, MAX_JOBS, MAX_PLAN_ENTRIES, MAX_WRITE_SET, Planned},
     name::JobName,
 };
 

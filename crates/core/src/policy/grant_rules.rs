@@ -3,7 +3,7 @@ use crate::{command::validation::invalid, outcome::Refusal, state::State};
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{
     Action, ResourceId, Scope, Tenant,
-    body::{ApprovalRule, Policies, PolicyRule, WriteSetEntry},
+    api::{ApprovalRule, Policies, PolicyRule, WriteSetEntry},
     claims::GrantRule,
 };
 

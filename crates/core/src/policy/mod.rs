@@ -30,7 +30,7 @@ use alloc::{
 use grant_rules::check_spelling;
 use ringfence_protocol::{
     Action, Mode, ResourceId, Scope, Tenant,
-    body::{
+    api::{
         Actions, ApprovalRule, BusinessKeyRule, CreateOperation, Json, LeaseRule, Operation, Policies,
         PolicyRule, RequiredBound, Step, WriteSetEntry,
     },
@@ -253,8 +253,6 @@ impl State {
         context: &RequestContext,
         expected: u64,
         policies: Policies,
-        statement_at_start: Vec<usize>,
-        retention: Option<crate::command::retention::Retention>,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let tenant = context.subject.tenant()?.clone();
@@ -266,22 +264,19 @@ impl State {
             expected.checked_add(1) == Some(record.version)
                 && record.put_by == put_by
                 && *record.policies == policies
-                && self.statement_at_start(&tenant) == statement_at_start
-                && self.extensions.retentions.get(&tenant) == retention.as_ref()
         });
         if version != expected && !is_again {
             return Err(OperationRefusal::StalePolicies { expected, current: version }.into());
         }
+        let retention = current.and_then(|record| record.policies.operation_retention_days);
+        let changes_retention = retention != policies.operation_retention_days;
         let policies = Arc::new(policies);
         let version = expected.saturating_add(1);
         let reply = OperationReply::Policies(version, policies.clone());
         self.tables.policies.insert(tenant.clone(), PolicyRecord { version, policies, put_by });
-        if statement_at_start.is_empty() {
-            self.extensions.statement_at_start.remove(&tenant);
-        } else {
-            self.extensions.statement_at_start.insert(tenant.clone(), statement_at_start);
+        if changes_retention {
+            self.update_tenant_retentions();
         }
-        self.set_tenant_retention(&tenant, retention);
         self.supersede_unbacked_approvals(&tenant, apply);
         Ok(Success { reply: Reply::Intent(Box::new(reply)), replayed: is_again })
     }

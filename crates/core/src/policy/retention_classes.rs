@@ -8,7 +8,7 @@ use crate::{
 use alloc::vec::Vec;
 use ringfence_protocol::{
     Action, Mode, Name, Scope, Tenant, Timestamp,
-    body::{Actions, Policies, WriteSetEntry},
+    api::{Actions, Policies, WriteSetEntry},
 };
 
 /// The class used if no rule names one.

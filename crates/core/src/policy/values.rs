@@ -8,7 +8,7 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
-use ringfence_protocol::body::{Json, PolicyRule};
+use ringfence_protocol::api::{Json, PolicyRule};
 use serde_json::Value;
 
 /// Maximum number of characters per value in the effect summary. The approver also sees the full command.

@@ -6,7 +6,7 @@ use crate::{
 };
 use ringfence_protocol::{
     LeaseId, Mode, RunId, Scope, Tenant,
-    body::{Conflict, LeaseState, WriteSetEntry},
+    api::{Conflict, LeaseState, WriteSetEntry},
     problem::EndReason,
 };
 
@@ -145,7 +145,7 @@ impl State {
         let (state, run, fence, purpose, held_since, until_ms) = match hindrance {
             BlockerKind::Held => {
                 let held = self.leases.get(&lease)?;
-                let (purpose, since) = (held.purpose.clone(), held.granted_at);
+                let (purpose, since) = (held.attributes.purpose.clone(), held.granted_at);
                 (LeaseState::Held, held.run, Some(held.fence), purpose, since, held.deadline_ms)
             }
             BlockerKind::Delayed => {
@@ -155,7 +155,7 @@ impl State {
             }
             BlockerKind::Ahead => {
                 let waiter = self.waiters.get(&lease)?;
-                let (purpose, since) = (waiter.purpose.clone(), waiter.arrived_at);
+                let (purpose, since) = (waiter.attributes.purpose.clone(), waiter.arrived_at);
                 (LeaseState::Waiting, waiter.run, None, purpose, since, waiter.wait_until_ms)
             }
         };

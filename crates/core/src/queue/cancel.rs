@@ -12,7 +12,7 @@ use crate::{
     },
 };
 use alloc::string::ToString;
-use ringfence_protocol::{LeaseId, RunId, body::Cancellation, problem::EndReason};
+use ringfence_protocol::{LeaseId, RunId, api::Cancellation, problem::EndReason};
 
 impl State {
     pub(crate) fn cancel(

@@ -23,7 +23,7 @@ use alloc::{boxed::Box, collections::BTreeMap, format, vec::Vec};
 use blockers::LeaseRequestRef;
 use ringfence_protocol::{
     LeaseId, RunId, Scope, Tenant, Timestamp,
-    body::{Lease, LeaseState},
+    api::{Lease, LeaseState},
     planted::{self, Bug},
     problem::EndReason,
 };
@@ -77,7 +77,7 @@ impl State {
         if let Some(cycle) = self.find_cycle(arriving) {
             return Err(Refusal::Deadlock(cycle));
         }
-        let LeaseRequest { id, write_set, terms, purpose } = request;
+        let LeaseRequest { id, write_set, terms, attributes } = request;
         let key = self.record_key(context, &Owner::Run(run), RecordedResult::Lease(id));
         let seq = if planted::has(Bug::QueueOvertaking) { Seq::MAX - self.next_seq } else { self.next_seq };
         self.next_seq += 1;
@@ -87,7 +87,7 @@ impl State {
             seq,
             write_set,
             terms,
-            purpose,
+            attributes,
             key,
             arrived_ms: self.log_ms,
             arrived_at: apply.wall,
@@ -301,8 +301,8 @@ impl State {
             if self.waiters.get(&lease).is_some_and(clear)
                 && let Some(waiter) = self.dequeue(lease)
             {
-                let WaiterRecord { run, write_set, terms, purpose, key, .. } = waiter;
-                let request = LeaseRequest { id: lease, write_set, terms, purpose };
+                let WaiterRecord { run, write_set, terms, attributes, key, .. } = waiter;
+                let request = LeaseRequest { id: lease, write_set, terms, attributes };
                 self.grant(run, request, key, apply);
             }
         }
@@ -357,22 +357,9 @@ impl State {
 }
 
 fn view_of(lease: LeaseId, waiter: &WaiterRecord, wall: Timestamp) -> Lease {
-    Lease {
-        id: lease,
-        run: waiter.run,
-        state: LeaseState::Waiting,
-        reason: None,
-        fence: None,
-        end_fence: None,
-        write_set: waiter.write_set.to_vec(),
-        ttl_ms: waiter.terms.ttl_ms,
-        waited_ms: 0,
-        expires_in_ms: 0,
-        expires_at: wall,
-        granted_at: None,
-        queue_position: None,
-        purpose: waiter.purpose.clone(),
-        grant: None,
-        previous: Vec::new(),
-    }
+    let mut view = Lease::new(lease, waiter.run, LeaseState::Waiting, wall);
+    view.write_set = waiter.write_set.to_vec();
+    view.ttl_ms = waiter.terms.ttl_ms;
+    waiter.attributes.describe(&mut view);
+    view
 }

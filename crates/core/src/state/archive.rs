@@ -15,7 +15,7 @@ use alloc::{format, string::String};
 use core::ops::Range;
 use ringfence_protocol::{
     Action, ApprovalId, OperationId, OperationState, Principal, ResourceId, Tenant, Timestamp,
-    body::{Json, Operation, OperationResult},
+    api::{Json, Operation, OperationResult},
     name::BusinessKey,
 };
 use serde::{Deserialize, Serialize};

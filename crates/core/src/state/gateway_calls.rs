@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use ringfence_protocol::{OperationId, name::Version};
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct CallRecord {
     pub(crate) needs_approval: bool,
     pub(crate) needs_subtree: bool,

@@ -1,9 +1,7 @@
 //! The replicated state and command dispatch.
 pub(crate) mod archive;
 pub(crate) mod archive_cache;
-pub(crate) mod codec;
 pub(crate) mod ended_leases;
-pub(crate) mod extensions;
 pub(crate) mod gateway_calls;
 pub(crate) mod holders;
 pub(crate) mod operation_tables;
@@ -16,25 +14,28 @@ pub(crate) mod wait_queue;
 pub(crate) use crate::stored::digest;
 use crate::{
     collections::{OrdMap, OrdSet},
-    command::Genesis,
+    command::{Genesis, retention::Retention},
     outcome::{ArchivedOperation, Event, Reply, Success},
 };
 use alloc::{sync::Arc, vec::Vec};
+use archive_cache::ArchiveCache;
 use digest::KeyId;
 use ended_leases::EndedLeases;
-use extensions::Extensions;
+use gateway_calls::Calls;
 use operation_tables::OperationTables;
 use records::{
     DelayRecord, LeaseRecord, RequestRecord, RunRecord, TenantRecord, Timer, TokenRecord, WaitRecord,
     WaiterRecord,
 };
 use ringfence_protocol::{
-    Fence, LeaseId, RunId, Tenant, Timestamp, TokenId,
-    body::WriteSetEntry,
+    ApprovalId, Fence, LeaseId, Name, OperationId, Reason, RunId, Tenant, Timestamp, TokenId,
+    api::WriteSetEntry,
     planted::{self, Bug},
 };
 use scope_index::ScopeIndex;
 use serde::{Deserialize, Serialize};
+use sessions::Sessions;
+use versions::Versions;
 use wait_queue::Seq;
 
 /// The replicated cluster state. Replicas that have applied the same commands encode identically.
@@ -73,9 +74,42 @@ pub struct State {
     pub(crate) level: u32,
     /// Operations, approvals and policies, from feature level [`OPERATIONS`](crate::level::OPERATIONS).
     pub(crate) tables: OperationTables,
-    /// Fields added after 0.1.0, encoded separately.
+
+    // The tables below are stored under the tags in `format/state.rs`.
+    /// Number of times the fence counter jumped because the end of the only log was truncated.
     #[serde(skip)]
-    pub(crate) extensions: Extensions,
+    pub(crate) fence_skips: u64,
+    /// Withdrawn approvals, with the Unix time in milliseconds by which their statements have expired.
+    #[serde(skip)]
+    pub(crate) withdrawals: OrdMap<(Tenant, ApprovalId), u64>,
+    /// The keys of `withdrawals`, by the log time at which they are evicted.
+    #[serde(skip)]
+    pub(crate) withdrawal_deadlines: OrdSet<(u64, (Tenant, ApprovalId))>,
+    /// Gateway operations that have not finished.
+    #[serde(skip)]
+    pub(crate) calls: Calls,
+    /// Versions of the resources written through the gateway.
+    #[serde(skip)]
+    pub(crate) versions: Versions,
+    /// Tenants whose gateway calls are frozen, with the reason.
+    #[serde(skip)]
+    pub(crate) freezes: OrdMap<Tenant, Reason>,
+    /// Entries of the most recently archived operations.
+    #[serde(skip)]
+    pub(crate) archive_cache: ArchiveCache,
+    /// Key and expiry of the keyed requests for each operation in memory.
+    #[serde(skip)]
+    pub(crate) operation_requests: OrdMap<OperationId, Vec<(KeyId, u64)>>,
+    /// The shortest and longest retention that any policy sets.
+    #[serde(skip)]
+    pub(crate) retention_bounds: Option<(Retention, Retention)>,
+    /// Sessions and one-time sign-in codes.
+    #[serde(skip)]
+    pub(crate) sessions: Sessions,
+    /// For each webhook, the audit record up to which it has nothing left to deliver.
+    #[serde(skip)]
+    pub(crate) webhook_cursors: OrdMap<Name, u64>,
+
     /// The archive entries read from disk for the current request. Empty between requests.
     #[serde(skip)]
     pub(crate) looked_up: Vec<crate::ArchiveEntry>,
@@ -172,7 +206,7 @@ impl State {
             .chain(leases)
             .chain(runs)
             .chain(waits)
-            .chain(self.extensions.calls.next_deadline().map(|(at, _)| at))
+            .chain(self.calls.next_deadline().map(|(at, _)| at))
             .chain(self.tables.due.first().map(|(at, _)| *at))
             .chain(self.next_retention_ms())
             .min()
@@ -189,7 +223,7 @@ impl State {
             tokens: self.tokens.len(),
             request_records: self.keys.len(),
             last_fence: self.last_fence,
-            fence_skips: self.extensions.fence_skips,
+            fence_skips: self.fence_skips,
         }
     }
 }

@@ -9,7 +9,7 @@ use alloc::{string::String, sync::Arc, vec::Vec};
 use core::ops::Bound;
 use ringfence_protocol::{
     ApprovalId, LeaseId, OperationId, OperationState, Principal, ResourceId, RunId, Tenant,
-    body::{ApprovalState, Operation, Policies},
+    api::{ApprovalState, Operation, Policies},
     name::BusinessKey,
 };
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OperationTables {
     pub(crate) policies: OrdMap<Tenant, PolicyRecord>,
-    /// Stored in API form, so adding a field to [`Operation`] changes the state format.
     pub(crate) operations: OrdMap<OperationId, Arc<Operation>>,
     pub(crate) keys: OrdMap<KeyId, OperationId>,
     pub(crate) lists: OrdSet<(OperationIndex, OperationId)>,
@@ -139,7 +138,7 @@ const APPROVAL_BYTES: usize = 500;
 /// Returns the estimated size of an operation in bytes.
 pub(crate) fn weight(operation: &Operation) -> u64 {
     let text =
-        |json: &Option<ringfence_protocol::body::Json>| json.as_ref().map_or(0, |json| json.as_str().len());
+        |json: &Option<ringfence_protocol::api::Json>| json.as_ref().map_or(0, |json| json.as_str().len());
     let steps = operation
         .steps
         .iter()

@@ -7,14 +7,14 @@ use super::{
 pub(crate) use crate::stored::digest::Owner;
 use crate::{
     collections::{OrdSet, scope_map::ScopeMap},
-    command::Terms,
+    command::{LeaseAttributes, Terms},
     outcome::WaitEnd,
 };
 use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec::Vec};
 use ringfence_protocol::{
-    ApprovalId, Fence, LeaseId, Mode, Name, OperationId, Principal, Reason, Role, RunId, Scope, Tenant,
-    Timestamp, TokenId,
-    body::{Authority, Previous, RunState, WriteSetEntry},
+    ApprovalId, Fence, LeaseId, Mode, Name, OperationId, Principal, Reason, RunId, Scope, Tenant, Timestamp,
+    TokenId,
+    api::{Authority, Previous, RunState, TokenRole, WriteSetEntry},
     name::LabelKey,
     problem::EndReason,
 };
@@ -68,9 +68,12 @@ pub(crate) struct RunRecord {
     pub(crate) waiting: OrdSet<LeaseId>,
     /// Retained ended leases.
     pub(crate) ended: OrdSet<LeaseId>,
+    /// Whether the run waits for an approver to admit it. Stored by [`crate::format::v0_1_1`].
+    #[serde(skip)]
+    pub(crate) awaits_admission: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LeaseRecord {
     pub(crate) tenant: Tenant,
     pub(crate) run: RunId,
@@ -79,7 +82,7 @@ pub(crate) struct LeaseRecord {
     pub(crate) write_set: Arc<[WriteSetEntry]>,
     pub(crate) deadline_ms: u64,
     pub(crate) granted_at: Timestamp,
-    pub(crate) purpose: Option<Reason>,
+    pub(crate) attributes: LeaseAttributes,
     pub(crate) ttl_ms: u32,
     /// The end reason; see [`Self::end`]. Stored separately from the end fence to save memory.
     pub(crate) end_reason: Option<EndReason>,
@@ -130,7 +133,7 @@ pub(crate) struct WaiterRecord {
     pub(crate) seq: Seq,
     pub(crate) write_set: Arc<[WriteSetEntry]>,
     pub(crate) terms: Terms,
-    pub(crate) purpose: Option<Reason>,
+    pub(crate) attributes: LeaseAttributes,
     pub(crate) key: Option<KeyId>,
     pub(crate) arrived_ms: u64,
     pub(crate) arrived_at: Timestamp,
@@ -186,11 +189,18 @@ pub(crate) struct End {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TokenRecord {
     pub(crate) tenant: Tenant,
-    pub(crate) role: Role,
+    #[serde(with = "crate::format::v0_1_1::token_role")]
+    pub(crate) role: TokenRole,
     pub(crate) name: Name,
     pub(crate) created_at: Timestamp,
     pub(crate) secret_hash: [u8; 32],
     pub(crate) revoked: bool,
+}
+
+impl TokenRecord {
+    pub(crate) fn principal(&self) -> Principal {
+        Principal::new(self.role.principal_role(), &self.name)
+    }
 }
 
 /// The fingerprint and result recorded for an idempotency key.

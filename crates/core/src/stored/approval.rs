@@ -2,7 +2,7 @@
 use alloc::string::String;
 use ringfence_protocol::{
     OperationId, Principal, Reason, ResourceId, RunId, Tenant, Timestamp,
-    body::{ApprovalState, RunAllowance},
+    api::{ApprovalState, RunAllowance},
     name::Version,
 };
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@ use crate::world::{World, acquire_operation, entry, lease_of};
 use ringfence_core::{Actor, LeaseFilter, Now, Refusal, RequestKind, limits};
 use ringfence_protocol::{
     LeaseId, Mode, RunId, Timestamp, TokenId,
-    body::{LeaseState, Previous},
+    api::{LeaseState, Previous},
 };
 
 const HOUR: u64 = 3_600_000;
@@ -40,7 +40,7 @@ fn duplicate_secret_does_not_create_a_second_token() {
         let operation = RequestKind::CreateToken {
             id: TokenId::from_bits(id),
             tenant: Some(tenant.parse().unwrap()),
-            role: "admin".parse().unwrap(),
+            role: "admin".parse::<ringfence_protocol::Role>().unwrap().into(),
             name: "root".parse().unwrap(),
             secret_hash: [9; 32],
         };

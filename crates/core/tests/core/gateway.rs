@@ -3,7 +3,7 @@ use proptest::{collection::vec, prelude::*, sample::select, test_runner::TestRun
 use ringfence_core::{Actor, GatewayRequest, Reply, Request, RequestKind, Restore, State, level};
 use ringfence_protocol::{
     ApprovalId, OperationId, RunId, Timestamp, TokenId,
-    body::OperationResult,
+    api::OperationResult,
     gateway::{AttemptOutcome, GatewayReport, GatewayStart, GatewayStatus},
     id::Incarnation,
     name::Version,
@@ -45,8 +45,10 @@ impl Model {
     fn at_level(level: u32) -> Self {
         let (mut world, token) = (World::new(), TokenId::from_bits(999));
         world.apply(Request::RaiseLevel(level)).reply.unwrap();
-        let create = GatewayRequest::CreateToken(token, "t".parse().ok(), "g".parse().unwrap(), [9; 32]);
-        world.ask(Actor::Operator, None, RequestKind::Gateway(Box::new(create))).reply.unwrap();
+        let (tenant, name) = ("t".parse().ok(), "g".parse().unwrap());
+        let role = ringfence_protocol::api::TokenRole::Gateway;
+        let create = RequestKind::CreateToken { id: token, tenant, role, name, secret_hash: [9; 32] };
+        world.ask(Actor::Operator, None, create).reply.unwrap();
         let planner = world.token("t", "orchestrator", "planner");
         Self {
             run: world.create_run(planner, 3_600_000),

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use ringfence_core::{Actor, Draft, LiveBlockers, Now, Refusal};
 use ringfence_protocol::{
     Mode, Timestamp,
-    body::{Actions, ConflictKind, DefaultsRead, Job, JobEntry, Planned, WriteSetEntry},
+    api::{Actions, ConflictKind, DefaultsRead, Job, JobEntry, Planned, WriteSetEntry},
 };
 use std::collections::BTreeSet;
 

@@ -7,7 +7,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId, Timestamp,
-    body::{LeaseState, RunState},
+    api::{LeaseState, RunState},
     id::Incarnation,
     problem::EndReason,
 };
@@ -203,7 +203,7 @@ fn restore_removes_waiters_without_granting_them() {
         run: None,
         write_set: vec![entry("svc/held", Mode::Exclusive)],
         terms: Terms { wait_ms: 60_000, ..Terms::ttl(60_000) },
-        purpose: None,
+        attributes: Default::default(),
         break_glass: None,
     };
     let waiting = world.ask(Actor::Run(waiter), None, operation).reply.unwrap();

@@ -5,7 +5,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     ErrorCode, LeaseId, Mode, Problem, RunId, Timestamp, TokenId,
-    body::{LeaseState, MAX_WRITE_SET},
+    api::{LeaseState, MAX_WRITE_SET},
     problem::EndReason,
 };
 
@@ -98,8 +98,8 @@ fn conflict_reports_holder_time_and_purpose_only_within_the_tenant() {
     let (mut world, planner, run, other) = two_runs();
     let id = LeaseId::from_bits(world.id());
     let mut operation = acquire_operation(id, None, &[entry("svc/orders/**", Mode::Exclusive)], 5000);
-    if let RequestKind::Acquire { purpose, .. } = &mut operation {
-        *purpose = Some("migration".parse().unwrap());
+    if let RequestKind::Acquire { attributes, .. } = &mut operation {
+        attributes.purpose = Some("migration".parse().unwrap());
     }
     world.ask(Actor::Run(run), None, operation).reply.unwrap();
     world.tick(1000);
@@ -266,7 +266,7 @@ fn admin_creates_only_own_tenant_tokens_and_operator_role_is_rejected() {
     let make = |tenant: Option<&str>, role: &str, id| RequestKind::CreateToken {
         id: TokenId::from_bits(id),
         tenant: tenant.map(|tenant| tenant.parse().unwrap()),
-        role: role.parse().unwrap(),
+        role: role.parse::<ringfence_protocol::Role>().unwrap().into(),
         name: "x".parse().unwrap(),
         secret_hash: [9; 32],
     };

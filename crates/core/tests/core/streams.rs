@@ -2,7 +2,7 @@
 use crate::world::{World, acquire_operation, entry};
 use proptest::prelude::*;
 use ringfence_core::{Actor, Event, FencePage, Refusal, RequestKind};
-use ringfence_protocol::{LeaseId, Mode, RunId, body::FenceEvent};
+use ringfence_protocol::{LeaseId, Mode, RunId, api::FenceEvent};
 use std::collections::BTreeMap;
 
 const SCOPES: [&str; 6] = ["a/1", "a/2", "b/1/**", "b/1/x", "c/1/**", "d/1"];

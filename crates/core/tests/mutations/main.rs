@@ -42,7 +42,8 @@ fn inhabited() -> (World, Vec<Command>) {
         (by, RequestKind::EndRun { run: runs[0], revoke: false, reason: "done".parse().unwrap() }),
     ];
     let command = |(actor, operation)| {
-        let client = ClientRequest { actor, key: Some(key("k", 1)), operation, request_id: None };
+        let client =
+            ClientRequest { actor, key: Some(key("k", 1)), operation, request_id: None, lookup: None };
         Command { log_ms: 100, wall: Timestamp::from_unix_ms(1), request: Request::Client(client) }
     };
     let mut commands: Vec<Command> = requests.into_iter().map(command).collect();

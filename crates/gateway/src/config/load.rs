@@ -1,7 +1,7 @@
 //! Reading the configuration, and applying defaults.
 use super::{
-    Auth, Config, Exec, Idempotency, Parameter, ParameterType, Route, Upstream, VersionSource, Versioning,
-    validate,
+    Auth, Config, ConfigError, Exec, Idempotency, Parameter, ParameterType, Route, Upstream, VersionSource,
+    Versioning, validate,
 };
 use ringfence_input::file::{read_config, resolve};
 use std::path::{Path, PathBuf};
@@ -10,35 +10,31 @@ use std::path::{Path, PathBuf};
 const GUARD_RETENTION_MS: u64 = 3_600_000;
 
 impl Config {
-    /// Reads and validates a configuration and the files that it names. Connects to nothing.
-    ///
-    /// # Errors
-    /// A message that names the key to correct.
-    pub fn load(file: &Path) -> Result<Self, String> {
-        Self::parse(file).map_err(|error| format!("{}: {error}", file.display()))
+    /// Reads and validates a configuration. [`crate::check`] also checks its certificates and keys.
+    pub(crate) fn read(file: &Path) -> Result<Self, ConfigError> {
+        let text = read_config(file).map_err(ConfigError::from);
+        text.and_then(|text| Self::from_toml(&text, file.parent().unwrap_or(Path::new(""))))
+            .map_err(|error| error.within(file.display()))
     }
 
-    fn parse(file: &Path) -> Result<Self, String> {
-        let text = read_config(file).map_err(|error| error.to_string())?;
-        Self::from_toml(&text, file.parent().unwrap_or(Path::new("")))
-    }
-
-    pub(crate) fn from_toml(text: &str, directory: &Path) -> Result<Self, String> {
-        // The line itself is not quoted, in case someone wrote a secret into it.
+    pub(crate) fn from_toml(text: &str, directory: &Path) -> Result<Self, ConfigError> {
         let line = |error: &toml::de::Error| {
             text.bytes().take(error.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count()
                 + 1
         };
-        let mut config: Self =
-            toml::from_str(text).map_err(|error| format!("line {}: {}", line(&error), error.message()))?;
+        let mut config: Self = toml::from_str(text).map_err(|error| ConfigError::Syntax {
+            line: line(&error),
+            message: error.message().to_owned(),
+        })?;
         config.listen = config.listen.replace("localhost:", "127.0.0.1:");
         for path in config.files() {
-            *path = resolve(directory, path).map_err(|error| error.to_string())?;
+            *path = resolve(directory, path)?;
         }
         validate::listener(&config)?;
         for (name, upstream) in &mut config.upstreams {
             upstream.apply_defaults();
-            validate::upstream(name, upstream).map_err(|error| format!("upstreams.{name}: {error}"))?;
+            validate::upstream(name, upstream)
+                .map_err(|error| error.within(format_args!("upstreams.{name}")))?;
         }
         Ok(config)
     }
@@ -49,27 +45,6 @@ impl Config {
             .values_mut()
             .flat_map(|upstream| upstream.auth.iter_mut().flat_map(Auth::files).chain(&mut upstream.ca_file));
         self.tls.iter_mut().flat_map(|tls| [&mut tls.cert_file, &mut tls.key_file]).chain(upstreams)
-    }
-}
-
-impl Auth {
-    /// Returns the files whose content must not reach an agent. An AWS access key ID is public.
-    pub(crate) fn secret_files(&self) -> Vec<PathBuf> {
-        let is_key_id = |file: &PathBuf| matches!(self, Self::AwsSigv4 { access_key_id_file, secret_file, .. } if file == access_key_id_file && file != secret_file);
-        self.clone().files().into_iter().map(|file| file.clone()).filter(|file| !is_key_id(file)).collect()
-    }
-
-    pub(crate) fn files(&mut self) -> Vec<&mut PathBuf> {
-        match self {
-            Self::Bearer { secret_file }
-            | Self::Basic { secret_file, .. }
-            | Self::Header { secret_file, .. }
-            | Self::Oauth2 { secret_file, .. }
-            | Self::SshKey { secret_file } => vec![secret_file],
-            Self::AwsSigv4 { access_key_id_file, secret_file, session_token_file, .. } => {
-                [access_key_id_file, secret_file].into_iter().chain(session_token_file).collect()
-            }
-        }
     }
 }
 

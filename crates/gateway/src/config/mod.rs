@@ -1,7 +1,12 @@
 //! The keys of `gateway.toml`. Paths are relative to the file.
+pub(crate) mod auth;
+mod error;
 mod load;
 mod validate;
 mod warnings;
+
+pub(crate) use auth::{Auth, read_secret};
+pub use error::{ConfigError, SecretError};
 
 use ringfence_protocol::Action;
 use serde::{Deserialize, Serialize};
@@ -113,44 +118,6 @@ pub(crate) enum Approval {
     Writes,
     /// Reads become operations too, so they need a lease and a key.
     EveryCall,
-}
-
-#[derive(Debug, Clone, Deserialize)]
-#[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
-pub(crate) enum Auth {
-    Bearer {
-        secret_file: PathBuf,
-    },
-    Basic {
-        username: String,
-        secret_file: PathBuf,
-    },
-    Header {
-        name: String,
-        #[serde(default)]
-        prefix: String,
-        secret_file: PathBuf,
-    },
-    Oauth2 {
-        token_url: String,
-        client_id: String,
-        secret_file: PathBuf,
-        #[serde(default)]
-        scopes: Vec<String>,
-        audience: Option<String>,
-        #[serde(default)]
-        secret_in_body: bool,
-    },
-    AwsSigv4 {
-        region: String,
-        service: String,
-        access_key_id_file: PathBuf,
-        secret_file: PathBuf,
-        session_token_file: Option<PathBuf>,
-    },
-    SshKey {
-        secret_file: PathBuf,
-    },
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -308,7 +275,7 @@ pub(crate) struct Lookup {
 
 impl Upstream {
     pub(crate) fn is_s3(&self) -> bool {
-        matches!(&self.auth, Some(Auth::AwsSigv4 { service, .. }) if service == "s3")
+        matches!(&self.auth, Some(Auth::AwsSigv4(aws)) if aws.service == "s3")
     }
 
     /// Returns the account and the host on which an SSH route runs its command.

@@ -1,26 +1,21 @@
 //! Checks of the configuration that its types cannot express.
-use super::{Auth, Config, Route, Upstream, VersionSource};
-use crate::{
-    request::{
-        headers::{RESERVED, is_listed},
-        path::parameter_name,
-        template::expand,
-    },
-    upstream::{self, auth::read_secret},
+use super::{Auth, Config, ConfigError, Route, Upstream, VersionSource, read_secret};
+use crate::syntax::{
+    headers::{RESERVED, is_listed},
+    template::{expand, parameter_name},
 };
 use http::{HeaderName, Method, Uri};
 use ringfence_protocol::ResourceId;
 use std::{collections::BTreeSet, net::SocketAddr};
 
-fn ensure(condition: bool, message: &str) -> Result<(), String> {
-    if condition { Ok(()) } else { Err(message.to_owned()) }
+fn ensure(condition: bool, message: &str) -> Result<(), ConfigError> {
+    if condition { Ok(()) } else { Err(ConfigError::invalid(message.to_owned())) }
 }
 
-pub(super) fn listener(config: &Config) -> Result<(), String> {
-    let address: SocketAddr = config
-        .listen
-        .parse()
-        .map_err(|_| "`listen` must be an IP address and a port, such as 127.0.0.1:7300")?;
+pub(super) fn listener(config: &Config) -> Result<(), ConfigError> {
+    let address: SocketAddr = config.listen.parse().map_err(|_| {
+        ConfigError::invalid("`listen` must be an IP address and a port, such as 127.0.0.1:7300")
+    })?;
     ensure(
         address.ip().is_loopback() || config.tls.is_some() || config.insecure_plaintext,
         "`listen` is not a loopback address; set [tls], or `insecure_plaintext = true`",
@@ -32,18 +27,17 @@ pub(super) fn listener(config: &Config) -> Result<(), String> {
     ensure(
         config.limits.wait_ms.max(config.limits.drain_ms) <= 3_600_000,
         "`limits.wait_ms` and `limits.drain_ms` must be at most 3600000",
-    )?;
-    config.tls.iter().try_for_each(|tls| crate::server::reload::acceptor(tls).map(drop))
+    )
 }
 
-pub(super) fn upstream(name: &str, upstream: &Upstream) -> Result<(), String> {
+pub(super) fn upstream(name: &str, upstream: &Upstream) -> Result<(), ConfigError> {
     ensure(
         name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
             && !["healthz", "readyz", "metrics"].contains(&name),
         "use a name of letters, digits, `-`, `_` and `.`, other than healthz, readyz and metrics",
     )?;
-    let url: Uri = upstream.url.parse().map_err(|_| "`url` is not a valid URL")?;
+    let url: Uri = upstream.url.parse().map_err(|_| ConfigError::invalid("`url` is not a valid URL"))?;
     let is_ssh = url.scheme_str() == Some("ssh");
     let has_valid_port = url.port().is_some()
         || url.authority().is_some_and(|authority| authority.as_str().ends_with(authority.host()));
@@ -55,7 +49,7 @@ pub(super) fn upstream(name: &str, upstream: &Upstream) -> Result<(), String> {
         "`url` must be http(s)://host[:port][/path] without credentials, or ssh://user@host[:port]",
     )?;
     ensure(
-        is_ssh == matches!(upstream.auth, Some(Auth::SshKey { .. })),
+        is_ssh == matches!(upstream.auth, Some(Auth::SshKey(_))),
         "an ssh:// URL and the auth type `ssh_key` require each other",
     )?;
     ensure(
@@ -72,8 +66,7 @@ pub(super) fn upstream(name: &str, upstream: &Upstream) -> Result<(), String> {
         .iter_mut()
         .flat_map(Auth::files)
         .try_for_each(|file| read_secret(file).map(drop))?;
-    upstream::Backend::new(upstream)?;
-    if let Some(Auth::Header { name, .. }) = &upstream.auth {
+    if let Some(name) = upstream.auth.as_ref().and_then(Auth::custom_header) {
         ensure(name.parse::<HeaderName>().is_ok(), "`auth.name` is not a header name")?;
     }
     let mut seen = BTreeSet::new();
@@ -91,12 +84,12 @@ pub(super) fn upstream(name: &str, upstream: &Upstream) -> Result<(), String> {
             .and(ensure(is_on_host, "`resource` must be at or below `free_form.resource`"))
             .and_then(|()| templates(route))
             .and_then(|()| options(route))
-            .map_err(|error| format!("{} {}: {error}", route.method, route.path))?;
+            .map_err(|error| error.within(format_args!("{} {}", route.method, route.path)))?;
     }
     Ok(())
 }
 
-fn templates(route: &Route) -> Result<(), String> {
+fn templates(route: &Route) -> Result<(), ConfigError> {
     let parts: Vec<_> = route.path.split('/').collect();
     ensure(
         route.path.starts_with('/')
@@ -118,7 +111,9 @@ fn templates(route: &Route) -> Result<(), String> {
             if names.contains(&name) || (name.starts_with('/') && !route.is_read()) {
                 Ok("x".to_owned())
             } else {
-                Err(format!("`{{{name}}}` is not a parameter of this route; write a literal brace as `{{{{`"))
+                Err(ConfigError::invalid(format!(
+                    "`{{{name}}}` is not a parameter of this route; write a literal brace as `{{{{`"
+                )))
             }
         })
     };
@@ -149,7 +144,7 @@ fn templates(route: &Route) -> Result<(), String> {
         .try_for_each(|template| sample(&template.replace("{operation}", "")).map(drop))
 }
 
-fn options(route: &Route) -> Result<(), String> {
+fn options(route: &Route) -> Result<(), ConfigError> {
     ensure(
         route
             .method

@@ -1,6 +1,10 @@
 //! Settings that are valid, but probably not what the operator wants.
-use super::{Auth, Config, VersionSource};
-use crate::{mask::MIN_SECRET_BYTES, upstream::auth::read_secret};
+use super::{
+    Auth, Config, VersionSource,
+    auth::{Basic, Oauth2},
+    read_secret,
+};
+use crate::mask::MIN_SECRET_BYTES;
 use std::collections::BTreeSet;
 
 const MIN_RANDOM_BYTES: usize = 12;
@@ -14,7 +18,7 @@ fn is_guessable(secret: &str, auth: &Auth) -> bool {
     secret.len() < MIN_RANDOM_BYTES
         || (is_word && secret.len() < MIN_UNIFORM_BYTES)
         || BTreeSet::from_iter(secret.bytes()).len() < MIN_DISTINCT_BYTES
-        || matches!(auth, Auth::Basic { username: name, .. } | Auth::Oauth2 { client_id: name, .. } if name == secret)
+        || matches!(auth, Auth::Basic(Basic { username: name, .. }) | Auth::Oauth2(Oauth2 { client_id: name, .. }) if name == secret)
 }
 
 impl Config {

@@ -3,7 +3,7 @@ use super::{
     MARKER,
     spelling::{Input, Readings, Unit},
 };
-use crate::request::body::hex;
+use crate::syntax::encoding::hex;
 use base64::{
     Engine,
     prelude::{BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD},

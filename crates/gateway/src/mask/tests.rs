@@ -1,5 +1,5 @@
 use super::*;
-use crate::{request::body::hex, testing::check};
+use crate::{syntax::encoding::hex, testing::check};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use proptest::{collection::vec, prelude::*};
 

@@ -1,7 +1,8 @@
 //! Request bodies, identified by their content rather than their formatting.
 use super::{json, multipart, names};
+use crate::syntax::encoding::hex;
 use bytes::Bytes;
-use ringfence_protocol::{ErrorCode, Problem, body::Json, json::value_from_slice};
+use ringfence_protocol::{ErrorCode, Problem, api::Json, json::value_from_slice};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
@@ -65,14 +66,6 @@ fn reads_as_utf8(content_type: &str, bytes: &[u8], format: Format) -> bool {
 
 fn media_type(content_type: &str) -> String {
     content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
 }
 
 fn has_float(value: &Value) -> bool {

@@ -4,12 +4,13 @@
 //! every release replay. The digest in `$request` covers whatever else is forwarded, and the gateway compares it.
 use super::{
     Call,
-    body::{self, Format, hex},
-    headers, query,
+    body::{self, Format},
+    query,
 };
+use crate::syntax::{encoding::hex, headers::single, template::expand};
 use ringfence_protocol::{
     ErrorCode, Fingerprint, Problem,
-    body::{Json, Operation},
+    api::{Json, Operation},
     gateway::{DETAILS, GatewayClaim, MARKER, request_digest},
 };
 use serde_json::{Value, json};
@@ -57,7 +58,7 @@ impl Call<'_> {
         let destination = digest(&json!([self.upstream.url, exec.transpose()?]));
         command[DETAILS] = json!({"digest": self.digest(), "destination": destination, "view": self.view()?});
         let business_key = self.route.business_key.as_ref().map(|key| {
-            super::template::expand(key, |name| self.value(name))?.parse().map_err(|_| {
+            expand(key, |name| self.value(name))?.parse().map_err(|_| {
                 Problem::invalid_field(key, "a business key must have 1 to 256 bytes on one line")
             })
         });
@@ -91,7 +92,7 @@ impl Call<'_> {
         for name in self.headers.keys().map(http::HeaderName::as_str).filter(|name| {
             !matches!(*name, "accept" | "content-type" | "if-match") && !name.eq_ignore_ascii_case(key_header)
         }) {
-            input["headers"][name] = headers::single(&self.headers, name)?.into();
+            input["headers"][name] = single(&self.headers, name)?.into();
         }
         Ok(input)
     }

@@ -1,15 +1,13 @@
 //! The fate of each request header: forwarded, consumed by the gateway, rejected, or dropped and reported.
-use super::body::hex;
 use crate::config::{Auth, Route, Upstream, VersionSource};
+use crate::syntax::{
+    encoding::hex,
+    headers::{RESERVED, is_listed, single, tokens},
+};
 use http::HeaderMap;
 use ringfence_protocol::Problem;
 use sha2::{Digest, Sha256};
 
-/// Headers that `headers` cannot list. They carry credentials or framing, override the method, or would let a secret
-/// pass the mask in pieces.
-pub(crate) const RESERVED: &str = "accept-encoding authorization connection content-encoding content-length cookie expect \
-    host idempotency-key if-match proxy-authorization range ringfence-* te transfer-encoding upgrade x-amz-security-token \
-    x-api-key x-http-method-override";
 /// Headers that the gateway acts on or replaces.
 const CONSUMED: &str = "accept-encoding authorization connection content-length expect host idempotency-key if-match \
     keep-alive proxy-connection ringfence-read-anyway te traceparent tracestate transfer-encoding user-agent \
@@ -25,33 +23,6 @@ const STORED_BY_S3: &str = "cache-control expires";
 /// The exceptions to `SIGNIFICANT` and to wildcards: telemetry, and credentials that the gateway replaces.
 const INSIGNIFICANT: &str = "x-amz-checksum-mode x-amz-user-agent x-goog-api-client x-goog-api-key x-goog-gcs-idempotency-token \
     x-ms-client-request-id x-ms-date x-ms-return-client-request-id x-ms-useragent";
-
-/// Whether a name is in a space-separated list. An entry may start or end with `*`.
-pub(crate) fn is_listed(list: &str, name: &str) -> bool {
-    list.split(' ').any(|entry| match (entry.strip_prefix('*'), entry.strip_suffix('*')) {
-        (Some(suffix), _) => name.ends_with(suffix),
-        (_, Some(prefix)) => name.starts_with(prefix),
-        _ => entry == name,
-    })
-}
-
-/// Returns the value of a header that may occur once.
-pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
-    let mut values = headers.get_all(name).iter();
-    let value = values.next().map(|value| value.to_str().ok().filter(|_| values.next().is_none()));
-    value
-        .map(|value| {
-            value.ok_or_else(|| Problem::invalid_field(name, format!("send one `{name}` header, in ASCII")))
-        })
-        .transpose()
-}
-
-/// Returns the members of a comma-separated header, in lowercase.
-pub(crate) fn tokens(headers: &HeaderMap, name: &str) -> Vec<String> {
-    let members = headers.get_all(name).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    let members = members.map(|member| String::from_utf8_lossy(member.trim_ascii()).to_ascii_lowercase());
-    members.filter(|member| !member.is_empty()).collect()
-}
 
 #[derive(Default)]
 pub(super) struct Selection {
@@ -79,7 +50,12 @@ pub(super) fn select(upstream: &Upstream, route: &Route, headers: &HeaderMap) ->
     let (hop_by_hop, mut selection) = (tokens(headers, "connection"), Selection::default());
     for header in headers.keys() {
         let name = header.as_str();
-        if matches!(&upstream.auth, Some(Auth::Header { name: own, .. }) if own.eq_ignore_ascii_case(name)) {
+        if upstream
+            .auth
+            .as_ref()
+            .and_then(Auth::custom_header)
+            .is_some_and(|own| own.eq_ignore_ascii_case(name))
+        {
             continue;
         }
         let is_key = route.idempotency.as_ref().is_some_and(|keys| keys.header.eq_ignore_ascii_case(name));

@@ -7,7 +7,6 @@ mod multipart;
 mod names;
 pub(crate) mod path;
 mod query;
-pub(crate) mod template;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -15,10 +14,11 @@ mod view;
 use crate::{
     config::{Approval, Config, Route, Upstream, VersionSource},
     mask::{MARKER, contains_mask},
+    syntax::{headers::single as header, template},
 };
 use body::{Body, scalar};
 use bytes::Bytes;
-use headers::{Selection, single as header};
+use headers::Selection;
 use http::{HeaderMap, HeaderValue, Method, Request, request::Parts};
 use ringfence_protocol::{Action, ErrorCode, Problem, ResourceId, name::Version};
 use serde_json::{Value, json};

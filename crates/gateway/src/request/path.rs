@@ -1,15 +1,13 @@
 //! Route matching. The path is sent as it arrived, so one that servers read in different ways is rejected.
 use crate::config::{Parameter, ParameterType, Route};
+use crate::syntax::{
+    encoding::{RESERVED, encode},
+    template::parameter_name,
+};
 use http::Method;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode};
+use percent_encoding::{percent_decode_str, percent_encode};
 use ringfence_protocol::{ErrorCode, Problem};
 use std::collections::BTreeMap;
-
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-
-pub(crate) fn encode(text: &str) -> String {
-    utf8_percent_encode(text, RESERVED).to_string()
-}
 
 /// Decodes the escapes of unreserved characters and uppercases the others, which RFC 3986 defines as equivalent.
 pub(super) fn normalize_escapes(text: &str) -> String {
@@ -23,10 +21,6 @@ pub(super) fn normalize_escapes(text: &str) -> String {
         || text.to_owned(),
         |rest| format!("{}{rest}", text.split('%').next().unwrap_or_default()),
     )
-}
-
-pub(crate) fn parameter_name(segment: &str) -> Option<&str> {
-    Some(segment.strip_prefix('{')?.strip_suffix('}')?.trim_start_matches('*'))
 }
 
 pub(super) struct Matched<'a> {

@@ -1,9 +1,6 @@
 //! Queries and form bodies. A query is checked, and then sent as it arrived.
-use super::{
-    names,
-    path::{encode, normalize_escapes},
-};
-use crate::config::Route;
+use super::{names, path::normalize_escapes};
+use crate::{config::Route, syntax::encoding::encode};
 use ringfence_protocol::Problem;
 
 /// Checks a query, and returns it as the fingerprint has it: with its `?`, sorted by name and encoded again.

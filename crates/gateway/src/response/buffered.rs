@@ -6,7 +6,7 @@ use axum::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use ringfence_protocol::{
-    body::OperationResult,
+    api::OperationResult,
     gateway::{STORED_VERSION, UNCONFIRMED},
 };
 use serde_json::{Map, Value, json};

@@ -1,5 +1,5 @@
 //! The gateway's errors for clients that print only their own error format.
-use super::set;
+use crate::syntax::headers::set;
 use axum::{body::Body, response::Response};
 use http::HeaderMap;
 use ringfence_protocol::Problem;

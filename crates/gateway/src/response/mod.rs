@@ -7,7 +7,7 @@ pub(crate) use client_format::ClientFormat;
 
 use crate::{
     mask::Mask,
-    request::headers::{is_listed, tokens},
+    syntax::headers::{is_listed, set, tokens},
 };
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -23,12 +23,6 @@ const DROPPED_HEADERS: &str = "accept-ranges alt-svc authentication-info authori
 
 pub(crate) fn set_etag(headers: &mut HeaderMap, version: &str) {
     set(headers, "etag", &format!("\"{version}\""));
-}
-
-pub(crate) fn set(headers: &mut HeaderMap, name: &'static str, value: &(impl ToString + ?Sized)) {
-    if let Ok(value) = HeaderValue::try_from(value.to_string()) {
-        headers.insert(name, value);
-    }
 }
 
 pub(crate) fn unavailable(detail: impl Into<String>) -> Problem {

@@ -1,5 +1,5 @@
 //! Reports of the request headers that were not forwarded.
-use crate::{request::Call, response::set};
+use crate::{request::Call, syntax::headers::set};
 use http::HeaderMap;
 use std::{
     collections::BTreeSet,

@@ -1,24 +1,25 @@
 //! Dispatch of one request.
-use super::{Active, CLIENT_TIMEOUT, Shared};
+use super::{
+    Active, Shared,
+    ingress::{credential, key, read_body},
+};
 use crate::{
     cluster::{Cluster, rejection},
-    config::{Auth, Upstream},
+    config::Upstream,
     read,
-    request::{Call, headers::single as header},
+    request::Call,
     response,
-    upstream::Backend,
+    syntax::headers::single as header,
+    upstream::Context,
     write::Write,
 };
 use axum::response::{IntoResponse, Response};
-use base64::{Engine, prelude::BASE64_STANDARD};
-use bytes::Bytes;
-use http::{HeaderMap, Request};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
-use hyper::body::{Body, Incoming};
-use ringfence_protocol::{ErrorCode, Problem, idempotency::IdempotencyKey};
+use http::Request;
+use hyper::body::Incoming;
+use ringfence_protocol::{ErrorCode, Problem};
 use ringfence_trace::Span;
 use std::{sync::Arc, time::Duration};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -97,17 +98,20 @@ async fn proxy(
         .public_url
         .clone()
         .unwrap_or_else(|| format!("{}://{host}", if active.tls.is_some() { "https" } else { "http" }));
-    let secrets = &active.secrets[call.name];
-    let result = match &active.backends[call.name] {
-        Backend::Http(http) if !call.is_operation() => {
+    let context = Context {
+        cluster: &cluster,
+        secrets: &active.secrets[call.name],
+        limits: config.limits,
+        call: &call,
+    };
+    let backend = &active.backends[call.name];
+    let result = match backend.as_http().filter(|_| !call.is_operation()) {
+        Some(http) => {
             let anyway = header(&head.headers, "ringfence-read-anyway")?
                 .is_some_and(|value| value.eq_ignore_ascii_case("true"));
-            read::read(&cluster, http, secrets, config.limits, &call, anyway).await
+            read::read(context, http, anyway).await
         }
-        backend @ (Backend::Http(_) | Backend::Ssh(_)) => {
-            let write = Write { cluster: &cluster, backend, secrets, limits: config.limits, call: &call };
-            Box::pin(write.run(&key(&head.headers, &call)?)).await
-        }
+        None => Box::pin(Write { context, backend }.run(&key(&head.headers, &call)?)).await,
     };
     let mut response = match result {
         Ok(response) => response,
@@ -122,66 +126,4 @@ async fn proxy(
         &format!("{}/{}", base.trim_end_matches('/'), call.name),
     );
     Ok(response)
-}
-
-/// Finds the run credential wherever the upstream's client library puts its API token.
-fn credential(headers: &HeaderMap, upstream: Option<&Upstream>) -> Option<String> {
-    let custom = if let Some(Auth::Header { name, .. }) = upstream.and_then(|upstream| upstream.auth.as_ref())
-    {
-        Some(name.as_str())
-    } else {
-        None
-    };
-    let value = ["x-amz-security-token", "authorization", "x-api-key"]
-        .into_iter()
-        .chain(custom)
-        .find_map(|name| headers.get(name))?
-        .to_str()
-        .ok()?;
-    let (scheme, token) = value.rsplit_once(' ').unwrap_or(("", value));
-    if !scheme.eq_ignore_ascii_case("basic") {
-        return Some(token.to_owned());
-    }
-    let pair = String::from_utf8(BASE64_STANDARD.decode(token).ok()?).ok()?;
-    pair.split(':').max_by_key(|part| part.len()).map(str::to_owned)
-}
-
-fn key(headers: &HeaderMap, call: &Call<'_>) -> Result<IdempotencyKey, Problem> {
-    let native =
-        call.route.idempotency.as_ref().map(|keys| header(headers, &keys.header)).transpose()?.flatten();
-    match header(headers, "idempotency-key")?.or(native) {
-        Some(key) => IdempotencyKey::from_header(key.as_bytes())
-            .map_err(|error| Problem::new(ErrorCode::IdempotencyKeyInvalid, error.to_string())),
-        None if call.route.key_optional => Ok(ringfence_client::fresh_key()),
-        None => Err(Problem::new(
-            ErrorCode::IdempotencyKeyMissing,
-            "this call requires an Idempotency-Key header; use one random key per action, and reuse it on every retry",
-        )),
-    }
-}
-
-async fn read_body(body: Incoming, limit: usize) -> Result<Bytes, Problem> {
-    let too_large = || {
-        Problem::new(
-            ErrorCode::BodyTooLarge,
-            format!("the body exceeds {limit} bytes (`limits.request_bytes`)"),
-        )
-    };
-    if body.size_hint().lower() > limit as u64 {
-        return Err(too_large());
-    }
-    match timeout(CLIENT_TIMEOUT, Limited::new(body, limit).collect()).await {
-        Ok(Ok(body)) if body.trailers().is_some_and(|trailers| !trailers.is_empty()) => {
-            Err(Problem::invalid_field(
-                "trailer",
-                "the gateway does not forward a trailer; remove it, or send it as a header",
-            ))
-        }
-        Ok(Ok(body)) => Ok(body.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-        Ok(Err(_)) | Err(_) => Err(Problem::invalid_field(
-            "body",
-            "the body did not arrive completely within 30 s; send the request again",
-        )),
-    }
 }

@@ -1,8 +1,12 @@
 //! The listener, with connection limits and a draining shutdown.
 mod dropped_headers;
 mod handler;
-pub(crate) mod reload;
+mod ingress;
+mod reload;
 
+pub use reload::check;
+
+use crate::config::ConfigError;
 use dropped_headers::DroppedHeaderLog;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -35,6 +39,20 @@ struct Shared {
     draining: CancellationToken,
 }
 
+/// The reason that a gateway cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The configuration is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The address cannot be bound.
+    #[error("failed to listen on {0}: {1}")]
+    Listen(String, std::io::Error),
+    /// The process already has a metrics recorder.
+    #[error(transparent)]
+    Metrics(#[from] metrics_exporter_prometheus::BuildError),
+}
+
 /// A gateway that is bound to its address.
 pub struct Server {
     file: PathBuf,
@@ -48,9 +66,10 @@ impl Server {
     ///
     /// # Errors
     /// If the configuration is invalid or the address is taken.
-    pub async fn bind(file: &Path, client: Client) -> Result<Self, String> {
+    pub async fn bind(file: &Path, client: Client) -> Result<Self, StartError> {
         let active = Active::load(file, None)?;
-        let failed = |error| format!("failed to listen on {}: {error}", active.config.listen);
+        active.log_warnings();
+        let failed = |error| StartError::Listen(active.config.listen.clone(), error);
         let listener = TcpListener::bind(&active.config.listen).await.map_err(failed)?;
         let url = format!(
             "{}://{}",
@@ -59,8 +78,7 @@ impl Server {
         );
         let metrics = PrometheusBuilder::new()
             .set_buckets(&[0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0])
-            .and_then(PrometheusBuilder::install_recorder)
-            .map_err(|error| error.to_string())?;
+            .and_then(PrometheusBuilder::install_recorder)?;
         metrics::describe_counter!(
             "ringfence_gateway_attempts_total",
             "Attempts to send a write, by upstream and outcome."

@@ -1,8 +1,8 @@
 //! The active configuration, reloaded when one of its files changes. An invalid change keeps the previous one.
 use crate::{
-    config::{Auth, Config, Tls},
+    config::{Auth, Config, ConfigError, Tls, read_secret},
     mask::Secrets,
-    upstream::{Backend, auth::read_secret},
+    upstream::Backend,
 };
 use ringfence_input::file::{read_config, read_pem};
 use rustls::{
@@ -31,26 +31,30 @@ pub(super) struct Active {
     files: Vec<(PathBuf, Option<String>)>,
 }
 
-pub(crate) fn acceptor(tls: &Tls) -> Result<TlsAcceptor, String> {
-    let build = || -> Result<_, axum::BoxError> {
-        let chain = CertificateDer::pem_slice_iter(&read_pem(&tls.cert_file)?).collect::<Result<_, _>>()?;
-        let key = PrivateKeyDer::from_pem_slice(&read_pem(&tls.key_file)?)?;
-        Ok(Arc::new(
-            ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-                .with_safe_default_protocol_versions()?
-                .with_no_client_auth()
-                .with_single_cert(chain, key)?,
-        )
-        .into())
-    };
-    build().map_err(|error| format!("failed to load `tls.cert_file` and `tls.key_file`: {error}"))
+fn acceptor(tls: &Tls) -> Result<TlsAcceptor, ConfigError> {
+    let invalid = |error: &dyn std::error::Error| ConfigError::invalid(error.to_string());
+    let chain = CertificateDer::pem_slice_iter(&read_pem(&tls.cert_file)?).collect::<Result<_, _>>();
+    let chain = chain.map_err(|error| invalid(&error))?;
+    let key = PrivateKeyDer::from_pem_slice(&read_pem(&tls.key_file)?).map_err(|error| invalid(&error))?;
+    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
+    Ok(Arc::new(config.map_err(|error| invalid(&error))?).into())
+}
+
+/// Reads and validates a configuration and the files that it names. Connects to nothing.
+///
+/// # Errors
+/// The first problem that was found.
+pub fn check(file: &Path) -> Result<Config, ConfigError> {
+    Active::load(file, None).map(|active| active.config)
 }
 
 impl Active {
-    pub(super) fn load(file: &Path, previous: Option<&Self>) -> Result<Self, String> {
+    pub(super) fn load(file: &Path, previous: Option<&Self>) -> Result<Self, ConfigError> {
         // Contents are recorded before they are used, so that a change in between causes another reload.
         let mut files = vec![(file.to_owned(), read_config(file).ok())];
-        let mut config = Config::load(file)?;
+        let mut config = Config::read(file)?;
         files.extend(config.files().map(|file| (file.clone(), read_config(file).ok())));
         let mut secrets = BTreeMap::new();
         for (name, upstream) in &config.upstreams {
@@ -61,13 +65,21 @@ impl Active {
             }
             secrets.insert(name.clone(), own);
         }
-        config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-        let backends = config
-            .upstreams
-            .iter()
-            .map(|(name, upstream)| Ok((name.clone(), Backend::new(upstream)?)))
-            .collect::<Result<_, String>>()?;
-        Ok(Self { tls: config.tls.as_ref().map(acceptor).transpose()?, config, backends, secrets, files })
+        let tls = config.tls.as_ref().map(acceptor).transpose();
+        let tls = tls.map_err(|error| {
+            error.within("failed to load `tls.cert_file` and `tls.key_file`").within(file.display())
+        })?;
+        let mut backends = BTreeMap::new();
+        for (name, upstream) in &config.upstreams {
+            let backend = Backend::new(upstream)
+                .map_err(|error| error.within(format_args!("upstreams.{name}")).within(file.display()))?;
+            backends.insert(name.clone(), backend);
+        }
+        Ok(Self { config, backends, secrets, tls, files })
+    }
+
+    pub(super) fn log_warnings(&self) {
+        self.config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     }
 }
 
@@ -85,11 +97,12 @@ pub(super) async fn follow(file: &Path, active: &watch::Sender<Arc<Active>>) -> 
             if (&new.config.listen, new.tls.is_some()) == (&current.config.listen, current.tls.is_some()) {
                 Ok(new)
             } else {
-                Err("changing `listen`, or turning TLS on or off, requires a restart".to_owned())
+                Err(ConfigError::invalid("changing `listen`, or turning TLS on or off, requires a restart"))
             }
         });
-        match loaded {
+        match loaded.map_err(|error| error.to_string()) {
             Ok(new) => {
+                new.log_warnings();
                 active.send_replace(Arc::new(new));
                 last_error = None;
                 tracing::info!("reloaded the configuration");

@@ -1,34 +1,52 @@
 //! Connections to upstreams. Connecting is separate from sending, because a failure before `start` costs nothing.
-pub(crate) mod auth;
-pub(crate) mod http;
-mod outcome;
-pub(crate) mod ssh;
+mod auth;
+mod error;
+mod http;
+#[cfg(feature = "ssh")]
+mod ssh;
+
+pub(crate) use http::Http;
 
 use crate::{
-    config::{Auth, Upstream},
+    cluster::Cluster,
+    config::{Auth, ConfigError, Limits, Upstream},
     mask::Secrets,
+    request::Call,
     response::{Buffered, unavailable},
-    write::Write,
 };
-use ringfence_protocol::{Fence, OperationId, Problem, body::Executor, gateway::AttemptOutcome};
-use std::{error::Error, time::Duration};
+use error::UpstreamError;
+use ringfence_protocol::{Fence, OperationId, Problem, api::Executor, gateway::AttemptOutcome};
+use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A parsed request, and everything that forwarding it needs.
+#[derive(Clone, Copy)]
+pub(crate) struct Context<'a> {
+    pub(crate) cluster: &'a Cluster<'a>,
+    pub(crate) secrets: &'a Secrets,
+    pub(crate) limits: Limits,
+    pub(crate) call: &'a Call<'a>,
+}
+
 pub(crate) enum Backend {
-    Http(Box<http::Http>),
+    Http(Box<Http>),
+    #[cfg(feature = "ssh")]
     Ssh(Box<ssh::Ssh>),
 }
 
+/// A connection for one write, on which nothing has been sent yet.
 pub(crate) enum Connection<'a> {
     Http(http::Prepared<'a>),
+    #[cfg(feature = "ssh")]
     Ssh(ssh::Session),
 }
 
 /// A committed start.
 pub(crate) struct Attempt {
     pub(crate) operation: OperationId,
+    #[cfg_attr(not(feature = "ssh"), expect(dead_code, reason = "only SSH commands receive the run"))]
     pub(crate) executor: Executor,
     pub(crate) fence: Fence,
     pub(crate) grant: Option<String>,
@@ -36,6 +54,7 @@ pub(crate) struct Attempt {
     pub(crate) deadline: Instant,
 }
 
+/// The result of an attempt.
 pub(crate) struct Sent {
     pub(crate) outcome: AttemptOutcome,
     pub(crate) response: Option<Buffered>,
@@ -43,49 +62,64 @@ pub(crate) struct Sent {
 
 impl Sent {
     pub(crate) const NOTHING: Self = Self { outcome: AttemptOutcome::NoEffect, response: None };
-    const NO_RESPONSE: Self = Self { outcome: AttemptOutcome::Unknown, response: None };
 }
 
 impl Backend {
-    pub(crate) fn new(upstream: &Upstream) -> Result<Self, String> {
-        Ok(if let Some(Auth::SshKey { secret_file }) = &upstream.auth {
-            Self::Ssh(Box::new(ssh::Ssh::new(upstream, secret_file)?))
-        } else {
-            Self::Http(Box::new(http::Http::new(upstream)?))
-        })
+    pub(crate) fn new(upstream: &Upstream) -> Result<Self, ConfigError> {
+        match &upstream.auth {
+            #[cfg(feature = "ssh")]
+            Some(Auth::SshKey(key)) => Ok(Self::Ssh(Box::new(ssh::Ssh::new(upstream, &key.secret_file)?))),
+            #[cfg(not(feature = "ssh"))]
+            Some(Auth::SshKey(_)) => Err(ConfigError::invalid(
+                "this build has no SSH support; rebuild with the Cargo feature `ssh`",
+            )),
+            _ => Ok(Self::Http(Box::new(Http::new(upstream)?))),
+        }
+    }
+
+    /// Returns the backend if it is HTTP, the only one that has reads and lookups.
+    pub(crate) fn as_http(&self) -> Option<&Http> {
+        match self {
+            Self::Http(http) => Some(http),
+            #[cfg(feature = "ssh")]
+            Self::Ssh(_) => None,
+        }
     }
 
     pub(crate) async fn connect(
         &self,
-        write: &Write<'_>,
+        context: Context<'_>,
         operation: OperationId,
     ) -> Result<Connection<'_>, Problem> {
-        let Write { call, secrets, .. } = write;
         match self {
-            Self::Http(http) => reach(
-                call.name,
-                secrets,
-                CONNECT_TIMEOUT,
-                http.prepare(write, http::body_of(call, operation)?),
-            )
-            .await
-            .map(Connection::Http),
+            Self::Http(http) => {
+                let prepare = http.prepare(context, http::outgoing::body_of(context.call, operation)?);
+                reach(context, CONNECT_TIMEOUT, prepare).await.map(Connection::Http)
+            }
+            #[cfg(feature = "ssh")]
             Self::Ssh(ssh) => {
-                reach(call.name, secrets, CONNECT_TIMEOUT, Box::pin(ssh.connect(write, call.command_line()?)))
-                    .await
-                    .map(Connection::Ssh)
+                let connect = Box::pin(ssh.connect(context, context.call.command_line()?));
+                reach(context, CONNECT_TIMEOUT, connect).await.map(Connection::Ssh)
             }
         }
     }
 }
 
 impl Connection<'_> {
-    pub(crate) async fn send(self, write: &Write<'_>, attempt: &Attempt) -> Sent {
-        let span = ringfence_trace::Span::client(|| format!("upstream {}", write.call.name));
-        let sent = match self {
-            Self::Http(prepared) => span.scope(prepared.send(write, attempt)).await,
-            Self::Ssh(session) => session.exec(write, attempt).await,
+    /// Sends the write at most once.
+    pub(crate) async fn send(self, context: Context<'_>, attempt: &Attempt) -> Sent {
+        let span = ringfence_trace::Span::client(|| format!("upstream {}", context.call.name));
+        let result = match self {
+            Self::Http(prepared) => span.scope(prepared.send(context, attempt)).await,
+            #[cfg(feature = "ssh")]
+            Self::Ssh(session) => session.exec(context, attempt).await,
         };
+        let sent = result.unwrap_or_else(|error| {
+            let (cause, outcome) = (context.secrets.mask().text(&error.cause().describe()), error.outcome());
+            let (upstream, operation) = (context.call.name, attempt.operation);
+            tracing::warn!(upstream, %operation, ?outcome, cause, "a write got no response");
+            Sent { outcome, response: None }
+        });
         span.set_status(sent.response.as_ref().map(|response| response.status));
         sent
     }
@@ -93,16 +127,12 @@ impl Connection<'_> {
 
 /// Runs a step that has no effect on the upstream.
 async fn reach<T>(
-    name: &str,
-    secrets: &Secrets,
+    context: Context<'_>,
     limit: Duration,
-    step: impl Future<Output = Result<T, axum::BoxError>>,
+    step: impl Future<Output = Result<T, UpstreamError>>,
 ) -> Result<T, Problem> {
-    timeout(limit, step).await.unwrap_or_else(|_| Err("timed out".into())).map_err(|error| {
-        let causes: Vec<_> = std::iter::successors(Some(&*error as &dyn Error), |error| (*error).source())
-            .map(ToString::to_string)
-            .collect();
-        let cause = secrets.mask().text(&causes.join(": "));
+    timeout(limit, step).await.unwrap_or(Err(UpstreamError::Timeout)).map_err(|error| {
+        let (name, cause) = (context.call.name, context.secrets.mask().text(&error.describe()));
         tracing::warn!(upstream = name, cause, "failed to reach the upstream");
         unavailable(format!("failed to reach the upstream `{name}`, and nothing was written: {cause}"))
     })

@@ -1,11 +1,16 @@
 //! SSH exec. The account's login shell must be a POSIX shell.
-use super::{Attempt, Sent, auth::read_secret};
-use crate::{
-    config::Upstream,
-    response::{Buffered, MASKED_HEADER, set},
-    write::Write,
+use super::{
+    Attempt, Context, Sent,
+    error::{
+        SendError::{self, MaybeSent, NotSent},
+        UpstreamError,
+    },
 };
-use axum::BoxError;
+use crate::{
+    config::{ConfigError, Upstream, read_secret},
+    response::{Buffered, MASKED_HEADER},
+    syntax::headers::set,
+};
 use http::{HeaderMap, StatusCode, Uri};
 use ringfence_protocol::gateway::AttemptOutcome;
 use russh::{
@@ -30,45 +35,59 @@ pub(crate) struct Ssh {
     key_file: PathBuf,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SshError {
+    #[error(transparent)]
+    Protocol(#[from] russh::Error),
+    #[error("the host key differs from `host_key`; verify the new key before updating the configuration")]
+    HostKey,
+    #[error("`auth.secret_file` must be an Ed25519 or ECDSA private key without a passphrase")]
+    PrivateKey,
+    #[error("the URL has no user")]
+    NoUser,
+    #[error("the host rejected the key for user `{0}`")]
+    KeyRejected(String),
+    #[error("the host refused to run the command")]
+    CommandRefused,
+    #[error("the command did not exit and close its output")]
+    Unfinished,
+}
+
 struct PinnedKey(PublicKey);
 
 impl client::Handler for PinnedKey {
-    type Error = BoxError;
+    type Error = SshError;
 
-    async fn check_server_key(&mut self, presented: &PublicKeyOrCertificate) -> Result<bool, BoxError> {
+    async fn check_server_key(&mut self, presented: &PublicKeyOrCertificate) -> Result<bool, SshError> {
         if matches!(presented, PublicKeyOrCertificate::PublicKey { key, .. } if key.key_data() == self.0.key_data())
         {
             return Ok(true);
         }
-        Err("the host key differs from `host_key`; verify the new key before updating the configuration"
-            .into())
+        Err(SshError::HostKey)
     }
 }
 
-fn private_key(text: &str) -> Result<PrivateKey, &'static str> {
-    decode_secret_key(text, None)
-        .ok()
-        .filter(|key| !key.algorithm().is_rsa())
-        .ok_or("`auth.secret_file` must be an Ed25519 or ECDSA private key without a passphrase")
+fn private_key(text: &str) -> Result<PrivateKey, SshError> {
+    decode_secret_key(text, None).ok().filter(|key| !key.algorithm().is_rsa()).ok_or(SshError::PrivateKey)
 }
 
 impl Ssh {
-    pub(super) fn new(upstream: &Upstream, key_file: &Path) -> Result<Self, String> {
-        let url: Uri = upstream.url.parse().map_err(|_| "`url` is not a valid URL")?;
+    pub(super) fn new(upstream: &Upstream, key_file: &Path) -> Result<Self, ConfigError> {
+        let url: Uri = upstream.url.parse().map_err(|_| ConfigError::invalid("`url` is not a valid URL"))?;
         url.authority()
             .and_then(|authority| authority.as_str().split_once('@'))
             .filter(|(user, _)| !user.contains(':'))
-            .ok_or("write `url` as ssh://user@host[:port]")?;
+            .ok_or(ConfigError::invalid("write `url` as ssh://user@host[:port]"))?;
         // The output of ssh-keyscan starts with the host name.
         let line = upstream.host_key.as_deref().unwrap_or_default().trim();
         let host_key = PublicKey::from_openssh(line)
             .ok()
             .or_else(|| PublicKey::from_openssh(line.split_once(' ')?.1).ok())
             .filter(|key| !key.algorithm().is_rsa());
-        let host_key = host_key.ok_or(
+        let host_key = host_key.ok_or(ConfigError::invalid(
             "set `host_key` to the host's Ed25519 or ECDSA key, such as /etc/ssh/ssh_host_ed25519_key.pub",
-        )?;
-        private_key(&read_secret(key_file)?)?;
+        ))?;
+        private_key(&read_secret(key_file)?).map_err(|error| ConfigError::invalid(error.to_string()))?;
         Ok(Self {
             address: format!("{}:{}", url.host().unwrap_or_default(), url.port_u16().unwrap_or(22)),
             host_key,
@@ -76,11 +95,15 @@ impl Ssh {
         })
     }
 
-    pub(super) async fn connect(&self, write: &Write<'_>, command: String) -> Result<Session, BoxError> {
+    pub(super) async fn connect(
+        &self,
+        context: Context<'_>,
+        command: String,
+    ) -> Result<Session, UpstreamError> {
         let text = read_secret(&self.key_file)?;
         text.lines()
             .filter(|line| !line.starts_with("-----") && line.len() > 32)
-            .for_each(|line| write.secrets.add(line));
+            .for_each(|line| context.secrets.add(line));
         let key = PrivateKeyWithHashAlg::new(Arc::new(private_key(&text)?), None);
         let mut config = client::Config {
             nodelay: true,
@@ -90,11 +113,12 @@ impl Ssh {
         config.preferred.key.to_mut().sort_by_key(|algorithm| *algorithm != self.host_key.algorithm());
         let mut handle =
             client::connect(Arc::new(config), self.address.clone(), PinnedKey(self.host_key.clone())).await?;
-        let (user, _) = write.call.upstream.ssh_destination(write.call.route).ok_or("the URL has no user")?;
-        if !handle.authenticate_publickey(user.clone(), key).await?.success() {
-            return Err(format!("the host rejected the key for user `{user}`").into());
+        let (user, _) = context.call.upstream.ssh_destination(context.call.route).ok_or(SshError::NoUser)?;
+        if !handle.authenticate_publickey(user.clone(), key).await.map_err(SshError::from)?.success() {
+            return Err(SshError::KeyRejected(user.to_string()).into());
         }
-        Ok(Session { channel: handle.channel_open_session().await?, _handle: handle, command })
+        let channel = handle.channel_open_session().await.map_err(SshError::from)?;
+        Ok(Session { channel, _handle: handle, command })
     }
 }
 
@@ -106,18 +130,16 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(super) async fn exec(mut self, write: &Write<'_>, attempt: &Attempt) -> Sent {
+    pub(super) async fn exec(mut self, context: Context<'_>, attempt: &Attempt) -> Result<Sent, SendError> {
         // In the command line, because sshd silently drops variables that it is not configured to accept.
         let Attempt { operation, executor, fence, deadline, .. } = attempt;
         let command = format!(
             "exec env RINGFENCE_RUN={} RINGFENCE_OPERATION={operation} RINGFENCE_FENCE={fence} {}",
             executor.run, self.command
         );
-        if self.channel.exec(true, command).await.is_err() {
-            return Sent::NO_RESPONSE;
-        }
+        self.channel.exec(true, command).await.map_err(|error| MaybeSent(SshError::from(error).into()))?;
         self.channel.eof().await.ok();
-        let mut must_stop = pin!(timeout_at(*deadline, write.cluster.lease_ended(executor.lease)));
+        let mut must_stop = pin!(timeout_at(*deadline, context.cluster.lease_ended(executor.lease)));
         let (mut output, mut bytes, mut exit, mut is_stopping, mut is_complete) =
             ([Vec::new(), Vec::new()], 0, None, false, false);
         while tokio::time::Instant::now() < *deadline + EXIT_GRACE {
@@ -132,7 +154,7 @@ impl Session {
             let (stream, data) = match message {
                 Ok(Some(ChannelMsg::Data { data })) => (0, data),
                 Ok(Some(ChannelMsg::ExtendedData { data, .. })) => (1, data),
-                Ok(Some(ChannelMsg::Failure)) => return Sent::NOTHING,
+                Ok(Some(ChannelMsg::Failure)) => return Err(NotSent(SshError::CommandRefused.into())),
                 Ok(Some(ChannelMsg::ExitStatus { exit_status })) => {
                     exit = Some(exit_status);
                     continue;
@@ -144,13 +166,13 @@ impl Session {
                 Ok(None) | Err(_) => break,
             };
             bytes += data.len();
-            if bytes <= write.limits.response_bytes {
+            if bytes <= context.limits.response_bytes {
                 output[stream].extend_from_slice(&data);
             }
         }
         // While the output is still open, a child of the command may still be writing.
-        let Some(exit) = exit.filter(|_| is_complete) else { return Sent::NO_RESPONSE };
-        let (mask, mut headers) = (write.secrets.mask(), HeaderMap::new());
+        let exit = exit.filter(|_| is_complete).ok_or(MaybeSent(SshError::Unfinished.into()))?;
+        let (mask, mut headers) = (context.secrets.mask(), HeaderMap::new());
         let [stdout, stderr] = output.map(|bytes| {
             let masked = mask.apply(&bytes).inspect(|_| set(&mut headers, MASKED_HEADER, &true));
             String::from_utf8_lossy(&masked.unwrap_or(bytes)).into_owned()
@@ -162,7 +184,7 @@ impl Session {
             (AttemptOutcome::Failed, StatusCode::UNPROCESSABLE_ENTITY)
         };
         set(&mut headers, "content-type", "application/json");
-        let body = (bytes <= write.limits.response_bytes).then(|| body.to_string().into());
-        Sent { outcome, response: Some(Buffered::new(status, headers, body)) }
+        let body = (bytes <= context.limits.response_bytes).then(|| body.to_string().into());
+        Ok(Sent { outcome, response: Some(Buffered::new(status, headers, body)) })
     }
 }

@@ -1,20 +1,28 @@
 //! The responses to a write, for each state of its operation.
-use crate::response::{self, Buffered, set};
+use super::decide::Rejection;
+use crate::{
+    response::{self, Buffered},
+    syntax::headers::set,
+};
 use axum::{
     Json,
     response::{IntoResponse, Response},
 };
-use ringfence_protocol::{ErrorCode, OperationState, Problem, REPLAYED_HEADER, body::Operation};
+use ringfence_protocol::{
+    ErrorCode, OperationState, Problem, REPLAYED_HEADER,
+    api::{CancelReason, Operation},
+    gateway::GatewayClaim,
+};
 use serde_json::{Value, json};
 
-pub(super) fn about(operation: &Operation, code: ErrorCode, detail: &str) -> Problem {
+fn about(operation: &Operation, code: ErrorCode, detail: &str) -> Problem {
     let mut problem =
         Problem::new(code, format!("{} {detail}", operation.id)).with_resource(operation.resource.as_str());
     (problem.operation, problem.state) = (Some(operation.id), Some(operation.state));
     problem
 }
 
-pub(super) fn unknown(operation: &Operation) -> Problem {
+fn unknown(operation: &Operation) -> Problem {
     let mut problem = about(
         operation,
         ErrorCode::OutcomeUnknown,
@@ -25,7 +33,7 @@ pub(super) fn unknown(operation: &Operation) -> Problem {
 }
 
 /// The error for a request whose business key belongs to a different one that has not been sent.
-pub(super) fn holds_business_key(operation: &Operation) -> Problem {
+fn holds_business_key(operation: &Operation) -> Problem {
     let is_pending = operation.state == OperationState::AwaitingApproval;
     about(
         operation,
@@ -38,15 +46,49 @@ pub(super) fn holds_business_key(operation: &Operation) -> Problem {
     )
 }
 
-pub(super) fn canceled(operation: &Operation) -> Problem {
-    let why = operation.detail.as_ref().map_or("", |detail| detail.as_str());
-    // Stored details never change their wording, because old logs must replay identically.
-    let (code, why) = match why.strip_prefix("its approval ") {
-        Some("ran out") => (ErrorCode::ApprovalExpired, "its approval expired or was voided"),
-        Some(_) => (ErrorCode::ApprovalDenied, why),
-        None => (ErrorCode::Canceled, why),
+fn canceled(operation: &Operation) -> Problem {
+    let code = match operation.cancel_reason {
+        Some(CancelReason::ApprovalExpired) => ErrorCode::ApprovalExpired,
+        Some(CancelReason::ApprovalDenied) => ErrorCode::ApprovalDenied,
+        _ => ErrorCode::Canceled,
     };
+    let why = operation.detail.as_ref().map_or("", |detail| detail.as_str());
     about(operation, code, &format!("was not sent ({why}); a new request needs a new key"))
+}
+
+/// Explains a rejection. `key` is the idempotency key, if the agent may not know it.
+pub(super) fn rejected(operation: &Operation, rejection: Rejection, key: Option<&str>) -> Problem {
+    let conflict = |detail| about(operation, ErrorCode::FingerprintConflict, detail);
+    match rejection {
+        Rejection::KeyReused => conflict(
+            "has this key, but its headers, URL or body differ; send that request unchanged, or use a new key",
+        ),
+        Rejection::Redirected => conflict(
+            "was shown to its approver with another URL, account or command line than is configured now; use a \
+             new key",
+        ),
+        Rejection::BusinessKeyHeld => holds_business_key(operation),
+        Rejection::Canceled => canceled(operation),
+        Rejection::AwaitingApproval => {
+            let approval = operation.approval.map(|id| id.to_string()).unwrap_or_default();
+            let key = key.map(|key| format!(" (Idempotency-Key: {key})")).unwrap_or_default();
+            let detail = format!("is waiting for approval {approval}; retry with the same key{key}");
+            about(operation, ErrorCode::ApprovalPending, &detail)
+        }
+        Rejection::InProgress => {
+            about(operation, ErrorCode::OperationInProgress, "is in progress; retry with the same key")
+        }
+        Rejection::Unknown => unknown(operation),
+    }
+}
+
+/// Names the scope and action of the lease that a write lacks.
+pub(super) fn needs_lease(claim: &GatewayClaim) -> Response {
+    let scope = format!("{}{}", claim.resource, if claim.needs_subtree { "/**" } else { "" });
+    let detail = format!("the run holds no lease on {scope}; acquire one, then retry with the same key");
+    let mut response = response::problem(&Problem::new(ErrorCode::OutOfScope, detail).with_resource(scope));
+    set(response.headers_mut(), "ringfence-action", &claim.action);
+    response
 }
 
 pub(super) fn labelled(

@@ -4,14 +4,14 @@
 //! key, fingerprint, resource, action and, optionally, the version that the approver saw. All must match the
 //! attempt.
 use crate::{idempotency::attempt::Attempt, precondition::Expected, refusal::Reason};
-use ringfence_protocol::claims::ApprovalClaimsV2;
+use ringfence_protocol::claims::StatementPayload;
 
 /// Names of the properties that an approval binds. The SQL functions return the same strings on a mismatch.
 pub(crate) const BOUND_FIELDS: [&str; 7] =
     ["the principal", "the command", "the key", "the resource", "the action", "the version", "the run"];
 
 /// Checks that the approval matches the attempt and has not expired.
-pub(crate) fn check(approval: &ApprovalClaimsV2, attempt: &Attempt, now_unix_ms: u64) -> Result<(), Reason> {
+pub(crate) fn check(approval: &StatementPayload, attempt: &Attempt, now_unix_ms: u64) -> Result<(), Reason> {
     let request = attempt.command.request();
     // The write must expect exactly the version that the approver saw.
     let version = match attempt.expected.as_ref().map(Expected::versions) {

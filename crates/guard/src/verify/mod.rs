@@ -12,7 +12,7 @@ use cache::GrantCache;
 use keys::Keys;
 use ringfence_protocol::{
     Fence, Principal, RunId, Tenant,
-    claims::{APPROVAL_TYPE, ApprovalClaims, ApprovalClaimsV2, GRANT_TYPE, GrantClaims, GrantClaimsV2},
+    claims::{APPROVAL_TYPE, ApprovalClaims, GRANT_TYPE, GrantClaims, GrantPayload, StatementPayload},
     jws::JwsError,
 };
 use std::{fmt, sync::Arc};
@@ -32,7 +32,7 @@ pub struct Verifier {
 ///
 /// The grant may still be stale or expired. Each write checks that separately.
 #[derive(Clone, PartialEq, Eq)]
-pub struct VerifiedGrant(pub(crate) Arc<GrantClaimsV2>);
+pub struct VerifiedGrant(pub(crate) Arc<GrantPayload>);
 
 impl Verifier {
     /// Creates a verifier for `tenant` that trusts the cluster of `keys`.
@@ -98,7 +98,7 @@ impl Verifier {
 
     fn accept_approval(
         &self,
-        claims: Result<ApprovalClaimsV2, JwsError>,
+        claims: Result<StatementPayload, JwsError>,
     ) -> Result<VerifiedApproval, Refusal> {
         let own =
             |claims: &ApprovalClaims| claims.iss == self.realm.cluster && claims.tenant == self.realm.tenant;
@@ -109,7 +109,7 @@ impl Verifier {
         }
     }
 
-    fn accept(&self, claims: Result<GrantClaimsV2, JwsError>) -> Result<VerifiedGrant, Refusal> {
+    fn accept(&self, claims: Result<GrantPayload, JwsError>) -> Result<VerifiedGrant, Refusal> {
         let claims = claims
             .and_then(|claims| claims.expanded().map_err(|_| JwsError::Malformed))
             .map_err(|error| Reason::Unauthenticated(error.into()))?;
@@ -134,7 +134,7 @@ impl Verifier {
 ///
 /// Admission separately checks that it matches the write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VerifiedApproval(pub(crate) Arc<ApprovalClaimsV2>);
+pub struct VerifiedApproval(pub(crate) Arc<StatementPayload>);
 
 impl VerifiedApproval {
     /// Returns the signed claims.

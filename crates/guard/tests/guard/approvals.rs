@@ -15,7 +15,7 @@ use ringfence_guard::{
 use ringfence_guard::protocol::{
     ApprovalId, RunId,
     body::{Actions, TargetEvent, Withdrawal},
-    claims::{ApprovalClaimsV2, GRANT_TYPE, GrantClaimsV2, GrantRule},
+    claims::{GRANT_TYPE, GrantPayload, GrantRule, StatementPayload},
 };
 
 on_every_store!(
@@ -245,7 +245,7 @@ fn a_statement_is_bound_to_its_run_and_can_be_withdrawn<S: Bench>() {
         (ApprovalId::from_bits(2), RunId::from_bits(999), Err(ErrorCode::ApprovalMismatch)),
         (ApprovalId::from_bits(2), grant.claims().sub, Ok(Outcome::Created)),
     ] {
-        let mut claims = ApprovalClaimsV2::from(stage.yes(&attempt, "one"));
+        let mut claims = StatementPayload::from(stage.yes(&attempt, "one"));
         (claims.approval, claims.run) = (Some(approval), Some(run));
         assert_eq!(stage.outcome(&stage.approved(attempt.clone(), &claims)), expected);
     }
@@ -253,7 +253,7 @@ fn a_statement_is_bound_to_its_run_and_can_be_withdrawn<S: Bench>() {
 
 fn grant_rules_narrow_approval_also_in_a_compact_grant<S: Bench>() {
     let mut stage = Stage::<S>::new();
-    let mut claims = GrantClaimsV2::from(stage.supervised(5, "a/site/**").claims().clone());
+    let mut claims = GrantPayload::from(stage.supervised(5, "a/site/**").claims().clone());
     claims.rules = vec![GrantRule::new("a/site/prod/**".parse().unwrap(), Actions::ANY, true)];
     claims.compact();
     let grant =

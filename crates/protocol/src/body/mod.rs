@@ -1,107 +1,12 @@
-//! Request and response bodies shared by the server, client and tests.
+//! Request and response bodies under the names of releases 0.1.0 and 0.1.1. New code should use [`api`](crate::api).
 //!
-//! Requests reject unknown fields. Responses can gain fields, so readers must ignore unknown ones. A response
-//! field without a value is `null` rather than omitted.
-#[cfg(feature = "json")]
-mod approval;
-mod audit;
-mod cluster;
-mod health;
-#[cfg(feature = "json")]
-mod json;
-mod lease;
-#[cfg(feature = "json")]
-mod operation;
-mod overview;
-mod plan;
-#[cfg(feature = "json")]
-mod policy;
-#[cfg(feature = "json")]
-mod policy_v2;
-mod resource;
-mod run;
-#[cfg(feature = "openapi")]
-pub mod schema;
-mod session;
-mod stream;
-mod token;
-mod verify;
-mod withdrawal;
+//! Most names are the same types as in `api`. The others are structs that 0.1.0 let callers build with a literal,
+//! which therefore cannot gain fields, and the names that 0.1.1 gave to their successors.
+mod v0_1_0;
+mod v0_1_1;
 
+pub use crate::api::*;
+pub use v0_1_0::{AcquireLease, CreateToken, Lease, QueuedLease, RenewLease, Run, Token, Verdict, Verify};
 #[cfg(feature = "json")]
-pub use approval::{
-    Approval, ApprovalState, ApproveOperation, ApproveRun, DenyApproval, LastWrite, RunAllowance,
-    StepStatement,
-};
-pub use audit::{AuditHead, AuditReceipt, AuditRecord, MAX_CHANGED_FIELDS, Stage};
-pub use cluster::{AddMember, ClusterStatus, MoveLeader, NodeState, NodeStatus};
-pub use health::{ClusterHealth, DiskStatus, NodeHealth, TableUsage};
-#[cfg(feature = "json")]
-pub use json::Json;
-pub use lease::{
-    AcquireLease, AcquireLeaseV2, Actions, BreakGlass, CancelLease, Cancellation, CancelledLease, Conflict,
-    EndedLease, Heartbeat, Heartbeats, Lease, LeaseState, MAX_ACTIONS, MAX_RENEWALS, MAX_WRITE_SET, Previous,
-    RenewLease, RenewLeaseV2, RenewLeases, Renewal, RenewalResult, RenewedLease, RenewedLeases, RevokeLease,
-    WriteSetEntry,
-};
-#[cfg(feature = "json")]
-pub use operation::{
-    ClaimOutcome, Compensation, CompleteOperation, CreateOperation, DoubtOperation, Ending, Executor,
-    MAX_STEPS, Operation, OperationResult, RecoverOperation, ResolveOperation, StartOperation, Step,
-    StepKeys,
-};
-pub use overview::{QueuedLease, ScopeEntry, TenantSummary};
-pub use plan::{
-    BlockedJob, Blocker, ConflictKind, DefaultsRead, Job, JobConflict, JobEntry, JobRef, MAX_JOBS,
-    MAX_PLAN_ENTRIES, Plan, Planned,
-};
-#[cfg(feature = "json")]
-pub use policy::{
-    ApprovalRule, BusinessKeyRule, LeaseRule, MAX_POINTERS, MAX_REGISTERED, MAX_RULES, Policies, PolicyRule,
-    RequiredBound,
-};
-#[cfg(feature = "json")]
-pub use policy_v2::{PoliciesV2, PolicyRuleV2, StatementRule};
-pub use resource::{Holder, Resource, Waiter};
-pub use run::{Authority, CreateRun, EndRun, MAX_LABELS, Run, RunState};
-pub use session::{CreateSession, Person, SESSION_PREFIX, SIGN_IN_CODE_PREFIX, Session};
-pub use stream::{FenceEvent, FenceScope, Happening, LeftQueueBecause, MAX_MESSAGE, WatchEvent};
-pub use token::{CreateToken, CreateTokenV2, RoleV2, Token, TokenV2};
-pub use verify::{Verdict, VerdictV2, Verify, VerifyV2};
-pub use withdrawal::{Revocation, TargetEvent, Withdrawal};
-
-use alloc::{string::String, vec::Vec};
-use serde::{Deserialize, Serialize};
-
-/// An empty request body.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct Nothing {}
-
-/// One page of a list.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Page<T> {
-    /// The items on this page.
-    pub items: Vec<T>,
-    /// Cursor for the next page, or `null` on the last page.
-    pub next_cursor: Option<String>,
-}
-
-/// Maximum number of items per page.
-pub const MAX_PAGE: usize = 1000;
-/// Default number of items per page.
-pub const DEFAULT_PAGE: usize = 100;
-
-/// Reads `null` as an absent member, as generated clients write it. Not for members whose default grants something:
-/// there, `null` from an unset variable must stay an error.
-fn null_as_default<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
-    deserializer: D,
-) -> Result<T, D::Error> {
-    // Binary formats have no `null`, and their layouts are frozen.
-    if !deserializer.is_human_readable() {
-        return T::deserialize(deserializer);
-    }
-    Option::deserialize(deserializer).map(Option::unwrap_or_default)
-}
+pub use v0_1_0::{CreateOperation, Operation, Policies, PolicyRule};
+pub use v0_1_1::*;

@@ -2,13 +2,15 @@
 //!
 //! Each is an EdDSA JWT (RFC 7519, RFC 8037) with a distinct `typ`, so that one kind cannot be substituted
 //! for another (RFC 8725 §3.11).
-mod v2;
+mod payload;
 
-pub use v2::{ApprovalClaimsV2, GrantClaimsV2, GrantRule};
+pub use payload::{GrantPayload, GrantRule, StatementPayload};
+// The names in release 0.1.1.
+pub use payload::{GrantPayload as GrantClaimsV2, StatementPayload as ApprovalClaimsV2};
 
 use crate::{
     Action, Fence, LeaseId, Mode, OperationId, Principal, ResourceId, RunId, Scope, Tenant,
-    body::{Actions, Authority},
+    api::{Actions, Authority},
     fingerprint::Fingerprint,
     id::{ClusterId, Incarnation},
 };

@@ -1,13 +1,13 @@
 //! Messages between the gateway and the cluster.
 //!
-//! The Rust types are internal. The requests are stored in the Raft log, so their layout is fixed.
+//! The Rust types are internal. The requests are stored in the Raft log, with the layouts in `format::layouts`.
 mod view;
 
 pub use view::RequestView;
 
 use crate::{
     Action, Fence, OperationId, Reason, ResourceId, Scope,
-    body::{Json, Operation, OperationResult},
+    api::{Json, Operation, OperationResult},
     name::{BusinessKey, Version},
 };
 use alloc::{string::String, vec::Vec};
@@ -51,7 +51,7 @@ pub struct ForRun<T> {
 /// Creates the operation for a write, or finds it by its key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct GatewayClaim {
     /// The agent's idempotency key.
     pub key: String,
@@ -74,7 +74,7 @@ pub struct GatewayClaim {
 /// Starts one attempt to send a write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct GatewayStart {
     /// The operation.
     pub operation: OperationId,
@@ -115,7 +115,7 @@ pub enum AttemptOutcome {
 /// Reports the outcome of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct GatewayReport {
     /// The operation.
     pub operation: OperationId,
@@ -132,7 +132,7 @@ pub struct GatewayReport {
 /// Authorizes and audits a read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub struct GatewayRead {
     /// The resource, or `null` to list routes.
     pub resource: Option<ResourceId>,
@@ -156,8 +156,10 @@ pub struct GatewayStatement {
 /// The response to a gateway request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(remote = "Self")]
 pub struct GatewayStatus {
     /// The operation.
+    #[serde(serialize_with = "crate::format::cancel_text::for_gateway")]
     pub operation: Option<Operation>,
     /// The number of attempts started so far.
     pub starts: u32,

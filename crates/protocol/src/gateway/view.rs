@@ -1,6 +1,6 @@
 //! The description of a gateway request for its approver.
 use super::{DETAILS, is_gateway_command};
-use crate::body::Json;
+use crate::api::Json;
 use alloc::{format, string::String, vec, vec::Vec};
 use serde::{Deserialize, Serialize};
 

@@ -81,7 +81,7 @@ pub fn is_strict_json(bytes: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::body::{AcquireLease, CreateRun, RenewLease};
+    use crate::api::{AcquireLease, CreateRun, RenewLease};
     use alloc::string::{String, ToString};
 
     fn refusal<T: DeserializeOwned + core::fmt::Debug>(body: &str) -> (ErrorCode, Option<String>) {
@@ -159,8 +159,8 @@ mod tests {
 
     #[test]
     fn omitted_or_null_field_takes_its_default() {
-        assert_eq!(from_slice::<RenewLease>(b" {\"progress\": null} ").unwrap(), RenewLease::default());
-        assert_eq!(from_slice::<RenewLease>(b"{}").unwrap(), RenewLease::default());
+        assert_eq!(from_slice::<RenewLease>(b" {\"progress\": null} ").unwrap(), RenewLease::new(None));
+        assert_eq!(from_slice::<RenewLease>(b"{}").unwrap(), RenewLease::new(None));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The validation rules that the derived schemas lack, and the shapes that client generators need.
 use ringfence_core::limits;
-use ringfence_protocol::{body, scope};
+use ringfence_protocol::{api, scope};
 use serde_json::{Value, json};
 use std::ops::RangeInclusive;
 
@@ -23,16 +23,16 @@ const RANGES: &[(&str, &str, RangeInclusive<u64>)] = &[
 ];
 
 const COUNTS: &[(&str, &str, RangeInclusive<usize>)] = &[
-    ("AcquireLease", "write_set", 1..=body::MAX_WRITE_SET),
+    ("AcquireLease", "write_set", 1..=api::MAX_WRITE_SET),
     ("ApproveRun", "scopes", 1..=limits::MAX_ALLOW),
-    ("AuditReceipt", "changed_fields", 0..=body::MAX_CHANGED_FIELDS),
-    ("CreateOperation", "steps", 0..=body::MAX_STEPS),
+    ("AuditReceipt", "changed_fields", 0..=api::MAX_CHANGED_FIELDS),
+    ("CreateOperation", "steps", 0..=api::MAX_STEPS),
     ("CreateRun", "allow", 0..=limits::MAX_ALLOW),
-    ("Job", "write_set", 0..=body::MAX_WRITE_SET),
-    ("Plan", "jobs", 0..=body::MAX_JOBS),
-    ("Policies", "rules", 0..=body::MAX_RULES),
-    ("Policies", "registered", 0..=body::MAX_REGISTERED),
-    ("RenewLeases", "leases", 1..=body::MAX_RENEWALS),
+    ("Job", "write_set", 0..=api::MAX_WRITE_SET),
+    ("Plan", "jobs", 0..=api::MAX_JOBS),
+    ("Policies", "rules", 0..=api::MAX_RULES),
+    ("Policies", "registered", 0..=api::MAX_REGISTERED),
+    ("RenewLeases", "leases", 1..=api::MAX_RENEWALS),
 ];
 
 const ACTION: &str = r"^([A-Za-z0-9._:-]{1,64}|\*)$";

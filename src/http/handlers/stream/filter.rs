@@ -3,7 +3,7 @@ use crate::http::{app::App, handlers::approvals};
 use ringfence_core::{Actor, Event};
 use ringfence_protocol::{
     Scope, Timestamp,
-    body::{ApprovalState, Happening, MAX_MESSAGE},
+    api::{ApprovalState, Happening, MAX_MESSAGE},
 };
 use serde::Serialize;
 use std::mem;

@@ -33,7 +33,7 @@ use revision::Revision;
 use ringfence_core::Permission;
 use ringfence_protocol::{
     ErrorCode, Problem, Scope,
-    body::{FenceEvent, WatchEvent},
+    api::{FenceEvent, WatchEvent},
     sse::{EVENT_STREAM, LAST_EVENT_ID},
 };
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use super::{
 use crate::http::{app::App, extract::call::Call, response::ApiError};
 use axum::response::Response;
 use ringfence_core::{Actor, Permission};
-use ringfence_protocol::{ErrorCode, Tenant, body::Revocation, sse};
+use ringfence_protocol::{ErrorCode, Tenant, api::Revocation, sse};
 
 /// Follow the leases that are revoked, taken by break-glass or ended with their run.
 ///

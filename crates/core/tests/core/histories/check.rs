@@ -10,7 +10,7 @@ use crate::{
 use ringfence_core::{Caller, Now, Refusal, Subject};
 use ringfence_protocol::{
     LeaseId, OperationId, Role, RunId, Timestamp,
-    body::{self, LeaseState},
+    api::{self, LeaseState},
     problem::WaitsFor,
 };
 use std::collections::BTreeSet;
@@ -101,7 +101,7 @@ impl Pair {
         assert_eq!(refusal.as_ref().map(seen::refusal), told);
     }
 
-    fn check_waiting(&self, lease: &Lease, until: u64, seen: &body::Lease) {
+    fn check_waiting(&self, lease: &Lease, until: u64, seen: &api::Lease) {
         let now = self.model.now;
         assert_eq!(seen.state, LeaseState::Waiting);
         assert_eq!((seen.expires_in_ms, seen.waited_ms), (until - now, now - lease.since));
@@ -136,7 +136,7 @@ impl Pair {
         }
     }
 
-    fn check_conflict(&self, conflict: &body::Conflict) {
+    fn check_conflict(&self, conflict: &api::Conflict) {
         let lease = self.model.lease(conflict.lease.bits());
         let (state, left) = match lease.stage {
             Stage::Waiting { until, .. } => (LeaseState::Waiting, until),

@@ -12,7 +12,8 @@ use crate::{
 use ringfence_core::{OperationRequest, RequestKind};
 use ringfence_protocol::{
     ApprovalId, Fingerprint, LeaseId, OperationId, OperationState,
-    body::{CompleteOperation, CreateOperation, DoubtOperation, Ending, Json, ResolveOperation},
+    api::{CompleteOperation, DoubtOperation, Ending, Json, ResolveOperation},
+    body::CreateOperation,
 };
 use serde_json::json;
 
@@ -49,7 +50,7 @@ impl Pair {
             id: OperationId::from_bits(id),
             approval: ApprovalId::from_bits(id),
             fingerprint: fingerprint(place * 2 + usize::from(meaning)),
-            spec: Box::new(request),
+            spec: Box::new(request.into()),
         };
         let request_key = Some(key(&format!("op-{name}"), 0));
         let outcome = self.ask(actor, request_key, RequestKind::Intent(Box::new(intent)));

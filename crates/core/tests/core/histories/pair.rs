@@ -13,7 +13,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     Fence, LeaseId, RunId,
-    body::{Actions, WriteSetEntry},
+    api::{Actions, WriteSetEntry},
 };
 use std::collections::BTreeMap;
 
@@ -108,7 +108,7 @@ impl Pair {
     }
 
     pub(super) fn ask(&mut self, actor: Actor, key: Option<RequestKey>, operation: RequestKind) -> Outcome {
-        self.apply(&Request::Client(ClientRequest { actor, key, operation, request_id: None }))
+        self.apply(&Request::Client(ClientRequest { actor, key, operation, request_id: None, lookup: None }))
     }
 
     /// Advances time without a client request.
@@ -223,7 +223,7 @@ impl Pair {
             run: Some(RunId::from_bits(run)),
             write_set,
             terms: wire(terms),
-            purpose: None,
+            attributes: Default::default(),
             break_glass: None,
         };
         let request_key = request.map(|(name, fingerprint)| key(&name.to_string(), fingerprint));
@@ -257,7 +257,7 @@ impl Pair {
             run: run.map(RunId::from_bits),
             write_set,
             terms: wire(terms),
-            purpose: None,
+            attributes: Default::default(),
             break_glass: Some(BreakGlassRequest {
                 reason: "fire".parse().unwrap(),
                 new_run: RunId::from_bits(new_run),

@@ -3,7 +3,7 @@ use crate::model::{Beats, End, Found, Got, Left, Mode, No, Over, Told};
 use ringfence_core::{Event, OperationRefusal, OperationReply, Refusal, Renewed, Reply, WaitEnd};
 use ringfence_protocol::{
     LeaseId, OperationState,
-    body::{Cancellation, LeaseState, RunState},
+    api::{Cancellation, LeaseState, RunState},
     problem::EndReason,
 };
 

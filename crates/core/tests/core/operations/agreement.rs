@@ -6,7 +6,8 @@ use proptest::{
 };
 use ringfence_core::{PolicyEvaluator, Terms, grant_rules};
 use ringfence_protocol::{
-    body::{ApprovalRule, CreateOperation, Policies, WriteSetEntry},
+    api::{ApprovalRule, Policies, WriteSetEntry},
+    body::CreateOperation,
     claims::{GrantRule, GrantScope},
 };
 use serde_json::{Value, from_value, json};
@@ -36,7 +37,7 @@ fn check(policies: &Policies, write_set: &[WriteSetEntry]) {
         {
             let write: CreateOperation =
                 from_value(json!({"resource": resource, "action": action, "command": {}})).unwrap();
-            let Ok(demand) = PolicyEvaluator(policies).operation(&write) else { continue };
+            let Ok(demand) = PolicyEvaluator(policies).operation(&write.clone().into()) else { continue };
             if scope.s.covers(&write.resource) && scope.a.allows(&write.action) {
                 let at_target = scope.needs_approval(&write.action)
                     && (rules.is_empty()

@@ -5,7 +5,8 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     ApprovalId, OperationState,
-    body::{Actions, Approval, ApprovalState, CreateOperation, Ending},
+    api::{Actions, Approval, ApprovalState, Ending},
+    body::CreateOperation,
 };
 use serde_json::{Value, json};
 

@@ -7,16 +7,15 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     ApprovalId, OperationId, OperationState, Timestamp,
-    body::{
-        self, ApprovalState, ClaimOutcome, CompleteOperation, CreateOperation, Ending, Json, ResolveOperation,
-    },
+    api::{self, ApprovalState, ClaimOutcome, CompleteOperation, Ending, Json, ResolveOperation},
+    body::CreateOperation,
     id::Incarnation,
 };
 use serde_json::json;
 
 /// Ends as many operations as fit in memory and applies one more log entry. Returns the operations archived
 /// as a result.
-pub(super) fn push_out(stage: &mut Stage) -> Vec<body::Operation> {
+pub(super) fn push_out(stage: &mut Stage) -> Vec<api::Operation> {
     let mut gone = Vec::new();
     for number in 0..limits::MAX_RECENT_OPERATIONS {
         let id = OperationId::from_bits(stage.world.id());
@@ -24,7 +23,12 @@ pub(super) fn push_out(stage: &mut Stage) -> Vec<body::Operation> {
             &json!({"resource": "other/thing", "action": "create", "command": number}),
         ));
         let approval = ApprovalId::from_bits(id.bits());
-        let claim = OperationRequest::Claim { id, approval, fingerprint: fingerprint(number), spec };
+        let claim = OperationRequest::Claim {
+            id,
+            approval,
+            fingerprint: fingerprint(number),
+            spec: Box::new((*spec).into()),
+        };
         let name = key(&format!("other-{id}"), 0);
         let cancel = OperationRequest::Cancel { operation: id };
         for (name, intent) in [(Some(name), claim), (None, cancel)] {
@@ -45,12 +49,12 @@ fn ticket(title: &str) -> CreateOperation {
 }
 
 fn complete(operation: OperationId, state: Ending, reference: &str) -> OperationRequest {
-    let result = Some(body::OperationResult { reference: reference.parse().ok(), ..Default::default() });
+    let result = Some(api::OperationResult { reference: reference.parse().ok(), ..Default::default() });
     OperationRequest::Complete { operation, ending: Box::new(CompleteOperation { state, result }) }
 }
 
 /// A deployment that has succeeded.
-pub(super) fn deployed(stage: &mut Stage, name: &str) -> body::Operation {
+pub(super) fn deployed(stage: &mut Stage, name: &str) -> api::Operation {
     let run = Actor::Run(stage.run);
     let id = stage.claim(run, name, deploy("a")).unwrap().id;
     stage.start(run, id).unwrap();
@@ -154,7 +158,7 @@ fn archived_operation_accepts_only_a_retry_of_its_final_report() {
         .ask(
             run,
             None,
-            OperationRequest::Doubt { operation: resolved, doubt: body::DoubtOperation::default() },
+            OperationRequest::Doubt { operation: resolved, doubt: api::DoubtOperation::default() },
         )
         .unwrap();
     let resolve = |evidence: &str| {
@@ -167,7 +171,7 @@ fn archived_operation_accepts_only_a_retry_of_its_final_report() {
     let said = |stage: &mut Stage| {
         let (planner, other, approver) = (stage.planner, stage.other, stage.approver);
         let cancel = |operation| OperationRequest::Cancel { operation };
-        let doubt = OperationRequest::Doubt { operation: done, doubt: body::DoubtOperation::default() };
+        let doubt = OperationRequest::Doubt { operation: done, doubt: api::DoubtOperation::default() };
         [
             (run, complete(done, Ending::Succeeded, "dep-1")),
             (run, complete(done, Ending::Succeeded, "dep-2")),
@@ -301,7 +305,8 @@ fn approval_survives_archiving_and_stays_final() {
     let mut told = again;
     fill_operation_details(&mut told, &done);
     assert_eq!((told.fingerprint, told.command), (Some(done.fingerprint), done.command.clone()));
-    let other = body::Operation { fingerprint: fingerprint(12_345), ..claimed.clone() };
+    let mut other = claimed.clone();
+    other.fingerprint = fingerprint(12_345);
     assert!(stage.approve(approver, &other).is_err(), "this is not what was approved");
     let reason = "too late".parse().unwrap();
     assert!(

@@ -7,7 +7,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     LeaseId, Mode, OperationId, OperationState, Timestamp,
-    body::{Actions, ClaimOutcome, DoubtOperation, Ending, Json, ResolveOperation, WriteSetEntry},
+    api::{Actions, ClaimOutcome, DoubtOperation, Ending, Json, ResolveOperation, WriteSetEntry},
     id::Incarnation,
     problem::EndReason,
 };

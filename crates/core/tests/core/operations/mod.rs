@@ -20,7 +20,8 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     ApprovalId, LeaseId, Mode, OperationId, RunId,
-    body::{self, Approval, CreateOperation, Json, Policies, WriteSetEntry},
+    api::{self, Approval, Json, Policies, WriteSetEntry},
+    body::CreateOperation,
 };
 use serde_json::{Value, json};
 
@@ -79,7 +80,7 @@ impl Stage {
             id: OperationId::from_bits(id),
             approval: ApprovalId::from_bits(id),
             fingerprint: fingerprint(meaning),
-            spec: Box::new(spec),
+            spec: Box::new(spec.into()),
         }
     }
 
@@ -89,12 +90,12 @@ impl Stage {
         actor: Actor,
         name: &str,
         spec: CreateOperation,
-    ) -> Result<body::Operation, Refusal> {
+    ) -> Result<api::Operation, Refusal> {
         let claim = self.claiming(spec);
         self.ask(actor, Some(name), claim).map(operation)
     }
 
-    pub(super) fn start(&mut self, actor: Actor, id: OperationId) -> Result<body::Operation, Refusal> {
+    pub(super) fn start(&mut self, actor: Actor, id: OperationId) -> Result<api::Operation, Refusal> {
         let lease = Some(self.lease);
         self.ask(actor, None, OperationRequest::Start { operation: id, lease }).map(operation)
     }
@@ -112,13 +113,13 @@ impl Stage {
         &mut self,
         actor: Actor,
         id: OperationId,
-        state: body::Ending,
-    ) -> Result<body::Operation, Refusal> {
-        let ending = Box::new(body::CompleteOperation { state, result: None });
+        state: api::Ending,
+    ) -> Result<api::Operation, Refusal> {
+        let ending = Box::new(api::CompleteOperation { state, result: None });
         self.ask(actor, None, OperationRequest::Complete { operation: id, ending }).map(operation)
     }
 
-    pub(super) fn approve(&mut self, actor: Actor, operation: &body::Operation) -> Result<Approval, Refusal> {
+    pub(super) fn approve(&mut self, actor: Actor, operation: &api::Operation) -> Result<Approval, Refusal> {
         let intent = OperationRequest::Approve {
             approval: operation.approval.unwrap(),
             fingerprint: operation.fingerprint,
@@ -132,13 +133,13 @@ impl Stage {
         self.ask(self.admin, None, OperationRequest::PutPolicies { expected, policies: Box::new(policies) })
     }
 
-    pub(super) fn operation(&self, id: OperationId) -> body::Operation {
+    pub(super) fn operation(&self, id: OperationId) -> api::Operation {
         here(self.world.state.read_operation(&self.world.state.subject(&self.planner).unwrap(), id))
     }
 }
 
 /// Unwraps an operation that has not been archived.
-pub(crate) fn here(found: Result<StoredOperation, Refusal>) -> body::Operation {
+pub(crate) fn here(found: Result<StoredOperation, Refusal>) -> api::Operation {
     let Ok(StoredOperation::Here(operation)) = found else { panic!("{found:?}") };
     *operation
 }
@@ -148,7 +149,7 @@ pub(super) fn releases() -> [WriteSetEntry; 4] {
     ["release/prod-eu", "release/us", "release/a", "release/b"].map(|scope| entry(scope, Mode::Optimistic))
 }
 
-pub(super) fn operation(done: Success) -> body::Operation {
+pub(super) fn operation(done: Success) -> api::Operation {
     let Reply::Intent(reply) = done.reply else { panic!("{done:?}") };
     let OperationReply::Operation(operation) = *reply else { panic!("{reply:?}") };
     operation

@@ -6,7 +6,8 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     LeaseId, Mode, OperationState, RunId, Timestamp,
-    body::{Actions, CreateOperation, Ending, WriteSetEntry},
+    api::{Actions, Ending, WriteSetEntry},
+    body::CreateOperation,
 };
 use serde_json::{Value, json};
 
@@ -20,8 +21,14 @@ fn lease(stage: &mut Stage, entries: &[WriteSetEntry], terms: Terms) -> Result<(
     let id = LeaseId::from_bits(stage.world.id());
     let run = stage.world.create_run(stage.planner, 100_000);
     let write_set = entries.to_vec();
-    let operation =
-        RequestKind::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
+    let operation = RequestKind::Acquire {
+        id,
+        run: None,
+        write_set,
+        terms,
+        attributes: Default::default(),
+        break_glass: None,
+    };
     stage.world.ask(Actor::Run(run), None, operation).reply.map(|_| ())
 }
 
@@ -61,8 +68,14 @@ fn the_first_rule_that_matches_wins() {
         let run = stage.world.create_run(stage.planner, 4_000_000);
         let write_set = entries.to_vec();
         let terms = Terms::ttl(max);
-        let operation =
-            RequestKind::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
+        let operation = RequestKind::Acquire {
+            id,
+            run: None,
+            write_set,
+            terms,
+            attributes: Default::default(),
+            break_glass: None,
+        };
         stage.world.ask(Actor::Run(run), None, operation).reply.unwrap();
         stage.world.release(Actor::Run(run), id).unwrap();
     }
@@ -236,7 +249,7 @@ fn break_glass_bypasses_policies() {
         run: None,
         write_set: vec![entry("svc/a", Mode::Exclusive)],
         terms: Terms::ttl(1000),
-        purpose: None,
+        attributes: Default::default(),
         break_glass: Some(BreakGlassRequest { reason: "fire".parse().unwrap(), new_run }),
     };
     stage.world.ask(stage.admin, None, operation).reply.unwrap();

@@ -9,7 +9,8 @@ use ringfence_protocol::{
     LeaseId, OperationId,
     OperationState::{AwaitingApproval, Canceled, Queued, Running, Succeeded, Unknown},
     RunId,
-    body::{ClaimOutcome, CreateOperation, Ending, Operation},
+    api::{ClaimOutcome, Ending, Operation},
+    body::CreateOperation,
 };
 use serde_json::json;
 

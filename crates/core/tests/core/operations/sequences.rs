@@ -3,10 +3,7 @@
 use super::{Stage, deploy};
 use proptest::prelude::*;
 use ringfence_core::{Actor, OperationRequest, RequestKind};
-use ringfence_protocol::{
-    OperationId, TokenId,
-    body::{CreateOperation, Ending},
-};
+use ringfence_protocol::{OperationId, TokenId, api::Ending, body::CreateOperation};
 use serde_json::json;
 
 const BODIES: [&str; 2] = ["a", "b"];

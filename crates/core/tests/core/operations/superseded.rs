@@ -3,7 +3,8 @@ use super::{Stage, deploy, intent_refusal, operation_spec};
 use ringfence_core::{Actor, ApprovalRefusal, OperationRefusal, RequestKind, ReviewedVersion};
 use ringfence_protocol::{
     OperationId, OperationState,
-    body::{self, ApprovalState, CreateOperation, Ending},
+    api::{self, ApprovalState, Ending},
+    body::CreateOperation,
 };
 use serde_json::{Value, json};
 
@@ -51,7 +52,7 @@ impl Stage {
     }
 }
 
-fn of(operation: &body::Operation, resource: &str, version: &str) -> Box<ReviewedVersion> {
+fn of(operation: &api::Operation, resource: &str, version: &str) -> Box<ReviewedVersion> {
     Box::new(ReviewedVersion {
         operation: operation.id,
         resource: resource.parse().unwrap(),

@@ -7,7 +7,8 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     OperationId, Timestamp,
-    body::{ApprovalState, CompleteOperation, CreateOperation, Ending, Operation},
+    api::{ApprovalState, CompleteOperation, Ending, Operation},
+    body::CreateOperation,
     id::Incarnation,
 };
 use serde_json::json;
@@ -24,6 +25,7 @@ fn request(actor: Actor, name: &str, request: OperationRequest) -> ClientRequest
         key: Some(key(name, 0)),
         operation: RequestKind::Intent(Box::new(request)),
         request_id: None,
+        lookup: None,
     }
 }
 
@@ -96,12 +98,15 @@ impl Node {
 
     fn send(&mut self, request: ClientRequest) -> Result<Success, Refusal> {
         let attempt = |node: &mut Self| {
-            node.apply(Request::ClientWithLookup(request.clone(), Box::new(node.lookup(&request))))
+            node.apply(Request::Client(ClientRequest {
+                lookup: Some(Box::new(node.lookup(&request))),
+                ..request.clone()
+            }))
         };
         match attempt(self) {
             Err(refusal) if refusal == OperationRefusal::LookupOutdated.into() => {
                 let lookup = Box::new(self.lookup(&request));
-                self.apply(Request::ClientWithLookup(request, lookup))
+                self.apply(Request::Client(ClientRequest { lookup: Some(lookup), ..request }))
             }
             result => result,
         }
@@ -128,7 +133,9 @@ impl Node {
 
     fn retain(&mut self, days: u16) {
         let policies = serde_json::from_value(json!({"operation_retention_days": days})).unwrap();
-        self.stage.ask(self.stage.admin, None, OperationRequest::put_policies(1, policies)).unwrap();
+        self.stage
+            .ask(self.stage.admin, None, OperationRequest::PutPolicies { expected: 1, policies })
+            .unwrap();
     }
 }
 
@@ -169,7 +176,7 @@ fn a_missing_or_outdated_lookup_never_creates_a_duplicate() {
         Some(ArchiveLookup { keys: vec![OperationId::from_bits(0).into()], through: end, found: Vec::new() }),
     ] {
         let command = lookup.map_or(Request::Client(retry.clone()), |lookup| {
-            Request::ClientWithLookup(retry.clone(), Box::new(lookup))
+            Request::Client(ClientRequest { lookup: Some(Box::new(lookup)), ..retry.clone() })
         });
         assert_eq!(intent_refusal(node.apply(command)), OperationRefusal::LookupOutdated);
     }

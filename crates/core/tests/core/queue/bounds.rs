@@ -52,7 +52,7 @@ fn break_glass_cannot_wait() {
         run: None,
         write_set: exclusive(&["svc/orders"]),
         terms: terms(5000, 1),
-        purpose: None,
+        attributes: Default::default(),
         break_glass: Some(BreakGlassRequest {
             reason: "fire".parse().unwrap(),
             new_run: RunId::from_bits(77),

@@ -16,7 +16,7 @@ impl Stage {
             run,
             write_set: vec![entry("svc/orders", mode)],
             terms: Terms::ttl(5000),
-            purpose: None,
+            attributes: Default::default(),
             break_glass: Some(BreakGlassRequest { reason: "fire".parse().unwrap(), new_run }),
         };
         self.world.ask(admin, Some(crate::world::key(key, 1)), operation).reply

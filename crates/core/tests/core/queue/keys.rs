@@ -1,6 +1,6 @@
 //! Retrying and cancelling acquires that are queued, granted or not yet received.
 use super::*;
-use ringfence_protocol::body::Cancellation;
+use ringfence_protocol::api::Cancellation;
 
 fn cancelled(reply: Result<Success, Refusal>) -> (Cancellation, Option<LeaseId>) {
     let Reply::Cancelled(what, lease) = reply.unwrap().reply else { panic!("no cancellation") };

@@ -1,7 +1,7 @@
 //! Lifetimes and end reasons of contended leases.
 use super::*;
 use ringfence_core::outcome::ObjectKind;
-use ringfence_protocol::body::Previous;
+use ringfence_protocol::api::Previous;
 
 #[test]
 fn ttl_of_a_queued_lease_starts_at_the_grant() {

@@ -16,7 +16,7 @@ use ringfence_core::{
 };
 use ringfence_protocol::{
     Fence, LeaseId, Mode, RunId, Timestamp,
-    body::{Lease, LeaseState, WriteSetEntry},
+    api::{Lease, LeaseState, WriteSetEntry},
     problem::EndReason,
 };
 
@@ -60,7 +60,7 @@ impl Stage {
             run: None,
             write_set: entries.to_vec(),
             terms,
-            purpose: None,
+            attributes: Default::default(),
             break_glass: None,
         };
         let key = key.map(|key| crate::world::key(key, 1));
@@ -140,7 +140,7 @@ impl Stage {
             run: run.map(|run| self.runs[run]),
             write_set: exclusive(scopes),
             terms: Terms::ttl(5000),
-            purpose: None,
+            attributes: Default::default(),
             break_glass: Some(BreakGlassRequest { reason: "fire".parse().unwrap(), new_run }),
         };
         let outcome = self.world.ask(self.admin, None, operation);

@@ -256,10 +256,21 @@ fn queueing_is_predicted_only_with_a_wait_and_an_earlier_waiter() {
     let mut stage = stage(3);
     let would = |stage: &Stage, scope, wait_ms| {
         let (id, write_set, terms) = (LeaseId::from_bits(99), exclusive(&[scope]), terms(5000, wait_ms));
-        let operation =
-            RequestKind::Acquire { id, run: None, write_set, terms, purpose: None, break_glass: None };
-        let request =
-            ClientRequest { actor: Actor::Run(stage.runs[2]), key: None, operation, request_id: None };
+        let operation = RequestKind::Acquire {
+            id,
+            run: None,
+            write_set,
+            terms,
+            attributes: Default::default(),
+            break_glass: None,
+        };
+        let request = ClientRequest {
+            actor: Actor::Run(stage.runs[2]),
+            key: None,
+            operation,
+            request_id: None,
+            lookup: None,
+        };
         stage.world.state.would_queue(&Request::Client(request))
     };
     stage.holds(0, &["svc/a"], Terms::ttl(HOUR));

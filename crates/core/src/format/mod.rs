@@ -1,0 +1,154 @@
+//! Encoding of commands and states: a version byte, then postcard.
+//!
+//! The rest of the crate sees one shape of each type. This module maps that shape to bytes, and always chooses the
+//! oldest form that can express a value. Nodes of different releases therefore agree on every byte until a new feature
+//! is used. `docs/reference/formats.md` explains how to add a field or a command.
+mod commands;
+mod state;
+#[cfg(test)]
+mod tests;
+pub(crate) mod v0_1_1;
+mod variants;
+
+use crate::{State, command::Command, level};
+use alloc::vec::Vec;
+use core::fmt;
+use ringfence_protocol::{
+    format::record::TaggedFields,
+    planted::{self, Bug},
+};
+use serde::{Deserialize, Serialize};
+
+const COMMAND_VERSION: u8 = 10;
+const STATE_VERSION: u8 = 15;
+/// Version 15 followed by the tagged tables. Written only if one of them is set.
+const EXTENDED_STATE_VERSION: u8 = 16;
+
+/// An error decoding a command or state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DecodeError {
+    /// The input is empty.
+    Empty,
+    /// The format version is not supported.
+    UnknownVersion {
+        /// The version that was found.
+        found: u8,
+        /// The version that this build supports.
+        known: u8,
+    },
+    /// The version is supported, but the data is malformed.
+    Malformed(postcard::Error),
+    /// The state has a feature level that this build does not support.
+    UnknownLevel {
+        /// The state's feature level.
+        found: u32,
+        /// The highest supported level.
+        known: u32,
+    },
+    /// The input has this many trailing bytes.
+    Trailing(usize),
+    /// The state has a table with this tag, which this build does not know.
+    UnknownField(u32),
+}
+
+impl fmt::Display for DecodeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Empty => f.write_str("the data is empty"),
+            Self::UnknownVersion { found, known } => {
+                write!(
+                    f,
+                    "the data has format {found}, but this build supports format {known}; run the \
+                     version that wrote it"
+                )
+            }
+            Self::UnknownLevel { found, known } => {
+                write!(
+                    f,
+                    "the state has feature level {found}, but this build supports up to {known}; \
+                     upgrade ringfence"
+                )
+            }
+            Self::Malformed(error) => write!(f, "malformed data: {error}"),
+            Self::UnknownField(tag) => {
+                write!(f, "state field {tag} is unknown to this build; upgrade ringfence")
+            }
+            Self::Trailing(bytes) => write!(f, "the data has {bytes} trailing bytes"),
+        }
+    }
+}
+
+impl core::error::Error for DecodeError {}
+
+/// Stack buffer size in bytes, large enough for most commands.
+const STACK_BUFFER_BYTES: usize = 512;
+
+fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
+    postcard::to_extend(value, Vec::from([version])).expect("encoding to memory cannot fail")
+}
+
+fn decode<'a, T: Deserialize<'a>>(known: u8, bytes: &'a [u8]) -> Result<T, DecodeError> {
+    let (&found, body) = bytes.split_first().ok_or(DecodeError::Empty)?;
+    if found != known {
+        return Err(DecodeError::UnknownVersion { found, known });
+    }
+    let (value, rest) = postcard::take_from_bytes(body).map_err(DecodeError::Malformed)?;
+    if rest.is_empty() { Ok(value) } else { Err(DecodeError::Trailing(rest.len())) }
+}
+
+impl Command {
+    /// Encodes the command as a log entry.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        // Allocate the exact size, because the log keeps entries in memory. Shrinking a larger buffer
+        // fragments the heap: a lease takes the freed tail, and the remainder is too small to reuse for
+        // another command.
+        let mut usual = [COMMAND_VERSION; STACK_BUFFER_BYTES];
+        match postcard::to_slice(self, &mut usual[1..]).map(|body| body.len()) {
+            Ok(length) => usual[..=length].to_vec(),
+            Err(_) => encode(COMMAND_VERSION, self),
+        }
+    }
+
+    /// Decodes a command from a log entry.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
+        decode(COMMAND_VERSION, bytes)
+    }
+}
+
+impl State {
+    /// Encodes the state as a snapshot. Equal states produce identical bytes.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let fields = state::tagged_tables(self);
+        if fields.first_tag().is_none() {
+            encode(STATE_VERSION, self)
+        } else {
+            encode(EXTENDED_STATE_VERSION, &(self, fields))
+        }
+    }
+
+    /// Decodes a state from a snapshot.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (mut state, fields): (Self, TaggedFields) = if bytes.first() == Some(&STATE_VERSION) {
+            (decode(STATE_VERSION, bytes)?, TaggedFields::default())
+        } else {
+            decode(EXTENDED_STATE_VERSION, bytes)?
+        };
+        if planted::has(Bug::SnapshotForgetsCounter) {
+            state.last_fence = state.greatest_held_fence();
+        }
+        let (found, known) = (state.level(), level::supported());
+        if found > known {
+            return Err(DecodeError::UnknownLevel { found, known });
+        }
+        state::restore_tables(&mut state, fields)?;
+        Ok(state)
+    }
+}

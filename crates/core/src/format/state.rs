@@ -1,0 +1,59 @@
+//! The layout of the state: the tables of 0.1.0 in the order of [`State`], and then the tagged tables.
+use super::{DecodeError, v0_1_1};
+use crate::{
+    State,
+    command::LeaseAttributes,
+    state::{gateway_calls::CallRecord, records::LeaseRecord},
+};
+use ringfence_protocol::{format::record::TaggedFields, record_layout};
+
+// Commands, waiters and leases store the attributes where 0.1.0 stored `purpose`.
+record_layout!(binary LeaseAttributes {
+    released { [purpose] }
+    tagged {}
+});
+
+record_layout!(binary LeaseRecord {
+    released {
+        tenant, run, fence, write_set, deadline_ms, granted_at, attributes, ttl_ms, end_reason, end_fence, [key], rare
+    }
+    tagged {}
+});
+
+record_layout!(binary CallRecord {
+    released { needs_approval, needs_subtree, starts, attempts, resend_until_ms, checked, [deadline_ms] }
+    tagged {}
+});
+
+macro_rules! tagged_tables {
+    ($($tag:literal => $table:ident,)*) => {
+        /// Encodes the tagged tables that are not empty.
+        pub(super) fn tagged_tables(state: &State) -> TaggedFields {
+            let mut fields = TaggedFields::default();
+            $(fields.put($tag, &state.$table);)*
+            v0_1_1::write_side_tables(state, &mut fields);
+            fields
+        }
+
+        pub(super) fn restore_tables(state: &mut State, mut fields: TaggedFields) -> Result<(), DecodeError> {
+            $(state.$table = fields.take($tag).map_err(DecodeError::Malformed)?;)*
+            v0_1_1::read_side_tables(state, &mut fields).map_err(DecodeError::Malformed)?;
+            fields.first_tag().map_or(Ok(()), |tag| Err(DecodeError::UnknownField(tag)))
+        }
+    };
+}
+
+// The tags 2, 5, 9 and 12 are the side tables in `v0_1_1`.
+tagged_tables! {
+    1 => fence_skips,
+    3 => withdrawals,
+    4 => withdrawal_deadlines,
+    6 => calls,
+    7 => versions,
+    8 => freezes,
+    10 => archive_cache,
+    11 => operation_requests,
+    13 => retention_bounds,
+    14 => sessions,
+    15 => webhook_cursors,
+}

@@ -1,0 +1,46 @@
+//! The list of routes, at `/_ringfence/routes`.
+use crate::{
+    cluster::{Cluster, rejection},
+    config::Config,
+};
+use axum::{
+    Json,
+    response::{IntoResponse, Response},
+};
+use ringfence_protocol::{Problem, Reason, Scope, gateway::GatewayRead};
+use serde_json::json;
+
+/// Lists the routes that the run's `allow` list can reach.
+pub(crate) async fn list_routes(cluster: &Cluster<'_>, config: &Config) -> Result<Response, Problem> {
+    let request = GatewayRead {
+        resource: None,
+        route: Reason::shortened("GET /_ringfence/routes"),
+        despite_unknown: true,
+    };
+    let allow = cluster.call("read", &request).await.map_err(|error| rejection(&error))?.allow;
+    let mut routes = Vec::new();
+    for (name, upstream) in &config.upstreams {
+        for route in &upstream.routes {
+            if allow.as_ref().is_none_or(|allow| {
+                allow.iter().any(|scope| may_cover(scope, &route.resource, route.path.contains("{*")))
+            }) {
+                routes.push(json!({
+                    "method": route.method, "path": format!("/{name}{}", route.path), "description": route.description,
+                    "protocol": if route.exec.is_some() { "ssh" } else { "http" }, "resource": route.resource,
+                    "action": route.action, "params": route.params, "query": route.query, "approval": upstream.approval,
+                }));
+            }
+        }
+    }
+    Ok(Json(json!({"routes": routes, "allow": allow})).into_response())
+}
+
+fn may_cover(scope: &Scope, template: &str, has_wildcard: bool) -> bool {
+    let (own, parts) = (scope.resource().split('/'), template.split('/'));
+    let fits = match own.clone().count().cmp(&parts.clone().count()) {
+        std::cmp::Ordering::Less => scope.is_subtree(),
+        std::cmp::Ordering::Equal => true,
+        std::cmp::Ordering::Greater => has_wildcard,
+    };
+    fits && own.zip(parts).all(|(own, part)| own == part || part.contains('{'))
+}

@@ -1,0 +1,42 @@
+//! Reading and setting headers, and lists of header names.
+use http::{HeaderMap, HeaderValue};
+use ringfence_protocol::Problem;
+
+/// Headers that `headers` cannot list. They carry credentials or framing, override the method, or would let a secret
+/// pass the mask in pieces.
+pub(crate) const RESERVED: &str = "accept-encoding authorization connection content-encoding content-length cookie expect \
+    host idempotency-key if-match proxy-authorization range ringfence-* te transfer-encoding upgrade x-amz-security-token \
+    x-api-key x-http-method-override";
+
+/// Whether a name is in a space-separated list. An entry may start or end with `*`.
+pub(crate) fn is_listed(list: &str, name: &str) -> bool {
+    list.split(' ').any(|entry| match (entry.strip_prefix('*'), entry.strip_suffix('*')) {
+        (Some(suffix), _) => name.ends_with(suffix),
+        (_, Some(prefix)) => name.starts_with(prefix),
+        _ => entry == name,
+    })
+}
+
+/// Returns the value of a header that may occur once.
+pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
+    let mut values = headers.get_all(name).iter();
+    let value = values.next().map(|value| value.to_str().ok().filter(|_| values.next().is_none()));
+    value
+        .map(|value| {
+            value.ok_or_else(|| Problem::invalid_field(name, format!("send one `{name}` header, in ASCII")))
+        })
+        .transpose()
+}
+
+/// Returns the members of a comma-separated header, in lowercase.
+pub(crate) fn tokens(headers: &HeaderMap, name: &str) -> Vec<String> {
+    let members = headers.get_all(name).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    let members = members.map(|member| String::from_utf8_lossy(member.trim_ascii()).to_ascii_lowercase());
+    members.filter(|member| !member.is_empty()).collect()
+}
+
+pub(crate) fn set(headers: &mut HeaderMap, name: &'static str, value: &(impl ToString + ?Sized)) {
+    if let Ok(value) = HeaderValue::try_from(value.to_string()) {
+        headers.insert(name, value);
+    }
+}

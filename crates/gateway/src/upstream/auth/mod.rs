@@ -1,0 +1,70 @@
+//! Authentication to HTTP upstreams, with one [`Scheme`] per `auth.type`.
+mod aws;
+mod fixed;
+mod oauth2;
+
+use super::error::UpstreamError;
+use crate::{
+    config::{Auth, read_secret},
+    mask::Secrets,
+};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{HeaderName, HeaderValue, Request};
+use http_body_util::Full;
+use std::path::Path;
+
+/// The connections to an upstream that are reused.
+pub(super) type Pool = hyper_util::client::legacy::Client<ringfence_connect::Connector, Full<Bytes>>;
+
+/// A way to obtain an upstream's credential.
+pub(super) trait Scheme: Send + Sync {
+    /// Returns the credential for one call, and adds everything in it that is secret to `secrets`.
+    fn credential<'a>(&'a self, secrets: &'a Secrets) -> BoxFuture<'a, Result<Credential, UpstreamError>>;
+
+    /// Reports that the upstream responded with 401.
+    fn invalidate(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+}
+
+/// Returns the configured scheme, or `None` if requests carry no credential.
+pub(super) fn scheme(auth: &Auth, pool: &Pool) -> Option<Box<dyn Scheme>> {
+    Some(match auth.clone() {
+        Auth::Bearer(bearer) => Box::new(bearer),
+        Auth::Basic(basic) => Box::new(basic),
+        Auth::Header(header) => Box::new(header),
+        Auth::Oauth2(settings) => Box::new(oauth2::ClientCredentials::new(settings, pool.clone())),
+        Auth::AwsSigv4(aws) => Box::new(aws),
+        Auth::SshKey(_) => return None,
+    })
+}
+
+/// The means to authenticate requests without further I/O.
+pub(super) enum Credential {
+    None,
+    Header(HeaderName, HeaderValue),
+    Aws(aws::Signer),
+}
+
+impl Credential {
+    fn header(name: &str, value: String) -> Result<Self, UpstreamError> {
+        let mut value = HeaderValue::try_from(value).map_err(|_| UpstreamError::SecretNotOneLine)?;
+        value.set_sensitive(true);
+        Ok(Self::Header(name.parse().map_err(http::Error::from)?, value))
+    }
+
+    pub(super) fn apply(&self, request: &mut Request<Bytes>) -> Result<(), UpstreamError> {
+        match self {
+            Self::None => {}
+            Self::Header(name, value) => drop(request.headers_mut().insert(name, value.clone())),
+            Self::Aws(signer) => signer.sign(request)?,
+        }
+        Ok(())
+    }
+}
+
+/// Reads a secret, and masks it from now on.
+fn read_masked(file: &Path, secrets: &Secrets) -> Result<String, UpstreamError> {
+    Ok(read_secret(file).inspect(|secret| secrets.add(secret))?)
+}

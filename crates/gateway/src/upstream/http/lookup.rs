@@ -1,0 +1,71 @@
+//! The read that proves that a write of unknown outcome took effect.
+use super::{
+    Http,
+    incoming::{masked, receive},
+};
+use crate::{
+    request::json,
+    response::Buffered,
+    syntax::{encoding::encode, template::expand},
+    upstream::Context,
+};
+use http::{HeaderMap, Method, StatusCode};
+use ringfence_protocol::{OperationId, json::is_strict_json};
+use std::time::Duration;
+use tokio::time::Instant;
+
+impl Http {
+    /// Returns the lookup's response if it proves that this operation succeeded. A write that the lookup does not find
+    /// may still be on its way.
+    pub(crate) async fn lookup(&self, context: Context<'_>, operation: OperationId) -> Option<Buffered> {
+        let (call, lookup) = (context.call, context.call.route.lookup.as_ref()?);
+        let value =
+            |name: &str| if name == "operation" { Ok(operation.to_string()) } else { call.value(name) };
+        let target = expand(&lookup.path, |name| value(name).map(|value| encode(&value)))
+            .ok()
+            .filter(|target| !target.contains("/.."))?;
+        let response = self.fetch(context, Method::GET, &target, HeaderMap::new()).await.ok()?;
+        let deadline = Instant::now() + Duration::from_millis(call.route.timeout_ms());
+        let response = receive(context.limits, response, deadline).await;
+        let expected = lookup
+            .expect
+            .iter()
+            .map(|(pointer, template)| Some((pointer.as_str(), expand(template, value).ok()?)));
+        let expected: Vec<_> = expected.collect::<Option<_>>()?;
+        is_proof(&response, &expected).then(|| masked(call, &context.secrets.mask(), response))
+    }
+}
+
+/// Whether a response is a JSON document that has the expected value at each pointer.
+fn is_proof(response: &Buffered, expected: &[(&str, String)]) -> bool {
+    let body =
+        response.body.as_deref().filter(|body| response.status == StatusCode::OK && is_strict_json(body));
+    let Some(text) = body.and_then(|body| str::from_utf8(body).ok()) else { return false };
+    expected.iter().all(|(pointer, expected)| {
+        // A literal such as `10.0` in the configuration matches the number that is written in the same way.
+        json::find(text, pointer).is_some_and(|actual| {
+            json::scalar(actual).is_some_and(|scalar| scalar == *expected || actual == expected)
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_200_with_every_expected_value_is_proof() {
+        let expected = [("/note", "op_1".to_owned()), ("/amount", "10.0".to_owned())];
+        for (status, body, proves) in [
+            (200, r#"{"note": "op_1", "amount": 10.0}"#, true),
+            (404, r#"{"note": "op_1", "amount": 10.0}"#, false),
+            (200, r#"{"note": "op_2", "amount": 10.0}"#, false),
+            (200, r#"{"note": "op_1"}"#, false),
+            (200, r#"{"note": "op_1", "note": "op_2", "amount": 10.0}"#, false),
+            (200, "op_1", false),
+        ] {
+            let response = Buffered::new(status.try_into().unwrap(), HeaderMap::new(), Some(body.into()));
+            assert_eq!(is_proof(&response, &expected), proves, "{status} {body}");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! HTTP upstreams. Redirects are never followed.
+//!
+//! Reads share a connection pool. Each write gets a new connection, because a pooled one that the upstream has just
+//! closed would leave the outcome unknown.
+mod incoming;
+mod lookup;
+mod outcome;
+pub(super) mod outgoing;
+mod prepared;
+
+pub(super) use prepared::Prepared;
+
+use super::{
+    Context,
+    auth::{self, Credential, Pool, Scheme},
+    error::UpstreamError,
+    reach,
+};
+use crate::{
+    config::{ConfigError, Upstream},
+    mask::Secrets,
+};
+use bytes::Bytes;
+use http::{HeaderMap, Method, Response, StatusCode};
+use hyper::body::Incoming;
+use hyper_util::{
+    client::legacy::Client,
+    rt::{TokioExecutor, TokioTimer},
+};
+use ringfence_connect::Connector;
+use ringfence_protocol::Problem;
+use std::time::Duration;
+
+pub(crate) struct Http {
+    connector: Connector,
+    pool: Pool,
+    scheme: Option<Box<dyn Scheme>>,
+}
+
+impl Http {
+    pub(super) fn new(upstream: &Upstream) -> Result<Self, ConfigError> {
+        let ca = upstream.ca_file.as_deref().map(ringfence_input::file::read_pem).transpose();
+        let connector = ca
+            .and_then(|ca| ringfence_connect::connector(ca.as_deref()))
+            .map_err(|error| ConfigError::from(error).within("`ca_file`"))?;
+        let pool =
+            Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector.clone());
+        Ok(Self {
+            scheme: upstream.auth.as_ref().and_then(|auth| auth::scheme(auth, &pool)),
+            pool,
+            connector,
+        })
+    }
+
+    async fn credential(&self, secrets: &Secrets) -> Result<Credential, UpstreamError> {
+        match &self.scheme {
+            Some(scheme) => scheme.credential(secrets).await,
+            None => Ok(Credential::None),
+        }
+    }
+
+    /// Discards a cached credential that the upstream rejected.
+    async fn note_status(&self, status: StatusCode) {
+        if let Some(scheme) = self.scheme.as_ref().filter(|_| status == StatusCode::UNAUTHORIZED) {
+            scheme.invalidate().await;
+        }
+    }
+
+    /// Sends a read and returns once the response headers have arrived.
+    pub(crate) async fn fetch(
+        &self,
+        context: Context<'_>,
+        method: Method,
+        target: &str,
+        headers: HeaderMap,
+    ) -> Result<Response<Incoming>, Problem> {
+        let call = context.call;
+        let span = ringfence_trace::Span::client(|| format!("upstream {}", call.name));
+        let exchange = reach(context, Duration::from_millis(call.route.timeout_ms()), async {
+            let credential = self.credential(context.secrets).await?;
+            let request = outgoing::build(call, method, target, headers, Bytes::new(), &credential)?;
+            // The pooled connection may have been closed, and a read is safe to retry.
+            let response = match self.pool.request(request.clone()).await {
+                Err(error) if !error.is_connect() => self.pool.request(request).await?,
+                first => first?,
+            };
+            self.note_status(response.status()).await;
+            Ok(response)
+        });
+        let result = span.scope(exchange).await;
+        span.set_status(result.as_ref().ok().map(Response::status));
+        result
+    }
+}

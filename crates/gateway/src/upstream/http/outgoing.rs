@@ -1,0 +1,106 @@
+//! The request that is sent to an HTTP upstream. Nothing here does I/O.
+use crate::{
+    request::{Call, body::Format, json},
+    syntax::headers::set,
+    upstream::{Attempt, auth::Credential, error::UpstreamError},
+};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
+use http_body_util::Full;
+use ringfence_protocol::{GRANT_HEADER, OperationId, Problem};
+
+/// Returns the body to send, with the operation ID added if a lookup needs it.
+pub(crate) fn body_of(call: &Call<'_>, operation: OperationId) -> Result<Bytes, Problem> {
+    let Some(pointer) = call.route.lookup.as_ref().and_then(|lookup| lookup.insert_at.as_ref()) else {
+        return Ok(call.body.bytes.clone());
+    };
+    let text = call.body.text().filter(|_| call.body.format == Format::Json);
+    text.and_then(|text| json::insert(text, pointer, &operation.to_string())).map(Bytes::from).ok_or_else(
+        || {
+            Problem::invalid_field(
+                pointer,
+                format!("send a JSON object without {pointer}, which the gateway sets"),
+            )
+        },
+    )
+}
+
+pub(super) fn build(
+    call: &Call<'_>,
+    method: Method,
+    target: &str,
+    mut headers: HeaderMap,
+    body: Bytes,
+    credential: &Credential,
+) -> Result<Request<Full<Bytes>>, UpstreamError> {
+    let mut request =
+        Request::builder().method(method).uri(format!("{}{target}", call.upstream.url)).body(body)?;
+    request.uri().authority().into_iter().for_each(|host| set(&mut headers, "host", host));
+    set(&mut headers, "accept-encoding", "identity");
+    if !headers.contains_key("user-agent") {
+        set(&mut headers, "user-agent", "ringfence-gateway");
+    }
+    if !request.method().is_safe() {
+        set(&mut headers, "content-length", &request.body().len());
+    }
+    ringfence_trace::inject(&mut headers);
+    *request.headers_mut() = headers;
+    credential.apply(&mut request)?;
+    // After signing, because later proxies append to it.
+    request.headers_mut().append("via", HeaderValue::from_static("1.1 ringfence"));
+    Ok(request.map(Full::new))
+}
+
+/// Returns the agent's headers, and those that identify the attempt.
+pub(super) fn write_headers(call: &Call<'_>, attempt: &Attempt) -> Result<HeaderMap, UpstreamError> {
+    let mut headers = call.headers.clone();
+    set(&mut headers, "ringfence-operation", &attempt.operation);
+    set(&mut headers, "ringfence-fence", &attempt.fence);
+    if let Some(keys) = &call.route.idempotency {
+        let name: HeaderName = keys.header.parse().map_err(http::Error::from)?;
+        headers
+            .insert(name, HeaderValue::try_from(attempt.operation.to_string()).map_err(http::Error::from)?);
+    }
+    if call.upstream.guarded {
+        set(&mut headers, GRANT_HEADER, attempt.grant.as_ref().ok_or(UpstreamError::NoGrant)?);
+    }
+    Ok(headers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fuzzing::CONFIG;
+
+    #[test]
+    fn a_request_keeps_its_target_and_body_and_gains_only_the_gateways_headers() {
+        let request =
+            Request::put("/api/files/a%20b?x=1&x=2").header("x-declared", "kept").header("cookie", "c");
+        let (head, ()) =
+            request.header("authorization", "Bearer run-credential").body(()).unwrap().into_parts();
+        let call = Call::parse(&CONFIG, &head, "text".into()).unwrap();
+        let credential =
+            Credential::Header(http::header::AUTHORIZATION, HeaderValue::from_static("Bearer upstream"));
+        let body = body_of(&call, OperationId::from_bits(1)).unwrap();
+        assert_eq!(body, "text");
+        let sent =
+            build(&call, call.method.clone(), &call.target, call.headers.clone(), body, &credential).unwrap();
+        assert_eq!(sent.uri(), "http://127.0.0.1:1/files/a%20b?x=1&x=2");
+        let mut headers: Vec<_> = sent
+            .headers()
+            .iter()
+            .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))
+            .collect();
+        headers.sort();
+        let expected = [
+            "accept-encoding: identity",
+            "authorization: Bearer upstream",
+            "content-length: 4",
+            "host: 127.0.0.1:1",
+            "user-agent: ringfence-gateway",
+            "via: 1.1 ringfence",
+            "x-declared: kept",
+        ];
+        assert_eq!(headers, expected);
+    }
+}

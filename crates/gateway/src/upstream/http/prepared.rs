@@ -1,0 +1,147 @@
+//! Sending one write, after a preview if the upstream's guard needs an approval statement.
+use super::{
+    Http,
+    incoming::{masked, receive},
+    outcome::{Preview, classify, classify_preview},
+    outgoing::{build, write_headers},
+};
+use crate::{
+    request::Call,
+    response::Buffered,
+    syntax::headers::set,
+    upstream::{
+        Attempt, Context, Sent,
+        auth::Credential,
+        error::{
+            SendError::{self, MaybeSent, NotSent},
+            UpstreamError,
+        },
+    },
+};
+use bytes::Bytes;
+use http::{HeaderMap, Request};
+use http_body_util::Full;
+use hyper::client::conn::http1;
+use ringfence_protocol::{
+    APPROVAL_HEADER, PREVIEW_HEADER,
+    gateway::{AttemptOutcome, GatewayStatement},
+};
+use std::ops::ControlFlow;
+use tokio::{task::JoinSet, time::timeout_at};
+use tower::ServiceExt;
+
+/// An open connection and a credential for one write.
+pub(crate) struct Prepared<'a> {
+    http: &'a Http,
+    credential: Credential,
+    body: Bytes,
+    sender: http1::SendRequest<Full<Bytes>>,
+    _driver: JoinSet<hyper::Result<()>>,
+}
+
+impl Http {
+    pub(in crate::upstream) async fn prepare(
+        &self,
+        context: Context<'_>,
+        body: Bytes,
+    ) -> Result<Prepared<'_>, UpstreamError> {
+        let credential = self.credential(context.secrets).await?;
+        let url: http::Uri = context.call.upstream.url.parse().map_err(http::Error::from)?;
+        let stream = self.connector.clone().oneshot(url).await.map_err(UpstreamError::Connect)?;
+        let (sender, connection) = http1::handshake(stream).await?;
+        let mut driver = JoinSet::new();
+        driver.spawn(connection);
+        Ok(Prepared { http: self, credential, body, sender, _driver: driver })
+    }
+}
+
+impl Prepared<'_> {
+    pub(in crate::upstream) async fn send(
+        mut self,
+        context: Context<'_>,
+        attempt: &Attempt,
+    ) -> Result<Sent, SendError> {
+        let call = context.call;
+        let mut headers = write_headers(call, attempt).map_err(NotSent)?;
+        let mut statement = None;
+        if call.upstream.guarded && attempt.is_approved {
+            match self.statement(context, attempt, headers.clone()).await? {
+                ControlFlow::Continue(token) => set(&mut headers, APPROVAL_HEADER, statement.insert(token)),
+                ControlFlow::Break(sent) => return Ok(sent),
+            }
+        }
+        let mut request = self.build(call, headers)?;
+        *request.uri_mut() = request.uri().path_and_query().cloned().map(Into::into).unwrap_or_default();
+        let response = match timeout_at(attempt.deadline, self.sender.try_send_request(request)).await {
+            Ok(Ok(response)) => receive(context.limits, response, attempt.deadline).await,
+            Ok(Err(mut error)) => {
+                // hyper returns the request if it did not start to write it.
+                let kind = if error.take_message().is_some() { NotSent } else { MaybeSent };
+                return Err(kind(error.into_error().into()));
+            }
+            Err(_) => return Err(MaybeSent(UpstreamError::Timeout)),
+        };
+        self.http.note_status(response.status).await;
+        let outcome = classify(&call.route.status, call.upstream.guarded, &response);
+        Ok(sent(context, attempt, statement.as_deref(), outcome, response))
+    }
+
+    fn build(&self, call: &Call<'_>, headers: HeaderMap) -> Result<Request<Full<Bytes>>, SendError> {
+        build(call, call.method.clone(), &call.target, headers, self.body.clone(), &self.credential)
+            .map_err(NotSent)
+    }
+
+    /// Obtains the approval statement, which must name the command as the guard derives it.
+    ///
+    /// Breaks with the result of the attempt if the write must not follow, because the preview may have executed it.
+    async fn statement(
+        &self,
+        context: Context<'_>,
+        attempt: &Attempt,
+        mut headers: HeaderMap,
+    ) -> Result<ControlFlow<Sent, String>, SendError> {
+        let call = context.call;
+        set(&mut headers, PREVIEW_HEADER, "true");
+        let response =
+            match timeout_at(attempt.deadline, self.http.pool.request(self.build(call, headers)?)).await {
+                Ok(Ok(response)) => receive(context.limits, response, attempt.deadline).await,
+                Ok(Err(error)) if error.is_connect() => return Err(NotSent(error.into())),
+                Ok(Err(error)) => return Err(MaybeSent(error.into())),
+                Err(_) => return Err(MaybeSent(UpstreamError::Timeout)),
+            };
+        let stop =
+            |outcome, response| Ok(ControlFlow::Break(sent(context, attempt, None, outcome, response)));
+        let command = match classify_preview(&call.route.status, &response) {
+            Preview::Command(command) => command,
+            Preview::Rejected => call.body.fields.clone(),
+            Preview::Lost => return stop(AttemptOutcome::Unknown, response),
+            Preview::Executed(outcome) => {
+                tracing::warn!(
+                    upstream = call.name,
+                    route = call.route.path,
+                    "the route ignored `Ringfence-Preview`; add the guard to it, or remove `guarded`"
+                );
+                return stop(
+                    outcome,
+                    Buffered { forbids_resend: outcome == AttemptOutcome::Unknown, ..response },
+                );
+            }
+        };
+        let request = GatewayStatement { operation: attempt.operation, command: (&command).into() };
+        let status = timeout_at(attempt.deadline, context.cluster.call("statement", &request)).await;
+        let token = status.ok().and_then(Result::ok).and_then(|status| status.token);
+        token.map(ControlFlow::Continue).ok_or(NotSent(UpstreamError::NoStatement))
+    }
+}
+
+/// Masks the upstream's secrets, and the tokens that only this request carried.
+fn sent(
+    context: Context<'_>,
+    attempt: &Attempt,
+    statement: Option<&str>,
+    outcome: AttemptOutcome,
+    response: Buffered,
+) -> Sent {
+    let tokens: Vec<_> = attempt.grant.as_deref().into_iter().chain(statement).collect();
+    Sent { outcome, response: Some(masked(context.call, &context.secrets.mask_with(&tokens), response)) }
+}

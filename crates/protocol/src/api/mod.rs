@@ -1,0 +1,105 @@
+//! Request and response bodies shared by the server, client and tests.
+//!
+//! Requests reject unknown fields. Responses can gain fields, so readers must ignore unknown ones. A response
+//! field without a value is `null`, unless it was added after 0.1.0: then it is omitted.
+//!
+//! A type marked `#[non_exhaustive]` gains optional fields in later releases. Create it with `new` or `default`, and
+//! then set the fields that you need.
+#[cfg(feature = "json")]
+mod approval;
+mod audit;
+mod cluster;
+mod health;
+#[cfg(feature = "json")]
+mod json;
+mod lease;
+#[cfg(feature = "json")]
+mod operation;
+mod overview;
+mod plan;
+#[cfg(feature = "json")]
+mod policy;
+mod resource;
+mod run;
+#[cfg(feature = "openapi")]
+pub mod schema;
+mod session;
+mod stream;
+mod token;
+mod verify;
+mod withdrawal;
+
+#[cfg(feature = "json")]
+pub use approval::{
+    Approval, ApprovalState, ApproveOperation, ApproveRun, DenyApproval, LastWrite, RunAllowance,
+    StepStatement,
+};
+pub use audit::{AuditHead, AuditReceipt, AuditRecord, MAX_CHANGED_FIELDS, Stage};
+pub use cluster::{AddMember, ClusterStatus, MoveLeader, NodeState, NodeStatus};
+pub use health::{ClusterHealth, DiskStatus, NodeHealth, TableUsage};
+#[cfg(feature = "json")]
+pub use json::Json;
+pub use lease::{
+    AcquireLease, Actions, BreakGlass, CancelLease, Cancellation, CancelledLease, Conflict, EndedLease,
+    Heartbeat, Heartbeats, Lease, LeaseState, MAX_ACTIONS, MAX_RENEWALS, MAX_WRITE_SET, Previous, RenewLease,
+    RenewLeases, Renewal, RenewalResult, RenewedLease, RenewedLeases, RevokeLease, WriteSetEntry,
+};
+#[cfg(feature = "json")]
+pub use operation::{
+    CancelReason, ClaimOutcome, Compensation, CompleteOperation, CreateOperation, DoubtOperation, Ending,
+    Executor, MAX_STEPS, Operation, OperationResult, RecoverOperation, ResolveOperation, StartOperation,
+    Step, StepKeys,
+};
+pub use overview::{QueuedLease, ScopeEntry, TenantSummary};
+pub use plan::{
+    BlockedJob, Blocker, ConflictKind, DefaultsRead, Job, JobConflict, JobEntry, JobRef, MAX_JOBS,
+    MAX_PLAN_ENTRIES, Plan, Planned,
+};
+#[cfg(feature = "json")]
+pub use policy::{
+    ApprovalRule, BusinessKeyRule, LeaseRule, MAX_POINTERS, MAX_REGISTERED, MAX_RULES, Policies, PolicyRule,
+    RequiredBound, StatementRule,
+};
+pub use resource::{Holder, Resource, Waiter};
+pub use run::{Authority, CreateRun, EndRun, MAX_LABELS, Run, RunState};
+pub use session::{CreateSession, Person, SESSION_PREFIX, SIGN_IN_CODE_PREFIX, Session};
+pub use stream::{FenceEvent, FenceScope, Happening, LeftQueueBecause, MAX_MESSAGE, WatchEvent};
+pub use token::{CreateToken, Token, TokenRole};
+pub use verify::{Verdict, Verify};
+pub use withdrawal::{Revocation, TargetEvent, Withdrawal};
+
+use alloc::{string::String, vec::Vec};
+use serde::{Deserialize, Serialize};
+
+/// An empty request body.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Nothing {}
+
+/// One page of a list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Page<T> {
+    /// The items on this page.
+    pub items: Vec<T>,
+    /// Cursor for the next page, or `null` on the last page.
+    pub next_cursor: Option<String>,
+}
+
+/// Maximum number of items per page.
+pub const MAX_PAGE: usize = 1000;
+/// Default number of items per page.
+pub const DEFAULT_PAGE: usize = 100;
+
+/// Reads `null` as an absent member, as generated clients write it. Not for members whose default grants something:
+/// there, `null` from an unset variable must stay an error.
+pub(crate) fn null_as_default<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    // Binary formats have no `null`, and their layouts are frozen.
+    if !deserializer.is_human_readable() {
+        return T::deserialize(deserializer);
+    }
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}

@@ -1,0 +1,168 @@
+//! The complete payloads of grants and statements. A 0.1.0 guard ignores the claims outside `base`.
+use super::{ApprovalClaims, GrantClaims, GrantScope};
+use crate::{Action, ApprovalId, Fingerprint, ResourceId, RunId, Scope, api::Actions, scope::ResourceError};
+use alloc::{format, string::String, vec::Vec};
+use serde::{Deserialize, Serialize};
+
+/// The claims of an approval statement.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StatementPayload {
+    /// The claims of 0.1.0.
+    #[serde(flatten)]
+    pub base: ApprovalClaims,
+    /// The approval, as withdrawals name it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval: Option<ApprovalId>,
+    /// The only run that may use the statement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<RunId>,
+}
+
+impl From<ApprovalClaims> for StatementPayload {
+    fn from(base: ApprovalClaims) -> Self {
+        Self { base, approval: None, run: None }
+    }
+}
+
+impl StatementPayload {
+    /// Names the first property of a write that the statement was not issued for.
+    #[must_use]
+    pub fn mismatch(
+        &self,
+        grant: &GrantClaims,
+        (resource, action): (&ResourceId, &Action),
+        key: &str,
+        fingerprint: Fingerprint,
+        version: Option<&str>,
+    ) -> Option<&'static str> {
+        let base = &self.base;
+        let version = version.map(|version| version.trim_matches('"'));
+        let checks = [
+            ("the principal", base.requested_by == grant.principal),
+            ("the command", base.fingerprint == fingerprint),
+            ("the key", base.key == key),
+            ("the resource", base.resource == *resource),
+            ("the action", base.action == *action),
+            (
+                "the version",
+                base.expected_version.as_ref().is_none_or(|seen| Some(seen.trim_matches('"')) == version),
+            ),
+            ("the run", self.run.is_none_or(|run| run == grant.sub)),
+        ];
+        checks.into_iter().find_map(|(name, matches)| (!matches).then_some(name))
+    }
+}
+
+/// The claims of a grant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GrantPayload {
+    /// The claims of 0.1.0.
+    #[serde(flatten)]
+    pub base: GrantClaims,
+    /// The policy rules, in order, that narrow `apr` to parts of a scope. Empty if `apr` is exact.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<GrantRule>,
+    /// Further scopes of a compact grant.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<ScopeGroup>,
+}
+
+/// The scopes `s/NAME` for each name in `n`, all with the same mode and actions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct ScopeGroup {
+    #[serde(flatten)]
+    parent: GrantScope,
+    n: Vec<String>,
+}
+
+/// The part of a policy rule that decides whether a write needs approval.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GrantRule {
+    /// The rule's scope.
+    pub s: Scope,
+    /// The rule's actions.
+    #[serde(default, skip_serializing_if = "super::is_any")]
+    pub a: Actions,
+    /// Whether the rule requires approval.
+    pub apr: bool,
+}
+
+impl GrantRule {
+    /// Creates a rule.
+    #[must_use]
+    pub const fn new(s: Scope, a: Actions, apr: bool) -> Self {
+        Self { s, a, apr }
+    }
+
+    /// Returns whether the first matching rule requires approval. Rules that require it match actions
+    /// case-insensitively.
+    pub fn require_approval(rules: &[Self], resource: &ResourceId, action: &Action) -> bool {
+        let matches = |rule: &&Self| {
+            rule.s.covers(resource)
+                && (rule.a.allows(action)
+                    || (rule.apr && rule.a.list().is_some_and(|list| includes(list, action))))
+        };
+        rules.iter().find(matches).is_some_and(|rule| rule.apr)
+    }
+}
+
+fn includes(list: &[Action], action: &Action) -> bool {
+    list.iter().any(|known| known.is_any() || known.as_str().eq_ignore_ascii_case(action.as_str()))
+}
+
+impl GrantScope {
+    /// Returns whether `apr` lists the action, ignoring case.
+    #[must_use]
+    pub fn needs_approval(&self, action: &Action) -> bool {
+        includes(&self.apr, action)
+    }
+}
+
+impl From<GrantClaims> for GrantPayload {
+    fn from(base: GrantClaims) -> Self {
+        Self { base, rules: Vec::new(), groups: Vec::new() }
+    }
+}
+
+impl GrantPayload {
+    /// Whether `rules` exempts a write from the approval that `apr` requires.
+    #[must_use]
+    pub fn exempts(&self, resource: &ResourceId, action: &Action) -> bool {
+        !self.rules.is_empty() && !GrantRule::require_approval(&self.rules, resource, action)
+    }
+
+    /// Groups the scopes by parent. `scopes` is left empty, so a guard that does not know groups rejects every write.
+    pub fn compact(&mut self) {
+        for entry in core::mem::take(&mut self.base.scopes) {
+            // The empty name stands for the parent itself.
+            let (parent, name) = entry.s.as_str().rsplit_once('/').unwrap_or((entry.s.as_str(), ""));
+            let (s, name) = (parent.parse().expect("a prefix of a scope is a scope"), String::from(name));
+            let parent = GrantScope { s, ..entry };
+            match self.groups.iter_mut().find(|group| group.parent == parent) {
+                Some(group) => group.n.push(name),
+                None => self.groups.push(ScopeGroup { parent, n: Vec::from([name]) }),
+            }
+        }
+    }
+
+    /// Reverses [`Self::compact`].
+    ///
+    /// # Errors
+    /// [`ResourceError`] if a group does not expand to valid scopes.
+    pub fn expanded(mut self) -> Result<Self, ResourceError> {
+        for ScopeGroup { parent, n } in core::mem::take(&mut self.groups) {
+            for name in n {
+                let s = if name.is_empty() {
+                    parent.s.clone()
+                } else {
+                    format!("{}/{name}", parent.s).parse()?
+                };
+                self.base.scopes.push(GrantScope { s, ..parent.clone() });
+            }
+        }
+        Ok(self)
+    }
+}

@@ -1,0 +1,65 @@
+//! The sentences by which releases 0.1.0 and 0.1.1 recorded why an operation was canceled.
+//!
+//! Replicas compare their encoded states, so these reasons are still stored as the same sentences. Reading an
+//! operation, from a binary record or from the JSON of an older node, turns the sentence into a [`CancelReason`].
+use crate::{
+    OperationState, Reason,
+    api::{CancelReason, Operation},
+};
+use serde::{Serialize, Serializer};
+
+/// A denial is followed by the approver's reason.
+const DENIED: &str = "its approval was denied";
+
+const SENTENCES: [(CancelReason, &str); 6] = [
+    (CancelReason::Requested, "it was canceled"),
+    (CancelReason::ApprovalExpired, "its approval ran out"),
+    (CancelReason::ApprovalSuperseded, "what was seen has changed, and nobody asked anew"),
+    (CancelReason::RunEnded, "the run ended"),
+    (CancelReason::NotResent, "the request was not resent within a day"),
+    (CancelReason::Replaced, "a newer request took its business key"),
+];
+
+fn sentence_of(reason: CancelReason) -> Option<&'static str> {
+    SENTENCES.iter().find(|(known, _)| *known == reason).map(|(_, sentence)| *sentence)
+}
+
+/// Returns an operation's `detail` as the released formats word it.
+#[must_use]
+pub fn stored_detail(operation: &Operation) -> Option<&str> {
+    operation.cancel_reason.and_then(sentence_of).or(operation.detail.as_ref().map(Reason::as_str))
+}
+
+/// Returns the reason if [`stored_detail`] does not imply it.
+pub(super) fn stored_reason(operation: &Operation) -> Option<CancelReason> {
+    let is_implied = |reason| reason == CancelReason::ApprovalDenied || sentence_of(reason).is_some();
+    operation.cancel_reason.filter(|reason| !is_implied(*reason))
+}
+
+/// Replaces a released sentence with its reason and that reason's current wording.
+pub(super) fn with_typed_reason(mut operation: Operation) -> Operation {
+    // In other states, `detail` can be any text that a client sent.
+    let is_canceled = operation.state == OperationState::Canceled;
+    let Some(detail) = operation.detail.as_ref().filter(|_| is_canceled) else { return operation };
+    if let Some((reason, _)) = SENTENCES.iter().find(|(_, sentence)| *sentence == detail.as_str()) {
+        operation.cancel_reason = Some(*reason);
+        operation.detail = reason.description().parse().ok();
+    } else if detail.as_str().starts_with(DENIED) {
+        operation.cancel_reason = Some(CancelReason::ApprovalDenied);
+    }
+    operation
+}
+
+/// Writes an operation for a gateway. Release 0.1.1 of the gateway chooses its error code by the sentence.
+pub(crate) fn for_gateway<S: Serializer>(
+    operation: &Option<Operation>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    match operation {
+        Some(operation) if operation.cancel_reason.is_some() => {
+            let detail = stored_detail(operation).and_then(|detail| detail.parse().ok());
+            Some(Operation { detail, ..operation.clone() }).serialize(serializer)
+        }
+        Some(_) | None => operation.serialize(serializer),
+    }
+}

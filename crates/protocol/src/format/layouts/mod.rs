@@ -1,0 +1,102 @@
+//! The binary layouts of the API types that commands, states, the archive and peer messages contain.
+//!
+//! To add a field to one of these types, give it the next tag and the unreleased feature level.
+use crate::{
+    api::{Lease, Token},
+    record_layout,
+};
+#[cfg(feature = "json")]
+use {
+    super::cancel_text::{stored_detail, stored_reason, with_typed_reason},
+    crate::{
+        api::{CreateOperation, Operation, Policies, PolicyRule},
+        gateway::{GatewayClaim, GatewayRead, GatewayReport, GatewayStart, GatewayStatus},
+    },
+};
+
+record_layout!(with_json Lease {
+    released {
+        id, run, state, reason, fence, end_fence, write_set, ttl_ms, waited_ms, expires_in_ms, expires_at,
+        granted_at, queue_position, [purpose], grant, previous
+    }
+    tagged {}
+});
+
+record_layout!(with_json Token {
+    released { id, tenant, role, name, principal, created_at, [secret] }
+    tagged {}
+    omitted { gateway }
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json CreateOperation {
+    released { resource, action, command, expected_version, business_key, lease, steps, [undoes] }
+    tagged {}
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json Operation {
+    released {
+        id, outcome, state, fingerprint, approval, key, tenant, resource, action, command, expected_version,
+        business_key, steps, step_keys, undoes, created_by, run, lease, executor, result,
+        detail as stored_detail, evidence, resolved_by, created_at, started_at, [ended_at]
+    }
+    tagged {
+        1 => cancel_reason since 9 as stored_reason,
+        2 => is_resumed since 9,
+    }
+    after_read { with_typed_reason }
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json Policies {
+    released { rules, [registered], retention_days }
+    tagged {}
+    omitted { operation_retention_days }
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json PolicyRule {
+    released {
+        scope, actions, approval, approve_within_ms, lease, one_at_a_time, require, max_ttl_ms, min_segments,
+        immutable, exact, business_key, reversible, show, [retention]
+    }
+    tagged {}
+    omitted { statement }
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json GatewayClaim {
+    released { key, resource, action, command, expected_version, [business_key], needs_approval, needs_subtree }
+    tagged {}
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json GatewayStart {
+    released {
+        operation, attempt, starts, timeout_ms, resend_within_ms, [expected_version], checks_version,
+        needs_exclusive, needs_grant
+    }
+    tagged {}
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json GatewayReport {
+    released { operation, resource, [attempt], outcome, result }
+    tagged {}
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json GatewayRead {
+    released { [resource], route, despite_unknown }
+    tagged {}
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json GatewayStatus {
+    released { operation, starts, may_resend, fence, version, allow, [token] }
+    tagged {}
+});
+
+#[cfg(all(test, feature = "json"))]
+mod tests;

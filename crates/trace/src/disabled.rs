@@ -1,0 +1,39 @@
+//! The interface of the crate in a build without the feature `otlp`. Spans record nothing.
+#![expect(missing_docs, reason = "the module `otlp` documents each item")]
+use http::{HeaderMap, HeaderValue, StatusCode};
+
+#[derive(Debug)]
+pub enum Exporter {}
+
+pub fn init(_service: &'static str) -> Result<Option<Exporter>, String> {
+    crate::endpoint().map_or(Ok(None), |(name, _)| {
+        Err(format!("{name} is set, but this build exports no traces; rebuild with the Cargo feature `otlp`"))
+    })
+}
+
+pub fn inject(_headers: &mut HeaderMap) {}
+
+#[derive(Debug, Default)]
+pub struct Span(());
+
+impl Span {
+    pub fn server(_headers: &HeaderMap, _name: impl FnOnce() -> String) -> Self {
+        Self(())
+    }
+
+    pub fn client(_name: impl FnOnce() -> String) -> Self {
+        Self(())
+    }
+
+    pub fn set(&self, _key: &'static str, _value: &str) {}
+
+    pub fn set_status(&self, _status: Option<StatusCode>) {}
+
+    pub fn traceparent(&self) -> Option<HeaderValue> {
+        None
+    }
+
+    pub fn scope<F: Future>(&self, work: F) -> F {
+        work
+    }
+}
