@@ -1,49 +1,28 @@
 //! The `ringfence` command-line interface.
 //!
-//! Each command has its own module. Shared modules handle connection options, input parsing, table and JSON
-//! output, error messages and exit codes.
-mod adoption;
-mod approval;
-mod audit;
-pub(crate) mod cluster;
-mod collide;
-mod connection;
-mod demo;
-mod doctor;
-mod exec;
-mod failure;
-mod gateway;
-mod health;
-mod input;
-mod lease;
-mod local;
-mod manual;
-#[cfg(feature = "mcp")]
-mod mcp;
-mod new_directory;
-mod op;
-mod options;
-mod output;
-mod plan;
-mod policy;
-mod profile;
-mod progress;
-mod run;
-mod serve;
-mod show;
-mod signals;
-mod tenant;
-mod terms;
-mod token;
-mod ui;
-mod up;
-mod watch;
+//! Each command has a module in the directory of its group in the help. `shared` has what they have in common.
+mod access;
+mod agents;
+mod help;
+pub(crate) mod operate;
+mod services;
+mod shared;
+mod start;
 
-use clap::{Parser, Subcommand};
-use connection::ConnectionArgs;
-use failure::{Failure, RetryMode};
-use ringfence_protocol::{ResourceId, Role};
-use show::{Output, show};
+use access::{approval, audit, policy, tenant, token};
+#[cfg(feature = "mcp")]
+use agents::mcp;
+use agents::{exec, lease, op, plan, resource, run, watch};
+use clap::{CommandFactory, Parser, Subcommand};
+use operate::{cluster, doctor, health, manual, serve};
+use services::{adoption, collide, gateway};
+use shared::{
+    connection::ConnectionArgs,
+    failure::{Failure, RetryMode},
+    input, output,
+    show::Output,
+};
+use start::{demo, ui, up};
 use std::{future::Future, process::ExitCode};
 
 /// Leases with fencing tokens for agent runs, so that targets can reject stale writes.
@@ -53,7 +32,7 @@ struct Cli {
     #[command(flatten)]
     target: ConnectionArgs,
     /// Output format.
-    #[arg(long, global = true, value_enum, default_value_t = Output::Table, help_heading = "Output options")]
+    #[arg(long, global = true, value_enum, default_value_t = Output::Table, help_heading = help::OUTPUT_HEADING)]
     output: Output,
     #[command(subcommand)]
     command: Command,
@@ -65,7 +44,7 @@ const HELP: &str = "Examples:
   ringfence ui                              # print a sign-in link for the web console
   ringfence run create deploy --allow release/prod-eu
   ringfence lease exec --scope release/prod-eu -- ./deploy.sh
-  ringfence demo                            # see a write conflict, a stale holder and a failover
+  ringfence demo                            # see a stale holder rejected, a failover and an approval
 
 Each --NAME-ms option has an alias --NAME that takes a duration: 500ms, 30s, 5m, 1h.
 Exit codes: 0 success, 1 failure, 2 usage, 3 conflict or stale, 4 not allowed, 5 no leader or unreachable.
@@ -101,9 +80,8 @@ enum Command {
     Adoption(adoption::AdoptionArgs),
     #[cfg(feature = "mcp")]
     Mcp(mcp::McpArgs),
-    /// Inspect resources and convert names to resource IDs.
     #[command(subcommand)]
-    Resource(ResourceCommand),
+    Resource(resource::ResourceCommand),
     Watch(watch::WatchArgs),
     #[command(subcommand)]
     Token(token::TokenCommand),
@@ -134,18 +112,8 @@ impl Command {
     }
 }
 
-#[derive(Debug, Subcommand)]
-enum ResourceCommand {
-    /// Print the resource ID for any name, such as a path with spaces.
-    Id {
-        /// Name, with `/` between its segments.
-        name: String,
-    },
-    /// Show the holders and waiters of a resource.
-    Show {
-        /// ID of the resource to show.
-        resource: ResourceId,
-    },
+fn definition() -> clap::Command {
+    help::arrange(Cli::command())
 }
 
 /// Parses the command line, runs the command and returns its exit code.
@@ -156,12 +124,12 @@ pub fn main() -> ExitCode {
         crate::node::defer_huge_pages();
     }
     init_log();
-    let cli = match input::flags::parse::<Cli>() {
+    let cli = match input::flags::parse::<Cli>(definition()) {
         Ok(cli) => cli,
         Err(code) => return code,
     };
-    let repeat = cli.command.retry_mode();
-    execute(cli).unwrap_or_else(|failure| failure.report(repeat))
+    let retry_mode = cli.command.retry_mode();
+    execute(cli).unwrap_or_else(|failure| failure.report(retry_mode))
 }
 
 /// Logs go to standard error. `RINGFENCE_LOG` takes the directives of tracing's filter.
@@ -203,15 +171,7 @@ fn execute(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Mcp(args) => block_on(mcp::run(args, &target)),
         Command::Watch(args) => block_on(watch::run(args, &target, output)),
         Command::Token(command) => block_on(token::run(command, &target, output)),
-        Command::Resource(ResourceCommand::Show { resource }) => {
-            block_on(async { show(output, &target.client(Role::Orchestrator)?.resource(&resource).await?) })
-        }
-        Command::Resource(ResourceCommand::Id { name }) => {
-            let id = ringfence_protocol::Scope::from_name(&name)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            show::print_result(output, &serde_json::json!({"resource": id}), || id.to_string())
-                .map(|()| ExitCode::SUCCESS)
-        }
+        Command::Resource(command) => block_on(resource::run(command, &target, output)),
         Command::Audit(command) => block_on(audit::run(command, &target, output)),
         Command::Tenant(command) => block_on(tenant::run(command, &target, output)),
         Command::Doctor(_) => block_on(doctor::run(&target, output)),

@@ -79,7 +79,7 @@ impl ApiTls {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::cluster::{NodeHosts, make};
+    use crate::cli::operate::cluster::{NodeHosts, make};
     use rustls::{
         ClientConfig,
         pki_types::{ServerName, pem::PemObject},

@@ -114,7 +114,7 @@ pub struct RecordCipher {
 
 impl fmt::Debug for RecordCipher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Sealer(…)")
+        f.write_str("RecordCipher(…)")
     }
 }
 

@@ -65,5 +65,5 @@ def test_demo_passes_and_cleans_up(binaries, spawn, tmp_path_factory):
     temporary = tmp_path_factory.mktemp("demo")
     demo = spawn(binaries.ringfence, "demo", env={"TMPDIR": str(temporary)})
     assert demo.wait(180) == 0, demo.stdout + demo.stderr
-    assert demo.stdout.count("\nPASS  ") == 4
+    assert demo.stdout.count("\nPASS  ") == 5
     assert not list(temporary.iterdir())

@@ -139,4 +139,4 @@ def test_the_demo_needs_nothing_but_the_binary(binaries, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     result = Binaries(tmp_path).cli("demo", env={"PATH": "", "TMPDIR": str(tmp_path)})
     (tmp_path / installed).unlink()
-    assert result.stdout.count("\nPASS") == 4
+    assert result.stdout.count("\nPASS") == 5

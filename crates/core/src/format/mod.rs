@@ -7,7 +7,7 @@ mod commands;
 mod state;
 #[cfg(test)]
 mod tests;
-pub(crate) mod v0_1_1;
+mod v0_1_1;
 mod variants;
 
 use crate::{State, command::Command, level};

@@ -8,6 +8,7 @@ use crate::{
     command::{
         ClientRequest, Denial, Request, RequestKind, gateway::GatewayRequest, operation::OperationRequest,
     },
+    state::records::TokenRecord,
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use ringfence_protocol::{
@@ -171,16 +172,19 @@ pub(super) fn read_put_policies<'de, A: VariantAccess<'de>>(
     Ok(OperationRequest::PutPolicies { expected, policies })
 }
 
-/// Stores a token's role as that of its principal. [`GATEWAY_TOKENS`] lists the gateway tokens.
-pub(crate) mod token_role {
-    use super::{Deserialize, Deserializer, Role, Serialize, Serializer, TokenRole};
-
-    pub(crate) fn serialize<S: Serializer>(role: &TokenRole, serializer: S) -> Result<S::Ok, S::Error> {
-        role.principal_role().serialize(serializer)
+/// The record has the role of the token's principal. [`GATEWAY_TOKENS`] lists the gateway tokens.
+impl Serialize for TokenRecord {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { tenant, role, name, created_at, secret_hash, revoked } = self;
+        (tenant, role.principal_role(), name, created_at, secret_hash, revoked).serialize(serializer)
     }
+}
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<TokenRole, D::Error> {
-        Role::deserialize(deserializer).map(TokenRole::from)
+impl<'de> Deserialize<'de> for TokenRecord {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (tenant, role, name, created_at, secret_hash, revoked): (_, Role, _, _, _, _) =
+            Deserialize::deserialize(deserializer)?;
+        Ok(Self { tenant, role: role.into(), name, created_at, secret_hash, revoked })
     }
 }
 

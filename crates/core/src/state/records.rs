@@ -68,7 +68,7 @@ pub(crate) struct RunRecord {
     pub(crate) waiting: OrdSet<LeaseId>,
     /// Retained ended leases.
     pub(crate) ended: OrdSet<LeaseId>,
-    /// Whether the run waits for an approver to admit it. Stored by [`crate::format::v0_1_1`].
+    /// Whether the run waits for an approver to admit it. Stored by `format::v0_1_1`.
     #[serde(skip)]
     pub(crate) awaits_admission: bool,
 }
@@ -186,10 +186,9 @@ pub(crate) struct End {
     pub(crate) fence: Option<Fence>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TokenRecord {
     pub(crate) tenant: Tenant,
-    #[serde(with = "crate::format::v0_1_1::token_role")]
     pub(crate) role: TokenRole,
     pub(crate) name: Name,
     pub(crate) created_at: Timestamp,

@@ -1,6 +1,6 @@
 //! Tests of mutual TLS between nodes.
 use crate::{
-    cli::cluster::{NodeHosts, make},
+    cli::operate::cluster::{NodeHosts, make},
     config::PeerTlsFiles,
     raft::{
         Unavailable,

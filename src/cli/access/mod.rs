@@ -1,0 +1,6 @@
+//! Commands that control access and read the audit journal.
+pub(crate) mod approval;
+pub(crate) mod audit;
+pub(crate) mod policy;
+pub(crate) mod tenant;
+pub(crate) mod token;

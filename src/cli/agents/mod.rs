@@ -1,0 +1,11 @@
+//! Commands that coordinate agents.
+pub(crate) mod exec;
+pub(crate) mod lease;
+#[cfg(feature = "mcp")]
+pub(crate) mod mcp;
+pub(crate) mod op;
+pub(crate) mod plan;
+pub(crate) mod resource;
+pub(crate) mod run;
+pub(crate) mod terms;
+pub(crate) mod watch;

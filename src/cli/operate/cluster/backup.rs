@@ -1,0 +1,75 @@
+//! `ringfence cluster backup`: saves a backup to a file.
+use crate::{
+    cli::shared::{
+        failure::Failure,
+        local::{AtomicFile, expect_file, temporary_path},
+        output, progress,
+    },
+    storage::{backup, durable},
+};
+use ringfence_client::Client;
+use ringfence_protocol::Timestamp;
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    path::Path,
+    process::ExitCode,
+};
+
+/// Downloads a backup, verifies it, and then renames it into place.
+pub(super) async fn run(file: &Path, client: &Client) -> Result<ExitCode, Failure> {
+    expect_file(file)?;
+    let mut download = client.stream_backup().await?;
+    let unwritable = |error| Failure::local(&format!("failed to write {}", file.display()), error);
+    let mut unfinished = AtomicFile::begin(file).map_err(unwritable)?;
+    let bar = progress::bytes("downloading the backup", None);
+    while let Some(chunk) = download.next_chunk().await? {
+        unfinished.file.write_all(&chunk).map_err(unwritable)?;
+        bar.inc(chunk.len() as u64);
+    }
+    bar.set_message("verifying the backup");
+    ringfence_platform::sync_all(&unfinished.file).map_err(unwritable)?;
+    let (head, state) = backup::read(&temporary_path(file))
+        .map_err(|error| Failure::local("the downloaded backup is incomplete; retry", error))?;
+    unfinished.commit().and_then(|()| sync_parent_dir(file)).map_err(unwritable)?;
+    drop(bar);
+    output::note(&format!(
+        "wrote {}: cluster {} (incarnation {}) at entry {}, taken at {}, {} bytes of state, verified",
+        file.display(),
+        head.cluster,
+        head.incarnation,
+        head.index,
+        Timestamp::from_unix_ms(head.taken_unix_ms),
+        state.len()
+    ));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Adds a backup to a directory, and only then deletes all but the newest `keep`.
+pub(super) async fn rotate(directory: &Path, keep: usize, client: &Client) -> Result<ExitCode, Failure> {
+    let unusable = |error| {
+        Failure::local(&format!("failed to use {} as the backup directory", directory.display()), error)
+    };
+    fs::create_dir_all(directory).map_err(unusable)?;
+    let name = format!("ringfence-{}.backup", crate::clock::wall().to_string().replace(['-', ':'], ""));
+    run(&directory.join(&name), client).await?;
+    // The new backup is kept even if a wrong clock gave others a later name.
+    let mut older = durable::file_names(directory).map_err(unusable)?;
+    older.retain(|other| *other != name && has_the_form_of(&name, other));
+    for old in older.iter().rev().skip(keep - 1) {
+        fs::remove_file(directory.join(old)).map_err(unusable)?;
+        output::note(&format!("deleted {}", directory.join(old).display()));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns whether two names differ only in their digits.
+fn has_the_form_of(name: &str, other: &str) -> bool {
+    name.len() == other.len()
+        && name.bytes().zip(other.bytes()).all(|(a, b)| a == b || a.is_ascii_digit() && b.is_ascii_digit())
+}
+
+fn sync_parent_dir(file: &Path) -> io::Result<()> {
+    let directory = file.parent().filter(|directory| !directory.as_os_str().is_empty());
+    ringfence_platform::sync_all(&File::open(directory.unwrap_or(Path::new(".")))?)
+}

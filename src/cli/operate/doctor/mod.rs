@@ -1,0 +1,114 @@
+//! `ringfence doctor`: checks a cluster and says what to do about each problem.
+mod assess;
+
+use crate::{
+    cli::shared::{
+        connection::{self, ConnectionArgs},
+        failure::{Failure, certificate_advice},
+        show::{Output, print_result},
+    },
+    clock,
+};
+use assess::{Finding, Status};
+use clap::Args;
+use futures_util::future::join_all;
+use ringfence_client::{Call, Client, Error};
+use ringfence_protocol::{ErrorCode, Role, api::ClusterHealth};
+use std::{process::ExitCode, time::Duration};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than a node waits for a quorum and for its peers.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longer than a node caches the cluster's health.
+const CONFIRM_DELAY: Duration = Duration::from_millis(1100);
+
+/// Check reachability, certificates, versions, replication lag, fsync latency, disk space and capacity.
+///
+/// Prints the next step for each problem. Any token works. Exits with 1 if a check fails, and with 0 if there are
+/// only warnings.
+#[derive(Debug, Args)]
+pub(crate) struct DoctorArgs {}
+
+pub(crate) async fn run(target: &ConnectionArgs, how: Output) -> Result<ExitCode, Failure> {
+    // Report missing options as a usage error.
+    target.client_with_any_role(Role::Operator)?;
+    let urls = target.urls()?;
+    let clients = urls.iter().map(|url| target.only(url).client_with_any_role(Role::Operator));
+    let clients = clients.collect::<Result<Vec<_>, _>>()?;
+    let probes = join_all(urls.iter().zip(&clients).map(|(url, client)| probe(url, client))).await;
+    // A ready node has the best view.
+    let mut responding: Vec<_> = probes.iter().zip(&clients).filter(|((_, responds), _)| *responds).collect();
+    responding.sort_by_key(|((finding, _), _)| finding.status);
+    let cluster = match responding.first() {
+        Some((_, client)) => confirmed_findings(client).await,
+        None => Vec::new(),
+    };
+    let mut findings: Vec<_> = probes.into_iter().map(|(finding, _)| finding).chain(cluster).collect();
+    if let Some(file) = target.ca_path() {
+        let expiry = crate::tls::latest_expiry_in(&connection::read(&file)?);
+        findings.extend(expiry.map(|at| assess::authority(at, clock::wall())));
+    }
+    let ok = findings.iter().all(|finding| finding.status != Status::Fail);
+    print_result(how, &serde_json::json!({"ok": ok, "findings": findings}), || {
+        findings.iter().map(Finding::to_string).collect::<Vec<_>>().join("\n")
+    })?;
+    Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Probes one URL, and returns whether a node responded at all.
+async fn probe(url: &str, client: &Client) -> (Finding, bool) {
+    const CHECK: &str = "reachability";
+    if let Err(error) = client.send(Call::get("/healthz").within(PROBE_TIMEOUT)).await {
+        let cause = if let Error::Unreachable { last, .. } = &error {
+            last.clone()
+        } else {
+            format!("{url}: {error}")
+        };
+        let next = certificate_advice(&cause).unwrap_or(if cause.contains("dns error") {
+            "correct the host name, or add it to DNS"
+        } else {
+            "start the node and read its log; if it runs, check the address, the scheme and the firewall"
+        });
+        return (Finding::fail(CHECK, cause, next), false);
+    }
+    match client.send(Call::get("/readyz").within(PROBE_TIMEOUT)).await {
+        Ok(_) => (Finding::ok(CHECK, format!("{url} is ready")), true),
+        Err(error) => {
+            let cause = error.problem().map_or_else(|| error.to_string(), |problem| problem.detail.clone());
+            (
+                Finding::fail(
+                    CHECK,
+                    format!("{url} is not ready: {cause}"),
+                    "check the other nodes, then this node's log",
+                ),
+                true,
+            )
+        }
+    }
+}
+
+/// Repeats a failed check once, because the node's cached result can predate a repair.
+async fn confirmed_findings(client: &Client) -> Vec<Finding> {
+    let findings = check_cluster(client).await;
+    if findings.iter().all(|finding| finding.status != Status::Fail) {
+        return findings;
+    }
+    tokio::time::sleep(CONFIRM_DELAY).await;
+    check_cluster(client).await
+}
+
+async fn check_cluster(client: &Client) -> Vec<Finding> {
+    let call = Call::get("/v1/cluster/health").within(PROBE_TIMEOUT).waiting(HEALTH_TIMEOUT);
+    let error = match client.ask::<ClusterHealth>(call).await {
+        Ok(response) => return assess::cluster(&response.body, clock::wall()),
+        Err(error) => error,
+    };
+    let (check, next) = match error.problem() {
+        Some(problem) if problem.error == ErrorCode::NotFound => {
+            ("versions", "this node is too old for the other checks; upgrade it")
+        }
+        Some(problem) if problem.status == 401 => ("credential", "use a valid token of this cluster"),
+        Some(_) | None => ("quorum", "start a majority of the nodes; a new cluster needs all of them"),
+    };
+    vec![Finding::fail(check, format!("failed to read the cluster's health: {error}"), next)]
+}

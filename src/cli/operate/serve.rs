@@ -1,0 +1,89 @@
+//! `ringfence serve`: runs one node in this process.
+use crate::{cli::shared::failure::Failure, config::Config, node};
+use clap::Args;
+use serde_json::json;
+use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
+
+/// Run one node until SIGTERM or SIGINT.
+///
+/// Every configuration key can also be set as an environment variable, such as RINGFENCE_API_LISTEN for
+/// `api.listen`. Variables override the file, and options override both.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence serve --config node-1.toml --bootstrap  # first start of the first node
+  ringfence serve --config node-2.toml")]
+pub(crate) struct ServeArgs {
+    /// Configuration file, in TOML.
+    #[arg(long)]
+    config: PathBuf,
+    /// Initialize a new cluster from `cluster.initial`. Ignored if the node already belongs to a cluster.
+    #[arg(long)]
+    bootstrap: bool,
+    /// ID of this node. Overrides `node.id`.
+    #[arg(long)]
+    node_id: Option<u64>,
+    /// Data directory. Overrides `node.data_dir`.
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
+    /// Listen address for clients. Overrides `api.listen`.
+    #[arg(long)]
+    api_listen: Option<SocketAddr>,
+    /// Listen address for peers. Overrides `peer.listen`.
+    #[arg(long)]
+    peer_listen: Option<SocketAddr>,
+    /// Address advertised to peers. Overrides `peer.advertise`.
+    #[arg(long)]
+    peer_advertise: Option<String>,
+    /// Initial members, as comma-separated `ID=HOST:PORT`. Overrides `cluster.initial`.
+    #[arg(long, value_delimiter = ',')]
+    cluster_initial: Option<Vec<String>>,
+}
+
+impl ServeArgs {
+    fn configuration(self) -> Result<(Config, bool), Failure> {
+        let unusable = |error: crate::config::ConfigError| Failure::Usage(error.to_string());
+        if std::env::var_os("RINGFENCE_DATA_DIR").is_some() {
+            tracing::warn!(
+                "RINGFENCE_DATA_DIR is ignored; the variable for node.data_dir is RINGFENCE_NODE_DATA_DIR"
+            );
+        }
+        let flags = vec![
+            ("node.id", json!(self.node_id)),
+            ("node.data_dir", json!(self.data_dir.as_ref().map(|path| path.to_string_lossy()))),
+            ("api.listen", json!(self.api_listen)),
+            ("peer.listen", json!(self.peer_listen)),
+            ("peer.advertise", json!(self.peer_advertise)),
+            ("cluster.initial", json!(self.cluster_initial)),
+        ];
+        let mut config = Config::load_with(&self.config, flags).map_err(unusable)?;
+        // A path on the command line is relative to the working directory, not to the file.
+        if let Some(path) = self.data_dir {
+            config.node.data_dir = path;
+        }
+        Ok((config, self.bootstrap))
+    }
+}
+
+/// Runs the node until it receives a shutdown signal.
+///
+/// # Errors
+/// Fails if the configuration is invalid or the node has a fatal error.
+pub(crate) fn run(args: ServeArgs) -> Result<ExitCode, Failure> {
+    #[cfg(feature = "planted")]
+    inject_bug()?;
+    let (config, bootstrap) = args.configuration()?;
+    let _traces = ringfence_trace::init("ringfence").map_err(Failure::Usage)?;
+    node::serve(config, bootstrap).map_err(|error| Failure::Local(error.to_string()))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Enables the injected bug named in the environment, if any.
+#[cfg(feature = "planted")]
+fn inject_bug() -> Result<(), Failure> {
+    use ringfence_protocol::planted;
+    let planted = planted::plant_from_environment().map_err(|error| Failure::Usage(error.to_string()))?;
+    if let Some(bug) = planted {
+        tracing::warn!(bug = bug.name(), "injected bug enabled; this node deliberately violates a guarantee");
+    }
+    Ok(())
+}

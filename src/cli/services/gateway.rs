@@ -1,0 +1,170 @@
+//! `ringfence gateway`
+use crate::cli::{
+    shared::{
+        connection::ConnectionArgs,
+        failure::Failure,
+        input::document::read_openapi,
+        output,
+        show::{Output, print_result},
+        signals::Signals,
+    },
+    start::up::gateway::TOKEN_FILE,
+};
+use clap::{Args, Subcommand};
+use http::{HeaderName, HeaderValue};
+use ringfence_client::{Call, Error};
+use ringfence_gateway::Server;
+use ringfence_protocol::{Name, Reason, Role, gateway::GatewayFreeze};
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
+use tokio_util::sync::CancellationToken;
+
+/// Protect HTTP APIs and SSH hosts that cannot embed the guard.
+///
+/// Without a subcommand, serves until SIGTERM or SIGINT. Requires a token with the role `gateway`. The configuration,
+/// secrets and certificates are reloaded when they change.
+#[derive(Debug, Args)]
+pub(crate) struct GatewayArgs {
+    /// Configuration file, TOML.
+    #[arg(long, global = true, value_name = "FILE", default_value = "gateway.toml")]
+    config: PathBuf,
+    #[command(subcommand)]
+    command: Option<GatewayCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum GatewayCommand {
+    /// Print a draft configuration for an OpenAPI document.
+    Init {
+        /// OpenAPI 2 or 3 document, YAML or JSON.
+        #[arg(long, value_name = "FILE")]
+        openapi: PathBuf,
+        /// Name of the upstream, and first segment of its paths and resources.
+        #[arg(long, default_value = "api")]
+        name: Name,
+        /// Base URL of the API. Default: the document's first server.
+        #[arg(long, value_name = "URL")]
+        upstream_url: Option<String>,
+    },
+    Check(CheckArgs),
+    /// Stop all new gateway calls of the tenant, and void its open approvals.
+    Freeze {
+        /// Reason, shown to agents and recorded in the audit journal.
+        #[arg(long, default_value = "emergency")]
+        reason: Reason,
+    },
+    /// Lift the freeze.
+    Unfreeze {
+        /// Reason, recorded in the audit journal.
+        #[arg(long, default_value = "lifted")]
+        reason: Reason,
+    },
+    /// Show whether the tenant's gateway calls are frozen.
+    Status,
+}
+
+/// Validate the configuration, and optionally explain how a request would be handled. Sends nothing.
+#[derive(Debug, Args)]
+struct CheckArgs {
+    /// HTTP method of the request.
+    #[arg(requires = "path")]
+    method: Option<String>,
+    /// Path and query, starting with the upstream's name: /tracker/projects/ops/tickets
+    path: Option<String>,
+    /// Request body. The default content type is JSON.
+    #[arg(long, requires = "path")]
+    body: Option<String>,
+    /// Request header. May be repeated.
+    #[arg(long, value_name = "NAME: VALUE", value_parser = super::collide::header, requires = "path")]
+    header: Vec<(HeaderName, HeaderValue)>,
+}
+
+pub(crate) async fn run(
+    args: GatewayArgs,
+    connection: &ConnectionArgs,
+    how: Output,
+) -> Result<ExitCode, Failure> {
+    const FREEZE: &str = "/v1/gateway/freeze";
+    let send = async |call| {
+        let state: GatewayFreeze = connection.client(Role::Admin)?.ask(call).await?.body;
+        print_result(how, &state, || {
+            if state.frozen { format!("frozen: {}", state.reason) } else { "not frozen".to_owned() }
+        })
+    };
+    match args.command {
+        None => serve(&args.config, connection.clone()).await,
+        Some(GatewayCommand::Init { openapi, name, upstream_url }) => {
+            let draft =
+                ringfence_gateway::draft(&read_openapi(&openapi)?, name.as_str(), upstream_url.as_deref());
+            print(draft.map_err(|error| Failure::local(&openapi.display().to_string(), error))?.trim_end())
+        }
+        Some(GatewayCommand::Check(request)) => check(&args.config, request, how),
+        Some(GatewayCommand::Freeze { reason }) => {
+            send(Call::renewal(FREEZE, &GatewayFreeze { frozen: true, reason })).await
+        }
+        Some(GatewayCommand::Unfreeze { reason }) => {
+            send(Call::renewal(FREEZE, &GatewayFreeze { frozen: false, reason })).await
+        }
+        Some(GatewayCommand::Status) => send(Call::get(FREEZE)).await,
+    }
+    .map(|()| ExitCode::SUCCESS)
+}
+
+pub(crate) fn print(text: &str) -> Result<(), Failure> {
+    output::line(text).map_err(|error| Failure::local("failed to write to standard output", error))
+}
+
+async fn serve(file: &Path, mut connection: ConnectionArgs) -> Result<(), Failure> {
+    ringfence_gateway::check(file)?;
+    if let (None, Some(dir)) = (&connection.token, &connection.dir) {
+        let token = ringfence_input::file::read_config(dir.join(TOKEN_FILE));
+        connection.token = Some(token.map_err(|error| {
+            Failure::Usage(format!(
+                "failed to read {}/{TOKEN_FILE}, which `ringfence up` or `ringfence tenant create` writes: {error}",
+                dir.display()
+            ))
+        })?);
+    }
+    let mut signals = Signals::listen()?;
+    let _traces = ringfence_trace::init("ringfence-gateway").map_err(Failure::Usage)?;
+    let server = Server::bind(file, connection.client(Role::Target)?).await?;
+    print(&format!("listening {}", server.url()))?;
+    let stop = CancellationToken::new();
+    // SIGHUP conventionally means reload, which happens by itself.
+    let on_signal = async {
+        while signals.next().await.signal == rustix::process::Signal::HUP {}
+        stop.cancel();
+    };
+    tokio::join!(server.run(stop.clone()), on_signal);
+    Ok(())
+}
+
+fn check(file: &Path, args: CheckArgs, how: Output) -> Result<(), Failure> {
+    let config = ringfence_gateway::check(file)?;
+    let warnings = config.warnings();
+    warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+    let (Some(method), Some(path)) = (args.method, args.path) else {
+        let mut result = serde_json::json!({"valid": true});
+        if !warnings.is_empty() {
+            result["warnings"] = warnings.into();
+        }
+        return print_result(how, &result, || format!("{} is valid", file.display()));
+    };
+    let request = http::Request::builder()
+        .method(method.to_uppercase().as_str())
+        .uri(path)
+        .header("content-type", "application/json")
+        .body(args.body.unwrap_or_default().into());
+    let mut request = request.map_err(|error| Failure::Usage(format!("invalid method or path: {error}")))?;
+    request.headers_mut().extend(args.header.into_iter().collect::<http::HeaderMap>());
+    let plan = ringfence_gateway::explain(&config, request)
+        .map_err(|problem| Error::Refused { problem: Box::new(problem), unanswered: None })?;
+    let line = |(name, value): (&String, &serde_json::Value)| {
+        format!("{name}: {}", value.as_str().map_or_else(|| value.to_string(), output::escape))
+    };
+    print_result(how, &plan, || {
+        plan.as_object().into_iter().flatten().map(line).collect::<Vec<_>>().join("\n")
+    })
+}

@@ -1,0 +1,212 @@
+//! Connection options: cluster addresses, credentials and TLS.
+use super::{
+    failure::Failure,
+    local::ClusterFile,
+    profile::{self, CA_FILE, Profile},
+};
+use crate::cli::help::CONNECTION_HEADING as HEADING;
+use clap::Args;
+use ringfence_client::{BuildError, Client, ClientBuilder};
+use ringfence_protocol::Role;
+use std::path::{Path, PathBuf};
+
+/// Cluster addresses and credentials. Options override environment variables, and both override
+/// `RINGFENCE_DIR`.
+// clap merges a global option with a subcommand's option of the same ID, so these IDs are prefixed.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ConnectionArgs {
+    /// API URLs of the nodes, comma-separated.
+    #[arg(
+        id = "target-url",
+        long = "url",
+        value_name = "URL",
+        global = true,
+        help_heading = HEADING,
+        env = "RINGFENCE_URL",
+        value_delimiter = ','
+    )]
+    pub(crate) url: Vec<String>,
+    /// Role token or run credential.
+    #[arg(
+        id = "target-token",
+        long = "token",
+        value_name = "TOKEN",
+        global = true,
+        help_heading = HEADING,
+        env = "RINGFENCE_TOKEN",
+        hide_env_values = true
+    )]
+    pub(crate) token: Option<String>,
+    /// CA certificate (PEM) used to verify the nodes. Required for `https://` URLs.
+    #[arg(
+        id = "target-ca-file",
+        long = "ca-file",
+        value_name = "FILE",
+        global = true,
+        help_heading = HEADING,
+        env = "RINGFENCE_CA_FILE"
+    )]
+    pub(crate) ca_file: Option<PathBuf>,
+    /// Client certificate (PEM) for mutual TLS.
+    #[arg(
+        id = "target-client-cert-file",
+        long = "client-cert-file",
+        value_name = "FILE",
+        global = true,
+        help_heading = HEADING,
+        env = "RINGFENCE_CLIENT_CERT_FILE",
+        requires = "target-client-key-file"
+    )]
+    pub(crate) client_cert_file: Option<PathBuf>,
+    /// Private key (PEM) of the client certificate.
+    #[arg(
+        id = "target-client-key-file",
+        long = "client-key-file",
+        value_name = "FILE",
+        global = true,
+        help_heading = HEADING,
+        env = "RINGFENCE_CLIENT_KEY_FILE",
+        requires = "target-client-cert-file"
+    )]
+    pub(crate) client_key_file: Option<PathBuf>,
+    /// Client profile or local cluster directory from which to read addresses, tokens and the CA certificate.
+    #[arg(id = "target-dir", long = "cluster-dir", value_name = "DIR", global = true, help_heading = HEADING, env = "RINGFENCE_DIR")]
+    pub(crate) dir: Option<PathBuf>,
+    /// Role of the token to use from that directory if --token is not set. Default: the role that the command
+    /// needs.
+    #[arg(id = "target-role", long = "role", value_name = "ROLE", global = true, help_heading = HEADING)]
+    pub(crate) role: Option<Role>,
+    /// Request grants that group their scopes, so that large write sets fit an 8 KiB header. 0.1.0 guards reject them.
+    #[arg(long, global = true, help_heading = HEADING, env = "RINGFENCE_COMPACT_GRANTS", value_parser = clap::builder::BoolishValueParser::new())]
+    pub(crate) compact_grants: bool,
+}
+
+impl ConnectionArgs {
+    /// Returns whether the token is a run credential, the only kind of token that is a JWT.
+    pub(crate) fn has_run_credential(&self) -> bool {
+        self.token.as_ref().is_some_and(|token| token.split('.').count() == 3)
+    }
+
+    /// Returns the node URLs from the options or from the local cluster directory.
+    ///
+    /// # Errors
+    /// Fails if `cluster.json` cannot be read.
+    pub(crate) fn urls(&self) -> Result<Vec<String>, Failure> {
+        match &self.dir {
+            Some(dir) if self.url.is_empty() && Profile::is_in(dir) => Ok(Profile::read(dir)?.urls),
+            Some(dir) if self.url.is_empty() => Ok(ClusterFile::read(dir)?.urls()),
+            Some(_) | None => {
+                Ok(self.url.iter().flat_map(|url| url.split_whitespace()).map(str::to_owned).collect())
+            }
+        }
+    }
+
+    /// Returns these options for one of the nodes.
+    pub(crate) fn only(&self, url: &str) -> Self {
+        Self { url: vec![url.to_owned()], ..self.clone() }
+    }
+
+    /// Returns the CA file from the options or from the profile.
+    pub(crate) fn ca_path(&self) -> Option<PathBuf> {
+        let of_profile = || Some(self.dir.as_ref().filter(|dir| Profile::is_in(dir))?.join(CA_FILE));
+        self.ca_file.clone().or_else(|| of_profile().filter(|file| file.exists()))
+    }
+
+    /// Returns the directory's token for a role, unless a token was given.
+    ///
+    /// # Errors
+    /// Fails if the directory or the profile's token file cannot be read.
+    pub(crate) fn stored_token(&self, role: Role) -> Result<Option<String>, Failure> {
+        match self.dir.as_ref().filter(|_| self.token.is_none()) {
+            Some(dir) if Profile::is_in(dir) => profile::read_token(dir, role.as_str()).map(Some),
+            Some(dir) => Ok(ClusterFile::read(dir)?.token(role)),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the first of `roles` for which the directory has a token, or else the first.
+    pub(crate) fn available_role(&self, roles: &[Role]) -> Role {
+        let is_stored = |role: &Role| matches!(self.stored_token(*role), Ok(Some(_)));
+        roles.iter().copied().find(is_stored).unwrap_or(roles[0])
+    }
+
+    /// Builds a client for a request that every role may send.
+    ///
+    /// # Errors
+    /// As [`Self::client`].
+    pub(crate) fn client_with_any_role(&self, preferred: Role) -> Result<Client, Failure> {
+        let role = self.available_role(&[&[preferred], &Role::ALL[..]].concat());
+        // The gateway's role is not a `Role`.
+        let only_gateway =
+            self.dir.as_ref().filter(|_| self.role.is_none() && self.stored_token(role).is_err());
+        match only_gateway.and_then(|dir| profile::read_token(dir, "gateway").ok()) {
+            Some(token) => Self { token: Some(token), ..self.clone() }.client(role),
+            None => self.client(role),
+        }
+    }
+
+    /// Builds a client. If no token was given, uses the directory's token for `role`.
+    ///
+    /// # Errors
+    /// Returns [`Failure::Usage`] if the cluster or the credential is not specified.
+    pub(crate) fn client(&self, role: Role) -> Result<Client, Failure> {
+        let (builder, role) = (self.builder()?, self.role.unwrap_or(role));
+        let stored = self.stored_token(role)?;
+        if stored.is_some() && std::env::var_os("RINGFENCE_TOKEN").is_some() {
+            super::output::note(&format!(
+                "note: RINGFENCE_TOKEN is empty; using the local cluster's {role} token"
+            ));
+        }
+        let token = self.token.clone().or(stored).ok_or_else(|| {
+            Failure::Usage(
+                "no credential specified; set --token, RINGFENCE_TOKEN, or RINGFENCE_DIR for a \
+                 profile or a local cluster"
+                    .to_owned(),
+            )
+        })?;
+        builder
+            .token(super::input::flags::token(&token))
+            .build()
+            .map_err(|error| Failure::Usage(unusable(&error)))
+    }
+
+    /// Builds a client for the routes that need no credential.
+    ///
+    /// # Errors
+    /// Returns [`Failure::Usage`] if the cluster is not specified.
+    pub(crate) fn anonymous_client(&self) -> Result<Client, Failure> {
+        self.builder()?.build().map_err(|error| Failure::Usage(unusable(&error)))
+    }
+
+    fn builder(&self) -> Result<ClientBuilder, Failure> {
+        let urls = self.urls()?;
+        if urls.is_empty() {
+            return Err(Failure::Usage(
+                "no cluster specified; set --url, RINGFENCE_URL, or RINGFENCE_DIR".to_owned(),
+            ));
+        }
+        let mut builder = Client::builder().nodes(urls);
+        if self.compact_grants {
+            builder = builder.compact_grants();
+        }
+        if let Some(file) = self.ca_path() {
+            builder = builder.ca_certificate(read(&file)?);
+        }
+        if let (Some(cert), Some(key)) = (&self.client_cert_file, &self.client_key_file) {
+            builder = builder.client_certificate(read(cert)?, read(key)?);
+        }
+        Ok(builder)
+    }
+}
+
+pub(crate) fn read(file: &Path) -> Result<Vec<u8>, Failure> {
+    ringfence_input::file::read_pem(file)
+        .map_err(|error| Failure::Usage(format!("failed to read {}: {error}", file.display())))
+}
+
+fn unusable(error: &BuildError) -> String {
+    if let BuildError::NoCa { .. } = error {
+        return format!("{error} (--ca-file, RINGFENCE_CA_FILE)");
+    }
+    error.to_string()
+}

@@ -1,0 +1,74 @@
+//! `ringfence demo`
+use crate::harness::{lives, pid, ringfence, stderr, stdout};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+fn demo(temporary: &Path) -> Command {
+    let mut demo = ringfence();
+    demo.arg("demo").env("TMPDIR", temporary);
+    demo
+}
+
+#[test]
+fn demo_tells_its_story_briefly_and_cleans_up() {
+    let temporary = tempfile::tempdir().unwrap();
+    let done = demo(temporary.path()).output().unwrap();
+    let output = stdout(&done);
+    assert!(done.status.success(), "{output}\n{}", stderr(&done));
+    assert_eq!(output.lines().filter(|line| line.starts_with("PASS  ")).count(), 5, "{output}");
+    for result in
+        ["412 stale_version", "409 stale_fence", "is the new leader", "approval_pending", "201, replayed"]
+    {
+        assert!(output.contains(result), "{result} is not in {output}");
+    }
+    assert!(output.lines().count() <= 55 && !output.contains("http://"), "{output}");
+    assert!(fs::read_dir(temporary.path()).unwrap().next().is_none(), "a directory is left");
+}
+
+#[test]
+fn verbose_demo_shows_the_requests_but_no_credential() {
+    let temporary = tempfile::tempdir().unwrap();
+    let output = stdout(&demo(temporary.path()).arg("--verbose").output().unwrap());
+    assert!(output.contains("Ringfence-Grant: eyJh…") && output.contains("PASS  5"), "{output}");
+    // The holder is another process.
+    assert!(output.contains(r#"{"severity":"overwritten"}"#), "{output}");
+    for word in output.split(|character: char| !character.is_ascii_alphanumeric() && character != '_') {
+        assert!(!(word.starts_with("eyJ") && word.len() > 4), "{word}");
+        assert!(!word.starts_with("rft_") || word.len() == 4, "{word}");
+    }
+}
+
+/// Reads demo output up to a line containing `text`, and returns the cluster directory.
+fn read_until(out: &mut impl BufRead, text: &str) -> PathBuf {
+    let mut dir = PathBuf::new();
+    for line in out.lines() {
+        let line = line.unwrap();
+        if let Some((_, rest)) = line.split_once("three nodes in ") {
+            dir = PathBuf::from(rest.trim_end_matches(" …"));
+        }
+        if line.contains(text) {
+            break;
+        }
+    }
+    dir
+}
+
+#[test]
+fn interrupted_demo_stops_its_child_processes() {
+    let temporary = tempfile::tempdir().unwrap();
+    let mut demo = demo(temporary.path()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut out = BufReader::new(demo.stdout.take().unwrap());
+    let dir = read_until(&mut out, "== 1.");
+    let file: Value = serde_json::from_slice(&fs::read(dir.join("cluster.json")).unwrap()).unwrap();
+    let nodes: Vec<Pid> = file["nodes"].as_array().unwrap().iter().map(|node| pid(&node["pid"])).collect();
+    assert!(nodes.iter().copied().all(lives));
+    kill_process(Pid::from_child(&demo), Signal::INT).unwrap();
+    assert_eq!(demo.wait().unwrap().code(), Some(1));
+    assert!(!nodes.into_iter().any(lives));
+}

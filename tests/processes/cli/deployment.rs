@@ -1,0 +1,333 @@
+//! Deployment scenarios, such as a newer commit arriving while the previous outcome is unknown.
+use crate::harness::{
+    local::Local,
+    service::{Answer, Service},
+    stderr, stdout, wait_for,
+};
+use ringfence_testkit::postgres;
+use serde_json::{Value, json};
+use std::{fs, process::Output};
+
+/// A run with a lease and an idempotency key for one deployment.
+struct Deployer<'a> {
+    local: &'a Local,
+    service: &'a Service,
+    lease: Value,
+    key: &'static str,
+    body: String,
+}
+
+impl<'a> Deployer<'a> {
+    fn new(local: &'a Local, service: &'a Service, key: &'static str, digit: &str) -> Self {
+        let run = local.json(&["run", "create", key]);
+        let run = run["id"].as_str().unwrap();
+        let scope = "release/prod-eu:optimistic";
+        let lease = local.json(&["lease", "acquire", "--run", run, "--scope", scope, "--ttl-ms", "600000"]);
+        let body = artifact(digit).to_string();
+        Self { local, service, lease, key, body }
+    }
+
+    fn claim(&self) -> Output {
+        self.claim_of(None)
+    }
+
+    /// Claims the deployment with an optional expected version.
+    fn claim_of(&self, seen: Option<&str>) -> Output {
+        let lease = self.lease["id"].as_str().unwrap();
+        let arguments = ["op", "create", "release/prod-eu", "deploy", "--key", self.key, "--command"];
+        let more = [&self.body, "--lease", lease, "--output", "json"];
+        let seen = seen.map(|seen| ["--expected-version", seen]);
+        self.local
+            .command(&[&arguments[..], &more, seen.as_slice().as_flattened()].concat())
+            .output()
+            .unwrap()
+    }
+
+    /// Claims the deployment and begins it.
+    fn begin(&self) -> Value {
+        let claimed = self.claim();
+        assert!(claimed.status.success(), "{}", stderr(&claimed));
+        let operation: Value = serde_json::from_slice(&claimed.stdout).unwrap();
+        self.local.json(&["op", "start", operation["id"].as_str().unwrap()]);
+        operation
+    }
+
+    fn deploy(&self, precondition: (&str, &str)) -> Answer {
+        self.send(&[precondition])
+    }
+
+    /// Deploys with an approval statement.
+    fn deploy_with(&self, precondition: (&str, &str), statement: &str) -> Answer {
+        self.send(&[precondition, ("ringfence-approval", statement)])
+    }
+
+    fn send(&self, more: &[(&str, &str)]) -> Answer {
+        let grant = self.lease["grant"].as_str().unwrap();
+        let headers = [("ringfence-grant", grant), ("idempotency-key", self.key)];
+        self.service.ask("PUT", "/v1/releases/prod-eu", &[&headers, more].concat(), &self.body)
+    }
+}
+
+/// Starts the service with a dedicated database and a token for submitting receipts.
+async fn releases(local: &Local) -> Service {
+    let database = postgres::fresh_database().await;
+    let token = local.cluster_json()["tokens"]["target"].as_str().unwrap().to_owned();
+    Service::start_on(&postgres::dsn(&database), "releases", local, &format!("--token {token}"))
+}
+
+/// Installs a policy with this requirement for all deployments.
+fn ask_of_deployments(local: &Local, what: &str) {
+    let file = local.dir().join("policies.yaml");
+    fs::write(&file, format!("rules:\n  - {{scope: release/**, actions: [deploy], {what}}}\n")).unwrap();
+    local.json(&["policy", "put", file.to_str().unwrap(), "--if-match", "0"]);
+}
+
+fn artifact(digit: &str) -> Value {
+    json!({"artifact": format!("sha256:{}", digit.repeat(64))})
+}
+
+/// Resources that a move changes, in order.
+const PLACES: [&str; 2] = ["a", "b"];
+
+/// A two-step operation with compensations, and a grant for both steps.
+struct Move<'a> {
+    service: &'a Service,
+    grant: String,
+    operation: Value,
+}
+
+impl<'a> Move<'a> {
+    fn claim(local: &Local, service: &'a Service) -> Self {
+        let run = local.json(&["run", "create", "move"]);
+        let run = run["id"].as_str().unwrap();
+        let scopes = ["--scope", "release/a:optimistic", "--scope", "release/b:optimistic"];
+        let acquire = ["lease", "acquire", "--run", run, "--ttl-ms", "600000"];
+        let lease = local.json(&[&acquire[..], &scopes].concat());
+        let step = |place: &str| {
+            json!({"resource": format!("release/{place}"), "action": "deploy", "command": artifact("1"),
+                "compensation": {"action": "deploy", "command": artifact("0")}})
+        };
+        let request = json!({"resource": "release/all", "action": "move", "lease": lease["id"],
+            "steps": PLACES.map(step)});
+        let file = local.dir().join("move.json");
+        fs::write(&file, request.to_string()).unwrap();
+        let operation = local.json(&["op", "create", "--key", "move-7", "--file", file.to_str().unwrap()]);
+        Self { service, grant: lease["grant"].as_str().unwrap().to_owned(), operation }
+    }
+
+    fn id(&self) -> &str {
+        self.operation["id"].as_str().unwrap()
+    }
+
+    fn key(&self, step: usize, which: &str) -> &str {
+        self.operation["step_keys"][step][which].as_str().unwrap()
+    }
+
+    fn put(&self, place: &str, key: &str, more: &[(&str, &str)], digit: &str) -> Answer {
+        let headers = [("ringfence-grant", &*self.grant), ("idempotency-key", key)];
+        let body = artifact(digit).to_string();
+        self.service.ask("PUT", &format!("/v1/releases/{place}"), &[&headers, more].concat(), &body)
+    }
+}
+
+/// Returns the exit code and output of `audit reconcile`.
+fn reconciled(local: &Local, within: &str) -> (Option<i32>, String) {
+    let told = local.command(&["audit", "reconcile", "--resource", within]).output().unwrap();
+    (told.status.code(), stdout(&told) + &stderr(&told))
+}
+
+#[tokio::test]
+async fn newer_commit_is_rejected_until_the_previous_outcome_is_known() {
+    let local = Local::start();
+    let service = releases(&local).await;
+    ask_of_deployments(&local, "one_at_a_time: true");
+    let first = Deployer::new(&local, &service, "dep-1", "1");
+    let newer = Deployer::new(&local, &service, "dep-2", "2");
+
+    let begun = first.begin();
+    // The service applies the write, but the response is treated as lost.
+    assert_eq!(first.deploy(("if-none-match", "*")).status, 200);
+    let refused = newer.claim();
+    assert_eq!(refused.status.code(), Some(3), "{}", stdout(&refused));
+    assert!(stderr(&refused).contains("operation_in_progress"), "{}", stderr(&refused));
+
+    wait_for("the service has told", || {
+        reconciled(&local, "release/**").1.contains("a target applied the write")
+    });
+
+    let again = first.deploy(("if-none-match", "*"));
+    assert_eq!((again.status, again.header("ringfence-outcome")), (200, "replayed"));
+    let id = begun["id"].as_str().unwrap();
+    local.json(&["op", "complete", id, "succeeded", "--status", "200"]);
+    let second = newer.begin();
+    assert_eq!(newer.deploy(("if-match", "\"1\"")).header("etag"), "\"2\"");
+    local.json(&["op", "complete", second["id"].as_str().unwrap(), "succeeded", "--status", "200"]);
+
+    // The service submits receipts automatically.
+    let agree = "2 operations agree, 0 differ";
+    wait_for("both sides tell the same", || reconciled(&local, "release/**").1.starts_with(agree));
+    let explained = stdout(&local.command(&["audit", "explain", id]).output().unwrap());
+    for part in ["succeeded", "deploy release/prod-eu", "completed by target:", "new version \"1\""] {
+        assert!(explained.contains(part), "{part}: {explained}");
+    }
+    let (code, told) = reconciled(&local, "config/**");
+    assert!(code == Some(0) && told.starts_with("0 operations agree, 0 differ"), "{told}");
+
+    // Report a deployment that no target has seen.
+    let claimed = Deployer::new(&local, &service, "dep-3", "3").begin();
+    let third = claimed["id"].as_str().unwrap();
+    local.json(&["op", "complete", third, "succeeded", "--status", "200"]);
+    let (code, told) = reconciled(&local, "release/**");
+    assert_eq!(code, Some(1), "{told}");
+    assert!(
+        told.contains("2 operations agree, 1 differ") && told.contains(third) && !told.contains(id),
+        "{told}"
+    );
+}
+
+#[tokio::test]
+async fn each_approved_step_has_its_own_statement_and_receipt() {
+    let local = Local::start();
+    let service = releases(&local).await;
+    ask_of_deployments(&local, "approval: per_operation");
+    let moving = Move::claim(&local, &service);
+    let (id, approval) = (moving.id(), moving.operation["approval"].as_str().unwrap());
+    let seen = moving.operation["fingerprint"].as_str().unwrap();
+    let approved = local.json(&["approval", "approve", approval, "--fingerprint", seen]);
+    local.json(&["op", "start", id]);
+
+    let deploy = |step: usize, statement: usize| {
+        let statement = approved["step_statements"][statement]["statement"].as_str().unwrap();
+        let more = [("if-none-match", "*"), ("ringfence-approval", statement)];
+        moving.put(PLACES[step], moving.key(step, "key"), &more, "1")
+    };
+    // Statements come in pairs: one for the step and one for its compensation.
+    assert_eq!(deploy(0, 2).said(), "409 approval_mismatch");
+    assert_eq!(deploy(0, 0).said(), "200");
+    local.json(&["op", "complete", id, "succeeded", "--status", "200"]);
+    let is_told = |what: &str| reconciled(&local, "release/**").1.contains(what);
+    wait_for("the step that nobody did is named", || is_told("no target has sent a receipt for step 2"));
+    // A stale version keeps the write from passing before the withdrawal has arrived.
+    let late = [
+        ("if-match", "\"9\""),
+        ("ringfence-approval", approved["step_statements"][2]["statement"].as_str().unwrap()),
+    ];
+    wait_for("the unused statement is withdrawn", || {
+        moving.put(PLACES[1], moving.key(1, "key"), &late, "1").said() == "409 approval_expired"
+    });
+    assert_eq!(deploy(0, 0).said(), "200", "a retry still replays");
+}
+
+#[tokio::test]
+async fn explain_finds_receipts_that_match_only_a_step() {
+    let local = Local::start();
+    let service = releases(&local).await;
+    // The service receives the step with an unrelated key and no operation ID.
+    let deployer = Deployer::new(&local, &service, "by-hand", "1");
+    let command: Value = serde_json::from_str(&deployer.body).unwrap();
+    let step = json!({"resource": "release/prod-eu", "action": "deploy", "command": command,
+        "compensation": {"action": "deploy", "command": 0}});
+    let request = json!({"resource": "config/prod-eu", "action": "move", "steps": [step]});
+    let file = local.dir().join("move.json");
+    fs::write(&file, request.to_string()).unwrap();
+    let create = ["op", "create", "--key", "move-8", "--file", file.to_str().unwrap()];
+    let operation = local.json(&create);
+    assert_eq!(deployer.deploy(("if-none-match", "*")).said(), "200");
+    wait_for("the receipt of the step is found", || {
+        let explained = local.json(&["audit", "explain", operation["id"].as_str().unwrap()]);
+        explained["receipts"][0]["resource"] == "release/prod-eu"
+    });
+}
+
+#[tokio::test]
+async fn compensation_preserves_later_writes_by_others() {
+    let local = Local::start();
+    let service = releases(&local).await;
+    let moving = Move::claim(&local, &service);
+    let id = moving.id();
+    let shown = stdout(&local.command(&["op", "show", id]).output().unwrap());
+    assert!(shown.contains(&format!("(key {id}.2)")) && shown.contains("undone by: deploy"), "{shown}");
+    local.json(&["op", "start", id]);
+    for (step, place) in PLACES.into_iter().enumerate() {
+        let done = moving.put(place, moving.key(step, "key"), &[("if-none-match", "*")], "1");
+        assert_eq!(done.header("etag"), "\"1\"");
+    }
+    // Another deployment writes on top of the first step.
+    let from_the_first = [("if-match", "\"1\"")];
+    assert_eq!(moving.put("a", "another-deployment", &from_the_first, "7").header("etag"), "\"2\"");
+
+    // Compensate in reverse order, expecting the version that each step produced.
+    let back =
+        |step: usize| moving.put(PLACES[step], moving.key(step, "compensation_key"), &from_the_first, "0");
+    assert_eq!(back(1).said(), "200");
+    let late = back(0);
+    assert_eq!((&*late.said(), &late.body["current_etag"]), ("412 stale_version", &json!("\"2\"")));
+    let there = |place: &str| service.ask("GET", &format!("/v1/releases/{place}"), &[], "").body;
+    assert_eq!(PLACES.map(there), [artifact("7"), artifact("0")]);
+    local.json(&["op", "complete", id, "failed", "--body", r#"{"undone": ["release/b"]}"#]);
+}
+
+#[tokio::test]
+async fn approval_cannot_be_reused_after_a_failed_precondition() {
+    let local = Local::start();
+    let service = releases(&local).await;
+    ask_of_deployments(&local, "approval: per_operation");
+    let approved = |deployer: &Deployer<'_>, seen: Option<&str>| {
+        let claimed = deployer.claim_of(seen);
+        assert!(claimed.status.success(), "{}", stderr(&claimed));
+        let operation: Value = serde_json::from_slice(&claimed.stdout).unwrap();
+        let (approval, shown) = (&operation["approval"], &operation["fingerprint"]);
+        let arguments = ["approve", approval.as_str().unwrap(), "--fingerprint", shown.as_str().unwrap()];
+        let approval = local.json(&[&["approval"][..], &arguments].concat());
+        local.json(&["op", "start", operation["id"].as_str().unwrap()]);
+        approval["statement"].as_str().unwrap().to_owned()
+    };
+    let first = Deployer::new(&local, &service, "dep-1", "1");
+    let yes = approved(&first, None);
+    assert_eq!(first.deploy_with(("if-none-match", "*"), &yes).said(), "200");
+
+    // Two deployments are approved for version 1, and one is applied first.
+    let (second, third) =
+        (Deployer::new(&local, &service, "dep-2", "2"), Deployer::new(&local, &service, "dep-3", "3"));
+    let (for_second, for_third) = (approved(&second, Some("\"1\"")), approved(&third, Some("\"1\"")));
+    assert_eq!(second.deploy_with(("if-match", "\"1\""), &for_second).said(), "200");
+    let late = third.deploy_with(("if-match", "\"1\""), &for_third);
+    assert_eq!(late.said(), "412 stale_version");
+    let report = (&late.body["expected_etag"], &late.body["current_etag"], &late.body["changed_fields"]);
+    assert_eq!(report, (&json!("\"1\""), &json!("\"2\""), &json!(["artifact"])));
+
+    let reused = third.deploy_with(("if-match", "\"2\""), &for_third);
+    assert_eq!(reused.said(), "409 approval_mismatch");
+    let fresh = Deployer::new(&local, &service, "dep-4", "3");
+    let for_fresh = approved(&fresh, Some("\"2\""));
+    assert_eq!(fresh.deploy_with(("if-match", "\"2\""), &for_fresh).said(), "200");
+}
+
+#[tokio::test]
+async fn unplanned_write_invalidates_approvals_for_the_replaced_version() {
+    let local = Local::start();
+    let service = releases(&local).await;
+    // This grant predates the approval policy.
+    let in_a_hurry = Deployer::new(&local, &service, "by-hand-1", "1");
+    assert_eq!(in_a_hurry.deploy(("if-none-match", "*")).said(), "200");
+    ask_of_deployments(&local, "approval: per_operation");
+    let planned = Deployer::new(&local, &service, "dep-2", "2");
+    let claim = |seen: &str| {
+        let claimed = planned.claim_of(Some(seen));
+        assert!(claimed.status.success(), "{}", stderr(&claimed));
+        serde_json::from_slice::<Value>(&claimed.stdout).unwrap()
+    };
+    let operation = claim("1");
+    let approval = operation["approval"].as_str().unwrap();
+
+    let hotfix = Deployer { key: "by-hand-2", body: artifact("7").to_string(), ..in_a_hurry };
+    assert_eq!(hotfix.deploy(("if-match", "\"1\"")).header("etag"), "\"2\"");
+    let state = || local.json(&["approval", "show", approval])["state"].clone();
+    wait_for("the service has told", || state() == "superseded");
+    let shown = operation["fingerprint"].as_str().unwrap();
+    let late = local.command(&["approval", "approve", approval, "--fingerprint", shown]).output().unwrap();
+    assert!(stderr(&late).contains("approval_mismatch"), "{}", stderr(&late));
+    let again = claim("2");
+    assert_eq!((&again["id"], &again["state"]), (&operation["id"], &json!("awaiting_approval")));
+    assert_ne!(again["approval"], operation["approval"]);
+}

@@ -1,0 +1,18 @@
+//! End-to-end CLI tests with real processes, exit codes, files and signals.
+mod approving;
+mod audit;
+mod codes;
+mod collide;
+mod demo;
+mod deployment;
+mod ends;
+mod examples;
+mod exec;
+#[cfg(feature = "mcp")]
+mod mcp;
+mod operations;
+mod plan;
+mod queue;
+mod restore;
+mod up;
+mod watch;

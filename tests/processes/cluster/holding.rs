@@ -1,0 +1,109 @@
+//! Automatic lease renewal by the client library against a real cluster.
+use crate::harness::{
+    PATIENCE,
+    cluster::{Cluster, exclusive},
+    until,
+};
+use ringfence_client::{HeldLease, Hold, KeepAlive, Keeper, Lost, Renewals};
+use ringfence_protocol::{
+    body::{AcquireLease, LeaseState},
+    problem::EndReason,
+};
+use std::{pin::pin, time::Duration};
+use tokio::{task::JoinSet, time::timeout};
+
+const TTL_MS: u64 = 9000;
+
+async fn many(keeper: &Keeper, count: usize) -> Vec<HeldLease> {
+    let mut holds = JoinSet::new();
+    for number in 0..count {
+        let keeper = keeper.clone();
+        let hold = Hold::new(exclusive(&format!("svc/{number}"), TTL_MS), KeepAlive::default()).unwrap();
+        holds.spawn(async move { keeper.hold(hold).await.unwrap() });
+    }
+    holds.join_all().await
+}
+
+/// Waits until each lease has been renewed `times` more times.
+async fn renewed(leases: &[HeldLease], times: usize) {
+    for _ in 0..times {
+        // Subscribe to all leases first. They renew in one batch, so waiting sequentially would take an
+        // interval per lease.
+        let mut grants: Vec<_> = leases.iter().map(|lease| lease.grants()).collect();
+        grants.iter_mut().for_each(|grants| grants.mark_unchanged());
+        for grants in &mut grants {
+            timeout(PATIENCE, grants.changed()).await.unwrap().unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn batch_renewed_leases_outlive_their_ttl_and_the_leader() {
+    for way in [Renewals::Leases, Renewals::WholeRuns] {
+        let mut cluster = Cluster::start().await;
+        let (run, holder) = cluster.run().await;
+        let mut leases = many(&holder.keeper(way), 100).await;
+        renewed(&leases, 1).await;
+        let leader = cluster.leader().await;
+        cluster.kill(leader);
+        renewed(&leases, 4).await;
+        assert!(leases.iter().all(|lease| lease.check().is_ok()), "{way:?}");
+
+        let orchestrator = cluster.client(&cluster.orchestrator);
+        let revoked = leases.swap_remove(7);
+        let reason = "needed elsewhere".parse().unwrap();
+        orchestrator.revoke_lease(revoked.id(), revoked.fence(), reason).await.unwrap();
+        timeout(PATIENCE, revoked.cancelled()).await.unwrap();
+        assert_eq!(revoked.lost(), Some(Lost::Ended(Some(EndReason::Revoked))), "{way:?}");
+        assert!(leases.iter().all(|lease| lease.check().is_ok()));
+
+        drop((leases, revoked));
+        holder.settled().await;
+        let run = orchestrator.run(run.id).await.unwrap().body;
+        assert_eq!(run.leases.unwrap().len(), 0, "all are given back");
+    }
+}
+
+#[tokio::test]
+async fn lease_queued_for_longer_than_its_ttl_is_usable_and_renewed() {
+    let cluster = Cluster::start().await;
+    let ((_, holder), (_, waits)) = (cluster.run().await, cluster.run().await);
+    let held = holder.acquire(&exclusive("svc/orders", 60_000), None).await.unwrap().body;
+    let request = AcquireLease { wait_ms: Some(120_000), ..exclusive("svc/orders", 1000) };
+    let mut hold = pin!(waits.hold(Hold::new(request, KeepAlive::default()).unwrap()));
+    let orchestrator = cluster.client(&cluster.orchestrator);
+    let waited = async {
+        until(async || {
+            let resource = orchestrator.resource(&"svc/orders".parse().unwrap()).await.ok()?.body;
+            (!resource.waiting.is_empty()).then_some(())
+        })
+        .await;
+        // Wait longer than the TTL. A client that ignored the wait time would consider the lease expired on
+        // arrival.
+        tokio::time::sleep(Duration::from_millis(2500)).await;
+        holder.release(held.id).await.unwrap();
+    };
+    let lease = tokio::select! {
+        lease = &mut hold => lease,
+        () = waited => timeout(PATIENCE, hold).await.unwrap(),
+    };
+    let lease = lease.unwrap();
+    assert!(lease.check().is_ok());
+    renewed(std::slice::from_ref(&lease), 2).await;
+}
+
+#[tokio::test]
+async fn waiting_lease_can_be_polled_until_granted() {
+    let cluster = Cluster::start().await;
+    let ((_, holder), (_, waits)) = (cluster.run().await, cluster.run().await);
+    let held = holder.acquire(&exclusive("svc/orders", 60_000), None).await.unwrap().body;
+    let request = AcquireLease { wait_ms: Some(120_000), ..exclusive("svc/orders", 10_000) };
+    let asked = waits.request_lease(&request, None).await.unwrap();
+    assert_eq!((asked.status, asked.body.state), (202, LeaseState::Waiting));
+    let follows = waits.lease_wait(asked.body.id, Duration::from_secs(60));
+    let (granted, released) = tokio::join!(follows, holder.release(held.id));
+    released.unwrap();
+    let granted = granted.unwrap().body;
+    assert_eq!((granted.id, granted.state), (asked.body.id, LeaseState::Held));
+    assert!(granted.grant.is_some());
+}

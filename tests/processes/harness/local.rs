@@ -1,0 +1,125 @@
+//! A `ringfence up` cluster in a dedicated directory, and helpers for running commands against it.
+use super::{lives, pid, ringfence, stderr, wait_for};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+use tempfile::TempDir;
+
+/// A running `ringfence up`.
+pub(crate) struct Local {
+    dir: PathBuf,
+    /// `None` if the caller owns the directory.
+    _folder: Option<TempDir>,
+    up: Option<Child>,
+    pub(crate) ready: String,
+}
+
+impl Local {
+    pub(crate) fn start() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let dir = directory.path().to_owned();
+        let mut local = Self { dir, _folder: Some(directory), up: None, ready: String::new() };
+        local.start_again();
+        local
+    }
+
+    /// Runs `up` in an existing directory, which is not removed on drop.
+    pub(crate) fn adopt(dir: &Path) -> Self {
+        let mut local = Self { dir: dir.to_owned(), _folder: None, up: None, ready: String::new() };
+        local.start_again();
+        local
+    }
+
+    /// Runs `up` again in the same directory.
+    pub(crate) fn start_again(&mut self) {
+        let mut up = ringfence();
+        up.args(["up", "--port", "0", "--dir"]).arg(self.dir());
+        let log = fs::File::create(self.dir().join("up.log")).unwrap();
+        let mut child = up.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
+        let out = BufReader::new(child.stdout.take().unwrap());
+        self.up = Some(child);
+        let line = out.lines().next().and_then(Result::ok).unwrap_or_default();
+        self.ready =
+            line.strip_prefix("ready ").unwrap_or_else(|| panic!("{line}: {}", self.log())).to_owned();
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Returns the standard error output of `up`.
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(self.dir().join("up.log")).unwrap_or_default()
+    }
+
+    pub(crate) fn cluster_file(&self) -> PathBuf {
+        self.dir().join("cluster.json")
+    }
+
+    pub(crate) fn cluster_json(&self) -> Value {
+        serde_json::from_slice(&fs::read(self.cluster_file()).unwrap()).unwrap()
+    }
+
+    pub(crate) fn node_pids(&self) -> Vec<Pid> {
+        let file = self.cluster_json();
+        file["nodes"].as_array().unwrap().iter().map(|node| pid(&node["pid"])).collect()
+    }
+
+    /// Returns a `ringfence` command configured for this cluster.
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = ringfence();
+        command.env("RINGFENCE_DIR", self.dir()).args(arguments);
+        command
+    }
+
+    /// Runs a command, asserts success and returns its JSON output.
+    pub(crate) fn json(&self, arguments: &[&str]) -> Value {
+        let done = self.command(arguments).args(["--output", "json"]).output().unwrap();
+        assert!(done.status.success(), "{arguments:?}: {}", stderr(&done));
+        serde_json::from_slice(&done.stdout).unwrap()
+    }
+
+    /// Sends SIGTERM to `up` and returns its exit code.
+    pub(crate) fn stop(&mut self) -> Option<i32> {
+        let mut up = self.up.take().unwrap();
+        kill_process(Pid::from_child(&up), Signal::TERM).unwrap();
+        up.wait().unwrap().code()
+    }
+
+    /// Sends SIGKILL to `up` only.
+    pub(crate) fn kill_up(&mut self) {
+        let mut up = self.up.take().unwrap();
+        up.kill().unwrap();
+        up.wait().unwrap();
+    }
+
+    /// Sends SIGKILL to `up` and all nodes.
+    pub(crate) fn kill_all(&mut self) {
+        self.kill_up();
+        self.kill_nodes();
+    }
+
+    pub(crate) fn kill_nodes(&self) {
+        for node in self.node_pids() {
+            kill_process(node, Signal::KILL).ok();
+            wait_for("a killed node is gone", || !lives(node));
+        }
+    }
+}
+
+impl Drop for Local {
+    fn drop(&mut self) {
+        if self.up.is_some() {
+            self.stop();
+        } else if self.cluster_file().exists() {
+            for node in self.node_pids() {
+                kill_process(node, Signal::KILL).ok();
+            }
+        }
+    }
+}
