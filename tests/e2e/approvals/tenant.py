@@ -101,12 +101,19 @@ class Run:
         assert outcome(self.post(operation, "complete", state=state, **fields)) == 200
 
     def deploy(
-        self, releases: Service, operation: Any, statement: str | None, version: int | None = None
+        self,
+        releases: Service,
+        operation: Any,
+        statement: str | None,
+        version: int | None = None,
+        preview: bool = False,
     ) -> httpx.Response:
         """Send the default operation's write. Without a version, it creates the release."""
         headers = {"If-Match": f'"{version}"'} if version else dict(CREATE)
         if statement:
             headers["Ringfence-Approval"] = statement
+        if preview:
+            headers["Ringfence-Preview"] = "true"
         grant = self.lease["grant"]
         return releases.write("PUT", "/v1/releases/prod-eu", grant, ARTIFACT, headers, operation["key"])
 

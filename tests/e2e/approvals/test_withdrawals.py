@@ -26,8 +26,12 @@ def test_a_statement_read_earlier_is_rejected(tenant, make_target, cause, delive
     def deploy(version=None):
         return outcome(run.deploy(releases, operation, statement, version))
 
+    def preview_refusal():
+        return run.deploy(releases, operation, statement, preview=True).json()["refused"]
+
     if delivery == "live":
         releases = make_target("releases", follow=True)
+        assert preview_refusal() is None
         assert deploy(WRONG_VERSION) == (412, "stale_version")
     if cause == "approver deleted":
         tenant.delete_approver()
@@ -40,6 +44,7 @@ def test_a_statement_read_earlier_is_rejected(tenant, make_target, cause, delive
         releases = make_target("releases", follow=True)
 
     wait_until("the target has the withdrawal", lambda: deploy(WRONG_VERSION) == EXPIRED)
+    assert preview_refusal()
     assert deploy() == EXPIRED
     assert releases.get("/v1/releases/prod-eu").status_code == 404
 

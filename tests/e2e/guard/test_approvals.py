@@ -36,14 +36,6 @@ def approve(cluster, run, name):
     return f"/v1/operations/{operation['id']}", grant, CREATE | statement_headers(run, operation, name)
 
 
-def test_withdrawn_approval_is_rejected(cluster, start_releases, language, dsn, run, name):
-    releases = start_releases(language, dsn, follow=cluster.urls[0])
-    operation, grant, headers = approve(cluster, run, name)
-    assert releases.put(name, grant, headers | PREVIEW).json()["refused"] is None
-    cluster.role("admin").call("POST", f"{operation}/cancel", {})
-    assert releases.eventual_error(name, grant, headers) == (409, "approval_expired")
-
-
 def test_python_example_catches_up_after_a_lost_connection(cluster, start_releases, dsn, run, name, cleanup):
     proxy = cleanup.enter_context(closing(Proxy(urlsplit(cluster.urls[0]).port)))
     releases = start_releases("fastapi", dsn, follow=f"http://{proxy.address}")

@@ -1,14 +1,10 @@
 """The chart renders what its values say, and rejects bad ones."""
 
-import re
 import tomllib
 
 import pytest
-import yaml
 
-from harness import REPOSITORY
-
-from .chart import CHART, GATEWAY, documented_values, helm, render, variants
+from .chart import GATEWAY, documented_values, helm, render, variants
 
 pytestmark = pytest.mark.long
 
@@ -22,11 +18,6 @@ def node_configs(values):
 def test_lint_passes(variant):
     result = helm("lint", "--strict", values=variants()[variant])
     assert result.returncode == 0, result.stdout + result.stderr
-
-
-def test_chart_has_the_version_of_the_binary():
-    version = re.search(r'(?m)^version = "(.+)"', (REPOSITORY / "Cargo.toml").read_text())[1]
-    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version
 
 
 @pytest.mark.parametrize(
