@@ -58,6 +58,7 @@ def test_a_wiped_node_forms_no_cluster(make_deployment, tmp_path, wiped_id):
     wiped.wipe()
     assert "new ID" in wiped.start().wait_unready("replace")
     wait_until("the node logs the advice", lambda: "new ID" in wiped.log)
+    wait_until("a peer rejects the node", lambda: any("was wiped or replaced" in node.log for node in others))
     assert_stays_unready(wiped)
     deployment.cli("lease", "exec", "--scope", "job/nightly", "--", "true", profile=profile)
 

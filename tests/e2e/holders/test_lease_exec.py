@@ -115,6 +115,7 @@ def test_a_signal_is_forwarded(name, tenant, execute):
     assert wrapper.wait() == 42
     wait_stopped(pids)
     assert tenant.leases() == []
+    assert [lease["reason"] for lease in tenant.leases("ended")] == ["released"]
 
 
 def test_the_command_keeps_its_arguments_streams_and_exit_code(binaries, tenant):

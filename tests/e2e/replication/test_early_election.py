@@ -21,6 +21,8 @@ def test_crashed_leader_is_replaced_by_one_early_election(make_cluster):
     cluster.leader().kill()
 
     assert EARLY_ELECTION in cluster.leader().log
+    conflict = cluster.run().request("POST", "/v1/leases", {"write_set": held["write_set"]})
+    assert conflict.json()["error"] == "write_set_conflict"
     assert run.call("POST", f"/v1/leases/{held['id']}/renew")["fence"] == held["fence"]
     assert run.acquire("svc/payments")["fence"] > held["fence"]
     assert terms(cluster) == [term + 1, term + 1]
