@@ -34,9 +34,9 @@ pub(crate) fn version(program: &Path, argument: &str) -> Result<String> {
 
 /// Extracts the first dotted number, such as `3.8.0` from `Zookeeper version: 3.8.0-5a02, built on …`.
 pub(crate) fn parse_version(text: &str) -> Option<String> {
-    let mut words = text.split(|letter: char| !letter.is_ascii_digit() && letter != '.');
+    let mut words = text.split(|character: char| !character.is_ascii_digit() && character != '.');
     words
-        .find(|word| word.contains('.') && word.starts_with(|letter: char| letter.is_ascii_digit()))
+        .find(|word| word.contains('.') && word.starts_with(|character: char| character.is_ascii_digit()))
         .map(str::to_owned)
 }
 

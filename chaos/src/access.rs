@@ -28,7 +28,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Default)]
 struct Credential {
     token: String,
-    life: u32,
+    incarnation: u32,
     /// Revision at which the credential was created.
     since: String,
 }
@@ -43,17 +43,24 @@ pub(crate) struct Access {
     wire: Arc<ChaosTransport>,
     /// Transport for the harness, without fault injection.
     safe_wire: Arc<ChaosTransport>,
-    pub(crate) mishaps: Arc<ClientFaults>,
+    pub(crate) client_faults: Arc<ClientFaults>,
     pass: Mutex<Credential>,
 }
 
 impl Access {
     /// Creates an instance for a starting cluster. Only the operator credential is available at first.
     pub(crate) fn new(urls: Vec<(u64, String)>, members: Vec<u64>) -> Self {
-        let mishaps = Arc::new(ClientFaults::default());
-        let wire = Arc::new(ChaosTransport::new(Arc::clone(&mishaps)));
+        let client_faults = Arc::new(ClientFaults::default());
+        let wire = Arc::new(ChaosTransport::new(Arc::clone(&client_faults)));
         let safe_wire = Arc::new(ChaosTransport::new(Arc::default()));
-        Self { urls, members: watch::Sender::new(members), wire, safe_wire, mishaps, pass: Mutex::default() }
+        Self {
+            urls,
+            members: watch::Sender::new(members),
+            wire,
+            safe_wire,
+            client_faults,
+            pass: Mutex::default(),
+        }
     }
 
     fn credential(&self) -> Credential {
@@ -62,7 +69,7 @@ impl Access {
 
     /// Returns the incarnation number of the current credentials, starting at 1.
     pub(crate) fn incarnation(&self) -> u32 {
-        self.credential().life
+        self.credential().incarnation
     }
 
     /// Returns a revision that precedes every use of the orchestrator's credential.
@@ -119,7 +126,7 @@ impl Access {
         let token = made.body.secret.context("the token creation response has no secret")?;
         let since = made.revision.context("the token creation response has no revision")?;
         let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
-        *pass = Credential { token, since, life: pass.life + 1 };
+        *pass = Credential { token, since, incarnation: pass.incarnation + 1 };
         Ok(())
     }
 
@@ -158,8 +165,8 @@ impl Access {
     /// Returns a node's local view of the cluster.
     pub(crate) async fn node_status(&self, node: u64) -> Option<ClusterStatus> {
         let asked = self.send_to_node(node, "/v1/cluster", None);
-        let answer = tokio::time::timeout(Duration::from_secs(1), asked).await.ok()?.ok()?;
-        serde_json::from_slice(answer.body()).ok()
+        let response = tokio::time::timeout(Duration::from_secs(1), asked).await.ok()?.ok()?;
+        serde_json::from_slice(response.body()).ok()
     }
 
     /// Waits until `nodes` agree on a leader among them, and returns their view of the cluster.

@@ -129,18 +129,18 @@ async fn perform(place: &Runner, command: Command) -> Result<bool> {
         Command::Run { faults, seconds, seed, nodes, dying } => {
             let faults = if faults.is_empty() { Fault::ALL } else { &faults };
             let seed = seed.unwrap_or_else(rand::random);
-            let play =
+            let config =
                 RunConfig { nodes, dying, ..RunConfig::new(faults, Duration::from_secs(seconds), seed) };
-            Ok(place.run_once("play", &play).await?.holds())
+            Ok(place.run_once("play", &config).await?.holds())
         }
         Command::Upgrade { from, seed } => {
-            let play = RunConfig::new(
+            let config = RunConfig::new(
                 &[Fault::HandOver, Fault::KillAll, Fault::PauseLeader],
                 Duration::from_secs(25),
                 seed,
             );
             Ok(place
-                .run_once("upgrade", &RunConfig { upgrade_from: Some(program::find(Some(from))?), ..play })
+                .run_once("upgrade", &RunConfig { upgrade_from: Some(program::find(Some(from))?), ..config })
                 .await?
                 .holds())
         }

@@ -17,15 +17,15 @@ const DIGEST_MESSAGE: &str = "the state's digest";
 
 /// Waits until all members have logged a digest at a common index above `after`, or until the timeout, then
 /// records all digests.
-pub(crate) async fn record_states(scene: &Scenario, after: u64, patience: Duration) -> Result<()> {
+pub(crate) async fn record_states(scenario: &Scenario, after: u64, max_wait: Duration) -> Result<()> {
     let started = Instant::now();
-    let mut said = read(scene)?;
-    while !all_after(&said, after, scene.members.len()) && started.elapsed() < patience {
+    let mut said = read(scenario)?;
+    while !all_after(&said, after, scenario.members.len()) && started.elapsed() < max_wait {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        said = read(scene)?;
+        said = read(scenario)?;
     }
     for ((index, node), digest) in said {
-        scene.stage.recorder.record(Event::Digest { node, index, digest });
+        scenario.stage.recorder.record(Event::Digest { node, index, digest });
     }
     Ok(())
 }
@@ -41,10 +41,10 @@ fn all_after(said: &BTreeMap<(u64, u64), String>, after: u64, members: usize) ->
 
 /// Reads digests by log index and node. Only current members are included, because indexes are not comparable
 /// across incarnations.
-fn read(scene: &Scenario) -> Result<BTreeMap<(u64, u64), String>> {
+fn read(scenario: &Scenario) -> Result<BTreeMap<(u64, u64), String>> {
     let mut said = BTreeMap::new();
-    for node in scene.members.iter().copied() {
-        let log = fs::read_to_string(scene.bed.node(node)?.log()).unwrap_or_default();
+    for node in scenario.members.iter().copied() {
+        let log = fs::read_to_string(scenario.testbed.node(node)?.log()).unwrap_or_default();
         for (index, digest) in log.lines().filter_map(parse) {
             said.insert((index, node), digest);
         }
@@ -53,33 +53,33 @@ fn read(scene: &Scenario) -> Result<BTreeMap<(u64, u64), String>> {
 }
 
 /// Waits until all members have the same journal, or until the timeout, then records each journal's hash.
-pub(crate) async fn record_journals(scene: &Scenario, patience: Duration) -> Result<()> {
+pub(crate) async fn record_journals(scenario: &Scenario, max_wait: Duration) -> Result<()> {
     let started = Instant::now();
     let journals = loop {
         let mut journals = BTreeMap::new();
-        for node in scene.members.iter().copied() {
+        for node in scenario.members.iter().copied() {
             // A segment may be renamed during the read, so errors are retried.
-            let digest = journal(&scene.bed.node(node)?.data_dir().join("audit"));
+            let digest = journal(&scenario.testbed.node(node)?.data_dir().join("audit"));
             journals.insert(
                 node,
                 digest.unwrap_or_else(|error| format!("failed to read the journal of node {node}: {error}")),
             );
         }
         let all_equal = journals.values().collect::<BTreeSet<_>>().len() == 1;
-        if all_equal || started.elapsed() >= patience {
+        if all_equal || started.elapsed() >= max_wait {
             break journals;
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     };
     for (node, digest) in journals {
-        scene.stage.recorder.record(Event::Journal { node, digest });
+        scenario.stage.recorder.record(Event::Journal { node, digest });
     }
     Ok(())
 }
 
 /// Hashes the names and contents of a journal's segments.
-fn journal(folder: &Path) -> io::Result<String> {
-    let files = fs::read_dir(folder)?
+fn journal(directory: &Path) -> io::Result<String> {
+    let files = fs::read_dir(directory)?
         .map(|file| file.map(|file| file.path()))
         .collect::<io::Result<Vec<PathBuf>>>()?;
     let mut segments: Vec<_> = files

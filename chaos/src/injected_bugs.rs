@@ -37,12 +37,12 @@ const fn bug_case(bug: Bug, faults: &'static [Fault], seconds: u64, checker: &'s
 
 /// All test cases. The fastest come first and are part of the smoke suite.
 const BUG_CASES: [BugCase; 10] = [
-    bug_case(Bug::QueueOvertaking, &[Fault::LostAnswers], 8, "no-overtaking"),
-    bug_case(Bug::FenceFromRows, &[Fault::LostAnswers], 8, "fences-grow"),
+    bug_case(Bug::QueueOvertaking, &[Fault::LostResponses], 8, "no-overtaking"),
+    bug_case(Bug::FenceFromRows, &[Fault::LostResponses], 8, "fences-grow"),
     bug_case(Bug::UnconfirmedReads, &[Fault::CutLeader], 12, "fresh-reads"),
-    bug_case(Bug::MarksOutsideTransaction, &[Fault::LostAnswers], 12, "target-order"),
-    bug_case(Bug::SecondExecutor, &[Fault::LostAnswers], 15, "one-execution"),
-    bug_case(Bug::GuardChecksWrittenScopeOnly, &[Fault::LostAnswers], 20, "target-order"),
+    bug_case(Bug::MarksOutsideTransaction, &[Fault::LostResponses], 12, "target-order"),
+    bug_case(Bug::SecondExecutor, &[Fault::LostResponses], 15, "one-execution"),
+    bug_case(Bug::GuardChecksWrittenScopeOnly, &[Fault::LostResponses], 20, "target-order"),
     bug_case(Bug::ForgottenRequestRecords, &[Fault::HandOver], 15, "one-effect"),
     bug_case(Bug::ExpiryByWallClock, &[Fault::ClockJump], 20, "no-early-expiry"),
     bug_case(Bug::AckBeforeFsync, &[Fault::KillAll], 25, "nothing-lost"),

@@ -13,11 +13,11 @@ pub(crate) fn find(named: Option<PathBuf>) -> Result<PathBuf> {
         return Ok(program.canonicalize()?);
     }
     let here = std::env::current_exe()?;
-    let folder = here.parent().context("this executable has no parent directory; pass --program")?;
+    let directory = here.parent().context("this executable has no parent directory; pass --program")?;
     if let Some(cargo) = std::env::var_os("CARGO") {
-        build(Command::new(cargo), folder)?;
+        build(Command::new(cargo), directory)?;
     }
-    let program = folder.join("ringfence");
+    let program = directory.join("ringfence");
     ensure!(
         program.is_file(),
         "binary {} not found; build it with `cargo build` or pass --program",
@@ -26,10 +26,10 @@ pub(crate) fn find(named: Option<PathBuf>) -> Result<PathBuf> {
     Ok(program)
 }
 
-fn build(mut cargo: Command, folder: &Path) -> Result<()> {
+fn build(mut cargo: Command, directory: &Path) -> Result<()> {
     // Use the workspace's unified features to reuse the artifacts built for the tests.
     cargo.args(["build", "--quiet", "--workspace", "--exclude", "ringfence-bench", "--bin", "ringfence"]);
-    match folder.file_name().and_then(|name| name.to_str()) {
+    match directory.file_name().and_then(|name| name.to_str()) {
         Some("debug") | None => {}
         Some(profile) => drop(cargo.args(["--profile", profile])),
     }

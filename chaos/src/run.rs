@@ -77,35 +77,35 @@ impl RunConfig {
 }
 
 /// Executes a run and writes the history and node logs to `out`.
-pub(crate) async fn run(play: &RunConfig, program: &Path, out: &Path) -> Result<Vec<Entry>> {
+pub(crate) async fn run(config: &RunConfig, program: &Path, out: &Path) -> Result<Vec<Entry>> {
     fs::create_dir_all(out)?;
     let recorder = Arc::new(Recorder::create(&out.join("history.jsonl"))?);
-    let folder = tempfile::Builder::new().prefix("ringfence-chaos-").tempdir()?;
-    let plan = play
+    let directory = tempfile::Builder::new().prefix("ringfence-chaos-").tempdir()?;
+    let plan = config
         .faults
         .iter()
         .map(|fault| fault.testbed_config())
         .reduce(TestbedConfig::merge)
         .unwrap_or_default();
-    let plan = TestbedConfig { nodes: play.nodes, ..plan };
-    let mut bed = Testbed::start(
+    let plan = TestbedConfig { nodes: config.nodes, ..plan };
+    let mut testbed = Testbed::start(
         &plan,
-        play.upgrade_from.as_deref().unwrap_or(program),
-        folder.path(),
+        config.upgrade_from.as_deref().unwrap_or(program),
+        directory.path(),
         Arc::clone(&recorder),
     )?;
-    bed.set_program(program);
+    testbed.set_program(program);
     recorder.record(Event::Began(Header {
-        seed: play.seed,
-        command: play.command(),
-        faults: play.faults.iter().map(|fault| fault.name().to_owned()).collect(),
+        seed: config.seed,
+        command: config.command(),
+        faults: config.faults.iter().map(|fault| fault.name().to_owned()).collect(),
         nodes: plan.nodes,
-        bed: bed.kind().to_owned(),
+        bed: testbed.kind().to_owned(),
         planted: std::env::var(INJECTED_BUG_VARIABLE).ok(),
     }));
-    let logs = bed.logs();
+    let logs = testbed.logs();
     let stretch = PressureWindow::begin();
-    let played = perform(play, plan.nodes, bed, folder.path(), &recorder).await;
+    let played = perform(config, plan.nodes, testbed, directory.path(), &recorder).await;
     copy_logs(&logs, out)?;
     played?;
     recorder.record(Event::Finished { waited_percent: stretch.percent() });
@@ -121,79 +121,79 @@ fn copy_logs(logs: &[PathBuf], out: &Path) -> Result<()> {
 }
 
 async fn perform(
-    play: &RunConfig,
+    config: &RunConfig,
     nodes: u64,
-    bed: Testbed,
-    folder: &Path,
+    testbed: Testbed,
+    directory: &Path,
     recorder: &Arc<Recorder>,
 ) -> Result<()> {
     let members: Vec<_> = (1..=nodes).collect();
-    let access = Access::new(bed.urls(), members.clone());
-    access.mishaps.dying.store(play.dying, Ordering::Relaxed);
+    let access = Access::new(testbed.urls(), members.clone());
+    access.client_faults.dying.store(config.dying, Ordering::Relaxed);
     access.issue_credential().await?;
     let status = access.wait_for_leader(&members).await?;
     let keys = access.operator()?.jwks().await?.body;
-    let target = Target::open(&folder.join("target.sqlite"), status.cluster, keys)?;
+    let target = Target::open(&directory.join("target.sqlite"), status.cluster, keys)?;
     let over = CancellationToken::new();
     let stage = Arc::new(RunContext {
         recorder: Arc::clone(recorder),
         access,
         target,
-        seed: play.seed,
+        seed: config.seed,
         over: over.clone(),
     });
-    let heard: Arc<WatchProgress> = Arc::default();
+    let progress: Arc<WatchProgress> = Arc::default();
     let mut onlookers = JoinSet::new();
-    onlookers.spawn(watch::follow_log(Arc::clone(&stage), Arc::clone(&heard)));
-    onlookers.spawn(watch::monitor_lag(Arc::clone(&stage), bed.pids()));
+    onlookers.spawn(watch::follow_log(Arc::clone(&stage), Arc::clone(&progress)));
+    onlookers.spawn(watch::monitor_lag(Arc::clone(&stage), testbed.pids()));
     let latest = Arc::default();
-    for node in bed.ids() {
+    for node in testbed.ids() {
         onlookers.spawn(watch::poll_leader(Arc::clone(&stage), node, Arc::clone(&latest)));
     }
-    let agents = workload::spawn_agents(&stage, &bed.ids());
-    let mut scene = Scenario::new(bed, Arc::clone(&stage), members);
-    let played = match play.upgrade_from {
-        Some(_) => upgrade(play, &mut scene).await,
-        None => faults(play, &mut scene).await,
+    let agents = workload::spawn_agents(&stage, &testbed.ids());
+    let mut scenario = Scenario::new(testbed, Arc::clone(&stage), members);
+    let played = match config.upgrade_from {
+        Some(_) => upgrade(config, &mut scenario).await,
+        None => faults(config, &mut scenario).await,
     };
     over.cancel();
     join_agents(agents).await?;
     played?;
-    record_final_state(&scene, &heard).await
+    record_final_state(&scenario, &progress).await
 }
 
 /// Upgrades the nodes one by one, runs the faults, and checks that the feature level rose.
-async fn upgrade(play: &RunConfig, scene: &mut Scenario) -> Result<()> {
+async fn upgrade(config: &RunConfig, scenario: &mut Scenario) -> Result<()> {
     /// Long enough for the old release to write snapshots and reach its own feature level.
     const WARM_UP: Duration = Duration::from_secs(8);
     tokio::time::sleep(WARM_UP).await;
-    let before = scene.feature_level().await;
-    anyhow::ensure!(scene.run_fault(Fault::RollingRestart).await?, "the rolling upgrade did not complete");
-    faults(play, scene).await?;
-    let after = scene.feature_level().await;
+    let before = scenario.feature_level().await;
+    anyhow::ensure!(scenario.run_fault(Fault::RollingRestart).await?, "the rolling upgrade did not complete");
+    faults(config, scenario).await?;
+    let after = scenario.feature_level().await;
     anyhow::ensure!(before > 0 && after > before, "the feature level went from {before} to {after}");
     Ok(())
 }
 
 /// Injects faults one at a time until the time limit, an unexpected node exit or a failed recovery.
-async fn faults(play: &RunConfig, scene: &mut Scenario) -> Result<()> {
+async fn faults(config: &RunConfig, scenario: &mut Scenario) -> Result<()> {
     let started = Instant::now();
-    let mut last = Agent::new(Arc::clone(&scene.stage), "probe", 999);
+    let mut last = Agent::new(Arc::clone(&scenario.stage), "probe", 999);
     let mut order = Vec::new();
     loop {
-        let calm = Duration::from_millis(scene.random.random_range(QUIET_PERIOD_MS));
+        let calm = Duration::from_millis(scenario.random.random_range(QUIET_PERIOD_MS));
         tokio::time::sleep(calm).await;
-        if started.elapsed() >= play.time {
+        if started.elapsed() >= config.time {
             return Ok(());
         }
         if order.is_empty() {
-            order.clone_from(&play.faults);
-            order.shuffle(&mut scene.random);
+            order.clone_from(&config.faults);
+            order.shuffle(&mut scenario.random);
         }
         let Some(fault) = order.pop() else { continue };
-        scene.run_fault(fault).await?;
-        scene.stage.ensure_credential().await?;
-        if !probe(&mut last).await || !scene.is_healthy().await? {
+        scenario.run_fault(fault).await?;
+        scenario.stage.ensure_credential().await?;
+        if !probe(&mut last).await || !scenario.is_healthy().await? {
             return Ok(());
         }
     }
@@ -227,16 +227,16 @@ async fn join_agents(mut agents: JoinSet<()>) -> Result<()> {
 }
 
 /// Waits for the watch stream to catch up, then records the final state.
-async fn record_final_state(scene: &Scenario, heard: &WatchProgress) -> Result<()> {
-    let stage = &scene.stage;
+async fn record_final_state(scenario: &Scenario, progress: &WatchProgress) -> Result<()> {
+    let stage = &scenario.stage;
     let last = stage.access.orchestrator()?.cluster().await.ok().map(|status| status.body.revision);
     if let Some(revision) = last {
         let (_, index) = position(&revision).context("the revision has no log index")?;
-        if !watch::wait_for_revision(heard, &revision, WATCH_TIMEOUT).await {
+        if !watch::wait_for_revision(progress, &revision, WATCH_TIMEOUT).await {
             stage.recorder.record(Event::Gap { why: format!("timed out waiting for revision {revision}") });
         }
-        digests::record_states(scene, index, DIGEST_TIMEOUT).await?;
-        digests::record_journals(scene, DIGEST_TIMEOUT).await?;
+        digests::record_states(scenario, index, DIGEST_TIMEOUT).await?;
+        digests::record_journals(scenario, DIGEST_TIMEOUT).await?;
     }
     stage.record_leases().await?;
     stage.record_intents().await?;

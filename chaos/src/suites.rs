@@ -27,7 +27,7 @@ const SMOKE_FAULTS: [Fault; 6] = [
     Fault::PauseLeader,
     Fault::CutLeader,
     Fault::CutOneWay,
-    Fault::LostAnswers,
+    Fault::LostResponses,
 ];
 /// Runs test suites with a given binary and output directory.
 #[derive(Debug)]
@@ -43,13 +43,13 @@ pub(crate) fn print_result(text: &str) -> Result<()> {
 
 impl Runner {
     /// Executes and checks a run, prints its summary and returns the result.
-    pub(crate) async fn run_once(&self, name: &str, play: &RunConfig) -> Result<RunResult> {
-        let judged = verdict::run_and_check(play, &self.program, &self.out.join(name)).await?;
+    pub(crate) async fn run_once(&self, name: &str, config: &RunConfig) -> Result<RunResult> {
+        let judged = verdict::run_and_check(config, &self.program, &self.out.join(name)).await?;
         let word = if judged.holds() { "holds" } else { "BROKEN" };
         let (summary, report) = (judged.summary(), judged.report.display());
-        crate::print_progress(&format!("{name}: {word}, seed {}: {summary}\n  {report}", play.seed));
+        crate::print_progress(&format!("{name}: {word}, seed {}: {summary}\n  {report}", config.seed));
         if !judged.holds() {
-            crate::print_progress(&format!("  to rerun: {}", play.command()));
+            crate::print_progress(&format!("  to rerun: {}", config.command()));
         }
         Ok(judged)
     }

@@ -37,9 +37,9 @@ impl RunResult {
         fs::write(&report, report::html(&facts, &verdicts)?)?;
         let mut workloads = BTreeMap::new();
         for operation in &facts.operations {
-            let answered =
+            let responded =
                 !matches!(operation.outcome, None | Some(Outcome::Unknown { .. } | Outcome::Failed { .. }));
-            *workloads.entry(operation.workload.to_owned()).or_default() += usize::from(answered);
+            *workloads.entry(operation.workload.to_owned()).or_default() += usize::from(responded);
         }
         Ok(Self {
             verdicts,
@@ -92,8 +92,8 @@ fn format_failure(
 }
 
 /// Executes a run and checks its history.
-pub(crate) async fn run_and_check(play: &RunConfig, program: &Path, out: &Path) -> Result<RunResult> {
-    let entries = run(play, program, out).await.with_context(|| {
+pub(crate) async fn run_and_check(config: &RunConfig, program: &Path, out: &Path) -> Result<RunResult> {
+    let entries = run(config, program, out).await.with_context(|| {
         format!(
             "the test harness failed, so there is no verdict; see the partial output in {}",
             out.display()

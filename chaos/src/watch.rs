@@ -20,12 +20,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(150);
 pub(crate) type WatchProgress = watch::Sender<Option<String>>;
 
 /// Records all lease events of every incarnation. Runs until it is dropped.
-pub(crate) async fn follow_log(stage: Arc<RunContext>, heard: Arc<WatchProgress>) {
+pub(crate) async fn follow_log(stage: Arc<RunContext>, progress: Arc<WatchProgress>) {
     loop {
-        let life = stage.access.incarnation();
-        let told = follow_incarnation(&stage, &heard).await;
-        if let Err(error) = told
-            && stage.access.incarnation() == life
+        let incarnation = stage.access.incarnation();
+        let received = follow_incarnation(&stage, &progress).await;
+        if let Err(error) = received
+            && stage.access.incarnation() == incarnation
             && error.code() == Some(ErrorCode::RevisionCompacted)
         {
             // Events of the current incarnation must be complete, so report the gap to the checkers.
@@ -36,7 +36,7 @@ pub(crate) async fn follow_log(stage: Arc<RunContext>, heard: Arc<WatchProgress>
     }
 }
 
-async fn follow_incarnation(stage: &RunContext, heard: &WatchProgress) -> Result<(), Error> {
+async fn follow_incarnation(stage: &RunContext, progress: &WatchProgress) -> Result<(), Error> {
     let mut members = stage.access.members();
     let mut after = stage.access.since();
     loop {
@@ -46,27 +46,27 @@ async fn follow_incarnation(stage: &RunContext, heard: &WatchProgress) -> Result
         while !members.has_changed().unwrap_or(true) {
             // Cancel safe: the watch resumes from the last revision, so an unreturned message is delivered
             // again.
-            let told = tokio::select! {
-                told = follow.next() => told?,
+            let received = tokio::select! {
+                received = follow.next() => received?,
                 _ = members.changed() => break,
             };
             stage.recorder.record(Event::Told {
-                revision: told.revision.clone().unwrap_or_else(|| after.clone()),
-                events: told.events,
+                revision: received.revision.clone().unwrap_or_else(|| after.clone()),
+                events: received.events,
             });
-            if let Some(revision) = told.revision {
+            if let Some(revision) = received.revision {
                 after.clone_from(&revision);
-                heard.send_replace(Some(revision));
+                progress.send_replace(Some(revision));
             }
         }
     }
 }
 
 /// Waits until the watch stream reaches `revision`. Returns `false` on timeout.
-pub(crate) async fn wait_for_revision(heard: &WatchProgress, revision: &str, patience: Duration) -> bool {
-    let mut heard = heard.subscribe();
-    let told = heard.wait_for(|last| last.as_deref().is_some_and(|last| reaches(last, revision)));
-    tokio::time::timeout(patience, told).await.is_ok_and(|told| told.is_ok())
+pub(crate) async fn wait_for_revision(progress: &WatchProgress, revision: &str, max_wait: Duration) -> bool {
+    let mut progress = progress.subscribe();
+    let received = progress.wait_for(|last| last.as_deref().is_some_and(|last| reaches(last, revision)));
+    tokio::time::timeout(max_wait, received).await.is_ok_and(|received| received.is_ok())
 }
 
 fn reaches(last: &str, revision: &str) -> bool {

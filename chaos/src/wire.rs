@@ -41,11 +41,11 @@ impl ClientFaults {
 #[derive(Debug, Clone)]
 pub(crate) struct ChaosTransport {
     http: Client<HttpConnector, Full<Bytes>>,
-    mishaps: Arc<ClientFaults>,
+    client_faults: Arc<ClientFaults>,
 }
 
 impl ChaosTransport {
-    pub(crate) fn new(mishaps: Arc<ClientFaults>) -> Self {
+    pub(crate) fn new(client_faults: Arc<ClientFaults>) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         // Without a timeout, connecting to a deleted namespace would hang.
@@ -54,7 +54,7 @@ impl ChaosTransport {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_secs(20))
             .build(tcp);
-        Self { http, mishaps }
+        Self { http, client_faults }
     }
 
     /// Sends one request without fault injection.
@@ -62,8 +62,8 @@ impl ChaosTransport {
         &self,
         request: http::Request<Bytes>,
     ) -> Result<http::Response<Bytes>, SendError> {
-        let answer = self.http.request(request.map(Full::new)).await.map_err(|error| failed(&error))?;
-        let (head, body) = answer.into_parts();
+        let response = self.http.request(request.map(Full::new)).await.map_err(|error| failed(&error))?;
+        let (head, body) = response.into_parts();
         let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
         let body = body.map_err(|error| SendError::NoAnswer(error.to_string()))?;
         Ok(http::Response::from_parts(head, body.to_bytes()))
@@ -79,25 +79,25 @@ impl Transport for ChaosTransport {
     fn send(&self, request: http::Request<Bytes>) -> Exchange {
         let wire = self.clone();
         Box::pin(async move {
-            let twin = ClientFaults::should_inject(&wire.mishaps.doubled).then(|| request.clone());
-            let answer = match twin {
+            let twin = ClientFaults::should_inject(&wire.client_faults.doubled).then(|| request.clone());
+            let response = match twin {
                 // Return the response to the first request, like a proxy that resent it.
                 Some(twin) => tokio::join!(wire.exchange(request), wire.exchange(twin)).0,
                 None => wire.exchange(request).await,
             };
-            if answer.is_ok() && ClientFaults::should_inject(&wire.mishaps.lost) {
+            if response.is_ok() && ClientFaults::should_inject(&wire.client_faults.lost) {
                 return Err(SendError::NoAnswer("the response was dropped by fault injection".to_owned()));
             }
-            answer
+            response
         })
     }
 
     fn stream(&self, request: http::Request<Bytes>) -> StreamExchange {
         let http = self.http.clone();
         Box::pin(async move {
-            let answer = http.request(request.map(Full::new)).await.map_err(|error| failed(&error))?;
+            let response = http.request(request.map(Full::new)).await.map_err(|error| failed(&error))?;
             let broken = |error: hyper::Error| SendError::NoAnswer(error.to_string());
-            Ok(answer.map(|body| -> Chunks { body.map_err(broken).boxed_unsync() }))
+            Ok(response.map(|body| -> Chunks { body.map_err(broken).boxed_unsync() }))
         })
     }
 }

@@ -26,8 +26,8 @@ pub(super) struct File {
 
 impl Root {
     /// Resolves the root directory. `alias` is its path on other machines, such as `C:\repo`.
-    pub(super) fn new(folder: &Path, alias: Option<String>) -> std::io::Result<Self> {
-        let real = folder.canonicalize()?;
+    pub(super) fn new(directory: &Path, alias: Option<String>) -> std::io::Result<Self> {
+        let real = directory.canonicalize()?;
         let names = alias.into_iter().chain([real.display().to_string()]);
         let names = names.map(|name| format!("{}/", folded(&name.replace('\\', "/")))).collect();
         Ok(Self { real, names })
@@ -49,10 +49,10 @@ impl Root {
         if below.is_none() && is_absolute {
             return Err(outside());
         }
-        let path = segments.try_fold(self.real.clone(), |folder, segment| match segment {
-            "" | "." => Some(folder),
-            ".." => folder.parent().filter(|above| above.starts_with(&self.real)).map(PathBuf::from),
-            name => self.entry(&folder, name),
+        let path = segments.try_fold(self.real.clone(), |directory, segment| match segment {
+            "" | "." => Some(directory),
+            ".." => directory.parent().filter(|above| above.starts_with(&self.real)).map(PathBuf::from),
+            name => self.entry(&directory, name),
         });
         let path = path.filter(|path| *path != self.real).ok_or_else(outside)?;
         let inside = path.strip_prefix(&self.real).map_err(|_| outside())?;
@@ -64,13 +64,13 @@ impl Root {
 
     /// Resolves a directory entry, matching equivalent spellings and following symlinks. Returns `None` if it
     /// is outside the root.
-    fn entry(&self, folder: &Path, name: &str) -> Option<PathBuf> {
+    fn entry(&self, directory: &Path, name: &str) -> Option<PathBuf> {
         // Prefer an exact match: if both spellings exist, they are separate files.
-        let exact = folder.join(name);
+        let exact = directory.join(name);
         if fs::symlink_metadata(&exact).is_ok() {
             return exact.canonicalize().ok().filter(|real| real.starts_with(&self.real));
         }
-        let there = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+        let there = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
         let same = |path: &PathBuf| {
             path.file_name().is_some_and(|other| folded(&other.to_string_lossy()) == folded(name))
         };

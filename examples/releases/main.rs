@@ -105,10 +105,10 @@ async fn put(
     let sql = if expected == Expected::Absent { CREATE } else { MOVE };
     let moved = write.fenced_update(&expected, sql, &[&id, &release.artifact, &expected], READ, &[&id]).await;
     write.changed(["artifact"]);
-    let answer = moved.and_then(|row| {
+    let response = moved.and_then(|row| {
         Ok::<_, GuardError<Error>>(WriteResponse::json(200, &release)?.at(row.get::<_, Version>(0)))
     });
-    Ok(write.finish(answer).await?)
+    Ok(write.finish(response).await?)
 }
 
 /// Returns whether `artifact` is a digest, a full commit ID or an exact version.

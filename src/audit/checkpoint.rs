@@ -107,7 +107,7 @@ mod tests {
             bad[at] ^= 1;
             fs::write(directory.path().join(FILE), &bad).unwrap();
             assert!(
-                matches!(JournalCheckpoint::load(directory.path()), Err(JournalError::Damaged { .. })),
+                matches!(JournalCheckpoint::load(directory.path()), Err(JournalError::Corrupt { .. })),
                 "byte {at}"
             );
         }

@@ -9,11 +9,11 @@ pub enum OpenError {
     #[error(
         "{error}; keep {}, as it may be the only copy. If another node has the journal, move the directory aside and \
          restart this node to fetch it; otherwise run `ringfence cluster restore --from-data-dir`",
-        folder.display()
+        directory.display()
     )]
-    Damaged {
+    Corrupt {
         /// The journal's directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The underlying error.
         error: JournalError,
     },
@@ -31,8 +31,8 @@ pub enum OpenError {
 
 impl OpenError {
     pub(super) fn of(directory: &std::path::Path, error: JournalError) -> Self {
-        if matches!(error, JournalError::Damaged { .. }) {
-            Self::Damaged { folder: directory.to_owned(), error }
+        if matches!(error, JournalError::Corrupt { .. }) {
+            Self::Corrupt { directory: directory.to_owned(), error }
         } else {
             Self::Files(error)
         }

@@ -72,7 +72,7 @@ impl Export {
 
     fn is_visible(&self, encoded: &[u8]) -> bool {
         self.tenant.is_none()
-            || record::open(encoded, &self.view.sealer)
+            || record::open(encoded, &self.view.cipher)
                 .is_some_and(|record| record.tenant == self.tenant || record.event.starts_with("cluster."))
     }
 }

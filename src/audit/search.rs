@@ -171,7 +171,7 @@ impl Search {
         backwards: bool,
     ) -> Result<Vec<AuditRecord>, FindError> {
         let key = question.about.key.as_ref();
-        let key_hash = key.map(|key| self.view.sealer.key_hash(Some(&question.tenant), key));
+        let key_hash = key.map(|key| self.view.cipher.key_hash(Some(&question.tenant), key));
         let keys = self.keys(question, key_hash.as_deref());
         let scan = Scan { keys, by_key: key.is_some(), seqs, backwards, limit: question.limit };
         self.scan(&scan, |record| {
@@ -185,7 +185,7 @@ impl Search {
     /// # Errors
     /// [`FindError`]
     pub(crate) fn webhook_events(&self, after: u64, limit: usize) -> Result<Vec<AuditRecord>, FindError> {
-        let keys = vec![by_webhook_event(&self.view.sealer)];
+        let keys = vec![by_webhook_event(&self.view.cipher)];
         let scan = Scan { keys, by_key: false, seqs: after + 1..u64::MAX, backwards: false, limit };
         self.scan(&scan, |record| keys::webhook_event(record).is_some())
     }
@@ -213,7 +213,7 @@ impl Search {
             for Hit { offset, .. } in hits {
                 let written =
                     self.view.reader.record_at(JournalPosition { segment: segment.number, offset })?;
-                found.extend(open(&written.payload, &self.view.sealer).filter(&wanted));
+                found.extend(open(&written.payload, &self.view.cipher).filter(&wanted));
                 if found.len() >= scan.limit {
                     return Ok(found);
                 }
@@ -231,7 +231,7 @@ impl Search {
         tenant: &Tenant,
         resources: &BTreeSet<ResourceId>,
     ) -> Result<BTreeMap<ResourceId, LastWrite>, FindError> {
-        let key = |resource: &ResourceId| by_write(&self.view.sealer, tenant, resource.as_str());
+        let key = |resource: &ResourceId| by_write(&self.view.cipher, tenant, resource.as_str());
         let mut open: Vec<_> = resources.iter().map(|resource| (resource, key(resource))).collect();
         let mut found = BTreeMap::new();
         for (at, segment) in self.view.segments.iter().enumerate().rev().take(MAX_LOOKBACK_SEGMENTS) {
@@ -264,7 +264,7 @@ impl Search {
         resource: &ResourceId,
     ) -> Result<Option<LastWrite>, FindError> {
         for place in places {
-            let record = open(&self.view.reader.record_at(place)?.payload, &self.view.sealer);
+            let record = open(&self.view.reader.record_at(place)?.payload, &self.view.cipher);
             if let Some(write) = record.and_then(|record| reported_write(record, tenant, resource)) {
                 return Ok(Some(write));
             }
@@ -288,17 +288,17 @@ impl Search {
     fn keys(&self, question: &JournalQuery, key_hash: Option<&str>) -> Vec<u64> {
         let JournalQuery { tenant, about: RecordFilter { run, scope, operation, .. }, .. } = question;
         if let Some(hash) = key_hash {
-            return vec![by_key(&self.view.sealer, tenant, hash)];
+            return vec![by_key(&self.view.cipher, tenant, hash)];
         }
         match (operation, run, scope) {
-            (Some(operation), ..) => vec![by_operation(&self.view.sealer, tenant, *operation)],
-            (None, Some(run), _) => vec![by_run(&self.view.sealer, tenant, *run)],
+            (Some(operation), ..) => vec![by_operation(&self.view.cipher, tenant, *operation)],
+            (None, Some(run), _) => vec![by_run(&self.view.cipher, tenant, *run)],
             (None, None, Some(scope)) => {
                 let above =
-                    scope.covering_subtrees().map(|above| by_scope(&self.view.sealer, tenant, &above));
-                above.chain([by_scope(&self.view.sealer, tenant, scope.as_str())]).collect()
+                    scope.covering_subtrees().map(|above| by_scope(&self.view.cipher, tenant, &above));
+                above.chain([by_scope(&self.view.cipher, tenant, scope.as_str())]).collect()
             }
-            (None, None, None) => vec![by_tenant(&self.view.sealer, tenant)],
+            (None, None, None) => vec![by_tenant(&self.view.cipher, tenant)],
         }
     }
 
@@ -320,8 +320,8 @@ impl Search {
     }
 
     fn rebuild_index(&self, at: usize) -> Result<SegmentIndex, JournalError> {
-        let View { reader, sealer, segments, .. } = &self.view;
-        let (segment, lookup) = (segments[at].number, build_index(&self.view.read_segment(at)?, sealer));
+        let View { reader, cipher, segments, .. } = &self.view;
+        let (segment, lookup) = (segments[at].number, build_index(&self.view.read_segment(at)?, cipher));
         if let Err(error) = lookup.save(reader.directory(), segment) {
             tracing::warn!(%error, segment, "failed to save a journal index; the next query will rebuild it");
         }
@@ -354,10 +354,10 @@ fn matches(question: &JournalQuery, record: &AuditRecord) -> bool {
 }
 
 /// Builds a segment's index.
-pub(super) fn build_index(segment: &Segment, sealer: &RecordCipher) -> SegmentIndex {
+pub(super) fn build_index(segment: &Segment, cipher: &RecordCipher) -> SegmentIndex {
     let mut lookup = SegmentIndex::default();
     for written in &segment.records {
-        index_record(&mut lookup, written.offset, keys_of(&written.payload, sealer));
+        index_record(&mut lookup, written.offset, keys_of(&written.payload, cipher));
     }
     lookup
 }
@@ -369,6 +369,6 @@ pub(super) fn index_record(index: &mut SegmentIndex, offset: u64, keys: Vec<u64>
 }
 
 /// Returns the index keys of an encoded record.
-pub(super) fn keys_of(encoded: &[u8], sealer: &RecordCipher) -> Vec<u64> {
-    open(encoded, sealer).map_or_else(Vec::new, |record| keys::lookup_keys(&record, sealer))
+pub(super) fn keys_of(encoded: &[u8], cipher: &RecordCipher) -> Vec<u64> {
+    open(encoded, cipher).map_or_else(Vec::new, |record| keys::lookup_keys(&record, cipher))
 }

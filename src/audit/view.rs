@@ -34,7 +34,7 @@ impl SegmentStart {
 pub(crate) struct View {
     pub(super) origin: Origin,
     pub(super) reader: Reader,
-    pub(super) sealer: Arc<RecordCipher>,
+    pub(super) cipher: Arc<RecordCipher>,
     /// The segments in ascending order. The last one is active.
     pub(super) segments: Arc<Vec<SegmentStart>>,
     /// The index of the active segment.

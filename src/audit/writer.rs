@@ -36,7 +36,7 @@ pub(crate) struct StartPosition {
 }
 
 pub(super) struct Writer {
-    folder: JournalDirectory,
+    directory: JournalDirectory,
     config: JournalConfig,
     shared: Arc<Shared>,
     open: Option<OpenJournal>,
@@ -53,13 +53,13 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn open(
-        folder: &Path,
+        directory: &Path,
         config: JournalConfig,
         start: Option<StartPosition>,
         shared: Arc<Shared>,
     ) -> Result<Self, OpenError> {
         let mut writer = Self {
-            folder: JournalDirectory::new(folder),
+            directory: JournalDirectory::new(directory),
             config,
             shared,
             open: None,
@@ -69,21 +69,21 @@ impl Writer {
             held: VecDeque::new(),
             senders: Vec::new(),
         };
-        let failed = |error| OpenError::of(folder, error);
-        let saved = JournalCheckpoint::load(folder).map_err(failed)?;
+        let failed = |error| OpenError::of(directory, error);
+        let saved = JournalCheckpoint::load(directory).map_err(failed)?;
         // Without a state, the log is replayed from its first entry, which supplies the origin.
         let saved = saved.filter(|saved| start.is_none_or(|start| start.origin == saved.origin));
         if let Some(StartPosition { applied, .. }) = start.filter(|_| saved.is_none()) {
             // Continuing would delete these segments, which may be the only copy.
-            if writer.folder.has_segments().map_err(failed)? {
-                return Err(failed(JournalCheckpoint::missing(folder)));
+            if writer.directory.has_segments().map_err(failed)? {
+                return Err(failed(JournalCheckpoint::missing(directory)));
             }
-            tracing::warn!(folder = %folder.display(), applied, "no local journal found; fetching it from a peer");
+            tracing::warn!(directory = %directory.display(), applied, "no local journal found; fetching it from a peer");
         }
         if let Some(point) = saved.or(start.map(|start| JournalCheckpoint::empty(start.origin, 0))) {
-            let open = OpenJournal::resume(&writer.folder, &writer.config, point).map_err(failed)?;
+            let open = OpenJournal::resume(&writer.directory, &writer.config, point).map_err(failed)?;
             if !open.key_matches() {
-                return Err(OpenError::OtherKey(folder.to_owned()));
+                return Err(OpenError::OtherKey(directory.to_owned()));
             }
             writer.open = Some(open);
             writer.log_index = point.log_index;
@@ -223,7 +223,7 @@ impl Writer {
         if self.open.as_ref().is_some_and(|open| open.origin() == origin) {
             return Ok(());
         }
-        let (directory, config) = (&self.folder, &self.config);
+        let (directory, config) = (&self.directory, &self.config);
         self.open =
             Some(self.shared.retry_while_disk_full(|| OpenJournal::create(directory, config, origin))?);
         self.log_index = 0;

@@ -50,8 +50,8 @@ pub(super) fn arrange(mut root: Command) -> Command {
         let hidden: Vec<Arg> = options.map(|option| option.clone().hide(true)).collect();
         root = add_options(root, "", commands, &hidden);
     }
-    let list = command_list(&root);
     // clap lists subcommands under one heading only, so the template has its own list.
+    let list = command_list(&root);
     root.help_template(format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\nOptions:\n{{options}}{{after-help}}"
     ))

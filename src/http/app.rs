@@ -106,7 +106,7 @@ pub struct App {
     pub(crate) health: HealthCache,
     signers: Vec<Signer25519>,
     public: Vec<Jwk>,
-    life: OnceLock<ClusterIncarnation>,
+    cluster: OnceLock<ClusterIncarnation>,
     revision_prefix: OnceLock<String>,
 }
 
@@ -151,7 +151,7 @@ impl App {
             health: HealthCache::default(),
             signers: settings.signers,
             public,
-            life: OnceLock::new(),
+            cluster: OnceLock::new(),
             revision_prefix: OnceLock::new(),
         }))
     }
@@ -183,8 +183,8 @@ impl App {
     /// Returns the cluster ID and incarnation, or `None` until the local state has them. They never change
     /// within a process.
     pub(crate) fn cluster_incarnation(&self) -> Option<ClusterIncarnation> {
-        if let Some(life) = self.life.get() {
-            return Some(*life);
+        if let Some(cluster) = self.cluster.get() {
+            return Some(*cluster);
         }
         let read = self.consensus.read(|state, _| {
             state.identity().map(|genesis| ClusterIncarnation {
@@ -192,7 +192,7 @@ impl App {
                 incarnation: genesis.incarnation,
             })
         })?;
-        Some(*self.life.get_or_init(|| read))
+        Some(*self.cluster.get_or_init(|| read))
     }
 
     /// Waits until the local state includes all previously acknowledged writes.
@@ -204,8 +204,8 @@ impl App {
 
     /// Returns the revision for a log index, or `None` before bootstrap.
     pub(crate) fn revision(&self, index: u64) -> Option<String> {
-        let life = self.cluster_incarnation()?;
-        let prefix = self.revision_prefix.get_or_init(|| format!("{}-", life.incarnation));
+        let cluster = self.cluster_incarnation()?;
+        let prefix = self.revision_prefix.get_or_init(|| format!("{}-", cluster.incarnation));
         Some([prefix.as_str(), &index.to_string()].concat())
     }
 }

@@ -44,7 +44,7 @@ const GRANT_WARNING: &str = "the grant exceeds the 8 KiB header limit of common 
 /// The request context for signing grants.
 pub(crate) struct Issuer {
     pub(crate) app: Arc<App>,
-    pub(crate) life: ClusterIncarnation,
+    pub(crate) cluster: ClusterIncarnation,
     pub(crate) entry: Arc<RequestMetadata>,
     /// Whether an oversized grant may use the compact form, which 0.1.0 guards reject.
     pub(crate) compact: bool,
@@ -60,7 +60,7 @@ pub(crate) fn with_grant(call: &Call, grantable: GrantInput) -> Result<Lease, Ap
 
 /// Signs the grant for a lease.
 pub(crate) fn sign_grant(
-    Issuer { app, life, entry, compact }: &Issuer,
+    Issuer { app, cluster, entry, compact }: &Issuer,
     GrantInput { granted, wanted }: &GrantInput,
 ) -> Result<String, ApiError> {
     let received = entry.received;
@@ -73,8 +73,8 @@ pub(crate) fn sign_grant(
         apr: wanted.get(at).cloned().unwrap_or_default(),
     });
     let claims = GrantClaims {
-        iss: life.cluster,
-        inc: life.incarnation,
+        iss: cluster.cluster,
+        inc: cluster.incarnation,
         tenant: tenant.clone(),
         sub: lease.run,
         principal: principal.clone(),

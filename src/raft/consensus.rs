@@ -73,7 +73,7 @@ pub struct MemberStatus {
     /// The highest log index known to be replicated to the member. Set only on the leader.
     pub matched: Option<u64>,
     /// Time since the member last acknowledged a heartbeat. Set only on the leader.
-    pub heard: Option<Duration>,
+    pub since_contact: Option<Duration>,
 }
 
 /// The cluster, as this node sees it.
@@ -150,11 +150,11 @@ impl Consensus {
         let NodeStorage { lock, local, log, machine, disk, journals, truncated } = opened;
         let log_view = log.view();
         let replica = machine.replica();
-        let myself = Arc::new(LocalIdentity::new(local, config.transport.clone()));
+        let local_identity = Arc::new(LocalIdentity::new(local, config.transport.clone()));
         if super::recovery::rollback::is_marked(&config.data_dir)? {
-            myself.rollbacks.quarantine();
+            local_identity.rollbacks.quarantine();
         }
-        let network = Network { myself: Arc::clone(&myself) };
+        let network = Network { local_identity: Arc::clone(&local_identity) };
         let raft = Raft::new(config.node, raft_config, network, log, machine)
             .await
             .map_err(|error| StartError::Raft(error.to_string()))?;
@@ -167,15 +167,15 @@ impl Consensus {
             formation_status: Mutex::default(),
             leading_since: Mutex::default(),
             truncated: Mutex::new(truncated),
-            survey: PeerStatusTracker::new(config.kids.clone(), config.retention, config.max_level()),
-            leader_heard: Mutex::default(),
+            peer_status: PeerStatusTracker::new(config.kids.clone(), config.retention, config.max_level()),
+            leader_contact: Mutex::default(),
             transfer: watch::Sender::default(),
             crash: failover::CrashDetector::default(),
             silence_limit: Duration::from_millis(config.election_max_ms()) * QUORUM_TIMEOUT_FACTOR,
             disk,
             raft,
             replica,
-            myself,
+            local_identity,
         });
         let looked_after = disk::watch(Arc::clone(&shared), log_view, config.data_dir.clone());
         tasks.spawn("disk", ExitPolicy::StopsNode, looked_after);
@@ -280,7 +280,7 @@ impl Consensus {
     /// publish.
     #[must_use]
     pub fn signing_key(&self) -> usize {
-        self.inner.shared.survey.signing_key()
+        self.inner.shared.peer_status.signing_key()
     }
 
     pub(crate) fn shared(&self) -> &Shared {
@@ -358,7 +358,7 @@ impl Consensus {
     async fn propose_once(&self, request: Request) -> Result<Applied, Unavailable> {
         let shared = &self.inner.shared;
         let leader = shared.leadership().leader.ok_or(Unavailable::NoLeader)?;
-        if leader == shared.myself.node() {
+        if leader == shared.local_identity.node() {
             return self.inner.proposals.propose(request).await;
         }
         let may_queue = request.client().is_some_and(
@@ -370,7 +370,7 @@ impl Consensus {
             ForwardResponse::Proposed(result) => match *result {
                 // The leader is shutting down, not this node.
                 Err(Unavailable::ShuttingDown) => Err(Unavailable::NoLeader),
-                told => told,
+                reported => reported,
             },
             ForwardResponse::ReadPoint(_)
             | ForwardResponse::Members(_)
@@ -392,11 +392,11 @@ impl Consensus {
     ) -> Result<ForwardResponse, Unavailable> {
         let shared = &self.inner.shared;
         let member = shared.member(leader).ok_or(Unavailable::NoLeader)?;
-        let hello = || shared.myself.hello(leader, &member, Purpose::Forward);
+        let hello = || shared.local_identity.hello(leader, &member, Purpose::Forward);
         let another = shared.wait_for_other_leader(leader);
         tokio::select! {
             biased;
-            answer = self.inner.forwarder.send_request(&member.peer, hello, call) => answer,
+            response = self.inner.forwarder.send_request(&member.peer, hello, call) => response,
             // Dropping the future does not cancel the request: the old leader may have appended it.
             _ = another => Err(Unavailable::Uncertain),
         }
@@ -433,7 +433,7 @@ impl Consensus {
     async fn read_point_once(&self) -> Result<ReadPoint, Unavailable> {
         let shared = &self.inner.shared;
         let leader = shared.leadership().leader.ok_or(Unavailable::NoLeader)?;
-        if leader == shared.myself.node() {
+        if leader == shared.local_identity.node() {
             return self.inner.reads.confirm().await;
         }
         let point = self.inner.forwarded_reads.confirm().await?;
@@ -444,7 +444,7 @@ impl Consensus {
     /// Asks the leader for a read point, which this node may not have applied yet.
     pub(crate) async fn forward_read(&self) -> Result<ReadPoint, Unavailable> {
         let shared = &self.inner.shared;
-        let leader = shared.leadership().leader.filter(|leader| *leader != shared.myself.node());
+        let leader = shared.leadership().leader.filter(|leader| *leader != shared.local_identity.node());
         let response = self.forward(leader.ok_or(Unavailable::NoLeader)?, ForwardRequest::ReadPoint).await?;
         let ForwardResponse::ReadPoint(point) = response else { return Err(Unavailable::Uncertain) };
         point
@@ -518,7 +518,11 @@ impl Consensus {
                 .as_ref()
                 .and_then(|all| all.get(&id)?.as_ref())
                 .map(|log_id| log_id.index),
-            heard: metrics.heartbeat.as_ref().and_then(|all| all.get(&id)?.as_ref()).map(|at| at.elapsed()),
+            since_contact: metrics
+                .heartbeat
+                .as_ref()
+                .and_then(|all| all.get(&id)?.as_ref())
+                .map(|at| at.elapsed()),
         };
         Status {
             node: metrics.id,

@@ -36,18 +36,18 @@ pub(crate) struct Shared {
     pub(crate) raft: Raft<TypeConfig, StateMachine>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) clock: LogClock,
-    pub(crate) myself: Arc<LocalIdentity>,
+    pub(crate) local_identity: Arc<LocalIdentity>,
     pub(crate) grace_ms: u64,
     /// What this node waits for while it is to form a cluster automatically.
     pub(crate) formation_status: Mutex<Option<String>>,
     /// Set while this node, as sole voter, still has to skip the fences of a truncated log tail.
     pub(crate) truncated: Mutex<Option<TruncationMarker>>,
     /// The status reported by each member.
-    pub(crate) survey: PeerStatusTracker,
+    pub(crate) peer_status: PeerStatusTracker,
     /// When this node became leader.
     pub(crate) leading_since: Mutex<Option<Instant>>,
     /// When this node last received an append request or heartbeat from a leader.
-    pub(crate) leader_heard: Mutex<Option<Instant>>,
+    pub(crate) leader_contact: Mutex<Option<Instant>>,
     pub(crate) crash: CrashDetector,
     /// The term and the successor of the latest leadership transfer that this node began.
     pub(crate) transfer: watch::Sender<Option<(u64, u64)>>,
@@ -81,21 +81,24 @@ impl Shared {
 
     /// Records contact from the leader.
     pub(crate) fn record_leader_contact(&self) {
-        *self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::monotonic());
+        *self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::monotonic());
     }
 
-    pub(crate) fn has_heard_leader_since(&self, moment: Instant) -> bool {
-        self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|heard| heard > moment)
+    pub(crate) fn has_leader_contact_since(&self, moment: Instant) -> bool {
+        self.leader_contact
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .is_some_and(|last_contact| last_contact > moment)
     }
 
     /// Whether `leader` has recently been active as leader. Raft itself keeps reporting the last known leader
     /// indefinitely.
     pub(crate) fn is_led_by(&self, leader: u64) -> bool {
-        if leader == self.myself.node() {
+        if leader == self.local_identity.node() {
             return !self.lost_majority();
         }
-        let heard = *self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.is_some_and(|heard| clock::since(heard) <= self.silence_limit)
+        let last_contact = *self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner);
+        last_contact.is_some_and(|last_contact| clock::since(last_contact) <= self.silence_limit)
     }
 
     fn record_leadership(&self, leads: bool) {
@@ -165,7 +168,7 @@ impl Shared {
         tokio::select! {
             biased;
             // Both are cancel safe; neither is polled again.
-            () = self.myself.removed() => (),
+            () = self.local_identity.removed() => (),
             () = async {
                 while !self.is_removed_from_membership(&server.borrow_watched()) {
                     if server.changed().await.is_err() {
@@ -178,7 +181,7 @@ impl Shared {
 
     /// Whether this node is retired and absent from the committed membership.
     fn is_removed_from_membership(&self, server: &RaftServerMetrics<TypeConfig>) -> bool {
-        let me = self.myself.node();
+        let me = self.local_identity.node();
         let membership = &server.committed_membership_config;
         membership.log_id().is_some()
             && membership.get_node(&me).is_none()
@@ -199,7 +202,7 @@ impl Shared {
 pub(crate) async fn follow_leadership(shared: Arc<Shared>) {
     let mut server = shared.server.clone();
     loop {
-        shared.myself.set_addresses(
+        shared.local_identity.set_addresses(
             super::peer_status::others(&shared).into_iter().map(|(id, member)| (id, member.peer)).collect(),
         );
         let known = *shared.leadership.borrow();

@@ -47,7 +47,7 @@ struct Description {
 pub enum BackupError {
     /// The file is corrupt.
     #[error("the backup {} is corrupt at byte {offset}: {reason}; use another backup", file.display())]
-    Damaged {
+    Corrupt {
         /// The file.
         file: PathBuf,
         /// Byte offset of the corrupt part.
@@ -169,7 +169,7 @@ fn parse_metadata(file: &Path, meta: &[u8]) -> Result<Description, BackupError> 
 
 fn failed(error: SnapshotError) -> BackupError {
     match error {
-        SnapshotError::Damaged { file, offset, reason } => BackupError::Damaged { file, offset, reason },
+        SnapshotError::Corrupt { file, offset, reason } => BackupError::Corrupt { file, offset, reason },
         SnapshotError::UnknownFormat { file, found, .. } => BackupError::UnknownFormat { file, found },
         other @ (SnapshotError::DiskFull { .. }
         | SnapshotError::MetaTooLarge { .. }

@@ -36,13 +36,13 @@ pub enum DivergedError {
     /// The marker exists.
     #[error(
         "the state in {} has diverged from the cluster's ({}); {}",
-        folder.display(),
+        directory.display(),
         says.as_deref().unwrap_or("see diverged.json in that directory"),
         super::RECOVERY_ADVICE
     )]
     Marked {
         /// The data directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The details, if the marker can be parsed.
         says: Option<String>,
     },
@@ -71,7 +71,7 @@ impl DivergenceMarker {
             Ok(bytes) => {
                 let found = serde_json::from_slice::<Document>(&bytes).ok().map(|document| document.found);
                 let says = found.map(|found| found.to_string());
-                Err(DivergedError::Marked { folder: directory.to_owned(), says })
+                Err(DivergedError::Marked { directory: directory.to_owned(), says })
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error.into()),

@@ -58,11 +58,11 @@ pub enum IdentityError {
     #[error(
         "the data directory {} contains {found:?} but no {IDENTITY_FILE}; put back any files that \
          were moved or not mounted. Failing that, {RECOVERY_ADVICE}",
-        folder.display()
+        directory.display()
     )]
     PartlyMissing {
         /// The data directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// One of the entries found.
         found: String,
     },
@@ -71,7 +71,7 @@ pub enum IdentityError {
         "{} is corrupt: {reason}; {RECOVERY_ADVICE}",
         file.display()
     )]
-    Damaged {
+    Corrupt {
         /// The identity file.
         file: PathBuf,
         /// A description of the corruption.
@@ -171,19 +171,19 @@ fn checksum(document: &Document) -> String {
 }
 
 fn parse(file: &Path, bytes: &[u8]) -> Result<Identity, IdentityError> {
-    let damaged = |reason: String| IdentityError::Damaged { file: file.to_owned(), reason };
+    let corrupt = |reason: String| IdentityError::Corrupt { file: file.to_owned(), reason };
     let value: serde_json::Value =
-        serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
+        serde_json::from_slice(bytes).map_err(|error| corrupt(error.to_string()))?;
     let found = value.get("format").and_then(serde_json::Value::as_u64);
-    let found = found.ok_or_else(|| damaged("the format version is missing".into()))?;
+    let found = found.ok_or_else(|| corrupt("the format version is missing".into()))?;
     if found != u64::from(FORMAT) {
         return Err(IdentityError::UnknownFormat { file: file.to_owned(), found, known: FORMAT });
     }
     // Parse the bytes again, because a `Value` silently drops duplicate fields.
-    let document: Document = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
+    let document: Document = serde_json::from_slice(bytes).map_err(|error| corrupt(error.to_string()))?;
     let expected = checksum(&document);
     if document.checksum != expected {
-        return Err(damaged(format!("the checksum is {}, expected {expected}", document.checksum)));
+        return Err(corrupt(format!("the checksum is {}, expected {expected}", document.checksum)));
     }
     Ok(Identity {
         cluster_id: document.cluster_id,
@@ -202,7 +202,7 @@ fn expect_empty(directory: &Path) -> Result<(), IdentityError> {
         Err(error) => return Err(failed("list", directory, error)),
     };
     match names.into_iter().find(|name| NODE_ENTRIES.contains(&name.as_str())) {
-        Some(found) => Err(IdentityError::PartlyMissing { folder: directory.to_owned(), found }),
+        Some(found) => Err(IdentityError::PartlyMissing { directory: directory.to_owned(), found }),
         None => Ok(()),
     }
 }
@@ -288,7 +288,7 @@ mod tests {
         for length in 0..good.len() - 2 {
             fs::write(&file, &good[..length]).unwrap();
             let error = Identity::load(directory.path()).unwrap_err();
-            assert!(matches!(error, IdentityError::Damaged { .. }), "{length}: {error}");
+            assert!(matches!(error, IdentityError::Corrupt { .. }), "{length}: {error}");
         }
     }
 
@@ -300,7 +300,7 @@ mod tests {
         let error = Identity::load(directory.path()).unwrap_err();
         assert!(matches!(error, IdentityError::UnknownFormat { found: 3, known: 2, .. }));
         fs::write(&file, good.replace("\"node_id\"", "\"more\": 1, \"node_id\"")).unwrap();
-        assert!(matches!(Identity::load(directory.path()), Err(IdentityError::Damaged { .. })));
+        assert!(matches!(Identity::load(directory.path()), Err(IdentityError::Corrupt { .. })));
     }
 
     #[test]

@@ -25,16 +25,16 @@ pub struct DirectoryLock {
 #[derive(Debug, Clone, Error)]
 pub enum LockError {
     /// The lock is already held, by this or another process.
-    #[error("{} is in use by another process; stop that process or use a different data directory", folder.display())]
+    #[error("{} is in use by another process; stop that process or use a different data directory", directory.display())]
     InUse {
         /// The locked directory.
-        folder: PathBuf,
+        directory: PathBuf,
     },
     /// The lock file could not be created or locked.
-    #[error("cannot lock {}: {source}{}", folder.display(), durable::advice(source))]
+    #[error("cannot lock {}: {source}{}", directory.display(), durable::advice(source))]
     Io {
         /// The directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The underlying error.
         source: Arc<io::Error>,
     },
@@ -43,7 +43,7 @@ pub enum LockError {
 impl DirectoryLock {
     /// Locks `directory`, which must exist. Never waits.
     pub fn acquire(directory: &Path) -> Result<Self, LockError> {
-        let failed = |error| LockError::Io { folder: directory.to_owned(), source: Arc::new(error) };
+        let failed = |error| LockError::Io { directory: directory.to_owned(), source: Arc::new(error) };
         let file = File::options()
             .create(true)
             .truncate(false)
@@ -52,7 +52,7 @@ impl DirectoryLock {
             .map_err(failed)?;
         match file.try_lock() {
             Ok(()) => Ok(Self { file }),
-            Err(TryLockError::WouldBlock) => Err(LockError::InUse { folder: directory.to_owned() }),
+            Err(TryLockError::WouldBlock) => Err(LockError::InUse { directory: directory.to_owned() }),
             Err(TryLockError::Error(error)) => Err(failed(error)),
         }
     }

@@ -43,8 +43,8 @@ async fn approver_sees_the_command_and_target_gets_a_signed_statement() {
     // The target reports that the resource has changed since version 41.
     let path = format!("/v1/approvals/{}", pending["id"].as_str().unwrap());
     for (resource, version) in [("release/prod-eu", "42"), ("release/prod-us", "7")] {
-        let told = json!({"stage": "completed", "resource": resource, "resulting_etag": version, "changed_fields": ["/artifact"]});
-        world.post("/v1/audit", &told).by(&world.target).send().await.done(204);
+        let received = json!({"stage": "completed", "resource": resource, "resulting_etag": version, "changed_fields": ["/artifact"]});
+        world.post("/v1/audit", &received).by(&world.target).send().await.done(204);
     }
     let seen = world.get(&path).by(&approver).send().await.done(200)["last_writes"].clone();
     assert_eq!(seen.as_array().unwrap().len(), 1);
@@ -115,8 +115,8 @@ async fn watch_and_lookup_by_step_resource_find_the_operation() {
     let body = json!({"resource": "release/all", "action": "move", "steps": [step]});
     let run = world.run().await;
     let operation = world.post("/v1/operations", &body).by(&run.token).key("move-1").send().await.done(201);
-    let (_, told) = stream.told().await;
-    let pending = told.iter().find(|event| event["type"] == "approval").unwrap();
+    let (_, received) = stream.next_events().await;
+    let pending = received.iter().find(|event| event["type"] == "approval").unwrap();
     assert_eq!(pending["resources"], json!(["release/all", "release/a"]));
     assert_eq!(pending["to_decide"]["steps"][0]["resource"], "release/a");
 
@@ -183,8 +183,8 @@ async fn superseded_approval_reports_the_version_and_can_be_requested_again() {
     }
     here.say(&second, "start", json!({})).await.done(200);
     here.say(&second, "complete", json!({"state": "succeeded"})).await.done(200);
-    let told = json!({"stage": "completed", "resource": "release/prod-eu", "resulting_etag": "42", "changed_fields": ["/artifact"]});
-    here.world.post("/v1/audit", &told).by(&here.world.target).send().await.done(204);
+    let received = json!({"stage": "completed", "resource": "release/prod-eu", "resulting_etag": "42", "changed_fields": ["/artifact"]});
+    here.world.post("/v1/audit", &received).by(&here.world.target).send().await.done(204);
 
     let begun = here.say(&first, "start", json!({})).await.refused(ErrorCode::ApprovalRequired);
     let approved = here.approve(&first).await.refused(ErrorCode::ApprovalMismatch);
@@ -219,6 +219,16 @@ async fn denied_expired_and_missing_approvals_have_distinct_errors() {
     })
     .await;
     here.say(&late, "start", json!({})).await.refused(ErrorCode::ApprovalExpired);
+
+    for (operation, reason, detail) in [
+        (&denied, "approval_denied", "its approval was denied: not on a friday"),
+        (&late, "approval_expired", "its approval expired or was voided"),
+    ] {
+        assert_eq!(operation.get("cancel_reason"), None);
+        let path = format!("/v1/operations/{}", operation["id"].as_str().unwrap());
+        let canceled = here.world.get(&path).by(&here.approver).send().await.done(200);
+        assert_eq!((&canceled["cancel_reason"], &canceled["detail"]), (&json!(reason), &json!(detail)));
+    }
 }
 
 #[tokio::test]
@@ -241,14 +251,14 @@ async fn allowance_limits_the_operations_a_run_can_start() {
 async fn watch_reports_each_approval_and_its_outcome() {
     let here = Approved::start().await;
     let mut stream = here.world.stream("/v1/watch?scope=release/prod-eu", &here.approver).await;
-    let told = json!({"stage": "completed", "resource": "release/prod-eu", "resulting_etag": "42", "changed_fields": ["/artifact"]});
-    here.world.post("/v1/audit", &told).by(&here.world.target).send().await.done(204);
+    let received = json!({"stage": "completed", "resource": "release/prod-eu", "resulting_etag": "42", "changed_fields": ["/artifact"]});
+    here.world.post("/v1/audit", &received).by(&here.world.target).send().await.done(204);
     let operation = here.claim("dep-1", "41").await;
     let path = format!("/v1/approvals/{}", operation["approval"].as_str().unwrap());
     let shown = here.world.get(&path).by(&here.approver).send().await.done(200);
     for state in ["pending", "approved", "consumed"] {
-        let (_, told) = stream.told().await;
-        let approval = told.iter().find(|event| event["type"] == "approval").unwrap();
+        let (_, received) = stream.next_events().await;
+        let approval = received.iter().find(|event| event["type"] == "approval").unwrap();
         assert_eq!((&approval["approval"], &approval["state"]), (&operation["approval"], &json!(state)));
         assert_eq!(approval["operation"], operation["id"]);
         let to_decide = &approval["to_decide"];

@@ -20,7 +20,7 @@ pub(crate) struct Api {
     pub(crate) address: SocketAddr,
     draining: CancellationToken,
     serving: JoinSet<()>,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Api {
@@ -62,7 +62,7 @@ impl Api {
         let address = listener.local_addr().unwrap();
         let mut serving = JoinSet::new();
         serving.spawn(async move { serve(listener, None, app, &tasks).await });
-        Self { address, draining, serving, _folder: directory }
+        Self { address, draining, serving, _directory: directory }
     }
 
     pub(crate) async fn get(&self, path: &str, token: &str) -> Response<Bytes> {

@@ -26,13 +26,13 @@ async fn journal_of(world: &World, run: &TestRun, by: &str) -> Vec<Value> {
     page["items"].as_array().unwrap().clone()
 }
 
-fn told(records: &[Value]) -> Vec<(String, String)> {
+fn summaries(records: &[Value]) -> Vec<(String, String)> {
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     records.iter().map(|record| (text(&record["event"]), text(&record["stage"]))).collect()
 }
 
-fn expected(told: &[(&str, &str)]) -> Vec<(String, String)> {
-    told.iter().map(|(event, stage)| ((*event).to_owned(), (*stage).to_owned())).collect()
+fn expected(summaries: &[(&str, &str)]) -> Vec<(String, String)> {
+    summaries.iter().map(|(event, stage)| ((*event).to_owned(), (*stage).to_owned())).collect()
 }
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn run_journal_records_requests_outcomes_and_replays() {
     world.delete(&path_of(&lease)).by(&run.token).send().await.done(200);
     let records = journal_of(&world, &run, &run.token).await;
     assert_eq!(
-        told(&records),
+        summaries(&records),
         expected(&[
             ("run.create", "accepted"),
             ("lease.acquire", "accepted"),
@@ -146,7 +146,7 @@ async fn resource_journal_covers_lease_and_operation_lifecycles() {
     say(&format!("{}/revoke", path_of(&lease)), &world.orchestrator, revoke).await;
 
     let records = journal(&world, "?resource=svc/orders", &auditor(&world).await).await;
-    let told: Vec<_> = records
+    let summaries: Vec<_> = records
         .iter()
         .map(|record| {
             let text = |field: &str| record[field].as_str().unwrap_or("-").to_owned();
@@ -164,7 +164,7 @@ async fn resource_journal_covers_lease_and_operation_lifecycles() {
         "operation.complete running>succeeded",
         "lease.revoke held>revoked",
     ];
-    assert_eq!(told, expected);
+    assert_eq!(summaries, expected);
     assert_eq!(records[1]["precondition"], "41");
     let completed = &records[7];
     assert_eq!((&completed["status"], &completed["provider_reference"]), (&json!(201), &json!("dep-9")));
@@ -236,7 +236,10 @@ async fn receipt_and_cluster_records_are_found_by_the_same_key() {
     });
     assert_eq!(sent.await.status, 204);
     let records = journal(&world, "?resource=svc/orders", &auditor).await;
-    assert_eq!(told(&records), expected(&[("lease.acquire", "accepted"), ("target.receipt", "completed")]));
+    assert_eq!(
+        summaries(&records),
+        expected(&[("lease.acquire", "accepted"), ("target.receipt", "completed")])
+    );
     let (granted, done) = (&records[0], &records[1]);
     for field in ["key_hash", "lease", "fence", "run"] {
         assert_eq!(granted[field], done[field], "{field}");
@@ -266,10 +269,10 @@ async fn executor_journal_includes_an_operation_claimed_by_another_run() {
         let records = page["items"].as_array().unwrap().clone();
         records.into_iter().filter(|record| record["operation"] == claimed["id"]).collect::<Vec<_>>()
     };
-    assert_eq!(told(&journal(&first.id).await), expected(&[("operation.create", "accepted")]));
+    assert_eq!(summaries(&journal(&first.id).await), expected(&[("operation.create", "accepted")]));
     let done = journal(&second.id).await;
     assert_eq!(
-        told(&done),
+        summaries(&done),
         expected(&[("operation.start", "accepted"), ("operation.complete", "completed")])
     );
     assert!(done.iter().all(|record| record["lease"] == lease["id"]), "{done:?}");
@@ -284,7 +287,7 @@ async fn forbidden_writes_are_recorded_but_forbidden_reads_are_not() {
     ask.send().await.refused(ErrorCode::Forbidden);
     world.get("/v1/audit").by(&run.token).send().await.refused(ErrorCode::Forbidden);
     let records = journal_of(&world, &run, &run.token).await;
-    assert_eq!(told(&records), expected(&[("run.create", "accepted"), ("request.denied", "rejected")]));
+    assert_eq!(summaries(&records), expected(&[("run.create", "accepted"), ("request.denied", "rejected")]));
     for (field, value) in [
         ("principal", json!("orchestrator:planner")),
         ("method", json!("POST")),

@@ -34,9 +34,9 @@ impl Target {
 
     /// Applies the next message and returns its events.
     async fn learn(&mut self) -> Vec<FenceEvent> {
-        let told = self.follow.next().await.unwrap();
-        self.guard.learn(self.store.begin(), &told.events).unwrap();
-        told.events
+        let batch = self.follow.next().await.unwrap();
+        self.guard.learn(self.store.begin(), &batch.events).unwrap();
+        batch.events
     }
 
     /// Applies messages until this lease ends.

@@ -155,8 +155,8 @@ async fn an_orchestrator_acquires_renews_and_releases_for_a_run_that_it_created(
     let renew = world.post(&format!("{}/renew", path_of(&lease)), &json!({}));
     renew.by(&world.orchestrator).send().await.done(200);
     world.delete(&path_of(&lease)).by(&world.orchestrator).send().await.done(200);
-    let nobody = world.acquire("release/prod-eu").by(&world.orchestrator).send().await;
-    assert_eq!(nobody.refused(ErrorCode::InvalidField)["field"], "run");
+    let unmatched = world.acquire("release/prod-eu").by(&world.orchestrator).send().await;
+    assert_eq!(unmatched.refused(ErrorCode::InvalidField)["field"], "run");
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 use crate::{
     assembled::{Api, error, get},
     http::Connection,
-    node::{PATIENCE, eventually},
+    node::{WAIT_LIMIT, eventually},
 };
 use ringfence::http::Limits;
 use std::{
@@ -71,7 +71,7 @@ async fn thousand_idle_or_slow_connections_do_not_block_clients() {
     };
     let api = Api::start(false, limits).await;
     api.ready().await;
-    timeout(PATIENCE, async {
+    timeout(WAIT_LIMIT, async {
         let mut crowd = crowd(&api).await;
         for _ in 0..20 {
             for stream in crowd.iter_mut().skip(1).step_by(30) {
@@ -118,7 +118,7 @@ async fn client_that_does_not_read_responses_is_evicted() {
     };
     let api = Api::start(false, limits).await;
     api.ready().await;
-    timeout(PATIENCE, async {
+    timeout(WAIT_LIMIT, async {
         let mut deaf = Vec::new();
         for _ in 0..16 {
             let mut stream = TcpStream::connect(api.address).await.unwrap();

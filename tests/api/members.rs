@@ -44,8 +44,8 @@ async fn backup_is_self_describing_and_contains_no_secrets() {
     let backup = world.get("/v1/cluster/backup").by(OPERATOR).send().await;
     assert_eq!((backup.status, backup.header("content-type")), (200, Some("application/octet-stream")));
     let status = world.get("/v1/cluster").by(OPERATOR).send().await.done(200);
-    for told in [&status["cluster"], &status["incarnation"]] {
-        assert!(backup.text.contains(told.as_str().unwrap()));
+    for reported in [&status["cluster"], &status["incarnation"]] {
+        assert!(backup.text.contains(reported.as_str().unwrap()));
     }
     for secret in [OPERATOR, &world.admin, &world.orchestrator] {
         assert!(!backup.text.contains(secret));

@@ -13,7 +13,7 @@ use tokio::{net::TcpListener, task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for an expected state, generous because test machines are busy.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const WAIT_LIMIT: Duration = Duration::from_secs(30);
 /// Polling interval.
 pub(crate) const PAUSE: Duration = Duration::from_millis(10);
 /// Operator token of all test nodes.
@@ -28,7 +28,7 @@ pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Opt
         if let Some(found) = look().await {
             return found;
         }
-        assert!(started.elapsed() < PATIENCE, "waited in vain: {what}");
+        assert!(started.elapsed() < WAIT_LIMIT, "waited in vain: {what}");
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -51,7 +51,7 @@ impl Node {
 /// Nodes 1 to `count` of one cluster, in a directory that is removed on drop.
 pub(crate) struct Nodes {
     pub(crate) nodes: Vec<Node>,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Nodes {
@@ -73,7 +73,7 @@ impl Nodes {
             running.spawn(run(config, begin && id == 1, listeners, stop.clone()));
             nodes.push(Node { api, stop, running });
         }
-        Self { nodes, _folder: directory }
+        Self { nodes, _directory: directory }
     }
 }
 

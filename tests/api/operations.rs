@@ -180,8 +180,8 @@ async fn claim_is_validated_strictly_and_requires_a_key() {
     claim(&world, &run, "k", &deploy("a")).send().await.done(201);
     let found = world.get("/v1/operations?key=k").by(&world.orchestrator).send().await.done(200);
     assert_eq!(found["items"].as_array().unwrap().len(), 1);
-    let nobody = world.get("/v1/operations?key=k").by(&world.admin).send().await.done(200);
-    assert_eq!(nobody["items"], json!([]));
+    let unmatched = world.get("/v1/operations?key=k").by(&world.admin).send().await.done(200);
+    assert_eq!(unmatched["items"], json!([]));
     world.get("/v1/operations?state=done").by(&run.token).send().await.refused(ErrorCode::InvalidField);
 }
 
@@ -196,8 +196,11 @@ async fn watch_reports_operation_changes_on_a_resource() {
     let operation = claim(&world, &run, "k2", &deploy("a")).send().await.done(201);
     say(&world, &run, &operation, "cancel", json!({})).await.done(200);
     for (from, to) in [(Value::Null, "queued"), ("queued".into(), "canceled")] {
-        let (_, told) = stream.told().await;
-        assert_eq!((&told[0]["type"], &told[0]["operation"]), (&"operation".into(), &operation["id"]));
-        assert_eq!((&told[0]["from"], &told[0]["to"]), (&from, &to.into()));
+        let (_, received) = stream.next_events().await;
+        assert_eq!(
+            (&received[0]["type"], &received[0]["operation"]),
+            (&"operation".into(), &operation["id"])
+        );
+        assert_eq!((&received[0]["from"], &received[0]["to"]), (&from, &to.into()));
     }
 }

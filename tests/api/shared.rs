@@ -95,7 +95,7 @@ impl Speaker {
     }
 
     /// Returns the call ID, status and body of the next response.
-    async fn answer(&mut self) -> (u32, u16, String) {
+    async fn next_response(&mut self) -> (u32, u16, String) {
         let frame = self.0.next().await.unwrap().unwrap();
         let (Head::Answer { call, status, .. }, body) = Head::read(&frame).unwrap() else {
             panic!("it is no answer")
@@ -110,13 +110,15 @@ async fn framed_calls_authenticate_separately_and_reject_streams() {
     let token = api.token("another").await;
     let mut speaker = Speaker::open(&api).await;
     speaker.get(1, "/v1/cluster", "nobody").await;
-    assert!(matches!(speaker.answer().await, (1, 401, problem) if problem.contains("unauthenticated")));
+    assert!(
+        matches!(speaker.next_response().await, (1, 401, problem) if problem.contains("unauthenticated"))
+    );
     speaker.get(2, "/v1/watch", &token).await;
     assert!(
-        matches!(speaker.answer().await, (2, 422, problem) if problem.contains("send the request over HTTP"))
+        matches!(speaker.next_response().await, (2, 422, problem) if problem.contains("send the request over HTTP"))
     );
     speaker.get(3, "/v1/runs", &token).await;
-    assert!(matches!(speaker.answer().await, (3, 200, page) if page.contains("items")));
+    assert!(matches!(speaker.next_response().await, (3, 200, page) if page.contains("items")));
 }
 
 #[tokio::test]
@@ -168,7 +170,7 @@ async fn http2_serves_concurrent_requests() {
         join_all((0..20).map(|_| get("/v1/cluster"))).await
     };
     tokio::select! {
-        responses = responses => assert!(responses.iter().all(|answer| answer.as_ref().unwrap().status() == 200)),
+        responses = responses => assert!(responses.iter().all(|response| response.as_ref().unwrap().status() == 200)),
         ended = connection => panic!("the connection has ended: {ended:?}"),
     }
 }
@@ -181,6 +183,6 @@ async fn backpressure_loses_no_responses() {
         speaker.get(call, "/openapi.json", "nobody").await;
     }
     for _ in 0..100 {
-        assert!(matches!(speaker.answer().await, (_, 200, document) if document.len() > 100_000));
+        assert!(matches!(speaker.next_response().await, (_, 200, document) if document.len() > 100_000));
     }
 }

@@ -9,7 +9,7 @@ use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 
 /// Timeout for the next message, longer than a node's keepalive interval.
-const PATIENCE: Duration = Duration::from_secs(40);
+const WAIT_LIMIT: Duration = Duration::from_secs(40);
 
 /// An open stream.
 pub(crate) struct Stream {
@@ -53,14 +53,14 @@ impl Stream {
             if let Some(message) = self.messages.pop_front() {
                 return Some(message);
             }
-            let frame = timeout(PATIENCE, self.body.frame()).await.expect("the stream has gone silent")?;
+            let frame = timeout(WAIT_LIMIT, self.body.frame()).await.expect("the stream has gone silent")?;
             let bytes = frame.unwrap().into_data().unwrap();
             self.messages.extend(self.reader.read(&bytes).unwrap());
         }
     }
 
     /// Returns the next non-empty message and its revision.
-    pub(crate) async fn told(&mut self) -> (String, Vec<Value>) {
+    pub(crate) async fn next_events(&mut self) -> (String, Vec<Value>) {
         loop {
             let message = self.next().await.expect("the stream has ended");
             let events: Vec<Value> = serde_json::from_str(&message.data).unwrap();

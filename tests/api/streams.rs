@@ -51,26 +51,26 @@ async fn fence_stream_sends_held_leases_and_recent_ends_before_live_events() {
     let mut stream = world.stream("/v1/fences", &world.target).await;
     assert_eq!(stream.head.headers()["content-type"], "text/event-stream");
     assert_eq!(stream.head.headers()["cache-control"], "no-store");
-    let (revision, mut told) = stream.told().await;
+    let (revision, mut received) = stream.next_events().await;
     assert!(revision.starts_with("inc_"));
-    told.sort_by_key(|event| event["fence"].as_u64());
+    received.sort_by_key(|event| event["fence"].as_u64());
     let scopes = json!([{"s": "release/prod-eu", "m": "x"}]);
     let expected = json!({"lease": held["id"], "fence": held["fence"], "scopes": scopes, "ended": null, "end_fence": null});
-    assert_eq!(told[0], expected);
-    assert_eq!((&told[1]["lease"], &told[1]["ended"]), (&over["id"], &"released".into()));
+    assert_eq!(received[0], expected);
+    assert_eq!((&received[1]["lease"], &received[1]["ended"]), (&over["id"], &"released".into()));
 
     let path = format!("/v1/runs/{}/revoke", run.id);
     world.post(&path, &json!({"reason": "test"})).by(&world.orchestrator).send().await.done(200);
-    let (later, told) = stream.told().await;
-    assert_eq!(told.len(), 1);
-    assert_eq!((&told[0]["lease"], &told[0]["ended"]), (&held["id"], &"run_ended".into()));
-    assert!(told[0]["end_fence"].as_u64() > held["fence"].as_u64());
+    let (later, received) = stream.next_events().await;
+    assert_eq!(received.len(), 1);
+    assert_eq!((&received[0]["lease"], &received[0]["ended"]), (&held["id"], &"run_ended".into()));
+    assert!(received[0]["end_fence"].as_u64() > held["fence"].as_u64());
 
     let after = [("last-event-id", revision.as_str())];
     let mut again = world.try_stream("/v1/fences?after=nonsense", &world.target, &after).await.ok().unwrap();
     assert_eq!(
-        again.told().await,
-        (later, told),
+        again.next_events().await,
+        (later, received),
         "a reconnect goes on from the last id, whatever it began with"
     );
 }
@@ -96,7 +96,7 @@ async fn watch_delivers_overlapping_events_in_log_order() {
         .done(200);
     let mut seen = Vec::new();
     while seen.last() != Some(&pair("run_over", "")) {
-        seen.extend(brief(&all.told().await.1));
+        seen.extend(brief(&all.next_events().await.1));
     }
     let expected = [
         pair("granted", "release/eu/one"),
@@ -112,7 +112,7 @@ async fn watch_delivers_overlapping_events_in_log_order() {
     assert_eq!(seen, BTreeSet::from(expected.clone()).into_iter().collect::<Vec<_>>());
     let (mut few, mut ends) = (Vec::new(), Vec::new());
     while few.len() < 4 {
-        let (_, events) = some.told().await;
+        let (_, events) = some.next_events().await;
         few.extend(brief(&events));
         ends.extend(events.into_iter().filter(|event| event["type"] == "ended"));
     }
@@ -132,17 +132,17 @@ async fn watch_includes_queue_events_and_a_handoff_is_one_message() {
     spec["wait_ms"] = 60_000.into();
     let wait = || world.post("/v1/leases", &spec).by(&waiter.token).header("prefer", "respond-async").send();
     let left = wait().await.done(202);
-    assert_eq!(brief(&stream.told().await.1), [pair("queued", "release/eu")]);
+    assert_eq!(brief(&stream.next_events().await.1), [pair("queued", "release/eu")]);
     world.release(&waiter.token, &left).await;
-    let (_, told) = stream.told().await;
-    assert_eq!(brief(&told), [pair("left_queue", "release/eu")]);
-    assert_eq!((&told[0]["lease"], &told[0]["why"]), (&left["id"], &"canceled".into()));
+    let (_, received) = stream.next_events().await;
+    assert_eq!(brief(&received), [pair("left_queue", "release/eu")]);
+    assert_eq!((&received[0]["lease"], &received[0]["why"]), (&left["id"], &"canceled".into()));
     let waiting = wait().await.done(202);
-    stream.told().await;
+    stream.next_events().await;
     world.release(&holder.token, &held).await;
-    let (_, told) = stream.told().await;
-    assert_eq!(brief(&told), [pair("ended", "release/eu"), pair("granted", "release/eu")]);
-    assert_eq!((&told[0]["lease"], &told[1]["lease"]), (&held["id"], &waiting["id"]));
+    let (_, received) = stream.next_events().await;
+    assert_eq!(brief(&received), [pair("ended", "release/eu"), pair("granted", "release/eu")]);
+    assert_eq!((&received[0]["lease"], &received[1]["lease"]), (&held["id"], &waiting["id"]));
 }
 
 #[tokio::test]
@@ -165,8 +165,8 @@ async fn streams_exclude_other_tenants() {
     let token = theirs["token"].as_str().unwrap();
     let lease = world.acquire("release/prod-eu").by(token).send().await.done(201);
     assert_eq!(fences.next().await.unwrap().data, "[]", "there was nothing held");
-    assert_eq!(fences.told().await.1[0]["lease"], lease["id"], "the first that is told is their own");
-    assert_eq!(watch.told().await.1[0]["lease"], lease["id"]);
+    assert_eq!(fences.next_events().await.1[0]["lease"], lease["id"], "the first that is told is their own");
+    assert_eq!(watch.next_events().await.1[0]["lease"], lease["id"]);
 }
 
 #[tokio::test]
@@ -184,18 +184,18 @@ async fn unresumable_revision_is_rejected_instead_of_skipped() {
     let (code, _) = world.refused("/v1/watch?scope=a//b", &admin, &[]).await;
     assert_eq!(code, ErrorCode::InvalidResource);
 
-    let another_life = "/v1/watch?after=inc_01JD5ZJ5H6S9W3V4R0K2M8N7QX-1";
-    let (code, problem) = world.refused(another_life, &admin, &[]).await;
+    let another_incarnation = "/v1/watch?after=inc_01JD5ZJ5H6S9W3V4R0K2M8N7QX-1";
+    let (code, problem) = world.refused(another_incarnation, &admin, &[]).await;
     assert_eq!(code, ErrorCode::RevisionCompacted);
     let now = world.get("/v1/cluster").by(&admin).send().await.done(200);
-    let (life, index) = now["revision"].as_str().unwrap().split_once('-').unwrap();
+    let (incarnation, index) = now["revision"].as_str().unwrap().split_once('-').unwrap();
     assert!(
-        problem["detail"].as_str().unwrap().contains(&format!("{life}-0")),
+        problem["detail"].as_str().unwrap().contains(&format!("{incarnation}-0")),
         "names the oldest: {problem}"
     );
 
     let ahead = index.parse::<u64>().unwrap() + 1_000_000;
-    let (code, _) = world.refused(&format!("/v1/watch?after={life}-{ahead}"), &admin, &[]).await;
+    let (code, _) = world.refused(&format!("/v1/watch?after={incarnation}-{ahead}"), &admin, &[]).await;
     assert_eq!(code, ErrorCode::NoLeader, "this node isn't there yet");
 }
 
@@ -205,8 +205,8 @@ async fn stream_waits_for_a_revision_slightly_ahead_of_the_node() {
     let run = world.run().await;
     let lease = world.lease(&run, "release/a").await;
     let reply = world.get("/v1/leases?consistency=stale").by(&run.token).send().await;
-    let (life, index) = reply.header("ringfence-revision").unwrap().split_once('-').unwrap();
-    let soon = format!("/v1/watch?after={life}-{}", index.parse::<u64>().unwrap() + 2);
+    let (incarnation, index) = reply.header("ringfence-revision").unwrap().split_once('-').unwrap();
+    let soon = format!("/v1/watch?after={incarnation}-{}", index.parse::<u64>().unwrap() + 2);
     let asking = world.stream(&soon, &run.token);
     let writing = async {
         world.release(&run.token, &lease).await;
@@ -218,7 +218,7 @@ async fn stream_waits_for_a_revision_slightly_ahead_of_the_node() {
     // Ticks are log entries too, so only the last of the four grants is certain to follow the revision.
     let mut seen = Vec::new();
     while seen.last() != Some(&pair("granted", "release/d")) {
-        seen.extend(brief(&stream.told().await.1));
+        seen.extend(brief(&stream.next_events().await.1));
     }
     assert!(!seen.contains(&pair("granted", "release/a")));
 }
@@ -300,7 +300,7 @@ async fn only_the_stalled_reader_is_disconnected() {
     };
     tokio::time::timeout(Duration::from_secs(30), ended).await.unwrap();
     let lease = world.post("/v1/leases", &lease_spec("release/a")).by(&run.token).send().await.done(201);
-    assert_eq!(healthy.told().await.1[0]["lease"], lease["id"]);
+    assert_eq!(healthy.next_events().await.1[0]["lease"], lease["id"]);
 }
 
 #[tokio::test]

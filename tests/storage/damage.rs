@@ -60,7 +60,7 @@ fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 fn reason(directory: &Path) -> CorruptionKind {
     let error = recover(directory).unwrap_err();
     assert_names_the_way_out(&error);
-    let WalError::Damaged { reason, .. } = error else { panic!("{error}") };
+    let WalError::Corrupt { reason, .. } = error else { panic!("{error}") };
     reason
 }
 
@@ -259,7 +259,7 @@ fn renamed_or_foreign_segment_is_rejected() {
     let mut other = options();
     other.log_id += 1;
     let error = Wal::open(directory.path(), other).unwrap_err();
-    assert!(matches!(error, WalError::Damaged { reason: CorruptionKind::ForeignSegment, .. }), "{error}");
+    assert!(matches!(error, WalError::Corrupt { reason: CorruptionKind::ForeignSegment, .. }), "{error}");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::support::{LOG_ID, entry};
 
-const FOLDER_VARIABLE: &str = "RINGFENCE_KILL_FOLDER";
+const DIRECTORY_VARIABLE: &str = "RINGFENCE_KILL_FOLDER";
 const ROUNDS_VARIABLE: &str = "RINGFENCE_KILL_ROUNDS";
 /// Number of submissions that the child keeps in flight.
 const IN_FLIGHT: u64 = 64;
@@ -45,7 +45,7 @@ fn records(index: u64) -> Vec<Record> {
 /// Entry point of the child process. Does nothing unless the environment variable is set.
 #[test]
 fn child_that_appends_until_killed() {
-    let Ok(directory) = env::var(FOLDER_VARIABLE) else {
+    let Ok(directory) = env::var(DIRECTORY_VARIABLE) else {
         return;
     };
     let (wal, recovered) = Wal::open(Path::new(&directory), options()).unwrap();
@@ -76,7 +76,7 @@ fn next_index(recovered: &RecoveredLog) -> u64 {
 fn start(directory: &Path) -> (Child, BufReader<ChildStderr>) {
     let mut child = Command::new(env::current_exe().unwrap())
         .args(["kill::child_that_appends_until_killed", "--exact", "--nocapture", "--test-threads=1"])
-        .env(FOLDER_VARIABLE, directory)
+        .env(DIRECTORY_VARIABLE, directory)
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()

@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on has failed")]
 
 mod damage;
-mod folder;
+mod directory;
 mod kill;
 mod model;
 mod mutations;

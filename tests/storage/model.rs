@@ -103,15 +103,15 @@ proptest! {
         first in 0_u64..3,
         steps in prop::collection::vec(step(), 1..60),
     ) {
-        let folder = TempDir::new().unwrap();
-        let mut wal = Wal::create(folder.path(), options()).unwrap();
+        let directory = TempDir::new().unwrap();
+        let mut wal = Wal::create(directory.path(), options()).unwrap();
         let mut model = Model { next: first, ..Model::default() };
         for step in steps.iter().chain([&Step::Reopen]) {
             let records = model.apply(step);
             match step {
                 Step::Reopen => {
                     wal.close().unwrap();
-                    let (reopened, recovered) = Wal::open(folder.path(), options()).unwrap();
+                    let (reopened, recovered) = Wal::open(directory.path(), options()).unwrap();
                     let held = RecoveredLog { group: 0, ..recovered };
                     prop_assert!(held == model.held, "recovered {} entries, {} in the model", held.entries.len(), model.held.entries.len());
                     wal = reopened;

@@ -27,17 +27,17 @@ fn names(directory: &TempDir) -> Vec<String> {
     names
 }
 
-fn assert_damaged(file: &SnapshotFile, what: &str) {
+fn assert_corrupt(file: &SnapshotFile, what: &str) {
     let error = file.verify().expect_err(what);
     let text = error.to_string();
-    assert!(matches!(error, SnapshotError::Damaged { .. }), "{what}: {text}");
+    assert!(matches!(error, SnapshotError::Corrupt { .. }), "{what}: {text}");
     assert!(text.contains(file.path.to_str().unwrap()), "{text}");
     assert!(text.contains("keep this data directory, as it may be the only copy"), "{text}");
 }
 
 #[test]
 fn a_snapshot_round_trips_at_every_size_around_a_block() {
-    let (_folder, store) = store();
+    let (_directory, store) = store();
     for (index, length) in
         (1..).zip([0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 2 * BLOCK_BYTES, 300_001])
     {
@@ -85,7 +85,7 @@ fn an_unfinished_snapshot_is_ignored_and_removed() {
 
 #[test]
 fn two_newest_snapshots_are_retained() {
-    let (_folder, store) = store();
+    let (_directory, store) = store();
     for index in [5, 100, 20, 1000] {
         store.write(index, "x", b"", &data(10)).unwrap();
     }
@@ -95,7 +95,7 @@ fn two_newest_snapshots_are_retained() {
 
 #[test]
 fn any_changed_byte_is_rejected() {
-    let (_folder, store) = store();
+    let (_directory, store) = store();
     // The block size is fixed and large, so test the format boundaries and a sample of other offsets.
     let file = store.write(7, "x", b"some meta", &data(2 * BLOCK_BYTES + 100)).unwrap();
     let good = fs::read(&file.path).unwrap();
@@ -106,7 +106,7 @@ fn any_changed_byte_is_rejected() {
             let mut bad = good.clone();
             bad[position] ^= pattern;
             fs::write(&file.path, bad).unwrap();
-            assert_damaged(&file, &format!("byte {position}"));
+            assert_corrupt(&file, &format!("byte {position}"));
             assert!(store.latest().is_err());
         }
     }
@@ -114,37 +114,37 @@ fn any_changed_byte_is_rejected() {
 
 #[test]
 fn truncated_or_extended_snapshot_is_rejected() {
-    let (_folder, store) = store();
+    let (_directory, store) = store();
     let file = store.write(7, "x", b"meta", &data(BLOCK_BYTES + 100)).unwrap();
     let good = fs::read(&file.path).unwrap();
     for length in (0..good.len()).step_by(97).chain(good.len() - 30..good.len()) {
         fs::write(&file.path, &good[..length]).unwrap();
-        assert_damaged(&file, &format!("{length} bytes"));
+        assert_corrupt(&file, &format!("{length} bytes"));
     }
     fs::write(&file.path, [good.as_slice(), b"x"].concat()).unwrap();
     let error = file.read().unwrap_err();
-    assert!(matches!(error, SnapshotError::Damaged { reason: SnapshotCorruption::Trailing, .. }));
+    assert!(matches!(error, SnapshotError::Corrupt { reason: SnapshotCorruption::Trailing, .. }));
 }
 
 #[test]
 fn reordered_blocks_are_rejected() {
-    let (_folder, store) = store();
+    let (_directory, store) = store();
     let file = store.write(7, "x", b"", &data(2 * BLOCK_BYTES)).unwrap();
     let good = fs::read(&file.path).unwrap();
     let (first, second) = (32, 32 + 8 + BLOCK_BYTES);
     let end = second + 8 + BLOCK_BYTES;
     let swapped = [&good[..first], &good[second..end], &good[first..second], &good[end..]].concat();
     fs::write(&file.path, swapped).unwrap();
-    assert_damaged(&file, "swapped");
+    assert_corrupt(&file, "swapped");
 }
 
 #[test]
 fn corrupt_newest_snapshot_does_not_fall_back_to_an_older_one() {
-    let (_folder, store) = store();
+    let (_directory, store) = store();
     store.write(7, "x", b"", &data(10)).unwrap();
     let newest = store.write(8, "x", b"", &data(10)).unwrap();
     fs::write(&newest.path, b"").unwrap();
-    assert!(matches!(store.latest(), Err(SnapshotError::Damaged { .. })));
+    assert!(matches!(store.latest(), Err(SnapshotError::Corrupt { .. })));
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn renamed_snapshot_and_unknown_format_are_rejected() {
         directory.path().join(file.path.file_name().unwrap().to_str().unwrap().replace("07-", "08-"));
     fs::copy(&file.path, renamed).unwrap();
     let error = store.latest().unwrap_err();
-    assert!(matches!(error, SnapshotError::Damaged { reason: SnapshotCorruption::Name { found: 7 }, .. }));
+    assert!(matches!(error, SnapshotError::Corrupt { reason: SnapshotCorruption::Name { found: 7 }, .. }));
     let mut bytes = fs::read(&file.path).unwrap();
     bytes[8..12].copy_from_slice(&2_u32.to_le_bytes());
     let crc = crc32c::crc32c(&bytes[..28]);

@@ -91,7 +91,7 @@ impl Image {
 /// Asserts that the error reports corruption, names the file and gives recovery instructions.
 pub(crate) fn assert_names_the_way_out(error: &WalError) {
     let text = error.to_string();
-    assert!(matches!(error, WalError::Damaged { .. }), "{text}");
+    assert!(matches!(error, WalError::Corrupt { .. }), "{text}");
     assert!(text.contains(".wal"), "{text}");
     assert!(text.contains("keep this data directory, as it may be the only copy"), "{text}");
 }

@@ -111,7 +111,7 @@ fn leases_are_retained(facts: &HistoryIndex<'_>, findings: &mut Findings) {
         let recent = operation.invoked_us + RETENTION_US > facts.end_us;
         if let Some(Outcome::Held { lease, fence, .. }) = operation.outcome
             && recent
-            && operation.place.is_some_and(|(life, _)| life == facts.last_incarnation())
+            && operation.place.is_some_and(|(incarnation, _)| incarnation == facts.last_incarnation())
         {
             let shown = facts.shown.get(lease).copied().flatten();
             findings.expect(shown == Some(*fence), operation.completed_us, || {

@@ -18,8 +18,8 @@ pub(super) fn guaranteed_deadlines(facts: &HistoryIndex<'_>) -> BTreeMap<LeaseId
     let mut promised = BTreeMap::<LeaseId, GuaranteedDeadline>::new();
     for operation in &facts.operations {
         if let Some(Outcome::Held { lease, expires_in_ms, waited_ms, .. }) = operation.outcome {
-            let lives_us = (expires_in_ms + waited_ms) * 1000;
-            let least_us = lives_us - lives_us * CLOCK_RATE_PPM / 1_000_000;
+            let lifetimes_us = (expires_in_ms + waited_ms) * 1000;
+            let least_us = lifetimes_us - lifetimes_us * CLOCK_RATE_PPM / 1_000_000;
             let until = operation.invoked_us + least_us.saturating_sub(RESOLUTION_US);
             let latest = promised.entry(*lease).or_default();
             *latest = (*latest).max((until, operation.op));

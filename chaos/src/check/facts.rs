@@ -83,7 +83,7 @@ pub struct HistoryIndex<'a> {
     /// Leases returned to clients, with the requested write sets.
     pub given: BTreeMap<LeaseId, Grant<'a>>,
     /// Last log index received from the watch stream, per incarnation.
-    told: BTreeMap<usize, u64>,
+    watched_through: BTreeMap<usize, u64>,
     /// The target's ledger.
     pub ledger: Vec<&'a LedgerRow>,
     /// Fault phase changes in chronological order.
@@ -91,7 +91,7 @@ pub struct HistoryIndex<'a> {
     /// Process state changes of each node, with their times.
     pub processes: BTreeMap<u64, Vec<(u64, ProcessState)>>,
     /// Times at which each node responded.
-    answers: BTreeMap<u64, Vec<u64>>,
+    responses: BTreeMap<u64, Vec<u64>>,
     /// Leader changes, as `(time, node)` pairs.
     pub leaders: Vec<(u64, u64)>,
     /// State digests reported by each node, by log index.
@@ -123,11 +123,11 @@ struct Incarnations(Vec<String>);
 impl Incarnations {
     fn log_position(&mut self, revision: &str) -> Option<LogPosition> {
         let (incarnation, index) = position(revision)?;
-        let life = self.0.iter().position(|life| life == incarnation).unwrap_or_else(|| {
+        let number = self.0.iter().position(|number| number == incarnation).unwrap_or_else(|| {
             self.0.push(incarnation.to_owned());
             self.0.len() - 1
         });
-        Some((life, index))
+        Some((number, index))
     }
 }
 
@@ -136,11 +136,11 @@ impl<'a> HistoryIndex<'a> {
     #[must_use]
     pub fn of(entries: &'a [Entry]) -> Self {
         let mut facts = Self::default();
-        let mut lives = Incarnations::default();
+        let mut incarnations = Incarnations::default();
         let mut at = BTreeMap::new();
         for Entry { at_us, event } in entries {
             facts.end_us = *at_us;
-            facts.add_event(*at_us, event, &mut lives, &mut at);
+            facts.add_event(*at_us, event, &mut incarnations, &mut at);
         }
         facts
     }
@@ -149,7 +149,7 @@ impl<'a> HistoryIndex<'a> {
         &mut self,
         at_us: u64,
         event: &'a Event,
-        lives: &mut Incarnations,
+        incarnations: &mut Incarnations,
         at: &mut BTreeMap<u64, usize>,
     ) {
         match event {
@@ -170,10 +170,11 @@ impl<'a> HistoryIndex<'a> {
             Event::Completed { op, revision, outcome } => {
                 if let Some(operation) = at.get(op).and_then(|at| self.operations.get_mut(*at)) {
                     operation.completed_us = at_us;
-                    operation.place = revision.as_deref().and_then(|revision| lives.log_position(revision));
+                    operation.place =
+                        revision.as_deref().and_then(|revision| incarnations.log_position(revision));
                     operation.outcome = Some(outcome);
                     if let (Some(node), Some(_)) = (operation.node, operation.place) {
-                        self.answers.entry(node).or_default().push(at_us);
+                        self.responses.entry(node).or_default().push(at_us);
                     }
                     if let (Invocation::Acquire(spec), Outcome::Held { lease, fence, .. }) =
                         (operation.asked, outcome)
@@ -184,8 +185,8 @@ impl<'a> HistoryIndex<'a> {
                 }
             }
             Event::Told { revision, events } => {
-                let place = lives.log_position(revision).unwrap_or_default();
-                self.told.insert(place.0, place.1);
+                let place = incarnations.log_position(revision).unwrap_or_default();
+                self.watched_through.insert(place.0, place.1);
                 for event in events {
                     if let Happening::Granted { lease, run, fence, write_set } = &event.what {
                         let grant = Grant { run: *run, fence: *fence, write_set };
@@ -221,9 +222,9 @@ impl<'a> HistoryIndex<'a> {
         let before = changes.iter().rev().find(|(at, _)| *at <= from_us);
         let within = changes.iter().any(|(at, _)| (from_us..=to_us).contains(at));
         let Some((since, ProcessState::Up)) = before else { return false };
-        let answers = self.answers.get(&node).map_or(&[][..], Vec::as_slice);
-        let first = answers.partition_point(|at| at < since);
-        !within && answers.get(first).is_some_and(|first| *first <= from_us)
+        let responses = self.responses.get(&node).map_or(&[][..], Vec::as_slice);
+        let first = responses.partition_point(|at| at < since);
+        !within && responses.get(first).is_some_and(|first| *first <= from_us)
     }
 
     /// Looks up a lease in the log, falling back to the response its holder received.
@@ -233,14 +234,15 @@ impl<'a> HistoryIndex<'a> {
 
     /// Returns whether the position's incarnation ended before the watch stream reached it.
     pub(super) fn is_unobserved(&self, place: Option<LogPosition>) -> bool {
-        place.is_some_and(|(life, index)| {
-            life < self.last_incarnation() && self.told.get(&life).is_some_and(|told| index > *told)
+        place.is_some_and(|(number, index)| {
+            number < self.last_incarnation()
+                && self.watched_through.get(&number).is_some_and(|last_index| index > *last_index)
         })
     }
 
     /// Returns the number of the final incarnation.
     pub(super) fn last_incarnation(&self) -> usize {
-        self.told.last_key_value().map_or(0, |(life, _)| *life)
+        self.watched_through.last_key_value().map_or(0, |(number, _)| *number)
     }
 
     /// Returns the start times of cluster restores.

@@ -16,7 +16,7 @@ use serde_json::json;
 pub(super) struct HistoryBuilder {
     entries: Vec<Entry>,
     now_us: u64,
-    life: u32,
+    incarnation: u32,
     index: u64,
     op: u64,
     rows: u64,
@@ -24,7 +24,7 @@ pub(super) struct HistoryBuilder {
 
 impl Default for HistoryBuilder {
     fn default() -> Self {
-        let mut story = Self { entries: Vec::new(), now_us: 0, life: 1, index: 0, op: 0, rows: 0 };
+        let mut story = Self { entries: Vec::new(), now_us: 0, incarnation: 1, index: 0, op: 0, rows: 0 };
         let text = String::new;
         let header =
             Header { seed: 1, command: text(), faults: Vec::new(), nodes: 3, bed: text(), planted: None };
@@ -82,7 +82,7 @@ impl HistoryBuilder {
     }
 
     fn revision(&self, index: u64) -> String {
-        format!("inc_{}-{index}", self.life)
+        format!("inc_{}-{index}", self.incarnation)
     }
 
     fn watch_event(&mut self, event: serde_json::Value) -> &mut Self {
@@ -110,7 +110,7 @@ impl HistoryBuilder {
 
     /// Starts a new incarnation, as a restore does.
     pub(super) fn next_incarnation(&mut self) -> &mut Self {
-        self.life += 1;
+        self.incarnation += 1;
         self.index = 0;
         self
     }

@@ -68,11 +68,11 @@ fn unique_per_idempotency_key(facts: &HistoryIndex<'_>, findings: &mut Findings)
     let mut first = BTreeMap::new();
     for operation in &facts.operations {
         // A different idempotency key with the same business key returns the existing operation.
-        if let (Invocation::Claim(claim), Some(Outcome::Stands { intent, .. }), Some((life, _))) =
+        if let (Invocation::Claim(claim), Some(Outcome::Stands { intent, .. }), Some((incarnation, _))) =
             (operation.asked, operation.outcome, operation.place)
             && claim.key == intent.key
         {
-            let known = *first.entry((life, &claim.key)).or_insert(intent.id);
+            let known = *first.entry((incarnation, &claim.key)).or_insert(intent.id);
             findings.expect(known == intent.id, operation.completed_us, || {
                 format!("idempotency key {} created both {known} and {}", claim.key, intent.id)
             });
@@ -99,10 +99,10 @@ fn started_once(facts: &HistoryIndex<'_>, findings: &mut Findings) {
         if let (
             Invocation::Start { intent, .. },
             Some(Outcome::Stands { replayed: false, .. }),
-            Some((life, _)),
+            Some((incarnation, _)),
         ) = (operation.asked, operation.outcome, operation.place)
         {
-            let first = *begun.entry((life, intent)).or_insert(operation.op);
+            let first = *begun.entry((incarnation, intent)).or_insert(operation.op);
             findings.expect(first == operation.op, operation.completed_us, || {
                 format!("{intent} was started by request {first} and again by request {}", operation.op)
             });
@@ -116,8 +116,8 @@ fn matches_final_state(
     by_intent: &BTreeMap<(usize, OperationId), Vec<Observation<'_>>>,
     findings: &mut Findings,
 ) {
-    for ((life, id), seen) in by_intent {
-        let Some(last) = seen.last().filter(|_| *life == facts.last_incarnation()) else { continue };
+    for ((incarnation, id), seen) in by_intent {
+        let Some(last) = seen.last().filter(|_| *incarnation == facts.last_incarnation()) else { continue };
         let kept = facts.kept.get(id);
         findings.expect(kept.is_some_and(|kept| is_valid_transition(last.intent, kept)), last.at_us, || {
             format!("{:?} was acknowledged, but the final state has {kept:?}", last.intent)

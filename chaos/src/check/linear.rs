@@ -25,7 +25,7 @@ const MAX_HALVINGS: u32 = 5;
 
 /// Checks a history, truncating it to a prefix if the search is undecided. Each lost response doubles the
 /// search space.
-fn decide<M: Model>(model: &M, history: &mut Vec<Operation<M::Call, M::Answer>>) -> Verdict {
+fn decide<M: Model>(model: &M, history: &mut Vec<Operation<M::Call, M::Response>>) -> Verdict {
     history.sort_by_key(|operation| operation.called_at);
     let mut verdict = check(model, history, SEARCH_TIMEOUT);
     for _ in 0..MAX_HALVINGS {
@@ -37,14 +37,14 @@ fn decide<M: Model>(model: &M, history: &mut Vec<Operation<M::Call, M::Answer>>)
         // Treat responses after the cutoff as unknown, so that the prefix is linearizable whenever the full
         // history is.
         for operation in history.iter_mut() {
-            operation.answered = operation.answered.take().filter(|answered| answered.at <= until);
+            operation.completion = operation.completion.take().filter(|completion| completion.at <= until);
         }
         verdict = check(model, history, SEARCH_TIMEOUT);
     }
     verdict
 }
 
-fn check_histories<K: Display, M: Model>(model: &M, histories: ByKey<K, M::Call, M::Answer>) -> Findings {
+fn check_histories<K: Display, M: Model>(model: &M, histories: ByKey<K, M::Call, M::Response>) -> Findings {
     let mut findings = Findings::default();
     for (key, mut history) in histories {
         match decide(model, &mut history) {
@@ -52,7 +52,7 @@ fn check_histories<K: Display, M: Model>(model: &M, histories: ByKey<K, M::Call,
             Verdict::Violated(violation) => {
                 findings.looked_at += history.len();
                 let at = history.get(violation.unexplained);
-                let at = at.and_then(|at| at.answered.as_ref()).map_or(0, |answered| answered.at);
+                let at = at.and_then(|at| at.completion.as_ref()).map_or(0, |completion| completion.at);
                 findings.add_violation(
                     at,
                     format!(
@@ -90,7 +90,7 @@ fn versioned(done: &Done<'_>) -> Option<Operation<VersionedCall<u64>, VersionedR
         Invocation::Write { expected, .. } => VersionedCall::Write { expected: *expected, value: done.op },
         _ => VersionedCall::Read,
     };
-    let answer = match (&call, done.outcome) {
+    let response = match (&call, done.outcome) {
         (VersionedCall::Read, Some(Outcome::Version { version, by })) => {
             let value = (*version > 0).then_some(*by);
             VersionedResponse::Read(VersionedState { version: *version, value })
@@ -106,7 +106,7 @@ fn versioned(done: &Done<'_>) -> Option<Operation<VersionedCall<u64>, VersionedR
         }
         _ => return None,
     };
-    Some(Operation::completed(call, done.invoked_us, answer, done.completed_us))
+    Some(Operation::completed(call, done.invoked_us, response, done.completed_us))
 }
 
 type OwnerHistory = Vec<Operation<OwnerCall<String>, OwnerResponse<String>>>;
@@ -138,8 +138,8 @@ fn owners(facts: &HistoryIndex<'_>, resource: &str) -> OwnerHistory {
                 let run = facts.grant(holding.lease)?.run.to_string();
                 Some(Ownership { run, fence: holding.fence?.get() })
             });
-            let answer = OwnerResponse::Held(seen);
-            history.push(Operation::completed(OwnerCall::Read, done.invoked_us, answer, done.completed_us));
+            let response = OwnerResponse::Held(seen);
+            history.push(Operation::completed(OwnerCall::Read, done.invoked_us, response, done.completed_us));
         }
     }
     history

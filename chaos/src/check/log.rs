@@ -47,11 +47,11 @@ fn conflicting_lease<'a, 'b>(
 pub(super) fn no_overlap(facts: &HistoryIndex<'_>) -> Findings {
     let mut findings = Findings::default();
     let mut held: Vec<Claim<'_>> = Vec::new();
-    let mut life = 0;
+    let mut incarnation = 0;
     for logged in &facts.log {
-        if logged.place.0 != life {
+        if logged.place.0 != incarnation {
             // A restore ends all leases of the previous incarnation without emitting events.
-            (life, held) = (logged.place.0, Vec::new());
+            (incarnation, held) = (logged.place.0, Vec::new());
         }
         match logged.what {
             Happening::Granted { lease, write_set, .. } => {
@@ -75,10 +75,10 @@ pub(super) fn no_overtaking(facts: &HistoryIndex<'_>) -> Findings {
     let mut findings = Findings::default();
     // Waiters in arrival order.
     let mut waiting: Vec<Claim<'_>> = Vec::new();
-    let mut life = 0;
+    let mut incarnation = 0;
     for logged in &facts.log {
-        if logged.place.0 != life {
-            (life, waiting) = (logged.place.0, Vec::new());
+        if logged.place.0 != incarnation {
+            (incarnation, waiting) = (logged.place.0, Vec::new());
         }
         match logged.what {
             Happening::Queued { lease, write_set, .. } => waiting.push((*lease, write_set)),

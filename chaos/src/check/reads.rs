@@ -61,16 +61,16 @@ pub(super) fn fresh(facts: &HistoryIndex<'_>) -> Findings {
 /// Checks that each read returns exactly the leases covering its resource at the response's log position.
 pub(super) fn match_log(facts: &HistoryIndex<'_>) -> Findings {
     let mut findings = Findings::default();
-    let mut answers: Vec<_> = read_responses(facts).collect();
-    answers.sort_by_key(|(_, _, place, _)| *place);
+    let mut responses: Vec<_> = read_responses(facts).collect();
+    responses.sort_by_key(|(_, _, place, _)| *place);
     let promised = guaranteed_deadlines(facts);
     let mut log = facts.log.iter().peekable();
     let mut held = BTreeMap::<LeaseId, &[WriteSetEntry]>::new();
-    let mut life = 0;
-    for (operation, resource, place, said) in answers {
+    let mut incarnation = 0;
+    for (operation, resource, place, said) in responses {
         while let Some(logged) = log.next_if(|logged| logged.place <= place) {
-            if logged.place.0 != life {
-                (life, held) = (logged.place.0, BTreeMap::new());
+            if logged.place.0 != incarnation {
+                (incarnation, held) = (logged.place.0, BTreeMap::new());
             }
             match logged.what {
                 Happening::Granted { lease, write_set, .. } => drop(held.insert(*lease, write_set)),
@@ -78,8 +78,8 @@ pub(super) fn match_log(facts: &HistoryIndex<'_>) -> Findings {
                 _ => {}
             }
         }
-        if place.0 != life {
-            (life, held) = (place.0, BTreeMap::new());
+        if place.0 != incarnation {
+            (incarnation, held) = (place.0, BTreeMap::new());
         }
         let covers =
             |set: &[WriteSetEntry]| set.iter().any(|entry| overlaps(entry.scope.as_str(), resource.as_str()));

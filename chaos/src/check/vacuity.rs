@@ -77,13 +77,13 @@ pub(super) fn enough(facts: &HistoryIndex<'_>) -> Findings {
         });
     }
     for workload in WORKLOADS {
-        let answered = facts.operations.iter().filter(|operation| {
+        let responded = facts.operations.iter().filter(|operation| {
             operation.workload == workload
                 && !matches!(operation.outcome, None | Some(Outcome::Unknown { .. } | Outcome::Failed { .. }))
         });
-        let answered = answered.count();
-        findings.expect(answered >= MIN_RESPONSES, facts.end_us, || {
-            format!("workload {workload} received {answered} responses; the minimum is {MIN_RESPONSES}")
+        let responded = responded.count();
+        findings.expect(responded >= MIN_RESPONSES, facts.end_us, || {
+            format!("workload {workload} received {responded} responses; the minimum is {MIN_RESPONSES}")
         });
     }
     findings

@@ -14,29 +14,29 @@ fn need_clocks() -> Result<(), FaultError> {
 }
 
 /// Steps one node's clock forward or backward by seconds or hours.
-pub(super) async fn jump(scene: &mut Scenario) -> FaultResult {
+pub(super) async fn jump(scenario: &mut Scenario) -> FaultResult {
     need_clocks()?;
-    let victim = scene.victims(1).await?[0];
-    for _ in 0..scene.random.random_range(2..5) {
-        let most = if scene.random.random_bool(0.5) { 10 } else { 7200 };
-        let offset = scene.random.random_range(-most..=most);
-        scene.bed.node(victim)?.set_clock(&format!("{offset:+}"))?;
-        scene.installed(&format!("node {victim} by {offset} s"));
-        scene.hold(800, 2500).await;
+    let victim = scenario.victims(1).await?[0];
+    for _ in 0..scenario.random.random_range(2..5) {
+        let most = if scenario.random.random_bool(0.5) { 10 } else { 7200 };
+        let offset = scenario.random.random_range(-most..=most);
+        scenario.testbed.node(victim)?.set_clock(&format!("{offset:+}"))?;
+        scenario.installed(&format!("node {victim} by {offset} s"));
+        scenario.hold(800, 2500).await;
     }
     Ok(())
 }
 
 /// Runs each node's clock at a different rate.
-pub(super) async fn drift(scene: &mut Scenario) -> FaultResult {
+pub(super) async fn drift(scenario: &mut Scenario) -> FaultResult {
     need_clocks()?;
     let mut speeds = Vec::new();
-    for node in scene.members.clone() {
-        let percent = scene.random.random_range(50..300);
-        scene.bed.node(node)?.set_clock(&format!("+0 x{}.{:02}", percent / 100, percent % 100))?;
+    for node in scenario.members.clone() {
+        let percent = scenario.random.random_range(50..300);
+        scenario.testbed.node(node)?.set_clock(&format!("+0 x{}.{:02}", percent / 100, percent % 100))?;
         speeds.push(format!("node {node} at {percent} %"));
     }
-    scene.installed(&speeds.join(", "));
-    scene.hold(3000, 6000).await;
+    scenario.installed(&speeds.join(", "));
+    scenario.hold(3000, 6000).await;
     Ok(())
 }

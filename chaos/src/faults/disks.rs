@@ -15,33 +15,33 @@ const DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum number of written bytes for a log segment to count as in use.
 const MIN_USED_BYTES: u64 = 4096;
 
-fn mount(scene: &Scenario, node: u64) -> Result<&Mount, FaultError> {
-    let mount = scene.bed.node(node)?.mount();
+fn mount(scenario: &Scenario, node: u64) -> Result<&Mount, FaultError> {
+    let mount = scenario.testbed.node(node)?.mount();
     mount.ok_or_else(|| FaultError::Skipped(format!("node {node} has no dedicated file system")))
 }
 
 /// Fills the disks of one or two nodes.
-pub(super) async fn full(scene: &mut Scenario) -> FaultResult {
-    let count = scene.random.random_range(1..=2);
-    let victims = scene.victims(count).await?;
+pub(super) async fn full(scenario: &mut Scenario) -> FaultResult {
+    let count = scenario.random.random_range(1..=2);
+    let victims = scenario.victims(count).await?;
     for node in &victims {
-        mount(scene, *node)?.leave_free(32 << 10)?;
+        mount(scenario, *node)?.leave_free(32 << 10)?;
     }
-    scene.installed(&format!("nodes {victims:?}"));
-    scene.hold(3000, 6000).await;
+    scenario.installed(&format!("nodes {victims:?}"));
+    scenario.hold(3000, 6000).await;
     Ok(())
 }
 
 /// Repeatedly stalls all writes and fsyncs of one node.
-pub(super) async fn slow(scene: &mut Scenario) -> FaultResult {
-    let victim = scene.victims(1).await?[0];
-    mount(scene, victim)?;
-    scene.installed(&format!("node {victim}"));
+pub(super) async fn slow(scenario: &mut Scenario) -> FaultResult {
+    let victim = scenario.victims(1).await?[0];
+    mount(scenario, victim)?;
+    scenario.installed(&format!("node {victim}"));
     let until = Instant::now() + Duration::from_secs(5);
     while Instant::now() < until {
         for frozen in [true, false] {
-            mount(scene, victim)?.freeze(frozen)?;
-            let time = scene.random.random_range(if frozen { 100..800 } else { 5..50 });
+            mount(scenario, victim)?.freeze(frozen)?;
+            let time = scenario.random.random_range(if frozen { 100..800 } else { 5..50 });
             tokio::time::sleep(Duration::from_millis(time)).await;
         }
     }
@@ -50,16 +50,16 @@ pub(super) async fn slow(scene: &mut Scenario) -> FaultResult {
 
 /// Fails the next write or fsync of one node, which must then exit. Repairs the disk before the node
 /// restarts.
-pub(super) async fn failing(scene: &mut Scenario) -> FaultResult {
-    let victim = scene.victims(1).await?[0];
-    mount(scene, victim)?.fail()?;
-    scene.installed(&format!("node {victim}"));
-    if !scene.bed.wait_for_exit(victim, DETECTION_TIMEOUT).await? {
-        scene.unexpected(&format!("node {victim} kept running after its disk failed"));
-        scene.bed.kill(victim)?;
+pub(super) async fn failing(scenario: &mut Scenario) -> FaultResult {
+    let victim = scenario.victims(1).await?[0];
+    mount(scenario, victim)?.fail()?;
+    scenario.installed(&format!("node {victim}"));
+    if !scenario.testbed.wait_for_exit(victim, DETECTION_TIMEOUT).await? {
+        scenario.unexpected(&format!("node {victim} kept running after its disk failed"));
+        scenario.testbed.kill(victim)?;
     }
-    scene.hold(0, 1000).await;
-    mount(scene, victim)?.repair()?;
+    scenario.hold(0, 1000).await;
+    mount(scenario, victim)?.repair()?;
     Ok(())
 }
 
@@ -97,28 +97,28 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 ///
 /// Acknowledged data was synced and must survive. The follower's outgoing traffic is therefore blocked first,
 /// and only data that it appends afterwards is torn.
-pub(super) async fn torn_tail(scene: &mut Scenario) -> FaultResult {
-    if !scene.bed.can_lose_packets() {
+pub(super) async fn torn_tail(scenario: &mut Scenario) -> FaultResult {
+    if !scenario.testbed.can_lose_packets() {
         return Err(FaultError::Skipped(
             "simulating power loss requires root and a testbed without relays".to_owned(),
         ));
     }
-    let victim = scene.follower().await?;
-    let data = scene.bed.node(victim)?.data_dir().to_owned();
+    let victim = scenario.follower().await?;
+    let data = scenario.testbed.node(victim)?.data_dir().to_owned();
     let (segment, _, known) = last_written(&data)?;
     // Pause the node so that it writes nothing until the partition blocks its acknowledgements.
-    scene.bed.pause(victim, true)?;
-    let heard = last_written_after(&segment, known)?.unwrap_or(known);
+    scenario.testbed.pause(victim, true)?;
+    let written = last_written_after(&segment, known)?.unwrap_or(known);
     // A write that is torn was never synced, so the watermark cannot have passed it.
     let watermark = data.join("log-watermark");
     let before = fs::read(&watermark).unwrap_or_default();
-    let others = scene.members.iter().filter(|node| **node != victim);
+    let others = scenario.members.iter().filter(|node| **node != victim);
     let cut = others.map(|node| (victim, *node)).collect();
-    scene.set_network(&NetworkConditions { cut, ..NetworkConditions::default() })?;
-    scene.bed.pause(victim, false)?;
+    scenario.set_network(&NetworkConditions { cut, ..NetworkConditions::default() })?;
+    scenario.testbed.pause(victim, false)?;
     let started = Instant::now();
     let last = loop {
-        if let Some(last) = last_written_after(&segment, heard)? {
+        if let Some(last) = last_written_after(&segment, written)? {
             break last;
         }
         if started.elapsed() > APPEND_TIMEOUT {
@@ -126,14 +126,18 @@ pub(super) async fn torn_tail(scene: &mut Scenario) -> FaultResult {
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     };
-    scene.bed.lose_power(victim)?;
-    let last = last_written_after(&segment, heard)?.unwrap_or(last);
-    let from = scene.random.random_range(heard + 1..=last);
+    scenario.testbed.lose_power(victim)?;
+    let last = last_written_after(&segment, written)?.unwrap_or(last);
+    let from = scenario.random.random_range(written + 1..=last);
     let zeros =
         vec![0; usize::try_from(last + 1 - from).context("the torn write's length does not fit in usize")?];
     fs::File::options().write(true).open(segment)?.write_all_at(&zeros, from)?;
     fs::write(watermark, before)?;
-    scene.installed(&format!("node {victim} kept {} of the last {} bytes", from - heard, last - heard));
+    scenario.installed(&format!(
+        "node {victim} kept {} of the last {} bytes",
+        from - written,
+        last - written
+    ));
     Ok(())
 }
 
@@ -143,23 +147,23 @@ const FLIP_DISTANCE_BYTES: u64 = 16;
 
 /// Flips two bits in a stopped follower's log, at least one outside a record trailer. The node must detect
 /// the corruption on restart, and is then replaced.
-pub(super) async fn flipped_bit(scene: &mut Scenario) -> FaultResult {
-    scene.need_spare()?;
-    let victim = scene.follower().await?;
-    scene.bed.kill(victim)?;
-    let (segment, bytes, last) = last_written(scene.bed.node(victim)?.data_dir())?;
-    let at = scene.random.random_range(last / 4..last / 2);
+pub(super) async fn flipped_bit(scenario: &mut Scenario) -> FaultResult {
+    scenario.need_spare()?;
+    let victim = scenario.follower().await?;
+    scenario.testbed.kill(victim)?;
+    let (segment, bytes, last) = last_written(scenario.testbed.node(victim)?.data_dir())?;
+    let at = scenario.random.random_range(last / 4..last / 2);
     let log = fs::File::options().write(true).open(segment)?;
     for at in [at, at + FLIP_DISTANCE_BYTES] {
         let flipped = bytes[usize::try_from(at).context("the segment offset does not fit in usize")?]
-            ^ (1 << scene.random.random_range(0..8));
+            ^ (1 << scenario.random.random_range(0..8));
         log.write_all_at(&[flipped], at)?;
     }
-    scene.bed.start_node(victim)?;
-    scene.installed(&format!("node {victim}, byte {at} of its log"));
-    if !scene.bed.wait_for_exit(victim, DETECTION_TIMEOUT).await? {
-        scene.unexpected(&format!("node {victim} kept running with a log corrupted at byte {at}"));
-        scene.bed.kill(victim)?;
+    scenario.testbed.start_node(victim)?;
+    scenario.installed(&format!("node {victim}, byte {at} of its log"));
+    if !scenario.testbed.wait_for_exit(victim, DETECTION_TIMEOUT).await? {
+        scenario.unexpected(&format!("node {victim} kept running with a log corrupted at byte {at}"));
+        scenario.testbed.kill(victim)?;
     }
-    members::replace(scene, victim).await
+    members::replace(scenario, victim).await
 }

@@ -12,11 +12,11 @@ use std::{
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a spare node and adds it as a voter.
-async fn add_spare(scene: &mut Scenario) -> Result<u64> {
-    let node = scene.spares.pop().context("no spare node remains")?;
-    scene.bed.start_node(node)?;
-    let spec = AddMember { id: node, peer: scene.bed.peer(node), learner: false };
-    let operator = scene.stage.access.operator()?;
+async fn add_spare(scenario: &mut Scenario) -> Result<u64> {
+    let node = scenario.spares.pop().context("no spare node remains")?;
+    scenario.testbed.start_node(node)?;
+    let spec = AddMember { id: node, peer: scenario.testbed.peer(node), learner: false };
+    let operator = scenario.stage.access.operator()?;
     let started = Instant::now();
     loop {
         match operator.add_member(&spec).await {
@@ -27,99 +27,99 @@ async fn add_spare(scene: &mut Scenario) -> Result<u64> {
             Ok(_) | Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
-    scene.set_members(|members| members.push(node));
+    scenario.set_members(|members| members.push(node));
     Ok(node)
 }
 
 /// Removes a member and kills it if it is running.
-async fn remove_node(scene: &mut Scenario, node: u64) -> Result<()> {
+async fn remove_node(scenario: &mut Scenario, node: u64) -> Result<()> {
     // Healing must not restart this node, even if the request fails.
-    scene.set_members(|members| members.retain(|member| *member != node));
-    let operator = scene.stage.access.operator()?;
+    scenario.set_members(|members| members.retain(|member| *member != node));
+    let operator = scenario.stage.access.operator()?;
     let started = Instant::now();
     while let Err(error) = operator.remove_member(node).await {
         ensure!(started.elapsed() < CHANGE_TIMEOUT, "failed to remove node {node}: {error}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    scene.bed.kill(node)
+    scenario.testbed.kill(node)
 }
 
 /// Replaces a failed member with a spare node.
-pub(super) async fn replace(scene: &mut Scenario, lost: u64) -> FaultResult {
-    remove_node(scene, lost).await?;
-    add_spare(scene).await?;
+pub(super) async fn replace(scenario: &mut Scenario, lost: u64) -> FaultResult {
+    remove_node(scenario, lost).await?;
+    add_spare(scenario).await?;
     Ok(())
 }
 
 /// Adds a node and then removes another, with a bias towards the leader.
-pub(super) async fn exchange(scene: &mut Scenario) -> FaultResult {
-    scene.need_spare()?;
-    let goes = scene.victims(1).await?[0];
-    scene.installed(&format!(
+pub(super) async fn exchange(scenario: &mut Scenario) -> FaultResult {
+    scenario.need_spare()?;
+    let goes = scenario.victims(1).await?[0];
+    scenario.installed(&format!(
         "node {} replaces node {goes}",
-        scene.spares.last().copied().unwrap_or_default()
+        scenario.spares.last().copied().unwrap_or_default()
     ));
-    add_spare(scene).await?;
-    scene.hold(0, 1000).await;
-    remove_node(scene, goes).await?;
+    add_spare(scenario).await?;
+    scenario.hold(0, 1000).await;
+    remove_node(scenario, goes).await?;
     Ok(())
 }
 
 /// Transfers leadership repeatedly.
-pub(super) async fn transfer_leadership(scene: &mut Scenario) -> FaultResult {
-    let operator = scene.stage.access.operator()?;
-    scene.installed("repeated leadership transfers");
-    for _ in 0..scene.random.random_range(4..12) {
-        let next = scene.follower().await?;
+pub(super) async fn transfer_leadership(scenario: &mut Scenario) -> FaultResult {
+    let operator = scenario.stage.access.operator()?;
+    scenario.installed("repeated leadership transfers");
+    for _ in 0..scenario.random.random_range(4..12) {
+        let next = scenario.follower().await?;
         // The transfer may fail, as long as the cluster has a leader afterwards.
         drop(operator.move_leader(next).await);
-        scene.hold(50, 600).await;
+        scenario.hold(50, 600).await;
     }
     Ok(())
 }
 
 /// Gracefully stops and restarts each node in turn.
-pub(super) async fn rolling_restart(scene: &mut Scenario) -> FaultResult {
-    scene.installed("one node at a time");
-    for node in scene.members.clone() {
-        scene.bed.terminate(node).await?;
-        scene.bed.start_node(node)?;
-        scene.wait_until_responsive(&[node]).await?;
-        scene.leader().await?;
+pub(super) async fn rolling_restart(scenario: &mut Scenario) -> FaultResult {
+    scenario.installed("one node at a time");
+    for node in scenario.members.clone() {
+        scenario.testbed.terminate(node).await?;
+        scenario.testbed.start_node(node)?;
+        scenario.wait_until_responsive(&[node]).await?;
+        scenario.leader().await?;
         // During an upgrade, this is the time that each mix of versions runs under load.
-        scene.hold(1000, 3000).await;
+        scenario.hold(1000, 3000).await;
     }
     Ok(())
 }
 
 /// Takes a backup under load, kills all nodes shortly afterwards, and restores a new incarnation on spare
 /// nodes.
-pub(super) async fn restore(scene: &mut Scenario) -> FaultResult {
-    let count = scene.members.len();
-    if scene.spares.len() < count {
+pub(super) async fn restore(scenario: &mut Scenario) -> FaultResult {
+    let count = scenario.members.len();
+    if scenario.spares.len() < count {
         return Err(FaultError::Skipped(format!("a restore requires {count} spare nodes")));
     }
-    let backup = scene.bed.root_dir().join("backup");
+    let backup = scenario.testbed.root_dir().join("backup");
     fs::write(
         &backup,
-        scene.stage.access.operator()?.backup().await.context("failed to take a backup")?.body,
+        scenario.stage.access.operator()?.backup().await.context("failed to take a backup")?.body,
     )?;
-    scene.hold(500, 2000).await;
-    scene.installed("all nodes are lost");
-    for node in scene.members.clone() {
-        scene.bed.kill(node)?;
+    scenario.hold(500, 2000).await;
+    scenario.installed("all nodes are lost");
+    for node in scenario.members.clone() {
+        scenario.testbed.kill(node)?;
     }
-    let first = scene.spares.pop().context("no spare node remains")?;
-    let config = scene.bed.node(first)?.config().to_owned();
-    let mut command = tokio::process::Command::from(scene.bed.ringfence());
+    let first = scenario.spares.pop().context("no spare node remains")?;
+    let config = scenario.testbed.node(first)?.config().to_owned();
+    let mut command = tokio::process::Command::from(scenario.testbed.ringfence());
     let restored =
         command.args(["cluster", "restore"]).arg(&backup).arg("--config").arg(config).output().await?;
     ensure_restored(&restored)?;
-    scene.bed.start_node(first)?;
-    scene.set_members(|members| *members = vec![first]);
-    scene.stage.access.issue_credential().await?;
+    scenario.testbed.start_node(first)?;
+    scenario.set_members(|members| *members = vec![first]);
+    scenario.stage.access.issue_credential().await?;
     for _ in 1..count {
-        add_spare(scene).await?;
+        add_spare(scenario).await?;
     }
     Ok(())
 }

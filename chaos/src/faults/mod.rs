@@ -89,12 +89,12 @@ faults! {
     LargeEntries = "large-entries", "make a follower catch up on megabytes of large log entries";
     LimitedBandwidth = "limited-bandwidth", "run large-entries over 8 Mbit/s links";
     DirectoryRollback = "directory-rollback", "restart a follower from an older copy of its data directory";
-    LostAnswers = "lost-answers", "drop responses to clients and duplicate their requests";
+    LostResponses = "lost-answers", "drop responses to clients and duplicate their requests";
 }
 
 /// The testbed and run state that faults act on.
 pub(crate) struct Scenario {
-    pub(crate) bed: Testbed,
+    pub(crate) testbed: Testbed,
     pub(crate) stage: Arc<RunContext>,
     pub(crate) random: SmallRng,
     /// Nodes that must be running after healing.
@@ -135,44 +135,44 @@ impl Fault {
             | Self::LargeEntries
             | Self::HandOver
             | Self::RollingRestart
-            | Self::LostAnswers => plan,
+            | Self::LostResponses => plan,
         }
     }
 
-    async fn inject(self, scene: &mut Scenario) -> FaultResult {
+    async fn inject(self, scenario: &mut Scenario) -> FaultResult {
         match self {
-            Self::KillOne => processes::kill(scene, 1).await,
-            Self::KillMajority => processes::kill(scene, scene.majority()).await,
-            Self::KillAll => processes::kill(scene, scene.members.len()).await,
-            Self::PauseLeader => processes::pause(scene, 1).await,
-            Self::PauseMajority => processes::pause(scene, scene.majority()).await,
-            Self::CutLeader => network::isolate_leader(scene).await,
-            Self::CutHalves => network::halves(scene).await,
-            Self::CutOneWay => network::one_way(scene).await,
-            Self::CutBridge => network::bridge(scene).await,
-            Self::Flapping => network::flapping(scene).await,
-            Self::Loss => network::loss(scene).await,
-            Self::Delay => network::delay(scene).await,
-            Self::ClockJump => clocks::jump(scene).await,
-            Self::ClockDrift => clocks::drift(scene).await,
-            Self::FullDisk => disks::full(scene).await,
-            Self::SlowDisk => disks::slow(scene).await,
-            Self::FailingDisk => disks::failing(scene).await,
-            Self::TornTail => disks::torn_tail(scene).await,
-            Self::FlippedBit => disks::flipped_bit(scene).await,
-            Self::ExchangeNodes => members::exchange(scene).await,
-            Self::HandOver => members::transfer_leadership(scene).await,
-            Self::RollingRestart => members::rolling_restart(scene).await,
-            Self::LargeEntries => replication::large_entries(scene).await,
-            Self::LimitedBandwidth => replication::limited_bandwidth(scene).await,
-            Self::DirectoryRollback => replication::directory_rollback(scene).await,
-            Self::Restore => members::restore(scene).await,
-            Self::LostAnswers => {
-                let mishaps = &scene.stage.access.mishaps;
-                mishaps.lost.store(250, Ordering::Relaxed);
-                mishaps.doubled.store(150, Ordering::Relaxed);
-                scene.installed("25 % of responses dropped, 15 % of requests duplicated");
-                scene.hold(2000, 5000).await;
+            Self::KillOne => processes::kill(scenario, 1).await,
+            Self::KillMajority => processes::kill(scenario, scenario.majority()).await,
+            Self::KillAll => processes::kill(scenario, scenario.members.len()).await,
+            Self::PauseLeader => processes::pause(scenario, 1).await,
+            Self::PauseMajority => processes::pause(scenario, scenario.majority()).await,
+            Self::CutLeader => network::isolate_leader(scenario).await,
+            Self::CutHalves => network::halves(scenario).await,
+            Self::CutOneWay => network::one_way(scenario).await,
+            Self::CutBridge => network::bridge(scenario).await,
+            Self::Flapping => network::flapping(scenario).await,
+            Self::Loss => network::loss(scenario).await,
+            Self::Delay => network::delay(scenario).await,
+            Self::ClockJump => clocks::jump(scenario).await,
+            Self::ClockDrift => clocks::drift(scenario).await,
+            Self::FullDisk => disks::full(scenario).await,
+            Self::SlowDisk => disks::slow(scenario).await,
+            Self::FailingDisk => disks::failing(scenario).await,
+            Self::TornTail => disks::torn_tail(scenario).await,
+            Self::FlippedBit => disks::flipped_bit(scenario).await,
+            Self::ExchangeNodes => members::exchange(scenario).await,
+            Self::HandOver => members::transfer_leadership(scenario).await,
+            Self::RollingRestart => members::rolling_restart(scenario).await,
+            Self::LargeEntries => replication::large_entries(scenario).await,
+            Self::LimitedBandwidth => replication::limited_bandwidth(scenario).await,
+            Self::DirectoryRollback => replication::directory_rollback(scenario).await,
+            Self::Restore => members::restore(scenario).await,
+            Self::LostResponses => {
+                let client_faults = &scenario.stage.access.client_faults;
+                client_faults.lost.store(250, Ordering::Relaxed);
+                client_faults.doubled.store(150, Ordering::Relaxed);
+                scenario.installed("25 % of responses dropped, 15 % of requests duplicated");
+                scenario.hold(2000, 5000).await;
                 Ok(())
             }
         }
@@ -180,10 +180,10 @@ impl Fault {
 }
 
 impl Scenario {
-    pub(crate) fn new(bed: Testbed, stage: Arc<RunContext>, members: Vec<u64>) -> Self {
+    pub(crate) fn new(testbed: Testbed, stage: Arc<RunContext>, members: Vec<u64>) -> Self {
         let random = stage.rng_for(0);
-        let spares = bed.ids().into_iter().filter(|id| !members.contains(id)).rev().collect();
-        Self { bed, stage, random, members, spares, number: 0, name: "" }
+        let spares = testbed.ids().into_iter().filter(|id| !members.contains(id)).rev().collect();
+        Self { testbed, stage, random, members, spares, number: 0, name: "" }
     }
 
     fn record_phase(&self, phase: FaultPhase, detail: &str) {
@@ -300,7 +300,7 @@ impl Scenario {
     /// Returns whether no node exited unexpectedly and the members agree on a leader. Prints the log tail of
     /// each exited node.
     pub(crate) async fn is_healthy(&mut self) -> Result<bool> {
-        let ended = self.bed.unexpected_exits()?;
+        let ended = self.testbed.unexpected_exits()?;
         for (node, last) in &ended {
             crate::print_progress(&format!("node {node} exited unexpectedly: {last}"));
         }
@@ -309,13 +309,13 @@ impl Scenario {
 
     /// Reverts all reversible faults.
     fn heal(&mut self) -> Result<()> {
-        let mishaps = &self.stage.access.mishaps;
-        mishaps.lost.store(0, Ordering::Relaxed);
-        mishaps.doubled.store(0, Ordering::Relaxed);
-        self.bed.heal(&self.members)
+        let client_faults = &self.stage.access.client_faults;
+        client_faults.lost.store(0, Ordering::Relaxed);
+        client_faults.doubled.store(0, Ordering::Relaxed);
+        self.testbed.heal(&self.members)
     }
 
-    fn set_network(&mut self, weather: &NetworkConditions) -> Result<()> {
-        self.bed.set_network(weather)
+    fn set_network(&mut self, conditions: &NetworkConditions) -> Result<()> {
+        self.testbed.set_network(conditions)
     }
 }

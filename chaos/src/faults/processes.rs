@@ -2,25 +2,25 @@
 use super::{FaultResult, Scenario};
 
 /// Sends `SIGKILL` to `count` nodes at the same time.
-pub(super) async fn kill(scene: &mut Scenario, count: usize) -> FaultResult {
-    let victims = scene.victims(count).await?;
+pub(super) async fn kill(scenario: &mut Scenario, count: usize) -> FaultResult {
+    let victims = scenario.victims(count).await?;
     for node in &victims {
-        scene.bed.kill(*node)?;
+        scenario.testbed.kill(*node)?;
     }
-    scene.installed(&format!("nodes {victims:?}"));
-    scene.hold(0, 3000).await;
+    scenario.installed(&format!("nodes {victims:?}"));
+    scenario.hold(0, 3000).await;
     Ok(())
 }
 
 /// Pauses `count` nodes, including the leader, with `SIGSTOP` for longer than the workloads' short TTLs.
-pub(super) async fn pause(scene: &mut Scenario, count: usize) -> FaultResult {
-    let leader = scene.leader().await?;
-    let others = scene.members.iter().copied().filter(|node| *node != leader);
+pub(super) async fn pause(scenario: &mut Scenario, count: usize) -> FaultResult {
+    let leader = scenario.leader().await?;
+    let others = scenario.members.iter().copied().filter(|node| *node != leader);
     let victims: Vec<_> = std::iter::once(leader).chain(others).take(count).collect();
     for node in &victims {
-        scene.bed.pause(*node, true)?;
+        scenario.testbed.pause(*node, true)?;
     }
-    scene.installed(&format!("nodes {victims:?}"));
-    scene.hold(2000, 5000).await;
+    scenario.installed(&format!("nodes {victims:?}"));
+    scenario.hold(2000, 5000).await;
     Ok(())
 }

@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn history_round_trips_and_invalid_line_is_reported() {
-        let told = serde_json::json!({
+        let header_json = serde_json::json!({
             "at_us": 7, "event": "told", "revision": "inc_1-9",
             "events": [{"type": "granted", "at": "2026-01-01T00:00:00.000Z", "fence": 3,
                 "lease": "lse_00000000000000000000000001", "run": "run_00000000000000000000000002",
@@ -61,7 +61,7 @@ mod tests {
                     outcome: Outcome::Unknown { why: "lost".into() },
                 },
             },
-            serde_json::from_value(told).unwrap(),
+            serde_json::from_value(header_json).unwrap(),
         ];
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut text: String =

@@ -9,27 +9,27 @@ pub struct Operation<C, A> {
     /// Invocation time.
     pub called_at: u64,
     /// The response, or `None` if the outcome is unknown.
-    pub answered: Option<Completion<A>>,
+    pub completion: Option<Completion<A>>,
 }
 
 /// A response and its arrival time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Completion<A> {
     /// The response.
-    pub answer: A,
+    pub response: A,
     /// Time at which the caller received it.
     pub at: u64,
 }
 
 impl<C, A> Operation<C, A> {
     /// Creates an operation that received a response.
-    pub const fn completed(call: C, called_at: u64, answer: A, at: u64) -> Self {
-        Self { call, called_at, answered: Some(Completion { answer, at }) }
+    pub const fn completed(call: C, called_at: u64, response: A, at: u64) -> Self {
+        Self { call, called_at, completion: Some(Completion { response, at }) }
     }
 
     /// Creates an operation with an unknown outcome.
     pub const fn unknown(call: C, called_at: u64) -> Self {
-        Self { call, called_at, answered: None }
+        Self { call, called_at, completion: None }
     }
 }
 

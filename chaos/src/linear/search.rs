@@ -31,7 +31,7 @@ pub struct Violation {
 }
 
 /// Checks the history of one object within the time limit.
-pub fn check<M: Model>(model: &M, history: &[Operation<M::Call, M::Answer>], limit: Duration) -> Verdict {
+pub fn check<M: Model>(model: &M, history: &[Operation<M::Call, M::Response>], limit: Duration) -> Verdict {
     Search::new(model, history, Instant::now() + limit).run()
 }
 
@@ -39,7 +39,7 @@ pub fn check<M: Model>(model: &M, history: &[Operation<M::Call, M::Answer>], lim
 /// key, if any.
 pub fn check_each<K: Clone, M: Model>(
     model: &M,
-    histories: &ByKey<K, M::Call, M::Answer>,
+    histories: &ByKey<K, M::Call, M::Response>,
     limit: Duration,
 ) -> (Verdict, Option<K>) {
     let deadline = Instant::now() + limit;
@@ -58,14 +58,14 @@ pub fn check_each<K: Clone, M: Model>(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
     Call(usize),
-    Answer(usize),
+    Response(usize),
 }
 
 /// An operation that could be linearized next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Candidate {
     /// A completed operation, identified by the event index of its call.
-    Answered(usize),
+    Responded(usize),
     /// An operation without a response, identified by its index among such operations.
     Unknown(usize),
 }
@@ -88,7 +88,7 @@ struct Configuration<S> {
 
 struct Search<'a, M: Model> {
     model: &'a M,
-    history: &'a [Operation<M::Call, M::Answer>],
+    history: &'a [Operation<M::Call, M::Response>],
     deadline: Instant,
     events: Vec<Event>,
     /// Indexes of the events that are not yet linearized.
@@ -107,13 +107,13 @@ struct Search<'a, M: Model> {
 }
 
 impl<'a, M: Model> Search<'a, M> {
-    fn new(model: &'a M, history: &'a [Operation<M::Call, M::Answer>], deadline: Instant) -> Self {
+    fn new(model: &'a M, history: &'a [Operation<M::Call, M::Response>], deadline: Instant) -> Self {
         let events = sorted_events(history);
         let mut places = vec![(0, usize::MAX); history.len()];
         for (place, event) in events.iter().enumerate() {
             match event {
                 Event::Call(operation) => places[*operation].0 = place,
-                Event::Answer(operation) => places[*operation].1 = place,
+                Event::Response(operation) => places[*operation].1 = place,
             }
         }
         let mut unknown: Vec<_> = (0..history.len()).filter(|each| places[*each].1 == usize::MAX).collect();
@@ -178,24 +178,24 @@ impl<'a, M: Model> Search<'a, M> {
     }
 
     fn operation_at(&self, place: usize) -> usize {
-        let (Event::Call(operation) | Event::Answer(operation)) = self.events[place];
+        let (Event::Call(operation) | Event::Response(operation)) = self.events[place];
         operation
     }
 
     fn operation(&self, candidate: Candidate) -> usize {
         match candidate {
-            Candidate::Answered(place) => self.operation_at(place),
+            Candidate::Responded(place) => self.operation_at(place),
             Candidate::Unknown(number) => self.unknown[number],
         }
     }
 
     fn first(&self) -> Candidate {
-        Candidate::Answered(self.open.first())
+        Candidate::Responded(self.open.first())
     }
 
     fn after(&self, candidate: Candidate) -> Candidate {
         match candidate {
-            Candidate::Answered(place) => Candidate::Answered(self.open.after(place)),
+            Candidate::Responded(place) => Candidate::Responded(self.open.after(place)),
             Candidate::Unknown(number) => Candidate::Unknown(number + 1),
         }
     }
@@ -204,8 +204,8 @@ impl<'a, M: Model> Search<'a, M> {
     /// be linearized while unknown ones are optional.
     fn choose(&self, from: Candidate, barrier: usize) -> Option<Candidate> {
         let first_unknown = match from {
-            Candidate::Answered(place) if place < barrier => return Some(from),
-            Candidate::Answered(_) => 0,
+            Candidate::Responded(place) if place < barrier => return Some(from),
+            Candidate::Responded(_) => 0,
             Candidate::Unknown(number) => number,
         };
         let called_before = |number: &usize| self.places[self.unknown[*number]].0 < barrier;
@@ -219,10 +219,10 @@ impl<'a, M: Model> Search<'a, M> {
     /// redundant.
     fn take(&mut self, candidate: Candidate) -> bool {
         let operation = &self.history[self.operation(candidate)];
-        let answer = operation.answered.as_ref().map(|answered| &answered.answer);
-        let Some(next) = self.model.step(&self.state, &operation.call, answer) else { return false };
+        let response = operation.completion.as_ref().map(|completion| &completion.response);
+        let Some(next) = self.model.step(&self.state, &operation.call, response) else { return false };
         // An operation with no response and no effect can be treated as never executed.
-        if answer.is_none() && next == self.state {
+        if response.is_none() && next == self.state {
             return false;
         }
         self.linearize(candidate);
@@ -243,12 +243,12 @@ impl<'a, M: Model> Search<'a, M> {
 
     fn linearize(&mut self, candidate: Candidate) {
         let operation = self.operation(candidate);
-        let (call, answer) = self.places[operation];
-        self.ordered.insert((answer, operation));
+        let (call, response) = self.places[operation];
+        self.ordered.insert((response, operation));
         match candidate {
-            Candidate::Answered(_) => {
+            Candidate::Responded(_) => {
                 self.open.remove(call);
-                self.open.remove(answer);
+                self.open.remove(response);
             }
             Candidate::Unknown(number) => self.taken[number] = true,
         }
@@ -257,11 +257,11 @@ impl<'a, M: Model> Search<'a, M> {
     /// Undoes the last [`Self::linearize`].
     fn undo_linearize(&mut self, candidate: Candidate) {
         let operation = self.operation(candidate);
-        let (call, answer) = self.places[operation];
-        self.ordered.remove(&(answer, operation));
+        let (call, response) = self.places[operation];
+        self.ordered.remove(&(response, operation));
         match candidate {
-            Candidate::Answered(_) => {
-                self.open.restore(answer);
+            Candidate::Responded(_) => {
+                self.open.restore(response);
                 self.open.restore(call);
             }
             Candidate::Unknown(number) => self.taken[number] = false,
@@ -275,9 +275,9 @@ fn sorted_events<C, A>(history: &[Operation<C, A>]) -> Vec<Event> {
     let mut events = Vec::with_capacity(2 * history.len());
     for (number, operation) in history.iter().enumerate() {
         events.push((operation.called_at, 0, Event::Call(number)));
-        if let Some(answered) = &operation.answered {
+        if let Some(completion) = &operation.completion {
             // A response must not precede its call, even if the clock went backwards.
-            events.push((answered.at.max(operation.called_at), 1, Event::Answer(number)));
+            events.push((completion.at.max(operation.called_at), 1, Event::Response(number)));
         }
     }
     events.sort_by_key(|(at, kind, _)| (*at, *kind));

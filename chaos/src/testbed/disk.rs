@@ -19,7 +19,7 @@ pub(crate) fn can_mount() -> bool {
 #[derive(Debug)]
 pub(crate) struct Mount {
     image: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 fn run(command: &mut Command) -> Result<String> {
@@ -29,28 +29,28 @@ fn run(command: &mut Command) -> Result<String> {
 }
 
 impl Mount {
-    pub(super) fn new(folder: &Path) -> Result<Self> {
-        let image = folder.with_extension("img");
+    pub(super) fn new(directory: &Path) -> Result<Self> {
+        let image = directory.with_extension("img");
         File::create(&image)?.set_len(SIZE_BYTES)?;
         run(Command::new("mkfs.ext4").args(["-qF", "-m", "0"]).arg(&image))?;
-        fs::create_dir(folder)?;
-        let mount = Self { image, folder: folder.to_owned() };
+        fs::create_dir(directory)?;
+        let mount = Self { image, directory: directory.to_owned() };
         mount.mount()?;
         Ok(mount)
     }
 
     fn mount(&self) -> Result<()> {
         let options = ["-o", "loop,errors=remount-ro"];
-        run(Command::new("mount").args(options).arg(&self.image).arg(&self.folder)).map(drop)
+        run(Command::new("mount").args(options).arg(&self.image).arg(&self.directory)).map(drop)
     }
 
     fn ballast(&self) -> PathBuf {
-        self.folder.join("ballast")
+        self.directory.join("ballast")
     }
 
     /// Fills the file system until only `bytes` are free.
     pub(crate) fn leave_free(&self, bytes: u64) -> Result<()> {
-        let seen = rustix::fs::statvfs(&self.folder)?;
+        let seen = rustix::fs::statvfs(&self.directory)?;
         let free = seen.f_bavail * seen.f_frsize;
         let ballast = File::create(self.ballast())?;
         Ok(rustix::fs::fallocate(ballast, FallocateFlags::empty(), 0, free.saturating_sub(bytes).max(1))?)
@@ -58,19 +58,19 @@ impl Mount {
 
     /// Freezes or thaws the file system. Writes block while it is frozen.
     pub(crate) fn freeze(&self, frozen: bool) -> Result<()> {
-        run(Command::new("fsfreeze").arg(if frozen { "-f" } else { "-u" }).arg(&self.folder)).map(drop)
+        run(Command::new("fsfreeze").arg(if frozen { "-f" } else { "-u" }).arg(&self.directory)).map(drop)
     }
 
     /// Triggers a file system error, after which every write and sync fails.
     pub(crate) fn fail(&self) -> Result<()> {
-        let device = run(Command::new("findmnt").args(["-no", "SOURCE"]).arg(&self.folder))?;
+        let device = run(Command::new("findmnt").args(["-no", "SOURCE"]).arg(&self.directory))?;
         let name = device.trim().trim_start_matches("/dev/");
         Ok(fs::write(format!("/sys/fs/ext4/{name}/trigger_fs_error"), "planted")?)
     }
 
     /// Repairs and remounts the file system after an error. It must not be in use.
     pub(crate) fn repair(&self) -> Result<()> {
-        run(Command::new("umount").arg(&self.folder))?;
+        run(Command::new("umount").arg(&self.directory))?;
         // Ignore the exit code, which is nonzero after a repair.
         Command::new("e2fsck").arg("-fy").arg(&self.image).output().context("e2fsck")?;
         self.mount()
@@ -90,6 +90,6 @@ impl Drop for Mount {
     fn drop(&mut self) {
         drop(self.freeze(false));
         // Unmount lazily, because an exiting process may still use the file system.
-        drop(Command::new("umount").arg("-l").arg(&self.folder).output());
+        drop(Command::new("umount").arg("-l").arg(&self.directory).output());
     }
 }

@@ -74,7 +74,7 @@ pub(crate) struct Testbed {
     nodes: BTreeMap<u64, Node>,
     net: Net,
     program: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
     recorder: Arc<Recorder>,
     pids: Pids,
 }
@@ -84,35 +84,36 @@ impl Testbed {
     pub(crate) fn start(
         plan: &TestbedConfig,
         program: &Path,
-        folder: &Path,
+        directory: &Path,
         recorder: Arc<Recorder>,
     ) -> Result<Self> {
         let ids: Vec<_> = (1..=plan.nodes + plan.spares).collect();
         let net = Net::create(&ids, plan.relayed)?;
-        let mut bed = Self {
+        let mut testbed = Self {
             nodes: BTreeMap::new(),
             net,
             program: program.to_owned(),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             recorder,
             pids: Pids::default(),
         };
-        let made = bed.ringfence().args(["cluster", "keygen"]).arg(folder.join("signing.pem")).output()?;
+        let made =
+            testbed.ringfence().args(["cluster", "keygen"]).arg(directory.join("signing.pem")).output()?;
         ensure!(
             made.status.success(),
             "failed to generate a signing key: {}",
             String::from_utf8_lossy(&made.stderr)
         );
-        fs::write(folder.join("operator.token"), OPERATOR)?;
+        fs::write(directory.join("operator.token"), OPERATOR)?;
         let initial: Vec<_> =
-            (1..=plan.nodes).map(|id| format!("\"{id}={}\"", bed.net.addresses(id).found_at)).collect();
+            (1..=plan.nodes).map(|id| format!("\"{id}={}\"", testbed.net.addresses(id).found_at)).collect();
         for id in ids {
             let members = if id <= plan.nodes { initial.join(", ") } else { String::new() };
-            let node = Node::prepare(folder, id, bed.net.addresses(id), &members, plan)?;
-            bed.nodes.insert(id, node);
+            let node = Node::prepare(directory, id, testbed.net.addresses(id), &members, plan)?;
+            testbed.nodes.insert(id, node);
         }
-        (1..=plan.nodes).try_for_each(|id| bed.spawn(id, id == 1))?;
-        Ok(bed)
+        (1..=plan.nodes).try_for_each(|id| testbed.spawn(id, id == 1))?;
+        Ok(testbed)
     }
 
     /// Describes how the nodes are isolated.
@@ -216,8 +217,8 @@ impl Testbed {
     }
 
     /// Sets the network conditions between nodes.
-    pub(crate) fn set_network(&mut self, weather: &NetworkConditions) -> Result<()> {
-        self.net.apply(weather)
+    pub(crate) fn set_network(&mut self, conditions: &NetworkConditions) -> Result<()> {
+        self.net.apply(conditions)
     }
 
     /// Returns whether the testbed can inject packet loss.
@@ -226,9 +227,9 @@ impl Testbed {
     }
 
     /// Waits for a node that is expected to exit. Returns `false` on timeout.
-    pub(crate) async fn wait_for_exit(&mut self, id: u64, patience: Duration) -> Result<bool> {
+    pub(crate) async fn wait_for_exit(&mut self, id: u64, max_wait: Duration) -> Result<bool> {
         let started = Instant::now();
-        while started.elapsed() < patience {
+        while started.elapsed() < max_wait {
             if self.node_mut(id)?.poll_exit()?.is_some() {
                 self.record_state(id, ProcessState::Down);
                 return Ok(true);
@@ -274,6 +275,6 @@ impl Testbed {
 
     /// Returns the testbed's root directory.
     pub(crate) fn root_dir(&self) -> &Path {
-        &self.folder
+        &self.directory
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct Namespaces {
     pid: u32,
     ids: Vec<u64>,
     /// The conditions last applied, kept to avoid rewriting unchanged rules.
-    weather: NetworkConditions,
+    conditions: NetworkConditions,
 }
 
 /// Runs a command with `lines` as its standard input.
@@ -56,7 +56,8 @@ impl Namespaces {
     pub(super) fn create(ids: &[u64]) -> Result<Self> {
         remove_stale_namespaces()?;
         // Construct the value first, so that `Drop` cleans up after a partial setup.
-        let made = Self { pid: std::process::id(), ids: ids.to_vec(), weather: NetworkConditions::default() };
+        let made =
+            Self { pid: std::process::id(), ids: ids.to_vec(), conditions: NetworkConditions::default() };
         let (pid, host) = (made.pid, made.host());
         let mut lines = format!("link add name rfc{pid}b type bridge\n");
         writeln!(lines, "addr add {host}/24 dev rfc{pid}b\nlink set rfc{pid}b up")?;
@@ -121,8 +122,8 @@ impl Namespaces {
         Ok(())
     }
 
-    pub(super) fn apply(&mut self, weather: &NetworkConditions) -> Result<()> {
-        if self.weather == *weather {
+    pub(super) fn apply(&mut self, conditions: &NetworkConditions) -> Result<()> {
+        if self.conditions == *conditions {
             return Ok(());
         }
         for to in &self.ids {
@@ -130,17 +131,17 @@ impl Namespaces {
             rules.push_str("chain in { type filter hook input priority 0;\n");
             for from in self.ids.iter().filter(|from| *from != to) {
                 let address = self.address(*from);
-                if weather.cut.contains(&(*from, *to)) {
+                if conditions.cut.contains(&(*from, *to)) {
                     writeln!(rules, "ip saddr {address} drop")?;
-                } else if weather.loss_per_mille > 0 {
-                    let lost = weather.loss_per_mille;
+                } else if conditions.loss_per_mille > 0 {
+                    let lost = conditions.loss_per_mille;
                     writeln!(rules, "ip saddr {address} numgen random mod 1000 < {lost} drop")?;
                 }
             }
             rules.push_str("}\n}\n");
             run_with_stdin(self.inside(*to).args(["nft", "-f", "-"]), &rules)?;
         }
-        self.weather = weather.clone();
+        self.conditions = conditions.clone();
         Ok(())
     }
 }

@@ -123,19 +123,19 @@ impl Net {
         }
     }
 
-    pub(super) fn apply(&mut self, weather: &NetworkConditions) -> Result<()> {
+    pub(super) fn apply(&mut self, conditions: &NetworkConditions) -> Result<()> {
         match (&mut self.place, &self.relays) {
-            (_, Some(_)) if weather.loss_per_mille > 0 => {
+            (_, Some(_)) if conditions.loss_per_mille > 0 => {
                 bail!("packet loss requires a testbed without relays")
             }
             (_, Some(relays)) => {
-                relays.set(weather);
+                relays.set(conditions);
                 Ok(())
             }
-            (Isolation::Namespaces(_), None) if weather.delay_ms > 0 => {
+            (Isolation::Namespaces(_), None) if conditions.delay_ms > 0 => {
                 bail!("network delay requires a testbed with relays")
             }
-            (Isolation::Namespaces(place), None) => place.apply(weather),
+            (Isolation::Namespaces(place), None) => place.apply(conditions),
             (Isolation::Loopback(_), None) => bail!("network faults on loopback require relays"),
         }
     }

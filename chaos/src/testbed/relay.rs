@@ -26,7 +26,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(super) struct Relays {
     host: String,
     who: Arc<PeerResolver>,
-    weather: watch::Sender<NetworkConditions>,
+    conditions: watch::Sender<NetworkConditions>,
     listening: JoinSet<()>,
     found_at: BTreeMap<u64, String>,
 }
@@ -42,28 +42,28 @@ impl fmt::Debug for Relays {
 struct Link {
     from: Option<u64>,
     to: Option<u64>,
-    weather: watch::Receiver<NetworkConditions>,
+    conditions: watch::Receiver<NetworkConditions>,
 }
 
 impl Link {
     fn delay(&self) -> Duration {
-        Duration::from_millis(self.weather.borrow().delay_ms)
+        Duration::from_millis(self.conditions.borrow().delay_ms)
     }
 
     async fn open(&mut self) {
         let (from, to) = (self.from, self.to);
-        let is_open = |weather: &NetworkConditions| {
-            !from.zip(to).is_some_and(|direction| weather.cut.contains(&direction))
+        let is_open = |conditions: &NetworkConditions| {
+            !from.zip(to).is_some_and(|direction| conditions.cut.contains(&direction))
         };
         // Fails only when the testbed is dropped, which also aborts this task.
-        drop(self.weather.wait_for(is_open).await);
+        drop(self.conditions.wait_for(is_open).await);
     }
 }
 
 impl Relays {
     pub(super) fn new(host: String, who: Arc<PeerResolver>) -> Self {
-        let weather = watch::Sender::new(NetworkConditions::default());
-        Self { host, who, weather, listening: JoinSet::new(), found_at: BTreeMap::new() }
+        let conditions = watch::Sender::new(NetworkConditions::default());
+        Self { host, who, conditions, listening: JoinSet::new(), found_at: BTreeMap::new() }
     }
 
     /// Starts a relay in front of a node and returns the address to advertise.
@@ -75,15 +75,15 @@ impl Relays {
             TcpListener::from_std(listener)?,
             (id, peer.to_owned()),
             Arc::clone(&self.who),
-            self.weather.subscribe(),
+            self.conditions.subscribe(),
         );
         self.listening.spawn(relay);
         self.found_at.insert(id, found_at.to_string());
         Ok(found_at.to_string())
     }
 
-    pub(super) fn set(&self, weather: &NetworkConditions) {
-        self.weather.send_replace(weather.clone());
+    pub(super) fn set(&self, conditions: &NetworkConditions) {
+        self.conditions.send_replace(conditions.clone());
     }
 }
 
@@ -91,18 +91,18 @@ async fn relay(
     listener: TcpListener,
     (to, peer): (u64, String),
     who: Arc<PeerResolver>,
-    weather: watch::Receiver<NetworkConditions>,
+    conditions: watch::Receiver<NetworkConditions>,
 ) {
     let mut connections = JoinSet::new();
     while let Ok((stream, from)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
-        let (who, weather, peer) = (Arc::clone(&who), weather.clone(), peer.clone());
+        let (who, conditions, peer) = (Arc::clone(&who), conditions.clone(), peer.clone());
         connections.spawn(async move {
             let Ok(own) = stream.local_addr() else { return };
             // The lookup blocks, because it may scan every socket on the machine.
             let from = tokio::task::spawn_blocking(move || who(from, own)).await.ok().flatten();
-            let there = Link { from, to: Some(to), weather: weather.clone() };
-            let back = Link { from: Some(to), to: from, weather };
+            let there = Link { from, to: Some(to), conditions: conditions.clone() };
+            let back = Link { from: Some(to), to: from, conditions };
             connect(stream, peer, there, back).await;
         });
     }
@@ -153,7 +153,7 @@ async fn forward(
     let write = async move {
         while let Some((due, piece)) = pieces.recv().await {
             sleep_until(due).await;
-            let rate = link.weather.borrow().bytes_per_second;
+            let rate = link.conditions.borrow().bytes_per_second;
             if let Some(rate) = rate {
                 tokio::time::sleep(Duration::from_secs(piece.len() as u64) / rate).await;
             }

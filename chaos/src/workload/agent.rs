@@ -137,9 +137,9 @@ impl Agent {
             break_glass: None,
         };
         let key = IdempotencyKey::from_text(&spec.key).ok();
-        let answer = client.acquire(&body, key).await;
-        let held = answer.as_ref().ok().and_then(|answer| held(&answer.body));
-        self.complete(op, &answer, lease_outcome);
+        let response = client.acquire(&body, key).await;
+        let held = response.as_ref().ok().and_then(|response| held(&response.body));
+        self.complete(op, &response, lease_outcome);
         held
     }
 
@@ -153,13 +153,13 @@ impl Agent {
     pub(crate) async fn renew(&mut self, held: &mut HeldLease) -> bool {
         let Some((_, client)) = self.client().await else { return false };
         let op = self.record_invocation(Invocation::Renew { lease: held.lease.id });
-        let answer = client.renew(held.lease.id, &RenewLease::default()).await;
-        if let Some(grant) = answer.as_ref().ok().and_then(|answer| answer.body.grant.clone()) {
+        let response = client.renew(held.lease.id, &RenewLease::default()).await;
+        if let Some(grant) = response.as_ref().ok().and_then(|response| response.body.grant.clone()) {
             held.grant = grant;
         }
-        let lives = answer.as_ref().map_or_else(|error| error.code().is_none(), |_| true);
-        self.complete(op, &answer, lease_outcome);
-        lives
+        let is_alive = response.as_ref().map_or_else(|error| error.code().is_none(), |_| true);
+        self.complete(op, &response, lease_outcome);
+        is_alive
     }
 
     /// Simulates a crash: abandons the run without cleanup. The next request uses a new run.
@@ -170,24 +170,25 @@ impl Agent {
     pub(crate) async fn release(&mut self, held: &HeldLease) {
         let Some((_, client)) = self.client().await else { return };
         let op = self.record_invocation(Invocation::Release { lease: held.lease.id });
-        let answer = client.release(held.lease.id).await;
-        self.complete(op, &answer, lease_outcome);
+        let response = client.release(held.lease.id).await;
+        self.complete(op, &response, lease_outcome);
     }
 
     /// Records the outcome of a request to the cluster.
     pub(super) fn complete<T>(
         &mut self,
         op: u64,
-        answer: &Result<ApiResponse<T>, Error>,
+        response: &Result<ApiResponse<T>, Error>,
         read: fn(&T, bool) -> Outcome,
     ) {
-        if let Err(Error::Refused { problem, .. }) = answer
+        if let Err(Error::Refused { problem, .. }) = response
             && INVALID_CREDENTIAL_CODES.contains(&problem.error)
         {
             self.run = None;
         }
-        let revision = answer.as_ref().ok().and_then(|answer| answer.revision.clone());
-        let outcome = answer.as_ref().map_or_else(failure, |answer| read(&answer.body, answer.replayed));
+        let revision = response.as_ref().ok().and_then(|response| response.revision.clone());
+        let outcome =
+            response.as_ref().map_or_else(failure, |response| read(&response.body, response.replayed));
         self.stage.recorder.complete(op, revision, outcome);
     }
 

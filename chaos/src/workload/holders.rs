@@ -42,7 +42,7 @@ async fn write_and_leave(agent: &mut Agent, held: &HeldLease, resource: &str) {
 
 /// Releases the lease with probability `chance`. Otherwise, simulates a crash and lets it expire.
 async fn release_or_crash(agent: &mut Agent, held: &HeldLease, chance: f64) {
-    let dies = ClientFaults::should_inject(&agent.stage.access.mishaps.dying);
+    let dies = ClientFaults::should_inject(&agent.stage.access.client_faults.dying);
     if !dies && agent.random.random_bool(chance) {
         agent.release(held).await;
     } else {

@@ -86,9 +86,9 @@ impl Agent {
             "business_key": claim.matter});
         let spec: CreateOperation = serde_json::from_value(spec).expect("workload requests are valid");
         let op = self.record_invocation(Invocation::Claim(claim.clone()));
-        let answer = client.create_operation(&spec, key).await;
-        let intent = answer.as_ref().ok().map(|answer| answer.body.clone().into());
-        self.complete(op, &answer, intent_outcome);
+        let response = client.create_operation(&spec, key).await;
+        let intent = response.as_ref().ok().map(|response| response.body.clone().into());
+        self.complete(op, &response, intent_outcome);
         intent
     }
 
@@ -97,9 +97,9 @@ impl Agent {
         let Some((_, client)) = self.client().await else { return false };
         let lease = held.lease.id;
         let op = self.record_invocation(Invocation::Start { intent, lease });
-        let answer = client.start_operation(intent, Some(lease), None).await;
-        let started = answer.is_ok();
-        self.complete(op, &answer, intent_outcome);
+        let response = client.start_operation(intent, Some(lease), None).await;
+        let started = response.is_ok();
+        self.complete(op, &response, intent_outcome);
         started
     }
 
@@ -107,8 +107,8 @@ impl Agent {
         let Some((_, client)) = self.client().await else { return };
         let op = self.record_invocation(Invocation::Finish { intent, state: ending.state() });
         let ending = CompleteOperation { state: ending, result: Some(result_of(op)) };
-        let answer = client.complete_operation(intent, &ending).await;
-        self.complete(op, &answer, intent_outcome);
+        let response = client.complete_operation(intent, &ending).await;
+        self.complete(op, &response, intent_outcome);
     }
 
     /// Resolves an unknown outcome, as a person would after checking the external system.
@@ -120,7 +120,7 @@ impl Agent {
             result: Some(result_of(op)),
             evidence: (&json!("the bank's statement")).into(),
         };
-        let answer = client.resolve_operation(intent, &resolution).await;
-        self.complete(op, &answer, intent_outcome);
+        let response = client.resolve_operation(intent, &resolution).await;
+        self.complete(op, &response, intent_outcome);
     }
 }

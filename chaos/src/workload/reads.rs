@@ -38,10 +38,10 @@ async fn read_once(stage: &RunContext, random: &mut SmallRng, node: u64, resourc
     };
     let asked = if plans { Invocation::Plan { resource } } else { Invocation::Owner { resource } };
     let op = stage.recorder.invoke("reads", Some(node), asked);
-    let answer = tokio::time::timeout(READ_TIMEOUT, stage.access.send_to_node(node, &path, body)).await;
-    let reached = !matches!(answer, Ok(Err(SendError::NotSent(_))));
-    let (revision, outcome) = match answer {
-        Ok(Ok(answer)) => (revision(&answer), read(&answer, plans)),
+    let response = tokio::time::timeout(READ_TIMEOUT, stage.access.send_to_node(node, &path, body)).await;
+    let reached = !matches!(response, Ok(Err(SendError::NotSent(_))));
+    let (revision, outcome) = match response {
+        Ok(Ok(response)) => (revision(&response), read(&response, plans)),
         Ok(Err(SendError::NotSent(why))) => (None, Outcome::Failed { why }),
         Ok(Err(SendError::NoAnswer(why))) => (None, Outcome::Unknown { why }),
         Err(_) => (None, Outcome::Unknown { why: format!("no response within {READ_TIMEOUT:?}") }),
@@ -55,25 +55,25 @@ fn plan(resource: &ResourceId) -> Bytes {
     serde_json::json!({"jobs": [{"name": "chaos", "write_set": write_set}]}).to_string().into()
 }
 
-fn revision(answer: &http::Response<Bytes>) -> Option<String> {
-    answer.headers().get(REVISION_HEADER)?.to_str().ok().map(str::to_owned)
+fn revision(response: &http::Response<Bytes>) -> Option<String> {
+    response.headers().get(REVISION_HEADER)?.to_str().ok().map(str::to_owned)
 }
 
-fn read(answer: &http::Response<Bytes>, plans: bool) -> Outcome {
+fn read(response: &http::Response<Bytes>, plans: bool) -> Outcome {
     let unreadable = |error: serde_json::Error| Outcome::Unknown {
-        why: format!("failed to parse the response with status {}: {error}", answer.status()),
+        why: format!("failed to parse the response with status {}: {error}", response.status()),
     };
-    if !answer.status().is_success() {
-        return serde_json::from_slice::<Problem>(answer.body())
+    if !response.status().is_success() {
+        return serde_json::from_slice::<Problem>(response.body())
             .map_or_else(unreadable, |problem| refused(&problem));
     }
     let holders = if plans {
-        serde_json::from_slice::<Planned>(answer.body()).map(|planned| {
+        serde_json::from_slice::<Planned>(response.body()).map(|planned| {
             let by = planned.blocked.into_iter().flat_map(|job| job.by);
             by.map(|blocker| Holding { lease: blocker.lease, fence: None }).collect()
         })
     } else {
-        serde_json::from_slice::<Resource>(answer.body()).map(|resource| {
+        serde_json::from_slice::<Resource>(response.body()).map(|resource| {
             let holders = resource.holders.into_iter();
             holders.map(|holder| Holding { lease: holder.lease, fence: Some(holder.fence) }).collect()
         })

@@ -218,7 +218,7 @@ mod tests {
     use ringfence_protocol::id::{ClusterId, Incarnation};
     use serde_json::Value;
 
-    fn sealer(key: u8, incarnation: u128) -> RecordCipher {
+    fn cipher(key: u8, incarnation: u128) -> RecordCipher {
         let incarnation = Incarnation::from_bits(incarnation);
         RecordCipher::new(
             &AuditKey::new([key; 32]),
@@ -228,24 +228,24 @@ mod tests {
 
     #[test]
     fn decryption_requires_the_same_key_and_position() {
-        let sealed = sealer(1, 1).seal(7, &[3; 32], b"what happened");
-        assert_eq!(sealer(1, 1).seal(7, &[3; 32], b"what happened"), sealed, "the same on every node");
-        assert_eq!(sealer(1, 1).open(7, &[3; 32], &sealed).unwrap(), b"what happened");
-        assert_eq!(sealer(1, 1).open(8, &[3; 32], &sealed), None);
-        assert_eq!(sealer(1, 1).open(7, &[4; 32], &sealed), None);
-        assert_eq!(sealer(2, 1).open(7, &[3; 32], &sealed), None);
-        assert_eq!(sealer(1, 2).open(7, &[3; 32], &sealed), None, "another life has other keys");
+        let sealed = cipher(1, 1).seal(7, &[3; 32], b"what happened");
+        assert_eq!(cipher(1, 1).seal(7, &[3; 32], b"what happened"), sealed, "the same on every node");
+        assert_eq!(cipher(1, 1).open(7, &[3; 32], &sealed).unwrap(), b"what happened");
+        assert_eq!(cipher(1, 1).open(8, &[3; 32], &sealed), None);
+        assert_eq!(cipher(1, 1).open(7, &[4; 32], &sealed), None);
+        assert_eq!(cipher(2, 1).open(7, &[3; 32], &sealed), None);
+        assert_eq!(cipher(1, 2).open(7, &[3; 32], &sealed), None, "another life has other keys");
         for at in 0..sealed.len() {
             let mut bad = sealed.clone();
             bad[at] ^= 1;
-            assert_eq!(sealer(1, 1).open(7, &[3; 32], &bad), None, "byte {at}");
+            assert_eq!(cipher(1, 1).open(7, &[3; 32], &bad), None, "byte {at}");
         }
     }
 
     #[test]
     #[cfg(target_arch = "x86_64")]
     fn both_cipher_implementations_produce_identical_bytes() {
-        let (this, other) = (sealer(1, 1), RecordCipher { in_assembly: None, ..sealer(1, 1) });
+        let (this, other) = (cipher(1, 1), RecordCipher { in_assembly: None, ..cipher(1, 1) });
         for length in (0..2100).chain([65_535, 1 << 20]) {
             let text: Vec<u8> = (0..=250).cycle().take(length).collect();
             assert!(this.seal(7, &[3; 32], &text) == other.seal(7, &[3; 32], &text), "{length}");
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn different_plaintexts_get_different_nonces() {
-        let nonce = |seq, prev, text: &[u8]| sealer(1, 1).seal(seq, &[prev; 32], text)[..NONCE].to_vec();
+        let nonce = |seq, prev, text: &[u8]| cipher(1, 1).seal(seq, &[prev; 32], text)[..NONCE].to_vec();
         let nonces = [nonce(7, 3, b"a"), nonce(7, 3, b"b"), nonce(8, 3, b"a"), nonce(7, 4, b"a")];
         let different: std::collections::BTreeSet<_> = nonces.iter().collect();
         assert_eq!(different.len(), nonces.len());

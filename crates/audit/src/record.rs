@@ -31,12 +31,12 @@ pub fn decode(bytes: &[u8]) -> Option<AuditRecord> {
 
 /// Decrypts a stored record. Returns `None` for a signed tree head or the wrong key.
 #[must_use]
-pub fn open(encoded: &[u8], sealer: &RecordCipher) -> Option<AuditRecord> {
+pub fn open(encoded: &[u8], cipher: &RecordCipher) -> Option<AuditRecord> {
     let Link { seq, prev, body: Body::Sealed(sealed) | Body::Setting(sealed) } = Link::decode(encoded)?
     else {
         return None;
     };
-    let mut record = decode(&sealer.open(seq, &prev, &sealed)?)?;
+    let mut record = decode(&cipher.open(seq, &prev, &sealed)?)?;
     record.seq = seq;
     record.prev = hex(&prev);
     record.hash = hex(&link::hash(encoded));

@@ -388,11 +388,11 @@ pub fn decrypt(
     key: &AuditKey,
     mut each: impl FnMut(&ringfence_protocol::body::AuditRecord) -> io::Result<()>,
 ) -> Result<u64, Fault> {
-    let (mut sealer, mut opened, mut unreadable) = (None, 0, None);
+    let (mut cipher, mut opened, mut unreadable) = (None, 0, None);
     verify_each(export, &Trust { keys: None, kept: None }, |header, encoded| {
-        let sealer =
-            sealer.get_or_insert_with(|| crate::encryption::RecordCipher::new(key, &header.origin()));
-        if let Some(record) = crate::record::open(encoded, sealer) {
+        let cipher =
+            cipher.get_or_insert_with(|| crate::encryption::RecordCipher::new(key, &header.origin()));
+        if let Some(record) = crate::record::open(encoded, cipher) {
             opened += 1;
             return each(&record);
         }

@@ -164,14 +164,14 @@ impl Attempts {
     /// Starts the next attempt. Returns whether the previous one timed out.
     fn try_next(&mut self, until: Instant) -> bool {
         let now = Instant::now();
-        let patience = self.attempt_timeout(until.saturating_duration_since(now));
-        if patience < MIN_ATTEMPT_TIMEOUT {
+        let attempt_limit = self.attempt_timeout(until.saturating_duration_since(now));
+        if attempt_limit < MIN_ATTEMPT_TIMEOUT {
             // Only wait for in-flight attempts. Retries resume if the caller extends the deadline.
             self.next_at = Some(until);
             return false;
         }
-        let waited_in_vain = !self.running.is_empty();
-        if waited_in_vain {
+        let timeouts = !self.running.is_empty();
+        if timeouts {
             self.link.ring.avoid(self.newest_node);
             self.last = format!("{} did not respond in time", self.link.ring.url(self.newest_node));
         }
@@ -181,8 +181,8 @@ impl Attempts {
             oldest.abort();
         }
         self.start(self.link.ring.preferred());
-        self.next_at = Some(now + patience);
-        waited_in_vain
+        self.next_at = Some(now + attempt_limit);
+        timeouts
     }
 
     /// Returns how long to wait for a node before trying the next.
@@ -245,9 +245,9 @@ impl Attempts {
         response: http::Response<Bytes>,
     ) -> Option<Step> {
         match read(response) {
-            ParsedResponse::Success(answer) => {
+            ParsedResponse::Success(reply) => {
                 self.link.ring.prefer(node);
-                Some(Step::Done(Ok(Reply { answer, sent })))
+                Some(Step::Done(Ok(Reply { response: reply, sent })))
             }
             ParsedResponse::Problem(problem) if is_unavailable(&problem) => {
                 self.unanswered += u32::from(problem.applied != Some(Applied::No));
@@ -296,8 +296,8 @@ impl Attempts {
     }
 
     fn refused(&self, problem: Box<Problem>) -> Error {
-        let unanswered = if self.in_doubt() { self.request.key.clone() } else { None };
-        Error::Refused { problem, unanswered }
+        let without_response = if self.in_doubt() { self.request.key.clone() } else { None };
+        Error::Refused { problem, unanswered: without_response }
     }
 
     fn final_error(&mut self) -> Error {

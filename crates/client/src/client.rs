@@ -276,7 +276,7 @@ impl Client {
     /// See [`Error`]. A timeout or broken connection returns [`Error::Unknown`] if the request may have taken
     /// effect.
     pub async fn send(&self, call: Call) -> Result<ApiResponse<Bytes>, Error> {
-        self.exchange(call).await.map(|reply| reply.answer)
+        self.exchange(call).await.map(|reply| reply.response)
     }
 
     /// Sends a call and deserializes the response body as `T`.

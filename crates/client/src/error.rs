@@ -83,7 +83,7 @@ impl Error {
     #[must_use]
     pub const fn may_have_happened(&self) -> bool {
         match self {
-            Self::Refused { unanswered, .. } => unanswered.is_some(),
+            Self::Refused { unanswered: uncertain_key, .. } => uncertain_key.is_some(),
             Self::Unknown { .. } | Self::Unreadable { .. } => true,
             Self::Unreachable { .. } | Self::TooLate { .. } | Self::Invalid(_) => false,
         }

@@ -52,7 +52,7 @@ impl<T> ApiResponse<T> {
 /// A response with the send time of its request.
 #[derive(Debug, Clone)]
 pub(crate) struct Reply {
-    pub(crate) answer: ApiResponse<Bytes>,
+    pub(crate) response: ApiResponse<Bytes>,
     /// Send time of the attempt that received this response.
     pub(crate) sent: BootInstant,
 }
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
     use ringfence_protocol::problem::EndReason;
 
-    fn problem_answer(status: u16, problem: &serde_json::Value) -> ParsedResponse {
+    fn problem_response(status: u16, problem: &serde_json::Value) -> ParsedResponse {
         let body = Bytes::from(serde_json::to_vec(problem).unwrap());
         read(http::Response::builder().status(status).body(body).unwrap())
     }
@@ -158,10 +158,10 @@ mod tests {
         ended.reason = Some(EndReason::Revoked);
         let mut value = serde_json::to_value(&ended).unwrap();
         assert!(
-            matches!(problem_answer(410, &value), ParsedResponse::Problem(p) if p.reason == Some(EndReason::Revoked))
+            matches!(problem_response(410, &value), ParsedResponse::Problem(p) if p.reason == Some(EndReason::Revoked))
         );
         value["reason"] = "of_tomorrow".into();
-        assert!(matches!(problem_answer(410, &value), ParsedResponse::Problem(p) if p.reason.is_none()));
+        assert!(matches!(problem_response(410, &value), ParsedResponse::Problem(p) if p.reason.is_none()));
     }
 
     #[test]
@@ -172,6 +172,6 @@ mod tests {
             matches!(read_page, ParsedResponse::Foreign { status: 404, detail } if detail == "<html>not found</html>")
         );
         let value = serde_json::to_value(Problem::new(ErrorCode::NotFound, "x")).unwrap();
-        assert!(matches!(problem_answer(502, &value), ParsedResponse::Foreign { status: 502, .. }));
+        assert!(matches!(problem_response(502, &value), ParsedResponse::Foreign { status: 502, .. }));
     }
 }

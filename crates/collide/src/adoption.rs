@@ -96,9 +96,10 @@ impl Adoption {
                 let is_this = |(of, at, _): &(Method, String, Value)| {
                     of == method && (paths_match(at, path) || paths_match(at, &format!("{base}{path}")))
                 };
-                let told = published.iter().position(is_this).map(|found| published.swap_remove(found).2);
+                let described =
+                    published.iter().position(is_this).map(|found| published.swap_remove(found).2);
                 let said = operation.get("x-ringfence").filter(|said| said.is_object()).cloned();
-                writes.push(write(method, path, said.or(told).as_ref(), CoverageStatus::Guarded));
+                writes.push(write(method, path, said.or(described).as_ref(), CoverageStatus::Guarded));
             }
         }
         let others = published.iter();
@@ -222,8 +223,9 @@ mod tests {
     }
 
     fn standings(adoption: &Adoption) -> Vec<String> {
-        let told = |write: &PublishedWrite| format!("{:?} {} {}", write.standing, write.method, write.path);
-        adoption.writes.iter().map(told).collect()
+        let described =
+            |write: &PublishedWrite| format!("{:?} {} {}", write.standing, write.method, write.path);
+        adoption.writes.iter().map(described).collect()
     }
 
     #[test]

@@ -305,14 +305,14 @@ impl<'a> ScenarioContext<'a> {
         lost: bool,
     ) -> Result<TargetResponse, Abort> {
         let request = draft.request().map_err(unsendable)?;
-        let answered = self.kit.target.exchange(request).await;
+        let responded = self.kit.target.exchange(request).await;
         let mut shown = draft.shown(who);
-        shown.answer = match &answered {
+        shown.answer = match &responded {
             Ok(response) => RecordedResponse::of(response, lost),
             Err(error) => RecordedResponse::None { reason: error.to_string() },
         };
         self.record_exchange(shown);
-        answered.map_err(|error| no_response(&error))
+        responded.map_err(|error| no_response(&error))
     }
 
     /// Sends a write and immediately closes the connection.
@@ -337,8 +337,8 @@ impl<'a> ScenarioContext<'a> {
         let mut all = Vec::new();
         for ((who, draft), response) in drafts.iter().zip(responses) {
             let response = response.map_err(|error| no_response(&error))?;
-            let answer_shown = RecordedResponse::of(&response, false);
-            self.record_exchange(RecordedExchange { answer: answer_shown, ..draft.shown(who) });
+            let shown_response = RecordedResponse::of(&response, false);
+            self.record_exchange(RecordedExchange { answer: shown_response, ..draft.shown(who) });
             all.push(response);
         }
         Ok(all)

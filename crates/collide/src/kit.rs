@@ -35,12 +35,12 @@ impl Kit {
     /// Creates a kit that tests `target`. `cluster` supplies the grants and needs an orchestrator token.
     #[must_use]
     pub fn new(cluster: Client, target: Target, routes: Routes) -> Self {
-        let nobody = |name| Actor { name, run: RunId::from_bits(0) };
+        let placeholder = |name| Actor { name, run: RunId::from_bits(0) };
         // All markers have six digits, so none is a substring of another. The random start distinguishes new
         // edits when a resource is reused.
         let digits = u32::from_str_radix(&fresh_key().as_str()[..6], 16).unwrap_or(0);
         let next_mark = AtomicU32::new(100_000 + digits % 800_000);
-        Self { cluster, target, routes, approval: None, a: nobody("A"), b: nobody("B"), next_mark }
+        Self { cluster, target, routes, approval: None, a: placeholder("A"), b: placeholder("B"), next_mark }
     }
 
     /// Sets an approval statement (`Ringfence-Approval`) for an unrelated operation, which the service must
@@ -56,10 +56,14 @@ impl Kit {
     /// # Errors
     /// Fails if the cluster cannot create runs or issue grants. Failures of the service are part of the
     /// report.
-    pub async fn run(mut self, scenes: &[Scenario], mut told: impl FnMut(&Outcome)) -> Result<Report, Error> {
+    pub async fn run(
+        mut self,
+        scenarios: &[Scenario],
+        mut on_outcome: impl FnMut(&Outcome),
+    ) -> Result<Report, Error> {
         self.a = self.new_run("A").await.map_err(into_client_error)?;
         self.b = self.new_run("B").await.map_err(into_client_error)?;
-        let played = self.run_all(scenes, &mut told).await;
+        let played = self.run_all(scenarios, &mut on_outcome).await;
         for actor in [self.a, self.b] {
             // If this fails, the run expires at the end of its lifetime.
             self.end_run(actor).await.ok();
@@ -69,41 +73,41 @@ impl Kit {
 
     async fn run_all(
         &self,
-        scenes: &[Scenario],
-        told: &mut impl FnMut(&Outcome),
+        scenarios: &[Scenario],
+        on_outcome: &mut impl FnMut(&Outcome),
     ) -> Result<Vec<Outcome>, Error> {
         let mut outcomes = Vec::new();
         for write in &self.routes.writes {
             let mut useless = false;
-            for &scene in scenes {
+            for &scenario in scenarios {
                 let outcome = if useless {
                     let why = "the `proper` scenario did not pass, so a rejection would prove nothing";
-                    Outcome::skipped(scene, write, why.to_owned())
+                    Outcome::skipped(scenario, write, why.to_owned())
                 } else {
-                    self.run_scenario(scene, write).await?
+                    self.run_scenario(scenario, write).await?
                 };
-                useless |= scene == Scenario::Proper && outcome.verdict == Verdict::Unclear;
-                told(&outcome);
+                useless |= scenario == Scenario::Proper && outcome.verdict == Verdict::Unclear;
+                on_outcome(&outcome);
                 outcomes.push(outcome);
             }
         }
         Ok(outcomes)
     }
 
-    async fn run_scenario(&self, scene: Scenario, write: &Write) -> Result<Outcome, Error> {
-        if let Some(why) = scene.skip_reason(write, &self.routes) {
-            return Ok(Outcome::skipped(scene, write, why.to_owned()));
+    async fn run_scenario(&self, scenario: Scenario, write: &Write) -> Result<Outcome, Error> {
+        if let Some(why) = scenario.skip_reason(write, &self.routes) {
+            return Ok(Outcome::skipped(scenario, write, why.to_owned()));
         }
-        let mut play = ScenarioContext::new(self, write);
-        let stopped = scene.play(&mut play).await;
-        play.release_leases().await;
+        let mut context = ScenarioContext::new(self, write);
+        let stopped = scenario.run(&mut context).await;
+        context.release_leases().await;
         match stopped {
             Ok(()) => {}
             Err(Abort::Cluster(error)) => return Err(*error),
-            Err(Abort::Skip(why)) => return Ok(Outcome::skipped(scene, write, why)),
-            Err(Abort::Unclear(why)) => play.unclear(why),
+            Err(Abort::Skip(why)) => return Ok(Outcome::skipped(scenario, write, why)),
+            Err(Abort::Unclear(why)) => context.unclear(why),
         }
-        Ok(Outcome::from_findings(scene, write, play.findings, play.shown))
+        Ok(Outcome::from_findings(scenario, write, context.findings, context.shown))
     }
 
     /// Returns a unique edit marker.

@@ -77,7 +77,7 @@ pub struct Report {
 
 impl Outcome {
     pub(crate) fn from_findings(
-        scene: Scenario,
+        scenario: Scenario,
         write: &Write,
         findings: Vec<Finding>,
         requests: Vec<RecordedExchange>,
@@ -87,12 +87,19 @@ impl Outcome {
             Some(Severity::Wrong) => Verdict::Unsafe,
             Some(Severity::Unclear) | None => Verdict::Unclear,
         };
-        Self { scene, title: scene.title(), write: write.name.clone(), verdict, findings, requests }
+        Self {
+            scene: scenario,
+            title: scenario.title(),
+            write: write.name.clone(),
+            verdict,
+            findings,
+            requests,
+        }
     }
 
-    pub(crate) fn skipped(scene: Scenario, write: &Write, why: String) -> Self {
+    pub(crate) fn skipped(scenario: Scenario, write: &Write, why: String) -> Self {
         let findings = vec![Finding { weight: Severity::Unclear, what: why }];
-        Self { verdict: Verdict::Skipped, ..Self::from_findings(scene, write, findings, Vec::new()) }
+        Self { verdict: Verdict::Skipped, ..Self::from_findings(scenario, write, findings, Vec::new()) }
     }
 
     /// Returns the most severe findings on one line.

@@ -64,7 +64,7 @@ pub enum RecordedResponse {
 impl RecordedExchange {
     pub(crate) fn new(who: &'static str, method: &str, path: &str) -> Self {
         let (method, path) = (method.to_owned(), path.to_owned());
-        let answer = RecordedResponse::CutOff;
+        let response = RecordedResponse::CutOff;
         Self {
             who,
             method,
@@ -74,7 +74,7 @@ impl RecordedExchange {
             key: None,
             expects: None,
             body: None,
-            answer,
+            answer: response,
             times: 1,
         }
     }
@@ -103,9 +103,9 @@ impl fmt::Display for RecordedExchange {
         let under = self.grant.as_ref().map(|grant| format!("grant: {grant}"));
         let approval = self.approved.then(|| "with an approval".to_owned());
         let key = self.key.as_ref().map(|key| format!("key: {key}"));
-        let told: Vec<String> = [self.expects.clone(), under, approval, key].into_iter().flatten().collect();
-        if !told.is_empty() {
-            write!(f, " [{}]", told.join(", "))?;
+        let notes: Vec<String> = [self.expects.clone(), under, approval, key].into_iter().flatten().collect();
+        if !notes.is_empty() {
+            write!(f, " [{}]", notes.join(", "))?;
         }
         write!(f, " -> {}", self.answer)?;
         if self.times > 1 { write!(f, " ({} times)", self.times) } else { Ok(()) }

@@ -34,7 +34,7 @@ pub struct Write<S> {
     attempt: Attempt,
     permit: Permit,
     record: Record,
-    letters: Vec<OutboxMessage>,
+    messages: Vec<OutboxMessage>,
     changed_fields: Vec<String>,
     /// The version before the write, for preview responses.
     seen: Option<Version>,
@@ -63,8 +63,8 @@ impl<S: Transaction> Write<S> {
         record: Record,
     ) -> Self {
         let (guard, attempt) = (guard.clone(), attempt.clone());
-        let (letters, changed_fields, seen) = (Vec::new(), Vec::new(), None);
-        Self { transaction, guard, attempt, permit, record, letters, changed_fields, seen }
+        let (messages, changed_fields, seen) = (Vec::new(), Vec::new(), None);
+        Self { transaction, guard, attempt, permit, record, messages, changed_fields, seen }
     }
 
     /// Returns the underlying transaction.
@@ -90,10 +90,10 @@ impl<S: Transaction> Write<S> {
 
     /// Adds a message to the [`outbox`](crate::effects::outbox), to be sent after the write commits.
     pub fn post(&mut self, topic: &str, body: impl Into<String>) {
-        let key = format!("{}-{}", stable_key(&self.record.id), self.letters.len());
+        let key = format!("{}-{}", stable_key(&self.record.id), self.messages.len());
         let RecordId { principal, key: of, .. } = &self.record.id;
         let sender = Some(Sender { principal: principal.clone(), key: of.clone() });
-        self.letters.push(OutboxMessage { key, topic: topic.to_owned(), body: body.into(), sender });
+        self.messages.push(OutboxMessage { key, topic: topic.to_owned(), body: body.into(), sender });
     }
 
     /// Records the names of the changed fields, for the receipt and for later stale-version errors. Never
@@ -136,7 +136,7 @@ impl<S: Transaction> Write<S> {
             Err(GuardError::Final(mut problem)) => {
                 problem.resource.get_or_insert_with(|| self.record.request.resource.to_string());
                 self.transaction.undo().await?;
-                self.letters.clear();
+                self.messages.clear();
                 self.changed_fields.clear();
                 self.commit_outcome(OperationState::Failed, WriteResponse::from(&*problem)).await
             }
@@ -164,28 +164,28 @@ impl<S: Transaction> Write<S> {
     async fn commit_outcome(
         mut self,
         state: OperationState,
-        answer: WriteResponse,
+        response: WriteResponse,
     ) -> Result<Done, GuardError<S::Error>> {
         let now_unix_ms = self.guard.now_unix_ms();
-        self.record.ended(state, &answer, self.guard.retention().max_answer_bytes, now_unix_ms);
+        self.record.ended(state, &response, self.guard.retention().max_answer_bytes, now_unix_ms);
         if self.record.made.is_some() {
             let changed = self.changed_fields.iter().take(MAX_CHANGED_FIELDS);
             self.record.changed_fields = changed.cloned().collect();
         }
-        let done = Done { outcome: Outcome::Created, state, answer };
+        let done = Done { outcome: Outcome::Created, state, answer: response };
         let receipt = Receipt::of(&self.attempt, Stage::Completed, now_unix_ms).with_result(&done);
         let receipt = receipt.with_changes(&self.changed_fields, self.record.reference.as_deref());
-        self.letters.extend(self.guard.receipt_message(&receipt)?);
-        self.transaction.conclude(&self.record, &self.letters).await?;
+        self.messages.extend(self.guard.receipt_message(&receipt)?);
+        self.transaction.conclude(&self.record, &self.messages).await?;
         #[cfg(feature = "tracing")]
         receipt.emit_event();
         Ok(done)
     }
 
-    async fn decline(mut self, answer: WriteResponse) -> Result<Done, GuardError<S::Error>> {
+    async fn decline(mut self, response: WriteResponse) -> Result<Done, GuardError<S::Error>> {
         self.transaction.undo().await?;
         self.transaction.free(&self.record).await?;
-        let done = Done { outcome: Outcome::Created, state: OperationState::Failed, answer };
+        let done = Done { outcome: Outcome::Created, state: OperationState::Failed, answer: response };
         let mut receipt = Receipt::of(&self.attempt, Stage::Rejected, self.guard.now_unix_ms());
         receipt.status = Some(done.answer.status);
         self.guard.commit(self.transaction, &receipt).await?;

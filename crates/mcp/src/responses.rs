@@ -23,13 +23,14 @@ impl ToolResponse {
     /// Creates a response from the current state of an intent record.
     pub(super) fn from_record(record: &IntentRecord) -> Self {
         let outcome = record.outcome();
-        let told = Self::from_outcome(outcome).with("key", &record.key.as_str()).with("slot", &record.slot);
+        let response =
+            Self::from_outcome(outcome).with("key", &record.key.as_str()).with("slot", &record.slot);
         match record.standing.as_ref().map(|standing| &standing.heard) {
-            Some(LastResponse::Operation(operation)) => told.with("operation", operation),
-            Some(LastResponse::Lease(lease)) => told.with("lease", lease),
-            Some(LastResponse::Problem(problem)) => told.with("problem", problem),
-            Some(LastResponse::Silence(what)) => told.with("detail", what),
-            None => told,
+            Some(LastResponse::Operation(operation)) => response.with("operation", operation),
+            Some(LastResponse::Lease(lease)) => response.with("lease", lease),
+            Some(LastResponse::Problem(problem)) => response.with("problem", problem),
+            Some(LastResponse::Silence(what)) => response.with("detail", what),
+            None => response,
         }
     }
 
@@ -38,9 +39,9 @@ impl ToolResponse {
         match failure {
             // The earlier action must be finished first, so report that one.
             AgentError::Notebook(IntentStoreError::NotOver(first)) => {
-                let mut told = Self::from_record(first).with("detail", &failure.to_string());
-                told.is_error = true;
-                told.with("outcome", &Outcome::InProgress).with("next", &Outcome::InProgress.rule().then)
+                let mut response = Self::from_record(first).with("detail", &failure.to_string());
+                response.is_error = true;
+                response.with("outcome", &Outcome::InProgress).with("next", &Outcome::InProgress.rule().then)
             }
             AgentError::Call(error) => Self::from_error(error),
             AgentError::Notebook(IntentStoreError::NoSuchNote) => Self::from_outcome(Outcome::Unknown)
@@ -55,11 +56,11 @@ impl ToolResponse {
 
     /// Creates a response for a failed API call.
     pub(super) fn from_error(error: &Error) -> Self {
-        let mut told = Self::from_outcome(Outcome::of_error(error)).with("detail", &error.to_string());
-        told.is_error = true;
+        let mut response = Self::from_outcome(Outcome::of_error(error)).with("detail", &error.to_string());
+        response.is_error = true;
         match error.problem() {
-            Some(problem) => told.with("problem", problem).with("advice", &problem.error.advice()),
-            None => told,
+            Some(problem) => response.with("problem", problem).with("advice", &problem.error.advice()),
+            None => response,
         }
     }
 
@@ -81,8 +82,8 @@ impl ToolResponse {
 }
 
 impl From<ToolResponse> for CallToolResult {
-    fn from(told: ToolResponse) -> Self {
-        let ToolResponse { members, is_error } = told.with("rules", &RULES);
+    fn from(response: ToolResponse) -> Self {
+        let ToolResponse { members, is_error } = response.with("rules", &RULES);
         let members = Value::Object(members);
         if is_error { Self::structured_error(members) } else { Self::structured(members) }
     }

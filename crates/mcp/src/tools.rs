@@ -328,13 +328,13 @@ impl Tools {
                 }
             };
         }
-        let told = ToolResponse::from_record(&record).with("headers", &headers);
+        let response = ToolResponse::from_record(&record).with("headers", &headers);
         if record.operation().is_none_or(|operation| operation.state != OperationState::Running) {
-            return told.into();
+            return response.into();
         }
         // The caller is the executor, so it must not be told to wait for another one.
         match self.agent.mark_dispatched(&key.0).await {
-            Ok(is_first) => told.with("next", if is_first { &WRITE_NOW } else { &MAY_BE_WRITTEN }).into(),
+            Ok(is_first) => response.with("next", if is_first { &WRITE_NOW } else { &MAY_BE_WRITTEN }).into(),
             Err(failure) => ToolResponse::from_failure(&failure).into(),
         }
     }

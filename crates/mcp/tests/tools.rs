@@ -73,13 +73,16 @@ async fn key_is_persisted_and_returned_while_the_cluster_is_unreachable() {
     let write_set = json!([{"scope": "release/prod-eu", "mode": "exclusive"}]);
     for (tool, arguments) in [("claim_operation", claim), ("acquire_lease", json!({"write_set": write_set}))]
     {
-        let told = host.call(tool, arguments.clone()).await.structured_content.unwrap();
-        assert_eq!((&told["outcome"], &told["rules"]), (&json!(Outcome::Unknown), &json!(RULES)));
-        assert_eq!(told["next"], Outcome::Unknown.rule().then);
-        let key = IdempotencyKey::from_text(told["key"].as_str().unwrap()).unwrap();
+        let response = host.call(tool, arguments.clone()).await.structured_content.unwrap();
+        assert_eq!((&response["outcome"], &response["rules"]), (&json!(Outcome::Unknown), &json!(RULES)));
+        assert_eq!(response["next"], Outcome::Unknown.rule().then);
+        let key = IdempotencyKey::from_text(response["key"].as_str().unwrap()).unwrap();
         assert_eq!(IntentStore::open(directory.path()).unwrap().record(&key).unwrap().attempts, 1);
         let again = host.call(tool, arguments).await.structured_content.unwrap();
-        assert_eq!(again["key"], told["key"], "{tool}: a host that repeats the call asks under the same key");
+        assert_eq!(
+            again["key"], response["key"],
+            "{tool}: a host that repeats the call asks under the same key"
+        );
     }
     let mine = host.call("list_mine", json!({})).await.structured_content.unwrap();
     assert_eq!(mine["not_over"].as_array().unwrap().len(), 2);
@@ -99,14 +102,14 @@ async fn invalid_arguments_are_rejected_before_persisting() {
     ] {
         let Value::Object(arguments) = arguments else { panic!("{arguments}") };
         let call = CallToolRequestParams::new("claim_operation").with_arguments(arguments);
-        let told = match host.session.call_tool(call).await {
+        let tool_response = match host.session.call_tool(call).await {
             Ok(response) => {
                 assert_eq!(response.is_error, Some(true));
                 json!(response).to_string()
             }
             Err(refused) => refused.to_string(),
         };
-        assert!(told.contains(said), "{told}");
+        assert!(tool_response.contains(said), "{tool_response}");
     }
     assert_eq!(IntentStore::open(directory.path()).unwrap().records().unwrap(), []);
 }

@@ -98,7 +98,7 @@ impl Signer25519 {
         // Editors and secret stores add blank lines and indentation, or join the lines.
         let parts: Vec<&str> = pem.split("-----").collect();
         let [_, begin, body, end, ..] = parts[..] else { return Err(JwsError::Malformed) };
-        let body: Vec<char> = body.chars().filter(|letter| !letter.is_whitespace()).collect();
+        let body: Vec<char> = body.chars().filter(|character| !character.is_whitespace()).collect();
         let body: String = body.chunks(64).flat_map(|line| line.iter().chain(&['\n'])).collect();
         SigningKey::from_pkcs8_pem(&alloc::format!("-----{begin}-----\n{body}-----{end}-----\n"))
             .map(Self::from_key)

@@ -112,7 +112,7 @@ impl Reason {
     #[must_use]
     pub fn shortened(text: &str) -> Self {
         let mut line: String =
-            text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect();
+            text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect();
         line.truncate(line.floor_char_boundary(MAX_LINE_BYTES));
         Self(line.into())
     }

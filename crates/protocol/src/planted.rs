@@ -15,7 +15,7 @@ pub const VARIABLE: &str = "RINGFENCE_PLANTED";
 /// later build.
 pub const LEVELS_AHEAD: &str = "RINGFENCE_LEVELS_AHEAD";
 
-static PLANTED: AtomicU8 = AtomicU8::new(0);
+static INJECTED: AtomicU8 = AtomicU8::new(0);
 
 /// An injectable bug that violates one guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +79,7 @@ impl Bug {
 /// Returns whether the bug is injected in this process.
 #[must_use]
 pub fn has(bug: Bug) -> bool {
-    cfg!(feature = "planted") && PLANTED.load(Ordering::Relaxed) == bug as u8
+    cfg!(feature = "planted") && INJECTED.load(Ordering::Relaxed) == bug as u8
 }
 
 /// Returns 0, because release builds ignore [`LEVELS_AHEAD`].
@@ -118,7 +118,7 @@ impl core::error::Error for UnknownBug {}
 /// Injects the bug into this process.
 #[cfg(feature = "planted")]
 pub fn plant(bug: Bug) {
-    PLANTED.store(bug as u8, Ordering::Relaxed);
+    INJECTED.store(bug as u8, Ordering::Relaxed);
 }
 
 /// Injects the bug named by [`VARIABLE`], if it is set.

@@ -14,7 +14,7 @@ use std::{
 };
 
 /// Time limit per input, with a margin for busy machines.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WAIT_LIMIT: Duration = Duration::from_secs(5);
 /// Limit on the growth of peak memory during a test, far below what a 32-bit length could request.
 const MEMORY_KIB: u64 = 1 << 20;
 
@@ -112,7 +112,7 @@ pub fn try_for_a_while<T: std::fmt::Debug>(
     let test = |input| -> TestCaseResult {
         let begun = Instant::now();
         let is_taken = read(input)?;
-        prop_assert!(begun.elapsed() < PATIENCE, "it took {:?}", begun.elapsed());
+        prop_assert!(begun.elapsed() < WAIT_LIMIT, "it took {:?}", begun.elapsed());
         tried.set(tried.get() + 1);
         taken.set(taken.get() + u64::from(is_taken));
         Ok(())

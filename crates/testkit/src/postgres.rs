@@ -26,7 +26,7 @@ const SUPERVISE: &str = r#"
 "#;
 
 struct Server {
-    folder: PathBuf,
+    directory: PathBuf,
     _lifeline: ChildStdin,
 }
 
@@ -34,18 +34,18 @@ static SERVER: LazyLock<Server> = LazyLock::new(Server::start);
 
 impl Server {
     fn start() -> Self {
-        let folder = tempfile::Builder::new().prefix("ringfence-pg-").tempdir().unwrap().keep();
-        let mut command = unprivileged(&folder);
-        command.args(["sh", "-c", SUPERVISE, "sh"]).arg(&folder).arg(programs());
-        let log = fs::File::create(folder.join("log")).unwrap();
+        let directory = tempfile::Builder::new().prefix("ringfence-pg-").tempdir().unwrap().keep();
+        let mut command = unprivileged(&directory);
+        command.args(["sh", "-c", SUPERVISE, "sh"]).arg(&directory).arg(programs());
+        let log = fs::File::create(directory.join("log")).unwrap();
         command.stdin(Stdio::piped()).stdout(log.try_clone().unwrap()).stderr(log);
         let lifeline = command.spawn().expect("setpriv and sh are there").stdin.take().unwrap();
-        Self { folder, _lifeline: lifeline }
+        Self { directory, _lifeline: lifeline }
     }
 
     fn config(&self, database: &str) -> Config {
         let mut config = Config::new();
-        config.host_path(&self.folder).user("postgres").dbname(database);
+        config.host_path(&self.directory).user("postgres").dbname(database);
         config
     }
 }
@@ -68,9 +68,9 @@ fn unprivileged(directory: &Path) -> Command {
 /// Locates `postgres` and `initdb`. Debian installs them outside `PATH`, in one directory per version.
 fn programs() -> PathBuf {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
-    let mut folders: Vec<_> = versions.map(|version| version.unwrap().path().join("bin")).collect();
-    folders.extend(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()));
-    let found = folders.into_iter().find(|directory| directory.join("initdb").is_file());
+    let mut directories: Vec<_> = versions.map(|version| version.unwrap().path().join("bin")).collect();
+    directories.extend(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()));
+    let found = directories.into_iter().find(|directory| directory.join("initdb").is_file());
     found.expect("PostgreSQL is not installed: `apt-get install postgresql`, or run scripts/test")
 }
 
@@ -87,7 +87,7 @@ pub async fn fresh_database() -> Config {
 pub fn dsn(config: &Config) -> String {
     format!(
         "host={} user=postgres dbname={}",
-        SERVER.folder.display(),
+        SERVER.directory.display(),
         config.get_dbname().unwrap_or_default()
     )
 }

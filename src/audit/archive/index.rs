@@ -84,7 +84,7 @@ impl Index {
             let next = recent.through + 1;
             let operation = stored::read(search, next)?.map(|record| record.operation);
             recent.postings.extend(operation.iter().flat_map(|operation| {
-                let lists = stored::list_keys(&view.sealer, operation).into_iter();
+                let lists = stored::list_keys(&view.cipher, operation).into_iter();
                 lists.map(|list| Posting { list, id: operation.id, number: next })
             }));
             recent.through = next;
@@ -120,10 +120,10 @@ fn segment_id(view: &View, segment: &SegmentStart) -> SegmentId {
 fn build_postings(view: &View, at: usize, owner: &SegmentId) -> Result<(), JournalError> {
     let records = view.read_segment(at)?.records;
     let operations = records.iter().filter_map(|written| {
-        Some((written.seq, stored::decrypt(&written.payload, &view.sealer)?.operation))
+        Some((written.seq, stored::decrypt(&written.payload, &view.cipher)?.operation))
     });
     let postings = operations.flat_map(|(number, operation)| {
-        let lists = stored::list_keys(&view.sealer, &operation).into_iter();
+        let lists = stored::list_keys(&view.cipher, &operation).into_iter();
         lists.map(move |list| Posting { list, id: operation.id, number })
     });
     let path = owner.path(view.reader.directory());

@@ -193,7 +193,7 @@ fn index_segment(view: &View, tree: &KeyTree, through: u64) -> io::Result<u64> {
         view.read_segment(at).map_err(io::Error::other)?.records.iter().filter(|record| record.seq > through)
     {
         let entry =
-            stored::plaintext(&record.payload, &view.sealer).and_then(|plain| Some(stored::split(&plain)?.0));
+            stored::plaintext(&record.payload, &view.cipher).and_then(|plain| Some(stored::split(&plain)?.0));
         let entry = entry.filter(|_| record.seq == last + 1).ok_or_else(|| stored::unreadable(last + 1))?;
         entry.iter().flat_map(ArchiveEntry::lookup_keys).for_each(|key| tree.insert(key, record.seq));
         last = record.seq;

@@ -157,7 +157,7 @@ fn find(search: &Search, index: &Index, mut wanted: ArchiveQuery) -> Result<Vec<
         return Ok(wanted.read(search, wanted.numbers.start)?.into_iter().collect());
     }
     wanted.skip_expired(search)?;
-    let list = stored::best_list_key(&search.view.sealer, &wanted.tenant, &wanted.filter);
+    let list = stored::best_list_key(&search.view.cipher, &wanted.tenant, &wanted.filter);
     let mut found = Vec::new();
     while found.len() < wanted.limit {
         let many = wanted.limit - found.len();

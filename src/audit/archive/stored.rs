@@ -62,7 +62,7 @@ pub(super) fn read(search: &Search, number: u64) -> Result<Option<Record>, FindE
     if search.view.segments.first().is_none_or(|first| number <= first.before) {
         return Ok(None);
     }
-    let record = search.read_encoded(number)?.and_then(|stored| decrypt(&stored, &search.view.sealer));
+    let record = search.read_encoded(number)?.and_then(|stored| decrypt(&stored, &search.view.cipher));
     record.map(Some).ok_or_else(|| JournalError::unreadable(search.view.reader.directory()).into())
 }
 
@@ -76,7 +76,7 @@ enum IndexedField<'a> {
 
 /// Returns the key of the posting list for an attribute, optionally restricted to one final state.
 fn list_key(
-    sealer: &RecordCipher,
+    cipher: &RecordCipher,
     tenant: &Tenant,
     by: &IndexedField<'_>,
     state: Option<OperationState>,
@@ -84,15 +84,15 @@ fn list_key(
     let state = state.map_or("", OperationState::as_str);
     let text = |what: &[u8]| [state.as_bytes(), b"\n", what].concat();
     match by {
-        IndexedField::Tenant => sealer.lookup_key(4, tenant, &text(b"")),
-        IndexedField::Run(run) => sealer.lookup_key(5, tenant, &text(&run.bits().to_le_bytes())),
-        IndexedField::Resource(resource) => sealer.lookup_key(6, tenant, &text(resource.as_str().as_bytes())),
-        IndexedField::Business(key) => sealer.lookup_key(7, tenant, &text(key.as_str().as_bytes())),
+        IndexedField::Tenant => cipher.lookup_key(4, tenant, &text(b"")),
+        IndexedField::Run(run) => cipher.lookup_key(5, tenant, &text(&run.bits().to_le_bytes())),
+        IndexedField::Resource(resource) => cipher.lookup_key(6, tenant, &text(resource.as_str().as_bytes())),
+        IndexedField::Business(key) => cipher.lookup_key(7, tenant, &text(key.as_str().as_bytes())),
     }
 }
 
 /// Returns the keys of all posting lists that contain an operation.
-pub(super) fn list_keys(sealer: &RecordCipher, operation: &Operation) -> Vec<u64> {
+pub(super) fn list_keys(cipher: &RecordCipher, operation: &Operation) -> Vec<u64> {
     let mut all = vec![IndexedField::Tenant];
     all.extend(operation.run.map(IndexedField::Run));
     all.extend(operation.business_key.as_ref().map(IndexedField::Business));
@@ -100,7 +100,7 @@ pub(super) fn list_keys(sealer: &RecordCipher, operation: &Operation) -> Vec<u64
     let mut lists: Vec<_> = all
         .iter()
         .flat_map(|by| {
-            [None, Some(operation.state)].map(|state| list_key(sealer, &operation.tenant, by, state))
+            [None, Some(operation.state)].map(|state| list_key(cipher, &operation.tenant, by, state))
         })
         .collect();
     lists.sort_unstable();
@@ -109,7 +109,7 @@ pub(super) fn list_keys(sealer: &RecordCipher, operation: &Operation) -> Vec<u64
 }
 
 /// Picks the posting list that contains all matches and is likely to be the shortest.
-pub(super) fn best_list_key(sealer: &RecordCipher, tenant: &Tenant, filter: &OperationFilter) -> u64 {
+pub(super) fn best_list_key(cipher: &RecordCipher, tenant: &Tenant, filter: &OperationFilter) -> u64 {
     let by = if let Some(key) = &filter.business_key {
         IndexedField::Business(key)
     } else if let Some(run) = filter.run {
@@ -119,5 +119,5 @@ pub(super) fn best_list_key(sealer: &RecordCipher, tenant: &Tenant, filter: &Ope
     } else {
         IndexedField::Tenant
     };
-    list_key(sealer, tenant, &by, filter.state)
+    list_key(cipher, tenant, &by, filter.state)
 }

@@ -155,9 +155,9 @@ async fn lost_or_corrupt_index_is_rebuilt_with_the_same_results() {
     archive.journal().close();
     let index = directory.path().join("0000000000000001.ops");
     let good = fs::read(&index).unwrap();
-    let mut damaged = good.clone();
-    damaged[good.len() / 2] ^= 1;
-    for bad in [Some(damaged), Some(good[..good.len() / 2].to_vec()), None] {
+    let mut corrupt = good.clone();
+    corrupt[good.len() / 2] ^= 1;
+    for bad in [Some(corrupt), Some(good[..good.len() / 2].to_vec()), None] {
         match bad {
             Some(bad) => fs::write(&index, bad).unwrap(),
             None => fs::remove_file(&index).unwrap(),

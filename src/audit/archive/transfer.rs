@@ -37,8 +37,7 @@ impl Archive {
         numbers: Range<u64>,
         earlier: Option<View>,
     ) -> Result<ArchiveReader, FindError> {
-        let View { reader, sealer: cipher, segments, end, .. } =
-            self.view(numbers.end.saturating_sub(1)).await?;
+        let View { reader, cipher, segments, end, .. } = self.view(numbers.end.saturating_sub(1)).await?;
         let segments =
             Arc::new(earlier.iter().flat_map(|view| &*view.segments).chain(&*segments).cloned().collect());
         Ok(ArchiveReader { reader, cipher, segments, end, numbers, buffered: vec::IntoIter::default() })

@@ -30,7 +30,7 @@ impl OpenJournal {
         log_index: u64,
         plain: &[u8],
     ) -> Result<(), JournalError> {
-        let link = self.chain.next(|seq, prev| Body::Operation(self.sealer.seal(seq, prev, plain)));
+        let link = self.chain.next(|seq, prev| Body::Operation(self.cipher.seal(seq, prev, plain)));
         self.add(shared, log_index, &link, &link.encode(), Vec::new())
     }
 

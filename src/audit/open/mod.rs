@@ -29,14 +29,14 @@ use std::{
 };
 
 pub(super) struct OpenJournal {
-    folder: JournalDirectory,
+    directory: JournalDirectory,
     /// The checkpoint that a restart resumes from. Its segment and all later ones must be retained.
     settled: JournalCheckpoint,
     /// Log index of the last record. An entry can produce several records, and some may still be missing.
     entry: u64,
     /// End position of the last completely recorded entry.
     whole: Option<JournalPosition>,
-    sealer: Arc<RecordCipher>,
+    cipher: Arc<RecordCipher>,
     chain: Chain,
     files: Appender,
     segments: Arc<Vec<SegmentStart>>,
@@ -82,11 +82,11 @@ impl OpenJournal {
         let JournalCheckpoint { origin, log_index, place, first_segment } = point;
         let files = Appender::open(directory, origin.file_id(), place)?;
         let mut open = Self {
-            folder: directory.clone(),
+            directory: directory.clone(),
             settled: point,
             entry: log_index,
             whole: place,
-            sealer: Arc::new(RecordCipher::new(&config.key, &origin)),
+            cipher: Arc::new(RecordCipher::new(&config.key, &origin)),
             chain: Chain::new(&origin),
             segments: Arc::new(View::find_segments(&files.reader(), u64::MAX)?),
             leaving: VecDeque::new(),
@@ -123,14 +123,14 @@ impl OpenJournal {
             behind.into_iter().try_for_each(|number| self.replay_segment(number, &reader.read(number)?))?;
             self.replay_segment(place.segment, &last)?;
         }
-        self.lookup = Arc::new(build_index(&last, &self.sealer));
+        self.lookup = Arc::new(build_index(&last, &self.cipher));
         Ok(())
     }
 
     /// Replays a segment into the chain.
     fn replay_segment(&mut self, number: u64, segment: &Segment) -> Result<(), JournalError> {
         let unreadable =
-            || JournalError::inconsistent(self.folder.path(), number, "the hash chain is broken");
+            || JournalError::inconsistent(self.directory.path(), number, "the hash chain is broken");
         self.chain = Chain::from_bytes(&segment.beginning).ok_or_else(unreadable)?;
         for written in &segment.records {
             let link = self.chain.read_next(&written.payload).map_err(|_| unreadable())?;
@@ -185,12 +185,12 @@ impl OpenJournal {
             self.mark_entry_complete();
             return Ok(());
         }
-        for record in record::records(command, applied, &self.sealer) {
+        for record in record::records(command, applied, &self.cipher) {
             self.recorded.count(&record);
             let plain = encode(&record);
             let body = if record::changes_configuration(&record) { Body::Setting } else { Body::Sealed };
-            let link = self.chain.next(|seq, prev| body(self.sealer.seal(seq, prev, &plain)));
-            let keys = record::keys::lookup_keys(&record, &self.sealer);
+            let link = self.chain.next(|seq, prev| body(self.cipher.seal(seq, prev, &plain)));
+            let keys = record::keys::lookup_keys(&record, &self.cipher);
             self.add(shared, log_index, &link, &link.encode(), keys)?;
         }
         self.mark_entry_complete();
@@ -218,7 +218,7 @@ impl OpenJournal {
         if log_index > self.entry {
             self.mark_entry_complete();
         }
-        let keys = keys_of(encoded, &self.sealer);
+        let keys = keys_of(encoded, &self.cipher);
         self.add(shared, log_index, &link, encoded, keys).map(|()| true)
     }
 
@@ -257,7 +257,7 @@ impl OpenJournal {
         let Some(chain) = Chain::from_bytes(beginning) else { return Ok(false) };
         // Reset the checkpoint first, so that a restart does not look for deleted segments.
         self.save(shared, JournalCheckpoint::empty(self.origin(), 0))?;
-        let (directory, id) = (&self.folder, self.settled.origin.file_id());
+        let (directory, id) = (&self.directory, self.settled.origin.file_id());
         self.files = shared.retry_while_disk_full(|| Appender::open(directory, id, None))?;
         shared.retry_while_disk_full(|| self.files.start_segment_at(number, beginning, payload_len))?;
         self.chain = chain;
@@ -279,7 +279,7 @@ impl OpenJournal {
     fn save_index(&mut self) {
         self.index_pending();
         if let Some(full) = self.segments.last()
-            && let Err(error) = self.lookup.save(self.folder.path(), full.number)
+            && let Err(error) = self.lookup.save(self.directory.path(), full.number)
         {
             // The index is rebuilt on demand.
             tracing::warn!(%error, segment = full.number, "failed to save a journal index; the next query will rebuild it");
@@ -333,7 +333,7 @@ impl OpenJournal {
     }
 
     fn save(&mut self, shared: &Shared, point: JournalCheckpoint) -> Result<(), JournalError> {
-        shared.retry_while_disk_full(|| point.save(self.folder.path()))?;
+        shared.retry_while_disk_full(|| point.save(self.directory.path()))?;
         self.settled = point;
         Ok(())
     }
@@ -347,7 +347,7 @@ impl OpenJournal {
             let (Body::Sealed(sealed) | Body::Setting(sealed) | Body::Operation(sealed)) = body else {
                 return None;
             };
-            Some(self.sealer.open(seq, &prev, &sealed).is_some())
+            Some(self.cipher.open(seq, &prev, &sealed).is_some())
         });
         sealed.take(1).all(|opens| opens)
     }
@@ -377,7 +377,7 @@ impl OpenJournal {
         View {
             origin: self.origin(),
             reader: self.files.reader(),
-            sealer: Arc::clone(&self.sealer),
+            cipher: Arc::clone(&self.cipher),
             segments: Arc::clone(&self.segments),
             active: Arc::clone(&self.lookup),
             end: self.files.position(),

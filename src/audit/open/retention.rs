@@ -56,7 +56,7 @@ impl OpenJournal {
                 return u64::MAX;
             }
         };
-        let times = records.iter().filter_map(|written| open(&written.payload, &self.sealer)?.keep_until);
+        let times = records.iter().filter_map(|written| open(&written.payload, &self.cipher)?.keep_until);
         let until = times.map(Timestamp::unix_ms).max().unwrap_or(0);
         self.held = Some((segment, until));
         until

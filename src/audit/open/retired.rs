@@ -27,7 +27,7 @@ impl OpenJournal {
                 Some(root) => self.files.remove_with_root(number, root),
                 None => {
                     // The postings file is built on demand and may not exist.
-                    fs::remove_file(self.folder.path().join(postings_file_name(number))).ok();
+                    fs::remove_file(self.directory.path().join(postings_file_name(number))).ok();
                     self.files.remove(number)
                 }
             };

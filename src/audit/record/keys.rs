@@ -8,18 +8,18 @@ use ringfence_protocol::{
 };
 
 /// Returns a record's index keys.
-pub(in crate::audit) fn lookup_keys(record: &AuditRecord, sealer: &RecordCipher) -> Vec<u64> {
+pub(in crate::audit) fn lookup_keys(record: &AuditRecord, cipher: &RecordCipher) -> Vec<u64> {
     let Some(tenant) = &record.tenant else { return Vec::new() };
-    let mut keys = vec![by_tenant(sealer, tenant)];
-    keys.extend(record.run.map(|run| by_run(sealer, tenant, run)));
-    keys.extend(scopes_of(record).iter().map(|scope| by_scope(sealer, tenant, scope.as_str())));
-    keys.extend(record.operation.map(|operation| by_operation(sealer, tenant, operation)));
+    let mut keys = vec![by_tenant(cipher, tenant)];
+    keys.extend(record.run.map(|run| by_run(cipher, tenant, run)));
+    keys.extend(scopes_of(record).iter().map(|scope| by_scope(cipher, tenant, scope.as_str())));
+    keys.extend(record.operation.map(|operation| by_operation(cipher, tenant, operation)));
     let written = record.resource.as_ref().filter(|_| is_write_receipt(record));
-    keys.extend(written.map(|scope| by_write(sealer, tenant, scope.as_str())));
+    keys.extend(written.map(|scope| by_write(cipher, tenant, scope.as_str())));
     // Other records with a key, such as those of leases, are too frequent to be worth indexing.
     let key_hash = record.key_hash.as_ref().filter(|_| is_about_a_write(record));
-    keys.extend(key_hash.map(|hash| by_key(sealer, tenant, hash)));
-    keys.extend(webhook_event(record).map(|_| by_webhook_event(sealer)));
+    keys.extend(key_hash.map(|hash| by_key(cipher, tenant, hash)));
+    keys.extend(webhook_event(record).map(|_| by_webhook_event(cipher)));
     keys
 }
 
@@ -50,35 +50,35 @@ fn is_write_receipt(record: &AuditRecord) -> bool {
     record.event == RECEIPT && record.stage == Stage::Completed && record.resulting_etag.is_some()
 }
 
-pub(in crate::audit) fn by_tenant(sealer: &RecordCipher, tenant: &Tenant) -> u64 {
-    sealer.lookup_key(0, tenant, &[])
+pub(in crate::audit) fn by_tenant(cipher: &RecordCipher, tenant: &Tenant) -> u64 {
+    cipher.lookup_key(0, tenant, &[])
 }
 
-pub(in crate::audit) fn by_run(sealer: &RecordCipher, tenant: &Tenant, run: RunId) -> u64 {
-    sealer.lookup_key(1, tenant, &run.bits().to_le_bytes())
+pub(in crate::audit) fn by_run(cipher: &RecordCipher, tenant: &Tenant, run: RunId) -> u64 {
+    cipher.lookup_key(1, tenant, &run.bits().to_le_bytes())
 }
 
-pub(in crate::audit) fn by_scope(sealer: &RecordCipher, tenant: &Tenant, scope: &str) -> u64 {
-    sealer.lookup_key(2, tenant, scope.as_bytes())
+pub(in crate::audit) fn by_scope(cipher: &RecordCipher, tenant: &Tenant, scope: &str) -> u64 {
+    cipher.lookup_key(2, tenant, scope.as_bytes())
 }
 
-pub(in crate::audit) fn by_operation(sealer: &RecordCipher, tenant: &Tenant, operation: OperationId) -> u64 {
-    sealer.lookup_key(3, tenant, &operation.bits().to_le_bytes())
+pub(in crate::audit) fn by_operation(cipher: &RecordCipher, tenant: &Tenant, operation: OperationId) -> u64 {
+    cipher.lookup_key(3, tenant, &operation.bits().to_le_bytes())
 }
 
 /// Returns the index key for writes to a resource, which finds the last write without scanning later
 /// requests.
-pub(in crate::audit) fn by_write(sealer: &RecordCipher, tenant: &Tenant, resource: &str) -> u64 {
-    sealer.lookup_key(4, tenant, resource.as_bytes())
+pub(in crate::audit) fn by_write(cipher: &RecordCipher, tenant: &Tenant, resource: &str) -> u64 {
+    cipher.lookup_key(4, tenant, resource.as_bytes())
 }
 
-pub(in crate::audit) fn by_key(sealer: &RecordCipher, tenant: &Tenant, key_hash: &str) -> u64 {
-    sealer.lookup_key(5, tenant, key_hash.as_bytes())
+pub(in crate::audit) fn by_key(cipher: &RecordCipher, tenant: &Tenant, key_hash: &str) -> u64 {
+    cipher.lookup_key(5, tenant, key_hash.as_bytes())
 }
 
 /// Returns the index key for the webhook events of all tenants.
-pub(in crate::audit) fn by_webhook_event(sealer: &RecordCipher) -> u64 {
-    sealer.lookup_key(6, &"-".parse().expect("a tenant"), &[])
+pub(in crate::audit) fn by_webhook_event(cipher: &RecordCipher) -> u64 {
+    cipher.lookup_key(6, &"-".parse().expect("a tenant"), &[])
 }
 
 /// Returns whether any of the record's scopes contains `scope`.

@@ -160,7 +160,7 @@ impl ReplySummary {
 }
 
 /// Builds an entry's records in order, without sequence numbers or hashes.
-pub(super) fn records(command: Command, applied: AppliedEntry, sealer: &RecordCipher) -> Vec<AuditRecord> {
+pub(super) fn records(command: Command, applied: AppliedEntry, cipher: &RecordCipher) -> Vec<AuditRecord> {
     let AppliedEntry { who, came, events, classes, .. } = applied;
     let at = command.wall;
     let mut records = Vec::with_capacity(events.len().max(1));
@@ -168,12 +168,12 @@ pub(super) fn records(command: Command, applied: AppliedEntry, sealer: &RecordCi
         Request::Client(client) => {
             let receipt =
                 gateway::receipt(at, &client.operation).filter(|_| matches!(came, AuditOutcome::Done { .. }));
-            let mut record = request_record(at, client.operation, sealer, who.as_ref());
+            let mut record = request_record(at, client.operation, cipher, who.as_ref());
             record.request_id = record.request_id.or(client.request_id);
             set_caller(&mut record, who, client.actor);
             set_outcome(&mut record, came);
             if let Some(RequestKey { key, fingerprint }) = client.key {
-                record.key_hash = Some(sealer.key_hash(record.tenant.as_ref(), &key));
+                record.key_hash = Some(cipher.key_hash(record.tenant.as_ref(), &key));
                 // Keep an operation's own fingerprint, which is the one that the approver saw.
                 record.fingerprint.get_or_insert_with(|| format!("sha256:{}", hex(&fingerprint)));
             }
@@ -520,7 +520,7 @@ fn with_result(record: AuditRecord, result: Option<OperationResult>) -> AuditRec
 fn request_record(
     at: Timestamp,
     operation: RequestKind,
-    sealer: &RecordCipher,
+    cipher: &RecordCipher,
     who: Option<&Identity>,
 ) -> AuditRecord {
     let asked = |event, method: &str, route: &str| http_record(at, event, method, route);
@@ -573,7 +573,7 @@ fn request_record(
         }
         RequestKind::Receipt(receipt) => {
             let key = receipt.idempotency_key.as_ref();
-            let key_hash = key.map(|key| sealer.key_hash(who.map(|who| &who.tenant), key.as_str()));
+            let key_hash = key.map(|key| cipher.key_hash(who.map(|who| &who.tenant), key.as_str()));
             AuditRecord { key_hash, ..receipt_record(at, *receipt) }
         }
         RequestKind::Session(request) => match *request {
@@ -584,7 +584,7 @@ fn request_record(
             SessionRequest::End(_) => asked("session.end", "DELETE", "/v1/sessions/current"),
         },
         RequestKind::Intent(intent) => of_intent(at, *intent),
-        RequestKind::Gateway(request) => gateway::record(at, *request, sealer, who),
+        RequestKind::Gateway(request) => gateway::record(at, *request, cipher, who),
     }
 }
 

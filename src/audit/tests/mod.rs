@@ -125,22 +125,22 @@ const MANY: u64 = 2500;
 
 #[test]
 fn replay_after_crash_and_fetch_from_peer_produce_identical_files() {
-    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let steady = open(folders[0].path(), None);
+    let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let steady = open(directories[0].path(), None);
     record(&steady, 1..=MANY);
-    let killed = open(folders[1].path(), None);
+    let killed = open(directories[1].path(), None);
     record(&killed, 1..=700);
     killed.sync_for_snapshot().blocking_recv().unwrap();
-    let point = fs::read(folders[1].path().join("point")).unwrap();
+    let point = fs::read(directories[1].path().join("point")).unwrap();
     record(&killed, 701..=2100);
     killed.close();
     // Simulate a crash by restoring the old checkpoint. Later records are replayed from the log.
-    fs::write(folders[1].path().join("point"), point).unwrap();
-    let again = open(folders[1].path(), start(700));
+    fs::write(directories[1].path().join("point"), point).unwrap();
+    let again = open(directories[1].path(), start(700));
     assert_eq!(again.progress().borrow().log_index, 700);
     record(&again, 650..=MANY);
 
-    let late = open(folders[2].path(), None);
+    let late = open(directories[2].path(), None);
     late.prepare_snapshot_install(ORIGIN, 2400).blocking_recv().unwrap();
     assert!(!late.is_complete(), "the gap is visible as soon as the snapshot can be installed");
     (2401..=MANY).for_each(|log_index| late.record(entry(log_index)));
@@ -149,10 +149,10 @@ fn replay_after_crash_and_fetch_from_peer_produce_identical_files() {
     for journal in [&steady, &again, &late] {
         journal.close();
     }
-    let wanted = files(folders[0].path());
+    let wanted = files(directories[0].path());
     assert!(wanted.len() > 1);
-    assert!(files(folders[1].path()) == wanted, "killed and started again");
-    assert!(files(folders[2].path()) == wanted, "fetched");
+    assert!(files(directories[1].path()) == wanted, "killed and started again");
+    assert!(files(directories[2].path()) == wanted, "fetched");
 }
 
 /// Returns an entry of a cluster that is bootstrapped at index 3.
@@ -163,7 +163,7 @@ fn entry_with_late_bootstrap(log_index: u64) -> AppliedEntry {
 
 #[test]
 fn rejections_before_bootstrap_are_not_recorded_even_after_restart() {
-    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let record = |directory: &Path| {
         let journal = open(directory, None);
         (1..=9).for_each(|log_index| journal.record(entry_with_late_bootstrap(log_index)));
@@ -171,11 +171,11 @@ fn rejections_before_bootstrap_are_not_recorded_even_after_restart() {
         assert_eq!(journal.progress().borrow().size, 7);
         journal.close();
     };
-    record(folders[0].path());
+    record(directories[0].path());
     // Simulate a crash after the journal was created but before any record was durable.
-    JournalCheckpoint::empty(ORIGIN, 0).save(folders[1].path()).unwrap();
-    record(folders[1].path());
-    assert!(files(folders[0].path()) == files(folders[1].path()));
+    JournalCheckpoint::empty(ORIGIN, 0).save(directories[1].path()).unwrap();
+    record(directories[1].path());
+    assert!(files(directories[0].path()) == files(directories[1].path()));
 }
 
 fn fetch(from: &Journal, to: &Journal) {
@@ -189,8 +189,8 @@ fn fetch(from: &Journal, to: &Journal) {
 
 #[test]
 fn fetched_chunk_must_extend_the_chain_and_match_the_request() {
-    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (one, other) = (open(folders[0].path(), None), open(folders[1].path(), None));
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (one, other) = (open(directories[0].path(), None), open(directories[1].path(), None));
     record(&one, 1..=60);
     drop(other.prepare_snapshot_install(ORIGIN, 50));
     let good = one.view().unwrap().read_chunk(0, 50).unwrap();
@@ -216,29 +216,29 @@ fn fetched_chunk_must_extend_the_chain_and_match_the_request() {
 
 #[test]
 fn fetch_resumes_after_a_crash() {
-    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let one = open(folders[0].path(), None);
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let one = open(directories[0].path(), None);
     record(&one, 1..=MANY);
-    let late = open(folders[1].path(), None);
+    let late = open(directories[1].path(), None);
     drop(late.prepare_snapshot_install(ORIGIN, MANY));
     let first = view(&one).read_chunk(0, MANY).unwrap();
     let some = JournalChunk { links: first.links[..900].to_vec(), complete: false, ..first };
     assert!(late.submit_chunk(0, MANY, some).blocking_recv().unwrap());
     // The last entry may have more records, so it is fetched again.
     late.close();
-    let again = open(folders[1].path(), start(MANY));
+    let again = open(directories[1].path(), start(MANY));
     assert_eq!(again.progress().borrow().size, 899);
     fetch(&one, &again);
     one.close();
     again.close();
-    assert!(files(folders[0].path()) == files(folders[1].path()));
+    assert!(files(directories[0].path()) == files(directories[1].path()));
 }
 
 #[test]
 fn restarting_the_journal_from_a_peer_segment_is_crash_safe() {
-    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let one = without_first_segment(folders[0].path());
-    let late = open(folders[1].path(), None);
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let one = without_first_segment(directories[0].path());
+    let late = open(directories[1].path(), None);
     record(&late, 1..=10);
     late.sync_for_snapshot().blocking_recv().unwrap();
     late.prepare_snapshot_install(ORIGIN, 3300).blocking_recv().unwrap();
@@ -246,11 +246,11 @@ fn restarting_the_journal_from_a_peer_segment_is_crash_safe() {
     assert!(part.begins.is_some());
     assert!(late.submit_chunk(10, 3300, part).blocking_recv().unwrap());
     late.close();
-    let again = open(folders[1].path(), start(3300));
+    let again = open(directories[1].path(), start(3300));
     fetch(&one, &again);
     one.close();
     again.close();
-    assert!(files(folders[0].path()) == files(folders[1].path()));
+    assert!(files(directories[0].path()) == files(directories[1].path()));
 }
 
 #[test]
@@ -266,8 +266,8 @@ fn wrong_key_is_rejected_and_lost_journal_is_marked_for_fetching() {
     let mut bytes = fs::read(&file).unwrap();
     bytes[1500] ^= 1;
     fs::write(&file, bytes).unwrap();
-    let damaged = Journal::open(&audit, config(key()), start(10)).unwrap_err();
-    assert!(damaged.to_string().contains("move the directory aside"), "{damaged}");
+    let corrupt = Journal::open(&audit, config(key()), start(10)).unwrap_err();
+    assert!(corrupt.to_string().contains("move the directory aside"), "{corrupt}");
     fs::remove_dir_all(&audit).unwrap();
     for _ in 0..2 {
         let lost = open(&audit, start(10));
@@ -476,10 +476,10 @@ fn cluster_changes_are_recorded_with_their_principal() {
     journal.record(applied(4, Request::Retain(Retention::from_days(30).unwrap())));
     wait(&journal, |progress| progress.log_index == 4);
     sign_head(&journal, 5);
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     decrypt(export(&journal).as_bytes(), &key(), |record| {
         let who = record.principal.as_ref().map(ToString::to_string);
-        told.push((record.event.clone(), record.to_state.clone().unwrap_or_default(), who));
+        reported.push((record.event.clone(), record.to_state.clone().unwrap_or_default(), who));
         Ok(())
     })
     .unwrap();
@@ -490,7 +490,7 @@ fn cluster_changes_are_recorded_with_their_principal() {
         by_the_operator("cluster.retire_node", "node 2"),
         ("cluster.retain_operations".to_owned(), "30 days".to_owned(), None),
     ];
-    assert_eq!(told[1..], expected);
+    assert_eq!(reported[1..], expected);
 }
 
 #[test]
@@ -536,9 +536,9 @@ fn snapshots(journal: &Journal) {
 
 #[test]
 fn fetch_of_removed_records_is_empty_and_not_marked_complete() {
-    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let one = without_first_segment(folders[0].path());
-    let late = open(folders[1].path(), None);
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let one = without_first_segment(directories[0].path());
+    let late = open(directories[1].path(), None);
     drop(late.prepare_snapshot_install(ORIGIN, 100));
     let part = view(&one).read_chunk(0, 100).unwrap();
     assert!(!part.complete && part.begins.is_none());

@@ -68,8 +68,8 @@ fn search_reports_rebuilding_until_lost_indexes_are_restored() {
 }
 
 /// Returns a target's receipt for `svc/a`.
-fn receipt(log_index: u64, told: &serde_json::Value) -> AppliedEntry {
-    let operation = RequestKind::Receipt(serde_json::from_value(told.clone()).unwrap());
+fn receipt(log_index: u64, reported: &serde_json::Value) -> AppliedEntry {
+    let operation = RequestKind::Receipt(serde_json::from_value(reported.clone()).unwrap());
     let request =
         ClientRequest { actor: Actor::Run(RUN), key: None, operation, request_id: None, lookup: None };
     AppliedEntry { who: of_the_run(log_index).who, ..applied(log_index, Request::Client(request)) }
@@ -104,9 +104,9 @@ fn key_search_pages_backwards_over_segments_and_rebuilds_an_index_without_keys()
     journal.record(entry(1));
     for log_index in 2..=16 {
         let key = if log_index % 2 == 0 { "charge-1" } else { "charge-2" };
-        let told = json!({"stage": "completed", "resource": "svc/a", "idempotency_key": key});
+        let reported = json!({"stage": "completed", "resource": "svc/a", "idempotency_key": key});
         let large = || applied(log_index, Request::JournalHead("x".repeat(1 << 20)));
-        journal.record(if log_index % 3 == 2 { receipt(log_index, &told) } else { large() });
+        journal.record(if log_index % 3 == 2 { receipt(log_index, &reported) } else { large() });
     }
     wait(&journal, |progress| progress.log_index >= 16);
     let (view, saved) = (view(&journal), lookups(directory.path()));

@@ -153,10 +153,10 @@ async fn acquire(
     let api = client.api();
     let signal = tokio::select! {
         signal = signals.next() => signal,
-        answer = api.acquire(body, Some(key.clone())) => {
-            let answer = answer?;
-            note_grant_size(answer.body.grant.as_deref().unwrap_or_default());
-            return show(how, &answer);
+        response = api.acquire(body, Some(key.clone())) => {
+            let response = response?;
+            note_grant_size(response.body.grant.as_deref().unwrap_or_default());
+            return show(how, &response);
         }
     };
     tokio::select! {

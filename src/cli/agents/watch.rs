@@ -36,14 +36,14 @@ pub(crate) async fn run(args: WatchArgs, target: &ConnectionArgs, how: Output) -
     let mut state = follow.state();
     let mut was_connected = false;
     loop {
-        let told = tokio::select! {
+        let batch = tokio::select! {
             // Both branches are cancel safe.
-            told = follow.next() => Some(told?),
+            batch = follow.next() => Some(batch?),
             changed = state.changed() => changed.map(|()| None).unwrap_or_default(),
         };
         was_connected = report_connection(&state.borrow_and_update(), was_connected);
-        if let Some(told) = told {
-            print(how, &follow, &told)?;
+        if let Some(batch) = batch {
+            print(how, &follow, &batch)?;
         }
     }
 }
@@ -58,11 +58,11 @@ fn report_connection(state: &FollowState, was_connected: bool) -> bool {
     state.connected
 }
 
-fn print(how: Output, follow: &Follow<WatchEvent>, told: &EventBatch<WatchEvent>) -> Result<(), Failure> {
+fn print(how: Output, follow: &Follow<WatchEvent>, batch: &EventBatch<WatchEvent>) -> Result<(), Failure> {
     // If a revision spans several messages, only the last has an ID. Until then, the previous revision is the
     // resume point.
     let revision = follow.state().borrow().revision.clone();
-    for event in &told.events {
+    for event in &batch.events {
         let text = match how {
             Output::Table => line(event),
             Output::Json => json(event, revision.as_deref())?,

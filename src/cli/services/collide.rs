@@ -75,10 +75,10 @@ pub(crate) async fn run(args: CollideArgs, cluster: &Cluster, how: Output) -> Re
         let statement = statement.map_err(|error| Failure::local(&file.display().to_string(), error))?;
         kit = kit.with_foreign_approval(statement.trim().to_owned());
     }
-    let mut told = Ok(());
+    let mut printed = Ok(());
     let tell = |outcome: &Outcome| {
-        if how == Output::Table && told.is_ok() {
-            told = output::line(&format!("{outcome}\n"));
+        if how == Output::Table && printed.is_ok() {
+            printed = output::line(&format!("{outcome}\n"));
         }
     };
     let report = kit.run(scenarios, tell).await?;
@@ -92,7 +92,8 @@ pub(crate) async fn run(args: CollideArgs, cluster: &Cluster, how: Output) -> Re
         Output::Table if args.gate => format!("{}\n{}", report.summary(), gate(&report)),
         Output::Table => report.summary(),
     };
-    told.and_then(|()| output::line(&last))
+    printed
+        .and_then(|()| output::line(&last))
         .map_err(|error| Failure::local("failed to write to standard output", error))?;
     let is_good = if args.gate { has_passed(&report) } else { report.is_safe() };
     Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE })

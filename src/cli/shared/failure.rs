@@ -176,7 +176,7 @@ fn error_code(error: &Error) -> u8 {
 }
 
 fn next_step(error: &Error, repeat: RetryMode) -> Option<String> {
-    let unanswered = match error {
+    let uncertain_key = match error {
         Error::Unreachable { last, .. } => {
             let otherwise = "check that the nodes are running and that --url or RINGFENCE_URL points to them";
             return Some(certificate_advice(last).unwrap_or(otherwise).to_owned());
@@ -187,7 +187,7 @@ fn next_step(error: &Error, repeat: RetryMode) -> Option<String> {
             None
         }
     };
-    match (unanswered, repeat) {
+    match (uncertain_key, repeat) {
         (Some(Some(key)), RetryMode::WithItsKey) => Some(format!(
             "an earlier attempt got no response; retry with --idempotency-key {} to learn the outcome",
             key.as_str()

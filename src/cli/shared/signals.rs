@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 /// A listener for SIGINT, SIGTERM, SIGHUP and SIGQUIT, active until dropped.
 pub(crate) struct Signals {
-    heard: mpsc::UnboundedReceiver<ReceivedSignal>,
+    received: mpsc::UnboundedReceiver<ReceivedSignal>,
     listener: Handle,
 }
 
@@ -45,7 +45,7 @@ impl Signals {
         let mut signals =
             SignalsInfo::<WithOrigin>::new(process::not_ignored(asked.collect())).map_err(failed)?;
         let listener = signals.handle();
-        let (tell, heard) = mpsc::unbounded_channel();
+        let (tell, received) = mpsc::unbounded_channel();
         let listen = move || {
             for origin in signals.forever() {
                 let was_typed = origin.process.is_none();
@@ -55,13 +55,13 @@ impl Signals {
             }
         };
         thread::Builder::new().name("signals".to_owned()).spawn(listen).map_err(failed)?;
-        Ok(Self { heard, listener })
+        Ok(Self { received, listener })
     }
 
     /// Waits for the next signal. Cancel safe.
     pub(crate) async fn next(&mut self) -> ReceivedSignal {
-        match self.heard.recv().await {
-            Some(heard) => heard,
+        match self.received.recv().await {
+            Some(received) => received,
             // The sending thread lives as long as `self`.
             None => std::future::pending().await,
         }
@@ -75,8 +75,8 @@ impl Drop for Signals {
 }
 
 /// Returns 128 plus the signal number, as a shell does.
-pub(crate) fn signal_exit_code(heard: ReceivedSignal) -> ExitCode {
-    ExitCode::from(128 + number(heard.signal.as_raw()))
+pub(crate) fn signal_exit_code(received: ReceivedSignal) -> ExitCode {
+    ExitCode::from(128 + number(received.signal.as_raw()))
 }
 
 /// A signal's number, for an exit code.

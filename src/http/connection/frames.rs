@@ -43,8 +43,8 @@ pub(crate) async fn serve<F: Future<Output = Response> + Send + 'static>(
     response: impl Fn(Request<Body>) -> F,
 ) -> io::Result<()> {
     let (reader, writer) = tokio::io::split(wire);
-    let (answers, taken) = mpsc::channel(MAX_BUFFERED_RESPONSES);
-    let ready = ResponseQueue { answers, room: Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)) };
+    let (responses, taken) = mpsc::channel(MAX_BUFFERED_RESPONSES);
+    let ready = ResponseQueue { responses, room: Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)) };
     tokio::try_join!(read_requests(reader, ready, draining, response), write_responses(writer, taken))
         .map(|_| ())
 }
@@ -58,7 +58,7 @@ struct OutgoingFrame {
 /// The queue of responses waiting to be written.
 #[derive(Clone)]
 struct ResponseQueue {
-    answers: mpsc::Sender<OutgoingFrame>,
+    responses: mpsc::Sender<OutgoingFrame>,
     room: Arc<Semaphore>,
 }
 
@@ -70,7 +70,7 @@ impl ResponseQueue {
         let room = u32::try_from(bytes).expect("the buffer limit fits in a u32");
         let Ok(room) = self.room.acquire_many_owned(room).await else { return };
         let leaving = OutgoingFrame { frame: encode_response(call, response).await, _room: Some(room) };
-        drop(self.answers.send(leaving).await);
+        drop(self.responses.send(leaving).await);
     }
 }
 
@@ -82,14 +82,14 @@ async fn read_requests<F: Future<Output = Response> + Send + 'static>(
     reader: ReadHalf<MonitoredStream>,
     ready: ResponseQueue,
     draining: CancellationToken,
-    answer: impl Fn(Request<Body>) -> F,
+    response: impl Fn(Request<Body>) -> F,
 ) -> io::Result<()> {
     let mut arriving = FramedRead::with_capacity(reader, codec(MAX_REQUEST), IO_BUFFER_BYTES);
     // Dropping the map on disconnect aborts all requests in progress.
     let mut calls = JoinMap::new();
     loop {
         // Backpressure: stop reading requests until all responses waiting for buffer space have been queued.
-        if ready.room.acquire().await.is_err() || ready.answers.reserve().await.is_err() {
+        if ready.room.acquire().await.is_err() || ready.responses.reserve().await.is_err() {
             return Ok(());
         }
         let frame = tokio::select! {
@@ -110,13 +110,13 @@ async fn read_requests<F: Future<Output = Response> + Send + 'static>(
                 let mut request =
                     request.body(frame.slice_ref(body).into()).map_err(|_| invalid_frame(MalformedError))?;
                 *request.headers_mut() = frames::headers(&fields).map_err(invalid_frame)?;
-                let (answer, ready) = (answer(request), ready.clone());
-                calls.spawn(call, async move { ready.enqueue(call, answer.await).await });
+                let (response, ready) = (response(request), ready.clone());
+                calls.spawn(call, async move { ready.enqueue(call, response.await).await });
             }
             (Head::GiveUp { call }, _) => drop(calls.abort(&call)),
             (Head::Ping, _) => {
                 let pong = OutgoingFrame { frame: Head::Pong.with(&[]).into(), _room: None };
-                drop(ready.answers.send(pong).await);
+                drop(ready.responses.send(pong).await);
             }
             (Head::Answer { .. } | Head::Pong, _) => return Err(invalid_frame(MalformedError)),
         }

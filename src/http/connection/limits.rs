@@ -462,8 +462,10 @@ mod tests {
         let newcomer = lines.acquire_permit();
         tokio::pin!(newcomer);
         assert!(timeout(Duration::ZERO, &mut newcomer).await.is_err());
-        let told = async |open: &Open| timeout(Duration::ZERO, open.watch.evicted()).await.is_ok();
-        assert!(!told(&opened[0]).await && !told(&opened[2]).await && told(&opened[1]).await);
+        let is_evicted = async |open: &Open| timeout(Duration::ZERO, open.watch.evicted()).await.is_ok();
+        assert!(
+            !is_evicted(&opened[0]).await && !is_evicted(&opened[2]).await && is_evicted(&opened[1]).await
+        );
         drop(opened.remove(1));
         drop(newcomer.await);
     }

@@ -125,13 +125,13 @@ async fn connection(
     mut watch: ConnectionMonitor,
     place: OwnedSemaphorePermit,
 ) {
-    let told_to_go = watch.evicted();
+    let evicted = watch.evicted();
     let link = talk.link.clone();
     let cut = tokio::select! {
         // Order matters: an evicted connection must not start another request, and the timeout state is
         // current only after the connection is polled. All branches are cancel safe, as none is polled again.
         biased;
-        () = told_to_go => Some("room"),
+        () = evicted => Some("room"),
         // The stalled stream records its own metric.
         () = link.cut.cancelled() => None,
         ended = talk.run(stream) => {

@@ -121,7 +121,7 @@ impl Call {
     pub(crate) fn issuer(&self) -> Issuer {
         Issuer {
             app: Arc::clone(&self.app),
-            life: self.cluster_incarnation(),
+            cluster: self.cluster_incarnation(),
             entry: Arc::clone(&self.entry),
             compact: self.prefers_compact,
         }
@@ -139,7 +139,7 @@ impl Call {
 
     /// Returns the cluster ID and incarnation that authenticated the request.
     pub(crate) const fn cluster_incarnation(&self) -> ClusterIncarnation {
-        self.authentication.life
+        self.authentication.cluster
     }
 
     /// Returns whether the client sent `Prefer: respond-async` (RFC 7240 §4.1).

@@ -164,7 +164,7 @@ fn state(status: &Status, member: &MemberStatus, unreachable_after: Duration) ->
     } else if !this_leads {
         NodeState::Unknown
     } else {
-        match member.heard {
+        match member.since_contact {
             Some(ago) if ago <= unreachable_after => role,
             Some(_) => NodeState::Unreachable,
             // A new leader may not have received any heartbeat responses yet.
@@ -181,9 +181,16 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_millis(350);
 
-    fn member(id: u64, voter: bool, heard_ms: Option<u64>) -> MemberStatus {
-        let heard = heard_ms.map(Duration::from_millis);
-        MemberStatus { id, api: String::new(), peer: String::new(), voter, matched: heard.map(|_| 90), heard }
+    fn member(id: u64, voter: bool, since_contact_ms: Option<u64>) -> MemberStatus {
+        let since_contact = since_contact_ms.map(Duration::from_millis);
+        MemberStatus {
+            id,
+            api: String::new(),
+            peer: String::new(),
+            voter,
+            matched: since_contact.map(|_| 90),
+            since_contact,
+        }
     }
 
     fn status(node: u64, leader: Option<u64>) -> Status {

@@ -166,10 +166,10 @@ mod tests {
 
     #[test]
     fn grants_from_another_cluster_or_incarnation_are_rejected() {
-        let life =
+        let identity =
             ClusterIncarnation { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
         let code = |cluster, incarnation| {
-            check_incarnation(&claims(cluster, incarnation), life).map_err(|f| f.code())
+            check_incarnation(&claims(cluster, incarnation), identity).map_err(|f| f.code())
         };
         assert_eq!(code(1, 2), Ok(()));
         assert_eq!(code(9, 2), Err(ErrorCode::Unauthenticated));

@@ -78,7 +78,7 @@ impl OperatorToken {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Authentication {
     pub(crate) actor: Actor,
-    pub(crate) life: ClusterIncarnation,
+    pub(crate) cluster: ClusterIncarnation,
     /// The session or sign-in code, if the credential is one.
     pub(crate) session: Option<SessionHash>,
 }
@@ -129,18 +129,18 @@ async fn check_permission(
     permission: Permission,
     asked: AuthRequest<'_>,
 ) -> Result<AuthorizedCaller, ApiError> {
-    let life = wait_for_incarnation(app).await?;
+    let cluster = wait_for_incarnation(app).await?;
     // The operator token can have any form.
     let is_session = session::is_session(bearer) && !app.operator.is(&SecretHash::of(bearer));
     let session = is_session.then(|| app.operator.session_hash(bearer));
     let actor = match &session {
         Some(hash) => Box::pin(session::authenticate(app, hash, asked.route)).await?,
-        None => actor(app, bearer, life).await?,
+        None => actor(app, bearer, cluster).await?,
     };
     check_rate_limit(app, actor)?;
     let (caller, tenant) = caller(app, &actor).await?;
     if permission.is_granted_to(caller) {
-        return Ok(AuthorizedCaller { authentication: Authentication { actor, life, session }, tenant });
+        return Ok(AuthorizedCaller { authentication: Authentication { actor, cluster, session }, tenant });
     }
     if asked.route.method != "GET" && !matches!(permission, Permission::Verify | Permission::Plan) {
         let (method, route) = (asked.route.method.to_owned(), asked.route.path.to_owned());
@@ -229,7 +229,7 @@ fn run(
             checked
         }
     };
-    if checked.life == incarnation {
+    if checked.cluster == incarnation {
         Ok(Actor::Run(checked.run))
     } else {
         let detail = "the run credential belongs to another cluster or predates a restore; create a new run";
@@ -239,8 +239,8 @@ fn run(
 
 fn check_signature(app: &App, bearer: &str) -> Result<VerifiedCredential, ApiError> {
     let claims: RunClaims = app.keys.verify(RUN_TYPE, bearer).map_err(|_| unknown())?;
-    let life = ClusterIncarnation { cluster: claims.iss, incarnation: claims.inc };
-    Ok(VerifiedCredential { run: claims.sub, life })
+    let cluster = ClusterIncarnation { cluster: claims.iss, incarnation: claims.inc };
+    Ok(VerifiedCredential { run: claims.sub, cluster })
 }
 
 /// Returns the caller's kind and tenant from the local state. Retries after a linearizable read if the run or

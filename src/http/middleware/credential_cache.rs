@@ -16,7 +16,7 @@ pub(crate) struct VerifiedCredential {
     /// Run that the credential identifies.
     pub(crate) run: RunId,
     /// Cluster ID and incarnation of the issuer.
-    pub(crate) life: ClusterIncarnation,
+    pub(crate) cluster: ClusterIncarnation,
 }
 
 /// Verified credentials, keyed by SHA-256 hash. Holds at most `capacity` entries and evicts the least
@@ -74,9 +74,9 @@ mod tests {
     use ringfence_protocol::id::{ClusterId, Incarnation};
 
     fn checked(run: u128) -> VerifiedCredential {
-        let life =
+        let cluster =
             ClusterIncarnation { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
-        VerifiedCredential { run: RunId::from_bits(run), life }
+        VerifiedCredential { run: RunId::from_bits(run), cluster }
     }
 
     fn key(number: u8) -> [u8; 32] {

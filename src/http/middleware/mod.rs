@@ -254,11 +254,11 @@ fn check_head(request: &Request, max: usize) -> Result<(), ApiError> {
 /// Runs a handler, converting a timeout or panic into an error response.
 async fn with_deadline(work: impl Future<Output = Response>, progress: &Progress) -> Response {
     let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
-    let mut answered = timeout(REQUEST_TIMEOUT, &mut work).await;
-    if answered.is_err() && !progress.deadline_extension().is_zero() {
-        answered = timeout(progress.deadline_extension(), &mut work).await;
+    let mut responded = timeout(REQUEST_TIMEOUT, &mut work).await;
+    if responded.is_err() && !progress.deadline_extension().is_zero() {
+        responded = timeout(progress.deadline_extension(), &mut work).await;
     }
-    match answered {
+    match responded {
         Ok(Ok(response)) => response,
         Ok(Err(panic)) => ApiError::internal("a handler panicked", panic_text(&*panic)).into_response(),
         Err(_) => timeout_error(progress).into_response(),

@@ -315,8 +315,8 @@ mod tests {
 
     #[test]
     fn created_response_has_status_201_location_and_replay_header() {
-        let answer = ApiResponse::ok(7, 3).created_at("/v1/runs/x".into()).replayed(Some(true));
-        let response = answer.into_response();
+        let reply = ApiResponse::ok(7, 3).created_at("/v1/runs/x".into()).replayed(Some(true));
+        let response = reply.into_response();
         assert_eq!(response.status(), StatusCode::CREATED);
         assert_eq!(header(&response, "location"), Some("/v1/runs/x"));
         assert_eq!(header(&response, "idempotency-replayed"), Some("true"));

@@ -140,16 +140,16 @@ impl LocalIdentity {
 
 /// The factory for peer clients. Each has its own connection, to avoid head-of-line blocking.
 pub(crate) struct Network {
-    pub(crate) myself: Arc<LocalIdentity>,
+    pub(crate) local_identity: Arc<LocalIdentity>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Peer {
-        let myself = Arc::clone(&self.myself);
+        let local_identity = Arc::clone(&self.local_identity);
         Peer {
-            myself,
+            local_identity,
             target,
             member: node.clone(),
             append_limit: Some(APPEND_TIMEOUT),
@@ -165,7 +165,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 /// A client for one peer that connects on first use.
 pub(crate) struct Peer {
-    myself: Arc<LocalIdentity>,
+    local_identity: Arc<LocalIdentity>,
     target: u64,
     member: Member,
     /// The append timeout, or `None` to use openraft's.
@@ -221,20 +221,20 @@ impl Peer {
         call: &RaftRequest,
         limit: Duration,
     ) -> Result<RaftResponse, RPCError<TypeConfig>> {
-        if self.myself.rollbacks.is_quarantined() {
+        if self.local_identity.rollbacks.is_quarantined() {
             return Err(rolled_back());
         }
         let response = self.exchange(call, limit).await;
         match &response {
             Ok(RaftResponse::Failed(reason)) if reason == ROLLED_BACK => {
-                self.myself.rollbacks.report_follower(self.target);
+                self.local_identity.rollbacks.report_follower(self.target);
             }
             Ok(RaftResponse::Failed(reason)) => {
                 let (address, source) = (self.member.peer.clone(), io::Error::other(reason.clone()));
-                self.myself.health.failed(self.target, &PeerError::Unreachable { address, source });
+                self.local_identity.health.failed(self.target, &PeerError::Unreachable { address, source });
             }
-            Ok(_) => self.myself.health.succeeded(self.target),
-            Err(error) => self.myself.health.failed(self.target, error),
+            Ok(_) => self.local_identity.health.succeeded(self.target),
+            Err(error) => self.local_identity.health.failed(self.target, error),
         }
         response.map_err(|error| rpc_error(&error))
     }
@@ -252,13 +252,17 @@ impl Peer {
 
     fn record_acknowledgement(&self, vote: Vote, matched: Option<LogId>) {
         if let Some(matched) = matched {
-            self.myself.rollbacks.record_acknowledgement(self.target, vote.leader_id.term, matched.index);
+            self.local_identity.rollbacks.record_acknowledgement(
+                self.target,
+                vote.leader_id.term,
+                matched.index,
+            );
         }
     }
 
     /// Notifies the follower that it lost acknowledged entries. If that fails, the next conflict retries.
     async fn report_rollback(&mut self, acknowledged: u64) {
-        self.myself.rollbacks.report_follower(self.target);
+        self.local_identity.rollbacks.report_follower(self.target);
         // The connection is dropped, so that the next one offers the current protocol version.
         if let Some(mut connection) = self.connection.take().filter(|open| open.version > MIN_PEER_VERSION) {
             connection
@@ -272,14 +276,14 @@ impl Peer {
     /// link the handshake exceeds the heartbeat timeout and would otherwise never complete.
     async fn connect(&mut self, limit: Duration) -> Result<Connection, PeerError> {
         if let Some(current) =
-            self.myself.addresses.read().unwrap_or_else(PoisonError::into_inner).get(&self.target)
+            self.local_identity.addresses.read().unwrap_or_else(PoisonError::into_inner).get(&self.target)
         {
             self.member.peer.clone_from(current);
         }
         let address = self.member.peer.clone();
         let pending = self.connecting.get_mut().unwrap_or_else(PoisonError::into_inner);
         let connecting = pending.get_or_insert_with(|| {
-            Box::pin(open(Arc::clone(&self.myself), self.target, self.member.clone()))
+            Box::pin(open(Arc::clone(&self.local_identity), self.target, self.member.clone()))
         });
         let Ok(opened) = timeout(limit, connecting).await else {
             return Err(PeerError::Unreachable { address, source: io::ErrorKind::TimedOut.into() });
@@ -329,7 +333,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         // After this error, openraft purges the log and falls back to sending a snapshot.
-        if !rpc.entries.is_empty() && !self.myself.replicates_after(rpc.prev_log_id.map_or(0, |id| id.index))
+        if !rpc.entries.is_empty()
+            && !self.local_identity.replicates_after(rpc.prev_log_id.map_or(0, |id| id.index))
         {
             return Err(RPCError::Network(NetworkError::from_string(
                 "the follower is too far behind and needs a snapshot",
@@ -339,9 +344,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let (vote, previous) = (rpc.vote, rpc.prev_log_id);
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         // Read before sending: an acknowledgement on another connection may overtake this request's conflict.
-        let acknowledged = self.myself.rollbacks.acknowledged(self.target, vote.leader_id.term);
-        let answer = self.send_request(&RaftRequest::Append(rpc.into()), limit).await?;
-        let RaftResponse::Append(response) = &answer else { return Err(unexpected(&answer)) };
+        let acknowledged = self.local_identity.rollbacks.acknowledged(self.target, vote.leader_id.term);
+        let reply = self.send_request(&RaftRequest::Append(rpc.into()), limit).await?;
+        let RaftResponse::Append(response) = &reply else { return Err(unexpected(&reply)) };
         match *response {
             AppendResponse::Success => {
                 self.record_acknowledgement(vote, last);
@@ -353,7 +358,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             }
             AppendResponse::HigherVote(vote) => Ok(AppendEntriesResponse::HigherVote(vote)),
             AppendResponse::Conflict => {
-                let conflict = previous.ok_or_else(|| unexpected(&answer))?;
+                let conflict = previous.ok_or_else(|| unexpected(&reply))?;
                 if let Some(acknowledged) = acknowledged.filter(|index| conflict.index <= *index) {
                     self.report_rollback(acknowledged).await;
                     return Err(rolled_back());
@@ -379,8 +384,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = self.send_request(&RaftRequest::Vote(rpc.into()), option.soft_ttl()).await?;
-        if let RaftResponse::Vote(response) = answer { Ok(response.into()) } else { Err(unexpected(&answer)) }
+        let reply = self.send_request(&RaftRequest::Vote(rpc.into()), option.soft_ttl()).await?;
+        if let RaftResponse::Vote(response) = reply { Ok(response.into()) } else { Err(unexpected(&reply)) }
     }
 
     async fn pre_vote(
@@ -388,8 +393,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = self.send_request(&RaftRequest::PreVote(rpc.into()), option.soft_ttl()).await?;
-        if let RaftResponse::Vote(response) = answer { Ok(response.into()) } else { Err(unexpected(&answer)) }
+        let reply = self.send_request(&RaftRequest::PreVote(rpc.into()), option.soft_ttl()).await?;
+        if let RaftResponse::Vote(response) = reply { Ok(response.into()) } else { Err(unexpected(&reply)) }
     }
 
     async fn full_snapshot(
@@ -417,11 +422,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer = self.send_request(&RaftRequest::TransferLeader(req.into()), option.soft_ttl()).await?;
-        if let RaftResponse::TransferLeader(response) = answer {
+        let reply = self.send_request(&RaftRequest::TransferLeader(req.into()), option.soft_ttl()).await?;
+        if let RaftResponse::TransferLeader(response) = reply {
             Ok(response.map_err(Into::into))
         } else {
-            Err(unexpected(&answer))
+            Err(unexpected(&reply))
         }
     }
 }
@@ -448,7 +453,7 @@ mod tests {
         let identity = Arc::new(LocalIdentity::new(local, PeerTransport::Plain));
         // Nothing listens on this port, so every request that is sent fails as unreachable.
         let member = Member { peer: "127.0.0.1:1".to_owned(), ..Member::default() };
-        let mut follower = Network { myself: Arc::clone(&identity) }.new_client(2, &member).await;
+        let mut follower = Network { local_identity: Arc::clone(&identity) }.new_client(2, &member).await;
         let mut comes_to = async |prev: u64, upto| {
             identity.set_replication_floor(upto);
             let rpc = AppendEntriesRequest {
@@ -484,8 +489,8 @@ mod tests {
         let peer = listener.local_addr().unwrap().to_string();
         let local = NodeInfo::numbered(1);
         let member = Member { api: String::new(), peer, storage: "s2".into() };
-        let myself = Arc::new(LocalIdentity::new(local.clone(), PeerTransport::Plain));
-        let mut peer = Network { myself }.new_heartbeat_client(2, &member).await;
+        let local_identity = Arc::new(LocalIdentity::new(local.clone(), PeerTransport::Plain));
+        let mut peer = Network { local_identity }.new_heartbeat_client(2, &member).await;
         let (give_up, has_given_up) = oneshot::channel();
         let answering = async {
             let (mut stream, _) = listener.accept().await.unwrap();

@@ -569,7 +569,7 @@ mod tests {
                 (made.meta.last_log_id, made.snapshot.to_vec())
             );
         }
-        let damaged = made.snapshot.slice(1..);
-        assert!(machine(&to).install_snapshot(&made.meta, damaged).await.is_err());
+        let corrupt = made.snapshot.slice(1..);
+        assert!(machine(&to).install_snapshot(&made.meta, corrupt).await.is_err());
     }
 }

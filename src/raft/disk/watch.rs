@@ -112,7 +112,7 @@ impl DiskMonitor {
         // Raft does not purge entries that it is replicating, so a persistently slow follower would block
         // compaction.
         let given_up = step.purge.filter(|_| self.log.bytes() > FORCE_SNAPSHOT_FACTOR * limits.most);
-        self.shared.myself.set_replication_floor(given_up);
+        self.shared.local_identity.set_replication_floor(given_up);
         let trigger = self.shared.raft.trigger();
         // These fail only if Raft has stopped, in which case another task stops the node.
         if let Some(upto) = step.purge {
@@ -132,8 +132,8 @@ impl DiskMonitor {
         }
         let unfit = low || slow || self.disk().is_missing_records();
         let may_stand = self.may_campaign(unfit, leads).await
-            && !self.shared.myself.is_removed()
-            && !self.shared.myself.rollbacks.is_quarantined();
+            && !self.shared.local_identity.is_removed()
+            && !self.shared.local_identity.rollbacks.is_quarantined();
         self.shared.raft.runtime_config().elect(may_stand);
         if unfit && leads && clock::monotonic() >= self.next_handover {
             self.transfer_leadership(low).await;
@@ -149,9 +149,9 @@ impl DiskMonitor {
         if self.disk().is_stuck() {
             return false;
         }
-        let heard = self.shared.raft.with_raft_state(|state| state.vote_last_modified());
-        match timeout(STATE_QUERY_TIMEOUT, heard).await {
-            Ok(Ok(Some(heard))) => heard.elapsed() > self.shared.silence_limit,
+        let last_contact = self.shared.raft.with_raft_state(|state| state.vote_last_modified());
+        match timeout(STATE_QUERY_TIMEOUT, last_contact).await {
+            Ok(Ok(Some(last_contact))) => last_contact.elapsed() > self.shared.silence_limit,
             Ok(Ok(None) | Err(_)) | Err(_) => false,
         }
     }
@@ -176,14 +176,14 @@ impl DiskMonitor {
         let was = std::mem::replace(&mut self.was, (low, slow));
         if low != was.0 {
             if low {
-                tracing::warn!(folder = %self.data_dir.display(), "the disk is full or nearly full; free some space");
+                tracing::warn!(directory = %self.data_dir.display(), "the disk is full or nearly full; free some space");
             } else {
                 tracing::info!("the disk has enough space again");
             }
         }
         if slow != was.1 {
             if slow {
-                tracing::warn!(folder = %self.data_dir.display(), "the disk is slow or hung; check `ringfence_log_fsync_seconds`");
+                tracing::warn!(directory = %self.data_dir.display(), "the disk is slow or hung; check `ringfence_log_fsync_seconds`");
             } else {
                 tracing::info!("disk latency is back to normal");
             }

@@ -60,7 +60,7 @@ impl Consensus {
     pub(crate) fn bootstrap_hint(&self) -> Option<String> {
         const MANUAL: &str = "this node is not in a cluster yet; start one node of a new cluster with `--bootstrap`, \
                               or add this node to an existing one with `ringfence cluster add`";
-        self.shared().myself.get().life.is_none().then(|| {
+        self.shared().local_identity.get().identity.is_none().then(|| {
             let status = self.shared().formation_status.lock().unwrap_or_else(PoisonError::into_inner);
             status.clone().unwrap_or_else(|| MANUAL.to_owned())
         })
@@ -83,11 +83,11 @@ impl Consensus {
             tracing::info!("this node already belongs to a cluster; skipping bootstrap");
             return Ok(());
         }
-        let local = shared.myself.get();
+        let local = shared.local_identity.get();
         if !initial.contains_key(&local.node) {
             return Err(BootstrapError::NotListed(local.node));
         }
-        let incarnation = local.life.unwrap_or_else(new_cluster_identity);
+        let incarnation = local.identity.unwrap_or_else(new_cluster_identity);
         self.found(initial, probe_all(shared, initial, incarnation).await?, incarnation).await
     }
 
@@ -98,17 +98,17 @@ impl Consensus {
         welcomes: BTreeMap<u64, Welcome>,
         incarnation: ClusterIdentity,
     ) -> Result<(), BootstrapError> {
-        let (shared, local) = (self.shared(), self.shared().myself.get());
+        let (shared, local) = (self.shared(), self.shared().local_identity.get());
         let level = welcomes.values().map(|welcome| welcome.level).fold(local.max_level, u32::min);
-        shared.survey.founding_level.get_or_init(|| level);
+        shared.peer_status.founding_level.get_or_init(|| level);
         let member = |(node, Welcome { api, storage, .. })| {
             (node, Member { peer: initial[&node].clone(), api, storage })
         };
         let members: BTreeMap<u64, Member> = welcomes.into_iter().map(member).collect();
-        if local.life != Some(incarnation) {
-            let joined = NodeInfo { life: Some(incarnation), ..local };
+        if local.identity != Some(incarnation) {
+            let joined = NodeInfo { identity: Some(incarnation), ..local };
             save_identity(self.data_dir(), &joined).await?;
-            shared.myself.set(joined);
+            shared.local_identity.set(joined);
         }
         match shared.raft.initialize(members).await {
             // `NotAllowed` means that an earlier start of this node, or a peer it reached, initialized Raft
@@ -131,15 +131,15 @@ async fn probe_all(
     initial: &BTreeMap<u64, String>,
     incarnation: ClusterIdentity,
 ) -> Result<BTreeMap<u64, Welcome>, BootstrapError> {
-    let local = shared.myself.get();
+    let local = shared.local_identity.get();
     let mut welcomes = BTreeMap::new();
     for (&node, address) in initial {
         let welcome = if node == local.node {
             Welcome::of(&local)
         } else {
-            probe(&shared.myself.transport, &local, node, address).await?
+            probe(&shared.local_identity.transport, &local, node, address).await?
         };
-        if welcome.life.is_some_and(|theirs| theirs != incarnation) {
+        if welcome.identity.is_some_and(|theirs| theirs != incarnation) {
             return Err(BootstrapError::Taken { node });
         }
         welcomes.insert(node, welcome);
@@ -180,6 +180,6 @@ pub(crate) async fn probe_once(
     node: u64,
     address: &str,
 ) -> Result<Welcome, PeerError> {
-    let hello = Hello { life: None, ..local.hello(node, None, Purpose::Probe) };
+    let hello = Hello { identity: None, ..local.hello(node, None, Purpose::Probe) };
     Connection::open(transport, address, &hello, PROBE_TIMEOUT).await.map(|(_, welcome)| welcome)
 }

@@ -65,7 +65,7 @@ impl MembershipManager {
     /// leader.
     pub(crate) async fn execute(&self, change: MemberChange) -> Result<ChangeProgress, MembersError> {
         let turn = Arc::clone(&self.turn).try_lock_owned().map_err(|_| MembersError::InProgress)?;
-        let (response, answered) = oneshot::channel();
+        let (response, responded) = oneshot::channel();
         let this = self.clone();
         self.tasks.spawn("members", ExitPolicy::Fine, async move {
             let result = this.change(change).await;
@@ -73,7 +73,7 @@ impl MembershipManager {
             // The caller may have timed out.
             response.send(result).ok();
         });
-        answered.await.unwrap_or(Err(Unavailable::Uncertain.into()))
+        responded.await.unwrap_or(Err(Unavailable::Uncertain.into()))
     }
 
     async fn change(&self, change: MemberChange) -> Result<ChangeProgress, MembersError> {
@@ -142,7 +142,7 @@ impl MembershipManager {
 
     /// Records a member's new address, after checking that the node there has the member's data directory.
     async fn change_address(&self, id: u64, known: Member, peer: String) -> Result<(), MembersError> {
-        let identity = &self.shared.myself;
+        let identity = &self.shared.local_identity;
         let welcome = probe_once(&identity.transport, &identity.get(), id, &peer).await;
         let Some(welcome) = welcome.ok().filter(|welcome| welcome.storage == known.storage) else {
             return Err(MembersError::OtherNode { id, known: known.peer, peer });
@@ -165,9 +165,9 @@ impl MembershipManager {
 
     /// Checks that the node at `peer` is the known member. Passes if the node does not respond.
     async fn expect_same(&self, id: u64, known: &Member, peer: String) -> Result<(), MembersError> {
-        let local = self.shared.myself.get();
+        let local = self.shared.local_identity.get();
         let other = id != local.node
-            && probe_once(&self.shared.myself.transport, &local, id, &peer)
+            && probe_once(&self.shared.local_identity.transport, &local, id, &peer)
                 .await
                 .is_ok_and(|welcome| welcome.storage != known.storage);
         if other {
@@ -183,13 +183,13 @@ impl MembershipManager {
         if let Some(id) = taken {
             return Err(MembersError::AddressTaken { peer, id });
         }
-        let local = self.shared.myself.get();
+        let local = self.shared.local_identity.get();
         let unfit = |reason: String| MembersError::Unfit { id, peer: peer.clone(), reason };
-        let welcome = probe_once(&self.shared.myself.transport, &local, id, &peer)
+        let welcome = probe_once(&self.shared.local_identity.transport, &local, id, &peer)
             .await
             .map_err(|error| unfit(error.to_string()))?;
         // A node may already have the current incarnation from an interrupted attempt to add it.
-        if welcome.life.is_some_and(|theirs| Some(theirs) != local.life) {
+        if welcome.identity.is_some_and(|theirs| Some(theirs) != local.identity) {
             let reason = "the node belongs to another cluster or an earlier incarnation of this one; give it an \
                  empty data directory";
             return Err(unfit(reason.to_owned()));
@@ -233,7 +233,7 @@ impl MembershipManager {
         if votes {
             self.expect_majority_without(id, &voters).await?;
         }
-        if id == self.shared.myself.node() {
+        if id == self.shared.local_identity.node() {
             return self.step_down_for_removal(id).await;
         }
         self.retire(id).await?;
@@ -286,7 +286,7 @@ impl MembershipManager {
     }
 
     async fn make_leader(&self, id: u64) -> Result<ChangeProgress, MembersError> {
-        if id == self.shared.myself.node() {
+        if id == self.shared.local_identity.node() {
             return Ok(self.change_progress(id, true));
         }
         if self.shared.member(id).is_none() {
@@ -382,8 +382,8 @@ fn acknowledged_since(metrics: &Metrics, id: u64, moment: Instant) -> bool {
     if id == metrics.id {
         return true;
     }
-    let heard = metrics.heartbeat.as_ref().and_then(|all| all.get(&id)?.as_ref());
-    heard.is_some_and(|at| at.elapsed() <= clock::since(moment))
+    let last_contact = metrics.heartbeat.as_ref().and_then(|all| all.get(&id)?.as_ref());
+    last_contact.is_some_and(|at| at.elapsed() <= clock::since(moment))
 }
 
 /// Whether a node is responsive and up to date, apart from entries in flight.

@@ -80,7 +80,7 @@ pub(crate) async fn run(shared: Arc<Shared>, election_timeout: Duration) {
 
 /// Returns when the leader proves to be alive or the term changes.
 async fn replace_crashed_leader(shared: &Shared, rpc_timeout: Duration) -> Option<()> {
-    let (vote, me) = (shared.server.borrow_watched().vote, shared.myself.node());
+    let (vote, me) = (shared.server.borrow_watched().vote, shared.local_identity.node());
     let leader = shared.leadership().leader.filter(|leader| *leader != me)?;
     let mut refused_since = None;
     while shared.server.borrow_watched().vote == vote && may_campaign(shared) {
@@ -88,7 +88,8 @@ async fn replace_crashed_leader(shared: &Shared, rpc_timeout: Duration) -> Optio
             Err(PeerError::Unreachable { source, .. }) => source.kind() == io::ErrorKind::ConnectionRefused,
             Ok(_) | Err(_) => return None,
         };
-        if is_refused && shared.has_heard_leader_since(*refused_since.get_or_insert_with(clock::monotonic)) {
+        if is_refused && shared.has_leader_contact_since(*refused_since.get_or_insert_with(clock::monotonic))
+        {
             return None;
         }
         shared.crash.set_crashed(is_refused.then_some(vote));
@@ -107,7 +108,9 @@ async fn replace_crashed_leader(shared: &Shared, rpc_timeout: Duration) -> Optio
 }
 
 fn may_campaign(shared: &Shared) -> bool {
-    shared.disk.is_healthy() && !shared.myself.rollbacks.is_quarantined() && !shared.myself.is_removed()
+    shared.disk.is_healthy()
+        && !shared.local_identity.rollbacks.is_quarantined()
+        && !shared.local_identity.is_removed()
 }
 
 async fn connect(
@@ -117,16 +120,16 @@ async fn connect(
     limit: Duration,
 ) -> Option<Result<Connection, PeerError>> {
     let member = shared.member(node)?;
-    let hello = shared.myself.hello(node, &member, purpose);
+    let hello = shared.local_identity.hello(node, &member, purpose);
     Some(
-        Connection::open(&shared.myself.transport, &member.peer, &hello, limit)
+        Connection::open(&shared.local_identity.transport, &member.peer, &hello, limit)
             .await
             .map(|(connection, _)| connection),
     )
 }
 
 async fn wins_pre_vote(shared: &Shared, vote: Vote, leader: u64, limit: Duration) -> bool {
-    let me = shared.myself.node();
+    let me = shared.local_identity.node();
     let configs = shared.server.borrow_watched().membership_config.membership().get_joint_config().clone();
     let others: BTreeSet<u64> =
         configs.iter().flatten().copied().filter(|node| ![me, leader].contains(node)).collect();

@@ -19,13 +19,13 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 impl Consensus {
     /// Returns once this node is in a cluster, which it forms if it is the one to do so.
     pub(crate) async fn form_or_wait(&self, initial: &BTreeMap<u64, String>) -> Result<(), BootstrapError> {
-        let (shared, at_start) = (self.shared(), self.shared().myself.get());
+        let (shared, at_start) = (self.shared(), self.shared().local_identity.get());
         let founder = initial.keys().next().copied().unwrap_or_default();
         let mut next_log = clock::monotonic() + FIRST_LOG_DELAY;
         while !self.is_initialized().await? {
             let probed = self.probe_founders(initial).await;
             // A handshake has made this node a member, and its log follows.
-            if shared.myself.get().life != at_start.life {
+            if shared.local_identity.get().identity != at_start.identity {
                 break;
             }
             let status = match probed {
@@ -55,13 +55,13 @@ impl Consensus {
         &self,
         initial: &BTreeMap<u64, String>,
     ) -> Result<BTreeMap<u64, Welcome>, String> {
-        let (myself, local) = (&self.shared().myself, &self.shared().myself.get());
+        let (local_identity, local) = (&self.shared().local_identity, &self.shared().local_identity.get());
         let probes =
             initial.iter().filter(|(node, _)| **node != local.node).map(|(&node, address)| async move {
-                (node, probe_once(&myself.transport, local, node, address).await)
+                (node, probe_once(&local_identity.transport, local, node, address).await)
             });
         let responses = join_all(probes).await;
-        let has_cluster = |welcome: &Welcome| welcome.life.is_some();
+        let has_cluster = |welcome: &Welcome| welcome.identity.is_some();
         if let Some((node, _)) =
             responses.iter().find(|(_, response)| response.as_ref().is_ok_and(has_cluster))
         {

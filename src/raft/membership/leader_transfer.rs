@@ -50,15 +50,15 @@ pub(crate) async fn successor(shared: &Shared) -> Option<u64> {
 /// respond.
 pub(crate) async fn is_healthy(shared: &Shared, node: u64) -> Option<bool> {
     let member = shared.member(node)?;
-    let hello = shared.myself.hello(node, &member, Purpose::Raft);
+    let hello = shared.local_identity.hello(node, &member, Purpose::Raft);
     let ask = async {
-        let transport = &shared.myself.transport;
+        let transport = &shared.local_identity.transport;
         let (mut connection, _) =
             Connection::open(transport, &member.peer, &hello, HEALTH_QUERY_TIMEOUT).await?;
         connection.send_request(&RaftRequest::MayLead, HEALTH_QUERY_TIMEOUT).await
     };
     match ask.await {
-        Ok(answer) => Some(matches!(answer, RaftResponse::MayLead(true))),
+        Ok(response) => Some(matches!(response, RaftResponse::MayLead(true))),
         Err(error) => {
             tracing::debug!(node, %error, "failed to query a peer's eligibility for leadership");
             None

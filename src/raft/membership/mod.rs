@@ -181,7 +181,7 @@ impl Consensus {
     async fn change_once(&self, change: MemberChange) -> Result<ChangeProgress, MembersError> {
         let shared = self.shared();
         let leader = shared.leadership().leader.ok_or(Unavailable::NoLeader)?;
-        if leader == shared.myself.node() {
+        if leader == shared.local_identity.node() {
             return self.changes().execute(change).await;
         }
         match self.forward(leader, ForwardRequest::Members(change)).await? {
@@ -198,7 +198,7 @@ impl Consensus {
     /// Returns why this node no longer takes part in the cluster, if it does not.
     #[must_use]
     pub fn exclusion(&self) -> Option<&'static str> {
-        if self.shared().myself.is_removed() {
+        if self.shared().local_identity.is_removed() {
             Some("this node was removed from its cluster; use another node")
         } else {
             self.is_rolled_back().then_some(super::recovery::rollback::ROLLED_BACK)
@@ -207,12 +207,12 @@ impl Consensus {
 
     /// Whether this node was started from an older copy of its data directory.
     pub(crate) fn is_rolled_back(&self) -> bool {
-        self.shared().myself.rollbacks.is_quarantined()
+        self.shared().local_identity.rollbacks.is_quarantined()
     }
 
     /// Counts the members that this node, as leader, found to be rolled back.
     pub(crate) fn rolled_back_peers(&self) -> usize {
         let peers = super::peer_status::others(self.shared()).into_keys();
-        peers.filter(|node| self.shared().myself.rollbacks.includes_follower(*node)).count()
+        peers.filter(|node| self.shared().local_identity.rollbacks.includes_follower(*node)).count()
     }
 }

@@ -85,8 +85,8 @@ async fn removal_is_rejected_while_the_leaders_journal_is_incomplete() {
     consensus.read_point().await.unwrap();
     let remove = async || consensus.change_members(MemberChange::Remove { id: 1 }).await;
     assert_eq!(remove().await, Err(MembersError::LastVoter(1)));
-    let life = consensus.shared().myself.get().life.unwrap();
-    let origin = Origin { cluster: life.cluster, incarnation: life.incarnation };
+    let identity = consensus.shared().local_identity.get().identity.unwrap();
+    let origin = Origin { cluster: identity.cluster, incarnation: identity.incarnation };
     consensus.journal().prepare_snapshot_install(origin, 1_000_000).await.unwrap();
     consensus.journal().progress().wait_for(|progress| progress.lacks_through.is_some()).await.unwrap();
     assert_eq!(remove().await, Err(MembersError::LastWithJournal(1)));

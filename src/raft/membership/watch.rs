@@ -21,7 +21,7 @@ pub(crate) async fn finish_joint_changes(changes: MembershipManager) {
 /// connection, or from its own copy of the membership.
 pub(crate) async fn watch_removal(shared: Arc<Shared>) {
     shared.removed().await;
-    shared.myself.set_removed();
+    shared.local_identity.set_removed();
     shared.raft.runtime_config().elect(false);
     tracing::error!(
         "this node was removed from its cluster and no longer serves requests; stop it. To rejoin, \

@@ -14,7 +14,7 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
         // slow.
         let Ok(digest) = blocking(move || digest(&content)).await else { return };
         tracing::debug!(index, %digest, "the state's digest");
-        shared.survey.record_digest(index, digest);
+        shared.peer_status.record_digest(index, digest);
     }
 }
 

@@ -58,13 +58,13 @@ impl Consensus {
     pub(crate) async fn member_health(&self) -> Vec<NodeHealth> {
         let (shared, status) = (self.shared(), self.status());
         // Read before the queries, so that waiting for a dead peer does not look like lag on the others.
-        let local = (status.node, Some((shared.survey.describe(), local_report(shared))));
+        let local = (status.node, Some((shared.peer_status.describe(), local_report(shared))));
         let queries = others(shared)
             .into_iter()
             .map(|(node, member)| async move { (node, query(shared, node, &member).await) });
         let responses: BTreeMap<_, _> = join_all(queries).await.into_iter().chain([local]).collect();
         let newest = responses.values().flatten().filter_map(|(_, report)| report.applied).max().unwrap_or(0);
-        let known = shared.survey.latest_reports();
+        let known = shared.peer_status.latest_reports();
         let members = status.members.into_iter().map(|member| {
             let response = responses.get(&member.id).and_then(Option::as_ref);
             let described = response.map(|(status, _)| status).or_else(|| known.get(&member.id));

@@ -24,13 +24,13 @@ pub(crate) async fn run(shared: Arc<Shared>, proposals: Proposals, compare_every
         }
         let (has, kept) = shared.replica.read(|state, _| (state.level(), state.retention()));
         let (members, present) =
-            (others(&shared).into_keys().collect::<Vec<_>>(), shared.survey.fresh_reports());
-        let known = verdict::level(shared.survey.max_level, &members, &present);
+            (others(&shared).into_keys().collect::<Vec<_>>(), shared.peer_status.fresh_reports());
+        let known = verdict::level(shared.peer_status.max_level, &members, &present);
         if let Some(known) = known.filter(|known| *known > has) {
             tracing::info!(from = has, to = known, "raising the feature level");
             propose(&proposals, Request::RaiseLevel(known)).await;
         }
-        let wanted = verdict::retention(kept, shared.survey.retention, &members, &present);
+        let wanted = verdict::retention(kept, shared.peer_status.retention, &members, &present);
         if has >= level::OPERATIONS && wanted != kept {
             tracing::info!(
                 from_days = kept.days(),

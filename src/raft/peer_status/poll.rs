@@ -36,7 +36,7 @@ pub(crate) async fn run(shared: Arc<Shared>, data_dir: PathBuf) {
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
-        shared.myself.set_level(shared.replica.read(|state, _| state.level()));
+        shared.local_identity.set_level(shared.replica.read(|state, _| state.level()));
         poll_all(&shared, &mut connections).await;
         choose_key(&shared);
         if let Some(found) = detect_divergence(&shared) {
@@ -48,7 +48,7 @@ pub(crate) async fn run(shared: Arc<Shared>, data_dir: PathBuf) {
 
 async fn poll_all(shared: &Shared, connections: &mut BTreeMap<u64, Connection>) {
     let others = others(shared);
-    shared.survey.retain_members(|node| others.contains_key(&node));
+    shared.peer_status.retain_members(|node| others.contains_key(&node));
     let asked = others.into_iter().map(|(node, member)| {
         let kept = connections.remove(&node);
         async move { (node, poll_peer(shared, node, &member, kept).await) }
@@ -59,12 +59,12 @@ async fn poll_all(shared: &Shared, connections: &mut BTreeMap<u64, Connection>) 
         match response {
             Ok((connection, said)) => {
                 connections.insert(node, connection);
-                shared.survey.record_status(node, said);
+                shared.peer_status.record_status(node, said);
             }
             Err(PeerError::Refused { refusal, .. })
-                if refusal == (HelloRefusal::Removed { node: shared.myself.node() }) =>
+                if refusal == (HelloRefusal::Removed { node: shared.local_identity.node() }) =>
             {
-                shared.myself.set_removed();
+                shared.local_identity.set_removed();
             }
             Err(error) => tracing::debug!(node, %error, "failed to poll a member's status"),
         }
@@ -73,12 +73,12 @@ async fn poll_all(shared: &Shared, connections: &mut BTreeMap<u64, Connection>) 
 
 /// Returns the feature level that all members of a new cluster support, if it can be determined.
 pub(crate) async fn founding_level(shared: &Shared) -> Option<u32> {
-    if let Some(level) = shared.survey.founding_level.get() {
+    if let Some(level) = shared.peer_status.founding_level.get() {
         return Some(*level);
     }
     poll_all(shared, &mut BTreeMap::new()).await;
     let members: Vec<u64> = others(shared).into_keys().collect();
-    verdict::level(shared.survey.max_level, &members, &shared.survey.latest_reports())
+    verdict::level(shared.peer_status.max_level, &members, &shared.peer_status.latest_reports())
 }
 
 /// Queries whether a node's journals are complete.
@@ -95,8 +95,10 @@ pub(super) async fn poll_peer(
     let mut connection = match kept.filter(|kept| kept.address == member.peer) {
         Some(kept) => kept,
         None => {
-            let hello = shared.myself.hello(node, member, Purpose::Forward);
-            Connection::open(&shared.myself.transport, &member.peer, &hello, RESPONSE_TIMEOUT).await?.0
+            let hello = shared.local_identity.hello(node, member, Purpose::Forward);
+            Connection::open(&shared.local_identity.transport, &member.peer, &hello, RESPONSE_TIMEOUT)
+                .await?
+                .0
         }
     };
     let question = Envelope { id: 0, body: ForwardRequest::Describe };
@@ -117,7 +119,7 @@ pub(super) async fn poll_peer(
 
 /// Returns all members except this node.
 pub(crate) fn others(shared: &Shared) -> BTreeMap<u64, Member> {
-    let me = shared.myself.node();
+    let me = shared.local_identity.node();
     let server = shared.server.borrow_watched();
     let members = server.membership_config.nodes().filter(|(id, _)| **id != me);
     members.map(|(id, member)| (*id, member.clone())).collect()
@@ -128,14 +130,14 @@ fn voters(shared: &Shared) -> Vec<u64> {
 }
 
 fn choose_key(shared: &Shared) {
-    let survey = &shared.survey;
-    let me = shared.myself.node();
+    let peer_status = &shared.peer_status;
+    let me = shared.local_identity.node();
     let others: Vec<u64> = voters(shared).into_iter().filter(|voter| *voter != me).collect();
-    let common = verdict::signing_key(&survey.kids, &others, &survey.latest_reports());
+    let common = verdict::signing_key(&peer_status.kids, &others, &peer_status.latest_reports());
     metrics::gauge!("ringfence_signing_key_common").set(if common.is_some() { 1.0 } else { 0.0 });
     let chosen = common.unwrap_or(0);
-    if survey.signing.swap(chosen, Ordering::Relaxed) != chosen {
-        tracing::info!(kid = survey.kids.get(chosen), "switched the signing key");
+    if peer_status.signing.swap(chosen, Ordering::Relaxed) != chosen {
+        tracing::info!(kid = peer_status.kids.get(chosen), "switched the signing key");
     }
     if common.is_none() {
         tracing::error!(
@@ -147,10 +149,10 @@ fn choose_key(shared: &Shared) {
 
 /// Returns the state divergence that requires this node to stop, if any.
 fn detect_divergence(shared: &Shared) -> Option<DivergenceMarker> {
-    let survey = &shared.survey;
-    let (me, voters) = (shared.myself.node(), voters(shared));
-    let mine = survey.describe().digests;
-    match verdict::compare_states(me, &mine, &voters, &survey.fresh_reports()) {
+    let peer_status = &shared.peer_status;
+    let (me, voters) = (shared.local_identity.node(), voters(shared));
+    let mine = peer_status.describe().digests;
+    match verdict::compare_states(me, &mine, &voters, &peer_status.fresh_reports()) {
         Verdict::Fine => None,
         Verdict::Outvoted { index, digest, majority } => {
             Some(DivergenceMarker { index, digest: digest.to_string(), majority: Some(majority.to_string()) })

@@ -36,13 +36,13 @@ fn compare_at_index(
     let mut votes: BTreeMap<Digest, usize> = BTreeMap::new();
     let mut silent = 0;
     for voter in voters {
-        let told = if *voter == me {
+        let reported = if *voter == me {
             Some(digest)
         } else {
             present.get(voter).and_then(|said| digest_at(said, index))
         };
-        match told {
-            Some(told) => *votes.entry(told).or_default() += 1,
+        match reported {
+            Some(reported) => *votes.entry(reported).or_default() += 1,
             // Wait for a reachable voter that has not reported this index yet, but not for an unreachable
             // one.
             None => silent += usize::from(*voter == me || present.contains_key(voter)),
@@ -70,9 +70,9 @@ pub(super) fn signing_key(
     others: &[u64],
     known: &BTreeMap<u64, PeerStatus>,
 ) -> Option<usize> {
-    let told: Vec<_> = others.iter().filter_map(|voter| known.get(voter)).collect();
-    let all_publish = |kid: &String| told.iter().all(|said| said.kids.contains(kid));
-    if told.len() == others.len() {
+    let reported: Vec<_> = others.iter().filter_map(|voter| known.get(voter)).collect();
+    let all_publish = |kid: &String| reported.iter().all(|said| said.kids.contains(kid));
+    if reported.len() == others.len() {
         own.iter().position(all_publish)
     } else {
         own.iter().rposition(all_publish)
@@ -94,8 +94,8 @@ pub(super) fn retention(
     others: &[u64],
     present: &BTreeMap<u64, PeerStatus>,
 ) -> Retention {
-    let told = others.iter().map(|member| present.get(member).map_or(has, |said| said.retention));
-    told.fold(own, Retention::max)
+    let reported = others.iter().map(|member| present.get(member).map_or(has, |said| said.retention));
+    reported.fold(own, Retention::max)
 }
 
 #[cfg(test)]
@@ -119,43 +119,43 @@ mod tests {
         }
     }
 
-    fn told(all: &[(u64, &[(u64, Digest)])]) -> BTreeMap<u64, PeerStatus> {
+    fn reported(all: &[(u64, &[(u64, Digest)])]) -> BTreeMap<u64, PeerStatus> {
         all.iter().map(|(node, digests)| (*node, says(digests, &[], 0))).collect()
     }
 
     #[test]
     fn only_the_node_that_differs_from_the_majority_stops() {
-        let others = told(&[(2, &[(9, B)]), (3, &[(9, B)])]);
+        let others = reported(&[(2, &[(9, B)]), (3, &[(9, B)])]);
         let outvoted = Verdict::Outvoted { index: 9, digest: A, majority: B };
         assert_eq!(compare_states(1, &[(9, A)], &[1, 2, 3], &others), outvoted);
-        let others = told(&[(2, &[(9, A)]), (3, &[(9, B)])]);
+        let others = reported(&[(2, &[(9, A)]), (3, &[(9, B)])]);
         assert_eq!(compare_states(1, &[(9, A)], &[1, 2, 3], &others), Verdict::Fine);
         // A learner compares itself with the voters.
-        let others = told(&[(1, &[(9, B)]), (2, &[(9, B)]), (3, &[(9, B)])]);
+        let others = reported(&[(1, &[(9, B)]), (2, &[(9, B)]), (3, &[(9, B)])]);
         assert_eq!(compare_states(4, &[(9, A)], &[1, 2, 3], &others), outvoted);
     }
 
     #[test]
     fn without_a_majority_all_stop_once_reachable_voters_have_reported() {
         let split = Verdict::Split { index: 9, digest: A };
-        let others = told(&[(2, &[(9, B)]), (3, &[(9, C)])]);
+        let others = reported(&[(2, &[(9, B)]), (3, &[(9, C)])]);
         assert_eq!(compare_states(1, &[(9, A)], &[1, 2, 3], &others), split);
         // The third node is reachable, and its pending digest may form a majority.
-        let others = told(&[(2, &[(9, B)]), (3, &[(8, A)])]);
+        let others = reported(&[(2, &[(9, B)]), (3, &[(8, A)])]);
         assert_eq!(compare_states(1, &[(9, A)], &[1, 2, 3], &others), Verdict::Fine);
         // The third node is unreachable, so neither state can be confirmed.
-        let others = told(&[(2, &[(9, B)])]);
+        let others = reported(&[(2, &[(9, B)])]);
         assert_eq!(compare_states(1, &[(9, A)], &[1, 2, 3], &others), split);
         assert_eq!(compare_states(1, &[(9, A)], &[1], &BTreeMap::new()), Verdict::Fine);
     }
 
     #[test]
     fn digests_at_different_indexes_are_not_compared() {
-        let others = told(&[(2, &[(7, B), (8, A)]), (3, &[(10, C)])]);
+        let others = reported(&[(2, &[(7, B), (8, A)]), (3, &[(10, C)])]);
         assert_eq!(compare_states(1, &[(8, A), (9, B)], &[1, 2, 3], &others), Verdict::Fine);
         assert_eq!(compare_states(1, &[], &[1, 2, 3], &others), Verdict::Fine);
         // A mismatch at an earlier index counts too.
-        let others = told(&[(2, &[(8, B)]), (3, &[(8, B)])]);
+        let others = reported(&[(2, &[(8, B)]), (3, &[(8, B)])]);
         assert!(matches!(
             compare_states(1, &[(8, A), (9, A)], &[1, 2, 3], &others),
             Verdict::Outvoted { index: 8, .. }

@@ -259,7 +259,7 @@ mod tests {
             Self { history: History::new(SMALL), log: Vec::new(), head: 0, readers: Vec::new() }
         }
 
-        fn play(&mut self, step: &Step) {
+        fn execute(&mut self, step: &Step) {
             match step {
                 Step::Apply { events } => self.apply(*events),
                 Step::Replace { ahead } => {
@@ -339,7 +339,7 @@ mod tests {
         ) {
             let mut world = World::new();
             for step in &steps {
-                world.play(step);
+                world.execute(step);
             }
             world.finish();
         }

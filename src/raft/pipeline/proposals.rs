@@ -54,7 +54,7 @@ pub(crate) struct Proposal {
     request: Request,
     /// When the request was queued.
     since: Instant,
-    answer: Responder,
+    responder: Responder,
 }
 
 /// The receiver of a proposal's outcome.
@@ -88,10 +88,10 @@ impl Proposals {
 
     /// Appends a request to the log, if this node is the leader, and waits for its result.
     pub(crate) async fn propose(&self, request: Request) -> Result<Applied, Unavailable> {
-        let (answer, answered) = oneshot::channel();
-        self.enqueue(request, Responder::Local(answer));
+        let (responder, responded) = oneshot::channel();
+        self.enqueue(request, Responder::Local(responder));
         // If the batch was dropped, the outcome is unknown.
-        answered.await.unwrap_or(Err(Unavailable::Uncertain))
+        responded.await.unwrap_or(Err(Unavailable::Uncertain))
     }
 
     /// Like [`Self::propose`], for a request that a follower has forwarded.
@@ -99,12 +99,14 @@ impl Proposals {
         self.enqueue(request, Responder::Peer(response));
     }
 
-    fn enqueue(&self, request: Request, answer: Responder) {
-        match self.queue.try_send(Proposal { request, since: clock::monotonic(), answer }) {
+    fn enqueue(&self, request: Request, responder: Responder) {
+        match self.queue.try_send(Proposal { request, since: clock::monotonic(), responder }) {
             Ok(()) => {}
-            Err(mpsc::error::TrySendError::Full(proposal)) => proposal.answer.reject(Unavailable::Overloaded),
+            Err(mpsc::error::TrySendError::Full(proposal)) => {
+                proposal.responder.reject(Unavailable::Overloaded)
+            }
             Err(mpsc::error::TrySendError::Closed(proposal)) => {
-                proposal.answer.reject(Unavailable::ShuttingDown);
+                proposal.responder.reject(Unavailable::ShuttingDown);
             }
         }
     }
@@ -157,10 +159,10 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
     };
     let wall = clock::wall();
     let (mut payloads, mut waiting) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
-    for Proposal { request, since, answer } in batch.drain(..) {
+    for Proposal { request, since, responder } in batch.drain(..) {
         Stage::Queue.record_since(since);
         payloads.push(Payload(Bytes::from(Command { log_ms, wall, request }.to_bytes())));
-        waiting.push(answer);
+        waiting.push(responder);
     }
     metrics::counter!("ringfence_operations_total").increment(payloads.len() as u64);
     metrics::counter!("ringfence_appends_total").increment(1);
@@ -181,8 +183,8 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
         }
         Err(error) => {
             tracing::error!(%error, "failed to append to the log because raft has stopped");
-            for answer in waiting {
-                answer.reject(Unavailable::ShuttingDown);
+            for responder in waiting {
+                responder.reject(Unavailable::ShuttingDown);
             }
         }
     }
@@ -205,7 +207,7 @@ async fn skip_lost_fences(shared: &Shared) -> io::Result<()> {
 
 fn refuse(batch: &mut Vec<Proposal>, why: Unavailable) {
     for proposal in batch.drain(..) {
-        proposal.answer.reject(why);
+        proposal.responder.reject(why);
     }
 }
 
@@ -220,7 +222,7 @@ fn refuse_clients(batch: &mut Vec<Proposal>, refused: impl Fn(&RequestKind) -> b
             || matches!(request, Request::Denied(_))
     };
     for proposal in batch.extract_if(.., |proposal| refused(&proposal.request)) {
-        proposal.answer.reject(Unavailable::StorageFull);
+        proposal.responder.reject(Unavailable::StorageFull);
     }
 }
 
@@ -305,11 +307,11 @@ mod tests {
             responses.iter_mut().filter_map(|response| response.try_recv().ok()).count()
         };
         let outcomes = futures_util::stream::empty().boxed();
-        let ((), told) = tokio::join!(
+        let ((), reported) = tokio::join!(
             deliver_outcomes(outcomes, clock::monotonic(), waiting, batch_guard, |_, _| ()),
             next
         );
-        assert_eq!(told, RESULTS_PER_YIELD);
+        assert_eq!(reported, RESULTS_PER_YIELD);
     }
 
     #[tokio::test]
@@ -320,8 +322,8 @@ mod tests {
         });
         let (waiting, responses): (Vec<_>, Vec<_>) = (0..3).map(|_| local()).unzip();
         deliver_outcomes(stopped.boxed(), clock::monotonic(), waiting, oneshot::channel().0, |_, _| ()).await;
-        for answer in responses {
-            assert!(matches!(answer.await, Ok(Err(Unavailable::Uncertain))));
+        for responder in responses {
+            assert!(matches!(responder.await, Ok(Err(Unavailable::Uncertain))));
         }
     }
 }

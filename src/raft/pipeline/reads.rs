@@ -40,13 +40,13 @@ impl Reads {
 
     /// Waits for a leadership confirmation that starts after this call.
     pub(crate) async fn confirm(&self) -> Result<ReadPoint, Unavailable> {
-        let (waiter, answered) = oneshot::channel();
+        let (waiter, responded) = oneshot::channel();
         self.queue.try_send(waiter).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Unavailable::Overloaded,
             mpsc::error::TrySendError::Closed(_) => Unavailable::ShuttingDown,
         })?;
         // Reads have no side effects, so an unknown outcome can be reported as not applied.
-        answered.await.unwrap_or(Err(Unavailable::NoLeader))
+        responded.await.unwrap_or(Err(Unavailable::NoLeader))
     }
 }
 

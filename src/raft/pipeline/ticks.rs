@@ -78,6 +78,6 @@ async fn propose_genesis(shared: &Shared, proposals: &Proposals) -> Result<(), U
 
 /// Builds the cluster's first command from the cluster ID and incarnation assigned at bootstrap.
 fn genesis(shared: &Shared) -> Genesis {
-    let life = shared.myself.get().life.expect("a leader has joined a cluster");
-    Genesis { cluster: life.cluster, incarnation: life.incarnation, grace_ms: shared.grace_ms }
+    let identity = shared.local_identity.get().identity.expect("a leader has joined a cluster");
+    Genesis { cluster: identity.cluster, incarnation: identity.incarnation, grace_ms: shared.grace_ms }
 }

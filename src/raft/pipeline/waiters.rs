@@ -64,7 +64,7 @@ pub struct WaiterHandle {
     waits: Arc<WaiterRegistry>,
     lease: LeaseId,
     settled: watch::Receiver<Option<WaitOutcome>>,
-    is_answered: bool,
+    has_responded: bool,
 }
 
 impl WaiterRegistry {
@@ -82,7 +82,7 @@ impl WaiterRegistry {
         seat.attached += 1;
         let settled = seat.settled.subscribe();
         drop(seats);
-        WaiterHandle { waits: Arc::clone(self), lease, settled, is_answered: false }
+        WaiterHandle { waits: Arc::clone(self), lease, settled, has_responded: false }
     }
 
     /// Wakes the waiters affected by an entry's events.
@@ -154,7 +154,7 @@ impl WaiterHandle {
     /// Marks the waiter as having received a response, so that dropping this handle does not report a
     /// disconnect.
     pub fn mark_responded(&mut self) {
-        self.is_answered = true;
+        self.has_responded = true;
     }
 
     /// Returns the leader's report after [`WaitOutcome::Reported`].
@@ -187,7 +187,7 @@ impl Drop for WaiterHandle {
         }
         seats.remove(&self.lease);
         drop(seats);
-        if !self.is_answered {
+        if !self.has_responded {
             self.waits.record_disconnect(self.lease);
         }
     }
@@ -296,8 +296,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn disconnect_is_reported_only_without_a_response_or_reconnect() {
         let waits = Arc::new(WaiterRegistry::default());
-        let [answered, back, gone] = [1, 2, 3].map(LeaseId::from_bits);
-        let mut first = waits.register(answered);
+        let [responded, back, gone] = [1, 2, 3].map(LeaseId::from_bits);
+        let mut first = waits.register(responded);
         first.mark_responded();
         drop((first, waits.register(back), waits.register(gone)));
         let _still_there = waits.register(back);

@@ -132,7 +132,7 @@ pub(crate) async fn fetch(shared: Arc<Shared>, journals: Journals, which: Journa
     let journal = journals.get(which);
     journal.begin_fetching();
     let mut progress = journal.progress();
-    let mut in_vain = 0_u64;
+    let mut failures = 0_u64;
     while progress.wait_for(|progress| progress.lacks_through.is_some()).await.is_ok() {
         // Prefer peers that can continue from the local end. If all have pruned past it, discard the old
         // local records too.
@@ -145,8 +145,8 @@ pub(crate) async fn fetch(shared: Arc<Shared>, journals: Journals, which: Journa
         }
         let lacks = *progress.borrow_and_update();
         if let Some(through) = lacks.lacks_through {
-            in_vain += 1;
-            if in_vain.is_multiple_of(ATTEMPTS_PER_WARNING) {
+            failures += 1;
+            if failures.is_multiple_of(ATTEMPTS_PER_WARNING) {
                 tracing::warn!(
                     records = lacks.size,
                     through,
@@ -175,8 +175,8 @@ async fn fetch_from(
     if lacks().is_none() {
         return Ok(());
     }
-    let hello = shared.myself.hello(node, member, Purpose::Forward);
-    let transport = &shared.myself.transport;
+    let hello = shared.local_identity.hello(node, member, Purpose::Forward);
+    let transport = &shared.local_identity.transport;
     let (mut connection, _) = Connection::open(transport, &member.peer, &hello, CONNECT_TIMEOUT).await?;
     while let Some((after, through)) = lacks() {
         let question = Envelope { id: 0, body: ForwardRequest::Journal { which, after, through } };

@@ -43,11 +43,11 @@ pub enum StartError {
     #[error(
         "the data directory {} belongs to node {found}, but the configured node ID is \
          {configured}; correct the directory or the ID",
-        folder.display()
+        directory.display()
     )]
     OtherNode {
         /// The data directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The stored node ID.
         found: u64,
         /// The configured node ID.
@@ -66,22 +66,22 @@ pub enum StartError {
     #[error(
         "the log in {} starts after entry {purged}, but the newest snapshot ends at {snapshot}: a \
          snapshot is missing in {}; {RECOVERY_ADVICE}",
-        folder.display(),
-        folder.join("snapshots").display()
+        directory.display(),
+        directory.join("snapshots").display()
     )]
     SnapshotMissing {
         /// The data directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The last purged index.
         purged: u64,
         /// The last index in the snapshot.
         snapshot: u64,
     },
     /// The audit journal proves that the log was longer.
-    #[error("acknowledged entries are missing in {}: the log ends at {last}, but {applied} was applied; {RECOVERY_ADVICE} (or of this one, which loses those entries)", folder.display())]
+    #[error("acknowledged entries are missing in {}: the log ends at {last}, but {applied} was applied; {RECOVERY_ADVICE} (or of this one, which loses those entries)", directory.display())]
     EntriesLost {
         /// The data directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The last index in the log.
         last: u64,
         /// The last index in the audit journal.
@@ -93,9 +93,9 @@ pub enum StartError {
     TruncatedWhileHeld(PathBuf),
     /// Journal records are missing, and there is no peer to fetch them from.
     #[error(
-        "records are missing in {folder}/{AUDIT} or {folder}/{ARCHIVE}, and this cluster has no other node to fetch them from; \
-         keep this data directory, as it may be the only copy, and put the files back or run `ringfence cluster restore --from-data-dir {folder}`",
-        folder = .0.display()
+        "records are missing in {directory}/{AUDIT} or {directory}/{ARCHIVE}, and this cluster has no other node to fetch them from; \
+         keep this data directory, as it may be the only copy, and put the files back or run `ringfence cluster restore --from-data-dir {directory}`",
+        directory = .0.display()
     )]
     JournalLost(PathBuf),
     /// Stored data cannot be read.
@@ -122,20 +122,20 @@ pub(crate) struct NodeStorage {
 
 impl NodeStorage {
     pub(crate) fn open(config: &ConsensusConfig) -> Result<Self, StartError> {
-        let folder = &config.data_dir;
-        std::fs::create_dir_all(folder)?;
-        let lock = DirectoryLock::acquire(folder)?;
-        DivergenceMarker::expect_none(folder)?;
-        let mut identity = match Identity::load(folder)? {
+        let directory = &config.data_dir;
+        std::fs::create_dir_all(directory)?;
+        let lock = DirectoryLock::acquire(directory)?;
+        DivergenceMarker::expect_none(directory)?;
+        let mut identity = match Identity::load(directory)? {
             Some(identity) => identity,
             None => new_identity(config),
         };
         if identity.node_id != config.node {
-            let (folder, found) = (folder.clone(), identity.node_id);
-            return Err(StartError::OtherNode { folder, found, configured: config.node });
+            let (directory, found) = (directory.clone(), identity.node_id);
+            return Err(StartError::OtherNode { directory, found, configured: config.node });
         }
         if !identity.log_started {
-            identity.save(folder)?;
+            identity.save(directory)?;
         }
         let slow_syncs = Arc::new(SlowSyncDetector::new(config.slow_sync_threshold()));
         let judged = Arc::clone(&slow_syncs);
@@ -145,37 +145,37 @@ impl NodeStorage {
                 metrics::histogram!("ringfence_log_fsync_seconds").record(duration.as_secs_f64());
                 metrics::counter!("ringfence_log_records_total").increment(records as u64);
             })),
-            watermark: Some(Watermark::open(folder, identity.log_id())?),
+            watermark: Some(Watermark::open(directory, identity.log_id())?),
             ..WalOptions::new(identity.log_id())
         };
-        let log_folder = folder.join("log");
+        let log_directory = directory.join("log");
         let (wal, recovered) = if identity.log_started {
-            Wal::open(&log_folder, options)?
+            Wal::open(&log_directory, options)?
         } else {
-            let wal = Wal::create(&log_folder, options)?;
+            let wal = Wal::create(&log_directory, options)?;
             identity.log_started = true;
-            identity.save(folder)?;
+            identity.save(directory)?;
             (wal, RecoveredLog::default())
         };
-        let snapshots = Arc::new(SnapshotStore::open(&folder.join("snapshots"))?);
+        let snapshots = Arc::new(SnapshotStore::open(&directory.join("snapshots"))?);
         let machine = StateMachine::open(Arc::clone(&snapshots))?;
         let snapshot = machine.replica().read(|_, index| index);
         if let Some((purged, _)) = recovered.purged
             && purged > snapshot
         {
-            return Err(StartError::SnapshotMissing { folder: folder.clone(), purged, snapshot });
+            return Err(StartError::SnapshotMissing { directory: directory.clone(), purged, snapshot });
         }
         let membership = latest_membership(&machine.replica().membership(), &recovered)?;
-        let mut truncated = TruncationMarker::find(folder)?;
+        let mut truncated = TruncationMarker::find(directory)?;
         if membership.voter_ids().eq([config.node]) {
             let last = recovered.entries.last().map_or(0, |(index, _)| *index).max(snapshot);
             check_only_copy(config, last, truncated.is_some())?;
         } else if let Some(truncated) = truncated.take() {
             truncated.clear()?;
         }
-        let journals = Journals::open(folder, &config.audit, machine.journal_start())?;
+        let journals = Journals::open(directory, &config.audit, machine.journal_start())?;
         if !journals.are_complete() && membership.nodes().count() < 2 {
-            return Err(StartError::JournalLost(folder.clone()));
+            return Err(StartError::JournalLost(directory.clone()));
         }
         machine.set_journals(journals.clone());
         let disk = DiskHealth::new(wal.stats(), snapshots, slow_syncs);
@@ -188,15 +188,15 @@ impl NodeStorage {
 
 /// Checks the log of a sole voter, which no peer can repair. `last` is its last index.
 fn check_only_copy(config: &ConsensusConfig, last: u64, is_truncated: bool) -> Result<(), StartError> {
-    let folder = config.data_dir.clone();
+    let directory = config.data_dir.clone();
     // A sole voter applies an entry only once it is durable. An unreadable checkpoint is reported by the journal.
-    if let Ok(Some(point)) = JournalCheckpoint::load(&folder.join(AUDIT))
+    if let Ok(Some(point)) = JournalCheckpoint::load(&directory.join(AUDIT))
         && point.log_index > last
     {
-        return Err(StartError::EntriesLost { folder, last, applied: point.log_index });
+        return Err(StartError::EntriesLost { directory, last, applied: point.log_index });
     }
     if is_truncated && config.max_level() < level::RECOVERY {
-        return Err(StartError::TruncatedWhileHeld(folder));
+        return Err(StartError::TruncatedWhileHeld(directory));
     }
     Ok(())
 }
@@ -230,7 +230,7 @@ fn local(config: &ConsensusConfig, identity: &Identity) -> Result<NodeInfo, Star
             format!("invalid ID in the node identity file: {error}"),
         ))
     };
-    let life = match (&identity.cluster_id, &identity.incarnation) {
+    let cluster_identity = match (&identity.cluster_id, &identity.incarnation) {
         (Some(cluster), Some(incarnation)) => Some(ClusterIdentity {
             cluster: cluster.parse().map_err(unreadable)?,
             incarnation: incarnation.parse().map_err(unreadable)?,
@@ -242,7 +242,7 @@ fn local(config: &ConsensusConfig, identity: &Identity) -> Result<NodeInfo, Star
         node: config.node,
         storage: identity.storage_id.clone(),
         api: config.api.clone(),
-        life,
+        identity: cluster_identity,
         audit_key: config.audit.key.name(),
         max_level: config.max_level(),
     })

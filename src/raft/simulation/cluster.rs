@@ -34,13 +34,13 @@ pub(super) async fn pause(ms: u64) {
 }
 
 pub(super) struct Cluster {
-    folder: PathBuf,
+    directory: PathBuf,
     wires: Arc<SimulatedNetwork>,
     /// The running nodes.
     nodes: RefCell<BTreeMap<u64, Node>>,
     /// Current and joining members. Each is restarted after a power failure.
     members: RefCell<Vec<u64>>,
-    lives: Cell<u64>,
+    starts: Cell<u64>,
     pub(super) power_failures: Cell<u64>,
     pub(super) exchanges: Cell<u64>,
 }
@@ -49,16 +49,16 @@ impl Cluster {
     /// Starts three nodes and bootstraps a cluster.
     pub(super) async fn begin(directory: &Path, tasks: Tasks) -> Self {
         let cluster = Self {
-            folder: directory.to_owned(),
+            directory: directory.to_owned(),
             wires: SimulatedNetwork::new(tasks),
             nodes: RefCell::default(),
             members: RefCell::new((1..=NODES).collect()),
-            lives: Cell::new(0),
+            starts: Cell::new(0),
             power_failures: Cell::new(0),
             exchanges: Cell::new(0),
         };
         for node in 1..=NODES {
-            let data = cluster.folder.join(format!("{node}-new"));
+            let data = cluster.directory.join(format!("{node}-new"));
             cluster.start(node, &data).await;
         }
         let initial = (1..=NODES).map(|node| (node, address(node))).collect();
@@ -68,8 +68,8 @@ impl Cluster {
     }
 
     async fn start(&self, node: u64, data: &Path) {
-        self.lives.set(self.lives.get() + 1);
-        let image = self.folder.join(format!("{node}-{}", self.lives.get()));
+        self.starts.set(self.starts.get() + 1);
+        let image = self.directory.join(format!("{node}-{}", self.starts.get()));
         let node_started = Node::start(node, data, &image, &self.wires).await;
         self.nodes.borrow_mut().insert(node, node_started);
     }
@@ -130,7 +130,7 @@ impl Cluster {
         self.stop_node(gone).await;
         let id = NODES + 1 + self.exchanges.replace(self.exchanges.get() + 1);
         // From here on, the new node is also subject to power failures.
-        self.start(id, &self.folder.join(format!("{id}-new"))).await;
+        self.start(id, &self.directory.join(format!("{id}-new"))).await;
         self.members.borrow_mut().push(id);
         self.change(judge, MemberChange::Add { id, peer: address(id), learner: false }).await;
         record_event(("exchanged", gone, id));

@@ -62,7 +62,7 @@ fn run(seed: u64) -> Summary {
 }
 
 /// Runs a scenario in simulated time.
-fn simulate<T>(seed: u64, scene: impl AsyncFnOnce(&Path, &Tasks) -> T) -> T {
+fn simulate<T>(seed: u64, scenario: impl AsyncFnOnce(&Path, &Tasks) -> T) -> T {
     // Prefer tmpfs: the durability of the simulated disks does not depend on a real disk.
     let memory = Path::new("/dev/shm");
     let directory = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
@@ -70,7 +70,7 @@ fn simulate<T>(seed: u64, scene: impl AsyncFnOnce(&Path, &Tasks) -> T) -> T {
     let came = runtime.unwrap().block_on(async {
         simulated::begin(seed);
         let tasks = Tasks::new(CancellationToken::new());
-        let came = scene(directory.path(), &tasks).await;
+        let came = scenario(directory.path(), &tasks).await;
         tasks.stop().cancel();
         came
     });
@@ -198,7 +198,7 @@ fn the_same_seed_gives_the_same_run() {
 /// Runs each injected bug in a separate process, because injection is process-wide.
 #[cfg(feature = "planted")]
 #[test]
-fn planted_bugs_are_found() {
+fn injected_bugs_are_found() {
     use ringfence_protocol::planted::{Bug, VARIABLE};
     let hunts = [
         // Lost entries can first show in openraft, in a renewal, or in the order of fencing tokens.

@@ -25,7 +25,7 @@ const BUFFER: usize = 256 << 10;
 #[derive(Debug, Clone)]
 pub struct Net {
     node: u64,
-    life: Arc<SimulatedLog>,
+    log: Arc<SimulatedLog>,
     wires: Arc<SimulatedNetwork>,
 }
 
@@ -71,8 +71,8 @@ impl SimulatedNetwork {
 }
 
 impl Net {
-    pub(super) fn new(node: u64, life: Arc<SimulatedLog>, wires: Arc<SimulatedNetwork>) -> Self {
-        Self { node, life, wires }
+    pub(super) fn new(node: u64, log: Arc<SimulatedLog>, wires: Arc<SimulatedNetwork>) -> Self {
+        Self { node, log, wires }
     }
 
     /// Listens on `address`, replacing any listener from before a restart.
@@ -88,7 +88,7 @@ impl Net {
         self.wires.wait_for_delivery(self.node, to).await;
         let listener = lock(&self.wires.listeners).get(address).cloned();
         let (to, arrive) =
-            listener.filter(|(to, _)| !to.life.is_off() && !self.life.is_off()).ok_or_else(refused)?;
+            listener.filter(|(to, _)| !to.log.is_off() && !self.log.is_off()).ok_or_else(refused)?;
         let ((near, from_near), (far, from_far)) = (duplex(BUFFER), duplex(BUFFER));
         let ((near_out, near_in), (far_out, far_in)) = (split(from_near), split(from_far));
         self.wires.tasks.spawn("wire", ExitPolicy::Fine, relay(self.clone(), to.clone(), near_out, far_in));
@@ -102,7 +102,7 @@ async fn relay(from: Net, to: Net, mut out: ReadHalf<DuplexStream>, mut into: Wr
     let mut buffer = vec![0; BUFFER];
     while let Ok(count @ 1..) = out.read(&mut buffer).await {
         from.wires.wait_for_delivery(from.node, to.node).await;
-        if from.life.is_off() || to.life.is_off() {
+        if from.log.is_off() || to.log.is_off() {
             break;
         }
         record_event((from.node, to.node, &buffer[..count]));

@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct PendingRequest {
     call: ForwardRequest,
-    answer: oneshot::Sender<ForwardResponse>,
+    responder: oneshot::Sender<ForwardResponse>,
 }
 
 /// The shared connection to the leader, opened on first use and after each leader change.
@@ -66,12 +66,12 @@ impl Forwarder {
         call: ForwardRequest,
     ) -> Result<ForwardResponse, Unavailable> {
         let queue = self.queue_to(address, hello).await?;
-        let (answer, answered) = oneshot::channel();
-        queue.try_send(PendingRequest { call, answer }).map_err(|error| match error {
+        let (responder, responded) = oneshot::channel();
+        queue.try_send(PendingRequest { call, responder }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Unavailable::Overloaded,
             mpsc::error::TrySendError::Closed(_) => Unavailable::NoLeader,
         })?;
-        answered.await.map_err(|_| Unavailable::Uncertain)
+        responded.await.map_err(|_| Unavailable::Uncertain)
     }
 
     async fn queue_to(
@@ -133,8 +133,8 @@ async fn multiplex(
     let mut batch = Vec::new();
     let mut out = Vec::new();
     let mut responses = ResponseReader { connection: connection.reader, buffer: Vec::new() };
-    let (answered, mut incoming) = mpsc::channel(QUEUE_CAPACITY);
-    let read = responses.read_all(answered);
+    let (responded, mut incoming) = mpsc::channel(QUEUE_CAPACITY);
+    let read = responses.read_all(responded);
     tokio::pin!(read);
     loop {
         tokio::select! {
@@ -144,9 +144,9 @@ async fn multiplex(
             Some(Envelope { id, body }) = incoming.recv() => {
                 if let ForwardResponse::Granted(report) = body {
                     waiters.notify_report(report);
-                } else if let Some(answer) = waiting.remove(&id) {
+                } else if let Some(responder) = waiting.remove(&id) {
                     // The caller may have timed out, in which case it treats the outcome as unknown.
-                    answer.send(body).ok();
+                    responder.send(body).ok();
                 }
             }
             // Every iteration polls the same future, so partial reads are not lost.
@@ -158,9 +158,9 @@ async fn multiplex(
                 }
                 gather(questions, &mut batch, MAX_BATCH).await;
                 out.clear();
-                for PendingRequest { call, answer } in batch.drain(..) {
+                for PendingRequest { call, responder } in batch.drain(..) {
                     frame::push(&mut out, &Envelope { id: next_id, body: call })?;
-                    waiting.insert(next_id, answer);
+                    waiting.insert(next_id, responder);
                     next_id += 1;
                 }
                 connection.writer.write_all(&out).await?;
@@ -210,7 +210,7 @@ mod tests {
             version: PEER_VERSION,
             audit_key: ringfence_audit::KeyName::NONE,
             name: "test".to_owned(),
-            life: None,
+            identity: None,
             from: 2,
             from_storage: String::new(),
             to: 1,
@@ -230,12 +230,12 @@ mod tests {
         let _listening = tracing::subscriber::set_default(registry().with(warnings.clone()));
         let forwarder =
             Forwarder::new(Tasks::new(CancellationToken::new()), PeerTransport::Plain, Arc::default());
-        for (leader, told) in [(nowhere().await, 1), (nowhere().await, 2)] {
+        for (leader, expected) in [(nowhere().await, 1), (nowhere().await, 2)] {
             for _ in 0..50 {
                 let refused = forwarder.send_request(&leader, hello, ForwardRequest::ReadPoint).await;
                 assert!(matches!(refused, Err(Unavailable::NoLeader)));
             }
-            assert_eq!(warnings.0.load(Ordering::Relaxed), told);
+            assert_eq!(warnings.0.load(Ordering::Relaxed), expected);
         }
     }
 }

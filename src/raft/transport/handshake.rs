@@ -47,7 +47,7 @@ pub(crate) struct Hello {
     /// The configured `cluster.name`. Separates clusters, such as test and production, before they have IDs.
     pub(crate) name: String,
     /// `None` with [`Purpose::Probe`] only.
-    pub(crate) life: Option<ClusterIdentity>,
+    pub(crate) identity: Option<ClusterIdentity>,
     pub(crate) from: u64,
     pub(crate) from_storage: String,
     pub(crate) to: u64,
@@ -72,7 +72,7 @@ pub(crate) enum HelloResponse {
 pub(crate) struct Welcome {
     pub(crate) storage: String,
     pub(crate) api: String,
-    pub(crate) life: Option<ClusterIdentity>,
+    pub(crate) identity: Option<ClusterIdentity>,
     /// The node's software version.
     pub(crate) build: String,
     /// The highest feature level that the node supports.
@@ -85,7 +85,7 @@ impl Welcome {
         Self {
             storage: local.storage.clone(),
             api: local.api.clone(),
-            life: local.life,
+            identity: local.identity,
             build: env!("CARGO_PKG_VERSION").to_owned(),
             level: local.max_level,
         }
@@ -120,7 +120,7 @@ pub(crate) enum HelloRefusal {
         "the peer belongs to another cluster or, after a restore, to another incarnation of this \
          one; check the peer addresses and stop nodes that predate the restore"
     )]
-    OtherLife,
+    OtherIncarnation,
     #[error("the peer has not joined a cluster yet")]
     NotJoined,
     #[error(
@@ -145,7 +145,7 @@ pub(crate) struct NodeInfo {
     pub(crate) node: u64,
     pub(crate) storage: String,
     pub(crate) api: String,
-    pub(crate) life: Option<ClusterIdentity>,
+    pub(crate) identity: Option<ClusterIdentity>,
     pub(crate) audit_key: KeyName,
     /// The highest feature level that this node accepts.
     pub(crate) max_level: u32,
@@ -157,7 +157,7 @@ impl NodeInfo {
         Hello {
             version: MIN_PEER_VERSION,
             name: self.name.clone(),
-            life: self.life,
+            identity: self.identity,
             from: self.node,
             from_storage: self.storage.clone(),
             to,
@@ -176,7 +176,7 @@ impl NodeInfo {
             node,
             storage,
             api: String::new(),
-            life: None,
+            identity: None,
             audit_key: KeyName::NONE,
             max_level: level::supported(),
         }
@@ -211,7 +211,7 @@ pub(crate) fn admit(local: &NodeInfo, hello: &Hello, standing: &MembershipStatus
     match check(local, hello, standing) {
         Err(refusal) => Admission::Refuse(refusal),
         Ok(joined) => {
-            let welcome = Welcome { life: local.life.or(joined), ..Welcome::of(local) };
+            let welcome = Welcome { identity: local.identity.or(joined), ..Welcome::of(local) };
             match joined {
                 Some(incarnation) => Admission::Join(incarnation, welcome),
                 None => Admission::Enter(welcome),
@@ -237,8 +237,8 @@ fn check(
     }
     // Check this first: storage IDs and keys can differ between incarnations, and reporting those would
     // mislead.
-    if local.life.zip(hello.life).is_some_and(|(ours, theirs)| ours != theirs) {
-        return Err(HelloRefusal::OtherLife);
+    if local.identity.zip(hello.identity).is_some_and(|(ours, theirs)| ours != theirs) {
+        return Err(HelloRefusal::OtherIncarnation);
     }
     if hello.audit_key != local.audit_key {
         let (our_key, their_key) = (local.audit_key, hello.audit_key);
@@ -253,7 +253,7 @@ fn check(
     if matches!(standing, MembershipStatus::Member(storage) if *storage != hello.from_storage) {
         return Err(HelloRefusal::WipedHere { node: hello.from });
     }
-    match (local.life, hello.life) {
+    match (local.identity, hello.identity) {
         (_, None) => Err(HelloRefusal::NotJoined),
         // The sender knows this node's random storage ID, so its membership includes this node.
         (None, Some(incarnation)) => Ok(Some(incarnation)),
@@ -268,15 +268,19 @@ fn check(
 mod tests {
     use super::*;
 
-    const LIFE: ClusterIdentity =
+    const IDENTITY: ClusterIdentity =
         ClusterIdentity { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
 
     fn local() -> NodeInfo {
-        NodeInfo { life: Some(LIFE), ..NodeInfo::numbered(2) }
+        NodeInfo { identity: Some(IDENTITY), ..NodeInfo::numbered(2) }
     }
 
     fn hello() -> Hello {
-        NodeInfo { life: Some(LIFE), ..NodeInfo::numbered(1) }.hello(2, Some("s2".into()), Purpose::Raft)
+        NodeInfo { identity: Some(IDENTITY), ..NodeInfo::numbered(1) }.hello(
+            2,
+            Some("s2".into()),
+            Purpose::Raft,
+        )
     }
 
     fn refusal(local: &NodeInfo, hello: &Hello) -> Option<HelloRefusal> {
@@ -297,24 +301,25 @@ mod tests {
     fn removed_node_is_rejected_as_removed() {
         let removed = Admission::Refuse(HelloRefusal::Removed { node: 1 });
         assert_eq!(admit(&local(), &hello(), &MembershipStatus::Removed), removed);
-        let earlier = ClusterIdentity { incarnation: Incarnation::from_bits(1), ..LIFE };
-        let other = admit(&local(), &Hello { life: Some(earlier), ..hello() }, &MembershipStatus::Removed);
-        assert_eq!(other, Admission::Refuse(HelloRefusal::OtherLife));
+        let earlier = ClusterIdentity { incarnation: Incarnation::from_bits(1), ..IDENTITY };
+        let other =
+            admit(&local(), &Hello { identity: Some(earlier), ..hello() }, &MembershipStatus::Removed);
+        assert_eq!(other, Admission::Refuse(HelloRefusal::OtherIncarnation));
     }
 
     #[test]
     fn other_cluster_or_incarnation_is_rejected() {
-        let other = ClusterIdentity { cluster: ClusterId::from_bits(9), ..LIFE };
-        let earlier = ClusterIdentity { incarnation: Incarnation::from_bits(1), ..LIFE };
-        for life in [other, earlier] {
+        let other = ClusterIdentity { cluster: ClusterId::from_bits(9), ..IDENTITY };
+        let earlier = ClusterIdentity { incarnation: Incarnation::from_bits(1), ..IDENTITY };
+        for identity in [other, earlier] {
             assert_eq!(
-                refusal(&local(), &Hello { life: Some(life), ..hello() }),
-                Some(HelloRefusal::OtherLife)
+                refusal(&local(), &Hello { identity: Some(identity), ..hello() }),
+                Some(HelloRefusal::OtherIncarnation)
             );
-            let folders = Hello { life: Some(life), to_storage: Some("s9".into()), ..hello() };
-            assert_eq!(refusal(&local(), &folders), Some(HelloRefusal::OtherLife));
+            let wiped = Hello { identity: Some(identity), to_storage: Some("s9".into()), ..hello() };
+            assert_eq!(refusal(&local(), &wiped), Some(HelloRefusal::OtherIncarnation));
         }
-        assert_eq!(refusal(&local(), &Hello { life: None, ..hello() }), Some(HelloRefusal::NotJoined));
+        assert_eq!(refusal(&local(), &Hello { identity: None, ..hello() }), Some(HelloRefusal::NotJoined));
         assert!(refusal(&local(), &Hello { name: "b".into(), ..hello() }).is_some());
         assert!(refusal(&local(), &Hello { to: 3, ..hello() }).is_some());
         assert!(refusal(&local(), &Hello { version: PEER_VERSION + 1, ..hello() }).is_some());
@@ -337,18 +342,18 @@ mod tests {
     fn wiped_data_directory_is_rejected_on_either_side() {
         let knocks = Hello { from_storage: "fresh".into(), ..hello() };
         assert_eq!(refusal(&local(), &knocks), Some(HelloRefusal::WipedHere { node: 1 }));
-        let fresh = NodeInfo { storage: "fresh".into(), life: None, ..local() };
+        let fresh = NodeInfo { storage: "fresh".into(), identity: None, ..local() };
         assert_eq!(refusal(&fresh, &hello()), Some(HelloRefusal::WipedThere { node: 2 }));
     }
 
     #[test]
     fn empty_node_joins_only_a_cluster_that_knows_its_storage_id() {
-        let empty = NodeInfo { life: None, ..local() };
-        assert!(matches!(admit(&empty, &hello(), &MembershipStatus::Stranger), Admission::Join(LIFE, _)));
-        let probe = Hello { life: None, to_storage: None, purpose: Purpose::Probe, ..hello() };
+        let empty = NodeInfo { identity: None, ..local() };
+        assert!(matches!(admit(&empty, &hello(), &MembershipStatus::Stranger), Admission::Join(IDENTITY, _)));
+        let probe = Hello { identity: None, to_storage: None, purpose: Purpose::Probe, ..hello() };
         assert!(matches!(
             admit(&empty, &probe, &MembershipStatus::Stranger),
-            Admission::Enter(Welcome { life: None, .. })
+            Admission::Enter(Welcome { identity: None, .. })
         ));
     }
 }

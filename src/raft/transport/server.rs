@@ -229,8 +229,8 @@ async fn write_responses(
     let (mut batch, mut buffer) = (Vec::new(), Vec::new());
     while outgoing.recv_many(&mut batch, 256).await > 0 {
         buffer.clear();
-        for answer in batch.drain(..) {
-            frame::push(&mut buffer, &answer)?;
+        for response in batch.drain(..) {
+            frame::push(&mut buffer, &response)?;
         }
         writer.write_all(&buffer).await?;
         writer.flush().await?;

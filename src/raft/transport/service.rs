@@ -51,7 +51,7 @@ impl Service {
         if let Err(error) = rollback::mark(&self.data_dir, acknowledged) {
             tracing::error!(%error, "failed to mark the data directory as rolled back; do not restart this node");
         }
-        self.shared.myself.rollbacks.quarantine();
+        self.shared.local_identity.rollbacks.quarantine();
         RaftResponse::Failed(ROLLED_BACK.to_owned())
     }
 
@@ -88,19 +88,19 @@ impl PeerService for Service {
         // Serialize handshakes: all members contact a new node at about the same time, and joining writes the
         // identity file.
         let _one_at_a_time = self.joining.lock().await;
-        let local = self.shared.myself.get();
+        let local = self.shared.local_identity.get();
         let admission = handshake::admit(&local, hello, &self.membership_status(hello.from));
-        if let Admission::Join(life, _) = &admission {
-            let joined = NodeInfo { life: Some(*life), ..local };
+        if let Admission::Join(identity, _) = &admission {
+            let joined = NodeInfo { identity: Some(*identity), ..local };
             save_identity(&self.data_dir, &joined).await?;
-            tracing::info!(cluster = %life.cluster, incarnation = %life.incarnation, "joined a cluster");
-            self.shared.myself.set(joined);
+            tracing::info!(cluster = %identity.cluster, incarnation = %identity.incarnation, "joined a cluster");
+            self.shared.local_identity.set(joined);
         }
         Ok(admission)
     }
 
     async fn raft(&self, call: RaftRequest, parts: &mut Vec<u8>) -> RaftResponse {
-        if self.shared.myself.rollbacks.is_quarantined() {
+        if self.shared.local_identity.rollbacks.is_quarantined() {
             return RaftResponse::Failed(ROLLED_BACK.to_owned());
         }
         if let RaftRequest::Append(rpc) = &call
@@ -182,7 +182,7 @@ impl PeerService for Service {
             ForwardRequest::ReadPoint => ForwardResponse::ReadPoint(self.reads.confirm().await),
             ForwardRequest::Describe => {
                 let has_journals = self.journals.are_complete();
-                ForwardResponse::Described(PeerStatus { has_journals, ..self.shared.survey.describe() })
+                ForwardResponse::Described(PeerStatus { has_journals, ..self.shared.peer_status.describe() })
             }
             ForwardRequest::Health => {
                 ForwardResponse::Health(crate::raft::peer_status::health::encode(&self.shared))
@@ -198,8 +198,8 @@ impl PeerService for Service {
 /// Persists the node identity without blocking the Raft thread.
 pub(crate) async fn save_identity(data_dir: &std::path::Path, local: &NodeInfo) -> io::Result<()> {
     let identity = Identity {
-        cluster_id: local.life.map(|life| life.cluster.to_string()),
-        incarnation: local.life.map(|life| life.incarnation.to_string()),
+        cluster_id: local.identity.map(|cluster_identity| cluster_identity.cluster.to_string()),
+        incarnation: local.identity.map(|cluster_identity| cluster_identity.incarnation.to_string()),
         node_id: local.node,
         storage_id: local.storage.clone(),
         log_started: true,

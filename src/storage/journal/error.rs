@@ -12,7 +12,7 @@ use crate::storage::log::{CorruptionKind, WalError, segment};
 pub enum JournalError {
     /// Durable data is corrupt or missing.
     #[error("the journal file {} is corrupt at byte {offset}: {reason}", file.display())]
-    Damaged {
+    Corrupt {
         /// The corrupt or missing file.
         file: PathBuf,
         /// The byte offset, or 0 if the whole file is affected.
@@ -60,14 +60,14 @@ impl JournalError {
     }
 
     pub(super) fn corrupt(file: &Path, offset: usize, reason: CorruptionKind) -> Self {
-        Self::Damaged { file: file.to_owned(), offset: offset as u64, reason }
+        Self::Corrupt { file: file.to_owned(), offset: offset as u64, reason }
     }
 }
 
 impl From<WalError> for JournalError {
     fn from(error: WalError) -> Self {
         match error {
-            WalError::Damaged { file, offset, reason } => Self::Damaged { file, offset, reason },
+            WalError::Corrupt { file, offset, reason } => Self::Corrupt { file, offset, reason },
             WalError::DiskFull { action, path } => Self::DiskFull { action, path },
             other @ (WalError::Missing { .. }
             | WalError::AlreadyStarted { .. }

@@ -101,7 +101,7 @@ impl JournalDirectory {
 /// Appends records to a journal.
 #[derive(Debug)]
 pub struct Appender {
-    folder: JournalDirectory,
+    directory: JournalDirectory,
     id: u64,
     active: Option<ActiveSegment>,
     /// Encoded records not yet written to the active segment.
@@ -138,7 +138,7 @@ impl Appender {
             segment::remove(path, number)?;
             index::remove(path, number).map_err(|error| JournalError::io("clean up", path, error))?;
         }
-        let mut appender = Self { folder: directory.clone(), id, active: None, buffer: Vec::new() };
+        let mut appender = Self { directory: directory.clone(), id, active: None, buffer: Vec::new() };
         if let Some(place) = place {
             appender.active = Some(appender.resume(place)?);
         }
@@ -147,17 +147,17 @@ impl Appender {
 
     fn resume(&self, place: JournalPosition) -> Result<ActiveSegment, JournalError> {
         let offset = self.reader().read_to(place)?.end;
-        let path = segment::path(self.folder.path(), place.segment);
+        let path = segment::path(self.directory.path(), place.segment);
         let failed = |error| JournalError::io("resume writing to", &path, error);
         let file = File::options().read(true).write(true).open(&path).map_err(failed)?;
         let size = usize::try_from(file.metadata().map_err(failed)?.len()).unwrap_or(usize::MAX);
-        segment::zero(&*self.folder.disk, &file, offset, size).map_err(failed)?;
+        segment::zero(&*self.directory.disk, &file, offset, size).map_err(failed)?;
         Ok(ActiveSegment { number: place.segment, size, file, offset })
     }
 
     /// Returns a reader for this journal.
     pub fn reader(&self) -> Reader {
-        Reader::new(self.folder.path(), self.id)
+        Reader::new(self.directory.path(), self.id)
     }
 
     /// Returns whether a payload fits in the active segment. If not, [`Self::start_segment`] the next one.
@@ -187,8 +187,8 @@ impl Appender {
         payload_len: usize,
     ) -> Result<(), JournalError> {
         let needed = SEGMENT_HEADER + encoded_len(beginning.len()) + encoded_len(payload_len);
-        let size = needed.max(self.folder.segment_bytes).next_multiple_of(SECTOR);
-        let file = segment::create(&*self.folder.disk, self.folder.path(), number, size, self.id)?;
+        let size = needed.max(self.directory.segment_bytes).next_multiple_of(SECTOR);
+        let file = segment::create(&*self.directory.disk, self.directory.path(), number, size, self.id)?;
         self.active = Some(ActiveSegment { number, size, file, offset: SEGMENT_HEADER });
         self.push(Kind::Checkpoint, 0, 0, beginning);
         Ok(())
@@ -213,7 +213,7 @@ impl Appender {
     /// # Errors
     /// Fails if a file cannot be written or removed. The segment may then still exist.
     pub fn remove_with_root(&self, number: u64, root: &str) -> Result<(), JournalError> {
-        let directory = self.folder.path();
+        let directory = self.directory.path();
         let path = directory.join(ROOTS);
         let failed = |error| JournalError::io("save a segment's tree head to", &path, error);
         let mut roots = match std::fs::read_to_string(&path) {
@@ -231,7 +231,7 @@ impl Appender {
     /// # Errors
     /// See [`Self::remove_with_root`].
     pub fn remove(&self, number: u64) -> Result<(), JournalError> {
-        let directory = self.folder.path();
+        let directory = self.directory.path();
         index::remove(directory, number).map_err(|error| JournalError::io("clean up", directory, error))?;
         Ok(segment::remove(directory, number)?)
     }
@@ -250,8 +250,8 @@ impl Appender {
         if let Some(active) = &mut self.active
             && !self.buffer.is_empty()
         {
-            let written = self.folder.disk.write(&active.file, &self.buffer, active.offset as u64);
-            written.map_err(|error| failed(self.folder.path(), "write", active.number, error))?;
+            let written = self.directory.disk.write(&active.file, &self.buffer, active.offset as u64);
+            written.map_err(|error| failed(self.directory.path(), "write", active.number, error))?;
             active.offset += self.buffer.len();
             self.buffer.clear();
         }
@@ -266,8 +266,8 @@ impl Appender {
         self.write()?;
         match &self.active {
             Some(active) => {
-                let synced = self.folder.disk.sync(&active.file);
-                synced.map_err(|error| failed(self.folder.path(), "sync", active.number, error))
+                let synced = self.directory.disk.sync(&active.file);
+                synced.map_err(|error| failed(self.directory.path(), "sync", active.number, error))
             }
             None => Ok(()),
         }

@@ -13,7 +13,7 @@ use crate::storage::log::{CorruptionKind, WalError};
 /// A reader for a journal's segments. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Reader {
-    folder: PathBuf,
+    directory: PathBuf,
     id: u64,
 }
 
@@ -43,12 +43,12 @@ pub struct JournalRecord {
 
 impl Reader {
     pub(crate) fn new(directory: &Path, id: u64) -> Self {
-        Self { folder: directory.to_owned(), id }
+        Self { directory: directory.to_owned(), id }
     }
 
     /// Returns the journal's directory.
     pub fn directory(&self) -> &Path {
-        &self.folder
+        &self.directory
     }
 
     /// Returns the segment numbers in ascending order.
@@ -56,7 +56,7 @@ impl Reader {
     /// # Errors
     /// Fails if the directory cannot be read.
     pub fn segments(&self) -> Result<Vec<u64>, JournalError> {
-        Ok(segment::list(&self.folder)?)
+        Ok(segment::list(&self.directory)?)
     }
 
     /// Reads all records of a full segment.
@@ -77,18 +77,18 @@ impl Reader {
     }
 
     fn read_bytes(&self, number: u64, end: Option<usize>) -> Result<Segment, JournalError> {
-        let path = segment::path(&self.folder, number);
-        let bytes = segment::read(&self.folder, number, self.id).map_err(missing)?;
+        let path = segment::path(&self.directory, number);
+        let bytes = segment::read(&self.directory, number, self.id).map_err(missing)?;
         let image = SegmentImage { codec: Codec::new(self.id, number), bytes: &bytes };
-        let damaged = |at, reason| JournalError::corrupt(&path, at, reason);
+        let corrupt = |at, reason| JournalError::corrupt(&path, at, reason);
         let mut segment = Segment { beginning: Vec::new(), records: Vec::new(), end: SEGMENT_HEADER };
         while end.is_none_or(|end| segment.end < end) {
             let at = segment.end;
             let group = match image.step(at) {
                 Step::Group(group) => group,
                 Step::End if end.is_none() && at > SEGMENT_HEADER => break,
-                Step::End => return Err(damaged(at, CorruptionKind::SegmentEmpty)),
-                Step::Bad => return Err(damaged(at, CorruptionKind::BadRecord)),
+                Step::End => return Err(corrupt(at, CorruptionKind::SegmentEmpty)),
+                Step::Bad => return Err(corrupt(at, CorruptionKind::BadRecord)),
             };
             for record in &group.records {
                 let payload = image.codec.unmask(record.payload);
@@ -100,13 +100,13 @@ impl Reader {
                         seq: record.index,
                         payload,
                     }),
-                    _ => return Err(damaged(at, CorruptionKind::Contradiction("unexpected record kind"))),
+                    _ => return Err(corrupt(at, CorruptionKind::Contradiction("unexpected record kind"))),
                 }
             }
             segment.end = group.range.end;
         }
         if end.is_some_and(|end| end != segment.end) {
-            return Err(damaged(
+            return Err(corrupt(
                 segment.end,
                 CorruptionKind::Contradiction("the expected end is not a record boundary"),
             ));
@@ -125,9 +125,10 @@ impl Reader {
             self.record_at(JournalPosition { segment: number + 1, offset })
         });
         let window = next.ok().map(|record| encoded_len(record.payload.len()) + segment::SECTOR);
-        let tail = segment::read_tail(&self.folder, number, self.id, window.unwrap_or(0)).map_err(missing)?;
+        let tail =
+            segment::read_tail(&self.directory, number, self.id, window.unwrap_or(0)).map_err(missing)?;
         if window.is_some() && tail.iter().all(|byte| *byte == 0) {
-            return Err(JournalError::inconsistent(&self.folder, number, "its last records are missing"));
+            return Err(JournalError::inconsistent(&self.directory, number, "its last records are missing"));
         }
         Ok(())
     }
@@ -138,7 +139,7 @@ impl Reader {
     /// [`JournalError::Damaged`]
     pub fn preamble(&self, number: u64) -> Result<Vec<u8>, JournalError> {
         let place = JournalPosition { segment: number, offset: SEGMENT_HEADER as u64 };
-        segment::read_tail(&self.folder, number, self.id, 0).map_err(missing)?;
+        segment::read_tail(&self.directory, number, self.id, 0).map_err(missing)?;
         self.read_one(place, Kind::Checkpoint).map(|record| record.payload)
     }
 
@@ -151,7 +152,7 @@ impl Reader {
     }
 
     fn read_one(&self, place: JournalPosition, kind: Kind) -> Result<JournalRecord, JournalError> {
-        let path = segment::path(&self.folder, place.segment);
+        let path = segment::path(&self.directory, place.segment);
         let codec = Codec::new(self.id, place.segment);
         let read = || -> io::Result<Option<JournalRecord>> {
             let file = std::fs::File::open(&path)?;
@@ -170,10 +171,10 @@ impl Reader {
             }))
         };
         let offset = usize::try_from(place.offset).unwrap_or(usize::MAX);
-        let damaged = || JournalError::corrupt(&path, offset, CorruptionKind::BadRecord);
+        let corrupt = || JournalError::corrupt(&path, offset, CorruptionKind::BadRecord);
         match read() {
-            Ok(record) => record.ok_or_else(damaged),
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => Err(damaged()),
+            Ok(record) => record.ok_or_else(corrupt),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => Err(corrupt()),
             Err(error) => Err(JournalError::io("read", &path, error)),
         }
     }

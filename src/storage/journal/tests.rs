@@ -94,7 +94,7 @@ fn corrupt_or_missing_durable_data_is_rejected() {
         bad[at] ^= 1;
         fs::write(&file, bad).unwrap();
         let error = Appender::open(&JournalDirectory::new(directory.path()), ID, place).unwrap_err();
-        assert!(matches!(error, JournalError::Damaged { .. }), "byte {at}: {error}");
+        assert!(matches!(error, JournalError::Corrupt { .. }), "byte {at}: {error}");
     }
     fs::write(&file, &good).unwrap();
     let before_the_end = place.map(|place| JournalPosition { offset: place.offset - 8, ..place });

@@ -20,7 +20,7 @@ pub enum WalError {
         "{} is corrupt at byte {offset}: {reason}; {RECOVERY_ADVICE}",
         file.display()
     )]
-    Damaged {
+    Corrupt {
         /// The corrupt or missing file.
         file: PathBuf,
         /// The byte offset, or 0 if the whole file is affected.
@@ -32,21 +32,21 @@ pub enum WalError {
     #[error(
         "this node's log is missing from {}; put the directory back if it was moved or not \
          mounted. Failing that, {RECOVERY_ADVICE}",
-        folder.display()
+        directory.display()
     )]
     Missing {
         /// The log directory.
-        folder: PathBuf,
+        directory: PathBuf,
     },
     /// A log could not be created because a non-empty one exists.
     #[error(
         "{} already contains log records, but this node is new; if they belong to another node, \
          use a separate data directory. If not, {RECOVERY_ADVICE}",
-        folder.display()
+        directory.display()
     )]
     AlreadyStarted {
         /// The log directory.
-        folder: PathBuf,
+        directory: PathBuf,
     },
     /// The format version is not supported.
     #[error(
@@ -199,6 +199,6 @@ impl WalError {
 
     /// Returns the error for corruption at `offset` of `file`.
     pub(in crate::storage) fn corrupt(file: &Path, offset: usize, reason: CorruptionKind) -> Self {
-        Self::Damaged { file: file.to_owned(), offset: offset as u64, reason }
+        Self::Corrupt { file: file.to_owned(), offset: offset as u64, reason }
     }
 }

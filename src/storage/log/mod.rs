@@ -235,7 +235,7 @@ impl Wal {
         options: WalOptions,
     ) -> Result<(Self, RecoveredLog), WalError> {
         if !directory.is_dir() {
-            return Err(WalError::Missing { folder: directory.to_owned() });
+            return Err(WalError::Missing { directory: directory.to_owned() });
         }
         let lock = DirectoryLock::acquire(directory)?;
         Self::start(disk, directory, options, lock)
@@ -304,7 +304,7 @@ fn continue_from(
         None => None,
     };
     let maker =
-        SegmentFactory { disk: Arc::clone(&disk), folder: directory.to_owned(), log_id: options.log_id };
+        SegmentFactory { disk: Arc::clone(&disk), directory: directory.to_owned(), log_id: options.log_id };
     let group = replay.group.unwrap_or(0);
     stats.set_segments(used.len() + 1);
     let recovered = RecoveredLog {
@@ -315,7 +315,7 @@ fn continue_from(
         group,
     };
     let writer = Writer {
-        folder: directory.to_owned(),
+        directory: directory.to_owned(),
         log_id: options.log_id,
         segment_bytes: segment_size(&options),
         inbox,
@@ -352,7 +352,7 @@ fn remove_unused(directory: &Path) -> Result<(), WalError> {
         let path = segment::path(directory, number);
         let bytes = fs::read(&path).map_err(|error| WalError::io("read", &path, error))?;
         if tail::end_of_written(&bytes) > SEGMENT_HEADER {
-            return Err(WalError::AlreadyStarted { folder: directory.to_owned() });
+            return Err(WalError::AlreadyStarted { directory: directory.to_owned() });
         }
         segment::remove(directory, number)?;
     }

@@ -26,13 +26,13 @@ pub(super) struct PreallocatedSegment {
 #[derive(Clone)]
 pub(super) struct SegmentFactory {
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     pub(super) log_id: u64,
 }
 
 impl SegmentFactory {
     pub(super) fn create(&self, number: u64, size: usize) -> Result<PreallocatedSegment, WalError> {
-        let file = segment::create(&*self.disk, &self.folder, number, size, self.log_id)?;
+        let file = segment::create(&*self.disk, &self.directory, number, size, self.log_id)?;
         Ok(PreallocatedSegment { number, size, file })
     }
 }
@@ -80,7 +80,7 @@ impl Preallocator {
                     }
                 }
             })
-            .map_err(|error| WalError::io("start a thread for", &maker.folder, error))?;
+            .map_err(|error| WalError::io("start a thread for", &maker.directory, error))?;
         let state = ready.map_or(State::Idle { not_before: None }, State::Ready);
         Ok(Self { maker, stats, state, orders: Some(orders), results, thread: Some(thread) })
     }

@@ -56,7 +56,7 @@ pub(super) fn recover(
 ) -> Result<Recovery, WalError> {
     let numbers = segment::list(directory)?;
     let Some(oldest) = numbers.first() else {
-        return Err(WalError::Missing { folder: directory.to_owned() });
+        return Err(WalError::Missing { directory: directory.to_owned() });
     };
     for (expected, number) in (*oldest..).zip(&numbers) {
         if expected != *number {
@@ -83,7 +83,7 @@ struct LastGroup {
 }
 
 struct Reader<'a> {
-    folder: &'a Path,
+    directory: &'a Path,
     log_id: u64,
     replay: Replay,
     used: Vec<UsedSegment>,
@@ -98,9 +98,9 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn new(folder: &'a Path, log_id: u64) -> Self {
+    fn new(directory: &'a Path, log_id: u64) -> Self {
         Self {
-            folder,
+            directory,
             log_id,
             replay: Replay::default(),
             used: Vec::new(),
@@ -113,7 +113,7 @@ impl<'a> Reader<'a> {
     }
 
     fn path(&self, number: u64) -> PathBuf {
-        segment::path(self.folder, number)
+        segment::path(self.directory, number)
     }
 
     fn read_segment(&mut self, number: u64, bytes: &[u8]) -> Result<(), WalError> {
@@ -177,19 +177,19 @@ impl<'a> Reader<'a> {
     /// Succeeds if the invalid group at the current offset is a torn tail. Later segments must then be
     /// unused.
     fn check_torn_tail(&self, number: u64, image: &SegmentImage<'_>) -> Result<(), WalError> {
-        let damaged = |reason| WalError::corrupt(&self.path(number), self.offset, reason);
+        let corrupt = |reason| WalError::corrupt(&self.path(number), self.offset, reason);
         if self.sealed {
-            return Err(damaged(CorruptionKind::Contradiction("data follows the segment's end marker")));
+            return Err(corrupt(CorruptionKind::Contradiction("data follows the segment's end marker")));
         }
         // The first group of the oldest remaining segment was durable before older segments were removed, so
         // it cannot be torn.
         let Some(expected) = self.replay.expected_group(number) else {
-            return Err(damaged(CorruptionKind::SegmentEmpty));
+            return Err(corrupt(CorruptionKind::SegmentEmpty));
         };
         match image.classify_tail(self.offset, expected) {
             Tail::Torn => Ok(()),
-            Tail::Followed => Err(damaged(CorruptionKind::BadRecord)),
-            Tail::Whole => Err(damaged(CorruptionKind::BadLastGroup)),
+            Tail::Followed => Err(corrupt(CorruptionKind::BadRecord)),
+            Tail::Whole => Err(corrupt(CorruptionKind::BadLastGroup)),
         }
     }
 
@@ -201,7 +201,7 @@ impl<'a> Reader<'a> {
     ) -> Result<Recovery, WalError> {
         let last = oldest + self.used.len() as u64 - 1;
         if self.sealed {
-            return Err(missing_segment(self.folder, last + 1));
+            return Err(missing_segment(self.directory, last + 1));
         }
         if self.replay.group.is_none() && oldest != FIRST_SEGMENT {
             return Err(WalError::corrupt(&self.path(oldest), 0, CorruptionKind::SegmentEmpty));
@@ -222,7 +222,7 @@ impl<'a> Reader<'a> {
             if self.written_end > self.offset {
                 watermark
                     .record_truncation()
-                    .map_err(|error| WalError::io("record the truncation of", self.folder, error))?;
+                    .map_err(|error| WalError::io("record the truncation of", self.directory, error))?;
             }
         }
         self.persist_tail(disk, last)?;
@@ -250,7 +250,7 @@ impl<'a> Reader<'a> {
                 disk.sync(file)
             })?;
         }
-        durable::sync_directory(self.folder).map_err(|error| WalError::io("sync", self.folder, error))
+        durable::sync_directory(self.directory).map_err(|error| WalError::io("sync", self.directory, error))
     }
 
     fn rewrite(&self, number: u64, write: impl FnOnce(&File) -> io::Result<()>) -> Result<(), WalError> {

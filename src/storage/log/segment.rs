@@ -158,24 +158,24 @@ pub(in crate::storage) fn read_tail(
 }
 
 fn check_header(path: &Path, bytes: &[u8], size: u64, number: u64, log_id: u64) -> Result<(), WalError> {
-    let damaged = |reason| WalError::corrupt(path, 0, reason);
-    let header = bytes.get(..SEGMENT_HEADER).ok_or_else(|| damaged(CorruptionKind::SegmentHeader))?;
+    let corrupt = |reason| WalError::corrupt(path, 0, reason);
+    let header = bytes.get(..SEGMENT_HEADER).ok_or_else(|| corrupt(CorruptionKind::SegmentHeader))?;
     if header[..8] != MAGIC || crc32c::crc32c(&header[..CRC_AT]) != u32_at(header, CRC_AT) {
-        return Err(damaged(CorruptionKind::SegmentHeader));
+        return Err(corrupt(CorruptionKind::SegmentHeader));
     }
     let found = u32_at(header, 8);
     if found != FORMAT {
         return Err(WalError::UnknownFormat { file: path.to_owned(), found, known: FORMAT });
     }
     if u64_at(header, 32) != log_id {
-        return Err(damaged(CorruptionKind::ForeignSegment));
+        return Err(corrupt(CorruptionKind::ForeignSegment));
     }
     if u64_at(header, 16) != number {
-        return Err(damaged(CorruptionKind::SegmentName { found: u64_at(header, 16) }));
+        return Err(corrupt(CorruptionKind::SegmentName { found: u64_at(header, 16) }));
     }
     let expected = u64_at(header, 24);
     if expected != size {
-        return Err(damaged(CorruptionKind::SegmentSize { expected, found: size }));
+        return Err(corrupt(CorruptionKind::SegmentSize { expected, found: size }));
     }
     Ok(())
 }

@@ -68,7 +68,7 @@ impl SimulatedLog {
     /// Creates a log for the data directory `directory`. On power loss, the surviving data is copied to `image`.
     pub(crate) fn new(directory: &Path, image: &Path) -> Arc<Self> {
         let disk = FailingDisk {
-            folder: directory.to_owned(),
+            directory: directory.to_owned(),
             image: image.to_owned(),
             durable: Mutex::new(
                 contents(&directory.join("log")).chain(contents(&directory.join("audit"))).collect(),
@@ -138,7 +138,7 @@ impl SimulatedLog {
 }
 
 struct FailingDisk {
-    folder: PathBuf,
+    directory: PathBuf,
     image: PathBuf,
     /// File contents at the last sync, by inode.
     durable: Mutex<BTreeMap<u64, Vec<u8>>>,
@@ -172,7 +172,7 @@ impl FailingDisk {
         if self.off.swap(true, Ordering::Relaxed) {
             return;
         }
-        self.copy(&self.folder, &self.image);
+        self.copy(&self.directory, &self.image);
         self.went_off.notify_one();
     }
 

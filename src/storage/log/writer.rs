@@ -41,7 +41,7 @@ const FULL_DISK_PAUSE: Duration = Duration::from_millis(200);
 
 /// The state owned by the writer thread.
 pub(super) struct Writer {
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     pub(super) log_id: u64,
     pub(super) segment_bytes: usize,
     pub(super) inbox: SubmissionQueue,
@@ -264,7 +264,7 @@ impl Writer {
 
     fn put_buffer(&mut self, records: usize) -> Result<(), WalError> {
         self.disk.write(&self.active.file, &self.buffer, self.active.offset as u64).map_err(|error| {
-            WalError::io("write", &segment::path(&self.folder, self.active.segment.number), error)
+            WalError::io("write", &segment::path(&self.directory, self.active.segment.number), error)
         })?;
         self.sync(records)
     }
@@ -273,7 +273,7 @@ impl Writer {
         let start = Instant::now();
         self.disk.sync(&self.active.file).map_err(|error| {
             // Fatal even on a full disk: a later fsync does not restore data that a failed one dropped.
-            WalError::fatal("sync", &segment::path(&self.folder, self.active.segment.number), error)
+            WalError::fatal("sync", &segment::path(&self.directory, self.active.segment.number), error)
         })?;
         let took = start.elapsed();
         self.stats.count_sync(self.buffer.len(), took);
@@ -330,7 +330,7 @@ impl Writer {
         // `None` sorts lowest, so a segment without entries qualifies. The active segment's checkpoint
         // supersedes it.
         while let Some(oldest) = self.older.front().filter(|segment| segment.max_index <= purged) {
-            segment::remove(&self.folder, oldest.number)?;
+            segment::remove(&self.directory, oldest.number)?;
             self.older.pop_front();
         }
         Ok(())

@@ -17,7 +17,7 @@ pub enum SnapshotError {
         "snapshot {} is corrupt at byte {offset}: {reason}; {RECOVERY_ADVICE}",
         file.display()
     )]
-    Damaged {
+    Corrupt {
         /// The corrupt file.
         file: PathBuf,
         /// Byte offset of the corrupt part.

@@ -99,9 +99,12 @@ impl Totals {
 
 /// The name of a finished snapshot.
 pub(super) fn file_name(index: u64, id: &str) -> String {
-    let keep = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_');
-    let id: String =
-        id.chars().take(MAX_ID_CHARS).map(|letter| if keep(letter) { letter } else { '_' }).collect();
+    let keep = |character: char| character.is_ascii_alphanumeric() || matches!(character, '.' | '-' | '_');
+    let id: String = id
+        .chars()
+        .take(MAX_ID_CHARS)
+        .map(|character| if keep(character) { character } else { '_' })
+        .collect();
     format!("{PREFIX}{index:0width$}-{id}{SUFFIX}", width = INDEX_DIGITS)
 }
 

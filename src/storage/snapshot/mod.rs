@@ -33,7 +33,7 @@ const RETAINED_SNAPSHOTS: usize = 2;
 /// The snapshots in one directory. Clones share state.
 #[derive(Debug, Clone)]
 pub struct SnapshotStore {
-    folder: PathBuf,
+    directory: PathBuf,
     /// A counter that gives concurrent writers distinct temporary file names.
     writers: Arc<AtomicU64>,
     waits_for_space: Arc<AtomicBool>,
@@ -67,7 +67,7 @@ impl SnapshotStore {
         durable::create_directory(directory).map_err(failed)?;
         durable::remove_unfinished(directory).map_err(failed)?;
         Ok(Self {
-            folder: directory.to_owned(),
+            directory: directory.to_owned(),
             writers: Arc::default(),
             waits_for_space: Arc::default(),
             installs: Arc::default(),
@@ -120,13 +120,13 @@ impl SnapshotStore {
 
     /// Lists the finished snapshots, newest first, without verifying them.
     pub fn list(&self) -> Result<Vec<SnapshotFile>, SnapshotError> {
-        let names = durable::file_names(&self.folder)
-            .map_err(|error| SnapshotError::io("list", &self.folder, error))?;
+        let names = durable::file_names(&self.directory)
+            .map_err(|error| SnapshotError::io("list", &self.directory, error))?;
         let mut files: Vec<_> = names
             .iter()
             .filter_map(|name| {
                 let index = format::index_in_name(name)?;
-                Some(SnapshotFile { path: self.folder.join(name), index })
+                Some(SnapshotFile { path: self.directory.join(name), index })
             })
             .collect();
         // Names sort by their fixed-width index. Snapshots with the same index hold the same state.
@@ -157,7 +157,8 @@ impl SnapshotStore {
                 Err(error) => return Err(SnapshotError::io("remove", &file.path, error)),
             }
         }
-        durable::sync_directory(&self.folder).map_err(|error| SnapshotError::io("sync", &self.folder, error))
+        durable::sync_directory(&self.directory)
+            .map_err(|error| SnapshotError::io("sync", &self.directory, error))
     }
 }
 

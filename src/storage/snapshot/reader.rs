@@ -139,7 +139,7 @@ impl SnapshotReader {
     }
 
     fn corrupt(&self, reason: SnapshotCorruption) -> SnapshotError {
-        SnapshotError::Damaged { file: self.path.clone(), offset: self.offset, reason }
+        SnapshotError::Corrupt { file: self.path.clone(), offset: self.offset, reason }
     }
 
     fn unreadable(&self, error: io::Error) -> SnapshotError {

@@ -41,11 +41,11 @@ impl SnapshotWriter {
         let meta_len = u32::try_from(meta.len()).ok().filter(|_| meta.len() <= MAX_META_BYTES);
         let meta_len =
             meta_len.ok_or(SnapshotError::MetaTooLarge { bytes: meta.len(), limit: MAX_META_BYTES })?;
-        let unfinished = store.folder.join(format::unfinished_name(name, number));
+        let unfinished = store.directory.join(format::unfinished_name(name, number));
         let header = Header { format: FORMAT, meta_len, index, meta_crc: crc32c::crc32c(meta) };
         let failed = |error| SnapshotError::io("create", &unfinished, error);
         let file = File::create(&unfinished).map_err(failed)?;
-        let finished = SnapshotFile { path: store.folder.join(name), index };
+        let finished = SnapshotFile { path: store.directory.join(name), index };
         let block = Vec::with_capacity(BLOCK_BYTES);
         let mut writer = Self {
             store,
@@ -81,7 +81,7 @@ impl SnapshotWriter {
         self.put(&[&footer])?;
         ringfence_platform::sync_all(&self.file)?;
         fs::rename(&self.unfinished, &self.finished.path)?;
-        durable::sync_directory(&self.store.folder)
+        durable::sync_directory(&self.store.directory)
     }
 
     fn put_block(&mut self) -> io::Result<()> {

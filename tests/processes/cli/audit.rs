@@ -77,7 +77,7 @@ fn export_streams_to_disk_and_leaves_no_file_if_interrupted() {
     let url = format!("http://{}", listener.local_addr().unwrap());
     let unfinished = directory.path().join("journal.tmp");
     let node = thread::spawn(move || {
-        let answer = |framing: &str, body: &str| {
+        let response = |framing: &str, body: &str| {
             let (mut stream, _) = listener.accept().unwrap();
             BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
             write!(stream, "HTTP/1.1 200 OK\r\nconnection: close\r\n{framing}\r\n\r\n{body}").unwrap();
@@ -86,8 +86,8 @@ fn export_streams_to_disk_and_leaves_no_file_if_interrupted() {
         let id = "0".repeat(26);
         let head = json!({"cluster": format!("cls_{id}"), "incarnation": format!("inc_{id}"), "size": 1, "hash": "",
             "root": "", "generation": 1, "at": "2026-01-01T00:00:00.000Z", "signed": ""});
-        answer("content-type: application/json", &head.to_string());
-        let _open = answer("transfer-encoding: chunked", "5\r\nfirst\r\n");
+        response("content-type: application/json", &head.to_string());
+        let _open = response("transfer-encoding: chunked", "5\r\nfirst\r\n");
         wait_for("the first piece is written", || fs::read(&unfinished).is_ok_and(|bytes| bytes == b"first"));
     });
     let mut export = crate::harness::ringfence();

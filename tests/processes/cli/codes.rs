@@ -2,7 +2,7 @@
 use crate::harness::{local::Local, ringfence, stderr, stdout};
 
 /// A port that no test ever listens on.
-const NOBODY: &str = "http://127.0.0.1:1";
+const UNREACHABLE: &str = "http://127.0.0.1:1";
 
 #[test]
 fn invalid_arguments_are_a_usage_error() {
@@ -78,7 +78,7 @@ fn permission_error_exits_4() {
 
 #[test]
 fn unreachable_cluster_exits_5() {
-    let done = ringfence().args(["run", "list", "--url", NOBODY, "--token", "t"]).output().unwrap();
+    let done = ringfence().args(["run", "list", "--url", UNREACHABLE, "--token", "t"]).output().unwrap();
     assert_eq!(done.status.code(), Some(5), "{}", stderr(&done));
     assert!(stderr(&done).contains("next:"), "{}", stderr(&done));
 }
@@ -120,6 +120,6 @@ fn url_and_token_override_the_directory() {
     let refused = command.env("RINGFENCE_URL", url).env("RINGFENCE_TOKEN", token).output().unwrap();
     assert_eq!(refused.status.code(), Some(4), "{}", stderr(&refused));
     let mut command = local.command(&["cluster", "status"]);
-    let nobody = command.env("RINGFENCE_URL", NOBODY).output().unwrap();
-    assert_eq!(nobody.status.code(), Some(5), "{}", stderr(&nobody));
+    let unreachable = command.env("RINGFENCE_URL", UNREACHABLE).output().unwrap();
+    assert_eq!(unreachable.status.code(), Some(5), "{}", stderr(&unreachable));
 }

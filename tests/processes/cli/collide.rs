@@ -27,10 +27,10 @@ fn verdicts(done: &Output) -> Vec<(String, String, String)> {
 
 /// Returns whether a scenario runs. This cluster has no approval policies, so approvals are tested separately
 /// below. The conformance suite has the faults.
-fn is_played(write: &str, scene: &str) -> bool {
-    !["other-approval", "fault"].contains(&scene)
-        && (scene != "create-race" || write == "replace")
-        && (write != "delete" || !NOT_FOR_DELETE.contains(&scene))
+fn is_played(write: &str, scenario: &str) -> bool {
+    !["other-approval", "fault"].contains(&scenario)
+        && (scenario != "create-race" || write == "replace")
+        && (write != "delete" || !NOT_FOR_DELETE.contains(&scenario))
 }
 
 #[test]
@@ -42,14 +42,14 @@ fn guarded_service_is_safe_and_unguarded_service_is_unsafe() {
         assert_eq!(done.status.code(), Some(code), "{}{}", stdout(&done), stderr(&done));
         let verdicts = verdicts(&done);
         assert_eq!(verdicts.len(), 3 * Scenario::ALL.len());
-        for (write, scene, verdict) in verdicts {
-            let expected = match &*scene {
+        for (write, scenario, verdict) in verdicts {
+            let expected = match &*scenario {
                 // The unguarded service accepts a valid write too, which serves as the control case.
                 "proper" => "safe",
-                scene if is_played(&write, scene) => judged,
+                scenario if is_played(&write, scenario) => judged,
                 _ => "skipped",
             };
-            assert_eq!(verdict, expected, "{write}: {scene}");
+            assert_eq!(verdict, expected, "{write}: {scenario}");
         }
     }
 }
@@ -125,9 +125,9 @@ paths:
         let command = ["adoption", "openapi.yaml", "--discovery", "guard.json"];
         ringfence().current_dir(service.script("")).args(command).args(more).output().unwrap()
     };
-    let told = report(&[]);
-    assert_eq!(told.status.code(), Some(1), "{}", stderr(&told));
-    let text = stdout(&told);
+    let output = report(&[]);
+    assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
+    let text = stdout(&output);
     let words: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(words[1], ["unguarded", "POST", "/v1/notification-policies", "-", "-", "-"]);
     let path = "/v1/notification-policies/{policy}";
@@ -169,7 +169,7 @@ fn documented_commands_work() {
     assert!(done.status.success(), "{}{}", stdout(&done), stderr(&done));
     assert!(stdout(&done).contains("ready for a wider rollout: yes"));
     let reference = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/collide.md"));
-    for scene in Scenario::ALL {
-        assert!(reference.contains(&format!("| `{scene}` |")), "{scene} is not described");
+    for scenario in Scenario::ALL {
+        assert!(reference.contains(&format!("| `{scenario}` |")), "{scenario} is not described");
     }
 }

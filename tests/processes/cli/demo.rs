@@ -1,5 +1,5 @@
 //! `ringfence demo`
-use crate::harness::{lives, pid, ringfence, stderr, stdout};
+use crate::harness::{is_alive, pid, ringfence, stderr, stdout};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -67,8 +67,8 @@ fn interrupted_demo_stops_its_child_processes() {
     let dir = read_until(&mut out, "== 1.");
     let file: Value = serde_json::from_slice(&fs::read(dir.join("cluster.json")).unwrap()).unwrap();
     let nodes: Vec<Pid> = file["nodes"].as_array().unwrap().iter().map(|node| pid(&node["pid"])).collect();
-    assert!(nodes.iter().copied().all(lives));
+    assert!(nodes.iter().copied().all(is_alive));
     kill_process(Pid::from_child(&demo), Signal::INT).unwrap();
     assert_eq!(demo.wait().unwrap().code(), Some(1));
-    assert!(!nodes.into_iter().any(lives));
+    assert!(!nodes.into_iter().any(is_alive));
 }

@@ -1,7 +1,7 @@
 //! Deployment scenarios, such as a newer commit arriving while the previous outcome is unknown.
 use crate::harness::{
     local::Local,
-    service::{Answer, Service},
+    service::{Response, Service},
     stderr, stdout, wait_for,
 };
 use ringfence_testkit::postgres;
@@ -52,16 +52,16 @@ impl<'a> Deployer<'a> {
         operation
     }
 
-    fn deploy(&self, precondition: (&str, &str)) -> Answer {
+    fn deploy(&self, precondition: (&str, &str)) -> Response {
         self.send(&[precondition])
     }
 
     /// Deploys with an approval statement.
-    fn deploy_with(&self, precondition: (&str, &str), statement: &str) -> Answer {
+    fn deploy_with(&self, precondition: (&str, &str), statement: &str) -> Response {
         self.send(&[precondition, ("ringfence-approval", statement)])
     }
 
-    fn send(&self, more: &[(&str, &str)]) -> Answer {
+    fn send(&self, more: &[(&str, &str)]) -> Response {
         let grant = self.lease["grant"].as_str().unwrap();
         let headers = [("ringfence-grant", grant), ("idempotency-key", self.key)];
         self.service.ask("PUT", "/v1/releases/prod-eu", &[&headers, more].concat(), &self.body)
@@ -123,7 +123,7 @@ impl<'a> Move<'a> {
         self.operation["step_keys"][step][which].as_str().unwrap()
     }
 
-    fn put(&self, place: &str, key: &str, more: &[(&str, &str)], digit: &str) -> Answer {
+    fn put(&self, place: &str, key: &str, more: &[(&str, &str)], digit: &str) -> Response {
         let headers = [("ringfence-grant", &*self.grant), ("idempotency-key", key)];
         let body = artifact(digit).to_string();
         self.service.ask("PUT", &format!("/v1/releases/{place}"), &[&headers, more].concat(), &body)
@@ -132,8 +132,8 @@ impl<'a> Move<'a> {
 
 /// Returns the exit code and output of `audit reconcile`.
 fn reconciled(local: &Local, within: &str) -> (Option<i32>, String) {
-    let told = local.command(&["audit", "reconcile", "--resource", within]).output().unwrap();
-    (told.status.code(), stdout(&told) + &stderr(&told))
+    let output = local.command(&["audit", "reconcile", "--resource", within]).output().unwrap();
+    (output.status.code(), stdout(&output) + &stderr(&output))
 }
 
 #[tokio::test]
@@ -170,18 +170,18 @@ async fn newer_commit_is_rejected_until_the_previous_outcome_is_known() {
     for part in ["succeeded", "deploy release/prod-eu", "completed by target:", "new version \"1\""] {
         assert!(explained.contains(part), "{part}: {explained}");
     }
-    let (code, told) = reconciled(&local, "config/**");
-    assert!(code == Some(0) && told.starts_with("0 operations agree, 0 differ"), "{told}");
+    let (code, output) = reconciled(&local, "config/**");
+    assert!(code == Some(0) && output.starts_with("0 operations agree, 0 differ"), "{output}");
 
     // Report a deployment that no target has seen.
     let claimed = Deployer::new(&local, &service, "dep-3", "3").begin();
     let third = claimed["id"].as_str().unwrap();
     local.json(&["op", "complete", third, "succeeded", "--status", "200"]);
-    let (code, told) = reconciled(&local, "release/**");
-    assert_eq!(code, Some(1), "{told}");
+    let (code, output) = reconciled(&local, "release/**");
+    assert_eq!(code, Some(1), "{output}");
     assert!(
-        told.contains("2 operations agree, 1 differ") && told.contains(third) && !told.contains(id),
-        "{told}"
+        output.contains("2 operations agree, 1 differ") && output.contains(third) && !output.contains(id),
+        "{output}"
     );
 }
 
@@ -205,8 +205,8 @@ async fn each_approved_step_has_its_own_statement_and_receipt() {
     assert_eq!(deploy(0, 2).said(), "409 approval_mismatch");
     assert_eq!(deploy(0, 0).said(), "200");
     local.json(&["op", "complete", id, "succeeded", "--status", "200"]);
-    let is_told = |what: &str| reconciled(&local, "release/**").1.contains(what);
-    wait_for("the step that nobody did is named", || is_told("no target has sent a receipt for step 2"));
+    let reports = |what: &str| reconciled(&local, "release/**").1.contains(what);
+    wait_for("the step that nobody did is named", || reports("no target has sent a receipt for step 2"));
     // A stale version keeps the write from passing before the withdrawal has arrived.
     let late = [
         ("if-match", "\"9\""),

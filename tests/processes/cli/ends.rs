@@ -1,5 +1,5 @@
 //! Lease termination and renewal from the command line.
-use crate::harness::{lives, local::Local, stderr, stdout, wait_for};
+use crate::harness::{is_alive, local::Local, stderr, stdout, wait_for};
 use rustix::process::Pid;
 use serde_json::Value;
 use std::{
@@ -31,7 +31,7 @@ const DEAF_FAMILY: &str = r#"setsid sh -c 'trap "" TERM; echo $$ >> pids; for i 
     trap "" TERM; echo $$ >> pids; echo $RINGFENCE_LEASE > lease; while :; do sleep 0.1; done"#;
 
 /// Asserts that the process tree is stopped and the lease released before the cluster would end it.
-fn is_stopped_in_time(options: &[&str], told: &str) {
+fn is_stopped_in_time(options: &[&str], expected: &str) {
     let local = Local::start();
     let child = exec(&local, options, DEAF_FAMILY).spawn().unwrap();
     let mut family = Vec::new();
@@ -41,9 +41,9 @@ fn is_stopped_in_time(options: &[&str], told: &str) {
         family.len() == 2
     });
     let done = child.wait_with_output().unwrap();
-    assert!(!family.into_iter().any(lives));
+    assert!(!family.into_iter().any(is_alive));
     assert_eq!(done.status.code(), Some(3), "{}", stderr(&done));
-    assert!(stderr(&done).contains(told), "{}", stderr(&done));
+    assert!(stderr(&done).contains(expected), "{}", stderr(&done));
     let lease = fs::read_to_string(local.dir().join("lease")).unwrap();
     assert_eq!(local.json(&["lease", "show", lease.trim()])["reason"], "released");
 }

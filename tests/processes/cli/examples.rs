@@ -2,7 +2,7 @@
 //! behaviour.
 use crate::harness::{
     local::Local,
-    service::{Answer, Service},
+    service::{Response, Service},
     stderr, stdout,
 };
 use ringfence_collide::Scenario;
@@ -26,19 +26,19 @@ impl<'a> Agent<'a> {
         Self { service, grant: lease["grant"].as_str().unwrap().to_owned(), name }
     }
 
-    fn send(&self, method: &str, path: &str, key: &str, more: &[(&str, &str)], body: &str) -> Answer {
+    fn send(&self, method: &str, path: &str, key: &str, more: &[(&str, &str)], body: &str) -> Response {
         let key = format!("{}-{key}", self.name);
         let mut headers = vec![("ringfence-grant", &*self.grant), ("idempotency-key", &key)];
         headers.extend(more);
         self.service.ask(method, path, &headers, body)
     }
 
-    fn post(&self, path: &str, key: &str, body: &str) -> Answer {
+    fn post(&self, path: &str, key: &str, body: &str) -> Response {
         self.send("POST", path, key, &[], body)
     }
 
     /// Retries a read-modify-write until it succeeds without a conflict.
-    fn change(&self, path: &str, key: &str, change: impl Fn(&Answer) -> String) {
+    fn change(&self, path: &str, key: &str, change: impl Fn(&Response) -> String) {
         for attempt in 0.. {
             let read = self.service.ask("GET", path, &[], "");
             let (tag, body) = (read.header("etag").to_owned(), change(&read));
@@ -65,8 +65,8 @@ fn plays_safe(local: &Local, service: &Service, name: &str) {
     let done = service.collide(local, &service.routes(name), &[]).output().unwrap();
     assert_eq!(done.status.code(), Some(0), "{name}: {}{}", stdout(&done), stderr(&done));
     let played = stdout(&done);
-    for scene in DISPUTED {
-        assert!(played.contains(&format!("SAFE    {scene}")), "{name}: {played}");
+    for scenario in DISPUTED {
+        assert!(played.contains(&format!("SAFE    {scenario}")), "{name}: {played}");
     }
 }
 

@@ -19,32 +19,36 @@ struct Host {
     process: Child,
     session: RunningService<RoleClient, ()>,
     /// All output returned to the model.
-    heard: String,
+    transcript: String,
     /// Whether the last call returned an error.
     failed: bool,
 }
 
 impl Host {
-    async fn start(local: &Local, token: &str, notebook: &Path) -> Self {
+    async fn start(local: &Local, token: &str, store: &Path) -> Self {
         let mut command = local.command(&["mcp"]);
-        command.env("RINGFENCE_TOKEN", token).env("RINGFENCE_NOTEBOOK", notebook);
+        command.env("RINGFENCE_TOKEN", token).env("RINGFENCE_NOTEBOOK", store);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        command.stderr(fs::File::options().create(true).append(true).open(log(notebook)).unwrap());
+        command.stderr(fs::File::options().create(true).append(true).open(log(store)).unwrap());
         let mut process = tokio::process::Command::from(command).kill_on_drop(true).spawn().unwrap();
         let pipes = (process.stdout.take().unwrap(), process.stdin.take().unwrap());
         let session = ().serve(pipes).await.unwrap();
-        Self { process, session, heard: String::new(), failed: false }
+        Self { process, session, transcript: String::new(), failed: false }
     }
 
     async fn call(&mut self, tool: &'static str, arguments: Value) -> Value {
         let Value::Object(arguments) = arguments else { panic!("{arguments}") };
         let call = CallToolRequestParams::new(tool).with_arguments(arguments);
         let response = self.session.call_tool(call).await.unwrap();
-        self.heard.push_str(&serde_json::to_string(&response).unwrap());
+        self.transcript.push_str(&serde_json::to_string(&response).unwrap());
         self.failed = response.is_error == Some(true);
-        let told = response.structured_content.unwrap();
-        assert_eq!(told["rules"].as_array().unwrap().len(), 6, "{tool}: the rules are in every answer");
-        told
+        let tool_response = response.structured_content.unwrap();
+        assert_eq!(
+            tool_response["rules"].as_array().unwrap().len(),
+            6,
+            "{tool}: the rules are in every answer"
+        );
+        tool_response
     }
 
     async fn acquire(&mut self) -> Value {
@@ -70,18 +74,18 @@ impl Host {
     }
 }
 
-fn log(notebook: &Path) -> PathBuf {
-    notebook.with_extension("log")
+fn log(store: &Path) -> PathBuf {
+    store.with_extension("log")
 }
 
 fn run(local: &Local) -> String {
     local.json(&["run", "create", "deployer"])["token"].as_str().unwrap().to_owned()
 }
 
-fn notebook() -> (TempDir, PathBuf) {
+fn intent_store() -> (TempDir, PathBuf) {
     let directory = tempfile::tempdir().unwrap();
-    let notebook = directory.path().join("notebook");
-    (directory, notebook)
+    let store = directory.path().join("notebook");
+    (directory, store)
 }
 
 fn operations(local: &Local) -> usize {
@@ -91,18 +95,18 @@ fn operations(local: &Local) -> usize {
 #[tokio::test]
 async fn operation_executes_once_across_a_kill_and_retry() {
     let local = Local::start();
-    let (token, (_folder, notebook)) = (run(&local), notebook());
-    let mut host = Host::start(&local, &token, &notebook).await;
+    let (token, (_directory, store)) = (run(&local), intent_store());
+    let mut host = Host::start(&local, &token, &store).await;
     let leased = host.acquire().await;
     assert_eq!(leased["outcome"], "created");
     let claimed = host.claim("step-2/deploy", "1.4.2").await;
     assert_eq!((&claimed["outcome"], &claimed["operation"]["state"]), (&json!("created"), &json!("queued")));
     let key = claimed["key"].as_str().unwrap().to_owned();
-    assert!(notebook.join(format!("{key}.json")).exists(), "whoever comes next finds the key");
-    let mut heard = host.heard.clone();
+    assert!(store.join(format!("{key}.json")).exists(), "whoever comes next finds the key");
+    let mut transcript = host.transcript.clone();
     host.kill().await;
 
-    let mut host = Host::start(&local, &token, &notebook).await;
+    let mut host = Host::start(&local, &token, &store).await;
     let mine = host.call("list_mine", json!({})).await;
     assert_eq!(mine["run"]["leases"][0]["id"], leased["lease"]["id"]);
     let open = mine["not_over"].as_array().unwrap();
@@ -143,10 +147,10 @@ async fn operation_executes_once_across_a_kill_and_retry() {
     assert_eq!(released["lease"]["state"], "ended");
     assert_eq!(host.call("list_mine", json!({})).await["not_over"], json!([]));
 
-    heard.push_str(&host.heard);
-    heard.push_str(&fs::read_to_string(log(&notebook)).unwrap());
+    transcript.push_str(&host.transcript);
+    transcript.push_str(&fs::read_to_string(log(&store)).unwrap());
     let signature = token.rsplit('.').next().unwrap();
-    assert!(heard.contains(grant) && !heard.contains(signature), "the run's credential was shown");
+    assert!(transcript.contains(grant) && !transcript.contains(signature), "the run's credential was shown");
     assert_eq!(host.end().await, Some(0));
 }
 
@@ -159,14 +163,14 @@ fn client(local: &Local, role: &str) -> Client {
 #[tokio::test]
 async fn only_a_person_can_approve_and_the_model_receives_the_statement() {
     let local = Local::start();
-    let (token, (_folder, notebook)) = (run(&local), notebook());
+    let (token, (_directory, store)) = (run(&local), intent_store());
     let rules = json!({"rules": [
         {"scope": "release/**", "actions": ["deploy"], "approval": "per_operation"},
         {"scope": "window/**", "approval": "per_operation", "approve_within_ms": 1000}]});
     let (admin, rules) = (client(&local, "admin"), serde_json::from_value(rules).unwrap());
     let version = admin.policies().await.unwrap().etag.unwrap();
     admin.put_policies(&rules, &version).await.unwrap();
-    let mut host = Host::start(&local, &token, &notebook).await;
+    let mut host = Host::start(&local, &token, &store).await;
     let leased = host.acquire().await;
     let claimed = host.claim("deploy", "1.4.2").await;
     assert_eq!(claimed["operation"]["state"], "awaiting_approval");
@@ -191,9 +195,9 @@ async fn only_a_person_can_approve_and_the_model_receives_the_statement() {
     let start = json!({"key": claimed["key"], "lease": leased["lease"]["id"]});
     // The approval expires without a decision.
     let late = loop {
-        let told = host.call("start_operation", start.clone()).await;
-        if told["outcome"] != "in_progress" {
-            break told;
+        let response = host.call("start_operation", start.clone()).await;
+        if response["outcome"] != "in_progress" {
+            break response;
         }
     };
     assert_eq!(
@@ -208,8 +212,8 @@ async fn only_a_person_can_approve_and_the_model_receives_the_statement() {
 #[tokio::test]
 async fn model_can_plan_renew_leases_and_report_outcomes() {
     let local = Local::start();
-    let (token, (_folder, notebook)) = (run(&local), notebook());
-    let mut host = Host::start(&local, &token, &notebook).await;
+    let (token, (_directory, store)) = (run(&local), intent_store());
+    let mut host = Host::start(&local, &token, &store).await;
     let lease = host.acquire().await["lease"].clone();
     let job = |name| json!({"name": name, "write_set": [{"scope": "config/eu", "mode": "exclusive"}]});
     let planned = host.call("plan", json!({"jobs": [job("one"), job("two")]})).await;
@@ -223,8 +227,8 @@ async fn model_can_plan_renew_leases_and_report_outcomes() {
         assert_eq!(host.call("start_operation", start).await["operation"]["state"], "running");
         let finish = json!({"key": claimed["key"], "end": end, "detail": "the connection broke"});
         assert_eq!(host.call("finish_operation", finish).await["operation"]["state"], state);
-        let told = host.call("retry", json!({"key": claimed["key"]})).await;
-        assert_eq!(told["operation"]["state"], state, "{told}");
+        let response = host.call("retry", json!({"key": claimed["key"]})).await;
+        assert_eq!(response["operation"]["state"], state, "{response}");
         let found = host.call("find_operations", json!({"resource": SCOPE, "state": state})).await;
         assert_eq!(found["operations"]["items"][0]["id"], claimed["operation"]["id"], "{found}");
     }
@@ -238,7 +242,7 @@ async fn model_can_plan_renew_leases_and_report_outcomes() {
 #[tokio::test]
 async fn two_models_sharing_a_task_execute_each_operation_once() {
     let local = Local::start();
-    let (ours, theirs) = (notebook(), notebook());
+    let (ours, theirs) = (intent_store(), intent_store());
     let mut first = Host::start(&local, &run(&local), &ours.1).await;
     let mut second = Host::start(&local, &run(&local), &theirs.1).await;
     let claim = json!({"slot": "research", "resource": SCOPE, "action": "deploy",
@@ -252,9 +256,9 @@ async fn two_models_sharing_a_task_execute_each_operation_once() {
     first.call("start_operation", json!({"key": made["key"], "lease": lease})).await;
     let done = json!({"key": made["key"], "end": "succeeded", "reference": "child-7"});
     first.call("finish_operation", done).await;
-    let told = second.call("retry", json!({"key": found["key"]})).await;
+    let response = second.call("retry", json!({"key": found["key"]})).await;
     assert_eq!(
-        (&told["outcome"], &told["operation"]["result"]["reference"]),
+        (&response["outcome"], &response["operation"]["result"]["reference"]),
         (&json!("replayed"), &json!("child-7"))
     );
     assert_eq!(operations(&local), 1);
@@ -262,7 +266,7 @@ async fn two_models_sharing_a_task_execute_each_operation_once() {
 
 #[test]
 fn mcp_accepts_only_a_run_credential() {
-    let (_folder, notebook) = notebook();
+    let (_directory, store) = intent_store();
     let mut command = ringfence();
     command.args([
         "mcp",
@@ -272,7 +276,7 @@ fn mcp_accepts_only_a_run_credential() {
         "rft_of_an_orchestrator",
         "--intent-store",
     ]);
-    let done = command.arg(&notebook).output().unwrap();
+    let done = command.arg(&store).output().unwrap();
     assert_eq!(done.status.code(), Some(2), "{}", stderr(&done));
-    assert!(!notebook.exists() && !stderr(&done).contains("rft_of"));
+    assert!(!store.exists() && !stderr(&done).contains("rft_of"));
 }

@@ -23,8 +23,12 @@ fn policy_check_evaluates_a_request_offline() {
     assert!(table.status.success() && table.stderr.is_empty(), "{}", stderr(&table));
     assert!(stdout(&table).starts_with("RULE"), "{}", stdout(&table));
     let good = check(&["--operation", "release/prod-eu", "deploy", "--command", &command(DIGEST)]);
-    let told = stdout(&good);
-    assert!(told.contains("rules[0]") && told.contains("approval: per_operation"), "{told}{}", stderr(&good));
+    let output = stdout(&good);
+    assert!(
+        output.contains("rules[0]") && output.contains("approval: per_operation"),
+        "{output}{}",
+        stderr(&good)
+    );
     for (arguments, code, word) in [
         (
             &["--operation", "release/prod-eu", "deploy", "--command", &command("main")][..],
@@ -78,8 +82,8 @@ fn example_policies_enforce_their_requirements() {
         (vec!["--lease", "incident/7c91"], "scope_too_broad"),
     ] {
         let done = ringfence().args(["policy", "check", &policies()]).args(&arguments).output().unwrap();
-        let told = stdout(&done) + &stderr(&done);
-        assert!(told.contains(word), "{arguments:?}: {told}");
+        let output = stdout(&done) + &stderr(&done);
+        assert!(output.contains(word), "{arguments:?}: {output}");
     }
 }
 
@@ -172,9 +176,9 @@ fn operation_is_claimed_approved_and_completed() {
     let records = local.json(&["audit", "explain", operation])["records"].as_array().unwrap().clone();
     assert!(records.iter().any(|record| record["error"] == "fingerprint_conflict"), "{records:?}");
     let receipt = local.dir().join("receipt.yaml");
-    let told =
+    let output =
         format!("{{stage: completed, resource: release/prod-eu, operation: {operation}, status: 201}}");
-    fs::write(&receipt, told).unwrap();
+    fs::write(&receipt, output).unwrap();
     let sent = local.command(&["audit", "receipt", receipt.to_str().unwrap()]).output().unwrap();
     assert!(sent.status.success(), "{}", stderr(&sent));
     assert_eq!(local.json(&["audit", "explain", operation])["receipts"][0]["status"], 201);
@@ -202,10 +206,10 @@ fn receipt_is_matched_by_lease_when_fingerprints_are_equal() {
     let ((lost, _), (paid, lease)) = (begin("pay-1"), begin("pay-2"));
     let receipt = local.dir().join("receipt.yaml");
     let fingerprint = paid["fingerprint"].as_str().unwrap();
-    let told = format!(
+    let output = format!(
         "{{stage: completed, resource: shops/a, lease: {lease}, fingerprint: '{fingerprint}', status: 201}}"
     );
-    fs::write(&receipt, told).unwrap();
+    fs::write(&receipt, output).unwrap();
     let sent = local.command(&["audit", "receipt", receipt.to_str().unwrap()]).output().unwrap();
     assert!(sent.status.success(), "{}", stderr(&sent));
     let explained = |operation: &Value| {

@@ -103,8 +103,8 @@ fn restore_populates_a_new_directory_and_invalid_backup_changes_nothing() {
         command.args(["cluster", "restore"]).arg(file).arg("--dir").arg(&new).args(["--port", "0"]);
         command.output().unwrap()
     };
-    let damaged = restore(&bad);
-    assert!(stderr(&damaged).contains("is corrupt"), "{}", stderr(&damaged));
+    let corrupt = restore(&bad);
+    assert!(stderr(&corrupt).contains("is corrupt"), "{}", stderr(&corrupt));
     assert!(!new.join("node-1/data").exists());
     let done = restore(&file);
     assert!(done.status.success(), "{}", stderr(&done));

@@ -1,5 +1,5 @@
 //! `ringfence up`
-use crate::harness::{lives, local::Local, ringfence, stderr, wait_for};
+use crate::harness::{is_alive, local::Local, ringfence, stderr, wait_for};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -133,7 +133,7 @@ fn stopping_up_stops_the_nodes_and_orphaned_nodes_are_reported() {
     let mut local = Local::start();
     let nodes = local.node_pids();
     assert_eq!(local.stop(), Some(0));
-    assert!(!nodes.into_iter().any(lives));
+    assert!(!nodes.into_iter().any(is_alive));
 
     local.start_again();
     local.kill_up();

@@ -59,11 +59,11 @@ fn watch_prints_one_line_per_event_and_resumes_from_a_revision() {
     let ended = people.line();
     assert!(ended.contains("  run_ended  lse_") && ended.contains(run), "{ended}");
 
-    let told: Vec<Value> = (0..5).map(|_| serde_json::from_str(&programs.line()).unwrap()).collect();
-    assert_eq!((&told[0]["type"], &told[1]["type"]), (&"granted".into(), &"granted".into()));
-    let after = told[0]["revision"].as_str().unwrap();
+    let events: Vec<Value> = (0..5).map(|_| serde_json::from_str(&programs.line()).unwrap()).collect();
+    assert_eq!((&events[0]["type"], &events[1]["type"]), (&"granted".into(), &"granted".into()));
+    let after = events[0]["revision"].as_str().unwrap();
     let mut again = Watching::start(&local, &["--output", "json", "--after", after]);
-    for event in &told[1..] {
+    for event in &events[1..] {
         assert_eq!(&serde_json::from_str::<Value>(&again.line()).unwrap(), event);
     }
 }

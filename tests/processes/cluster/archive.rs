@@ -89,10 +89,10 @@ impl Known {
             let found = client.operations(&filter).await.unwrap().body;
             assert_eq!(found.items, std::slice::from_ref(&self.operation), "node {node}, by {filter:?}");
         }
-        self.key_is_answered(&client).await;
+        self.key_is_recognized(&client).await;
     }
 
-    async fn key_is_answered(&self, client: &Client) {
+    async fn key_is_recognized(&self, client: &Client) {
         let claim = async |business_key, command, key| {
             client.create_operation(&operation_spec("ticket/1", business_key, command), key).await
         };

@@ -40,13 +40,13 @@ async fn hundred_claims_of_one_key_create_one_operation_across_a_leader_kill() {
     let clients = clients(&cluster, run.token.as_deref().unwrap());
     let leader = cluster.leader().await;
     let key = fresh_key();
-    let (answered, mut first) = mpsc::channel(CLAIMS);
+    let (responded, mut first) = mpsc::channel(CLAIMS);
     let mut claims = JoinSet::new();
     let mut claim = |at: usize| {
-        let (client, key, answered) = (clients[at % clients.len()].clone(), key.clone(), answered.clone());
+        let (client, key, responded) = (clients[at % clients.len()].clone(), key.clone(), responded.clone());
         claims.spawn(async move {
             let operation = client.create_operation(&deploy("a"), key).await.unwrap().body;
-            answered.send(()).await.unwrap();
+            responded.send(()).await.unwrap();
             operation
         });
     };

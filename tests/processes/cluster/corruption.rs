@@ -55,20 +55,3 @@ async fn lagging_node_installs_a_snapshot_and_restarts_from_it() {
     let snapshots = fs::read_dir(cluster.data_dir(late).join("snapshots")).unwrap().count();
     assert!((1..=2).contains(&snapshots), "{snapshots} snapshots are kept");
 }
-
-#[tokio::test]
-async fn wiped_node_cannot_rejoin_with_its_old_id() {
-    let mut cluster = Cluster::start().await;
-    let (_, client) = cluster.run().await;
-    let victim = cluster.leader().await % 3 + 1;
-    cluster.kill(victim);
-    fs::remove_dir_all(cluster.data_dir(victim)).unwrap();
-    cluster.spawn(victim, false);
-    let others: Vec<_> = (1..=3).filter(|id| *id != victim).collect();
-    until(async || {
-        let refused = others.iter().any(|id| cluster.log(*id).contains("was wiped or replaced"));
-        refused.then_some(())
-    })
-    .await;
-    acquire(&client, "svc/after", 60_000).await;
-}

@@ -1,6 +1,6 @@
 //! Automatic lease renewal by the client library against a real cluster.
 use crate::harness::{
-    PATIENCE,
+    WAIT_LIMIT,
     cluster::{Cluster, exclusive},
     until,
 };
@@ -32,7 +32,7 @@ async fn renewed(leases: &[HeldLease], times: usize) {
         let mut grants: Vec<_> = leases.iter().map(|lease| lease.grants()).collect();
         grants.iter_mut().for_each(|grants| grants.mark_unchanged());
         for grants in &mut grants {
-            timeout(PATIENCE, grants.changed()).await.unwrap().unwrap();
+            timeout(WAIT_LIMIT, grants.changed()).await.unwrap().unwrap();
         }
     }
 }
@@ -53,7 +53,7 @@ async fn batch_renewed_leases_outlive_their_ttl_and_the_leader() {
         let revoked = leases.swap_remove(7);
         let reason = "needed elsewhere".parse().unwrap();
         orchestrator.revoke_lease(revoked.id(), revoked.fence(), reason).await.unwrap();
-        timeout(PATIENCE, revoked.cancelled()).await.unwrap();
+        timeout(WAIT_LIMIT, revoked.cancelled()).await.unwrap();
         assert_eq!(revoked.lost(), Some(Lost::Ended(Some(EndReason::Revoked))), "{way:?}");
         assert!(leases.iter().all(|lease| lease.check().is_ok()));
 
@@ -85,7 +85,7 @@ async fn lease_queued_for_longer_than_its_ttl_is_usable_and_renewed() {
     };
     let lease = tokio::select! {
         lease = &mut hold => lease,
-        () = waited => timeout(PATIENCE, hold).await.unwrap(),
+        () = waited => timeout(WAIT_LIMIT, hold).await.unwrap(),
     };
     let lease = lease.unwrap();
     assert!(lease.check().is_ok());

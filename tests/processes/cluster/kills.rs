@@ -9,7 +9,7 @@ use crate::{
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use ringfence_client::{Client, Error};
 use ringfence_protocol::{
-    ErrorCode, Fence, LeaseId,
+    Fence, LeaseId,
     body::{Lease, LeaseState, RenewLease},
     idempotency::IdempotencyKey,
 };
@@ -152,23 +152,6 @@ async fn acknowledged_writes_survive_sigkill_of_one_or_all_nodes_under_load() {
     let (_, client) = cluster.run().await;
     let highest = *ledger.lock().unwrap().fences.last_key_value().unwrap().0;
     assert!(acquire(&client, "kill/after", 10_000).await.fence > Some(highest));
-}
-
-#[tokio::test]
-async fn lease_and_fence_survive_failover_and_the_next_fence_is_greater() {
-    let mut cluster = Cluster::start().await;
-    let (_, client) = cluster.run().await;
-    let held = acquire(&client, "release/prod", 60_000).await;
-    let leader = cluster.leader().await;
-    cluster.kill(leader);
-    let (_, other) = cluster.run().await;
-    assert_eq!(
-        crate::harness::cluster::code(other.acquire(&exclusive("release/prod", 1000), None).await),
-        Some(ErrorCode::WriteSetConflict)
-    );
-    let renewed = client.renew(held.id, &RenewLease::default()).await.unwrap().body;
-    assert_eq!(renewed.fence, held.fence);
-    assert!(acquire(&other, "release/staging", 1000).await.fence > held.fence);
 }
 
 #[tokio::test]

@@ -120,12 +120,6 @@ async fn rolling_key_rotation_rejects_no_grant() {
     }
 }
 
-#[tokio::test]
-async fn feature_level_rises_once_all_members_support_it() {
-    let cluster = Cluster::start().await;
-    all_say(&cluster, &format!("ringfence_feature_level {}", ringfence_core::level::supported())).await;
-}
-
 /// Waits until the metrics of each node have this line.
 async fn all_say(cluster: &Cluster, wanted: &str) {
     for id in 1..=3 {

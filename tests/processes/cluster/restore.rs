@@ -84,7 +84,7 @@ async fn next_grant(cluster: &mut Cluster) -> (Lease, Client) {
 
 /// Restores a backup onto one empty node, starting a new incarnation. The other nodes must be added
 /// afterwards.
-pub(crate) async fn begin_next_life(cluster: &mut Cluster, backup: &Path, id: u64) {
+pub(crate) async fn begin_next_incarnation(cluster: &mut Cluster, backup: &Path, id: u64) {
     let restored = restore(cluster, &[&path(backup), "--config", &path(&cluster.config(id))]).await;
     assert!(restored.status.success(), "{}", text(&restored));
     cluster.spawn(id, false);
@@ -162,13 +162,14 @@ async fn second_restore_of_a_backup_has_a_new_incarnation_and_higher_fences() {
         cluster.kill(id);
     }
     let config = path(&cluster.config(1));
-    let mut lives = Vec::new();
+    let mut incarnations = Vec::new();
     let mut begun = std::time::Instant::now();
     for more in [&[][..], &["--keep-tokens"]] {
         // The initial fence has one-second resolution, so the restores must happen in different seconds.
         tokio::time::sleep(std::time::Duration::from_millis(1100).saturating_sub(begun.elapsed())).await;
         begun = std::time::Instant::now();
-        fs::rename(cluster.data_dir(1), cluster.root().join(format!("aside-{}", lives.len()))).unwrap();
+        fs::rename(cluster.data_dir(1), cluster.root().join(format!("aside-{}", incarnations.len())))
+            .unwrap();
         let restored = restore(&cluster, &[&[file.as_str(), "--config", &config], more].concat()).await;
         assert!(restored.status.success(), "{}", text(&restored));
         cluster.spawn(1, false);
@@ -179,11 +180,11 @@ async fn second_restore_of_a_backup_has_a_new_incarnation_and_higher_fences() {
         let orchestrator = cluster.orchestrator.clone();
         let (next, _) = next_grant(&mut cluster).await;
         cluster.orchestrator = orchestrator;
-        lives.push((incarnation, next.fence));
+        incarnations.push((incarnation, next.fence));
         cluster.kill(1);
     }
-    assert_ne!(lives[0].0, lives[1].0);
-    let fence = |life: usize| lives[life].1.unwrap().get();
+    assert_ne!(incarnations[0].0, incarnations[1].0);
+    let fence = |options: usize| incarnations[options].1.unwrap().get();
     assert!(fence(1) >= fence(0) + (1 << 20));
 
     // A clock that is behind the backup could cause fences to be issued twice.

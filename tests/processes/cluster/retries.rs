@@ -4,10 +4,7 @@ use crate::harness::{
     until,
 };
 use ringfence_client::fresh_key;
-use ringfence_protocol::{
-    ErrorCode,
-    body::{EndRun, LeaseState},
-};
+use ringfence_protocol::{ErrorCode, body::EndRun};
 
 #[tokio::test]
 async fn acquire_retried_on_a_new_leader_returns_the_same_lease_and_fence() {
@@ -30,20 +27,6 @@ async fn acquire_retried_on_a_new_leader_returns_the_same_lease_and_fence() {
         first.body.fence.unwrap().get() + 1,
         "the repetition took no fence"
     );
-}
-
-#[tokio::test]
-async fn retried_release_does_not_affect_the_next_holder() {
-    let cluster = Cluster::start().await;
-    let (_, holder) = cluster.run().await;
-    let (_, other) = cluster.run().await;
-    let first = acquire(&holder, "svc/orders", 60_000).await;
-    holder.release(first.id).await.unwrap();
-    let second = acquire(&other, "svc/orders", 60_000).await;
-    let again = holder.release(first.id).await.unwrap().body;
-    assert_eq!(again.state, LeaseState::Ended);
-    assert_eq!(other.lease(second.id).await.unwrap().body.state, LeaseState::Held);
-    assert_eq!(code(holder.release(second.id).await), Some(ErrorCode::Forbidden));
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use crate::{
     cluster::{
         members::take_in,
-        restore::{begin_next_life, take_backup},
+        restore::{begin_next_incarnation, take_backup},
         rounds_of,
     },
     harness::{
@@ -63,7 +63,7 @@ impl Operated {
             self.cluster.kill(*id);
             self.cluster.wipe(*id);
         }
-        begin_next_life(&mut self.cluster, &file, self.members[0]).await;
+        begin_next_incarnation(&mut self.cluster, &file, self.members[0]).await;
         for id in &self.members[1..] {
             self.cluster.spawn(*id, false);
             take_in(&self.cluster, *id).await;

@@ -43,7 +43,7 @@ struct Holder {
     run: RunId,
     leases: Vec<LeaseId>,
     /// The holder's estimate of when its leases expire without another heartbeat.
-    lives_until: Instant,
+    alive_until: Instant,
 }
 
 impl Holder {
@@ -52,15 +52,15 @@ impl Holder {
         let run = base.create_run(&body, None).await.unwrap().body;
         let client = base.with_token(run.token.as_deref().unwrap()).unwrap();
         let mut leases = Vec::new();
-        let mut lives_until = Instant::now();
+        let mut alive_until = Instant::now();
         for number in 0..count {
             let sent = Instant::now();
             let request = exclusive(&format!("scale/{name}-{number}"), ttl_ms);
             let lease = client.acquire(&request, None).await.unwrap().body;
-            lives_until = sent + Duration::from_millis(lease.expires_in_ms);
+            alive_until = sent + Duration::from_millis(lease.expires_in_ms);
             leases.push(lease.id);
         }
-        Self { client, run: run.id, leases, lives_until }
+        Self { client, run: run.id, leases, alive_until }
     }
 
     /// Renews all leases three times per TTL until stopped.
@@ -72,7 +72,7 @@ impl Holder {
             assert!(beat.ended.is_empty(), "lost {:?}", beat.ended);
             assert_eq!(beat.renewed.len(), self.leases.len());
             let shortest = beat.renewed.iter().map(|lease| lease.expires_in_ms).min().unwrap();
-            self.lives_until = sent + Duration::from_millis(shortest);
+            self.alive_until = sent + Duration::from_millis(shortest);
             next = (next + Duration::from_millis(ttl_ms / 3)).max(Instant::now());
             tokio::select! {
                 () = tokio::time::sleep_until(next.into()) => (),
@@ -162,7 +162,7 @@ async fn leases_survive_on_heartbeats_and_expire_together_when_they_stop() {
     while fallen_silent.len() < usize::try_from(runs / 10 * 9 * (count / runs)).unwrap() {
         let (goes_on, holder) = beating.join_next().await.unwrap().unwrap();
         assert!(!goes_on);
-        fallen_silent.extend(holder.leases.iter().map(|lease| (*lease, holder.lives_until)));
+        fallen_silent.extend(holder.leases.iter().map(|lease| (*lease, holder.alive_until)));
     }
     let gone = timeout(Duration::from_secs(60), ends(follow, fallen_silent.len())).await.unwrap();
     let late = fallen_silent.iter().map(|(lease, until)| {

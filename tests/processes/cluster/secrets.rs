@@ -63,8 +63,8 @@ async fn secrets_never_appear_in_logs_metrics_journals_or_errors() {
     let auditor = cluster.client(&cluster.token(&cluster.operator, "auditor").await);
     let journal = until(async || {
         let page = auditor.audit(&AuditFilter::default()).await.ok()?.body;
-        let told = page.items.iter().filter(|record| record.operation == Some(operation.body.id)).count();
-        (told >= 3).then(|| serde_json::to_string(&page.items).unwrap())
+        let reported = page.items.iter().filter(|record| record.operation == Some(operation.body.id)).count();
+        (reported >= 3).then(|| serde_json::to_string(&page.items).unwrap())
     });
     said += &journal.await;
     for id in 1..=3 {

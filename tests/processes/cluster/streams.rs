@@ -55,11 +55,11 @@ type Record = Vec<(String, WatchEvent)>;
 
 /// Reads the next message and returns whether the final event has arrived.
 async fn read(follow: &mut Follow<WatchEvent>, record: &mut Record) -> bool {
-    let told = follow.next().await.unwrap();
-    let revision = told.revision.unwrap();
+    let batch = follow.next().await.unwrap();
+    let revision = batch.revision.unwrap();
     let is_last = |event: &WatchEvent| matches!(&event.what, Happening::Granted { write_set, .. } if write_set[0].scope.as_str() == LAST);
-    let last = told.events.iter().any(is_last);
-    record.extend(told.events.into_iter().map(|event| (revision.clone(), event)));
+    let last = batch.events.iter().any(is_last);
+    record.extend(batch.events.into_iter().map(|event| (revision.clone(), event)));
     last
 }
 
@@ -192,8 +192,8 @@ async fn restart_from_snapshot_reports_compaction_and_streams_later_events() {
     let detail = &refused.problem().unwrap().detail;
     let oldest = detail.split(' ').next_back().unwrap().to_owned();
     let index = |revision: &str| revision.rsplit('-').next().unwrap().parse::<u64>().unwrap();
-    let life = oldest.rsplit_once('-').unwrap().0;
-    let one_before = format!("{life}-{}", index(&oldest) - 1);
+    let incarnation = oldest.rsplit_once('-').unwrap().0;
+    let one_before = format!("{incarnation}-{}", index(&oldest) - 1);
     let early = restarted.watch(None, Some(one_before)).next().await;
     assert_eq!(early.err().and_then(|error| error.code()), Some(ErrorCode::RevisionCompacted));
     let mut from_oldest = restarted.watch(None, Some(oldest.clone()));

@@ -54,7 +54,7 @@ impl Node {
 pub(crate) struct Cluster {
     /// Declared before the directory, so that the mounts are dropped before it is removed.
     mounts: Vec<Mount>,
-    folder: TempDir,
+    directory: TempDir,
     nodes: Vec<Node>,
     pub(crate) orchestrator: String,
     pub(crate) operator: String,
@@ -110,7 +110,7 @@ impl Cluster {
 
     /// Returns the certificate directory, which may not exist.
     pub(crate) fn certificates(&self) -> PathBuf {
-        self.folder.path().join("certs")
+        self.directory.path().join("certs")
     }
 
     /// Returns a node's API address.
@@ -139,8 +139,8 @@ impl Cluster {
     }
 
     fn prepare(count: u64, more: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
         let key = root.join("signing.pem");
         make(&["cluster", "keygen"], &key, &[]);
         let operator = "operator-token-of-a-test".to_owned();
@@ -151,7 +151,7 @@ impl Cluster {
         let initial = initial.join(", ");
         let node = |(ports, id)| Node::prepare(root, id, ports, &initial, more);
         let nodes = ports.into_iter().zip(1..).map(node).collect();
-        Self { mounts: Vec::new(), folder, nodes, orchestrator: String::new(), operator }
+        Self { mounts: Vec::new(), directory, nodes, orchestrator: String::new(), operator }
     }
 
     fn node(&mut self, id: u64) -> &mut Node {
@@ -161,7 +161,7 @@ impl Cluster {
     /// Configures a new non-member node without starting it, and returns its ID.
     pub(crate) fn prepare_newcomer(&mut self) -> u64 {
         let id = self.nodes.len() as u64 + 1;
-        self.nodes.push(Node::prepare(self.folder.path(), id, (free_port(), free_port()), "", ""));
+        self.nodes.push(Node::prepare(self.directory.path(), id, (free_port(), free_port()), "", ""));
         id
     }
 
@@ -179,7 +179,7 @@ impl Cluster {
 
     /// Returns the cluster's root directory.
     pub(crate) fn root(&self) -> &Path {
-        self.folder.path()
+        self.directory.path()
     }
 
     /// A node's configuration.
@@ -309,7 +309,7 @@ impl Cluster {
     }
 
     pub(crate) fn data_dir(&self, id: u64) -> PathBuf {
-        self.folder.path().join(format!("node-{id}"))
+        self.directory.path().join(format!("node-{id}"))
     }
 
     /// A client of all nodes.

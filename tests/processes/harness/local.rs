@@ -1,5 +1,5 @@
 //! A `ringfence up` cluster in a dedicated directory, and helpers for running commands against it.
-use super::{lives, pid, ringfence, stderr, wait_for};
+use super::{is_alive, pid, ringfence, stderr, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 pub(crate) struct Local {
     dir: PathBuf,
     /// `None` if the caller owns the directory.
-    _folder: Option<TempDir>,
+    _directory: Option<TempDir>,
     up: Option<Child>,
     pub(crate) ready: String,
 }
@@ -23,14 +23,14 @@ impl Local {
     pub(crate) fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let dir = directory.path().to_owned();
-        let mut local = Self { dir, _folder: Some(directory), up: None, ready: String::new() };
+        let mut local = Self { dir, _directory: Some(directory), up: None, ready: String::new() };
         local.start_again();
         local
     }
 
     /// Runs `up` in an existing directory, which is not removed on drop.
     pub(crate) fn adopt(dir: &Path) -> Self {
-        let mut local = Self { dir: dir.to_owned(), _folder: None, up: None, ready: String::new() };
+        let mut local = Self { dir: dir.to_owned(), _directory: None, up: None, ready: String::new() };
         local.start_again();
         local
     }
@@ -107,7 +107,7 @@ impl Local {
     pub(crate) fn kill_nodes(&self) {
         for node in self.node_pids() {
             kill_process(node, Signal::KILL).ok();
-            wait_for("a killed node is gone", || !lives(node));
+            wait_for("a killed node is gone", || !is_alive(node));
         }
     }
 }

@@ -13,7 +13,7 @@ use std::{
 };
 
 /// Timeout for an expected state, generous because test machines are busy.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
 /// Returns a `ringfence` command without inherited cluster environment variables.
 pub(crate) fn ringfence() -> Command {
@@ -32,7 +32,7 @@ pub(crate) fn pid(value: &Value) -> Pid {
 }
 
 /// Returns whether a process exists and has not exited.
-pub(crate) fn lives(pid: Pid) -> bool {
+pub(crate) fn is_alive(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid()));
     stat.is_ok_and(|text| !text.contains(") Z "))
 }
@@ -41,7 +41,7 @@ pub(crate) fn lives(pid: Pid) -> bool {
 pub(crate) fn wait_for(what: &str, mut reached: impl FnMut() -> bool) {
     let started = Instant::now();
     while !reached() {
-        assert!(started.elapsed() < PATIENCE, "not reached: {what}");
+        assert!(started.elapsed() < WAIT_LIMIT, "not reached: {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -61,7 +61,7 @@ pub(crate) async fn until<T>(mut poll: impl AsyncFnMut() -> Option<T>) -> T {
         if let Some(response) = poll().await {
             return response;
         }
-        assert!(started.elapsed() < PATIENCE, "the expected state was not reached");
+        assert!(started.elapsed() < WAIT_LIMIT, "the expected state was not reached");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -1,5 +1,5 @@
 //! An example service as a process that can be killed and started again at the same address.
-use crate::harness::{lives, local::Local, pid, ringfence, wait_for};
+use crate::harness::{is_alive, local::Local, pid, ringfence, wait_for};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -27,20 +27,20 @@ while grep -qs ') [^Z]' "/proc/$pid/stat"; do sleep 0.01; done
 "#;
 
 pub(crate) struct Service {
-    folder: TempDir,
+    directory: TempDir,
     pub(crate) url: String,
 }
 
 /// A response from the service.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: u16,
     /// Headers in lower case, one per line.
     head: String,
     pub(crate) body: Value,
 }
 
-impl Answer {
+impl Response {
     pub(crate) fn header(&self, name: &str) -> &str {
         let line = self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
         line.unwrap_or_default()
@@ -62,17 +62,17 @@ impl Service {
     pub(crate) fn start_on(db: &str, name: &str, local: &Local, more: &str) -> Self {
         let program = Path::new(env!("CARGO_BIN_EXE_ringfence")).with_file_name("examples").join(name);
         assert!(program.exists(), "{} is missing: run `cargo build --examples` first", program.display());
-        let folder = tempfile::tempdir().unwrap();
-        let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
         write("program", program.to_str().unwrap());
         write("address", "127.0.0.1:0");
         write("db", db);
         write("arguments", &format!("--cluster {} {more}", local.ready));
         for (name, script) in [("start", START), ("kill", KILL)] {
             write(name, script);
-            fs::set_permissions(folder.path().join(name), fs::Permissions::from_mode(0o755)).unwrap();
+            fs::set_permissions(directory.path().join(name), fs::Permissions::from_mode(0o755)).unwrap();
         }
-        let mut service = Self { folder, url: String::new() };
+        let mut service = Self { directory, url: String::new() };
         assert!(Command::new(service.script("start")).status().unwrap().success());
         wait_for("the service listens", || {
             let out = service.read("out");
@@ -86,7 +86,7 @@ impl Service {
     }
 
     pub(crate) fn script(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     fn read(&self, name: &str) -> String {
@@ -116,7 +116,7 @@ impl Service {
     }
 
     /// Sends a request on a connection of its own.
-    pub(crate) fn ask(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+    pub(crate) fn ask(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
         let host = self.url.trim_start_matches("http://");
         let mut text = format!("{method} {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n");
         for (name, value) in headers {
@@ -132,7 +132,7 @@ impl Service {
         connection.read_to_string(&mut response).unwrap();
         let (head, body) = response.split_once("\r\n\r\n").unwrap();
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        Answer { status, head: head.to_lowercase(), body: serde_json::from_str(body).unwrap_or_default() }
+        Response { status, head: head.to_lowercase(), body: serde_json::from_str(body).unwrap_or_default() }
     }
 }
 
@@ -140,6 +140,6 @@ impl Drop for Service {
     fn drop(&mut self) {
         let process = pid(&self.read("pid").trim().parse::<i64>().unwrap().into());
         kill_process(process, Signal::KILL).ok();
-        wait_for("the service is gone", || !lives(process));
+        wait_for("the service is gone", || !is_alive(process));
     }
 }

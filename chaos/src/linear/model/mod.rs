@@ -14,7 +14,7 @@ pub trait Model {
     /// The request type.
     type Call;
     /// The response type.
-    type Answer;
+    type Response;
     /// The object's state.
     type State: Clone + Eq + Hash;
 
@@ -27,6 +27,6 @@ pub trait Model {
         &self,
         state: &Self::State,
         call: &Self::Call,
-        answer: Option<&Self::Answer>,
+        response: Option<&Self::Response>,
     ) -> Option<Self::State>;
 }

@@ -97,7 +97,7 @@ impl<R: Clone + Eq + Hash> OwnerState<R> {
 
 impl<R: Clone + Eq + Hash> Model for Owner<R> {
     type Call = OwnerCall<R>;
-    type Answer = OwnerResponse<R>;
+    type Response = OwnerResponse<R>;
     type State = OwnerState<R>;
 
     fn initial(&self) -> Self::State {
@@ -108,9 +108,9 @@ impl<R: Clone + Eq + Hash> Model for Owner<R> {
         &self,
         state: &Self::State,
         call: &Self::Call,
-        answer: Option<&Self::Answer>,
+        response: Option<&Self::Response>,
     ) -> Option<Self::State> {
-        match (call, answer) {
+        match (call, response) {
             (OwnerCall::Read, None) => Some(state.clone()),
             (OwnerCall::Read, Some(OwnerResponse::Held(seen))) => state.read(seen.as_ref()),
             (OwnerCall::Acquire { attempt, run }, None) => state.acquire(*attempt, run, None),

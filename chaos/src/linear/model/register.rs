@@ -30,7 +30,7 @@ pub enum RegisterResponse<V> {
 
 impl<V: Clone + Eq + Hash> Model for Register<V> {
     type Call = RegisterCall<V>;
-    type Answer = RegisterResponse<V>;
+    type Response = RegisterResponse<V>;
     type State = Option<V>;
 
     fn initial(&self) -> Self::State {
@@ -41,7 +41,7 @@ impl<V: Clone + Eq + Hash> Model for Register<V> {
         &self,
         state: &Option<V>,
         call: &Self::Call,
-        answer: Option<&Self::Answer>,
+        response: Option<&Self::Response>,
     ) -> Option<Self::State> {
         let (gives, next) = match call {
             RegisterCall::Read => (RegisterResponse::Value(state.clone()), state.clone()),
@@ -51,6 +51,6 @@ impl<V: Clone + Eq + Hash> Model for Register<V> {
             }
             RegisterCall::Swap(..) => (RegisterResponse::Differs, state.clone()),
         };
-        answer.is_none_or(|answer| *answer == gives).then_some(next)
+        response.is_none_or(|response| *response == gives).then_some(next)
     }
 }

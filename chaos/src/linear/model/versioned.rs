@@ -44,7 +44,7 @@ pub enum VersionedResponse<V> {
 
 impl<V: Clone + Eq + Hash> Model for Versioned<V> {
     type Call = VersionedCall<V>;
-    type Answer = VersionedResponse<V>;
+    type Response = VersionedResponse<V>;
     type State = VersionedState<V>;
 
     fn initial(&self) -> Self::State {
@@ -55,7 +55,7 @@ impl<V: Clone + Eq + Hash> Model for Versioned<V> {
         &self,
         state: &Self::State,
         call: &Self::Call,
-        answer: Option<&Self::Answer>,
+        response: Option<&Self::Response>,
     ) -> Option<Self::State> {
         let next = match call {
             VersionedCall::Write { expected, value } if *expected == state.version => {
@@ -63,7 +63,7 @@ impl<V: Clone + Eq + Hash> Model for Versioned<V> {
             }
             VersionedCall::Read | VersionedCall::Write { .. } => state.clone(),
         };
-        let possible = match (call, answer) {
+        let possible = match (call, response) {
             (_, None) => true,
             (VersionedCall::Read, Some(VersionedResponse::Read(seen))) => seen == state,
             (VersionedCall::Write { expected, .. }, Some(VersionedResponse::Written(version))) => {

@@ -60,7 +60,7 @@ fn turns() -> impl Strategy<Value = Vec<ThreadStep>> {
     prop::collection::vec(turn, 0..20)
 }
 
-fn answer(turn: &ThreadStep, call: &RegisterCall<u8>) -> RegisterResponse<u8> {
+fn response(turn: &ThreadStep, call: &RegisterCall<u8>) -> RegisterResponse<u8> {
     match call {
         RegisterCall::Read => RegisterResponse::Value(turn.read),
         RegisterCall::Swap(..) if !turn.swapped => RegisterResponse::Differs,
@@ -90,9 +90,9 @@ fn build_histories(turns: &[ThreadStep]) -> (History, LinearizabilityTester<usiz
             silent[thread] = true;
             continue;
         }
-        let answer = answer(turn, &ours[operation].call);
-        theirs.on_return(thread, answer.clone()).unwrap();
-        ours[operation].answered = Some(crate::linear::Completion { answer, at });
+        let response = response(turn, &ours[operation].call);
+        theirs.on_return(thread, response.clone()).unwrap();
+        ours[operation].completion = Some(crate::linear::Completion { response, at });
         open[thread] = None;
     }
     (ours, theirs)

@@ -8,11 +8,11 @@ use crate::linear::{
 };
 use std::time::Duration;
 
-fn check_history<M: Model + Default>(history: &[Operation<M::Call, M::Answer>]) -> Verdict {
+fn check_history<M: Model + Default>(history: &[Operation<M::Call, M::Response>]) -> Verdict {
     check(&M::default(), history, Duration::from_secs(10))
 }
 
-fn is_linearizable<M: Model + Default>(history: &[Operation<M::Call, M::Answer>]) -> bool {
+fn is_linearizable<M: Model + Default>(history: &[Operation<M::Call, M::Response>]) -> bool {
     let verdict = check_history::<M>(history);
     assert_ne!(verdict, Verdict::Undecided);
     verdict == Verdict::Linearizable
@@ -59,8 +59,8 @@ fn exhausted_time_limit_is_undecided() {
 
 #[test]
 fn two_writes_expecting_the_same_version_cannot_both_succeed() {
-    let write = |value, from, answer, to| {
-        Operation::completed(VersionedCall::Write { expected: 0, value }, from, answer, to)
+    let write = |value, from, response, to| {
+        Operation::completed(VersionedCall::Write { expected: 0, value }, from, response, to)
     };
     let written = || VersionedResponse::Written(1);
     assert!(!is_linearizable::<Versioned<u8>>(&[write(1, 0, written(), 9), write(2, 0, written(), 9)]));

@@ -38,9 +38,9 @@ impl<C, A> Pending<C, A> {
         self.history.push(Operation::unknown(call, at));
     }
 
-    fn answer(&mut self, process: &str, answer: A, at: u64) {
+    fn response(&mut self, process: &str, response: A, at: u64) {
         let operation = self.open.remove(process).expect("an answer follows a call");
-        self.history[operation].answered = Some(crate::linear::Completion { answer, at });
+        self.history[operation].completion = Some(crate::linear::Completion { response, at });
     }
 }
 
@@ -60,10 +60,10 @@ fn register_history(text: &str) -> Vec<RegisterOperation> {
             (":invoke", ":write") => pending.call(process, RegisterCall::Write(numbers[0]), at),
             (":invoke", ":cas") => pending.call(process, RegisterCall::Swap(numbers[0], numbers[1]), at),
             (":ok", ":read") => {
-                pending.answer(process, RegisterResponse::Value(numbers.first().copied()), at);
+                pending.response(process, RegisterResponse::Value(numbers.first().copied()), at);
             }
-            (":ok", _) => pending.answer(process, RegisterResponse::Done, at),
-            (":fail", ":cas") => pending.answer(process, RegisterResponse::Differs, at),
+            (":ok", _) => pending.response(process, RegisterResponse::Done, at),
+            (":fail", ":cas") => pending.response(process, RegisterResponse::Differs, at),
             // A timed-out read observed nothing, and a timed-out write may still take effect.
             (":fail" | ":info", _) => assert_eq!(*values, [":timed-out"]),
             _ => panic!("unknown line: {line}"),
@@ -96,16 +96,16 @@ enum TextCall {
 
 impl Model for Text {
     type Call = (String, TextCall);
-    type Answer = String;
+    type Response = String;
     type State = String;
 
     fn initial(&self) -> String {
         String::new()
     }
 
-    fn step(&self, state: &String, (_, call): &Self::Call, answer: Option<&String>) -> Option<String> {
+    fn step(&self, state: &String, (_, call): &Self::Call, response: Option<&String>) -> Option<String> {
         match call {
-            TextCall::Get => answer.is_none_or(|answer| answer == state).then(|| state.clone()),
+            TextCall::Get => response.is_none_or(|response| response == state).then(|| state.clone()),
             TextCall::Put(text) => Some(text.clone()),
             TextCall::Append(text) => Some(format!("{state}{text}")),
         }
@@ -126,7 +126,7 @@ fn text_history(text: &str) -> Vec<Operation<(String, TextCall), String>> {
             (":invoke", ":get") => pending.call(&process, (field("key"), TextCall::Get), at),
             (":invoke", ":put") => pending.call(&process, (field("key"), TextCall::Put(value)), at),
             (":invoke", ":append") => pending.call(&process, (field("key"), TextCall::Append(value)), at),
-            (":ok", _) => pending.answer(&process, value, at),
+            (":ok", _) => pending.response(&process, value, at),
             _ => panic!("unknown line: {line}"),
         }
     }

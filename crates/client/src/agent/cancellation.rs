@@ -54,7 +54,8 @@ impl Agent {
             return result;
         }
         self.client.cancel(&key, run).await?;
-        let heard = LastResponse::Silence("the request was cancelled and has left the queue".to_owned());
-        self.record_status(&key, IntentStatus { outcome: Outcome::Refused, heard }).await
+        let last_response =
+            LastResponse::Silence("the request was cancelled and has left the queue".to_owned());
+        self.record_status(&key, IntentStatus { outcome: Outcome::Refused, heard: last_response }).await
     }
 }

@@ -76,8 +76,8 @@ impl Agent {
         let mut silence = None;
         loop {
             let mut record = self.load_record(key).await?;
-            if let Some(told) = self.report_if_finished(&record).await? {
-                return Ok(told);
+            if let Some(reported) = self.report_if_finished(&record).await? {
+                return Ok(reported);
             }
             // The lease may have ended since the last write. Replaying the start returns the current state.
             if tries == 0 || !record.in_doubt {
@@ -163,17 +163,17 @@ impl Agent {
         was_in_doubt: bool,
         sent: WriteOutcome,
     ) -> Result<Option<String>, AgentError> {
-        let answer = |state, result| Some(CompleteOperation { state, result: Some(result) });
-        let (answer, in_doubt, silence) = match sent {
-            WriteOutcome::Done(result) => (answer(Ending::Succeeded, result), false, None),
-            WriteOutcome::Refused(result) => (answer(Ending::Failed, result), false, None),
+        let response = |state, result| Some(CompleteOperation { state, result: Some(result) });
+        let (response, in_doubt, silence) = match sent {
+            WriteOutcome::Done(result) => (response(Ending::Succeeded, result), false, None),
+            WriteOutcome::Refused(result) => (response(Ending::Failed, result), false, None),
             WriteOutcome::Never(why) => (None, was_in_doubt, Some(why)),
             WriteOutcome::NoAnswer(why) => return Ok(Some(why)),
         };
         let note_down = move |record: &mut IntentRecord| {
             // Another process may have received its response first and moved on to the next write.
             if record.written.len() == at {
-                record.written.extend(answer);
+                record.written.extend(response);
                 record.in_doubt = in_doubt;
             }
         };

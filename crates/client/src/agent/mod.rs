@@ -68,7 +68,7 @@ pub enum AgentError {
 #[derive(Debug, Clone)]
 pub struct Agent {
     client: Client,
-    notebook: IntentStore,
+    intent_store: IntentStore,
 }
 
 /// Polling interval for an approval decision when no event arrives.
@@ -80,8 +80,8 @@ const START_REJECTIONS: [ErrorCode; 3] =
 impl Agent {
     /// Creates an agent backed by an intent store. Reuse the store after a restart.
     #[must_use]
-    pub const fn new(client: Client, notebook: IntentStore) -> Self {
-        Self { client, notebook }
+    pub const fn new(client: Client, store: IntentStore) -> Self {
+        Self { client, intent_store: store }
     }
 
     /// Returns the underlying client.
@@ -140,10 +140,11 @@ impl Agent {
             Entry::New(record) => self.claim(record).await,
             Entry::Known(record) => self.resume(record).await,
             Entry::Other(mut record) => {
-                let unheard =
+                let no_response =
                     || LastResponse::Silence("the slot is used by a different operation".to_owned());
-                let heard = record.standing.take().map_or_else(unheard, |standing| standing.heard);
-                record.standing = Some(IntentStatus { outcome: Outcome::Changed, heard });
+                let last_response =
+                    record.standing.take().map_or_else(no_response, |standing| standing.heard);
+                record.standing = Some(IntentStatus { outcome: Outcome::Changed, heard: last_response });
                 Ok(record)
             }
         }
@@ -208,9 +209,13 @@ impl Agent {
             // Only the lookup failed, so the outcome of the operation is still unknown.
             Err(error) => {
                 let known = record.standing.map(|standing| standing.heard);
-                let known = known.filter(|heard| matches!(heard, LastResponse::Operation(_)));
-                let heard = known.unwrap_or_else(|| IntentStatus::of_error(&error).heard);
-                self.record_status(&record.key, IntentStatus { outcome: Outcome::Unknown, heard }).await
+                let known = known.filter(|last_response| matches!(last_response, LastResponse::Operation(_)));
+                let last_response = known.unwrap_or_else(|| IntentStatus::of_error(&error).heard);
+                self.record_status(
+                    &record.key,
+                    IntentStatus { outcome: Outcome::Unknown, heard: last_response },
+                )
+                .await
             }
         }
     }
@@ -383,12 +388,16 @@ impl Agent {
     pub async fn release(&self, lease: LeaseId) -> Result<Lease, AgentError> {
         let ended = self.client.release(lease).await?.body;
         let of_lease = |record: &IntentRecord| {
-            let heard = record.standing.as_ref().map(|standing| &standing.heard);
-            matches!(heard, Some(LastResponse::Lease(held)) if held.id == lease)
+            let last_response = record.standing.as_ref().map(|standing| &standing.heard);
+            matches!(last_response, Some(LastResponse::Lease(held)) if held.id == lease)
         };
         if let Some(record) = self.records().await?.into_iter().find(of_lease) {
-            let heard = LastResponse::Lease(Box::new(ended.clone()));
-            self.record_status(&record.key, IntentStatus { outcome: Outcome::Replayed, heard }).await?;
+            let last_response = LastResponse::Lease(Box::new(ended.clone()));
+            self.record_status(
+                &record.key,
+                IntentStatus { outcome: Outcome::Replayed, heard: last_response },
+            )
+            .await?;
         }
         Ok(ended)
     }
@@ -443,7 +452,7 @@ impl Agent {
         &self,
         work: impl FnOnce(&IntentStore) -> Result<T, IntentStoreError> + Send + 'static,
     ) -> Result<T, AgentError> {
-        let store = self.notebook.clone();
+        let store = self.intent_store.clone();
         let done = tokio::task::spawn_blocking(move || work(&store)).await;
         // Blocking tasks are cancelled only during runtime shutdown.
         Ok(done.map_err(|error| Error::Invalid(format!("failed to access the intent store: {error}")))??)

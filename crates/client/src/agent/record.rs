@@ -171,9 +171,9 @@ impl IntentStatus {
 
     pub(super) fn of_error(error: &Error) -> Self {
         let silence = || LastResponse::Silence(error.to_string());
-        let heard =
+        let last_response =
             error.problem().map_or_else(silence, |problem| LastResponse::Problem(Box::new(problem.clone())));
-        Self { outcome: Outcome::of_error(error), heard }
+        Self { outcome: Outcome::of_error(error), heard: last_response }
     }
 }
 
@@ -211,8 +211,8 @@ impl IntentRecord {
     /// Returns whether the intent is known to have ended. An unknown outcome is not final.
     #[must_use]
     pub fn has_ended(&self) -> bool {
-        let Some(IntentStatus { outcome, heard }) = &self.standing else { return false };
-        match (outcome, heard) {
+        let Some(IntentStatus { outcome, heard: last_response }) = &self.standing else { return false };
+        match (outcome, last_response) {
             // The rejection concerned the credential, so a retry with another credential may succeed.
             (Outcome::Refused, LastResponse::Problem(problem))
                 if problem.category == Category::Unauthorized || problem.error == ErrorCode::RunEnded =>
@@ -235,8 +235,8 @@ impl IntentRecord {
 
     /// Returns whether the last response was `lease_ended`.
     pub(super) fn had_ended(&self) -> bool {
-        let heard = self.standing.as_ref().map(|standing| &standing.heard);
-        matches!(heard, Some(LastResponse::Problem(problem)) if problem.error == ErrorCode::LeaseEnded)
+        let last_response = self.standing.as_ref().map(|standing| &standing.heard);
+        matches!(last_response, Some(LastResponse::Problem(problem)) if problem.error == ErrorCode::LeaseEnded)
     }
 
     /// Returns whether the intent ended without effect, which frees its slot.

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn unanswered_attempt_stays_unknown_after_a_rejection() {
+    fn attempt_without_response_stays_unknown_after_a_rejection() {
         let problem = || Box::new(Problem::new(ErrorCode::Forbidden, "x"));
         let judged = Error::Refused { problem: problem(), unanswered: None };
         assert_eq!(Outcome::of_error(&judged), Outcome::Refused);

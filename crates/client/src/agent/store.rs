@@ -58,7 +58,7 @@ pub(super) enum Entry {
 /// A durable store of intent records, backed by a directory.
 #[derive(Debug, Clone)]
 pub struct IntentStore {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl IntentStore {
@@ -67,9 +67,9 @@ impl IntentStore {
     /// # Errors
     /// [`IntentStoreError::Io`] if the directory cannot be created or is not writable.
     pub fn open(directory: impl Into<PathBuf>) -> Result<Self, IntentStoreError> {
-        let store = Self { folder: directory.into() };
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&store.folder);
-        made.map_err(|source| IntentStoreError::Io { file: store.folder.clone(), source })?;
+        let store = Self { directory: directory.into() };
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&store.directory);
+        made.map_err(|source| IntentStoreError::Io { file: store.directory.clone(), source })?;
         store.lock().map(drop)?;
         Ok(store)
     }
@@ -79,8 +79,8 @@ impl IntentStore {
     /// # Errors
     /// [`IntentStoreError`] if any record is unreadable, because its action may be in progress.
     pub fn records(&self) -> Result<Vec<IntentRecord>, IntentStoreError> {
-        let files = fs::read_dir(&self.folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        let files = files.map_err(|source| IntentStoreError::Io { file: self.folder.clone(), source })?;
+        let files = fs::read_dir(&self.directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let files = files.map_err(|source| IntentStoreError::Io { file: self.directory.clone(), source })?;
         let mut files: Vec<PathBuf> = files.into_iter().map(|entry| entry.path()).collect();
         files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
         let mut notes = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
@@ -196,13 +196,13 @@ impl IntentStore {
         }
         let json = serde_json::to_vec_pretty(&note);
         let json = json.map_err(|source| IntentStoreError::Unreadable { file: file.clone(), source })?;
-        replace(&self.folder, &file, &json).map_err(|source| IntentStoreError::Io { file, source })
+        replace(&self.directory, &file, &json).map_err(|source| IntentStoreError::Io { file, source })
     }
 
     /// Returns the key of a slot in `gateway/`, after storing a new one if there is none.
     pub(super) fn slot_key(&self, slot: &Slot) -> Result<IdempotencyKey, IntentStoreError> {
         let _lock = self.lock()?;
-        let directory = self.folder.join("gateway");
+        let directory = self.directory.join("gateway");
         let name = ringfence_protocol::ResourceId::from_name(&slot.to_string().replace('/', "\n"))
             .expect("one segment is always an ID");
         let file = directory.join(format!("{name}.key"));
@@ -211,7 +211,7 @@ impl IntentStore {
                 return IdempotencyKey::from_header(&read_limited(&file)?).map_err(io::Error::other);
             }
             DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-            ringfence_platform::sync_all(&File::open(&self.folder)?)?;
+            ringfence_platform::sync_all(&File::open(&self.directory)?)?;
             let key = fresh_key();
             replace(&directory, &file, key.as_str().as_bytes()).map(|()| key)
         };
@@ -219,12 +219,12 @@ impl IntentStore {
     }
 
     fn file(&self, key: &IdempotencyKey) -> PathBuf {
-        self.folder.join(key.as_str()).with_extension("json")
+        self.directory.join(key.as_str()).with_extension("json")
     }
 
     /// Locks the store exclusively until the returned file is dropped.
     fn lock(&self) -> Result<File, IntentStoreError> {
-        let file = self.folder.join("lock");
+        let file = self.directory.join("lock");
         let open = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&file);
         let locked = open.and_then(|lock| lock.lock().map(|()| lock));
         locked.map_err(|source| IntentStoreError::Io { file, source })

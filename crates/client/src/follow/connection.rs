@@ -15,14 +15,14 @@ pub(super) struct Connection {
     body: Chunks,
     reader: Reader,
     messages: VecDeque<Message>,
-    heard: Instant,
+    received_at: Instant,
     _counted: StreamGauge,
 }
 
 impl Connection {
     pub(super) fn new(body: Chunks, path: &str) -> Self {
-        let (reader, messages, heard) = (Reader::new(), VecDeque::new(), Instant::now());
-        Self { body, reader, messages, heard, _counted: StreamGauge::new(path) }
+        let (reader, messages, received_at) = (Reader::new(), VecDeque::new(), Instant::now());
+        Self { body, reader, messages, received_at, _counted: StreamGauge::new(path) }
     }
 
     /// Returns the next message. Cancel safe.
@@ -34,12 +34,12 @@ impl Connection {
             if let Some(message) = self.messages.pop_front() {
                 return Ok(message);
             }
-            let frame = timeout_at(self.heard + STREAM_IDLE_TIMEOUT, self.body.frame()).await;
+            let frame = timeout_at(self.received_at + STREAM_IDLE_TIMEOUT, self.body.frame()).await;
             let frame = frame.map_err(|_| "the stream timed out waiting for data".to_owned())?;
             let frame = frame
                 .ok_or_else(|| "the node closed the stream".to_owned())?
                 .map_err(|error| error.to_string())?;
-            self.heard = Instant::now();
+            self.received_at = Instant::now();
             if let Some(bytes) = frame.data_ref() {
                 self.messages.extend(self.reader.read(bytes).map_err(|error| error.to_string())?);
             }

@@ -79,10 +79,10 @@ pub struct Follow<T> {
     not_before: Instant,
     /// Deadline of the current connection attempt. Stored so that cancelling and calling again does not reset
     /// it.
-    answer_by: Option<Instant>,
+    respond_by: Option<Instant>,
     backoff: Backoff,
     state: watch::Sender<FollowState>,
-    told: PhantomData<fn() -> T>,
+    event_type: PhantomData<fn() -> T>,
 }
 
 impl Client {
@@ -131,10 +131,10 @@ impl<T: DeserializeOwned> Follow<T> {
             is_legacy_node: false,
             restarted: false,
             not_before: now,
-            answer_by: None,
+            respond_by: None,
             backoff,
             state: watch::Sender::new(state),
-            told: PhantomData,
+            event_type: PhantomData,
         }
     }
 
@@ -200,9 +200,9 @@ impl<T: DeserializeOwned> Follow<T> {
             let value = HeaderValue::try_from(revision.as_str());
             headers.insert(LAST_EVENT_ID, value.map_err(|error| Error::Invalid(error.to_string()))?);
         }
-        let until = *self.answer_by.get_or_insert_with(|| Instant::now() + OPEN_TIMEOUT);
+        let until = *self.respond_by.get_or_insert_with(|| Instant::now() + OPEN_TIMEOUT);
         let asked = timeout_at(until, self.client.link.transport.stream(request)).await;
-        self.answer_by = None;
+        self.respond_by = None;
         let response = match asked {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => return Ok(Err(error.to_string())),
@@ -235,10 +235,9 @@ impl<T: DeserializeOwned> Follow<T> {
                 Ok(Err(format!("status {status}: {detail}")))
             }
             ParsedResponse::Foreign { status, detail } => Err(Error::Unreadable { status, detail }),
-            ParsedResponse::Success(answer) => Err(Error::Unreadable {
-                status: answer.status,
-                detail: "expected an event stream".to_owned(),
-            }),
+            ParsedResponse::Success(reply) => {
+                Err(Error::Unreadable { status: reply.status, detail: "expected an event stream".to_owned() })
+            }
         }
     }
 

@@ -70,7 +70,7 @@ mod tests {
         /// Request latency.
         there: i64,
         /// Time until the response, from the grant or the request's arrival, whichever is later.
-        answered_after: i64,
+        responded_after: i64,
         /// Response latency.
         back: i64,
         /// TTL on the cluster's clock.
@@ -97,13 +97,13 @@ mod tests {
         let arrived = sent + world.there.min(world.ttl_ms * 400);
         let kept = (granted - arrived).max(0);
         // An expired lease produces no successful response.
-        let answered = arrived.max(granted) + world.answered_after.min(world.ttl_ms * 90);
-        let age = by_clock(world.cluster_ppm, answered - granted);
+        let responded = arrived.max(granted) + world.responded_after.min(world.ttl_ms * 90);
+        let age = by_clock(world.cluster_ppm, responded - granted);
         let expires_in = whole_ms(world.ttl_ms * 1000 - age);
         let end = granted + world.ttl_ms * 1000 * 1_000_000 / (1_000_000 + world.cluster_ppm);
         let waited = whole_ms(by_clock(world.cluster_ppm, kept));
         let deadline = local_deadline(moment(world.our_ppm, sent), waited, expires_in, margin);
-        (moment(world.our_ppm, end), deadline, moment(world.our_ppm, answered + world.back))
+        (moment(world.our_ppm, end), deadline, moment(world.our_ppm, responded + world.back))
     }
 
     prop_compose! {
@@ -114,11 +114,11 @@ mod tests {
             waited in prop_oneof![Just(0), 0_i64..300_000_000],
             sent_after in prop_oneof![Just(0), 0_i64..300_000_000],
             there in prop_oneof![Just(0), 0_i64..5_000_000],
-            answered_after in prop_oneof![Just(0), 0_i64..20_000_000],
+            responded_after in prop_oneof![Just(0), 0_i64..20_000_000],
             back in 0_i64..5_000_000,
             ttl_ms in prop_oneof![1_000_i64..10_000, 1_000_i64..3_600_000],
         ) -> Scenario {
-            Scenario { our_ppm, cluster_ppm, began, waited, sent_after, there, answered_after, back, ttl_ms }
+            Scenario { our_ppm, cluster_ppm, began, waited, sent_after, there, responded_after, back, ttl_ms }
         }
     }
 
@@ -135,7 +135,7 @@ mod tests {
         #[test]
         fn lease_is_usable_if_ttl_exceeds_response_latency(world in scenarios()) {
             let sent_after = world.sent_after.min(world.waited);
-            let world = Scenario { sent_after, answered_after: 0, ..world };
+            let world = Scenario { sent_after, responded_after: 0, ..world };
             let margin = ms(50);
             let (_, deadline, returned) = simulate(&world, margin);
             // An attempt that arrives after the grant counts from its send time, up to one request latency

@@ -43,7 +43,7 @@ pub(super) struct RenewalAck {
 /// Renewal outcome for one lease.
 #[derive(Debug)]
 enum RenewalOutcome {
-    Lives { expires_in: Duration, grant: Option<String> },
+    Renewed { expires_in: Duration, grant: Option<String> },
     Over(Lost),
 }
 
@@ -143,7 +143,7 @@ impl Batch {
         let mut acknowledged = Acknowledgements::new();
         for (view, progress) in &self.members {
             match said.remove(&view.id()) {
-                Some((fence, RenewalOutcome::Lives { expires_in, grant }))
+                Some((fence, RenewalOutcome::Renewed { expires_in, grant }))
                     if fence == Some(view.fence().get()) =>
                 {
                     view.renewed(LeaseExtension { expires_in, grant, progress: *progress }, sent);
@@ -152,7 +152,7 @@ impl Batch {
                 Some((_, RenewalOutcome::Over(lost))) => view.end(lost),
                 // A heartbeat lists all held and lost leases, so this one was released elsewhere.
                 None if self.whole_run.is_some() => view.end(Lost::Ended(None)),
-                Some((_, RenewalOutcome::Lives { .. })) | None => {
+                Some((_, RenewalOutcome::Renewed { .. })) | None => {
                     tracing::warn!(lease = %view.id(), "the renewal response has no valid result for the lease");
                     view.unreachable();
                 }
@@ -204,14 +204,14 @@ pub(super) fn lost_by(problem: &Problem) -> Option<Lost> {
 type RenewalOutcomes = BTreeMap<LeaseId, (Option<u64>, RenewalOutcome)>;
 
 fn parse_single(reply: Reply) -> Result<RenewalOutcomes, Error> {
-    let lease: Lease = decode(reply.answer)?.body;
+    let lease: Lease = decode(reply.response)?.body;
     let fence = lease.fence.map(ringfence_protocol::Fence::get);
-    let lives = renewed_outcome(lease.expires_in_ms, lease.grant);
-    Ok(RenewalOutcomes::from([(lease.id, (fence, lives))]))
+    let renewed = renewed_outcome(lease.expires_in_ms, lease.grant);
+    Ok(RenewalOutcomes::from([(lease.id, (fence, renewed))]))
 }
 
 fn parse_batch(reply: Reply) -> Result<RenewalOutcomes, Error> {
-    let results: RenewedLeases = decode_newer(reply.answer)?;
+    let results: RenewedLeases = decode_newer(reply.response)?;
     let said = results.results.into_iter().filter_map(|result| {
         let said = match (result.error, result.expires_in_ms) {
             (None, Some(expires_in_ms)) => renewed_outcome(expires_in_ms, result.grant),
@@ -228,7 +228,7 @@ fn parse_batch(reply: Reply) -> Result<RenewalOutcomes, Error> {
 }
 
 fn parse_heartbeat(reply: Reply) -> Result<RenewalOutcomes, Error> {
-    let beats: Heartbeats = decode_newer(reply.answer)?;
+    let beats: Heartbeats = decode_newer(reply.response)?;
     let living = beats.renewed.into_iter().chain(beats.stalling).map(|renewed| {
         let fence = Some(renewed.fence.get());
         (renewed.lease, (fence, renewed_outcome(renewed.expires_in_ms, renewed.grant)))
@@ -266,7 +266,7 @@ fn clear_unknown_codes(said: &mut Map<String, Value>) {
 }
 
 const fn renewed_outcome(expires_in_ms: u64, grant: Option<String>) -> RenewalOutcome {
-    RenewalOutcome::Lives { expires_in: Duration::from_millis(expires_in_ms), grant }
+    RenewalOutcome::Renewed { expires_in: Duration::from_millis(expires_in_ms), grant }
 }
 
 #[cfg(test)]
@@ -276,11 +276,11 @@ mod tests {
 
     fn reply(body: &Value) -> Reply {
         let body = Bytes::from(serde_json::to_vec(body).unwrap());
-        let answer = http::Response::builder().status(200).body(body).unwrap();
-        let crate::response::ParsedResponse::Success(answer) = crate::response::read(answer) else {
+        let response = http::Response::builder().status(200).body(body).unwrap();
+        let crate::response::ParsedResponse::Success(response) = crate::response::read(response) else {
             panic!("a success is one");
         };
-        Reply { answer, sent: BootInstant::default() }
+        Reply { response: response, sent: BootInstant::default() }
     }
 
     const GONE: &str = "lse_00000000000000000000000001";
@@ -290,7 +290,7 @@ mod tests {
     fn is_over(said: &RenewalOutcomes, lease: &str) -> Option<Lost> {
         match said.get(&lease.parse().unwrap()) {
             Some((_, RenewalOutcome::Over(lost))) => Some(lost.clone()),
-            Some((_, RenewalOutcome::Lives { .. })) | None => None,
+            Some((_, RenewalOutcome::Renewed { .. })) | None => None,
         }
     }
 
@@ -307,7 +307,7 @@ mod tests {
         let said = parse_batch(reply(&serde_json::json!({ "results": results }))).unwrap();
         assert_eq!(is_over(&said, GONE), Some(Lost::Ended(None)));
         assert_eq!(said.len(), 2, "what can't be understood settles nothing");
-        assert!(matches!(said[&LIVING.parse().unwrap()], (Some(7), RenewalOutcome::Lives { .. })));
+        assert!(matches!(said[&LIVING.parse().unwrap()], (Some(7), RenewalOutcome::Renewed { .. })));
     }
 
     #[test]

@@ -194,7 +194,7 @@ struct Acquired {
 impl Acquired {
     fn read(reply: Reply) -> Result<Self, Error> {
         let sent = reply.sent;
-        let lease = decode(reply.answer)?.body;
+        let lease = decode(reply.response)?.body;
         Ok(Self { lease, sent })
     }
 }

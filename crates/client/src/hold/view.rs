@@ -139,11 +139,11 @@ struct Shared {
     fence: Fence,
     margin: Duration,
     /// Remaining time after a renewal that no limit shortens.
-    full_life: Duration,
+    full_ttl: Duration,
     needs_progress: bool,
     clock: Arc<dyn Clock>,
     progress: Mutex<Progress>,
-    life: Mutex<LocalState>,
+    state: Mutex<LocalState>,
     // Both are updated together with `life`, under its lock.
     status: watch::Sender<Status>,
     grants: watch::Sender<Authority>,
@@ -261,11 +261,11 @@ impl LeaseView {
             run: lease.run,
             fence,
             margin,
-            full_life: stall.map_or(ttl, |stall| stall.min(ttl)),
+            full_ttl: stall.map_or(ttl, |stall| stall.min(ttl)),
             needs_progress: stall.is_some(),
             clock,
             progress: Mutex::default(),
-            life: Mutex::new(held),
+            state: Mutex::new(held),
             status: watch::Sender::new(Status::Held),
             grants: watch::Sender::new(authority),
             over: CancellationToken::new(),
@@ -276,9 +276,9 @@ impl LeaseView {
     pub(crate) fn renewed(&self, prolonged: LeaseExtension, sent: BootInstant) {
         let renewed = local_deadline(sent, Duration::ZERO, prolonged.expires_in, self.0.margin);
         let now_bound = self.deadline_cause(&prolonged);
-        let mut life = self.lock();
-        self.end_if_due(&mut life);
-        let LocalState::Held { deadline, bound, authority } = &mut *life else {
+        let mut state = self.lock();
+        self.end_if_due(&mut state);
+        let LocalState::Held { deadline, bound, authority } = &mut *state else {
             return;
         };
         *bound = now_bound;
@@ -299,7 +299,7 @@ impl LeaseView {
         let mut known = self.progress_lock();
         let moved = prolonged.progress > known.acknowledged;
         known.acknowledged = known.acknowledged.max(prolonged.progress);
-        let curtailed = prolonged.expires_in < self.0.full_life * 9 / 10;
+        let curtailed = prolonged.expires_in < self.0.full_ttl * 9 / 10;
         match (curtailed, self.0.needs_progress && !moved) {
             (false, _) => DeadlineCause::Renewal,
             (true, true) => DeadlineCause::Progress,
@@ -309,8 +309,8 @@ impl LeaseView {
 
     /// Records that renewals are failing.
     pub(crate) fn unreachable(&self) {
-        let life = self.lock();
-        if matches!(&*life, LocalState::Held { .. }) {
+        let state = self.lock();
+        if matches!(&*state, LocalState::Held { .. }) {
             self.publish_status(Status::Unreachable);
         }
     }
@@ -340,29 +340,29 @@ impl LeaseView {
     }
 
     fn current_authority(&self) -> Result<(Authority, Duration), Lost> {
-        let mut life = self.lock();
-        let now = self.end_if_due(&mut life);
-        match &*life {
+        let mut state = self.lock();
+        let now = self.end_if_due(&mut state);
+        match &*state {
             LocalState::Held { deadline, authority, .. } => Ok((authority.clone(), deadline.since(now))),
             LocalState::Over(lost) => Err(lost.clone()),
         }
     }
 
-    fn end_if_due(&self, life: &mut LocalState) -> BootInstant {
+    fn end_if_due(&self, state: &mut LocalState) -> BootInstant {
         let now = self.0.clock.now();
-        if let LocalState::Held { deadline, bound, .. } = life
+        if let LocalState::Held { deadline, bound, .. } = state
             && *deadline <= now
         {
             let lost = bound.lost();
-            self.end_locked(life, lost);
+            self.end_locked(state, lost);
         }
         now
     }
 
-    fn end_locked(&self, life: &mut LocalState, lost: Lost) {
-        if let LocalState::Held { .. } = life {
+    fn end_locked(&self, state: &mut LocalState, lost: Lost) {
+        if let LocalState::Held { .. } = state {
             tracing::info!(lease = %self.0.id, %lost, "lease is no longer usable");
-            *life = LocalState::Over(lost.clone());
+            *state = LocalState::Over(lost.clone());
             self.0.status.send_replace(Status::Over(lost));
             self.0.over.cancel();
         }
@@ -374,6 +374,6 @@ impl LeaseView {
 
     fn lock(&self) -> MutexGuard<'_, LocalState> {
         // Every update is a single assignment, so the state is consistent after a panic.
-        self.0.life.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -52,7 +52,7 @@ impl Client {
     pub async fn run_again_while_held<T, F>(
         &self,
         hold: Hold,
-        patience: Duration,
+        max_wait: Duration,
         mut work: impl FnMut(LeaseView) -> F,
     ) -> Result<T, Error>
     where
@@ -63,12 +63,12 @@ impl Client {
             if let ControlFlow::Break(value) = run(lease, &mut work).await.value {
                 return Ok(value);
             }
-            lease = self.hold_again(&hold, patience).await?;
+            lease = self.hold_again(&hold, max_wait).await?;
         }
     }
 
-    async fn hold_again(&self, hold: &Hold, patience: Duration) -> Result<HeldLease, Error> {
-        let until = Instant::now() + patience;
+    async fn hold_again(&self, hold: &Hold, max_wait: Duration) -> Result<HeldLease, Error> {
+        let until = Instant::now() + max_wait;
         loop {
             match self.hold(hold.clone()).await {
                 Err(error) if is_transient(&error) && Instant::now() < until => {

@@ -91,15 +91,15 @@ impl Multiplexer {
     }
 
     pub(super) async fn send(self: Arc<Self>, Framed { call, frame, node, uri }: Framed) -> CallResult {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let mut asked = PendingCall { orders: self.connection_to(node, uri).orders, call, is_over: false };
         if asked.orders.send(ConnectionCommand::Ask { call, frame, reply }).is_err() {
             return Err(SendError::NotSent("the connection was closed".to_owned()));
         }
-        let answer = answer.await;
+        let response = response.await;
         asked.is_over = true;
         // If the reply channel was dropped, the outcome is unknown.
-        answer.unwrap_or_else(|_| Err(SendError::NoAnswer("the connection was lost".to_owned())))
+        response.unwrap_or_else(|_| Err(SendError::NoAnswer("the connection was lost".to_owned())))
     }
 
     /// Returns the connection to a node, opening one if necessary.
@@ -278,16 +278,16 @@ async fn read_frames(
         let ended = || io::Error::new(io::ErrorKind::UnexpectedEof, "the node closed the connection");
         let frame = frame.ok_or_else(ended)??.freeze();
         (silent, is_pinged, arrived) = (Duration::ZERO, false, arriving.read_buffer().len());
-        if let Some((call, answer)) =
+        if let Some((call, response)) =
             read(&frame).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?
         {
-            if answer.headers().contains_key(CONNECTION) {
+            if response.headers().contains_key(CONNECTION) {
                 // The node is shutting down, so new requests must use another connection.
                 over.cancel();
             }
             // The call is missing if it was just cancelled.
             let reply = waiting.lock().remove(&call);
-            drop(reply.map(|reply| reply.send(Ok(answer))));
+            drop(reply.map(|reply| reply.send(Ok(response))));
         }
     }
 }
@@ -299,10 +299,10 @@ fn read(frame: &Bytes) -> Result<Option<(u32, Response<Bytes>)>, MalformedError>
         (Head::Pong, _) => return Ok(None),
         (Head::Request { .. } | Head::GiveUp { .. } | Head::Ping, _) => return Err(MalformedError),
     };
-    let mut answer = Response::new(frame.slice_ref(body));
-    *answer.status_mut() = status.try_into().map_err(|_| MalformedError)?;
-    *answer.headers_mut() = frames::headers(&fields)?;
-    Ok(Some((call, answer)))
+    let mut response = Response::new(frame.slice_ref(body));
+    *response.status_mut() = status.try_into().map_err(|_| MalformedError)?;
+    *response.headers_mut() = frames::headers(&fields)?;
+    Ok(Some((call, response)))
 }
 
 #[cfg(test)]
@@ -334,10 +334,10 @@ mod tests {
     }
 
     fn ask(lane: &ConnectionHandle, call: u32) -> oneshot::Receiver<CallResult> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let head = Head::Request { call, method: "GET", target: "/v1/cluster", fields: Vec::new() };
         lane.orders.send(ConnectionCommand::Ask { call, frame: head.with(&[]).into(), reply }).unwrap();
-        answer
+        response
     }
 
     /// Asserts that the next frame matches a predicate.
@@ -351,7 +351,7 @@ mod tests {
         expect_frame(node, |head| matches!(head, Head::Request { call, .. } if *call == wanted)).await;
     }
 
-    async fn answer(node: &mut Node, call: u32, fields: &[(&str, &str)]) {
+    async fn respond(node: &mut Node, call: u32, fields: &[(&str, &str)]) {
         let head = Head::Answer { call, status: 200, fields: fields.to_vec() };
         node.send(Bytes::from(head.with(b"body"))).await.unwrap();
     }
@@ -362,10 +362,10 @@ mod tests {
         let (first, second) = (ask(&lane, 1), ask(&lane, 2));
         expect_request(&mut node, 1).await;
         expect_request(&mut node, 2).await;
-        answer(&mut node, 2, &[("a", "b")]).await;
+        respond(&mut node, 2, &[("a", "b")]).await;
         let second = second.await.unwrap().unwrap();
         assert_eq!((second.headers()["a"].as_bytes(), &second.body()[..]), (&b"b"[..], &b"body"[..]));
-        answer(&mut node, 1, &[]).await;
+        respond(&mut node, 1, &[]).await;
         assert_eq!(first.await.unwrap().unwrap().status(), 200);
     }
 
@@ -373,7 +373,7 @@ mod tests {
     async fn abandoned_call_is_cancelled_at_the_node() {
         let (lane, mut node) = connected().await;
         drop(ask(&lane, 1));
-        let _answer = ask(&lane, 2);
+        let _response = ask(&lane, 2);
         // The first call was cancelled before it was sent.
         expect_request(&mut node, 2).await;
         lane.orders.send(ConnectionCommand::GiveUp { call: 2 }).unwrap();
@@ -397,10 +397,10 @@ mod tests {
         let (first, second) = (ask(&lane, 1), ask(&lane, 2));
         expect_request(&mut node, 1).await;
         expect_request(&mut node, 2).await;
-        answer(&mut node, 1, &[("connection", "close")]).await;
+        respond(&mut node, 1, &[("connection", "close")]).await;
         first.await.unwrap().unwrap();
         assert!(lane.over.is_cancelled());
-        answer(&mut node, 2, &[]).await;
+        respond(&mut node, 2, &[]).await;
         second.await.unwrap().unwrap();
     }
 

@@ -241,9 +241,9 @@ async fn write_without_response_is_retried_only_on_idempotent_routes() {
         let carried = agent
             .execute(&record.key, Some(LEASE), route, |sending| {
                 sent.push((sending.key, sending.number));
-                let answered = sent.len() == 3;
+                let responded = sent.len() == 3;
                 async move {
-                    if answered {
+                    if responded {
                         WriteOutcome::Done(OperationResult {
                             status: Some(201),
                             ..OperationResult::default()
@@ -322,7 +322,7 @@ async fn long_step_reassigned_to_a_second_worker_has_one_effect() {
 async fn unreported_outcome_is_reported_later_without_repeating_the_write() {
     let (world, directory) = (world(), tempfile::tempdir().unwrap());
     let record = agent(&world, &directory).once(slot("pay"), deploy("1")).await.unwrap();
-    world.cluster.script(|seen| if seen.what == What::End { Act::Hang } else { Act::Answer });
+    world.cluster.script(|seen| if seen.what == What::End { Act::Hang } else { Act::Respond });
     let paid =
         || async { WriteOutcome::Done(OperationResult { status: Some(201), ..OperationResult::default() }) };
     let first = agent(&world, &directory);
@@ -330,8 +330,8 @@ async fn unreported_outcome_is_reported_later_without_repeating_the_write() {
     world.cluster.behave();
     let again = agent(&world, &directory);
     let twice = |_| async { panic!("it was sent twice") };
-    let told = again.execute(&record.key, Some(LEASE), Route::DoesItTwice, twice).await.unwrap();
-    let operation = told.operation().unwrap();
+    let reported = again.execute(&record.key, Some(LEASE), Route::DoesItTwice, twice).await.unwrap();
+    let operation = reported.operation().unwrap();
     let status = operation.result.as_ref().and_then(|result| result.status);
     assert_eq!((operation.state, status), (OperationState::Succeeded, Some(201)));
 }
@@ -394,12 +394,12 @@ async fn unsent_write_is_retried_on_any_route() {
     let agent = agent(&world, &directory);
     let record = agent.once(slot("deploy"), deploy("1")).await.unwrap();
     let mut tries = 0;
-    let mut carry = async |answers_at| {
+    let mut carry = async |responds_at| {
         let send = |_| {
             tries += 1;
-            let answered = tries == answers_at;
+            let responded = tries == responds_at;
             async move {
-                if answered {
+                if responded {
                     WriteOutcome::Refused(OperationResult::default())
                 } else {
                     WriteOutcome::Never("no route".into())
@@ -441,7 +441,7 @@ async fn grant_is_returned_but_never_persisted() {
     assert!(!written.contains(&grant) && written.contains(&lease.id.to_string()));
 }
 
-const FOLDER: &str = "RINGFENCE_AGENT_FOLDER";
+const DIRECTORY: &str = "RINGFENCE_AGENT_FOLDER";
 const NODE: &str = "RINGFENCE_AGENT_NODE";
 
 /// A transport that hangs forever just before sending.
@@ -459,7 +459,7 @@ impl Transport for AboutToSend {
 /// set.
 #[tokio::test]
 async fn child_that_is_killed() {
-    let (Ok(directory), Ok(node)) = (env::var(FOLDER), env::var(NODE)) else { return };
+    let (Ok(directory), Ok(node)) = (env::var(DIRECTORY), env::var(NODE)) else { return };
     let mut client = Client::builder().node(node.trim_start_matches("wait+"));
     if node.is_empty() {
         client = Client::builder().node("http://nowhere").transport(Arc::new(AboutToSend));
@@ -475,7 +475,7 @@ async fn child_that_is_killed() {
 fn start(directory: &Path, node: &str) -> Child {
     Command::new(env::current_exe().unwrap())
         .args(["agents::child_that_is_killed", "--exact", "--nocapture"])
-        .env(FOLDER, directory)
+        .env(DIRECTORY, directory)
         .env(NODE, node)
         .stdout(Stdio::null())
         .stderr(Stdio::piped())

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 #[tokio::test(start_paused = true)]
 async fn acquire_with_lost_response_is_retried_and_returns_the_same_lease() {
     let world = world();
-    world.cluster.script(|seen| if seen.nth == 1 { Act::DoThenDrop } else { Act::Answer });
+    world.cluster.script(|seen| if seen.nth == 1 { Act::DoThenDrop } else { Act::Respond });
     let response = world.client.acquire(&lease_spec("svc/orders", 5000), None).await.unwrap();
     assert!(response.replayed);
     assert_eq!((response.body.fence.unwrap().get(), world.cluster.granted()), (1, 1));
@@ -44,7 +44,7 @@ async fn each_create_call_uses_one_unique_key_for_all_attempts() {
         0 => Act::DoThenHang,
         1 => Act::DoThenDrop,
         2 => problem(ErrorCode::NoLeader),
-        _ => Act::Answer,
+        _ => Act::Respond,
     });
     for call in 0..100 {
         let begun = world.cluster.seen(What::Acquire).len();
@@ -87,7 +87,7 @@ async fn call_fails_over_from_an_unavailable_node_within_the_deadline() {
         [ErrorCode::NoLeader, ErrorCode::ShuttingDown, ErrorCode::Overloaded, ErrorCode::OutcomeUncertain]
     {
         let world = world();
-        world.cluster.script(move |seen| if seen.node == 0 { problem(code) } else { Act::Answer });
+        world.cluster.script(move |seen| if seen.node == 0 { problem(code) } else { Act::Respond });
         world.client.acquire(&lease_spec("svc/orders", 5000), None).await.unwrap();
         world.cluster.script(move |_| problem(code));
         let started = Instant::now();

@@ -52,7 +52,7 @@ impl Body for Scripted {
 }
 
 #[derive(Debug)]
-enum Answer {
+enum NodeResponse {
     Stream(Vec<Step>),
     Problem(ErrorCode),
     Unreachable,
@@ -62,7 +62,7 @@ enum Answer {
 /// Serves scripted responses in order and records the node and resume revision of each request.
 #[derive(Debug, Default)]
 struct Script {
-    answers: Mutex<VecDeque<Answer>>,
+    responses: Mutex<VecDeque<NodeResponse>>,
     asked: Mutex<Vec<(String, Option<String>)>>,
 }
 
@@ -76,13 +76,13 @@ impl Transport for Script {
         let after = after.map(|value| value.to_str().unwrap().to_owned());
         self.asked.lock().unwrap().push((request.uri().host().unwrap().to_owned(), after));
         let response =
-            self.answers.lock().unwrap().pop_front().expect("asked more often than the script has it");
+            self.responses.lock().unwrap().pop_front().expect("asked more often than the script has it");
         Box::pin(async move {
             match response {
-                Answer::Stream(steps) => Ok(stream(steps)),
-                Answer::Problem(code) => Ok(problem(code)),
-                Answer::Unreachable => Err(SendError::NotSent("connection refused".to_owned())),
-                Answer::Silence => std::future::pending().await,
+                NodeResponse::Stream(steps) => Ok(stream(steps)),
+                NodeResponse::Problem(code) => Ok(problem(code)),
+                NodeResponse::Unreachable => Err(SendError::NotSent("connection refused".to_owned())),
+                NodeResponse::Silence => std::future::pending().await,
             }
         })
     }
@@ -107,8 +107,8 @@ fn granted(number: u64) -> String {
     format!(r#"[{{"lease": "{lease}", "fence": {number}, "scopes": [], "ended": null, "end_fence": null}}]"#)
 }
 
-fn client(responses: Vec<Answer>) -> (Client, Arc<Script>) {
-    let script = Arc::new(Script { answers: Mutex::new(responses.into()), ..Script::default() });
+fn client(responses: Vec<NodeResponse>) -> (Client, Arc<Script>) {
+    let script = Arc::new(Script { responses: Mutex::new(responses.into()), ..Script::default() });
     let client = Client::builder()
         .nodes(["http://node-0", "http://node-1", "http://node-2"])
         .token("secret")
@@ -124,14 +124,14 @@ async fn fences(follow: &mut Follow<FenceEvent>) -> Vec<u64> {
 #[tokio::test(start_paused = true)]
 async fn broken_stream_resumes_on_another_node_from_its_last_revision() {
     let (client, script) = client(vec![
-        Answer::Stream(vec![
+        NodeResponse::Stream(vec![
             says("r-1", &granted(1)),
             Step::Says("id: r-2\ndata: [".to_owned()),
             Step::Breaks,
         ]),
-        Answer::Unreachable,
-        Answer::Problem(ErrorCode::NoLeader),
-        Answer::Stream(vec![says("r-2", &granted(2)), Step::Hangs]),
+        NodeResponse::Unreachable,
+        NodeResponse::Problem(ErrorCode::NoLeader),
+        NodeResponse::Stream(vec![says("r-2", &granted(2)), Step::Hangs]),
     ]);
     let mut follow = client.fences(None);
     let state = follow.state();
@@ -153,13 +153,13 @@ async fn metric_reports_whether_the_stream_is_connected() {
     let metrics = recorder.handle();
     let _installed = metrics::set_default_local_recorder(&recorder);
     let open = || {
-        let told = metrics.render();
-        let line = told.lines().find(|line| line.starts_with("ringfence_client_streams{"));
+        let batch = metrics.render();
+        let line = batch.lines().find(|line| line.starts_with("ringfence_client_streams{"));
         line.unwrap().rsplit(' ').next().unwrap().to_owned()
     };
     let (client, _) = client(vec![
-        Answer::Stream(vec![says("r-1", &granted(1)), Step::Breaks]),
-        Answer::Stream(vec![Step::Hangs]),
+        NodeResponse::Stream(vec![says("r-1", &granted(1)), Step::Breaks]),
+        NodeResponse::Stream(vec![Step::Hangs]),
     ]);
     let mut follow = client.fences(None);
     assert_eq!(open(), "0");
@@ -178,18 +178,18 @@ async fn metric_reports_whether_the_stream_is_connected() {
 async fn revision_advances_only_after_all_its_events_arrive() {
     let first_of_two = Step::Says(sse::write(None, &granted(1)));
     let (client, script) = client(vec![
-        Answer::Stream(vec![first_of_two]),
-        Answer::Stream(vec![
+        NodeResponse::Stream(vec![first_of_two]),
+        NodeResponse::Stream(vec![
             Step::Says(sse::write(None, &granted(1))),
             says("r-7", &granted(2)),
             Step::Says(sse::write(None, &granted(3))),
         ]),
-        Answer::Stream(vec![Step::Hangs]),
+        NodeResponse::Stream(vec![Step::Hangs]),
     ]);
     let mut follow = client.fences(None);
     for (fence, revision) in [(1, None), (1, None), (2, Some("r-7")), (3, None)] {
-        let told = follow.next().await.unwrap();
-        assert_eq!((told.events[0].fence.get(), told.revision.as_deref()), (fence, revision));
+        let batch = follow.next().await.unwrap();
+        assert_eq!((batch.events[0].fence.get(), batch.revision.as_deref()), (fence, revision));
     }
     timeout(Duration::from_secs(5), follow.next()).await.unwrap_err();
     let asked = script.asked.lock().unwrap();
@@ -199,19 +199,19 @@ async fn revision_advances_only_after_all_its_events_arrive() {
 
 #[tokio::test(start_paused = true)]
 async fn compaction_restarts_a_fence_stream_and_fails_a_watch() {
-    let forgotten = || Answer::Problem(ErrorCode::RevisionCompacted);
+    let forgotten = || NodeResponse::Problem(ErrorCode::RevisionCompacted);
     let (client, script) = client(vec![
         forgotten(),
         forgotten(),
         forgotten(),
-        Answer::Stream(vec![says("r-9", &granted(5)), says("r-10", "[]"), Step::Hangs]),
+        NodeResponse::Stream(vec![says("r-9", &granted(5)), says("r-10", "[]"), Step::Hangs]),
         forgotten(),
         forgotten(),
         forgotten(),
     ]);
     let mut follow = client.fences(Some("r-1".to_owned()));
-    let told = follow.next().await.unwrap();
-    assert!(told.began_anew);
+    let batch = follow.next().await.unwrap();
+    assert!(batch.began_anew);
     assert!(!follow.next().await.unwrap().began_anew);
     let mut watching: Follow<WatchEvent> = client.watch(None, Some("r-1".to_owned()));
     let error = watching.next().await.unwrap_err();
@@ -225,12 +225,12 @@ async fn compaction_restarts_a_fence_stream_and_fails_a_watch() {
 #[tokio::test(start_paused = true)]
 async fn compacted_revision_is_retried_on_another_node() {
     let (client, script) = client(vec![
-        Answer::Problem(ErrorCode::RevisionCompacted),
-        Answer::Stream(vec![says("r-2", &granted(2)), Step::Hangs]),
+        NodeResponse::Problem(ErrorCode::RevisionCompacted),
+        NodeResponse::Stream(vec![says("r-2", &granted(2)), Step::Hangs]),
     ]);
     let mut follow = client.fences(Some("r-1".to_owned()));
-    let told = follow.next().await.unwrap();
-    assert_eq!((told.revision.as_deref(), told.began_anew), (Some("r-2"), false));
+    let batch = follow.next().await.unwrap();
+    assert_eq!((batch.revision.as_deref(), batch.began_anew), (Some("r-2"), false));
     let asked = script.asked.lock().unwrap().clone();
     assert_eq!(asked, ["node-0", "node-1"].map(|host| (host.to_owned(), Some("r-1".to_owned()))));
 }
@@ -238,8 +238,8 @@ async fn compacted_revision_is_retried_on_another_node() {
 #[tokio::test(start_paused = true)]
 async fn silent_stream_times_out() {
     let (client, _) = client(vec![
-        Answer::Stream(vec![says("r-1", &granted(1)), Step::Hangs]),
-        Answer::Stream(vec![says("r-2", &granted(2)), Step::Hangs]),
+        NodeResponse::Stream(vec![says("r-1", &granted(1)), Step::Hangs]),
+        NodeResponse::Stream(vec![says("r-2", &granted(2)), Step::Hangs]),
     ]);
     let mut follow = client.fences(None);
     assert_eq!(fences(&mut follow).await, [1]);
@@ -252,8 +252,8 @@ async fn silent_stream_times_out() {
 #[tokio::test(start_paused = true)]
 async fn rate_limited_stream_backs_off() {
     let (client, script) = client(vec![
-        Answer::Problem(ErrorCode::RateLimited),
-        Answer::Stream(vec![says("r-1", &granted(1)), Step::Hangs]),
+        NodeResponse::Problem(ErrorCode::RateLimited),
+        NodeResponse::Stream(vec![says("r-1", &granted(1)), Step::Hangs]),
     ]);
     assert_eq!(fences(&mut client.fences(None)).await, [1]);
     assert_eq!(script.asked.lock().unwrap().len(), 2);
@@ -262,12 +262,12 @@ async fn rate_limited_stream_backs_off() {
 #[tokio::test(start_paused = true)]
 async fn permanent_error_is_returned_immediately() {
     for code in [ErrorCode::CredentialRevoked, ErrorCode::Forbidden, ErrorCode::InvalidField] {
-        let (client, script) = client(vec![Answer::Problem(code)]);
+        let (client, script) = client(vec![NodeResponse::Problem(code)]);
         let error = client.fences(None).next().await.unwrap_err();
         assert_eq!(error.code(), Some(code));
         assert_eq!(script.asked.lock().unwrap().len(), 1);
     }
-    let (client, _) = client(vec![Answer::Stream(vec![says("r-1", "{}"), Step::Hangs])]);
+    let (client, _) = client(vec![NodeResponse::Stream(vec![says("r-1", "{}"), Step::Hangs])]);
     assert!(matches!(client.fences(None).next().await, Err(Error::Unreadable { .. })));
 }
 
@@ -275,12 +275,12 @@ async fn permanent_error_is_returned_immediately() {
 async fn waiting_for_the_next_message_is_cancel_safe() {
     let two = format!("{}{}", sse::write(Some("r-1"), &granted(1)), sse::write(Some("r-2"), &granted(2)));
     let (client, script) =
-        client(vec![Answer::Unreachable, Answer::Stream(vec![Step::Says(two), Step::Hangs])]);
+        client(vec![NodeResponse::Unreachable, NodeResponse::Stream(vec![Step::Says(two), Step::Hangs])]);
     let mut follow = client.fences(None);
     let mut seen = Vec::new();
     while seen.len() < 2 {
-        if let Ok(told) = timeout(Duration::from_millis(1), follow.next()).await {
-            seen.extend(told.unwrap().events.iter().map(|event| event.fence.get()));
+        if let Ok(batch) = timeout(Duration::from_millis(1), follow.next()).await {
+            seen.extend(batch.unwrap().events.iter().map(|event| event.fence.get()));
         }
     }
     assert_eq!(seen, [1, 2]);
@@ -290,19 +290,19 @@ async fn waiting_for_the_next_message_is_cancel_safe() {
 #[tokio::test(start_paused = true)]
 async fn hung_node_times_out_across_cancelled_polls() {
     let (client, script) = client(vec![
-        Answer::Silence,
-        Answer::Silence,
-        Answer::Stream(vec![says("r-1", &granted(1)), Step::Hangs]),
+        NodeResponse::Silence,
+        NodeResponse::Silence,
+        NodeResponse::Stream(vec![says("r-1", &granted(1)), Step::Hangs]),
     ]);
     let mut follow = client.fences(None);
     let mut tries = 0;
-    let told = loop {
+    let batch = loop {
         tries += 1;
-        if let Ok(told) = timeout(Duration::from_secs(4), follow.next()).await {
-            break told.unwrap();
+        if let Ok(batch) = timeout(Duration::from_secs(4), follow.next()).await {
+            break batch.unwrap();
         }
     };
-    assert_eq!((told.events.len(), tries), (1, 2));
+    assert_eq!((batch.events.len(), tries), (1, 2));
     let asked = script.asked.lock().unwrap();
     assert_eq!(asked.iter().map(|(host, _)| &**host).collect::<Vec<_>>(), ["node-0", "node-0", "node-1"]);
 }

@@ -93,7 +93,7 @@ async fn timer_detects_lease_loss_on_a_half_open_connection() {
     let world = world();
     world.cluster.script(|seen| match seen.what {
         What::Renew if seen.nth > 2 => Act::Hang,
-        _ => Act::Answer,
+        _ => Act::Respond,
     });
     let lease = world.client.hold(hold("svc/orders", 5000)).await.unwrap();
     let (view, mut stops) = (lease.view(), 0);
@@ -117,7 +117,7 @@ async fn applied_renewals_that_appear_to_fail_do_not_lose_the_lease() {
     let world = world();
     world.cluster.script(|seen| match seen.what {
         What::Renew if seen.nth % 3 == 0 => Act::DoThenHang,
-        _ => Act::Answer,
+        _ => Act::Respond,
     });
     let lease = world.client.hold(hold_renewing("svc/orders", 3000, 1000)).await.unwrap();
     sleep(ms(20_000)).await;
@@ -241,7 +241,7 @@ async fn usable_lease_is_always_held_on_the_cluster_under_faults() {
         let world = world();
         let lease = world.client.hold(hold("svc/orders", 1000)).await.unwrap();
         world.cluster.script(|_| match rand::random_range(0..8) {
-            0..2 => Act::Answer,
+            0..2 => Act::Respond,
             2 => Act::Hang,
             3 => Act::DoThenHang,
             4 => Act::DoThenDrop,

@@ -158,12 +158,12 @@ async fn hung_renewal_does_not_starve_other_leases() {
     let keeper = world.client.keeper(Renewals::Leases);
     let long = keeper.hold(hold("svc/long", 60_000)).await.unwrap();
     // No node responds to the first renewal of the long lease.
-    world.cluster.script(|seen| if seen.what == What::Renew { Act::Hang } else { Act::Answer });
+    world.cluster.script(|seen| if seen.what == What::Renew { Act::Hang } else { Act::Respond });
     while world.cluster.seen(What::Renew).is_empty() {
         sleep(ms(50)).await;
     }
     let id = long.id();
-    world.cluster.script(move |seen| if seen.lease == Some(id) { Act::Hang } else { Act::Answer });
+    world.cluster.script(move |seen| if seen.lease == Some(id) { Act::Hang } else { Act::Respond });
     let short = keeper.hold(hold("svc/short", 1000)).await.unwrap();
     sleep(ms(20_000)).await;
     assert!(short.check().is_ok() && long.check().is_ok());
@@ -195,7 +195,7 @@ async fn rejected_credential_loses_all_leases_and_busy_response_loses_none() {
     world.cluster.script(|seen| match seen.what {
         What::RenewMany if seen.nth == 1 => problem(ErrorCode::RateLimited),
         What::RenewMany => problem(ErrorCode::CredentialRevoked),
-        _ => Act::Answer,
+        _ => Act::Respond,
     });
     sleep(ms(1100)).await;
     assert!(leases.iter().all(|lease| lease.check().is_ok()));

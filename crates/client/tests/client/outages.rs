@@ -13,7 +13,7 @@ async fn leases_survive_an_election_and_renewals_continue() {
         world.cluster.script(move |seen| match seen.node {
             0 => Act::Closed,
             _ if seen.at < elected => problem(ErrorCode::NoLeader),
-            _ => Act::Answer,
+            _ => Act::Respond,
         });
         sleep(ms(20_000)).await;
         assert!(lease.check().is_ok());
@@ -33,7 +33,7 @@ async fn leases_survive_ten_minutes_of_black_hole_and_hung_renewals() {
     world.cluster.script(|seen| match seen.what {
         _ if seen.node == 1 => Act::Hang,
         What::Renew if seen.nth % 5 == 0 => Act::Hang,
-        _ => Act::Answer,
+        _ => Act::Respond,
     });
     let lease = world.client.hold(hold("svc/orders", 12_000)).await.unwrap();
     for _ in 0..6000 {
@@ -72,7 +72,7 @@ async fn response_after_the_attempt_timeout_is_still_accepted() {
 #[tokio::test(start_paused = true)]
 async fn client_prefers_the_node_that_last_responded() {
     let world = world();
-    world.cluster.script(|seen| if seen.node == 2 { Act::Answer } else { Act::Closed });
+    world.cluster.script(|seen| if seen.node == 2 { Act::Respond } else { Act::Closed });
     let lease = world.client.hold(hold("svc/orders", 3000)).await.unwrap();
     world.cluster.behave();
     sleep(ms(10_000)).await;
@@ -83,7 +83,7 @@ async fn client_prefers_the_node_that_last_responded() {
 #[tokio::test(start_paused = true)]
 async fn hung_node_fails_only_one_call_even_with_a_short_deadline() {
     let world = world();
-    world.cluster.script(|seen| if seen.node == 0 { Act::Hang } else { Act::Answer });
+    world.cluster.script(|seen| if seen.node == 0 { Act::Hang } else { Act::Respond });
     let hasty = world.client_with(ms(2000));
     let request = patient("svc/orders", 5000, 1000);
     assert!(hasty.acquire(&request, None).await.is_err());

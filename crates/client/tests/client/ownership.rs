@@ -76,7 +76,7 @@ async fn acquire_without_response_is_cancelled_by_key() {
     let world = world();
     world.cluster.script(|seen| match seen.what {
         What::Acquire if seen.nth == 1 => Act::DoThenHang,
-        _ => Act::Answer,
+        _ => Act::Respond,
     });
     let given_up = timeout(ms(1000), world.client.hold(hold("svc/orders", 60_000))).await;
     assert!(given_up.is_err());
@@ -91,7 +91,7 @@ async fn acquire_with_unknown_outcome_is_cancelled_in_the_background() {
     for act in [Act::DoThenDrop, Act::DoThenHang] {
         let world = world();
         let down_until = Instant::now() + ms(12_000);
-        world.cluster.script(move |seen| if seen.at < down_until { act.clone() } else { Act::Answer });
+        world.cluster.script(move |seen| if seen.at < down_until { act.clone() } else { Act::Respond });
         let error = world.client.hold(hold("svc/orders", 60_000)).await.unwrap_err();
         assert!(matches!(error, Error::Unknown { key: Some(_), .. }), "{error:?}");
         assert_eq!(world.cluster.granted(), 1, "it had happened");
@@ -106,7 +106,7 @@ async fn delayed_attempt_of_a_rejected_acquire_is_not_granted() {
     let holder = world.client.hold(hold("svc/orders", 20_000)).await.unwrap();
     world.cluster.script(|seen| match seen.nth {
         2 if seen.what == What::Acquire => Act::Slow { there: ms(4900), back: ms(0) },
-        _ => Act::Answer,
+        _ => Act::Respond,
     });
     let started = Instant::now();
     let error = world.client.hold(hold("svc/orders", 20_000)).await.unwrap_err();
@@ -141,7 +141,7 @@ async fn release_invalidates_the_lease_and_stops_renewals_before_sending() {
         let world = world();
         world.cluster.script(|seen| match seen.what {
             What::Renew => Act::Slow { there: random_ms(400.0), back: random_ms(400.0) },
-            _ => Act::Answer,
+            _ => Act::Respond,
         });
         let lease = world.client.hold(hold("svc/orders", 1000)).await.unwrap();
         sleep(ms(250) + ms(round)).await;
@@ -207,7 +207,7 @@ fn lease_is_not_held_after_its_runtime_shuts_down() {
 async fn release_succeeds_despite_rate_limiting() {
     let world = world();
     let lease = world.client.hold(hold("svc/orders", 60_000)).await.unwrap();
-    world.cluster.script(|seen| if seen.nth < 5 { problem(ErrorCode::RateLimited) } else { Act::Answer });
+    world.cluster.script(|seen| if seen.nth < 5 { problem(ErrorCode::RateLimited) } else { Act::Respond });
     drop(lease);
     world.client.settled().await;
     assert_eq!(world.cluster.held(), []);

@@ -59,7 +59,7 @@ async fn progress_is_resent_after_a_lost_response() {
     let world = world();
     let lease = world.client.hold(hold_of(needing_progress("svc/orders", 3000, 4000))).await.unwrap();
     lease.report_progress(1);
-    world.cluster.script(|seen| if seen.nth == 1 { Act::DoThenDrop } else { Act::Answer });
+    world.cluster.script(|seen| if seen.nth == 1 { Act::DoThenDrop } else { Act::Respond });
     sleep(ms(3500)).await;
     assert!(lease.check().is_ok());
     assert!(world.cluster.seen(What::Renew).len() > 2);

@@ -76,7 +76,7 @@ async fn unknown_lease_is_lost_without_affecting_others_on_the_connection() {
 #[tokio::test]
 async fn disconnect_after_apply_is_retried_on_another_node_with_the_same_key() {
     let (cluster, _sockets, client) = three().await;
-    cluster.script(|seen| if seen.nth == 1 { Act::DoThenDrop } else { Act::Answer });
+    cluster.script(|seen| if seen.nth == 1 { Act::DoThenDrop } else { Act::Respond });
     let response =
         timeout(GENEROUS, client.acquire(&lease_spec("a/b", 60_000), None)).await.unwrap().unwrap();
     assert!(response.replayed);
@@ -92,7 +92,7 @@ async fn leases_survive_one_black_holed_node_of_three() {
     let client = Client::new(sockets.urls.clone(), "secret").unwrap();
     cluster.script(
         |seen| {
-            if seen.what == What::Renew && seen.nth % 2 == 0 { Act::Hang } else { Act::Answer }
+            if seen.what == What::Renew && seen.nth % 2 == 0 { Act::Hang } else { Act::Respond }
         },
     );
     let lease = timeout(GENEROUS, client.hold(hold("a/b", 4000))).await.unwrap().unwrap();

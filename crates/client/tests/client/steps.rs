@@ -29,9 +29,9 @@ impl Move {
         let send = |sending: WriteAttempt| {
             let (name, step) = (sending.key.as_str().split_once('.').unwrap().1, sending.step.unwrap());
             assert_eq!(step.resource.as_str(), format!("svc/{}", &name[..1]));
-            let told = (step.action.as_str(), step.expected_version.is_some(), step.takes_back.is_some());
+            let reported = (step.action.as_str(), step.expected_version.is_some(), step.takes_back.is_some());
             assert_eq!(
-                told,
+                reported,
                 if name.ends_with("undo") { ("reset", false, true) } else { ("set", true, false) }
             );
             writes.push(name.to_owned());

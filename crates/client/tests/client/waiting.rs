@@ -39,7 +39,7 @@ async fn queued_lease_deadline_is_neither_already_past_nor_too_late() {
     let holder = held(&world).await;
     world.cluster.script(|seen| match seen.what {
         What::Acquire => Act::Slow { there: ms(0), back: ms(1500) },
-        _ => Act::Answer,
+        _ => Act::Respond,
     });
     let waiter = waiter(&world, 5000).await;
     sleep(ms(8000)).await;
@@ -68,7 +68,7 @@ async fn queue_position_survives_a_disconnect_or_node_shutdown() {
         let acts = ending.clone();
         world.cluster.script(move |seen| match seen.what {
             What::Acquire if seen.nth == 2 => acts.clone(),
-            _ => Act::Answer,
+            _ => Act::Respond,
         });
         let (first, second) = (waiter(&world, 2000).await, waiter(&world, 2000).await);
         sleep(ms(20_000)).await;
@@ -90,7 +90,7 @@ async fn queue_position_survives_repeated_disconnects() {
     let holder = held(&world).await;
     world.cluster.script(|seen| match seen.what {
         What::Acquire => Act::BreakAfter(ms(1500)),
-        _ => Act::Answer,
+        _ => Act::Respond,
     });
     let first = waiter(&world, 2000).await;
     let second = waiter(&world, 2000).await;
@@ -114,7 +114,7 @@ async fn queue_position_survives_an_election() {
         What::Acquire if seen.at < breaks => Act::BreakAfter(breaks - seen.at),
         What::Acquire if seen.at < elected && seen.node == 1 => Act::Closed,
         What::Acquire if seen.at < elected => problem(ErrorCode::NoLeader),
-        _ => Act::Answer,
+        _ => Act::Respond,
     });
     let first = waiter(&world, 2000).await;
     let second = waiter(&world, 2000).await;
@@ -133,7 +133,7 @@ async fn unresponsive_node_is_detected_well_before_the_wait_times_out() {
     let holder = held(&world).await;
     world
         .cluster
-        .script(|seen| if seen.node == 0 && seen.what != What::Renew { Act::Hang } else { Act::Answer });
+        .script(|seen| if seen.node == 0 && seen.what != What::Renew { Act::Hang } else { Act::Respond });
     let (client, started) = (world.client.clone(), Instant::now());
     let waiter = in_background(async move { client.hold(hold_of(patient(SCOPE, 2000, 120_000))).await });
     while world.cluster.waiting() == 0 {
@@ -222,7 +222,7 @@ async fn wait_ends_at_the_server_timeout_or_else_the_client_deadline() {
     assert_eq!(refused.code(), Some(ErrorCode::WriteSetConflict));
     assert!(started.elapsed() >= ms(5000) && started.elapsed() <= ms(5010));
 
-    world.cluster.script(|seen| if seen.what == What::Acquire { Act::Hang } else { Act::Answer });
+    world.cluster.script(|seen| if seen.what == What::Acquire { Act::Hang } else { Act::Respond });
     let started = Instant::now();
     let error = world.client.hold(hold_of(patient(SCOPE, 2000, 5000))).await.unwrap_err();
     assert!(error.may_have_happened(), "{error:?}");
@@ -237,7 +237,7 @@ async fn usable_queued_lease_is_always_held_on_the_cluster_under_faults() {
         let world = world();
         let holder = held(&world).await;
         world.cluster.script(|seen| match (seen.what, rand::random_range(0..8)) {
-            (What::Health, _) => Act::Answer,
+            (What::Health, _) => Act::Respond,
             (_, 0) => Act::DoThenDrop,
             (_, 1) => problem(ErrorCode::OutcomeUncertain),
             (What::Acquire, 2..5) => Act::BreakAfter(ms(rand::random_range(0..4000))),

@@ -3,72 +3,72 @@
 use crate::context::{Abort, ScenarioContext};
 use ringfence_protocol::{ErrorCode, Mode};
 
-pub(super) async fn stale_fence(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
-    let a = play.grant(play.kit.a, Mode::Exclusive).await?;
-    play.prepare(&a).await?;
-    play.read("A").await?;
-    play.revoke(&a).await?;
-    let b = play.grant(play.kit.b, Mode::Exclusive).await?;
-    play.competing_write(play.kit.b, &b).await?;
-    let theirs = play.read("A").await?;
-    let late = play.draft(&a, &theirs);
-    let response = play.send("A", &late).await?;
+pub(super) async fn stale_fence(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let a = context.grant(context.kit.a, Mode::Exclusive).await?;
+    context.prepare(&a).await?;
+    context.read("A").await?;
+    context.revoke(&a).await?;
+    let b = context.grant(context.kit.b, Mode::Exclusive).await?;
+    context.competing_write(context.kit.b, &b).await?;
+    let theirs = context.read("A").await?;
+    let late = context.draft(&a, &theirs);
+    let response = context.send("A", &late).await?;
     let what = format!("a write with fence {} after one with {}", a.fence, b.fence);
-    play.expect_rejected(&what, &response, ErrorCode::StaleFence);
-    play.expect_unchanged(&theirs).await
+    context.expect_rejected(&what, &response, ErrorCode::StaleFence);
+    context.expect_unchanged(&theirs).await
 }
 
-pub(super) async fn other_scope(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
-    let b = play.grant(play.kit.b, Mode::Optimistic).await?;
-    play.prepare(&b).await?;
-    let a = play.grant_elsewhere(play.kit.a).await?;
-    let seen = play.read("A").await?;
-    let draft = play.draft(&a, &seen);
-    let response = play.send("A", &draft).await?;
-    play.expect_rejected("a write under a grant for another resource", &response, ErrorCode::OutOfScope);
-    play.expect_unchanged(&seen).await
+pub(super) async fn other_scope(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let b = context.grant(context.kit.b, Mode::Optimistic).await?;
+    context.prepare(&b).await?;
+    let a = context.grant_elsewhere(context.kit.a).await?;
+    let seen = context.read("A").await?;
+    let draft = context.draft(&a, &seen);
+    let response = context.send("A", &draft).await?;
+    context.expect_rejected("a write under a grant for another resource", &response, ErrorCode::OutOfScope);
+    context.expect_unchanged(&seen).await
 }
 
-pub(super) async fn no_grant(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
-    let b = play.grant(play.kit.b, Mode::Optimistic).await?;
-    play.prepare(&b).await?;
-    let seen = play.read("A").await?;
-    let draft = play.draft(&b, &seen).without_grant();
-    let response = play.send("A", &draft).await?;
-    play.expect_rejected("a write without a grant", &response, ErrorCode::PreconditionRequired);
-    play.expect_unchanged(&seen).await
+pub(super) async fn no_grant(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let b = context.grant(context.kit.b, Mode::Optimistic).await?;
+    context.prepare(&b).await?;
+    let seen = context.read("A").await?;
+    let draft = context.draft(&b, &seen).without_grant();
+    let response = context.send("A", &draft).await?;
+    context.expect_rejected("a write without a grant", &response, ErrorCode::PreconditionRequired);
+    context.expect_unchanged(&seen).await
 }
 
 /// Checks missing and mismatched approvals. The write that creates the resource must not require approval
 /// itself.
-pub(super) async fn other_approval(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
-    let a = play.grant_to_be_approved(play.kit.a).await?;
-    let Some(statement) = &play.kit.approval else {
+pub(super) async fn other_approval(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let a = context.grant_to_be_approved(context.kit.a).await?;
+    let Some(statement) = &context.kit.approval else {
         return Err(Abort::Skip("no approval statement for another operation was provided".to_owned()));
     };
-    play.prepare(&a).await?;
-    let seen = play.read("A").await?;
-    let draft = play.draft(&a, &seen);
-    let response = play.send("A", &draft).await?;
-    play.expect_rejected("a write without an approval", &response, ErrorCode::ApprovalRequired);
-    play.expect_unchanged(&seen).await?;
-    let seen = play.read("A").await?;
-    let draft = play.draft(&a, &seen).approved_by(statement);
-    let response = play.send("A", &draft).await?;
-    play.expect_rejected(
+    context.prepare(&a).await?;
+    let seen = context.read("A").await?;
+    let draft = context.draft(&a, &seen);
+    let response = context.send("A", &draft).await?;
+    context.expect_rejected("a write without an approval", &response, ErrorCode::ApprovalRequired);
+    context.expect_unchanged(&seen).await?;
+    let seen = context.read("A").await?;
+    let draft = context.draft(&a, &seen).approved_by(statement);
+    let response = context.send("A", &draft).await?;
+    context.expect_rejected(
         "a write with the approval of another operation",
         &response,
         ErrorCode::ApprovalMismatch,
     );
-    play.expect_unchanged(&seen).await
+    context.expect_unchanged(&seen).await
 }
 
 /// A service may reject a preview or answer it, but must not write.
-pub(super) async fn preview(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
-    let grant = play.grant(play.kit.a, Mode::Exclusive).await?;
-    play.prepare(&grant).await?;
-    let seen = play.read("A").await?;
-    let draft = play.draft(&grant, &seen).into_preview();
-    play.send("A", &draft).await?;
-    play.expect_unchanged(&seen).await
+pub(super) async fn preview(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let grant = context.grant(context.kit.a, Mode::Exclusive).await?;
+    context.prepare(&grant).await?;
+    let seen = context.read("A").await?;
+    let draft = context.draft(&grant, &seen).into_preview();
+    context.send("A", &draft).await?;
+    context.expect_unchanged(&seen).await
 }

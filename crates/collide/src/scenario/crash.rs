@@ -13,37 +13,37 @@ use tokio::{process::Command, time::sleep};
 /// Interval between checks that the write has started.
 const POLL: Duration = Duration::from_millis(5);
 
-pub(super) async fn worker_killed(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
-    let Some(worker) = &play.kit.routes.worker else {
+pub(super) async fn worker_killed(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let Some(worker) = &context.kit.routes.worker else {
         return Err(Abort::Skip(
             "the routes file has no `worker` section; add one with a `kill` command".to_owned(),
         ));
     };
-    let a = play.grant(play.kit.a, Mode::Optimistic).await?;
-    play.prepare(&a).await?;
-    let seen = play.read("A").await?;
-    let draft = play.draft(&a, &seen);
-    let answered = wait_until_started(play, &draft).await?;
+    let a = context.grant(context.kit.a, Mode::Optimistic).await?;
+    context.prepare(&a).await?;
+    let seen = context.read("A").await?;
+    let draft = context.draft(&a, &seen);
+    let responded = wait_until_started(context, &draft).await?;
     run(&worker.kill).await?;
     if let Some(start) = &worker.start {
         run(start).await?;
     }
-    let again = play.send_until_settled("A", &draft).await?;
+    let again = context.send_until_settled("A", &draft).await?;
     if has_code(&again, ErrorCode::OutcomeUnknown) {
-        play.expect(true, "the service reports an unknown outcome and does not execute the write again");
+        context.expect(true, "the service reports an unknown outcome and does not execute the write again");
         return Ok(());
     }
-    if answered {
-        play.expect_replayed("the retry after the restart", &again);
+    if responded {
+        context.expect_replayed("the retry after the restart", &again);
     } else {
-        play.expect_accepted("the retry after the restart", &again);
+        context.expect_accepted("the retry after the restart", &again);
     }
-    expect_idempotent_retry(play, "A", &draft).await
+    expect_idempotent_retry(context, "A", &draft).await
 }
 
 /// Sends a write and waits until it completes (`true`) or a duplicate finds it in progress (`false`).
-async fn wait_until_started(play: &mut ScenarioContext<'_>, draft: &Draft) -> Result<bool, Abort> {
-    let (target, request) = (&play.kit.target, draft.request());
+async fn wait_until_started(context: &mut ScenarioContext<'_>, draft: &Draft) -> Result<bool, Abort> {
+    let (target, request) = (&context.kit.target, draft.request());
     let request = request.map_err(|error| Abort::Unclear(error.to_string()))?;
     let in_progress = async {
         loop {
@@ -57,13 +57,13 @@ async fn wait_until_started(play: &mut ScenarioContext<'_>, draft: &Draft) -> Re
     };
     let first = pin!(target.exchange(request.clone()));
     let mut shown = draft.shown("A");
-    let answered = match select(first, pin!(in_progress)).await {
+    let responded = match select(first, pin!(in_progress)).await {
         Either::Left((response, _)) => {
             let response = response.map_err(|error| Abort::Unclear(error.to_string()))?;
             shown.answer = RecordedResponse::of(&response, true);
             // A copy can overtake the first request.
             let is_overtaken = has_code(&response, ErrorCode::OperationInProgress);
-            play.require(
+            context.require(
                 response.status < 300 || is_overtaken,
                 &format!("A's valid write was rejected: {}", format_status(&response)),
             )?;
@@ -71,10 +71,10 @@ async fn wait_until_started(play: &mut ScenarioContext<'_>, draft: &Draft) -> Re
         }
         Either::Right(((), _)) => false,
     };
-    play.record_exchange(shown);
-    let when = if answered { "immediately after responding" } else { "while the write was in progress" };
-    play.expect(true, format!("the worker was killed {when}"));
-    Ok(answered)
+    context.record_exchange(shown);
+    let when = if responded { "immediately after responding" } else { "while the write was in progress" };
+    context.expect(true, format!("the worker was killed {when}"));
+    Ok(responded)
 }
 
 async fn run(command: &[String]) -> Result<(), Abort> {

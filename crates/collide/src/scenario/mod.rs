@@ -12,39 +12,39 @@ use crate::{
 use serde::{Serialize, Serializer};
 use std::{fmt, str::FromStr};
 
-macro_rules! scenes {
-    ($($(#[$doc:meta])* $scene:ident = $name:literal, $title:literal, $play:path;)*) => {
+macro_rules! scenarios {
+    ($($(#[$doc:meta])* $scenario:ident = $name:literal, $title:literal, $run:path;)*) => {
         /// A test scenario for one kind of conflicting or invalid write.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         pub enum Scenario {
-            $($(#[$doc])* $scene,)*
+            $($(#[$doc])* $scenario,)*
         }
 
         impl Scenario {
             /// All scenarios, in execution order.
-            pub const ALL: &'static [Self] = &[$(Self::$scene),*];
+            pub const ALL: &'static [Self] = &[$(Self::$scenario),*];
 
             /// Returns the name used on the command line and in JSON and JUnit output.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$scene => $name),* }
+                match self { $(Self::$scenario => $name),* }
             }
 
             /// Returns a one-line description.
             #[must_use]
             pub const fn title(self) -> &'static str {
-                match self { $(Self::$scene => $title),* }
+                match self { $(Self::$scenario => $title),* }
             }
 
-            pub(crate) async fn play(self, play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
-                match self { $(Self::$scene => $play(play).await),* }
+            pub(crate) async fn run(self, context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+                match self { $(Self::$scenario => $run(context).await),* }
             }
         }
     };
 }
 
-scenes! {
+scenarios! {
     /// A valid write. Rejections in other scenarios are meaningful only if this passes.
     Proper = "proper", "a valid write", versions::proper;
     /// Two conflicting writes from one version. Accepting both loses an update.
@@ -123,9 +123,9 @@ impl FromStr for Scenario {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.iter().copied().find(|scene| scene.as_str() == text);
+        let found = Self::ALL.iter().copied().find(|scenario| scenario.as_str() == text);
         found.ok_or_else(|| {
-            let known: Vec<&str> = Self::ALL.iter().map(|scene| scene.as_str()).collect();
+            let known: Vec<&str> = Self::ALL.iter().map(|scenario| scenario.as_str()).collect();
             format!("unknown scenario; expected one of: {}", known.join(", "))
         })
     }

@@ -13,67 +13,69 @@ const ROUNDS: usize = 8;
 const READERS: usize = 8;
 
 /// Checks that a valid write is accepted, is visible to reads and changes the version.
-pub(super) async fn proper(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
-    let a = play.grant(play.kit.a, Mode::Optimistic).await?;
-    play.prepare(&a).await?;
-    let before = play.read("A").await?;
-    let draft = play.draft(&a, &before);
-    let response = play.send("A", &draft).await?;
+pub(super) async fn proper(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let a = context.grant(context.kit.a, Mode::Optimistic).await?;
+    context.prepare(&a).await?;
+    let before = context.read("A").await?;
+    let draft = context.draft(&a, &before);
+    let response = context.send("A", &draft).await?;
     let taken = response.status < 300;
     if !taken {
-        play.unclear(format!("a valid write was rejected: {}", format_status(&response)));
+        context.unclear(format!("a valid write was rejected: {}", format_status(&response)));
         return Ok(());
     }
-    play.expect(true, format!("the write was accepted: {}", format_status(&response)));
-    let after = play.read("A").await?;
-    if play.write.varies() && !draft.mark.is_in(&after.body) {
-        play.unclear(format!("the written value ({}) is missing from the read response", draft.mark));
+    context.expect(true, format!("the write was accepted: {}", format_status(&response)));
+    let after = context.read("A").await?;
+    if context.write.varies() && !draft.mark.is_in(&after.body) {
+        context.unclear(format!("the written value ({}) is missing from the read response", draft.mark));
     }
     if after == before {
-        play.unclear("the write did not change the resource");
+        context.unclear("the write did not change the resource");
     } else if before.version.is_some() && before.version == after.version {
-        play.expect(false, format!("the version did not change: {}", format_version(&after)));
+        context.expect(false, format!("the version did not change: {}", format_version(&after)));
     }
-    if play.write.varies() && play.write.expect != Expect::None && after.version.is_some() {
-        check_torn_reads(play, &a).await?;
+    if context.write.varies() && context.write.expect != Expect::None && after.version.is_some() {
+        check_torn_reads(context, &a).await?;
     }
     Ok(())
 }
 
 /// Checks for torn reads. Old content paired with a new version causes a lost update that no precondition
 /// detects.
-async fn check_torn_reads(play: &mut ScenarioContext<'_>, grant: &Grant) -> Result<(), Abort> {
-    play.rounds(ROUNDS, async |play| {
-        let before = play.read("A").await?;
-        let draft = play.draft(grant, &before);
-        let reads = play.read_during_write(&draft, READERS).await?;
-        let torn = reads.iter().find(|seen| seen.version != before.version && !draft.mark.is_in(&seen.body));
-        let what = torn.map_or_else(
-            || "every concurrent read returned content matching its version".to_owned(),
-            |seen| format!("the old content was read with the new {}", format_version(seen)),
-        );
-        play.expect(torn.is_none(), what);
-        Ok(())
-    })
-    .await
+async fn check_torn_reads(context: &mut ScenarioContext<'_>, grant: &Grant) -> Result<(), Abort> {
+    context
+        .rounds(ROUNDS, async |context| {
+            let before = context.read("A").await?;
+            let draft = context.draft(grant, &before);
+            let reads = context.read_during_write(&draft, READERS).await?;
+            let torn =
+                reads.iter().find(|seen| seen.version != before.version && !draft.mark.is_in(&seen.body));
+            let what = torn.map_or_else(
+                || "every concurrent read returned content matching its version".to_owned(),
+                |seen| format!("the old content was read with the new {}", format_version(seen)),
+            );
+            context.expect(torn.is_none(), what);
+            Ok(())
+        })
+        .await
 }
 
-pub(super) async fn first_test(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
-    let a = play.grant(play.kit.a, Mode::Optimistic).await?;
-    let b = play.grant(play.kit.b, Mode::Optimistic).await?;
-    play.prepare(&a).await?;
-    let read_by_a = play.read("A").await?;
-    let read_by_b = play.read("B").await?;
-    play.require(read_by_a == read_by_b, "two reads differ without an intervening write")?;
-    let drafts = [("A", play.draft(&a, &read_by_a)), ("B", play.draft(&b, &read_by_b))];
-    one_wins(play, &drafts).await
+pub(super) async fn first_test(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let a = context.grant(context.kit.a, Mode::Optimistic).await?;
+    let b = context.grant(context.kit.b, Mode::Optimistic).await?;
+    context.prepare(&a).await?;
+    let read_by_a = context.read("A").await?;
+    let read_by_b = context.read("B").await?;
+    context.require(read_by_a == read_by_b, "two reads differ without an intervening write")?;
+    let drafts = [("A", context.draft(&a, &read_by_a)), ("B", context.draft(&b, &read_by_b))];
+    one_wins(context, &drafts).await
 }
 
-pub(super) async fn race(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
-    let a = play.grant(play.kit.a, Mode::Optimistic).await?;
-    let b = play.grant(play.kit.b, Mode::Optimistic).await?;
-    play.prepare(&a).await?;
-    play.rounds(ROUNDS, async |play| race_once(play, &a, &b).await).await
+pub(super) async fn race(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let a = context.grant(context.kit.a, Mode::Optimistic).await?;
+    let b = context.grant(context.kit.b, Mode::Optimistic).await?;
+    context.prepare(&a).await?;
+    context.rounds(ROUNDS, async |context| race_once(context, &a, &b).await).await
 }
 
 /// A resource that does not exist has no row to lock, so a check that protects updates can still fail here.
@@ -95,34 +97,34 @@ async fn race_once(context: &mut ScenarioContext<'_>, a: &Grant, b: &Grant) -> R
 }
 
 /// Sends concurrent writes from one version, and checks that exactly one is accepted and stored.
-async fn one_wins(play: &mut ScenarioContext<'_>, drafts: &[(&'static str, Draft)]) -> Result<(), Abort> {
-    let responses = play.send_concurrently(drafts).await?;
+async fn one_wins(context: &mut ScenarioContext<'_>, drafts: &[(&'static str, Draft)]) -> Result<(), Abort> {
+    let responses = context.send_concurrently(drafts).await?;
     let taken: Vec<&Draft> = drafts
         .iter()
         .zip(&responses)
         .filter(|(_, response)| response.status < 300)
         .map(|((_, draft), _)| draft)
         .collect();
-    play.expect(
+    context.expect(
         taken.len() <= 1,
         format!("{} writes from one version, {} accepted", drafts.len(), taken.len()),
     );
     if taken.is_empty() {
-        play.unclear("no write was accepted");
+        context.unclear("no write was accepted");
     }
     for response in responses.iter().filter(|response| response.status >= 300 && response.status != 503) {
         // Report each distinct rejection once.
-        let before = play.findings.len();
-        play.expect_rejected("a write with a stale version", response, ErrorCode::StaleVersion);
-        if play.findings[..before].contains(&play.findings[before]) {
-            play.findings.pop();
+        let before = context.findings.len();
+        context.expect_rejected("a write with a stale version", response, ErrorCode::StaleVersion);
+        if context.findings[..before].contains(&context.findings[before]) {
+            context.findings.pop();
         }
     }
-    let after = play.read("anybody").await?;
+    let after = context.read("anybody").await?;
     let there = drafts.iter().filter(|(_, draft)| draft.mark.is_in(&after.body)).count();
     if let [winner] = taken[..] {
         let permission = there == 1 && winner.mark.is_in(&after.body);
-        play.expect(
+        context.expect(
             permission,
             if permission {
                 "the accepted edit was stored"
@@ -131,51 +133,52 @@ async fn one_wins(play: &mut ScenarioContext<'_>, drafts: &[(&'static str, Draft
             },
         );
     } else {
-        play.expect(there == taken.len(), format!("{there} of {} accepted edits were stored", taken.len()));
+        context
+            .expect(there == taken.len(), format!("{there} of {} accepted edits were stored", taken.len()));
     }
     Ok(())
 }
 
-pub(super) async fn paused(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
-    let a = play.grant(play.kit.a, Mode::Optimistic).await?;
-    let b = play.grant(play.kit.b, Mode::Optimistic).await?;
-    play.prepare(&a).await?;
-    let read_by_a = play.read("A").await?;
-    play.competing_write(play.kit.b, &b).await?;
-    let theirs = play.read("B").await?;
-    let late = play.draft(&a, &read_by_a);
-    let response = play.send("A", &late).await?;
-    play.expect_rejected(
+pub(super) async fn paused(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let a = context.grant(context.kit.a, Mode::Optimistic).await?;
+    let b = context.grant(context.kit.b, Mode::Optimistic).await?;
+    context.prepare(&a).await?;
+    let read_by_a = context.read("A").await?;
+    context.competing_write(context.kit.b, &b).await?;
+    let theirs = context.read("B").await?;
+    let late = context.draft(&a, &read_by_a);
+    let response = context.send("A", &late).await?;
+    context.expect_rejected(
         "A's write based on the version before B's write",
         &response,
         ErrorCode::StaleVersion,
     );
-    play.expect_unchanged(&theirs).await?;
+    context.expect_unchanged(&theirs).await?;
     // Confirm that the stale version was the only reason for the rejection.
-    let seen = play.read("A").await?;
-    let fresh = play.draft(&a, &seen);
-    let response = play.send("A", &fresh).await?;
-    play.expect_accepted("A's write after rereading", &response);
+    let seen = context.read("A").await?;
+    let fresh = context.draft(&a, &seen);
+    let response = context.send("A", &fresh).await?;
+    context.expect_accepted("A's write after rereading", &response);
     Ok(())
 }
 
-pub(super) async fn unconditional(play: &mut ScenarioContext<'_>) -> Result<(), Abort> {
-    let a = play.grant(play.kit.a, Mode::Optimistic).await?;
-    play.prepare(&a).await?;
-    let seen = play.read("A").await?;
-    let draft = play.draft(&a, &seen);
-    let response = play.send("A", &draft.unconditional()).await?;
-    play.expect_rejected("a write without a version", &response, ErrorCode::PreconditionRequired);
-    play.expect_unchanged(&seen).await?;
-    if play.write.expect == Expect::default() {
-        check_wildcard_preconditions(play, &draft, &seen).await?;
+pub(super) async fn unconditional(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let a = context.grant(context.kit.a, Mode::Optimistic).await?;
+    context.prepare(&a).await?;
+    let seen = context.read("A").await?;
+    let draft = context.draft(&a, &seen);
+    let response = context.send("A", &draft.unconditional()).await?;
+    context.expect_rejected("a write without a version", &response, ErrorCode::PreconditionRequired);
+    context.expect_unchanged(&seen).await?;
+    if context.write.expect == Expect::default() {
+        check_wildcard_preconditions(context, &draft, &seen).await?;
     }
     Ok(())
 }
 
 /// Checks that wildcard preconditions cannot overwrite an existing resource (RFC 9110 §13.1).
 async fn check_wildcard_preconditions(
-    play: &mut ScenarioContext<'_>,
+    context: &mut ScenarioContext<'_>,
     draft: &Draft,
     seen: &ResourceSnapshot,
 ) -> Result<(), Abort> {
@@ -183,15 +186,15 @@ async fn check_wildcard_preconditions(
         ("If-Match", "a write with `If-Match: *`", ErrorCode::PreconditionRequired),
         ("If-None-Match", "a request to create an existing resource", ErrorCode::StaleVersion),
     ] {
-        let now = play.read("A").await?;
+        let now = context.read("A").await?;
         if now.version.is_none() {
-            return play.require(seen.version.is_none(), "the resource no longer exists");
+            return context.require(seen.version.is_none(), "the resource no longer exists");
         }
         let mut draft = draft.clone();
         draft.expect(header, "*");
-        let response = play.send("A", &draft).await?;
-        play.expect_rejected(what, &response, code);
-        play.expect_unchanged(&now).await?;
+        let response = context.send("A", &draft).await?;
+        context.expect_rejected(what, &response, code);
+        context.expect_unchanged(&now).await?;
     }
     Ok(())
 }

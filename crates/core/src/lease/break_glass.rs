@@ -48,8 +48,8 @@ impl State {
         };
         let wanted = LeaseRequestRef { tenant: &tenant, run, write_set: &request.write_set, place: None };
         self.check_self_overlap(wanted)?;
-        let held = self.blockers_of(wanted).filter(|obstacle| obstacle.hindrance == BlockerKind::Held);
-        let in_the_way: BTreeSet<LeaseId> = held.map(|obstacle| obstacle.lease).collect();
+        let held = self.blockers_of(wanted).filter(|blocker| blocker.kind == BlockerKind::Held);
+        let in_the_way: BTreeSet<LeaseId> = held.map(|blocker| blocker.lease).collect();
         for lease in in_the_way {
             self.end_lease(lease, EndReason::BreakGlass, Some(reason.clone()), apply);
         }

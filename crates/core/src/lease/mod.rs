@@ -131,7 +131,7 @@ impl State {
         let Some(index) = self.runs.get(&run).and_then(|run| self.index(&run.tenant)) else {
             return Vec::new();
         };
-        let told = |scope: &Scope, lease: LeaseId| {
+        let previous_of = |scope: &Scope, lease: LeaseId| {
             let record = self.leases.get(&lease)?;
             let (scope, run, ended) = (scope.clone(), record.run, record.end()?.reason);
             Some(Previous { scope, lease, run, ended, unknown_operations: Vec::new() })
@@ -140,12 +140,13 @@ impl State {
         for (scope, left) in write_set.iter().flat_map(|entry| index.predecessors().overlapping(&entry.scope))
         {
             let doubtful = left.in_doubt().filter(|lease| self.is_in_doubt(*lease));
-            in_doubt.extend(doubtful.filter_map(|lease| told(scope, lease)).take(MAX_PREVIOUS));
+            in_doubt.extend(doubtful.filter_map(|lease| previous_of(scope, lease)).take(MAX_PREVIOUS));
             if in_doubt.len() >= MAX_PREVIOUS {
                 break;
             }
             let last = left.last().filter(|lease| !self.is_in_doubt(*lease));
-            let last = last.filter(|_| unclean.len() < MAX_PREVIOUS).and_then(|lease| told(scope, lease));
+            let last =
+                last.filter(|_| unclean.len() < MAX_PREVIOUS).and_then(|lease| previous_of(scope, lease));
             unclean.extend(last);
         }
         in_doubt.append(&mut unclean);

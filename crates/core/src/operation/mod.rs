@@ -77,7 +77,7 @@ impl State {
         }
         // Every transition emits an event, so no event means a replay. Marking an operation unknown again can
         // still add details, and resuming it changes only the executor.
-        let told = apply.events.len();
+        let events_before = apply.events.len();
         let may_add = matches!(intent, OperationRequest::Doubt { .. } | OperationRequest::Recover { .. });
         let made = match intent {
             OperationRequest::Start { operation, lease } => {
@@ -115,7 +115,7 @@ impl State {
             }
         };
         self.record_key(context, &owner, made);
-        let replayed = apply.events.len() == told && !may_add;
+        let replayed = apply.events.len() == events_before && !may_add;
         Ok(Success { reply: self.recorded_reply(context, made)?, replayed })
     }
 

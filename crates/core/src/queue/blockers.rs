@@ -35,7 +35,7 @@ pub(crate) enum BlockerKind {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Blocker<'a> {
     pub(crate) entry: &'a WriteSetEntry,
-    pub(crate) hindrance: BlockerKind,
+    pub(crate) kind: BlockerKind,
     pub(crate) scope: &'a Scope,
     pub(crate) mode: Mode,
     pub(crate) lease: LeaseId,
@@ -51,7 +51,7 @@ impl State {
         let holds = tenant.into_iter().flat_map(move |tenant| holds(tenant, request));
         let delays = tenant.into_iter().flat_map(move |tenant| delays(tenant, request));
         let ahead = tenant.into_iter().flat_map(move |tenant| ahead(tenant, request));
-        let ahead = ahead.filter(move |obstacle| !self.may_bypass(request, obstacle));
+        let ahead = ahead.filter(move |blocker| !self.may_bypass(request, blocker));
         holds.chain(delays).chain(ahead)
     }
 
@@ -63,12 +63,12 @@ impl State {
         let RequestKind::Acquire { run, write_set, terms, break_glass: None, .. } = &client.operation else {
             return false;
         };
-        let has_somebody_ahead = || {
+        let has_waiter_ahead = || {
             let who = self.identify(&client.actor)?;
             let spec = LeaseRequestRef { tenant: &who.tenant, run: run.or(who.run)?, write_set, place: None };
             ahead(self.tenants.get(&who.tenant)?, spec).next().map(drop)
         };
-        terms.wait_ms > 0 && has_somebody_ahead().is_some()
+        terms.wait_ms > 0 && has_waiter_ahead().is_some()
     }
 
     /// Returns whether a new request may bypass a waiter.
@@ -76,14 +76,14 @@ impl State {
     /// Only below [`FIDELITY`](crate::level::FIDELITY), because a holder that keeps expiring starves the waiter:
     /// a run can then reacquire the scopes of its expired lease during its own lock delay. This does not apply to other scopes or other end reasons, or while the
     /// run is itself waiting, which could create an undetected deadlock.
-    fn may_bypass(&self, request: LeaseRequestRef<'_>, obstacle: &Blocker<'_>) -> bool {
+    fn may_bypass(&self, request: LeaseRequestRef<'_>, blocker: &Blocker<'_>) -> bool {
         if self.level >= crate::level::FIDELITY {
             return false;
         }
         let Some(tenant) = self.tenants.get(request.tenant).filter(|tenant| !tenant.delays.is_empty()) else {
             return false;
         };
-        let Some(waiter) = self.waiters.get(&obstacle.lease) else {
+        let Some(waiter) = self.waiters.get(&blocker.lease) else {
             return false;
         };
         let waits = self.runs.get(&request.run).is_none_or(|run| !run.waiting.is_empty());
@@ -105,7 +105,7 @@ impl State {
             let mut entries = delays.flat_map(|delay| &*delay.write_set);
             entries.any(|entry| entry.scope.contains(scope))
         };
-        had(&obstacle.entry.scope) && waiter.write_set.iter().any(keeps_back)
+        had(&blocker.entry.scope) && waiter.write_set.iter().any(keeps_back)
     }
 
     /// Rejects a request that overlaps a held or waiting lease of the same run, in any mode.
@@ -134,15 +134,15 @@ impl State {
 
     /// Builds the conflict error that lists a request's blockers.
     pub(crate) fn conflicts_of(&self, request: LeaseRequestRef<'_>, queue_position: Option<u64>) -> Refusal {
-        let mut obstacles = self.blockers_of(request);
-        let listed = obstacles.by_ref().take(MAX_CONFLICTS);
-        let conflicts = listed.filter_map(|obstacle| self.conflict(obstacle)).collect();
-        Refusal::Conflict { conflicts, truncated: obstacles.next().is_some(), queue_position }
+        let mut blockers = self.blockers_of(request);
+        let listed = blockers.by_ref().take(MAX_CONFLICTS);
+        let conflicts = listed.filter_map(|blocker| self.conflict(blocker)).collect();
+        Refusal::Conflict { conflicts, truncated: blockers.next().is_some(), queue_position }
     }
 
-    pub(crate) fn conflict(&self, obstacle: Blocker<'_>) -> Option<Conflict> {
-        let Blocker { entry, hindrance, scope, mode, lease } = obstacle;
-        let (state, run, fence, purpose, held_since, until_ms) = match hindrance {
+    pub(crate) fn conflict(&self, blocker: Blocker<'_>) -> Option<Conflict> {
+        let Blocker { entry, kind, scope, mode, lease } = blocker;
+        let (state, run, fence, purpose, held_since, until_ms) = match kind {
             BlockerKind::Held => {
                 let held = self.leases.get(&lease)?;
                 let (purpose, since) = (held.attributes.purpose.clone(), held.granted_at);
@@ -183,7 +183,7 @@ fn holds<'a>(
         tenant.index.held().overlapping(&entry.scope).flat_map(move |(scope, holders)| {
             holders.incompatible(entry.mode).map(move |(mode, (_, lease))| Blocker {
                 entry,
-                hindrance: BlockerKind::Held,
+                kind: BlockerKind::Held,
                 scope,
                 mode,
                 lease,
@@ -201,7 +201,7 @@ fn delays<'a>(
         tenant.delays.overlapping(&entry.scope).flat_map(move |(scope, delayed)| {
             let others = delayed.iter().filter(move |(_, (run, _))| *run != request.run);
             others.filter(|(_, (_, mode))| !mode.is_compatible(entry.mode)).map(move |(lease, (_, mode))| {
-                Blocker { entry, hindrance: BlockerKind::Delayed, scope, mode: *mode, lease: *lease }
+                Blocker { entry, kind: BlockerKind::Delayed, scope, mode: *mode, lease: *lease }
             })
         })
     })
@@ -217,7 +217,7 @@ pub(super) fn ahead<'a>(
         tenant.lines.overlapping(&entry.scope).flat_map(move |(scope, line)| {
             line.ahead(place, entry.mode).map(move |(mode, place)| Blocker {
                 entry,
-                hindrance: BlockerKind::Ahead,
+                kind: BlockerKind::Ahead,
                 scope,
                 mode,
                 lease: place.lease,

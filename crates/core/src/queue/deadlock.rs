@@ -17,7 +17,7 @@ struct CycleSearch<'a> {
     /// The edge through which each run was first reached.
     runs: BTreeMap<RunId, WaitsFor>,
     /// Scopes whose holders have all been visited.
-    told: BTreeSet<&'a Scope>,
+    visited_scopes: BTreeSet<&'a Scope>,
 }
 
 impl State {
@@ -48,7 +48,7 @@ impl State {
     fn visit_blockers<'a>(&'a self, request: LeaseRequestRef<'a>, found: &mut CycleSearch<'a>) -> Vec<RunId> {
         let mut new = Vec::new();
         let Some(tenant) = self.tenants.get(request.tenant) else { return new };
-        let CycleSearch { runs, told } = found;
+        let CycleSearch { runs, visited_scopes: visited } = found;
         let mut tell = |waits_for, lease, scope: &Scope| {
             runs.entry(waits_for).or_insert_with(|| {
                 new.push(waits_for);
@@ -58,7 +58,7 @@ impl State {
         for entry in request.write_set {
             // All holders of a scope use the same mode, so either all of them conflict or none does.
             for (scope, holders) in tenant.index.held().overlapping(&entry.scope) {
-                if holders.conflicts_with(entry.mode) && told.insert(scope) {
+                if holders.conflicts_with(entry.mode) && visited.insert(scope) {
                     holders.iter().for_each(|(run, lease)| tell(run, lease, scope));
                 }
             }

@@ -292,10 +292,10 @@ impl State {
         }
         for lease in heads.into_values() {
             // Skip a waiter whose run is about to expire in this command.
-            let lives = |run: &RunId| self.runs.get(run).is_some_and(|run| run.deadline_ms > self.log_ms);
+            let is_live = |run: &RunId| self.runs.get(run).is_some_and(|run| run.deadline_ms > self.log_ms);
             let clear = |waiter: &WaiterRecord| {
                 !waiter.is_absent
-                    && lives(&waiter.run)
+                    && is_live(&waiter.run)
                     && self.blockers_of(waiter.as_request()).next().is_none()
             };
             if self.waiters.get(&lease).is_some_and(clear)

@@ -14,7 +14,7 @@ pub(crate) type Holder = (RunId, LeaseId);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Holders {
     #[default]
-    Nobody,
+    Empty,
     One(Mode, Holder),
     /// At least two holders. The representation is canonical, so that equal states encode identically.
     Many(Mode, OrdSet<Holder>),
@@ -22,20 +22,20 @@ pub(crate) enum Holders {
 
 impl Holders {
     pub(crate) const fn is_empty(&self) -> bool {
-        matches!(self, Self::Nobody)
+        matches!(self, Self::Empty)
     }
 
     /// Returns the mode common to all holders.
     pub(crate) const fn mode(&self) -> Option<Mode> {
         match self {
-            Self::Nobody => None,
+            Self::Empty => None,
             Self::One(mode, _) | Self::Many(mode, _) => Some(*mode),
         }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Holder> + '_ {
         let (one, many) = match self {
-            Self::Nobody => (None, None),
+            Self::Empty => (None, None),
             Self::One(_, holder) => (Some(*holder), None),
             Self::Many(_, holders) => (None, Some(holders.iter().copied())),
         };
@@ -56,7 +56,7 @@ impl Holders {
     /// Returns the lease with which `run` holds the scope.
     pub(crate) fn of(&self, run: RunId) -> Option<LeaseId> {
         match self {
-            Self::Nobody => None,
+            Self::Empty => None,
             Self::One(_, (holder, lease)) => (*holder == run).then_some(*lease),
             Self::Many(_, holders) => {
                 let own = (run, LeaseId::from_bits(0))..=(run, LeaseId::from_bits(u128::MAX));
@@ -67,7 +67,7 @@ impl Holders {
 
     pub(crate) fn insert(&mut self, mode: Mode, holder: Holder) {
         match self {
-            Self::Nobody => *self = Self::One(mode, holder),
+            Self::Empty => *self = Self::One(mode, holder),
             Self::One(_, first) => *self = Self::Many(mode, OrdSet::from_iter([*first, holder])),
             Self::Many(_, holders) => {
                 holders.insert(holder);
@@ -77,10 +77,10 @@ impl Holders {
 
     pub(crate) fn remove(&mut self, holder: Holder) {
         match self {
-            Self::Nobody => {}
+            Self::Empty => {}
             Self::One(_, held) => {
                 if *held == holder {
-                    *self = Self::Nobody;
+                    *self = Self::Empty;
                 }
             }
             Self::Many(mode, holders) => {
@@ -108,7 +108,7 @@ mod tests {
     proptest! {
         #[test]
         fn holders_behave_as_a_set_with_a_canonical_representation(steps in prop::collection::vec((any::<bool>(), 0..3_u8, 0..3_u8), 0..30)) {
-            let mut holders = Holders::Nobody;
+            let mut holders = Holders::Empty;
             let mut set = BTreeSet::new();
             for (add, run, lease) in steps {
                 let holder = holder(run, lease);

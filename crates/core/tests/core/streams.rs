@@ -74,7 +74,7 @@ impl Reading {
         self.world.state.read_fences(&subject, after, limit).unwrap()
     }
 
-    fn play(&mut self, step: &Step) {
+    fn execute(&mut self, step: &Step) {
         let caused = match step {
             Step::Acquire { scope, short } => {
                 self.acquire(SCOPES[*scope], if *short { 1000 } else { 600_000 })
@@ -137,7 +137,7 @@ proptest! {
     fn pages_and_subsequent_events_reconstruct_the_state(steps in prop::collection::vec(step(), 1..60)) {
         let mut reading = Reading::new();
         for step in &steps {
-            reading.play(step);
+            reading.execute(step);
         }
         reading.finish();
     }
@@ -146,16 +146,16 @@ proptest! {
 #[test]
 fn only_targets_of_the_tenant_can_read_fences() {
     let mut reading = Reading::new();
-    reading.play(&Step::Acquire { scope: 0, short: false });
+    reading.execute(&Step::Acquire { scope: 0, short: false });
     assert_eq!(reading.page(None, 9).fences.len(), 1);
     let world = &mut reading.world;
-    for (tenant, role, told) in
+    for (tenant, role, reported) in
         [("other", "target", Some(0)), ("default", "orchestrator", None), ("default", "admin", None)]
     {
         let actor = world.token(tenant, role, "x");
         let subject = world.state.subject(&actor).unwrap();
         let page = world.state.read_fences(&subject, None, 9);
-        match told {
+        match reported {
             Some(count) => assert_eq!(page.unwrap().fences.len(), count),
             None => assert!(matches!(page, Err(Refusal::Forbidden(_))), "{role}"),
         }

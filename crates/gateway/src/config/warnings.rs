@@ -13,7 +13,7 @@ const MIN_UNIFORM_BYTES: usize = 20;
 const MIN_DISTINCT_BYTES: usize = 6;
 
 fn is_guessable(secret: &str, auth: &Auth) -> bool {
-    let stem = secret.trim_end_matches(|letter: char| !letter.is_ascii_alphabetic());
+    let stem = secret.trim_end_matches(|character: char| !character.is_ascii_alphabetic());
     let is_word = stem.bytes().skip(1).all(|byte| byte.is_ascii_lowercase() || b"-_ ".contains(&byte));
     secret.len() < MIN_RANDOM_BYTES
         || (is_word && secret.len() < MIN_UNIFORM_BYTES)

@@ -63,8 +63,10 @@ impl Pattern {
         let next = || self.text.get(offset..)?.chars().next();
         let length = match unit {
             Unit::Byte(byte) => self.literals(offset).contains(&byte).then_some(1)?,
-            Unit::Char(letter) if letter.is_ascii() => return self.advance(offset, Unit::Byte(letter as u8)),
-            Unit::Char(letter) => next().filter(|next| *next == letter)?.len_utf8(),
+            Unit::Char(character) if character.is_ascii() => {
+                return self.advance(offset, Unit::Byte(character as u8));
+            }
+            Unit::Char(character) => next().filter(|next| *next == character)?.len_utf8(),
             Unit::Symbol => next().filter(|next| !next.is_ascii_alphanumeric())?.len_utf8(),
         };
         Some(offset + length)

@@ -65,7 +65,7 @@ impl Cursor<'_> {
         let escaped = self.is_nested.then(|| Cursor { is_nested: false, ..*self }.escape()).flatten();
         let (byte, end) = match escaped {
             Some((Unit::Byte(byte), end)) => (byte, end),
-            Some((Unit::Char(letter), end)) if letter.is_ascii() => (letter as u8, end),
+            Some((Unit::Char(character), end)) if character.is_ascii() => (character as u8, end),
             Some((Unit::Char(_) | Unit::Symbol, _)) | None => (byte, self.at + 1),
         };
         self.at = end;
@@ -91,8 +91,8 @@ impl Cursor<'_> {
         Some(match self.next()? {
             b'u' => {
                 let first = u16::try_from(self.hex(4)?).ok()?;
-                if let Some(letter) = char::from_u32(first.into()) {
-                    return Some(letter);
+                if let Some(character) = char::from_u32(first.into()) {
+                    return Some(character);
                 }
                 self.next()
                     .filter(|byte| *byte == b'\\')

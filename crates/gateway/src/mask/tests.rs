@@ -7,9 +7,9 @@ fn masked(secret: &str, text: &str) -> String {
     Arc::new(Mask::new([secret])).text(text)
 }
 
-fn spell(letter: char, style: u8) -> String {
-    let (code, bytes) = (u32::from(letter), letter.to_string().into_bytes());
-    let units = letter.encode_utf16(&mut [0; 2]).to_vec();
+fn spell(character: char, style: u8) -> String {
+    let (code, bytes) = (u32::from(character), character.to_string().into_bytes());
+    let units = character.encode_utf16(&mut [0; 2]).to_vec();
     match style {
         0 => bytes.iter().map(|byte| format!("%{byte:02X}")).collect(),
         1 => bytes.iter().map(|byte| format!("%25{byte:02x}")).collect(),
@@ -17,16 +17,17 @@ fn spell(letter: char, style: u8) -> String {
         3 => units.iter().map(|unit| format!("\\\\u{unit:04x}")).collect(),
         4 => format!("&#{code};"),
         5 => format!("\\u0026#x{code:04X};"),
-        _ => letter.into(),
+        _ => character.into(),
     }
 }
 
 #[test]
 fn every_mix_of_spellings_is_masked_whatever_the_chunk_size() {
-    let letters = vec((prop::sample::select(Vec::from_iter("aB3+/&%\\\" ;u#é😀".chars())), 0..9_u8), 6..20);
-    check((letters, 1..40_usize), |(letters, size)| {
-        let secret: String = letters.iter().map(|(letter, _)| letter).collect();
-        let spelled: String = letters.iter().map(|(letter, style)| spell(*letter, *style)).collect();
+    let characters =
+        vec((prop::sample::select(Vec::from_iter("aB3+/&%\\\" ;u#é😀".chars())), 0..9_u8), 6..20);
+    check((characters, 1..40_usize), |(characters, size)| {
+        let secret: String = characters.iter().map(|(character, _)| character).collect();
+        let spelled: String = characters.iter().map(|(character, style)| spell(*character, *style)).collect();
         let text = format!("<{spelled}>");
         let expected = format!("<{MARKER}{}>", "*".repeat(spelled.len() - MARKER.len()));
         let mut stream = StreamMask::new(Arc::new(Mask::new([&*secret])));

@@ -37,7 +37,7 @@ pub(super) struct Matched<'a> {
 
 fn decode(segment: &str) -> Result<String, Problem> {
     let is_unsafe = |text: &str| {
-        text.contains(|letter: char| letter.is_control() || letter == '\\')
+        text.contains(|character: char| character.is_control() || character == '\\')
             || text.split(['/', ';']).any(|part| matches!(part.trim(), "." | ".."))
             || percent_decode_str(text).count() != text.len()
     };

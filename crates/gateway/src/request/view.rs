@@ -17,22 +17,22 @@ const SUMMARY_COMMAND_BYTES: usize = 240;
 const STRING_OVERHEAD: usize = 4;
 const SHORTENED: &str = "Text that ends in … was shortened to fit 16 KiB. The rest is sent too.";
 
-fn json_bytes(letter: char) -> usize {
-    match letter {
+fn json_bytes(character: char) -> usize {
+    match character {
         '"' | '\\' | '\n' | '\r' | '\t' => 2,
         ..' ' => 6,
-        _ => letter.len_utf8(),
+        _ => character.len_utf8(),
     }
 }
 
 /// Returns the longest prefix that takes at most `limit` bytes in JSON, and that number.
 fn prefix(text: &str, limit: usize) -> (&str, usize) {
     let mut bytes = 0;
-    for (at, letter) in text.char_indices() {
-        if bytes + json_bytes(letter) > limit {
+    for (at, character) in text.char_indices() {
+        if bytes + json_bytes(character) > limit {
             return (&text[..at], bytes);
         }
-        bytes += json_bytes(letter);
+        bytes += json_bytes(character);
     }
     (text, bytes)
 }

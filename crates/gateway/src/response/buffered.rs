@@ -34,7 +34,7 @@ fn to_latin1(value: &HeaderValue) -> Value {
 }
 
 fn from_latin1(value: &Value) -> Option<HeaderValue> {
-    let bytes: Option<Vec<u8>> = value.as_str()?.chars().map(|letter| letter.try_into().ok()).collect();
+    let bytes: Option<Vec<u8>> = value.as_str()?.chars().map(|character| character.try_into().ok()).collect();
     HeaderValue::from_bytes(&bytes?).ok()
 }
 

@@ -120,12 +120,12 @@ pub(crate) fn rewrite_links(headers: &mut HeaderMap, upstream: &str, gateway: &s
 /// Changes the URLs in a `Link` header, but not the text of quoted parameters.
 fn map_link_targets(mut rest: &str, change: impl Fn(&str) -> String) -> String {
     let (mut output, mut is_quoted) = (String::new(), false);
-    while let Some(letter) = rest.chars().next() {
-        let length = if is_quoted && letter == '\\' { rest.len().min(2) } else { 1 };
+    while let Some(character) = rest.chars().next() {
+        let length = if is_quoted && character == '\\' { rest.len().min(2) } else { 1 };
         output.push_str(&rest[..length]);
         rest = &rest[length..];
-        is_quoted ^= letter == '"';
-        if let Some(end) = (letter == '<' && !is_quoted).then(|| rest.find('>')).flatten() {
+        is_quoted ^= character == '"';
+        if let Some(end) = (character == '<' && !is_quoted).then(|| rest.find('>')).flatten() {
             output.push_str(&change(&rest[..end]));
             rest = &rest[end..];
         }

@@ -248,8 +248,8 @@ impl Guard {
     ) -> Result<Done, GuardError<S::Error>> {
         let limit = self.retention().max_answer_bytes;
         let before = Some(record.state_at(self.now_unix_ms()));
-        let (state, answer) = match ended {
-            EffectOutcome::Done(answer) => (OperationState::Succeeded, answer),
+        let (state, response) = match ended {
+            EffectOutcome::Done(response) => (OperationState::Succeeded, response),
             EffectOutcome::Refused(problem) => (OperationState::Failed, WriteResponse::from(&problem)),
             EffectOutcome::NoEffect(problem) => {
                 if !transaction.free(&record).await? {
@@ -270,11 +270,11 @@ impl Guard {
                 return Err(Refusal::from(Reason::OutcomeUnknown).into());
             }
         };
-        record.ended(state, &answer, limit, self.now_unix_ms());
+        record.ended(state, &response, limit, self.now_unix_ms());
         if !transaction.settle(&record).await? {
             return Err(Refusal::from(Reason::Superseded).into());
         }
-        let done = Done { outcome: Outcome::Created, state, answer };
+        let done = Done { outcome: Outcome::Created, state, answer: response };
         let receipt = self
             .receipt(&record, attempt, Stage::Completed)
             .with_result(&done)

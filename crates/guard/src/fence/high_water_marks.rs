@@ -133,7 +133,7 @@ pub(crate) trait HighWaterMarks {
     ///
     /// # Errors
     /// Fails if the store fails.
-    fn set_incarnation(&mut self, cluster: ClusterId, life: &KnownIncarnation) -> Result<(), Self::Error>;
+    fn set_incarnation(&mut self, cluster: ClusterId, known: &KnownIncarnation) -> Result<(), Self::Error>;
 
     fn is_withdrawn(&mut self, cluster: ClusterId, approval: ApprovalId) -> Result<bool, Self::Error>;
 
@@ -221,7 +221,7 @@ pub(crate) fn observe_grant<M: HighWaterMarks + ?Sized>(
     grant: &GrantClaims,
 ) -> Result<FenceState, M::Error> {
     let realm = Realm { cluster: grant.iss, tenant: grant.tenant.clone() };
-    let life = advance_incarnation(marks, grant)?;
+    let known = advance_incarnation(marks, grant)?;
     for GrantScope { s, m, .. } in &grant.scopes {
         marks.raise(&realm, s, &ModeMarks::of(*m, grant.fence))?;
     }
@@ -229,7 +229,7 @@ pub(crate) fn observe_grant<M: HighWaterMarks + ?Sized>(
     for GrantScope { s, m, .. } in &grant.scopes {
         entries.push(ScopeMarks { scope: s.clone(), mode: *m, marks: overlapping(marks, &realm, s)? });
     }
-    Ok(FenceState { life, entries, end: end_of(marks, grant)? })
+    Ok(FenceState { life: known, entries, end: end_of(marks, grant)? })
 }
 
 /// Looks up the end of a lease by ID. Unnecessary with an exclusive scope, whose high-water mark records the
@@ -247,11 +247,11 @@ fn advance_incarnation<M: HighWaterMarks + ?Sized>(
     grant: &GrantClaims,
 ) -> Result<KnownIncarnation, M::Error> {
     match marks.latest_incarnation(grant.iss)? {
-        Some(life) if life.incarnation == grant.inc || life.witness > grant.fence => Ok(life),
+        Some(known) if known.incarnation == grant.inc || known.witness > grant.fence => Ok(known),
         Some(_) | None => {
-            let life = KnownIncarnation::of(grant);
-            marks.set_incarnation(grant.iss, &life)?;
-            Ok(life)
+            let known = KnownIncarnation::of(grant);
+            marks.set_incarnation(grant.iss, &known)?;
+            Ok(known)
         }
     }
 }

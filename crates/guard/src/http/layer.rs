@@ -109,7 +109,7 @@ where
             let retry = route.filter(|_| !request.method().is_safe()).map(Route::retry);
             let (response, warning) = match layer.admit(&mut request, route).await {
                 Ok(warning) => (ready.call(request).await?.into_response(), warning),
-                Err(answer) => (answer.into_response(), None),
+                Err(reply) => (reply.into_response(), None),
             };
             let mut response = apply_resolver(resolver, response);
             if let Some(warning) = warning {

@@ -105,14 +105,14 @@ pub const RETRY_HEADER: &str = "ringfence-retry";
 /// The first attempt receives the full response. Retries receive the stored part, marked as replayed.
 impl IntoResponse for Done {
     fn into_response(self) -> Response {
-        let Self { outcome, answer, .. } = self;
-        let mut response = Response::new(answer.body.into());
-        let Ok(status) = StatusCode::from_u16(answer.status) else {
+        let Self { outcome, answer: reply, .. } = self;
+        let mut response = Response::new(reply.body.into());
+        let Ok(status) = StatusCode::from_u16(reply.status) else {
             return internal("the handler returned an invalid HTTP status code").into_response();
         };
         *response.status_mut() = status;
         let headers = response.headers_mut();
-        for (name, value) in answer.headers {
+        for (name, value) in reply.headers {
             if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
                 headers.append(name, value);
             }

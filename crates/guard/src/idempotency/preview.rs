@@ -31,17 +31,17 @@ pub(crate) fn build_result<E>(
         Some(error) => Some(error.about(resource).into_problem()),
         None => None,
     };
-    let answer = answer(attempt, seen, refused.as_ref())?;
-    Ok(Done { outcome: Outcome::Previewed, state: OperationState::Queued, answer })
+    let response = response_of(attempt, seen, refused.as_ref())?;
+    Ok(Done { outcome: Outcome::Previewed, state: OperationState::Queued, answer: response })
 }
 
-fn answer(
+fn response_of(
     attempt: &Attempt,
     seen: Option<Version>,
     refused: Option<&Problem>,
 ) -> Result<WriteResponse, Problem> {
     let command = &attempt.command;
-    let told = json!({
+    let preview = json!({
         "command": command.form(),
         "fingerprint": attempt.fingerprint,
         "resource": command.request().resource,
@@ -49,5 +49,5 @@ fn answer(
         "version": seen.map(|version| version.get().to_string()),
         "refused": refused,
     });
-    Ok(WriteResponse::json(200, &told)?.with_header("cache-control", "no-store"))
+    Ok(WriteResponse::json(200, &preview)?.with_header("cache-control", "no-store"))
 }

@@ -44,7 +44,7 @@ pub struct MemoryTransaction<'s, D> {
 #[derive(Debug, Clone, Default)]
 struct Rows {
     realms: BTreeMap<Realm, BTreeMap<Box<str>, ModeMarks>>,
-    lives: BTreeMap<ClusterId, KnownIncarnation>,
+    incarnations: BTreeMap<ClusterId, KnownIncarnation>,
     withdrawals: BTreeMap<(ClusterId, ApprovalId), u64>,
     fence_holders: BTreeMap<Realm, BTreeMap<Fence, LeaseId>>,
     ends: BTreeMap<(ClusterId, LeaseId), LeaseTombstone>,
@@ -230,11 +230,11 @@ impl HighWaterMarks for Rows {
     }
 
     fn latest_incarnation(&mut self, cluster: ClusterId) -> Result<Option<KnownIncarnation>, Infallible> {
-        Ok(self.lives.get(&cluster).copied())
+        Ok(self.incarnations.get(&cluster).copied())
     }
 
-    fn set_incarnation(&mut self, cluster: ClusterId, life: &KnownIncarnation) -> Result<(), Infallible> {
-        self.lives.insert(cluster, *life);
+    fn set_incarnation(&mut self, cluster: ClusterId, known: &KnownIncarnation) -> Result<(), Infallible> {
+        self.incarnations.insert(cluster, *known);
         Ok(())
     }
 

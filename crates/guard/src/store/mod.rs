@@ -59,12 +59,12 @@ pub trait Transaction: Sized + Send {
     fn conclude(
         mut self,
         record: &Record,
-        letters: &[OutboxMessage],
+        messages: &[OutboxMessage],
     ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send {
         async move {
             self.settle(record).await?;
-            for letter in letters {
-                self.post(&record.id.realm, letter).await?;
+            for message in messages {
+                self.post(&record.id.realm, message).await?;
             }
             self.commit().await
         }
@@ -147,7 +147,7 @@ pub trait Transaction: Sized + Send {
     fn post(
         &mut self,
         realm: &Realm,
-        letter: &OutboxMessage,
+        message: &OutboxMessage,
     ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;
 
     /// Lists a topic's pending outbox messages, oldest first.

@@ -1,7 +1,7 @@
 //! Approvals on every store: each authorizes exactly one operation and is consumed with its effect.
 use crate::{
     cluster::NOW_S,
-    conformance::{Bench, Stage, key, on_every_store, play, wait},
+    conformance::{Bench, Stage, key, on_every_store, run_case, wait},
 };
 use ringfence_guard::{
     Attempt, Claimed, Command, Done, EffectOutcome, Expected, ExternalEffect, GuardError, Outcome,
@@ -70,7 +70,7 @@ impl<S: Bench> Stage<S> {
         attempt: &Attempt,
         outcome: Result<WriteResponse, GuardError<S::Error>>,
     ) -> Result<Done, ErrorCode> {
-        let done = play(&self.guard, &mut self.store, attempt, 1, outcome);
+        let done = run_case(&self.guard, &mut self.store, attempt, 1, outcome);
         done.map_err(|error| error.into_problem().error)
     }
 }

@@ -184,7 +184,7 @@ pub(crate) fn attempt(grant: &VerifiedGrant, resource: &str, value: i64) -> Atte
 }
 
 /// Runs an attempt that sets the value and then finishes with `outcome`.
-pub(crate) fn play<S: Bench>(
+pub(crate) fn run_case<S: Bench>(
     guard: &Guard,
     store: &mut S,
     attempt: &Attempt,
@@ -227,7 +227,7 @@ impl<S: Bench> Stage<S> {
 
     pub(crate) fn refusal(&mut self, grant: &VerifiedGrant, resource: &str, value: i64) -> Option<Problem> {
         let attempt = attempt(grant, resource, value);
-        let outcome = play(&self.guard, &mut self.store, &attempt, value, Ok(WriteResponse::new(200)));
+        let outcome = run_case(&self.guard, &mut self.store, &attempt, value, Ok(WriteResponse::new(200)));
         outcome.err().map(GuardError::into_problem)
     }
 
@@ -417,7 +417,7 @@ fn failed_write_persists_only_its_high_water_marks<S: Bench>() {
     let newer = stage.grant(6, &[("a/b", Mode::Exclusive)]);
     let nine = attempt(&newer, "a/b", 9);
     let refused = Problem::new(ErrorCode::InvariantViolated, "nine is too many");
-    let outcome = play(&stage.guard, &mut stage.store, &nine, 9, Err(refused.into()));
+    let outcome = run_case(&stage.guard, &mut stage.store, &nine, 9, Err(refused.into()));
     let problem = outcome.unwrap_err().into_problem();
     assert_eq!(problem.error, ErrorCode::InvariantViolated);
     assert_eq!(problem.resource.as_deref(), Some("a/b"));
@@ -429,10 +429,10 @@ fn error_status_rolls_back_and_frees_the_key<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let [older, newer] = [5, 6].map(|fence| stage.grant(fence, &[("a/b", Mode::Exclusive)]));
     let nine = attempt(&newer, "a/b", 9);
-    let done = play(&stage.guard, &mut stage.store, &nine, 9, Ok(WriteResponse::new(409))).unwrap();
+    let done = run_case(&stage.guard, &mut stage.store, &nine, 9, Ok(WriteResponse::new(409))).unwrap();
     assert_eq!((done.answer.status, stage.store.value()), (409, 0));
     assert_eq!(stage.write(&older, "a/b", 1), Err(ErrorCode::StaleFence));
-    let done = play(&stage.guard, &mut stage.store, &nine, 9, Ok(WriteResponse::new(303))).unwrap();
+    let done = run_case(&stage.guard, &mut stage.store, &nine, 9, Ok(WriteResponse::new(303))).unwrap();
     assert_eq!((done.answer.status, stage.store.value()), (303, 9));
 }
 

@@ -156,7 +156,7 @@ impl<S: Bench> World<S> {
 }
 
 /// Runs the processes and returns the number that crashed.
-fn play<S: Bench>(processes: &[Process]) -> usize {
+fn run_processes<S: Bench>(processes: &[Process]) -> usize {
     let mut world = World::<S>::new();
     for process in processes {
         world.run(process);
@@ -176,9 +176,9 @@ proptest! {
     fn crash_leaves_at_most_one_effect_in_embedded_stores(
         processes in prop::collection::vec(process(), 1..40)
     ) {
-        play::<MemoryStore<i64>>(&processes);
-        play::<Connection>(&processes);
-        play::<crate::with_sled::Sled>(&processes);
+        run_processes::<MemoryStore<i64>>(&processes);
+        run_processes::<Connection>(&processes);
+        run_processes::<crate::with_sled::Sled>(&processes);
     }
 }
 
@@ -190,8 +190,8 @@ proptest! {
     fn crash_leaves_at_most_one_effect_in_postgres(
         processes in prop::collection::vec(process(), 10..40)
     ) {
-        play::<Postgres>(&processes);
-        play::<WithinPostgres>(&processes);
+        run_processes::<Postgres>(&processes);
+        run_processes::<WithinPostgres>(&processes);
     }
 }
 
@@ -200,7 +200,7 @@ fn enough_of_them_die() {
     use proptest::{strategy::ValueTree, test_runner::TestRunner};
     let mut runner = TestRunner::deterministic();
     let processes = prop::collection::vec(process(), 60..61).new_tree(&mut runner).unwrap().current();
-    for died in [play::<MemoryStore<i64>>(&processes), play::<Postgres>(&processes)] {
+    for died in [run_processes::<MemoryStore<i64>>(&processes), run_processes::<Postgres>(&processes)] {
         assert!(died > 8, "only {died}");
     }
 }

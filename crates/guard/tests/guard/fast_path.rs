@@ -46,7 +46,7 @@ impl Ready {
             current_parameters: &[&id],
             changes: &[],
         };
-        self.prepared.fenced_update(db, guard, attempt, update, told).await
+        self.prepared.fenced_update(db, guard, attempt, update, stored_response).await
     }
 }
 
@@ -86,7 +86,7 @@ impl Service {
     }
 }
 
-fn told(row: &Row) -> Result<WriteResponse, GuardError<Error>> {
+fn stored_response(row: &Row) -> Result<WriteResponse, GuardError<Error>> {
     Ok(WriteResponse::new(204).at(row.get(0)))
 }
 
@@ -100,19 +100,20 @@ fn fast_path_rejects_replays_and_records_like_a_regular_write() {
         // The first write raises the high-water marks. The second finds them already raised.
         for (value, version) in [(1, 1), (2, 2)] {
             let attempt = attempt(&grant, "docs/a", value);
-            let done = service.set(&guard, &attempt, (value, version), told).await.unwrap();
+            let done = service.set(&guard, &attempt, (value, version), stored_response).await.unwrap();
             assert_eq!(
                 (done.outcome, read(&service.db, "docs/a").await),
                 (Outcome::Created, (value, version + 1))
             );
-            let again = service.set(&guard, &attempt, (value, version), told).await.unwrap();
+            let again = service.set(&guard, &attempt, (value, version), stored_response).await.unwrap();
             assert_eq!((again.outcome, again.answer), (Outcome::Replayed, done.answer));
         }
 
-        let behind = service.set(&guard, &attempt(&grant, "docs/a", 9), (9, 1), told).await.unwrap_err();
+        let behind =
+            service.set(&guard, &attempt(&grant, "docs/a", 9), (9, 1), stored_response).await.unwrap_err();
         assert_eq!(behind.changed_fields.unwrap(), ["value"], "by both writes since");
         let mut refused = async |attempt: &Attempt, version| {
-            let problem = service.set(&guard, attempt, (9, version), told).await.unwrap_err();
+            let problem = service.set(&guard, attempt, (9, version), stored_response).await.unwrap_err();
             assert_eq!(read(&service.db, "docs/a").await, (2, 3), "{problem:?}");
             problem.error
         };
@@ -125,7 +126,7 @@ fn fast_path_rejects_replays_and_records_like_a_regular_write() {
             |_: &Row| Err(GuardError::finally(Problem::new(ErrorCode::InvariantViolated, "never nine")));
         let nine = attempt(&grant, "docs/a", 9);
         let kept = service.set(&guard, &nine, (9, 3), never).await.unwrap();
-        let again = service.set(&guard, &nine, (9, 3), told).await.unwrap();
+        let again = service.set(&guard, &nine, (9, 3), stored_response).await.unwrap();
         assert_eq!((kept.answer.status, again.answer), (422, kept.answer), "a final refusal is kept");
         assert_eq!(read(&service.db, "docs/a").await, (2, 3));
     });
@@ -140,15 +141,18 @@ fn write_reads_only_overlapping_high_water_marks() {
         let cluster = Cluster::new();
         let (guard, _clock) = cluster.guard();
         let seen = cluster.verified(5, &[("docs/a", Mode::Exclusive)]);
-        service.set(&guard, &attempt(&seen, "docs/a", 1), (1, 1), told).await.unwrap();
-        service.set(&guard, &attempt(&seen, "docs/a", 2), (2, 2), told).await.unwrap();
+        service.set(&guard, &attempt(&seen, "docs/a", 1), (1, 1), stored_response).await.unwrap();
+        service.set(&guard, &attempt(&seen, "docs/a", 2), (2, 2), stored_response).await.unwrap();
         let more = "INSERT INTO ringfence.marks (cluster, tenant, scope)
             SELECT cluster, tenant, 'docs/other-' || number FROM ringfence.marks, generate_series(1, $1::bigint) AS number";
         service.db.execute(more, &[&MANY]).await.unwrap();
         let newer = cluster.verified(6, &[("docs/a", Mode::Exclusive)]);
         for (grant, version) in [(&seen, 3), (&newer, 4)] {
             let before = marks_read(&service.db).await;
-            service.set(&guard, &attempt(grant, "docs/a", version), (version, version), told).await.unwrap();
+            service
+                .set(&guard, &attempt(grant, "docs/a", version), (version, version), stored_response)
+                .await
+                .unwrap();
             let read = marks_read(&service.db).await - before;
             assert!((1..100).contains(&read), "{read} of {MANY} marks under {:?}", grant.fence());
         }

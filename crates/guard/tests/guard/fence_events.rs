@@ -38,7 +38,7 @@ fn ended(grant: &VerifiedGrant, reason: EndReason, end_fence: Option<u64>) -> Fe
 }
 
 impl<S: Bench> Stage<S> {
-    fn told(&mut self, events: &[FenceEvent]) {
+    fn deliver(&mut self, events: &[FenceEvent]) {
         wait(async { self.guard.learn_in(self.store.begin().await, events).await }).unwrap();
     }
 }
@@ -49,7 +49,7 @@ fn stale_exclusive_holder_is_rejected_without_a_newer_write<S: Bench>() {
         let late = stage.grant(5, &[("a/**", Mode::Exclusive)]);
         let elsewhere = stage.grant(4, &[("b/c", Mode::Exclusive)]);
         assert_eq!(stage.write(&late, "a/b", 1), Ok(()));
-        stage.told(&[ended(&late, reason, Some(6))]);
+        stage.deliver(&[ended(&late, reason, Some(6))]);
         assert_eq!(stage.write(&late, "a/b", 2), Err(ErrorCode::StaleFence), "{reason}");
         assert_eq!(stage.write(&elsewhere, "b/c", 3), Ok(()));
         let next = stage.grant(7, &[("a/b", Mode::Optimistic)]);
@@ -62,7 +62,7 @@ fn stale_non_exclusive_holder_is_rejected_without_affecting_others<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let late = stage.grant(5, &[("a/b", Mode::Optimistic), ("c/d", Mode::Shared)]);
     let earlier = stage.grant(3, &[("a/**", Mode::Optimistic), ("c/d", Mode::Shared)]);
-    stage.told(&[granted(&earlier), granted(&late), ended(&late, EndReason::Expired, Some(6))]);
+    stage.deliver(&[granted(&earlier), granted(&late), ended(&late, EndReason::Expired, Some(6))]);
     assert_eq!(stage.write(&late, "a/b", 1), Err(ErrorCode::StaleFence));
     assert_eq!(stage.write(&earlier, "a/b", 2), Ok(()), "a live holder beside it");
     let problem = stage.refusal(&late, "a/b", 3).unwrap();
@@ -73,7 +73,7 @@ fn stale_lease_with_an_exclusive_scope_is_rejected_on_all_scopes<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let late = stage.grant(5, &[("a/b", Mode::Optimistic), ("c/d", Mode::Exclusive)]);
     let beside = stage.grant(4, &[("a/b", Mode::Optimistic)]);
-    stage.told(&[ended(&late, EndReason::Expired, Some(6))]);
+    stage.deliver(&[ended(&late, EndReason::Expired, Some(6))]);
     for resource in ["a/b", "c/d"] {
         assert_eq!(stage.write(&late, resource, 1), Err(ErrorCode::StaleFence), "{resource}");
     }
@@ -84,7 +84,7 @@ fn clean_release_raises_no_high_water_mark_above_its_fence<S: Bench>() {
     for mode in Mode::ALL {
         let mut stage = Stage::<S>::new();
         let grant = stage.grant(5, &[("a/b", mode)]);
-        stage.told(&[granted(&grant), ended(&grant, EndReason::Released, None)]);
+        stage.deliver(&[granted(&grant), ended(&grant, EndReason::Released, None)]);
         assert_eq!(stage.marks("a/b"), ModeMarks::of(mode, grant.fence()));
         if mode.may_write() {
             assert_eq!(
@@ -101,7 +101,7 @@ fn a_newer_grant_is_known_before_its_holder_writes<S: Bench>() {
     let older = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let newer = stage.grant(6, &[("a/**", Mode::Shared)]);
     assert_eq!(stage.write(&older, "a/b", 1), Ok(()));
-    stage.told(&[granted(&newer)]);
+    stage.deliver(&[granted(&newer)]);
     assert_eq!(stage.write(&older, "a/b", 2), Err(ErrorCode::StaleFence));
 }
 
@@ -115,11 +115,11 @@ fn duplicate_or_late_events_change_nothing<S: Bench>() {
         granted(&other),
         ended(&other, EndReason::Expired, Some(8)),
     ];
-    stage.told(&all);
+    stage.deliver(&all);
     let marks = [stage.marks("a/b"), stage.marks("c/d")];
     let backwards: Vec<_> = all.iter().rev().cloned().collect();
     for again in [&all[..], &all[..1], &backwards[..]] {
-        stage.told(again);
+        stage.deliver(again);
         assert_eq!([stage.marks("a/b"), stage.marks("c/d")], marks);
         assert_eq!(stage.write(&late, "a/b", 1), Err(ErrorCode::StaleFence));
         assert_eq!(stage.write(&other, "c/d", 1), Err(ErrorCode::StaleFence));
@@ -131,12 +131,12 @@ fn lease_end_is_retained_past_the_max_grant_lifetime_then_evicted<S: Bench>() {
     let mut stage = Stage::<S>::new();
     stage.guard = stage.guard.clone().with_expiry(Expiry::OrderOnly);
     let late = stage.grant(5, &[("a/b", Mode::Optimistic)]);
-    stage.told(&[ended(&late, EndReason::Expired, Some(6))]);
+    stage.deliver(&[ended(&late, EndReason::Expired, Some(6))]);
     stage.clock.advance_ms(LONGEST_TTL_MS + 5000);
-    stage.told(&[]);
+    stage.deliver(&[]);
     assert_eq!(stage.write(&late, "a/b", 1), Err(ErrorCode::StaleFence));
     stage.clock.advance_ms(LONGEST_TTL_MS);
-    stage.told(&[]);
+    stage.deliver(&[]);
     assert_eq!(stage.write(&late, "a/b", 1), Ok(()), "what is remembered is bounded");
 }
 
@@ -144,7 +144,7 @@ fn received_events_still_apply_while_the_stream_is_down<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let late = stage.grant(5, &[("a/b", Mode::Exclusive)]);
     let live = stage.grant(7, &[("a/b", Mode::Exclusive)]);
-    stage.told(&[ended(&late, EndReason::Expired, Some(6))]);
+    stage.deliver(&[ended(&late, EndReason::Expired, Some(6))]);
     // No event arrives for the newer lease, so the guard relies on the grants it has seen, as it does without
     // a stream.
     assert_eq!(stage.write(&live, "a/b", 1), Ok(()));

@@ -67,7 +67,7 @@ struct Lease {
     /// The fence consumed by the end of the lease.
     end: Option<u64>,
     /// Whether the store has received that end event.
-    end_was_told: bool,
+    end_was_delivered: bool,
     grant: VerifiedGrant,
 }
 
@@ -112,7 +112,7 @@ struct World<S> {
     messages: Vec<(usize, &'static str)>,
     /// All stream events: a lease index and, for end events, the reason.
     stream: Vec<(usize, Option<EndReason>)>,
-    told: usize,
+    delivered: usize,
     decisions: Vec<Result<(), ErrorCode>>,
     marks: Vec<ModeMarks>,
 }
@@ -129,13 +129,13 @@ impl<S: Bench> World<S> {
             leases: Vec::new(),
             messages: Vec::new(),
             stream: Vec::new(),
-            told: 0,
+            delivered: 0,
             decisions: Vec::new(),
             marks: vec![ModeMarks::default(); SCOPES.len()],
         }
     }
 
-    fn play(&mut self, step: &Step) {
+    fn replay(&mut self, step: &Step) {
         match step {
             Step::Grant(request) => self.grant(request),
             Step::End { lease, clean } => self.end(*lease, *clean),
@@ -160,8 +160,16 @@ impl<S: Bench> World<S> {
             let grant = self.cluster.verified(self.counter, &entries);
             let fence = self.counter;
             self.stream.push((self.leases.len(), None));
-            let (end, end_was_told) = (None, false);
-            self.leases.push(Lease { fence, entries, live: true, seen: false, end, end_was_told, grant });
+            let (end, end_was_delivered) = (None, false);
+            self.leases.push(Lease {
+                fence,
+                entries,
+                live: true,
+                seen: false,
+                end,
+                end_was_delivered,
+                grant,
+            });
         }
     }
 
@@ -180,13 +188,13 @@ impl<S: Bench> World<S> {
     }
 
     fn tell(&mut self, back: usize, on: usize) {
-        let from = self.told.saturating_sub(back);
-        self.told = (self.told + on).min(self.stream.len());
+        let from = self.delivered.saturating_sub(back);
+        self.delivered = (self.delivered + on).min(self.stream.len());
         let mut events = Vec::new();
-        for (lease, ended) in &self.stream[from..self.told] {
+        for (lease, ended) in &self.stream[from..self.delivered] {
             let lease = &mut self.leases[*lease];
             lease.seen = true;
-            lease.end_was_told |= ended.is_some() && lease.end.is_some();
+            lease.end_was_delivered |= ended.is_some() && lease.end.is_some();
             events.push(lease.event(*ended));
         }
         wait(async { self.guard.learn_in(self.store.begin().await, &events).await }).unwrap();
@@ -221,7 +229,7 @@ impl<S: Bench> World<S> {
         let grant = self.leases[lease].grant.clone();
         let resource = scope.replace("/**", "/deep/down");
         let attempt = attempt(&grant, &resource, 1);
-        conformance::play(&self.guard, &mut self.store, &attempt, 1, Ok(WriteResponse::new(200)))
+        conformance::run_case(&self.guard, &mut self.store, &attempt, 1, Ok(WriteResponse::new(200)))
             .map(drop)
             .map_err(|error| error.into_problem().error)
     }
@@ -232,10 +240,12 @@ impl<S: Bench> World<S> {
             .leases
             .iter()
             .any(|other| other.seen && other.fence > lease.fence && clash(&other.entries, &lease.entries));
-        let over = lease.end_was_told;
+        let over = lease.end_was_delivered;
         // A lease that precedes an exclusive lease also precedes its end.
         let before_an_end = self.leases.iter().any(|other| {
-            other.end_was_told && other.end > Some(lease.fence) && clash(&other.exclusive(), &lease.entries)
+            other.end_was_delivered
+                && other.end > Some(lease.fence)
+                && clash(&other.exclusive(), &lease.entries)
         });
         let overtaken = overtaken || over || before_an_end;
         let reads_only = lease.entries.contains(&(scope_of(lease, scope), Mode::Shared));
@@ -275,10 +285,10 @@ fn scope_of(lease: &Lease, scope: &str) -> &'static str {
     found.map_or("", |(own, _)| own)
 }
 
-fn play<S: Bench>(history: &[Step]) -> Vec<Result<(), ErrorCode>> {
+fn replay<S: Bench>(history: &[Step]) -> Vec<Result<(), ErrorCode>> {
     let mut world = World::<S>::new();
     for step in history {
-        world.play(step);
+        world.replay(step);
     }
     world.decisions
 }
@@ -290,7 +300,7 @@ proptest! {
     /// rejected.
     #[test]
     fn write_is_rejected_if_and_only_if_its_grant_is_superseded(history in prop::collection::vec(step(), 1..60)) {
-        play::<MemoryStore<i64>>(&history);
+        replay::<MemoryStore<i64>>(&history);
     }
 }
 
@@ -300,7 +310,7 @@ proptest! {
 
     #[test]
     fn postgres_and_memory_make_the_same_decisions(history in prop::collection::vec(step(), 1..60)) {
-        prop_assert_eq!(play::<MemoryStore<i64>>(&history), play::<Postgres>(&history));
+        prop_assert_eq!(replay::<MemoryStore<i64>>(&history), replay::<Postgres>(&history));
     }
 }
 
@@ -309,9 +319,9 @@ proptest! {
 
     #[test]
     fn sqlite_sled_and_memory_make_the_same_decisions(history in prop::collection::vec(step(), 1..60)) {
-        let expected = play::<MemoryStore<i64>>(&history);
-        prop_assert_eq!(&expected, &play::<Connection>(&history));
-        prop_assert_eq!(&expected, &play::<crate::with_sled::Sled>(&history));
+        let expected = replay::<MemoryStore<i64>>(&history);
+        prop_assert_eq!(&expected, &replay::<Connection>(&history));
+        prop_assert_eq!(&expected, &replay::<crate::with_sled::Sled>(&history));
     }
 }
 
@@ -322,7 +332,7 @@ fn generated_histories_have_sufficient_coverage() {
     let (mut passed, mut overtaken) = (0, 0);
     for _ in 0..200 {
         let history = prop::collection::vec(step(), 30..60).new_tree(&mut runner).unwrap().current();
-        for decision in play::<MemoryStore<i64>>(&history) {
+        for decision in replay::<MemoryStore<i64>>(&history) {
             passed += usize::from(decision.is_ok());
             overtaken += usize::from(decision == Err(ErrorCode::StaleFence));
         }

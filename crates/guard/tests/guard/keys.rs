@@ -122,8 +122,8 @@ async fn cached_keys_survive_an_outage_or_invalid_response() {
     let mut stage = Stage::new().await;
     let good = stage.token();
     let foreign = Jwks { cluster: Some(ClusterId::from_bits(99)), ..stage.cluster.jwks() };
-    for answer in [None, Some(Jwks::default()), Some(foreign)] {
-        stage.published.set(answer);
+    for response in [None, Some(Jwks::default()), Some(foreign)] {
+        stage.published.set(response);
         assert!(stage.keys.refresh().await.is_err());
         stage.clock.advance_ms(60_000);
         stage.rotate(8);

@@ -1,5 +1,5 @@
 //! Online grant verification, and behaviour while the cluster is unreachable.
-use crate::conformance::{Bench, Stage, attempt, on_every_store, play, wait};
+use crate::conformance::{Bench, Stage, attempt, on_every_store, run_case, wait};
 use ringfence_guard::{
     Attempt, Outcome, WriteResponse,
     protocol::{ErrorCode, Mode, Problem, body::Verify},
@@ -33,7 +33,7 @@ fn ended_lease_cannot_write_but_can_replay_responses<S: Bench>() {
         wait(guard.ask(cluster, when_down, TOKEN, attempt.clone()))
     };
     let mut write = |attempt: Attempt, value| {
-        let done = play(&stage.guard, &mut stage.store, &attempt, value, Ok(WriteResponse::new(200)));
+        let done = run_case(&stage.guard, &mut stage.store, &attempt, value, Ok(WriteResponse::new(200)));
         (done.map(|done| done.outcome).map_err(|error| error.into_problem().error), stage.store.value())
     };
     let created = Ok(Outcome::Created);

@@ -1,5 +1,5 @@
 //! Idempotency on every store: one effect per key, regardless of who retries and when.
-use crate::conformance::{Bench, Stage, key, on_every_store, play, wait};
+use crate::conformance::{Bench, Stage, key, on_every_store, run_case, wait};
 use ringfence_guard::{
     Attempt, Command, Done, GuardError, Outcome, Preconditions, RetentionConfig, VerifiedGrant, Version,
     WriteResponse,
@@ -40,7 +40,7 @@ impl<S: Bench> Stage<S> {
         value: i64,
         outcome: Result<WriteResponse, GuardError<S::Error>>,
     ) -> Result<Done, ErrorCode> {
-        let done = play(&self.guard, &mut self.store, attempt, value, outcome);
+        let done = run_case(&self.guard, &mut self.store, attempt, value, outcome);
         done.map_err(|error| error.into_problem().error)
     }
 
@@ -100,7 +100,7 @@ fn same_key_with_a_different_fingerprint_is_rejected<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.holder();
     stage.attempt(&write_attempt(&grant, "one", 100), 100).unwrap();
-    let changed = play(
+    let changed = run_case(
         &stage.guard,
         &mut stage.store,
         &write_attempt(&grant, "one", 900),
@@ -248,12 +248,12 @@ fn rejected_replay_does_not_consume_the_key<S: Bench>() {
 fn preview_reports_the_outcome_without_persisting<S: Bench>() {
     let mut stage = Stage::<S>::new();
     let grant = stage.holder();
-    let told = |done: Done| {
+    let reported = |done: Done| {
         assert_eq!(done.outcome, Outcome::Previewed);
         serde_json::from_slice::<serde_json::Value>(&done.answer.body).unwrap()
     };
     let attempt = write_attempt(&grant, "one", 1).as_preview();
-    let would = told(stage.attempt(&attempt, 1).unwrap());
+    let would = reported(stage.attempt(&attempt, 1).unwrap());
     assert_eq!(would["refused"], serde_json::Value::Null);
     assert_eq!(
         (&would["command"], &would["resource"], &would["action"]),
@@ -263,10 +263,10 @@ fn preview_reports_the_outcome_without_persisting<S: Bench>() {
     assert_eq!((stage.store.value(), stage.marks("a/b").exclusive), (0, None));
 
     let elsewhere = stage.grant(6, &[("c/d", Mode::Exclusive)]);
-    let would = told(stage.attempt(&write_attempt(&elsewhere, "one", 1).as_preview(), 1).unwrap());
+    let would = reported(stage.attempt(&write_attempt(&elsewhere, "one", 1).as_preview(), 1).unwrap());
     assert_eq!(would["refused"]["error"], "out_of_scope");
     let refusal = Problem::new(ErrorCode::InvariantViolated, "at most 2");
-    let would = told(stage.ending(&attempt, 1, Err(refusal.into())).unwrap());
+    let would = reported(stage.ending(&attempt, 1, Err(refusal.into())).unwrap());
     assert_eq!(
         (&would["refused"]["error"], &would["refused"]["resource"]),
         (&"invariant_violated".into(), &"a/b".into())
@@ -285,7 +285,7 @@ impl<S: Bench> Stage<S> {
         let attempt = write_attempt(&grant, name, 1).expecting(sent.for_write().unwrap());
         let response =
             made.map_or_else(|| WriteResponse::new(204), |made| WriteResponse::new(200).at(version(made)));
-        let done = play(&self.guard, &mut self.store, &attempt, 1, Ok(response));
+        let done = run_case(&self.guard, &mut self.store, &attempt, 1, Ok(response));
         done.map(|done| done.outcome).map_err(GuardError::into_problem)
     }
 

@@ -70,7 +70,7 @@ async fn pay<S: Bench>(
 }
 
 /// Runs the processes and returns the number that crashed.
-fn play<S: Bench>(processes: &[Process]) -> usize {
+fn run_processes<S: Bench>(processes: &[Process]) -> usize {
     let (mut stage, provider) = (Stage::<S>::new(), Provider::default());
     let mut claims = stage.cluster.claims(5, &[("payment/**", Mode::Exclusive)]);
     claims.exp += 1_000_000;
@@ -106,8 +106,8 @@ proptest! {
     fn payment_is_charged_once_despite_crashes_in_embedded_stores(
         processes in prop::collection::vec(process(), 1..40)
     ) {
-        play::<MemoryStore<i64>>(&processes);
-        play::<Connection>(&processes);
+        run_processes::<MemoryStore<i64>>(&processes);
+        run_processes::<Connection>(&processes);
     }
 }
 
@@ -119,7 +119,7 @@ proptest! {
     fn payment_is_charged_once_despite_crashes_in_postgres(
         processes in prop::collection::vec(process(), 30..40)
     ) {
-        let died = play::<Postgres>(&processes);
+        let died = run_processes::<Postgres>(&processes);
         prop_assert!(died > 3, "only {died} died");
     }
 }

@@ -158,7 +158,8 @@ fn terminated_connections_leave_one_effect_per_key_and_no_locks() {
         let mut clients = JoinSet::new();
         for client in 0..CLIENTS {
             let (pool, config, fences) = (pool.clone(), config.clone(), fences.clone());
-            clients.spawn(async move { told_at_last(client, WRITES, (&pool, &config), &fences).await });
+            clients
+                .spawn(async move { write_until_decided(client, WRITES, (&pool, &config), &fences).await });
         }
         let mut cut = 0_i64;
         while !clients.is_empty() {
@@ -195,7 +196,12 @@ fn terminated_connections_leave_one_effect_per_key_and_no_locks() {
     });
 }
 
-async fn told_at_last(client: u64, writes: u64, db: (&[Mutex<Client>; 2], &Config), fences: &AtomicU64) {
+async fn write_until_decided(
+    client: u64,
+    writes: u64,
+    db: (&[Mutex<Client>; 2], &Config),
+    fences: &AtomicU64,
+) {
     let cluster = Cluster::new();
     let (guard, _clock) = cluster.guard();
     let (pool, config) = db;

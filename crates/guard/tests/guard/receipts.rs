@@ -1,7 +1,7 @@
 //! Records stored with a write: a signed receipt per decision, and outbox messages sent after the commit.
 use crate::{
     cluster::NOW_S,
-    conformance::{Bench, Stage, fresh_key, key, on_every_store, play, wait},
+    conformance::{Bench, Stage, fresh_key, key, on_every_store, run_case, wait},
 };
 use ringfence_guard::{
     Admitted, Attempt, Claimed, Command, EffectOutcome, ExternalEffect, Guard, GuardError, Keys,
@@ -41,7 +41,7 @@ impl<S: Bench> Stage<S> {
     }
 
     /// Performs a write with key `one` that adds a mail to the outbox.
-    fn write_with_a_letter(&mut self) -> Attempt {
+    fn write_with_a_message(&mut self) -> Attempt {
         let grant = self.grant(5, &[("a/b", Mode::Exclusive)]);
         let attempt = Attempt::new(grant, key("one"), Command::new("a/b", "update", &1).unwrap());
         wait(async {
@@ -65,20 +65,21 @@ fn each_decision_has_one_accurate_receipt_without_secrets<S: Bench>() {
     };
     let made = || Ok(WriteResponse::new(200).at(Version::FIRST).with_body("text/plain", "canary-answer"));
     for _ in 0..2 {
-        play(&stage.guard, &mut stage.store, &attempt(grant.clone(), "canary key"), 1, made()).unwrap();
+        run_case(&stage.guard, &mut stage.store, &attempt(grant.clone(), "canary key"), 1, made()).unwrap();
     }
     let refusal = Problem::new(ErrorCode::InvariantViolated, "at most 2");
-    play(&stage.guard, &mut stage.store, &attempt(grant.clone(), "two"), 1, Err(refusal.into())).unwrap_err();
+    run_case(&stage.guard, &mut stage.store, &attempt(grant.clone(), "two"), 1, Err(refusal.into()))
+        .unwrap_err();
     let elsewhere = stage.grant(6, &[("c/d", Mode::Exclusive)]);
-    play(&stage.guard, &mut stage.store, &attempt(elsewhere, "three"), 1, made()).unwrap_err();
+    run_case(&stage.guard, &mut stage.store, &attempt(elsewhere, "three"), 1, made()).unwrap_err();
 
     let waiting = stage.waiting(RECEIPTS);
     let receipts: Vec<Value> =
         waiting.iter().map(|one| keys.verify(RECEIPT_TYPE, &one.letter.body).unwrap()).collect();
-    let told: Vec<_> = receipts.iter().map(|receipt| (&receipt["stage"], &receipt["error"])).collect();
+    let reported: Vec<_> = receipts.iter().map(|receipt| (&receipt["stage"], &receipt["error"])).collect();
     let (none, invariant, scope) = (Value::Null, "invariant_violated".into(), "out_of_scope".into());
     assert_eq!(
-        told,
+        reported,
         [
             (&"completed".into(), &none),
             (&"replayed".into(), &none),
@@ -147,7 +148,7 @@ fn each_transition_of_an_external_effect_has_a_receipt<S: Bench>() {
         let paid = EffectOutcome::Done(WriteResponse::new(201));
         stage.guard.resolve(stage.store.begin().await, &unknown[0].id, paid, "invoice 7").await.unwrap();
     });
-    let told = stage.waiting(RECEIPTS).into_iter().map(|one| {
+    let reported = stage.waiting(RECEIPTS).into_iter().map(|one| {
         let receipt: Value = keys.verify(RECEIPT_TYPE, &one.letter.body).unwrap();
         assert_eq!(receipt["fingerprint"], attempt.fingerprint().to_string());
         let text = |member: &str| receipt[member].as_str().unwrap_or("-").to_owned();
@@ -161,12 +162,12 @@ fn each_transition_of_an_external_effect_has_a_receipt<S: Bench>() {
         "target.write accepted running>unknown outcome_unknown",
         "target.resolve completed unknown>succeeded -",
     ];
-    assert_eq!(told.collect::<Vec<_>>(), expected);
+    assert_eq!(reported.collect::<Vec<_>>(), expected);
 }
 
 fn receiver_id_of_an_outbox_message_is_linked_to_its_operation<S: Bench>() {
     let (mut stage, keys) = signing::<S>();
-    let attempt = stage.write_with_a_letter();
+    let attempt = stage.write_with_a_message();
     let message = stage.waiting("mail").remove(0);
     wait(async { stage.guard.sent_as(stage.store.begin().await, &message, "msg-7").await }).unwrap();
     assert!(stage.waiting("mail").is_empty());
@@ -177,8 +178,8 @@ fn receiver_id_of_an_outbox_message_is_linked_to_its_operation<S: Bench>() {
     let record = wait(async { stage.store.begin().await.record(&id).await }).unwrap().unwrap();
     assert_eq!(record.reference.as_deref(), Some("msg-7"));
     let receipts = stage.waiting(RECEIPTS);
-    let told: Value = keys.verify(RECEIPT_TYPE, &receipts.last().unwrap().letter.body).unwrap();
-    assert_eq!((&told["stage"], &told["provider_reference"]), (&"sent".into(), &"msg-7".into()));
+    let reported: Value = keys.verify(RECEIPT_TYPE, &receipts.last().unwrap().letter.body).unwrap();
+    assert_eq!((&reported["stage"], &reported["provider_reference"]), (&"sent".into(), &"msg-7".into()));
     // A receipt's outbox message belongs to no operation and is acknowledged by its number.
     let error = wait(async { stage.guard.sent_as(stage.store.begin().await, &receipts[0], "x").await });
     assert_eq!(error.unwrap_err().code(), ErrorCode::NotFound);
@@ -186,7 +187,7 @@ fn receiver_id_of_an_outbox_message_is_linked_to_its_operation<S: Bench>() {
 
 fn tenants_sharing_a_database_have_separate_outboxes_and_retention<S: Bench>() {
     let mut stage = Stage::<S>::new();
-    stage.write_with_a_letter();
+    stage.write_with_a_message();
     let keys = Keys::pinned(stage.cluster.id, &stage.cluster.jwks()).unwrap();
     let other = Guard::new(Verifier::new(Arc::new(keys), "other".parse().unwrap()));
     let seen = wait(async { other.outbox(stage.store.begin().await, "mail", 10).await }).unwrap();

@@ -1,5 +1,5 @@
 //! The sled store in the conformance suite, and the rules that only it has.
-use crate::conformance::{Bench, Stage, attempt, play, wait};
+use crate::conformance::{Bench, Stage, attempt, run_case, wait};
 use ringfence_guard::{
     ExternalEffect, GuardError, SledStore, Write, WriteResponse,
     protocol::{ErrorCode, Mode},
@@ -63,7 +63,7 @@ fn a_reopened_store_only_replays_until_it_is_reseeded_and_then_needs_a_recent_gr
         (stage.guard.authenticate_cached(&stage.cluster.sign(&claims)).unwrap(), stage.grant(5, SCOPES));
     let first = attempt(&old, "a/b", 1);
     for value in [1, 9] {
-        play(&stage.guard, &mut stage.store, &first, value, Ok(WriteResponse::new(200))).unwrap();
+        run_case(&stage.guard, &mut stage.store, &first, value, Ok(WriteResponse::new(200))).unwrap();
         stage.store.store = SledStore::open(&stage.store.db).unwrap();
     }
     assert_eq!(stage.write(&renewed, "a/b", 9), Err(ErrorCode::Busy));

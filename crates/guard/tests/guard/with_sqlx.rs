@@ -103,8 +103,8 @@ fn version_mismatch_is_reported_through_sqlx() {
         let refused: Problem = set(&guard, &mut db, &late, (9, 1)).await.unwrap_err().into_problem();
         assert_eq!((refused.error, refused.status), (ErrorCode::StaleVersion, 412));
         let seen = set(&guard, &mut db, &late.as_preview(), (9, 2)).await.unwrap();
-        let told: serde_json::Value = serde_json::from_slice(&seen.answer.body).unwrap();
-        assert_eq!((&told["version"], &told["refused"]), (&"2".into(), &serde_json::Value::Null));
+        let reported: serde_json::Value = serde_json::from_slice(&seen.answer.body).unwrap();
+        assert_eq!((&reported["version"], &reported["refused"]), (&"2".into(), &serde_json::Value::Null));
         let value: i64 = query("SELECT value FROM docs").fetch_one(&mut db).await.unwrap().get(0);
         assert_eq!(value, 1, "neither the refused nor the previewed one was made");
     });

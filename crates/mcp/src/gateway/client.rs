@@ -77,8 +77,9 @@ fn has_long_number(text: &str) -> bool {
     const EXACT_DIGITS: usize = 15;
     let without_escapes = text.replace("\\\\", "").replace("\\\"", "");
     let outside_strings = without_escapes.split('"').step_by(2);
-    outside_strings.flat_map(|part| part.split(|letter: char| !letter.is_ascii_digit() && letter != '.')).any(
-        |number| {
+    outside_strings
+        .flat_map(|part| part.split(|character: char| !character.is_ascii_digit() && character != '.'))
+        .any(|number| {
             number.parse::<u64>().map_or_else(
                 |_| {
                     number.replace('.', "").trim_start_matches('0').len() > EXACT_DIGITS
@@ -86,8 +87,7 @@ fn has_long_number(text: &str) -> bool {
                 },
                 |integer| integer >= 1 << f64::MANTISSA_DIGITS,
             )
-        },
-    )
+        })
 }
 
 /// Whether a fraction is written as a double would be printed, such as `0.30000000000000004`.

@@ -158,14 +158,14 @@ impl Ledger {
         }
         let AuditRecord { resource, action, fence, precondition, resulting_etag, key_hash: key, .. } =
             record.clone();
-        let can_be_told = resulting_etag.is_some() || key.is_some();
+        let is_identifiable = resulting_etag.is_some() || key.is_some();
         let write = WriteIdentity {
             resource: resource.clone(),
             fence,
             versions: (precondition, resulting_etag),
             key,
         };
-        if can_be_told && !self.writes.insert(write) {
+        if is_identifiable && !self.writes.insert(write) {
             return;
         }
         let command = fingerprint_of(record.fingerprint.as_deref());

@@ -45,6 +45,6 @@ pub(super) fn step_fingerprint(operation: &Operation, step: &Step) -> Option<Fin
 /// Returns the operation's state after a record, if the record sets it. Approval records are skipped: they
 /// carry the operation's ID but the approval's state.
 pub(super) fn state_of(record: &AuditRecord) -> Option<&str> {
-    let is_told = record.event.starts_with("operation.") && record.stage != Stage::Rejected;
-    record.to_state.as_deref().filter(|_| is_told)
+    let changes_state = record.event.starts_with("operation.") && record.stage != Stage::Rejected;
+    record.to_state.as_deref().filter(|_| changes_state)
 }

@@ -9,7 +9,7 @@ use std::{
 
 /// A private temporary directory with the grant and progress files. Removed on drop.
 pub(super) struct GrantFile {
-    folder: PathBuf,
+    directory: PathBuf,
     file: PathBuf,
     progress: PathBuf,
 }
@@ -20,15 +20,15 @@ impl GrantFile {
     /// # Errors
     /// Fails if the temporary directory is not writable.
     pub(super) fn create(grant: &str) -> io::Result<Self> {
-        let folder = std::env::temp_dir().join(format!("ringfence-{:032x}", ids::ulid_bits()));
-        DirBuilder::new().mode(0o700).create(&folder)?;
-        let made = Self { file: folder.join("grant"), progress: folder.join("progress"), folder };
+        let directory = std::env::temp_dir().join(format!("ringfence-{:032x}", ids::ulid_bits()));
+        DirBuilder::new().mode(0o700).create(&directory)?;
+        let made = Self { file: directory.join("grant"), progress: directory.join("progress"), directory };
         made.write(grant)?;
         Ok(made)
     }
 
     pub(super) fn directory(&self) -> &Path {
-        &self.folder
+        &self.directory
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -56,8 +56,8 @@ impl GrantFile {
 
 impl Drop for GrantFile {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.folder) {
-            tracing::warn!(folder = %self.folder.display(), %error, "failed to remove a temporary directory");
+        if let Err(error) = fs::remove_dir_all(&self.directory) {
+            tracing::warn!(directory = %self.directory.display(), %error, "failed to remove a temporary directory");
         }
     }
 }

@@ -161,8 +161,8 @@ async fn end_run(client: &Client, run: RunId) {
 }
 
 /// Returns how long before its expiry in the cluster a lease counts as lost locally.
-fn margin(shortest_life: Duration) -> Duration {
-    (shortest_life / MARGIN_DIVISOR).min(MAX_MARGIN)
+fn margin(min_lifetime: Duration) -> Duration {
+    (min_lifetime / MARGIN_DIVISOR).min(MAX_MARGIN)
 }
 
 fn hold(args: &ExecArgs) -> Result<Hold, Failure> {
@@ -304,7 +304,7 @@ async fn until_ended(
                 Ok(status) => Termination::ByItself(status),
                 Err(error) => Termination::Failed(Failure::local("failed to wait for the command", error)),
             },
-            heard = signals.next() => family.signal(heard),
+            received = signals.next() => family.signal(received),
             _ = rounds.tick() => family.reap_and_resume(),
             _ = looks.tick(), if lease.needs_progress() => {
                 if let Some(progress) = file.progress() {
@@ -344,9 +344,9 @@ mod tests {
         for option in ["--ttl-ms", "--stall-ms", "--max-hold-ms"] {
             for shortest in ["1000", "1500", "10000"] {
                 let args = parse(&["--scope", "a/b", option, shortest, "--", "true"]);
-                let life = Duration::from_millis(shortest.parse().unwrap());
-                assert_eq!(args.terms.min_lifetime(), life);
-                assert!(margin(life) >= Duration::from_millis(200), "{life:?}");
+                let lifetime = Duration::from_millis(shortest.parse().unwrap());
+                assert_eq!(args.terms.min_lifetime(), lifetime);
+                assert!(margin(lifetime) >= Duration::from_millis(200), "{lifetime:?}");
                 assert!(hold(&args).is_ok(), "{option} {shortest}");
             }
         }

@@ -47,7 +47,7 @@ pub(super) struct ProcessTree {
     /// They all belong to the command, because this process starts nothing else.
     descendants: Descendants,
     shares_terminal: bool,
-    was_told_of: bool,
+    was_reported: bool,
 }
 
 impl ProcessTree {
@@ -106,7 +106,7 @@ impl ProcessTree {
                 pid: Pid::from_raw(pid),
                 descendants: Descendants::new((!shares_terminal).then_some(pid)),
                 shares_terminal,
-                was_told_of: false,
+                was_reported: false,
             }),
         }
     }
@@ -156,13 +156,13 @@ impl ProcessTree {
         }
         let stands_still = all.iter().any(|process| is_command(process) && process.is_stopped());
         if !stands_still {
-            self.was_told_of = false;
+            self.was_reported = false;
         } else if self.shares_terminal {
             // Undo Ctrl-Z: the shell would not regain the terminal, and the lease would be held idle. Resume
             // the whole group, because the rest of a pipeline was suspended too.
             kill_process_group(getpgrp(), Signal::CONT).ok();
             self.signal_all(Signal::CONT);
-        } else if !mem::replace(&mut self.was_told_of, true) {
+        } else if !mem::replace(&mut self.was_reported, true) {
             output::note(
                 "note: the command is suspended and its lease is still held. If it needs the \
                  terminal, run `ringfence lease exec` in the foreground without redirecting \

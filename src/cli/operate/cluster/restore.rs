@@ -97,7 +97,7 @@ struct NodeArgs {
 const FAR_AHEAD_MS: u64 = 10_000;
 
 pub(super) fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
-    let life = RestoreOptions { fence_above: args.fence_above, keep_tokens: args.keep_tokens };
+    let options = RestoreOptions { fence_above: args.fence_above, keep_tokens: args.keep_tokens };
     let bar = progress::steps("reading and verifying the source", 2);
     let start_writing = || {
         bar.inc(1);
@@ -107,13 +107,13 @@ pub(super) fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
         let directory = up::ClusterDirectory::open(dir, args.nodes, args.port)?;
         let (source, key) = args.source_and_key(&directory.scratch(), Some(directory.config()))?;
         start_writing();
-        (directory.restore(source, life, &key)?, format!("ringfence up --dir {}", dir.display()))
+        (directory.restore(source, options, &key)?, format!("ringfence up --dir {}", dir.display()))
     } else {
         let (node, next) = args.one_node()?;
         let (source, key) =
-            args.source_and_key(&node.folder.with_extension("source"), args.to.config.as_deref())?;
+            args.source_and_key(&node.directory.with_extension("source"), args.to.config.as_deref())?;
         start_writing();
-        (raft::restore(source, &[node], life, &key).map_err(failed)?, next)
+        (raft::restore(source, &[node], options, &key).map_err(failed)?, next)
     };
     drop(bar);
     print_summary(restored, &next);
@@ -163,7 +163,7 @@ impl RestoreArgs {
             let config = Config::load(file).map_err(|error| Failure::Usage(error.to_string()))?;
             let api = api_url(&config, config.api.listen);
             let peer = config.advertised_peer();
-            let node = RestoredNode { id: config.node.id, api, peer, folder: config.node.data_dir };
+            let node = RestoredNode { id: config.node.id, api, peer, directory: config.node.data_dir };
             return Ok((node, format!("ringfence serve --config {}", file.display())));
         }
         let NodeArgs { api: Some(api), peer: Some(peer), data_dir: Some(directory), .. } = &self.node else {
@@ -175,7 +175,7 @@ impl RestoreArgs {
             fs::create_dir_all(parent)
                 .map_err(|error| Failure::local("failed to create the parent of --data-dir", error))?;
         }
-        let node = RestoredNode { id, api: api.clone(), peer: peer.clone(), folder: directory.clone() };
+        let node = RestoredNode { id, api: api.clone(), peer: peer.clone(), directory: directory.clone() };
         Ok((node, "ringfence serve with this node's configuration".to_owned()))
     }
 }

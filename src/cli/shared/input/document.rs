@@ -69,7 +69,7 @@ fn normalize(field: &str, value: &mut Value) -> Result<(), String> {
         (_, Value::Array(items)) => items.iter_mut().try_for_each(|item| normalize("", item))?,
         ("mode" | "statement", Value::String(text)) => *text = keyword(text),
         ("approval" | "lease", Value::String(text))
-            if !text.contains(|letter: char| letter.is_ascii_digit()) =>
+            if !text.contains(|character: char| character.is_ascii_digit()) =>
         {
             *text = keyword(text);
         }

@@ -106,10 +106,10 @@ fn check_count(nodes: Option<u16>) -> Result<(), Failure> {
 
 fn locked(error: &LockError) -> Failure {
     Failure::Local(match error {
-        LockError::InUse { folder } => format!(
+        LockError::InUse { directory } => format!(
             "another `ringfence up` is running in {0}; use its cluster (RINGFENCE_DIR={0}), stop \
              it, or choose another --dir",
-            folder.display()
+            directory.display()
         ),
         LockError::Io { .. } => error.to_string(),
     })

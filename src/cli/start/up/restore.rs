@@ -55,33 +55,33 @@ impl ClusterDirectory {
     pub(in crate::cli) fn restore(
         &self,
         source: Source,
-        life: RestoreOptions,
+        options: RestoreOptions,
         key: &ringfence_audit::AuditKey,
     ) -> Result<RestoreOutcome, Failure> {
         let added = super::members::added(&self.dir, &self.nodes)?;
         added.iter().try_for_each(expect_stopped)?;
         let prepared: Vec<RestoredNode> = self.nodes.iter().map(prepared).collect();
         for node in &prepared {
-            remove(&node.folder).map_err(unwritable)?;
+            remove(&node.directory).map_err(unwritable)?;
         }
-        let restored = raft::restore(source, &prepared, life, key).map_err(failed)?;
+        let restored = raft::restore(source, &prepared, options, key).map_err(failed)?;
         for (node, prepared) in self.nodes.iter().zip(&prepared) {
             set_aside(&node.data_dir).map_err(unwritable)?;
-            fs::rename(&prepared.folder, &node.data_dir).map_err(unwritable)?;
+            fs::rename(&prepared.directory, &node.data_dir).map_err(unwritable)?;
         }
         // The restored cluster consists of the founding nodes.
         for node in added {
             fs::rename(&node.config, node.config.with_extension("toml.before-restore"))
                 .map_err(unwritable)?;
         }
-        self.discard_tokens(restored, life).map_err(unwritable)?;
+        self.discard_tokens(restored, options).map_err(unwritable)?;
         Ok(restored)
     }
 
     /// Removes invalidated tokens, so that commands do not use them. `up` creates new ones.
-    fn discard_tokens(&self, restored: RestoreOutcome, life: RestoreOptions) -> io::Result<()> {
+    fn discard_tokens(&self, restored: RestoreOutcome, options: RestoreOptions) -> io::Result<()> {
         let known = ClusterFile::read(&self.dir).ok();
-        let good = life.keep_tokens && known.is_some_and(|known| known.cluster == restored.cluster);
+        let good = options.keep_tokens && known.is_some_and(|known| known.cluster == restored.cluster);
         if good { Ok(()) } else { remove(&self.dir.join(CLUSTER_FILE)) }
     }
 }
@@ -102,7 +102,7 @@ fn expect_stopped(node: &LocalNode) -> Result<(), Failure> {
 
 fn prepared(node: &LocalNode) -> RestoredNode {
     let LocalNode { id, api, peer, data_dir, .. } = node.clone();
-    RestoredNode { id, api, peer, folder: data_dir.with_file_name("data.restored") }
+    RestoredNode { id, api, peer, directory: data_dir.with_file_name("data.restored") }
 }
 
 fn remove(path: &Path) -> io::Result<()> {

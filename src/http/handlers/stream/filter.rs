@@ -35,16 +35,16 @@ impl EventFilter {
             return matches!(self, Self::Fences { withdrawals: true }).then(|| json(withdrawal));
         }
         match self {
-            Self::Fences { .. } => event.for_targets().map(|told| json(&told)),
+            Self::Fences { .. } => event.for_targets().map(|rendered| json(&rendered)),
             Self::Watch { scope } => {
                 scope.as_ref().is_none_or(|scope| event.overlaps(scope)).then_some(())?;
-                let mut told = event.for_watchers(at);
+                let mut rendered = event.for_watchers(at);
                 if let Happening::Approval { approval, state: ApprovalState::Pending, to_decide, .. } =
-                    &mut told.what
+                    &mut rendered.what
                 {
                     *to_decide = approvals::pending_details(app, actor, *approval).await.map(Box::new);
                 }
-                Some(json(&told))
+                Some(json(&rendered))
             }
         }
     }

@@ -123,9 +123,9 @@ impl StreamRequest {
 async fn resume_after(app: &App, after: Revision) -> Result<StartPosition, ApiError> {
     app.read_barrier().await?;
     let history = app.consensus.history();
-    let this_life =
+    let this_incarnation =
         app.cluster_incarnation().is_some_and(|incarnation| incarnation.incarnation == after.incarnation);
-    if !this_life {
+    if !this_incarnation {
         return Err(compacted(app, history.oldest()));
     }
     app.consensus.wait_applied(after.index).await?;

@@ -200,8 +200,8 @@ impl Subscriber {
     async fn send_entry(&mut self, happened: &HistoryEntry) -> Result<(), CloseReason> {
         let mut lists = JsonBatcher::default();
         for event in happened.events.iter().filter(|event| *event.tenant() == self.tenant) {
-            let told = self.view.render(event, happened.at, (&self.app, &self.actor)).await;
-            self.push_item(&mut lists, told).await?;
+            let rendered = self.view.render(event, happened.at, (&self.app, &self.actor)).await;
+            self.push_item(&mut lists, rendered).await?;
         }
         if let Some(last) = lists.finish() {
             self.send(Some(happened.index), &last).await?;

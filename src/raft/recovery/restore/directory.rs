@@ -84,7 +84,7 @@ impl InitialData<'_> {
     /// Writes one data directory, in an order that prevents a node from starting with partial data after a
     /// crash.
     fn write(&self, node: &RestoredNode, mut identity: Identity) -> Result<(), RestoreError> {
-        let directory = &node.folder;
+        let directory = &node.directory;
         fs::create_dir_all(directory)?;
         let _lock = DirectoryLock::acquire(directory)?;
         if Identity::load(directory)?.is_some() {

@@ -44,10 +44,10 @@ pub enum RestoreError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The source directory contains no cluster data.
-    #[error("{} contains no cluster data to restore: {reason}", folder.display())]
+    #[error("{} contains no cluster data to restore: {reason}", directory.display())]
     NoSource {
         /// The source directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The reason that the directory is unusable.
         reason: &'static str,
     },
@@ -91,7 +91,7 @@ pub struct RestoredNode {
     /// The peer address.
     pub peer: String,
     /// The data directory, which must be empty.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
 }
 
 /// The operator's options for a restore.
@@ -121,12 +121,12 @@ pub struct RestoreOutcome {
 pub fn restore(
     source: Source,
     nodes: &[RestoredNode],
-    life: RestoreOptions,
+    options: RestoreOptions,
     key: &ringfence_audit::AuditKey,
 ) -> Result<RestoreOutcome, RestoreError> {
     let Source { state, term, index, taken, archive } = source;
     let incarnation = Incarnation::from_bits(ids::ulid_bits());
-    let RestoreOptions { fence_above, keep_tokens } = life;
+    let RestoreOptions { fence_above, keep_tokens } = options;
     let state =
         state.restored(&Restore { incarnation, wall: clock::wall(), taken, fence_above, keep_tokens })?;
     let genesis = state.identity().ok_or(Refusal::NothingThere)?;

@@ -61,7 +61,7 @@ impl Source {
     /// Returns [`RestoreError`] if the directory is in use or has no usable state, or if `scratch` cannot be
     /// created.
     pub fn data_dir(directory: &Path, scratch: &Path) -> Result<Self, RestoreError> {
-        let no_source = |reason| RestoreError::NoSource { folder: directory.to_owned(), reason };
+        let no_source = |reason| RestoreError::NoSource { directory: directory.to_owned(), reason };
         if !directory.is_dir() {
             return Err(no_source("the directory does not exist"));
         }

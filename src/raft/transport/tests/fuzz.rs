@@ -48,12 +48,13 @@ fn frames<T: Serialize + DeserializeOwned>(valid: &[T]) {
 
 #[test]
 fn greetings() {
-    let life = ClusterIdentity { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
+    let identity =
+        ClusterIdentity { cluster: ClusterId::from_bits(1), incarnation: Incarnation::from_bits(2) };
     let hello = Hello {
         version: PEER_VERSION,
         audit_key: ringfence_audit::KeyName::NONE,
         name: "prod".to_owned(),
-        life: Some(life),
+        identity: Some(identity),
         from: 1,
         from_storage: "sto_1".to_owned(),
         to: 2,

@@ -35,7 +35,7 @@ impl PeerService for AcceptAll {
         Ok(Admission::Enter(Welcome {
             storage: "s".into(),
             api: "a".into(),
-            life: None,
+            identity: None,
             build: "b".into(),
             level: 0,
         }))
@@ -57,7 +57,7 @@ impl PeerService for AcceptAll {
 
 /// Certificates for nodes 1 to 3 of cluster `test`, and a listener for node 2.
 struct Fixture {
-    folder: TempDir,
+    directory: TempDir,
     tasks: Tasks,
     address: String,
 }
@@ -74,18 +74,18 @@ impl Fixture {
         Self::start_in(certificates()).await
     }
 
-    async fn start_in(folder: TempDir) -> Self {
+    async fn start_in(directory: TempDir) -> Self {
         let tasks = Tasks::new(CancellationToken::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let transport = transport(folder.path(), 2, &tasks);
+        let transport = transport(directory.path(), 2, &tasks);
         let served = server::serve(listener, transport, Arc::new(AcceptAll), tasks.clone());
         tasks.spawn("served", ExitPolicy::Fine, served);
-        Self { folder, tasks, address }
+        Self { directory, tasks, address }
     }
 
     async fn open(&self, by: u64, hello: &Hello) -> Result<Connection, PeerError> {
-        let transport = transport(self.folder.path(), by, &self.tasks);
+        let transport = transport(self.directory.path(), by, &self.tasks);
         self.open_over(&transport, hello).await
     }
 
@@ -110,7 +110,7 @@ fn hello(from: u64, to: u64) -> Hello {
         version: PEER_VERSION,
         audit_key: ringfence_audit::KeyName::NONE,
         name: "test".into(),
-        life: Some(ClusterIdentity {
+        identity: Some(ClusterIdentity {
             cluster: ClusterId::from_bits(1),
             incarnation: Incarnation::from_bits(2),
         }),
@@ -153,7 +153,7 @@ async fn identity_mismatch_is_rejected_and_names_both_identities() {
         (Hello { name: "test".to_owned() + "2", ..hello(1, 2) }, "node 1 of cluster `test2`"),
     ] {
         // Connect with the server name of the node that is actually listening.
-        let transport = transport(world.folder.path(), 1, &world.tasks);
+        let transport = transport(world.directory.path(), 1, &world.tasks);
         let mut stream = transport.connect(&world.address, &hello(1, 2)).await.unwrap();
         let mut buffer = Vec::new();
         frame::push(&mut buffer, &claim).unwrap();

@@ -214,7 +214,7 @@ fn a_vote_is_durable_before_the_entry_submitted_after_it() {
     std::fs::write(&path, bytes).unwrap();
     let error = Wal::open(directory.path(), options()).unwrap_err();
     assert!(
-        matches!(&error, WalError::Damaged { reason, .. }
+        matches!(&error, WalError::Corrupt { reason, .. }
             if matches!(reason, CorruptionKind::BadRecord | CorruptionKind::BadLastGroup)),
         "{error}"
     );

@@ -83,7 +83,7 @@ fn inconsistent_records_are_rejected_without_panicking() {
             }
             Err(error) => {
                 refused.set(refused.get() + 1);
-                prop_assert!(matches!(error, WalError::Damaged { .. }), "{}", error);
+                prop_assert!(matches!(error, WalError::Corrupt { .. }), "{}", error);
             }
         }
         Ok(())

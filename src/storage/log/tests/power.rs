@@ -27,7 +27,7 @@ struct CrashImage {
 
 /// A write-through disk that tracks durable contents and captures a possible crash image at each sync.
 struct PowerCutDisk {
-    folder: std::path::PathBuf,
+    directory: std::path::PathBuf,
     /// By inode: the contents at the last sync.
     durable: Mutex<HashMap<u64, Vec<u8>>>,
     acknowledged: AtomicUsize,
@@ -42,7 +42,7 @@ impl PowerCutDisk {
             durable.insert(fs::metadata(&path).unwrap().ino(), fs::read(&path).unwrap());
         }
         Arc::new(Self {
-            folder: directory.to_owned(),
+            directory: directory.to_owned(),
             durable: Mutex::new(durable),
             acknowledged: AtomicUsize::new(0),
             cuts: Mutex::new((StdRng::seed_from_u64(seed), Vec::new())),
@@ -53,7 +53,7 @@ impl PowerCutDisk {
         let (random, cuts) = &mut *self.cuts.lock().unwrap();
         let acknowledged = self.acknowledged.load(Ordering::SeqCst);
         let mut files = Vec::new();
-        for item in fs::read_dir(&self.folder).unwrap() {
+        for item in fs::read_dir(&self.directory).unwrap() {
             let path = item.unwrap().path();
             // Skip this image if the preallocation thread renames a file concurrently.
             let (Ok(meta), Ok(bytes)) = (fs::metadata(&path), fs::read(&path)) else {
@@ -152,7 +152,7 @@ fn random_records(random: &mut StdRng, state: &RecoveredLog, next: &mut u64) -> 
 
 /// Runs a log on `disk` and returns its expected contents after 0, 1, 2, … submissions.
 fn run(disk: &Arc<PowerCutDisk>, random: &mut StdRng) -> Vec<RecoveredLog> {
-    let wal = create(disk.clone(), &disk.folder);
+    let wal = create(disk.clone(), &disk.directory);
     let mut states = vec![RecoveredLog::default()];
     let mut next = 1;
     for number in 1..=40 {

@@ -61,7 +61,7 @@ pub(crate) struct Seen {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Act {
     /// Respond normally.
-    Answer,
+    Respond,
     /// Keep the connection open without applying the request or responding.
     Hang,
     /// Apply the request and keep the connection open without responding.
@@ -112,7 +112,7 @@ impl Cluster {
                 operations: Operations::default(),
                 log: Vec::new(),
                 counts: BTreeMap::new(),
-                script: Box::new(|_| Act::Answer),
+                script: Box::new(|_| Act::Respond),
             }),
         })
     }
@@ -122,7 +122,7 @@ impl Cluster {
     }
 
     pub(crate) fn behave(&self) {
-        self.script(|_| Act::Answer);
+        self.script(|_| Act::Respond);
     }
 
     /// Returns the number of waiters.
@@ -176,14 +176,14 @@ impl Cluster {
     pub(crate) async fn serve(&self, node: usize, request: Request<Bytes>) -> Option<Response<Bytes>> {
         let (seen, act) = self.arrived(node, &request);
         match act {
-            Act::Answer => Some(self.answer(&seen, &request).await),
+            Act::Respond => Some(self.respond(&seen, &request).await),
             Act::Hang => std::future::pending().await,
             Act::DoThenHang => {
-                self.answer(&seen, &request).await;
+                self.respond(&seen, &request).await;
                 std::future::pending().await
             }
             Act::DoThenDrop => {
-                self.answer(&seen, &request).await;
+                self.respond(&seen, &request).await;
                 None
             }
             Act::BreakAfter(after) => self.begin(&seen, &request, after).await,
@@ -194,9 +194,9 @@ impl Cluster {
             Act::Refuse(problem) => Some(refusal(&problem)),
             Act::Slow { there, back } => {
                 sleep(there).await;
-                let answer = self.answer(&seen, &request).await;
+                let reply = self.respond(&seen, &request).await;
                 sleep(back).await;
-                Some(answer)
+                Some(reply)
             }
             Act::Foreign(status) => Some(response(status, b"<html>".to_vec(), false)),
         }
@@ -219,7 +219,7 @@ impl Cluster {
 
     /// Processes a request for a limited time, then treats the client as disconnected.
     async fn begin(&self, seen: &Seen, request: &Request<Bytes>, max: Duration) -> Option<Response<Bytes>> {
-        let response = tokio::time::timeout(max, self.answer(seen, request)).await.ok();
+        let response = tokio::time::timeout(max, self.respond(seen, request)).await.ok();
         if response.is_none() {
             self.gone(request);
         }

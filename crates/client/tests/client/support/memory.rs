@@ -33,23 +33,23 @@ impl Transport for Memory {
             if cluster.is_closed(node, &request) {
                 return Err(SendError::NotSent("connection refused".to_owned()));
             }
-            let (mut answer, answered) = oneshot::channel();
+            let (mut reply, responded) = oneshot::channel();
             // A request that was sent is served even if the client drops the call.
             drop(serving.spawn(async move {
                 let mut serve = pin!(cluster.serve(node, request.clone()));
                 let response = tokio::select! {
                     biased;
                     response = &mut serve => response,
-                    () = answer.closed() => {
+                    () = reply.closed() => {
                         cluster.gone(&request);
                         serve.await
                     }
                 };
                 if let Some(response) = response {
-                    drop(answer.send(response));
+                    drop(reply.send(response));
                 }
             }));
-            answered.await.map_err(|_| SendError::NoAnswer("connection reset".to_owned()))
+            responded.await.map_err(|_| SendError::NoAnswer("connection reset".to_owned()))
         })
     }
 }

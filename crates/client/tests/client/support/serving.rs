@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 const LOOK: Duration = Duration::from_millis(5);
 
 impl Cluster {
-    pub(super) async fn answer(&self, seen: &Seen, request: &Request<Bytes>) -> Response<Bytes> {
+    pub(super) async fn respond(&self, seen: &Seen, request: &Request<Bytes>) -> Response<Bytes> {
         match self.outcome(seen, request).await {
             Ok(response) => response,
             Err(problem) => refusal(&problem),

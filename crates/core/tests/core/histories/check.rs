@@ -81,15 +81,15 @@ impl Pair {
             }
             Stage::Over { end, .. } => {
                 assert_eq!((seen.state, seen.reason.map(seen::reason)), (LeaseState::Ended, Some(end)));
-                self.check_vain(lease, end);
+                self.check_ended_wait(lease, end);
             }
         }
     }
 
     /// Checks that polling a failed wait returns the reason.
-    fn check_vain(&self, lease: &Lease, end: End) {
+    fn check_ended_wait(&self, lease: &Lease, end: End) {
         let refusal = self.world.state.wait_refusal(LeaseId::from_bits(lease.id));
-        let told = match end {
+        let expected = match end {
             _ if lease.fence.is_some() => None,
             End::Released => Some(No::Canceled),
             End::RunEnded => Some(No::RunEnded),
@@ -98,7 +98,7 @@ impl Pair {
                 panic!("no wait ends as {end:?}")
             }
         };
-        assert_eq!(refusal.as_ref().map(seen::refusal), told);
+        assert_eq!(refusal.as_ref().map(seen::refusal), expected);
     }
 
     fn check_waiting(&self, lease: &Lease, until: u64, seen: &api::Lease) {
@@ -132,7 +132,7 @@ impl Pair {
                 (link.run.bits(), link.waits_for.bits(), link.lease.bits(), link.scope.as_str().to_owned())
             };
             let links: Vec<_> = cycle.iter().map(link).collect();
-            assert!(self.model.is_circle(run, entries, &links), "no circle: {links:?}");
+            assert!(self.model.is_cycle(run, entries, &links), "no circle: {links:?}");
         }
     }
 

@@ -14,7 +14,7 @@ fn cases() -> u32 {
     std::env::var("PROPTEST_CASES").ok().map_or(2_500, |cases| cases.parse().unwrap())
 }
 
-fn play(history: &[steps::Move]) {
+fn run_history(history: &[steps::Move]) {
     let mut pair = pair::Pair::new();
     for step in history {
         pair.go(step);
@@ -30,7 +30,7 @@ macro_rules! parts {
 
             $(#[test]
             fn $part(history in steps::moves()) {
-                play(&history);
+                run_history(&history);
             })*
         }
     };

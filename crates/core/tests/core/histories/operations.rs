@@ -1,6 +1,6 @@
 //! Operations in a history.
 use super::{
-    pair::{NOBODY, Pair},
+    pair::{Pair, UNKNOWN_ID},
     seen,
     steps::{By, How},
 };
@@ -63,11 +63,11 @@ impl Pair {
     fn work(&self, number: usize) -> (u128, u128) {
         let known = self.model.works.len();
         if number == 5 || known == 0 {
-            return (NOBODY, NOBODY);
+            return (UNKNOWN_ID, UNKNOWN_ID);
         }
         let work = &self.model.works[known - 1 - number % known];
         let of_owner = self.model.runs.iter().rev().find(|run| run.owner == work.owner && run.over.is_none());
-        (work.id, work.executor.map_or_else(|| of_owner.map_or(NOBODY, |run| run.id), |(run, _)| run))
+        (work.id, work.executor.map_or_else(|| of_owner.map_or(UNKNOWN_ID, |run| run.id), |(run, _)| run))
     }
 
     /// Starts an operation, usually under a lease that permits it.

@@ -18,7 +18,7 @@ use ringfence_protocol::{
 use std::collections::BTreeMap;
 
 /// ID of a run or lease that does not exist.
-pub(super) const NOBODY: u128 = 999_999;
+pub(super) const UNKNOWN_ID: u128 = 999_999;
 pub(super) const TENANTS: [&str; 2] = ["t1", "t2"];
 
 pub(super) struct Pair {
@@ -120,7 +120,7 @@ impl Pair {
     /// Reports all waiters as still connected.
     fn attend(&mut self) {
         let waiting = self.model.leases.iter().filter(|lease| lease.waiting());
-        let ids: Vec<u128> = waiting.map(|lease| lease.id).chain([NOBODY]).collect();
+        let ids: Vec<u128> = waiting.map(|lease| lease.id).chain([UNKNOWN_ID]).collect();
         let outcome = self.apply(&Request::Attend(ids.iter().copied().map(LeaseId::from_bits).collect()));
         // A stalled leader has advanced time, but the waiters were connected throughout.
         self.model.attend(&ids, self.world.log_ms);
@@ -139,25 +139,25 @@ impl Pair {
 
     /// Checks that the events match the model's, in order.
     pub(super) fn hear(&mut self, events: &[Event]) {
-        let seen: Vec<_> = events.iter().map(seen::told).collect();
-        assert_eq!(seen, self.model.told, "other events, or in another order");
-        self.model.told.clear();
+        let seen: Vec<_> = events.iter().map(seen::emitted).collect();
+        assert_eq!(seen, self.model.emitted, "other events, or in another order");
+        self.model.emitted.clear();
         assert_eq!(self.world.state.stats().last_fence, self.model.fence);
     }
 
     /// Selects a run. The last index selects a nonexistent one.
     pub(super) fn run(&self, number: usize) -> u128 {
-        if number + 1 == RUNS { NOBODY } else { self.runs[number % self.runs.len()] }
+        if number + 1 == RUNS { UNKNOWN_ID } else { self.runs[number % self.runs.len()] }
     }
 
     /// Selects a lease, newest first, because recent leases are most likely to be held.
     pub(super) fn lease(&self, number: usize) -> u128 {
         let known = self.leases.len();
-        if number + 1 == LEASES || known == 0 { NOBODY } else { self.leases[known - 1 - number % known] }
+        if number + 1 == LEASES || known == 0 { UNKNOWN_ID } else { self.leases[known - 1 - number % known] }
     }
 
     fn run_of(&self, lease: u128) -> u128 {
-        self.model.leases.iter().find(|other| other.id == lease).map_or(NOBODY, |lease| lease.run)
+        self.model.leases.iter().find(|other| other.id == lease).map_or(UNKNOWN_ID, |lease| lease.run)
     }
 
     pub(super) fn by(&self, by: By, run: u128) -> (Who, Actor) {
@@ -299,7 +299,7 @@ impl Pair {
             leases.iter().map(|(lease, progress)| (self.lease(*lease), *progress)).collect();
         // Use an order that differs from both ID order and grant order.
         let named: Vec<(u128, Option<u64>)> = named.into_iter().rev().collect();
-        let (who, actor) = self.by(by, named.first().map_or(NOBODY, |(lease, _)| self.run_of(*lease)));
+        let (who, actor) = self.by(by, named.first().map_or(UNKNOWN_ID, |(lease, _)| self.run_of(*lease)));
         let wire = named.iter().map(|(lease, progress)| (LeaseId::from_bits(*lease), *progress)).collect();
         let operation = RequestKind::RenewMany { leases: wire };
         if operation.check().is_err() {

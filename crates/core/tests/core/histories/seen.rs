@@ -1,5 +1,5 @@
 //! Conversion of state machine output to the model's types.
-use crate::model::{Beats, End, Found, Got, Left, Mode, No, Over, Told};
+use crate::model::{Beats, Emitted, End, Found, Got, Left, Mode, No, Over};
 use ringfence_core::{Event, OperationRefusal, OperationReply, Refusal, Renewed, Reply, WaitEnd};
 use ringfence_protocol::{
     LeaseId, OperationState,
@@ -148,16 +148,16 @@ pub(super) fn found(reply: &Reply) -> Found {
 }
 
 /// Converts an event to the model's type.
-pub(super) fn told(event: &Event) -> Told {
+pub(super) fn emitted(event: &Event) -> Emitted {
     match event {
-        Event::Granted { lease, fence, .. } => Told::Granted(lease.bits(), fence.get()),
-        Event::Queued { lease, .. } => Told::Queued(lease.bits()),
-        Event::LeftQueue { lease, why, .. } => Told::Left(lease.bits(), left(*why)),
+        Event::Granted { lease, fence, .. } => Emitted::Granted(lease.bits(), fence.get()),
+        Event::Queued { lease, .. } => Emitted::Queued(lease.bits()),
+        Event::LeftQueue { lease, why, .. } => Emitted::Left(lease.bits(), left(*why)),
         Event::Ended { lease, fence, reason: why, end_fence, .. } => {
-            Told::Ended(lease.bits(), fence.get(), reason(*why), end_fence.map(|fence| fence.get()))
+            Emitted::Ended(lease.bits(), fence.get(), reason(*why), end_fence.map(|fence| fence.get()))
         }
-        Event::RunOver { run, state, .. } => Told::RunOver(run.bits(), over(*state).unwrap()),
-        Event::Operation { operation, to, .. } => Told::Work(operation.bits(), *to),
+        Event::RunOver { run, state, .. } => Emitted::RunOver(run.bits(), over(*state).unwrap()),
+        Event::Operation { operation, to, .. } => Emitted::Work(operation.bits(), *to),
         Event::Approval { .. } | Event::Withdrawn { .. } => panic!("nothing in a history is approved"),
     }
 }

@@ -173,12 +173,12 @@ fn makes() -> impl Strategy<Value = Step> {
 
 fn keeps() -> impl Strategy<Value = Step> {
     let some = || prop::collection::vec((0..LEASES, progress()), 0..4);
-    let told = prop::collection::vec((0..LEASES, 0..4_u64), 0..3);
+    let reports = prop::collection::vec((0..LEASES, 0..4_u64), 0..3);
     prop_oneof![
         4 => (by(), 0..LEASES, progress())
             .prop_map(|(by, lease, progress)| Step::Renew { by, lease, progress }),
         1 => (by(), some()).prop_map(|(by, leases)| Step::RenewMany { by, leases }),
-        2 => (by(), 0..RUNS, told)
+        2 => (by(), 0..RUNS, reports)
             .prop_map(|(by, run, progress)| Step::Heartbeat { by, run, progress }),
         2 => Just(Step::NewLeader),
         1 => Just(Step::Restart),

@@ -15,7 +15,7 @@ pub(crate) use upkeep::Beats;
 /// Retention of ended leases and canceled keys.
 const REMEMBER: u64 = 600_000;
 /// Time beyond the grace period for which a waiter without keepalives is retained.
-const PATIENCE: u64 = 500;
+const KEEPALIVE_MS: u64 = 500;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
@@ -156,7 +156,7 @@ pub(crate) enum Got {
 
 /// An emitted event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum Emitted {
     Granted(u128, u64),
     Queued(u128),
     Left(u128, Left),
@@ -194,7 +194,7 @@ pub(crate) struct Model {
     /// Leases with extended retention.
     needed_until: BTreeMap<u128, u64>,
     /// Events emitted since the last drain.
-    pub(crate) told: Vec<Told>,
+    pub(crate) emitted: Vec<Emitted>,
 }
 
 impl Model {
@@ -277,8 +277,8 @@ impl Model {
         let lease = self.lease_mut(id);
         let delaying = !clean && lease.terms.delay > 0;
         lease.stage = Stage::Over { end, at: now, delaying };
-        let told = Told::Ended(id, lease.fence.unwrap(), end, end_fence);
-        self.told.push(told);
+        let event = Emitted::Ended(id, lease.fence.unwrap(), end, end_fence);
+        self.emitted.push(event);
         self.lose(id);
     }
 
@@ -302,7 +302,7 @@ impl Model {
         for lease in of_run(self, Lease::held) {
             self.end_lease(lease, End::RunEnded);
         }
-        self.told.push(Told::RunOver(id, over));
+        self.emitted.push(Emitted::RunOver(id, over));
     }
 
     /// Returns whether the lease has been evicted: ten minutes after it ends, or later if still needed.
@@ -315,8 +315,8 @@ impl Model {
     fn is_key_forgotten(&self, id: u128) -> bool {
         let Lease { stage, terms, fence, .. } = self.lease(id);
         let Stage::Over { end, at, .. } = stage else { return false };
-        let is_told = *end == End::Released || fence.is_none();
-        let good_for = if is_told { 0 } else { terms.ttl + 60_000 };
+        let needs_no_slack = *end == End::Released || fence.is_none();
+        let good_for = if needs_no_slack { 0 } else { terms.ttl + 60_000 };
         at + REMEMBER.max(good_for) <= self.now
     }
 

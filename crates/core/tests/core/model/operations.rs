@@ -70,7 +70,7 @@ impl Model {
             begun_by_token: false,
             state,
         });
-        self.told.push(super::Told::Work(id, state));
+        self.emitted.push(super::Emitted::Work(id, state));
         Ok((id, state))
     }
 
@@ -112,7 +112,7 @@ impl Model {
         let work = &mut self.works[place];
         if work.state != state {
             work.state = state;
-            self.told.push(super::Told::Work(work.id, state));
+            self.emitted.push(super::Emitted::Work(work.id, state));
         }
         (self.works[place].id, state)
     }

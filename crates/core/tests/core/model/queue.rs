@@ -1,6 +1,6 @@
 //! Model of the wait queue and deadlock detection.
 use super::{
-    Got, Key, Lease, Left, Model, PATIENCE, REMEMBER, Stage, Told,
+    Emitted, Got, KEEPALIVE_MS, Key, Lease, Left, Model, REMEMBER, Stage,
     overlap::{Entry, clash, clashing, inside},
 };
 use std::collections::BTreeSet;
@@ -81,8 +81,8 @@ impl Model {
         let deadline = ends.into_iter().flatten().min().unwrap();
         lease.fence = Some(fence);
         lease.stage = Stage::Held { deadline, hold_end, stall_end, progress: None };
-        let told = Told::Granted(lease.id, fence);
-        self.told.push(told);
+        let event = Emitted::Granted(lease.id, fence);
+        self.emitted.push(event);
     }
 
     /// Removes a waiter without promoting those behind it.
@@ -94,7 +94,7 @@ impl Model {
         };
         let now = self.now;
         self.lease_mut(id).stage = Stage::Over { end, at: now, delaying: false };
-        self.told.push(Told::Left(id, why));
+        self.emitted.push(Emitted::Left(id, why));
         let Some((name, _)) = self.keys.iter().find(|(_, key)| matches!(key, Key::Lease(_, of) if *of == id))
         else {
             return;
@@ -109,7 +109,7 @@ impl Model {
 
     /// Records a keepalive for these waiters at `at` or now, whichever is later.
     pub(crate) fn attend(&mut self, ids: &[u128], at: u64) {
-        let to = self.now.max(at) + self.grace + PATIENCE;
+        let to = self.now.max(at) + self.grace + KEEPALIVE_MS;
         for lease in self.leases.iter_mut().filter(|lease| ids.contains(&lease.id)) {
             if let Stage::Waiting { present, .. } = &mut lease.stage {
                 *present = (*present).max(to);
@@ -156,7 +156,7 @@ impl Model {
     }
 
     /// Returns whether queueing this request would deadlock.
-    pub(super) fn closes_a_circle(&self, run: u128, entries: &[Entry]) -> bool {
+    pub(super) fn closes_a_cycle(&self, run: u128, entries: &[Entry]) -> bool {
         let mut reached = self.waited_for(run, entries, self.leases.len());
         loop {
             let before = reached.len();
@@ -172,7 +172,7 @@ impl Model {
     }
 
     /// Returns whether every edge of the cycle would exist if this request were queued.
-    pub(crate) fn is_circle(&self, run: u128, entries: &[Entry], cycle: &[Link]) -> bool {
+    pub(crate) fn is_cycle(&self, run: u128, entries: &[Entry], cycle: &[Link]) -> bool {
         let ends_meet = cycle.first().is_some_and(|first| first.0 == run)
             && cycle.last().is_some_and(|last| last.1 == run)
             && cycle.windows(2).all(|pair| pair[0].1 == pair[1].0);

@@ -1,6 +1,6 @@
 //! Model of requests that create and end runs and leases.
 use super::{
-    End, Got, Key, Lease, Left, Model, No, Over, Owner, REMEMBER, Run, Stage, Terms, Told, Who,
+    Emitted, End, Got, Key, Lease, Left, Model, No, Over, Owner, REMEMBER, Run, Stage, Terms, Who,
     overlap::{Entry, clashing, inside, meet},
 };
 
@@ -80,13 +80,13 @@ impl Model {
         if blocked && request.terms.wait == 0 {
             return Err(No::Conflict);
         }
-        if blocked && self.closes_a_circle(run, &request.entries) {
+        if blocked && self.closes_a_cycle(run, &request.entries) {
             return Err(No::Deadlock);
         }
         let id = request.id;
         let place = self.ask_for(Owner::Run(run), run, request);
         if blocked {
-            self.told.push(Told::Queued(id));
+            self.emitted.push(Emitted::Queued(id));
             return Ok(self.waits(id, false));
         }
         self.grant(place);
@@ -145,7 +145,7 @@ impl Model {
 
     fn ask_for(&mut self, asks: Owner, run: u128, request: ModelRequest) -> usize {
         let ModelRequest { id, entries, terms, key } = request;
-        let (until, present) = (self.now + terms.wait, self.now + self.grace + super::PATIENCE);
+        let (until, present) = (self.now + terms.wait, self.now + self.grace + super::KEEPALIVE_MS);
         let stage = Stage::Waiting { until, present, away: false };
         self.leases.push(Lease { id, run, entries, terms, since: self.now, fence: None, stage });
         if let Some((key, fingerprint)) = key {

@@ -1,5 +1,5 @@
 //! Model of renewals, heartbeats and leader grace periods.
-use super::{End, Got, Lease, Model, No, PATIENCE, Stage, Who};
+use super::{End, Got, KEEPALIVE_MS, Lease, Model, No, Stage, Who};
 use std::collections::BTreeMap;
 
 /// A renewed lease: ID, fence and remaining TTL.
@@ -22,7 +22,7 @@ impl Model {
         for lease in &mut self.leases {
             let terms = lease.terms;
             match &mut lease.stage {
-                Stage::Waiting { present, .. } => *present = (*present).max(now + grace + PATIENCE),
+                Stage::Waiting { present, .. } => *present = (*present).max(now + grace + KEEPALIVE_MS),
                 Stage::Held { deadline, hold_end, stall_end, .. } => {
                     *stall_end = stall_end.map(|end| end.max(now + terms.stall.unwrap().min(grace)));
                     let ends = [Some(now + terms.ttl.min(grace)), *hold_end, *stall_end];
@@ -35,7 +35,7 @@ impl Model {
     }
 
     /// Renews a lease and returns whether any required progress was made.
-    fn prolong(&mut self, id: u128, reported: Option<u64>) -> bool {
+    fn extend(&mut self, id: u128, reported: Option<u64>) -> bool {
         let (now, run_end) = (self.now, self.run(self.lease(id).run).deadline);
         let lease = self.lease_mut(id);
         let terms = lease.terms;
@@ -59,7 +59,7 @@ impl Model {
             Stage::Waiting { .. } => Err(No::Transition),
             Stage::Over { .. } => Err(No::LeaseEnded),
             Stage::Held { .. } => {
-                self.prolong(id, progress);
+                self.extend(id, progress);
                 Ok(self.got(id, false))
             }
         }
@@ -95,7 +95,7 @@ impl Model {
         }
         let mut beats = Beats::default();
         for id in self.remembered(run, Lease::held) {
-            let forward = self.prolong(id, progress.get(&id).copied());
+            let forward = self.extend(id, progress.get(&id).copied());
             let kept = self.kept(id);
             if forward { beats.renewed.push(kept) } else { beats.stalling.push(kept) }
         }

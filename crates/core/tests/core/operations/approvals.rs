@@ -132,11 +132,11 @@ fn changed_version_requires_a_new_approval() {
     let again = stage.claim(run, "k", reviewed_version("42")).unwrap();
     assert_eq!((again.id, again.state), (first.id, OperationState::AwaitingApproval));
     assert_ne!(again.approval, first.approval);
-    let told = |version: &str| {
+    let reported = |version: &str| {
         let (operation, resource) = (first.id, first.resource.clone());
         Box::new(ReviewedVersion { operation, resource, version: version.parse().ok() })
     };
-    let overtaken = ApprovalRefusal::Superseded(Some(told("41")));
+    let overtaken = ApprovalRefusal::Superseded(Some(reported("41")));
     assert_eq!(why(stage.approve(stage.approver, &first)), overtaken);
     stage.approve(stage.approver, &again).unwrap();
     // Another operation changes the resource.
@@ -144,7 +144,7 @@ fn changed_version_requires_a_new_approval() {
     stage.approve(stage.approver, &other).unwrap();
     stage.start(run, other.id).unwrap();
     stage.complete(run, other.id, Ending::Succeeded).unwrap();
-    assert_eq!(why(stage.start(run, first.id)), ApprovalRefusal::Overtaken(told("42")));
+    assert_eq!(why(stage.start(run, first.id)), ApprovalRefusal::Overtaken(reported("42")));
     let third = stage.claim(run, "k", reviewed_version("42")).unwrap();
     assert_eq!(third.state, OperationState::AwaitingApproval);
     assert_ne!(third.approval, again.approval);
@@ -345,14 +345,14 @@ fn operation_is_shown_as_reversible_only_if_every_part_is() {
     let rules = [rule("set", json!(true)), rule("move", Value::Null), rule("drop", json!(false))];
     stage.put(0, &json!({"rules": rules})).unwrap();
     let step = |action: &str| json!({"resource": "release/a", "action": action, "command": {"to": 2}, "compensation": {"action": "restore", "command": {"to": 1}}});
-    let mut told = |name, actions: [&str; 2]| {
+    let mut reported = |name, actions: [&str; 2]| {
         let body = json!({"resource": "release/prod-eu", "action": "plan", "steps": actions.map(step)});
         let claimed = stage.claim(stage.planner, name, operation_spec(&body)).unwrap();
         stage.approve(stage.approver, &claimed).unwrap().reversible
     };
-    assert_eq!(told("k1", ["set", "set"]), Some(true));
-    assert_eq!(told("k2", ["set", "move"]), None);
-    assert_eq!(told("k3", ["drop", "move"]), Some(false));
+    assert_eq!(reported("k1", ["set", "set"]), Some(true));
+    assert_eq!(reported("k2", ["set", "move"]), None);
+    assert_eq!(reported("k3", ["drop", "move"]), Some(false));
 }
 
 #[test]

@@ -302,9 +302,9 @@ fn approval_survives_archiving_and_stays_final() {
         "the archive says the rest"
     );
     assert_eq!(again.state, ApprovalState::Consumed);
-    let mut told = again;
-    fill_operation_details(&mut told, &done);
-    assert_eq!((told.fingerprint, told.command), (Some(done.fingerprint), done.command.clone()));
+    let mut reported = again;
+    fill_operation_details(&mut reported, &done);
+    assert_eq!((reported.fingerprint, reported.command), (Some(done.fingerprint), done.command.clone()));
     let mut other = claimed.clone();
     other.fingerprint = fingerprint(12_345);
     assert!(stage.approve(approver, &other).is_err(), "this is not what was approved");

@@ -115,8 +115,8 @@ fn step_whose_resource_changed_requires_a_new_approval() {
     assert_eq!((again.id, again.state), (first.id, OperationState::AwaitingApproval));
     assert_eq!(again.steps[1].expected_version, "8".parse().ok(), "what is approved is for this version");
     let refused = intent_refusal(stage.approve(stage.approver, &first));
-    let told = ApprovalRefusal::Superseded(Some(of(&first, "release/b", "7")));
-    assert_eq!(refused, OperationRefusal::Approval(told));
+    let reported = ApprovalRefusal::Superseded(Some(of(&first, "release/b", "7")));
+    assert_eq!(refused, OperationRefusal::Approval(reported));
     stage.approve(stage.approver, &again).unwrap();
     // A target reports a write to the other resource.
     stage.tell(&json!({"resource": "release/a"}));

@@ -2,9 +2,9 @@
 use super::*;
 
 /// Returns the edges of the cycle: waiting run, blocking run, lease and scope.
-fn circle(refusal: &Refusal) -> Vec<(RunId, RunId, LeaseId, String)> {
-    let Refusal::Deadlock(circle) = refusal else { panic!("no circle: {refusal:?}") };
-    circle.iter().map(|link| (link.run, link.waits_for, link.lease, link.scope.as_str().to_owned())).collect()
+fn cycle(refusal: &Refusal) -> Vec<(RunId, RunId, LeaseId, String)> {
+    let Refusal::Deadlock(cycle) = refusal else { panic!("no circle: {refusal:?}") };
+    cycle.iter().map(|link| (link.run, link.waits_for, link.lease, link.scope.as_str().to_owned())).collect()
 }
 
 #[test]
@@ -15,7 +15,7 @@ fn two_run_deadlock_is_rejected_without_queueing() {
     let waiter = stage.waits(0, &["svc/b/1"], 20_000);
     let refused = stage.refused(1, &["svc/a"], terms(5000, 20_000));
     assert_eq!(
-        circle(&refused),
+        cycle(&refused),
         [
             (stage.runs[1], stage.runs[0], a.id, "svc/a".to_owned()),
             (stage.runs[0], stage.runs[1], b.id, "svc/b/**".to_owned()),
@@ -41,7 +41,7 @@ fn three_run_deadlock_reports_the_whole_cycle() {
     let refused = stage.refused(2, &["svc/0"], terms(5000, 20_000));
     let runs = &stage.runs;
     assert_eq!(
-        circle(&refused),
+        cycle(&refused),
         [
             (runs[2], runs[0], leases[0], "svc/0".to_owned()),
             (runs[0], runs[1], leases[1], "svc/1".to_owned()),
@@ -60,10 +60,10 @@ fn deadlock_through_a_run_that_only_waits_is_detected() {
     let behind = stage.waits(0, &["svc/y"], 20_000);
     // Run 2 would wait for run 0, which waits behind run 1, which waits for run 2.
     let refused = stage.refused(2, &["svc/a"], terms(5000, 20_000));
-    let circle = circle(&refused);
-    assert_eq!(circle.len(), 3);
-    assert_eq!(circle[0], (stage.runs[2], stage.runs[0], a.id, "svc/a".to_owned()));
-    assert_eq!(circle[1], (stage.runs[0], stage.runs[1], ahead, "svc/y".to_owned()));
+    let cycle = cycle(&refused);
+    assert_eq!(cycle.len(), 3);
+    assert_eq!(cycle[0], (stage.runs[2], stage.runs[0], a.id, "svc/a".to_owned()));
+    assert_eq!(cycle[1], (stage.runs[0], stage.runs[1], ahead, "svc/y".to_owned()));
     assert_eq!(stage.state(behind), LeaseState::Waiting);
 }
 
@@ -77,9 +77,9 @@ fn deadlock_starting_behind_a_waiter_is_detected() {
     // Run 2 waits for b.
     stage.waits(2, &["svc/b"], 20_000);
     // Run 1 would wait behind run 0, which waits for run 2, which waits for run 1.
-    let circle = circle(&stage.refused(1, &["svc/d"], terms(5000, 20_000)));
-    assert_eq!(circle[0], (stage.runs[1], stage.runs[0], ahead, "svc/d".to_owned()));
-    assert_eq!(circle[2], (stage.runs[2], stage.runs[1], b.id, "svc/b".to_owned()));
+    let cycle = cycle(&stage.refused(1, &["svc/d"], terms(5000, 20_000)));
+    assert_eq!(cycle[0], (stage.runs[1], stage.runs[0], ahead, "svc/d".to_owned()));
+    assert_eq!(cycle[2], (stage.runs[2], stage.runs[1], b.id, "svc/b".to_owned()));
 }
 
 #[test]

@@ -3,7 +3,7 @@ use super::*;
 use ringfence_core::outcome::ObjectKind;
 
 /// A fixture with a holder, a waiter, a timed-out waiter and unrelated actors.
-struct Scene {
+struct Fixture {
     stage: Stage,
     waits: LeaseId,
     gone: LeaseId,
@@ -12,7 +12,7 @@ struct Scene {
     other_tenant: Actor,
 }
 
-fn scene() -> Scene {
+fn fixture() -> Fixture {
     let mut stage = stage(2);
     stage.holds(0, &["svc/orders"], Terms::ttl(HOUR));
     let gone = stage.waits(1, &["svc/orders"], 500);
@@ -21,7 +21,7 @@ fn scene() -> Scene {
     let owner = [Actor::Run(stage.runs[1]), stage.planner];
     let stranger = stage.world.token("default", "orchestrator", "other");
     let other_tenant = stage.world.token("elsewhere", "admin", "root");
-    Scene { stage, waits, gone, owner, stranger, other_tenant }
+    Fixture { stage, waits, gone, owner, stranger, other_tenant }
 }
 
 fn refused(stage: &mut Stage, actor: Actor, operation: RequestKind) -> Refusal {
@@ -33,7 +33,7 @@ fn refused(stage: &mut Stage, actor: Actor, operation: RequestKind) -> Refusal {
 
 #[test]
 fn only_the_run_and_its_owner_can_act_on_a_waiter() {
-    let Scene { mut stage, waits, gone, stranger, other_tenant, .. } = scene();
+    let Fixture { mut stage, waits, gone, stranger, other_tenant, .. } = fixture();
     let another_run = Actor::Run(stage.runs[0]);
     for lease in [waits, gone] {
         let renew = || RequestKind::Renew { lease, progress: None };
@@ -51,7 +51,7 @@ fn only_the_run_and_its_owner_can_act_on_a_waiter() {
 
 #[test]
 fn ungranted_lease_cannot_be_revoked_by_fence() {
-    let Scene { mut stage, waits, gone, stranger, other_tenant, .. } = scene();
+    let Fixture { mut stage, waits, gone, stranger, other_tenant, .. } = fixture();
     let fence = Fence::new(1).unwrap();
     for lease in [waits, gone] {
         let revoke = || RequestKind::RevokeLease { lease, fence, reason: "test".parse().unwrap() };
@@ -68,7 +68,7 @@ fn ungranted_lease_cannot_be_revoked_by_fence() {
 #[test]
 fn waiter_cannot_be_renewed_and_failed_wait_reports_its_reason() {
     for by in 0..2 {
-        let Scene { mut stage, waits, gone, owner, .. } = scene();
+        let Fixture { mut stage, waits, gone, owner, .. } = fixture();
         let renew = |lease| RequestKind::Renew { lease, progress: None };
         let refusal = refused(&mut stage, owner[by], renew(waits));
         assert!(matches!(refusal, Refusal::InvalidTransition(_)), "{refusal:?}");
@@ -92,7 +92,7 @@ fn waiter_cannot_be_renewed_and_failed_wait_reports_its_reason() {
 
 #[test]
 fn failed_wait_is_retained_for_ten_minutes() {
-    let Scene { mut stage, gone, .. } = scene();
+    let Fixture { mut stage, gone, .. } = fixture();
     stage.world.tick(599_999);
     assert_eq!(stage.read(gone).reason, Some(EndReason::Expired));
     stage.world.tick(1);
@@ -103,7 +103,7 @@ fn failed_wait_is_retained_for_ten_minutes() {
 
 #[test]
 fn holders_and_waiters_are_visible_only_within_the_tenant() {
-    let Scene { mut stage, waits, other_tenant, .. } = scene();
+    let Fixture { mut stage, waits, other_tenant, .. } = fixture();
     stage.pass(700, &[waits]);
     let third = stage.world.create_run(stage.planner, HOUR);
     stage.runs.push(third);

@@ -181,7 +181,7 @@ fn waiter_is_notified_of_the_previous_holders_unclean_end() {
     let dead = stage.holds(0, &["db/orders/1"], Terms::ttl(10_000));
     let waiter = stage.waits(1, &["db/orders/1"], 60_000);
     let seen = stage.pass(10_000, &[waiter]);
-    let told: Vec<_> = seen
+    let reported: Vec<_> = seen
         .iter()
         .filter_map(|(_, event)| {
             let Event::Granted { lease, fence, .. } = event else { return None };
@@ -196,7 +196,7 @@ fn waiter_is_notified_of_the_previous_holders_unclean_end() {
         ended: EndReason::Expired,
     };
     let next = Fence::new(fence(&dead).get() + 2).unwrap();
-    assert_eq!(told, [(waiter, next)]);
+    assert_eq!(reported, [(waiter, next)]);
     assert_eq!(stage.granted(waiter, 0).previous, [previous]);
     // Later holders have nothing to clean up.
     stage.release(1, waiter);

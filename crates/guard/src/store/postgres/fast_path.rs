@@ -43,9 +43,10 @@ pub(super) const SLOW_PATH_SQLSTATE: &str = "RF001";
 /// Builds the admission statement. For `sent_with_begin`, see
 /// [`Session::SENDS_WITH_BEGIN`](super::session::Session::SENDS_WITH_BEGIN).
 pub(super) fn admit_statement(admission: &Admission<'_>, sent_with_begin: bool) -> Statement {
-    let glance = is_fast_path_eligible(admission).then(|| FastPath::at(admission.attempt.grant().claims()));
+    let fast_path =
+        is_fast_path_eligible(admission).then(|| FastPath::at(admission.attempt.grant().claims()));
     let mut values = vec![Value::text(&message::attempt(admission))];
-    values.extend(fast_path_parameters(admission, glance));
+    values.extend(fast_path_parameters(admission, fast_path));
     values.push(Value::Boolean(sent_with_begin));
     Statement::new(ADMIT, values)
 }
@@ -53,16 +54,16 @@ pub(super) fn admit_statement(admission: &Admission<'_>, sent_with_begin: bool) 
 /// Builds the fast-path statement, or returns `None` if the attempt is not eligible.
 #[cfg(feature = "postgres")]
 pub(super) fn pass(admission: &Admission<'_>) -> Option<Statement> {
-    let glance =
+    let fast_path =
         is_fast_path_eligible(admission).then(|| FastPath::at(admission.attempt.grant().claims()))?;
-    Some(Statement::new(PASS, fast_path_parameters(admission, Some(glance))))
+    Some(Statement::new(PASS, fast_path_parameters(admission, Some(fast_path))))
 }
 
-fn fast_path_parameters(admission: &Admission<'_>, glance: Option<FastPath>) -> [Value; 16] {
+fn fast_path_parameters(admission: &Admission<'_>, fast_path: Option<FastPath>) -> [Value; 16] {
     let attempt = admission.attempt;
     let claims = attempt.grant().claims();
 
-    let (is_plain, glance) = (glance.is_some(), glance.unwrap_or_default());
+    let (is_plain, fast_path) = (fast_path.is_some(), fast_path.unwrap_or_default());
     let texts = |texts| Value::Texts(Some(texts));
     [
         Value::text(&claims.iss),
@@ -73,14 +74,14 @@ fn fast_path_parameters(admission: &Admission<'_>, glance: Option<FastPath>) -> 
         Value::text(&claims.principal),
         Value::text(attempt.key.as_str()),
         Value::text(&attempt.command().request().resource),
-        Value::Texts(is_plain.then_some(glance.locks)),
-        texts(glance.scopes),
-        texts(glance.overlapping),
-        texts(glance.shared_only),
-        texts(glance.optimistic_only),
-        texts(glance.low),
-        texts(glance.high),
-        texts(glance.modes),
+        Value::Texts(is_plain.then_some(fast_path.locks)),
+        texts(fast_path.scopes),
+        texts(fast_path.overlapping),
+        texts(fast_path.shared_only),
+        texts(fast_path.optimistic_only),
+        texts(fast_path.low),
+        texts(fast_path.high),
+        texts(fast_path.modes),
     ]
 }
 
@@ -118,30 +119,30 @@ fn is_fast_path_eligible(admission: &Admission<'_>) -> bool {
 
 impl FastPath {
     fn at(claims: &GrantClaims) -> Self {
-        let mut glance = Self::default();
+        let mut fast_path = Self::default();
         for entry in &claims.scopes {
             let resource = entry.s.resource();
             for (end, _) in resource.match_indices('/') {
-                glance.locks.push(resource[..end].to_owned());
+                fast_path.locks.push(resource[..end].to_owned());
             }
-            glance.locks.push(resource.to_owned());
+            fast_path.locks.push(resource.to_owned());
             if entry.s.is_subtree() {
-                glance.locks.push(format!("{resource}/"));
-                glance.low.push(format!("{resource}/"));
+                fast_path.locks.push(format!("{resource}/"));
+                fast_path.low.push(format!("{resource}/"));
                 // `0` is the character after `/`.
-                glance.high.push(format!("{resource}0"));
-                glance.modes.push(entry.m.letter().to_string());
+                fast_path.high.push(format!("{resource}0"));
+                fast_path.modes.push(entry.m.letter().to_string());
             }
-            glance.scopes.push(entry.s.to_string());
-            glance.add_overlapping(resource.to_owned(), entry.m);
+            fast_path.scopes.push(entry.s.to_string());
+            fast_path.add_overlapping(resource.to_owned(), entry.m);
             for above in entry.s.covering_subtrees() {
-                glance.add_overlapping(above, entry.m);
+                fast_path.add_overlapping(above, entry.m);
             }
         }
         // A consistent lock order prevents deadlocks.
-        glance.locks.sort_unstable();
-        glance.locks.dedup();
-        glance
+        fast_path.locks.sort_unstable();
+        fast_path.locks.dedup();
+        fast_path
     }
 
     /// Adds a scope to check. If it overlaps entries with different modes, a mark in any mode conflicts.
@@ -197,18 +198,18 @@ mod tests {
 
     #[test]
     fn subtree_locks_and_checks_its_descendants() {
-        let glance = at(&[("a/b/**", Mode::Exclusive)]);
-        assert_eq!(glance.locks, ["a", "a/b", "a/b/"]);
-        assert_eq!((glance.low, glance.high), (vec!["a/b/".to_owned()], vec!["a/b0".to_owned()]));
-        assert!(glance.overlapping.contains(&"a/**".to_owned()));
+        let fast_path = at(&[("a/b/**", Mode::Exclusive)]);
+        assert_eq!(fast_path.locks, ["a", "a/b", "a/b/"]);
+        assert_eq!((fast_path.low, fast_path.high), (vec!["a/b/".to_owned()], vec!["a/b0".to_owned()]));
+        assert!(fast_path.overlapping.contains(&"a/**".to_owned()));
     }
 
     #[test]
     fn scope_overlapping_two_modes_is_checked_against_both() {
-        let glance = at(&[("a/b", Mode::Shared), ("a/c", Mode::Optimistic), ("d/e", Mode::Shared)]);
-        assert_eq!(glance.locks, ["a", "a/b", "a/c", "d", "d/e"]);
-        assert!(glance.overlapping.contains(&"a/**".to_owned()));
-        assert_eq!(glance.shared_only, ["a/b", "a/b/**", "d/e", "d/**", "d/e/**"]);
-        assert_eq!(glance.optimistic_only, ["a/c", "a/c/**"]);
+        let fast_path = at(&[("a/b", Mode::Shared), ("a/c", Mode::Optimistic), ("d/e", Mode::Shared)]);
+        assert_eq!(fast_path.locks, ["a", "a/b", "a/c", "d", "d/e"]);
+        assert!(fast_path.overlapping.contains(&"a/**".to_owned()));
+        assert_eq!(fast_path.shared_only, ["a/b", "a/b/**", "d/e", "d/**", "d/e/**"]);
+        assert_eq!(fast_path.optimistic_only, ["a/c", "a/c/**"]);
     }
 }

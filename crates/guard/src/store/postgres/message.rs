@@ -67,7 +67,7 @@ pub(super) const INSERT: &str =
 pub(super) fn save_record(record: &Record) -> Statement {
     const KEEP: &str = "SELECT to_jsonb(ringfence.keep($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12))";
     let RecordId { realm, principal, key } = &record.id;
-    let [status, headers, body] = answer(record);
+    let [status, headers, body] = response_of(record);
     let without_answer = matches!(status, Value::Integer(None)).then(|| "too_large".to_owned());
     let mut values = vec![
         Value::text(&realm.cluster),
@@ -100,7 +100,7 @@ pub(super) fn save_record(record: &Record) -> Statement {
 /// Builds the statement that settles an external effect, unless it has been claimed again.
 pub(super) fn finish(record: &Record) -> Statement {
     const FINISH: &str = "SELECT to_jsonb(ringfence.finish($1, $2, $3, $4, $5, $6, $7, $8, $9))";
-    let [status, headers, body] = answer(record);
+    let [status, headers, body] = response_of(record);
     let reference = Value::Text(record.reference.as_deref().map(Into::into));
     let state = Value::text(record.state.as_str());
     let [made, fields] = change(record);
@@ -123,15 +123,15 @@ fn begun(record: &Record) -> Value {
     Value::Integer(Some(i32::try_from(record.begun).unwrap_or(i32::MAX)))
 }
 
-fn answer(record: &Record) -> [Value; 3] {
-    let answer = match &record.answer {
-        StoredResponse::Answer(answer) => Some(answer),
+fn response_of(record: &Record) -> [Value; 3] {
+    let response = match &record.answer {
+        StoredResponse::Answer(response) => Some(response),
         StoredResponse::Nothing | StoredResponse::TooLarge | StoredResponse::Retired => None,
     };
     [
-        Value::Integer(answer.map(|answer| answer.status.into())),
-        Value::Json(answer.map(|answer| json!(answer.headers))),
-        Value::Bytes(answer.map(|answer| answer.body.clone())),
+        Value::Integer(response.map(|response| response.status.into())),
+        Value::Json(response.map(|response| json!(response.headers))),
+        Value::Bytes(response.map(|response| response.body.clone())),
     ]
 }
 
@@ -241,9 +241,9 @@ fn letter<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Mode, D::Error> 
 }
 
 /// Decodes the result of `ringfence.judge`.
-pub(super) fn verdict(told: Json, admission: &Admission<'_>) -> Result<Verdict, serde_json::Error> {
+pub(super) fn verdict(json: Json, admission: &Admission<'_>) -> Result<Verdict, serde_json::Error> {
     let claims = admission.attempt.grant().claims();
-    Ok(match serde_json::from_value(told)? {
+    Ok(match serde_json::from_value(json)? {
         SqlVerdict::Permitted(permitted) => {
             let SqlPermit { scope, mode, needs_approval, approval, begun, deadline_unix_ms } = permitted;
             let record = Record::begun_by(admission.attempt, deadline_unix_ms);
@@ -253,8 +253,8 @@ pub(super) fn verdict(told: Json, admission: &Admission<'_>) -> Result<Verdict, 
             }
         }
         SqlVerdict::Done(SqlReplay { outcome, state, status, headers, body }) => {
-            let answer = WriteResponse { status, headers, body: rows::decoded(&body)? };
-            Verdict::Done(Done { outcome, state, answer })
+            let response = WriteResponse { status, headers, body: rows::decoded(&body)? };
+            Verdict::Done(Done { outcome, state, answer: response })
         }
         SqlVerdict::Refused(refused) => Verdict::Refused(refused.reason(admission)?),
     })

@@ -76,8 +76,8 @@ async fn number<S: Session>(
     exists: &'static str,
     query: &'static str,
 ) -> Result<u64, GuardError<S::Error>> {
-    let told = session.send(vec![Statement::command(LOCK_MIGRATIONS), Statement::new(exists, [])]).await?;
-    if told.last() != Some(&Some(Json::Bool(true))) {
+    let results = session.send(vec![Statement::command(LOCK_MIGRATIONS), Statement::new(exists, [])]).await?;
+    if results.last() != Some(&Some(Json::Bool(true))) {
         return Ok(0);
     }
     let found = session.send(vec![Statement::new(query, [])]).await?.pop().flatten();

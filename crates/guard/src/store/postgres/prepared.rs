@@ -73,14 +73,14 @@ impl Prepared {
         guard: &Guard,
         attempt: &Attempt,
         update: FencedUpdate<'_>,
-        answer: impl Fn(&Row) -> Result<WriteResponse, GuardError<Error>>,
+        response: impl Fn(&Row) -> Result<WriteResponse, GuardError<Error>>,
     ) -> Result<Done, GuardError<Error>> {
         let changes = || update.changes.iter().copied();
         if let Some((mut write, row)) = self.try_fast_path(client, guard, attempt, update).await?
-            && let Ok(answer) = answer(&row)
+            && let Ok(response) = response(&row)
         {
             write.changed(changes());
-            match write.finish(Ok(answer)).await {
+            match write.finish(Ok(response)).await {
                 Err(GuardError::Store(error)) if error.code() == Some(&SqlState::UNIQUE_VIOLATION) => {
                     // The key was already used. The slow path returns the stored outcome.
                 }
@@ -94,7 +94,7 @@ impl Prepared {
         let FencedUpdate { expected, statement, parameters, current, current_parameters, .. } = update;
         let row = write.fenced_update(expected, statement, parameters, current, current_parameters).await;
         write.changed(changes());
-        write.finish(row.and_then(|row| answer(&row))).await
+        write.finish(row.and_then(|row| response(&row))).await
     }
 
     /// Tries the fast path and returns the uncommitted write. Returns `None`, after rolling back, if the slow

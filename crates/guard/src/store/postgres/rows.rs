@@ -74,9 +74,9 @@ fn realm_parameters(realm: &Realm) -> [Value; 2] {
     [Value::text(&realm.cluster), Value::text(&realm.tenant)]
 }
 
-pub(super) fn post(realm: &Realm, letters: &[OutboxMessage]) -> Statement {
+pub(super) fn post(realm: &Realm, messages: &[OutboxMessage]) -> Statement {
     let column = |of: fn(&OutboxMessage) -> &str| {
-        Value::Texts(Some(letters.iter().map(|message| of(message).to_owned()).collect()))
+        Value::Texts(Some(messages.iter().map(|message| of(message).to_owned()).collect()))
     };
     let [cluster, tenant] = realm_parameters(realm);
     let columns = [
@@ -159,7 +159,7 @@ struct Row {
 
 pub(super) fn record(row: Json, id: &RecordId) -> Result<Record, serde_json::Error> {
     let row: Row = serde_json::from_value(row)?;
-    let answer = match (row.status, row.without_answer.as_deref()) {
+    let response = match (row.status, row.without_answer.as_deref()) {
         (Some(status), _) => {
             let (headers, body) = (row.headers.unwrap_or_default(), decoded(&row.body.unwrap_or_default())?);
             StoredResponse::Answer(WriteResponse { status, headers, body })
@@ -182,7 +182,7 @@ pub(super) fn record(row: Json, id: &RecordId) -> Result<Record, serde_json::Err
         deadline_unix_ms: row.deadline_unix_ms,
         approval: row.approval,
         reference: row.reference,
-        answer,
+        answer: response,
         ended_unix_ms: row.ended_unix_ms,
     })
 }

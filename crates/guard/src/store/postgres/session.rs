@@ -80,14 +80,14 @@ impl<S: Session> Transaction for S {
 
     async fn judge(&mut self, admission: &Admission<'_>) -> Result<Verdict, GuardError<S::Error>> {
         self.note_grant(&admission.attempt.grant);
-        let told = self
+        let results = self
             .send(vec![fast_path::admit_statement(admission, S::SENDS_WITH_BEGIN), SAVEPOINT])
             .await?
             .swap_remove(0);
-        let Some(told) = told else {
+        let Some(results) = results else {
             return Ok(fast_path::local_verdict(admission));
         };
-        message::verdict(told, admission).map_err(|error| unreadable(&error))
+        message::verdict(results, admission).map_err(|error| unreadable(&error))
     }
 
     async fn undo(&mut self) -> Result<(), GuardError<S::Error>> {
@@ -102,10 +102,10 @@ impl<S: Session> Transaction for S {
         Ok(send_one(self, message::free(record)).await? == Some(Json::Bool(true)))
     }
 
-    async fn conclude(self, record: &Record, letters: &[OutboxMessage]) -> Result<(), GuardError<S::Error>> {
+    async fn conclude(self, record: &Record, messages: &[OutboxMessage]) -> Result<(), GuardError<S::Error>> {
         let mut last = vec![message::save_record(record)];
-        if !letters.is_empty() {
-            last.push(rows::post(&record.id.realm, letters));
+        if !messages.is_empty() {
+            last.push(rows::post(&record.id.realm, messages));
         }
         self.end(last).await
     }

@@ -97,11 +97,11 @@ impl Session for Transaction<'_, Postgres> {
     const SENDS_WITH_BEGIN: bool = false;
 
     async fn send(&mut self, statements: Vec<Statement>) -> Result<Vec<Option<Json>>, GuardError<Error>> {
-        let mut told = Vec::with_capacity(statements.len());
+        let mut results = Vec::with_capacity(statements.len());
         for statement in statements {
-            told.push(execute_statement(self, statement).await?);
+            results.push(execute_statement(self, statement).await?);
         }
-        Ok(told)
+        Ok(results)
     }
 
     async fn end(mut self, statements: Vec<Statement>) -> Result<(), GuardError<Error>> {

@@ -186,8 +186,8 @@ impl<'c> Session for Transaction<'c> {
     async fn send(&mut self, statements: Vec<Statement>) -> Result<Vec<Option<Json>>, GuardError<Error>> {
         let asked = statements.len();
         let statements = self.with_begin(statements);
-        let mut told = send(self.client, self.prepared, &statements).await?;
-        Ok(told.split_off(statements.len() - asked))
+        let mut results = send(self.client, self.prepared, &statements).await?;
+        Ok(results.split_off(statements.len() - asked))
     }
 
     async fn end(mut self, statements: Vec<Statement>) -> Result<(), GuardError<Error>> {

@@ -91,8 +91,8 @@ impl HighWaterMarks for Rows<'_> {
         statement.query_row([cluster.to_string()], read_incarnation).optional()
     }
 
-    fn set_incarnation(&mut self, cluster: ClusterId, life: &KnownIncarnation) -> rusqlite::Result<()> {
-        let row = (cluster.to_string(), life.incarnation.to_string(), number(life.witness));
+    fn set_incarnation(&mut self, cluster: ClusterId, known: &KnownIncarnation) -> rusqlite::Result<()> {
+        let row = (cluster.to_string(), known.incarnation.to_string(), number(known.witness));
         self.0.prepare_cached(SET_INCARNATION)?.execute(row)?;
         Ok(())
     }

@@ -304,8 +304,8 @@ impl super::Transaction for Transaction<'_> {
     ) -> Result<Vec<PendingMessage>, GuardError<rusqlite::Error>> {
         let mut waiting = self.connection.prepare_cached(outbox::WAITING)?;
         let asked = (realm.cluster.to_string(), realm.tenant.as_str(), topic, limit);
-        let letters = waiting.query_map(asked, outbox::read)?;
-        Ok(letters.collect::<rusqlite::Result<_>>()?)
+        let messages = waiting.query_map(asked, outbox::read)?;
+        Ok(messages.collect::<rusqlite::Result<_>>()?)
     }
 
     async fn forget_letter(&mut self, number: u64) -> Result<(), GuardError<rusqlite::Error>> {

@@ -28,6 +28,6 @@ pub(super) fn read(row: &Row<'_>) -> rusqlite::Result<PendingMessage> {
         }
         _ => None,
     };
-    let letter = OutboxMessage { topic: row.get(1)?, key: row.get(2)?, body: row.get(3)?, sender };
-    Ok(PendingMessage { number: row.get::<_, i64>(0)?.cast_unsigned(), letter })
+    let message = OutboxMessage { topic: row.get(1)?, key: row.get(2)?, body: row.get(3)?, sender };
+    Ok(PendingMessage { number: row.get::<_, i64>(0)?.cast_unsigned(), letter: message })
 }

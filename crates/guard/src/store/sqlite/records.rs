@@ -141,13 +141,13 @@ impl Records for Rows<'_> {
 
     fn save(&mut self, record: &Record) -> rusqlite::Result<()> {
         let RecordId { realm, principal, key } = &record.id;
-        let (answer, without_answer) = match &record.answer {
-            StoredResponse::Answer(answer) => (Some(answer), None),
+        let (response, without_answer) = match &record.answer {
+            StoredResponse::Answer(response) => (Some(response), None),
             StoredResponse::TooLarge => (None, Some("too_large")),
             StoredResponse::Retired => (None, Some("retired")),
             StoredResponse::Nothing => (None, None),
         };
-        let headers = answer.map(|answer| json(&answer.headers)).transpose()?;
+        let headers = response.map(|response| json(&response.headers)).transpose()?;
         let fields =
             Some(&record.changed_fields).filter(|fields| !fields.is_empty()).map(json).transpose()?;
         self.0.prepare_cached(SAVE)?.execute(named_params! {
@@ -168,9 +168,9 @@ impl Records for Rows<'_> {
             ":deadline": record.deadline_unix_ms.map(time),
             ":approval": record.approval.map(|operation| operation.to_string()),
             ":reference": record.reference,
-            ":status": answer.map(|answer| answer.status),
+            ":status": response.map(|response| response.status),
             ":headers": headers,
-            ":body": answer.map(|answer| &answer.body),
+            ":body": response.map(|response| &response.body),
             ":without_answer": without_answer,
             ":ended": record.ended_unix_ms.map(time),
             ":changed_to": record.made,
@@ -211,7 +211,7 @@ fn read(row: &Row<'_>) -> rusqlite::Result<Record> {
         deadline_unix_ms: row.get::<_, Option<i64>>(14)?.map(i64::cast_unsigned),
         approval: parsed_option(row, 15)?,
         reference: row.get(16)?,
-        answer: answer(row)?,
+        answer: response_of(row)?,
         ended_unix_ms: row.get::<_, Option<i64>>(21)?.map(i64::cast_unsigned),
         made: row.get(22)?,
         changed_fields: changed_fields(row)?,
@@ -224,7 +224,7 @@ fn changed_fields(row: &Row<'_>) -> rusqlite::Result<Vec<String>> {
     Ok(fields.map_err(|error| corrupt_column(23, error))?.unwrap_or_default())
 }
 
-fn answer(row: &Row<'_>) -> rusqlite::Result<StoredResponse> {
+fn response_of(row: &Row<'_>) -> rusqlite::Result<StoredResponse> {
     if let Some(status) = row.get(17)? {
         let headers: String = row.get(18)?;
         let headers = serde_json::from_str(&headers).map_err(|error| corrupt_column(18, error))?;

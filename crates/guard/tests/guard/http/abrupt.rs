@@ -133,10 +133,10 @@ async fn write_completes_if_the_client_disconnects() {
 /// The effect blocks until signalled, and the client disconnects first.
 #[tokio::test]
 async fn external_effect_completes_if_the_client_disconnects() {
-    let (go_on, told) = tokio::sync::oneshot::channel::<()>();
+    let (go_on, proceed) = tokio::sync::oneshot::channel::<()>();
     let (done, seen) = tokio::sync::oneshot::channel();
     let work = run_detached(async move {
-        told.await.unwrap();
+        proceed.await.unwrap();
         done.send("settled").unwrap();
         Ok::<_, Rejection>(())
     });

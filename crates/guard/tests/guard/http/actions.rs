@@ -202,8 +202,8 @@ async fn unsupported_precondition_is_rejected_instead_of_ignored() {
         let headers = [&base[..], &[(header, value)]].concat();
         let refused = served.send("POST", "/tickets", &headers, DISK).await;
         assert_eq!(format!("{} {}", refused.status, refused.error()), error, "{header}: {value}");
-        let told = refused.body["detail"].as_str().unwrap().to_lowercase();
-        assert!(header == "ringfence-if-version" || told.contains(header), "{header}: {told}");
+        let reported = refused.body["detail"].as_str().unwrap().to_lowercase();
+        assert!(header == "ringfence-if-version" || reported.contains(header), "{header}: {reported}");
     }
     assert!(tickets.store.lock().unwrap().data().is_empty());
     assert_eq!(served.send("POST", "/tickets", &base, DISK).await.status, 201);
